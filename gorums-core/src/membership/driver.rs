@@ -62,7 +62,12 @@ impl Member {
                     if self.view().epoch > view.epoch {
                         continue;
                     }
-                    self.copy_to_next().await?;
+                    let mut views = self.members.subscribe();
+                    let undone = async { views.wait_for(|now| now.view.epoch > view.epoch).await.is_ok() };
+                    tokio::select! {
+                        copied = self.copy_to_next() => copied?,
+                        _ = undone => continue,
+                    }
                     view.settled(view.next.clone())
                 }
             } else if wanted == view.members {
@@ -98,6 +103,15 @@ impl Member {
             let view = &*current.view;
             self.learn(view.clone()).await?;
             let call = QuorumTarget::quorum_call(&current.nodes, &LEARN, view.clone());
+            // Without a view, the ids of the nodes are only their places in a list.
+            let knows_ids = view.epoch > 0;
+            let call = call.map_reply(move |reply, node| match reply {
+                Ok(learned) if knows_ids && node.id() != learned.id => {
+                    let reason = format!("node {} answers at the address of node {}", learned.id, node.id());
+                    Err(NodeError::from_status(node, Status::unavailable(reason)))
+                }
+                reply => reply,
+            });
             let known = call.decide(gather(view.deciders())).await?.into_iter().map(|(_, known)| known.view);
             match known.max_by_key(View::epoch) {
                 Some(newer) if newer.epoch > view.epoch => self.learn(newer).await?,

@@ -147,7 +147,8 @@ impl Member {
     /// because these may still count there. If the order of two calls matters, await the first before you make the
     /// second.
     ///
-    /// The closure runs on the node that makes the change. It may run again, even on another node at the same time.
+    /// The closure runs on the node that makes the change. It may run again, even on another node at the same time. If the
+    /// change is undone or finished by others meanwhile, its future is dropped.
     ///
     /// If it fails, the change stays under way. Request it again to finish it, or request the reverse change to undo it.
     #[must_use]
@@ -286,6 +287,8 @@ impl Member {
             acceptor.view.clone()
         };
         let view = self.update(learn).await?;
+        // Before the new members may call this node.
+        self.follow(&view);
         let mut gate = self.gate.lock();
         if view.epoch > gate.view.epoch {
             let older = std::mem::take(&mut gate.running);
@@ -293,14 +296,11 @@ impl Member {
             gate.older.push(older);
             gate.view = view;
         }
-        drop(gate);
-        self.follow();
         Ok(())
     }
 
     /// The peers of the server are the members of the view.
-    fn follow(&self) {
-        let view = self.view();
+    fn follow(&self, view: &View) {
         if let Some(registry) = self.registry.get() {
             registry.follow(view.epoch, ids(&view.nodes()).into_iter());
         }
@@ -316,7 +316,10 @@ impl Member {
 
     async fn vote(&self, vote: Vote) -> Result<Accepted, Status> {
         let id = self.id;
-        let vote = move |acceptor: &mut Acceptor| acceptor.view.contains(id).then(|| acceptor.vote(vote));
+        let vote = move |acceptor: &mut Acceptor| {
+            let may_vote = acceptor.view.epoch != vote.epoch || acceptor.view.contains(id);
+            may_vote.then(|| acceptor.vote(vote))
+        };
         let voted = self.update(vote).await?;
         voted
             .ok_or_else(|| Status::unavailable(self.has_address_of_member()))?
@@ -346,7 +349,7 @@ impl Service for Member {
         let follower = member.clone();
         methods.on_offer(move |registry| {
             follower.registry.get_or_init(|| registry.clone());
-            follower.follow();
+            follower.follow(&follower.view());
         });
         methods.two_way(&VIEW, &member, |member, _, ()| async move { Ok(member.view()) });
         methods.two_way(&LEARN, &member, |member, ctx, view| async move {

@@ -3,7 +3,9 @@
 use std::fs;
 use std::io::{self, Write};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use crate::sync::Mutex;
 
 /// Stores the persistent state of a [`Member`](crate::membership::Member): a few hundred bytes, which it saves a few times
 /// in each change.
@@ -123,11 +125,11 @@ pub struct Memory {
 
 impl Storage for Memory {
     fn load(&mut self) -> io::Result<Option<Vec<u8>>> {
-        Ok(self.state.lock().unwrap_or_else(PoisonError::into_inner).clone())
+        Ok(self.state.lock().clone())
     }
 
     fn save(&mut self, state: &[u8]) -> io::Result<()> {
-        *self.state.lock().unwrap_or_else(PoisonError::into_inner) = Some(state.to_vec());
+        *self.state.lock() = Some(state.to_vec());
         Ok(())
     }
 

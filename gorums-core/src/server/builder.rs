@@ -83,6 +83,8 @@ impl ServerBuilder {
 
     /// Makes this server a member of a system: it is node `own`, and `members` are the ids of all members, including its own.
     ///
+    /// If the server has a [`Member`](crate::membership::Member) service, its views replace `members`.
+    ///
     /// A client that connects as another member appears among the [peers](crate::ServerHandle::peers), and so
     /// does this server itself. Without mutual TLS, the server believes the id that a client gives.
     ///

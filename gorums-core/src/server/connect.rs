@@ -54,7 +54,8 @@ impl ConnectRequest {
         &self.metadata
     }
 
-    /// The node that the client says it is.
+    /// The node that the client says it is; `None` if its certificate names no node, and it only says that it is one that is
+    /// no member.
     ///
     /// With mutual TLS, the certificate of the client names this node too, if it is a member of the system.
     /// Without mutual TLS, nothing proves the id.

@@ -235,7 +235,10 @@ impl Methods {
         service: impl Service,
         check: fn(&ServerContext) -> Result<(), Status>,
     ) {
-        for handler in Self::from(service).table {
+        let Self { table, interceptors, on_offer, .. } = Self::from(service);
+        self.interceptors.extend(interceptors);
+        self.on_offer.extend(on_offer);
+        for handler in table {
             self.put(handler.wrap(|_, start| {
                 Box::new(move |context, payload, replier, running, cx| match check(&context) {
                     Ok(()) => start(context, payload, replier, running, cx),

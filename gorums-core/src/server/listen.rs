@@ -352,11 +352,19 @@ impl ServerHandle {
     async fn wait_for(
         &self,
         published: &watch::Sender<Configuration>,
-        enough: impl FnMut(&Configuration) -> bool,
+        mut enough: impl FnMut(&Configuration) -> bool,
     ) -> Option<Configuration> {
-        let mut published = published.subscribe();
-        let found = self.shared.pool.closing().run_until_cancelled(published.wait_for(enough)).await;
-        found?.ok().map(|configuration| configuration.clone())
+        // Not `wait_for` of the watch, which would call `enough` with a lock held.
+        let mut changes = changes(published);
+        let found = async {
+            while let Some(configuration) = changes.next().await {
+                if enough(&configuration) {
+                    return Some(configuration);
+                }
+            }
+            None
+        };
+        self.shared.pool.closing().run_until_cancelled(found).await?
     }
 
     /// Counts the connections, streams, running handlers and so on at this moment.

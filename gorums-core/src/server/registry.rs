@@ -103,9 +103,9 @@ impl Registry {
         self.state.lock().known.contains(&id)
     }
 
-    /// Whether a node that can be called is a member or a client. Others only say that they are members.
+    /// Whether a node that can be called is a member, a client or this process. Others only say that they are members.
     pub(crate) fn knows(&self, id: NodeId) -> bool {
-        id.get() >= FIRST_CLIENT || self.is_member(id)
+        id.get() >= FIRST_CLIENT || self.own == Some(id) || self.is_member(id)
     }
 
     /// These are the members from now on, unless a newer view was followed before. The server has to have an id.
@@ -168,7 +168,7 @@ impl Registry {
     ) -> Registration {
         let mut state = self.state.lock();
         let (channel, node) = match claim {
-            Claim::Peer(id) if self.own.is_some_and(|own| own != id) => {
+            Claim::Peer(id) if id.get() < FIRST_CLIENT && self.own.is_some_and(|own| own != id) => {
                 let is_known = state.known.contains(&id);
                 if is_known {
                     self.peer_seen(id);
@@ -182,7 +182,9 @@ impl Registry {
                     }
                 }
                 streams.push(node.clone());
-                self.publish_peers(&state);
+                if is_known {
+                    self.publish_peers(&state);
+                }
                 (channel, Some(node))
             }
             Claim::Anonymous => {
@@ -209,15 +211,17 @@ impl Registry {
             has_left
         };
         if leaves(peers) {
-            self.publish_peers(&state);
+            if state.known.contains(&channel.id()) {
+                self.publish_peers(&state);
+            }
         } else if leaves(clients) {
             self.publish(state.clients.values(), &self.clients);
         }
     }
 
-    /// Publishes the members among those that say they are peers.
+    /// Publishes this process, and the members among those that say they are peers.
     fn publish_peers(&self, state: &State) {
-        let known = state.peers.iter().filter(|(id, _)| state.known.contains(id));
+        let known = state.peers.iter().filter(|(id, _)| state.known.contains(id) || self.own == Some(**id));
         self.publish(known.map(|(_, streams)| streams), &self.peers);
     }
 
