@@ -15,14 +15,15 @@ use gorums::membership::{Members, View, ViewQuorums};
 use gorums::quorum::{Newest, QuorumRule, QuorumSystem, gather, newest_of};
 use gorums::{NodeId, NodeReply, Quorum, QuorumError};
 use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::proto::{
     Entry, Held, HintRequest, Range, ReadRequest, RegistersClient, RegistersNodeClient, Version, WriteRequest,
 };
 
-/// A node that takes longer to store a write counts as one that has missed it. A program may exit right after a write, and has to
-/// leave a hint first. If the node does store the write, the hint does no harm.
+/// How long a store that closes waits for nodes that have not stored a write yet. Then they count as having missed it, and get a
+/// hint. If they do store the write, the hint does no harm.
 const LATE: Duration = Duration::from_millis(300);
 
 /// A client of a replicated store. There is no leader: as long as a majority answers, nodes may crash, hang or be cut off
@@ -59,6 +60,7 @@ pub struct Store {
     /// Identifies the next write. It starts at a random number, so that no other client uses the same one.
     next_write: Arc<AtomicU64>,
     repairs: TaskTracker,
+    closing: CancellationToken,
 }
 
 /// The replies that an operation did not wait for.
@@ -106,7 +108,12 @@ impl Store {
     /// Creates a client that numbers its writes from `first` on, and not from a random number, so that simulations can be
     /// repeated. No two writes of a store may have the same number.
     pub fn numbered(members: Members, first: u64) -> Self {
-        Self { members, next_write: Arc::new(AtomicU64::new(first)), repairs: TaskTracker::new() }
+        Self {
+            members,
+            next_write: Arc::new(AtomicU64::new(first)),
+            repairs: TaskTracker::new(),
+            closing: CancellationToken::new(),
+        }
     }
 
     /// The members of the store. Use them to see or change the members.
@@ -207,6 +214,7 @@ impl Store {
     ///
     /// If the future is dropped, repairs continue, and the connections may stay open until the store is dropped.
     pub async fn close(&self) {
+        self.closing.cancel();
         self.repairs.close();
         // The nodes find and repair the rest by themselves.
         let _ = timeout(Duration::from_secs(1), self.repairs.wait()).await;
@@ -252,9 +260,9 @@ impl Store {
         let request = WriteRequest { entries, generation };
         let call = self.members.call(|nodes| nodes.write(request.clone()));
         let (holders, stragglers) = call.decide_with_stragglers(|view| gather(majority(view))).await?;
-        let members = self.members.clone();
+        let (members, late) = (self.members.clone(), self.is_late());
         self.repairs.spawn(async move {
-            let replies: Vec<_> = stragglers.take_until(sleep(LATE)).collect().await;
+            let replies: Vec<_> = stragglers.take_until(late).collect().await;
             let stored = replies.iter().filter(|reply| reply.result.is_ok()).map(|reply| reply.node);
             let holders: Vec<_> = holders.iter().map(|(node, ())| *node).chain(stored).collect();
             let all = members.configuration();
@@ -269,11 +277,20 @@ impl Store {
         Ok(())
     }
 
+    /// Resolves when stragglers are no longer waited for.
+    fn is_late(&self) -> impl Future<Output = ()> + use<> {
+        let closing = self.closing.clone();
+        async move {
+            closing.cancelled().await;
+            sleep(LATE).await;
+        }
+    }
+
     /// Writes an entry to the stragglers that reply with an older version. The others are a majority that has the entry.
     fn repair(&self, entry: Entry, generation: u64, stragglers: Stragglers) {
-        let members = self.members.clone();
+        let (members, late) = (self.members.clone(), self.is_late());
         self.repairs.spawn(async move {
-            let mut replies: Vec<_> = stragglers.take_until(sleep(LATE)).collect().await;
+            let mut replies: Vec<_> = stragglers.take_until(late).collect().await;
             replies.retain(|reply| reply.result.as_ref().is_ok_and(|held| held.version < entry.version));
             let old = members.configuration().only(replies.iter().map(|reply| reply.node));
             if !old.is_empty() {

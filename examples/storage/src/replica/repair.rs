@@ -6,7 +6,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::StreamExt;
 use gorums::membership::{Members, View};
 use gorums::quorum::{QuorumSystem, Quorums, Successes, gather};
-use gorums::{Node, NodeId, NodeState, Quorum, QuorumError, Status};
+use gorums::{Node, NodeId, NodeState, Quorum, QuorumError, Retry, Status};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::hash::{EMPTY, add_entry};
@@ -29,7 +29,7 @@ const COMPARE_EVERY: Duration = Duration::from_secs(60 * 60);
 const ENTRY_BYTES: usize = 2 * 4096;
 /// If a copy fails so often in a row, the change fails.
 const ATTEMPTS: u32 = 20;
-/// The time limit for a joining node to copy all keys.
+/// The time limit for a node to copy all keys.
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Sends a peer the writes that it has missed, whenever it is connected.
@@ -121,11 +121,13 @@ async fn copy_to_next(members: &Members) -> Result<(), QuorumError> {
     let sources: Vec<_> = finished.into_iter().map(|(id, _)| id.get()).collect();
     let call = members.call(|nodes| {
         let (request, view) = (CatchUpRequest { generation, sources: sources.clone() }, members.view());
-        let mut copying = joining(&view);
-        if copying.is_empty() {
-            copying.extend(view.next_members().map(|(id, _)| id));
+        let joining = joining(&view);
+        if joining.is_empty() {
+            let staying = nodes.only(view.next_members().map(|(id, _)| id));
+            // Others may copy for hours meanwhile, and need not be waited for.
+            return staying.catch_up(request).timeout(DAY).retry(Retry::up_to(ATTEMPTS));
         }
-        nodes.only(copying).catch_up(request).timeout(DAY)
+        nodes.only(joining).catch_up(request).timeout(DAY)
     });
     call.decide(|view| gather(Quorums::new([joining(view)]).or(next(view)))).await?;
     Ok(())
@@ -164,9 +166,17 @@ pub(crate) async fn copy_from_members(replica: &Replica, sources: &[u32]) -> Res
 async fn compare(replica: &Replica, peer: &Node) -> Result<usize, Error> {
     // It is never closed.
     let _turn = replica.inner.turn.acquire().await;
-    let compared = compare_all(replica, peer).await;
-    replica.set_comparison(None);
-    compared
+    let _shown = Shown(replica);
+    compare_all(replica, peer).await
+}
+
+/// The comparison that the status of the node shows, until it ends or is given up.
+struct Shown<'a>(&'a Replica);
+
+impl Drop for Shown<'_> {
+    fn drop(&mut self) {
+        self.0.set_comparison(None);
+    }
 }
 
 async fn compare_all(replica: &Replica, peer: &Node) -> Result<usize, Error> {

@@ -19,7 +19,10 @@ const SECOND: Duration = Duration::from_secs(1);
 pub(crate) async fn run(options: LocalOptions) -> Result<ExitCode, Failure> {
     let requested = terminate::requested().map_err(Failure::Runtime)?;
     tokio::pin!(requested);
-    let mut processes = Processes::start(3, &[]).await?;
+    let mut processes = tokio::select! {
+        started = Processes::start(3, &[]) => started?,
+        () = &mut requested => return Ok(ExitCode::SUCCESS),
+    };
     let nodes = node_list(processes.nodes.iter().cloned());
     result(&format!("three nodes; from another terminal: tso --nodes {nodes} get 3"));
     let client = Client::builder().nodes(processes.nodes.clone()).timeout(10 * SECOND).build()?;
@@ -41,7 +44,10 @@ pub(crate) async fn run(options: LocalOptions) -> Result<ExitCode, Failure> {
             () = ended => break,
             _ = kills.tick() => {
                 if let Some(dead) = dead.take() {
-                    processes.spawn(dead).await?;
+                    tokio::select! {
+                        spawned = processes.spawn(dead) => drop(spawned?),
+                        () = &mut requested => break,
+                    }
                     result(&format!("{:>5.1} s  node {dead} is back", begun.elapsed().as_secs_f64()));
                 }
                 if let Some(leader) = leader(&client).await {

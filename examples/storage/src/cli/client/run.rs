@@ -221,7 +221,7 @@ fn address(new: &NewNode) -> Result<&String, CallFailure> {
     new.address.as_ref().ok_or(CallFailure::NoAddress(new.id))
 }
 
-/// Changes the members, and waits for up to a day while a new one copies the keys.
+/// Changes the members, and waits for up to a day while nodes copy the keys.
 async fn change(store: &Store, change: Change) -> Result<(), CallFailure> {
     let view = tokio::select! {
         view = store.members().change(change, DAY) => view.map_err(CallFailure::Change)?,
