@@ -1,7 +1,7 @@
 //! What concurrent parts are built from. Where they are model-checked, it is loom's.
 //!
-//! A mutex needs no poisoning: no code of a user runs while one is held, and what it guards is consistent between any two
-//! statements.
+//! A mutex needs no poisoning: what it guards is consistent between any two statements, and the little code of users that
+//! runs while one is held leaves nothing half done (`docs/concurrency.md`).
 
 #[cfg(gorums_model)]
 pub(crate) use self::model::{AtomicU64, AtomicUsize, Mutex, MutexGuard, Ordering};

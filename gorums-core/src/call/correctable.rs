@@ -151,7 +151,9 @@ impl<Resp> Correctable<Resp> {
     fn end(&mut self, needed: usize) {
         let Some(mut replies) = self.replies.take() else { return };
         replies.close().for_each(|(_, reply)| self.take(reply));
-        self.error = Some(failed(&mut replies, needed, mem::take(&mut self.failures)));
+        // Replies that were read before this was made do not count for its level, but for the call.
+        let before = replies.call().counts().0.saturating_sub(self.level);
+        self.error = Some(failed(&mut replies, before + needed, mem::take(&mut self.failures)));
     }
 }
 

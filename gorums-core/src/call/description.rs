@@ -186,7 +186,7 @@ impl<Req, Resp> Description<Req, Resp> {
             deadline,
             timer: None,
             caller_gone,
-            _waits: waits,
+            waits,
             awaits,
             counts: Counts::default(),
             reached: false,

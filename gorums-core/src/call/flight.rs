@@ -40,7 +40,7 @@ pub(crate) struct Call<Resp> {
     /// Resolves when nobody waits any more for the handler that made the call.
     pub(super) caller_gone: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
     /// The handler that made the call waits for it.
-    pub(super) _waits: Option<WaitsForOthers>,
+    pub(super) waits: Option<WaitsForOthers>,
     /// What it expects from each node.
     pub(super) awaits: Awaits,
     pub(super) counts: Counts,
@@ -373,6 +373,7 @@ impl<Resp> Call<Resp> {
     pub(crate) fn poll_reached(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if !self.reached {
             self.reached = true;
+            drop(self.waits.take());
             self.record_outcome(CallOutcome::Ok);
             self.end();
         }

@@ -246,7 +246,10 @@ pub(super) fn failed<Resp>(
     replies.close().filter_map(|(_, reply)| reply.err()).for_each(|error| error.replace_in(&mut nodes));
     let (kind, rest) = replies.failure().given(&nodes);
     let call = replies.call_mut();
-    nodes.extend(call.unsettled(&rest).into_iter().map(|(_, error)| error));
+    let unsettled = call.unsettled(&rest).into_iter().map(|(_, error)| error);
+    let others: Vec<_> =
+        unsettled.filter(|error| nodes.iter().all(|known| known.node() != error.node())).collect();
+    nodes.extend(others);
     let (successes, _) = call.counts();
     let error = call.quorum_error(kind, (needed, successes), nodes);
     call.end();

@@ -54,8 +54,10 @@ pub struct Replies<Resp> {
     /// Items to yield before anything else: the last replies and errors of a call that has ended, or failures
     /// that a terminal took earlier.
     next: std::vec::IntoIter<(NodeId, Result<Resp, NodeError>)>,
-    /// What was read, for a terminal that is used afterwards.
-    read: Vec<(NodeId, Result<(), NodeError>)>,
+    /// The nodes whose first reply was read, for a terminal that is used afterwards.
+    succeeded: Vec<NodeId>,
+    /// The errors that were read, one for each node.
+    failures: Vec<NodeError>,
     /// Why the call had to end before all nodes had replied.
     overdue: Option<QuorumErrorKind>,
     ended: bool,
@@ -64,7 +66,8 @@ pub struct Replies<Resp> {
 impl<Resp> Replies<Resp> {
     #[inline]
     pub(crate) fn new(call: Call<Resp>) -> Self {
-        Self { call, next: Vec::new().into_iter(), read: Vec::new(), overdue: None, ended: false }
+        let (next, succeeded, failures) = (Vec::new().into_iter(), Vec::new(), Vec::new());
+        Self { call, next, succeeded, failures, overdue: None, ended: false }
     }
 
     /// How many nodes were called.
@@ -159,7 +162,7 @@ impl<Resp> Replies<Resp> {
     /// rule sees only replies that you have not read.
     #[inline]
     pub fn decide<R: QuorumRule<Resp>>(mut self, rule: R) -> QuorumFuture<(), Resp, R> {
-        let failures = self.read.drain(..).filter_map(|(_, reply)| reply.err()).collect();
+        let failures = std::mem::take(&mut self.failures);
         QuorumFuture::sent(self, rule, failures)
     }
 
@@ -172,7 +175,8 @@ impl<Resp> Replies<Resp> {
     /// from one more reply.
     #[inline]
     fn reach(self, quorum: Quorum) -> QuorumFuture<(), Resp> {
-        let read = self.read.iter().map(|(node, reply)| (*node, reply.is_ok())).collect();
+        let failed = self.failures.iter().map(|error| (error.node(), false));
+        let read = self.succeeded.iter().map(|node| (*node, true)).chain(failed).collect();
         self.decide(FirstReply::new(quorum, read))
     }
 
@@ -242,12 +246,10 @@ impl<Resp> Replies<Resp> {
     fn poll_reply(&mut self, cx: &mut Context<'_>) -> Poll<Option<NodeReply<Resp>>> {
         loop {
             let Some((node, result)) = ready!(self.poll_received(cx)) else { return Poll::Ready(None) };
-            // Only the first reply of a node counts, and its last error says enough. So the others are not kept.
-            if result.is_err() {
-                self.read.retain(|(read, old)| *read != node || old.is_ok());
-            }
-            if result.is_err() || self.read.iter().all(|(read, _)| *read != node) {
-                self.read.push((node, result.as_ref().map(|_| ()).map_err(NodeError::clone)));
+            match &result {
+                Err(error) => error.clone().replace_in(&mut self.failures),
+                Ok(_) if self.succeeded.contains(&node) => {}
+                Ok(_) => self.succeeded.push(node),
             }
             if result.as_ref().err().is_none_or(|error| !error.was_left_out()) {
                 return Poll::Ready(Some(NodeReply { node, result }));

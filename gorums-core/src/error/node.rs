@@ -53,7 +53,7 @@ pub enum NodeErrorKind {
     Cancelled,
     /// The queue to this node was full and did not take the request.
     QueueFull,
-    /// The node [lags](crate::NodeState::Lagging): the call succeeded without it, and the request was never sent.
+    /// The node [lags](crate::NodeState::Lagging): the call was made without it, and the request was never sent.
     Lagging,
     /// The request could not be encoded, and was never sent. This only happens with plain serde types.
     Encode,
@@ -212,8 +212,12 @@ impl NodeError {
 
     /// Adds the error to others, in place of an earlier one of the same node: in a streaming call, a node can fail any
     /// number of times.
-    pub(crate) fn replace_in(self, errors: &mut Vec<Self>) {
-        errors.retain(|error| error.node != self.node);
+    pub(crate) fn replace_in(mut self, errors: &mut Vec<Self>) {
+        errors.retain(|old| {
+            let is_other = old.node != self.node;
+            self.fault.earlier |= !is_other && old.is_ambiguous();
+            is_other
+        });
         errors.push(self);
     }
 

@@ -132,7 +132,7 @@ impl Counters {
         self.last_error.lock().as_ref().map(|(kind, _)| kind.clone())
     }
 
-    /// Whether a call has failed at the node in the last seconds.
+    /// Whether a call or a connection has failed at the node in the last seconds.
     pub(crate) fn has_failed_lately(&self, now: Instant) -> bool {
         self.last_error.lock().as_ref().is_some_and(|(_, failed)| now < *failed + LATELY)
     }

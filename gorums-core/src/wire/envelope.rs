@@ -248,7 +248,7 @@ fn begin(buf: &mut BytesMut, outline: &Outline<'_>, last: Option<(u8, usize)>) -
         head.varint(len as u64);
     }
     head.flush(buf);
-    // Not before: more than the exact length would double a buffer that was made for this message.
+    // Not before: so the buffer of a long message grows once, to its exact length.
     buf.reserve(last.map_or(0, |(_, len)| len));
     start
 }

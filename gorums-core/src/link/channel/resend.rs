@@ -56,7 +56,7 @@ pub(super) struct Resend {
     requests: VecDeque<Outgoing>,
     /// How many of them, from the first on, were there when those that were answered were last removed.
     old: usize,
-    /// The memory that the requests keep, without that of the old ones.
+    /// The length of the batches that the requests are parts of, without those of the old ones.
     bytes: usize,
     /// When there are more than this, those that were answered are removed.
     prune_above: (usize, usize),

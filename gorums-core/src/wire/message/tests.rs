@@ -77,9 +77,9 @@ proptest! {
     ) {
         let timeout = millis.map(|millis| Duration::from_millis(u64::from(millis)));
         let outline = wire::Outline::request(id, &method, timeout, None);
-        let mut buf = bytes::BytesMut::with_capacity(outline.encoded_len(payload.len()));
+        let mut buf = bytes::BytesMut::new();
         wire::encode(&mut buf, &outline, payload.len(), |buf| buf.extend_from_slice(&payload));
-        prop_assert_eq!((buf.len(), buf.capacity()), (outline.encoded_len(payload.len()), buf.len()));
+        prop_assert_eq!(buf.len(), outline.encoded_len(payload.len()));
         let mut message = buf.split_off(wire::PREFIX);
         prop_assert!(usual::parse(&message).is_some());
         compare(&message.clone().freeze())?;

@@ -70,7 +70,7 @@ pub(crate) enum Holder {
 /// A message from this length on is a DATA frame of its own. Shorter ones are copied into one: that costs fewer system
 /// calls, and no count of users that threads share.
 pub(crate) const LARGE: usize = 128 << 10;
-/// A message up to this length is encoded in memory that the thread keeps.
+/// A message whose content is not longer is encoded in memory that the thread keeps.
 const SHORT: usize = 4 << 10;
 
 thread_local! {
@@ -113,7 +113,9 @@ impl Body {
 
     /// Keeps the memory for the next message of this thread.
     pub(crate) fn recycle(self) {
-        if let Self::Short(scratch) = self {
+        if let Self::Short(scratch) = self
+            && scratch.capacity() <= 4 * SHORT
+        {
             SCRATCH.set(Some(scratch));
         }
     }
