@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{BoxStream, StreamExt};
-use gorums::membership::{Members, View, ViewQuorums};
+use gorums::membership::{Members, View};
 use gorums::quorum::{Newest, QuorumRule, QuorumSystem, gather, newest_of};
 use gorums::{NodeId, NodeReply, Quorum, QuorumError};
 use tokio::time::{sleep, timeout};
@@ -47,7 +47,7 @@ const LATE: Duration = Duration::from_millis(300);
 ///
 /// # Errors
 ///
-/// An operation fails if no majority answers within the timeout of the configuration. [`Error`] says whether the store may
+/// An operation fails if too few members answer within the timeout of the configuration. [`Error`] says whether the store may
 /// have changed.
 ///
 /// # Cancel safety
@@ -57,6 +57,8 @@ const LATE: Duration = Duration::from_millis(300);
 #[derive(Clone, Debug)]
 pub struct Store {
     members: Members,
+    read_quorum: Quorum,
+    write_quorum: Quorum,
     /// Identifies the next write. It starts at a random number, so that no other client uses the same one.
     next_write: Arc<AtomicU64>,
     repairs: TaskTracker,
@@ -110,10 +112,30 @@ impl Store {
     pub fn numbered(members: Members, first: u64) -> Self {
         Self {
             members,
+            read_quorum: Quorum::Majority,
+            write_quorum: Quorum::Majority,
             next_write: Arc::new(AtomicU64::new(first)),
             repairs: TaskTracker::new(),
             closing: CancellationToken::new(),
         }
+    }
+
+    /// Sets how many members have to answer a [`get`](Self::get) or [`scan`](Self::scan); a majority by default.
+    ///
+    /// With fewer, reads go on while most nodes are down, but are **not linearizable**: they may return an older value than an
+    /// earlier read did. They still see every acknowledged write if the read quorum and the write quorum add up to more than
+    /// the number of members, and the members have not changed since. Other clients keep their guarantees.
+    #[must_use]
+    pub fn read_quorum(self, read_quorum: Quorum) -> Self {
+        Self { read_quorum, ..self }
+    }
+
+    /// Sets how many members have to store a [`put`](Self::put) or [`delete`](Self::delete) before it succeeds.
+    ///
+    /// A majority is the default, and is always waited for: other clients and changes of the members rely on it.
+    #[must_use]
+    pub fn write_quorum(self, write_quorum: Quorum) -> Self {
+        Self { write_quorum, ..self }
     }
 
     /// The members of the store. Use them to see or change the members.
@@ -125,19 +147,19 @@ impl Store {
     ///
     /// # Errors
     ///
-    /// No majority has answered in time.
+    /// No quorum has answered in time.
     pub async fn get(&self, key: impl Into<Bytes>) -> Result<Option<Bytes>, Error> {
-        Ok(self.read(key.into()).await?.value)
+        Ok(self.read(key.into(), self.read_quorum, self.after_read()).await?.value)
     }
 
     /// Sets the value of a key. Keys can have up to 1 KiB, and values up to 2 MiB.
     ///
     /// # Errors
     ///
-    /// No majority has answered in time, or the key or the value is too long.
+    /// No quorum has answered in time, or the key or the value is too long.
     pub async fn put(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<(), Error> {
         let key = key.into();
-        let (newest, _) = self.newest(key.clone(), true).await?;
+        let (newest, _) = self.newest(key.clone(), true, Quorum::Majority, Quorum::Majority).await?;
         self.change(key, Some(value.into()), &newest.value).await
     }
 
@@ -145,10 +167,10 @@ impl Store {
     ///
     /// # Errors
     ///
-    /// No majority has answered in time.
+    /// No quorum has answered in time.
     pub async fn delete(&self, key: impl Into<Bytes>) -> Result<(), Error> {
         let key = key.into();
-        let held = self.read(key.clone()).await?;
+        let held = self.read(key.clone(), Quorum::Majority, self.after_write()).await?;
         if held.value.is_none() {
             return Ok(());
         }
@@ -163,15 +185,15 @@ impl Store {
     ///
     /// # Errors
     ///
-    /// No majority has answered in time.
+    /// No quorum has answered in time.
     pub async fn scan(&self, prefix: impl AsRef<[u8]>, start: impl Into<Bytes>) -> Result<Page, Error> {
         let (prefix, start) = (prefix.as_ref(), start.into());
         let start = if *start < *prefix { Bytes::copy_from_slice(prefix) } else { start };
         let range = Range { start, end: end_of(prefix) };
         let call = self.members.call(|nodes| nodes.list(range.clone()));
         let rule = |view: &View| {
-            gather(majority(view)).map({
-                let quorums = majority(view);
+            gather(view.quorums(self.read_quorum)).map({
+                let quorums = view.quorums(self.after_read());
                 move |parts| (parts, quorums)
             })
         };
@@ -201,7 +223,7 @@ impl Store {
         let unsafe_ones = newest.values().filter(|(_, holders)| !is_safe(holders));
         let unsafe_ones: Vec<_> = unsafe_ones.map(|(entry, _)| entry.clone()).collect();
         if !unsafe_ones.is_empty() {
-            self.write(unsafe_ones, generation).await.map_err(Error::Read)?;
+            self.write(unsafe_ones, generation, self.after_read()).await.map_err(Error::Read)?;
         }
         let entries = newest.into_values().filter_map(|(entry, _)| Some((entry.key, entry.value?)));
         let next = known.map(|last| [&*last, &[0]].concat().into());
@@ -221,22 +243,32 @@ impl Store {
         self.members.configuration().close().await;
     }
 
-    /// Returns the newest version that a majority has, and the outstanding replies.
-    async fn newest(&self, key: Bytes, version_only: bool) -> Result<(Newest<Held>, Stragglers), Error> {
+    /// The nodes that have a value before a read returns it: a majority, unless the read asks fewer.
+    fn after_read(&self) -> impl Holders {
+        self.read_quorum.or(Quorum::Majority)
+    }
+
+    /// The nodes that have a change before it is acknowledged.
+    fn after_write(&self) -> impl Holders {
+        self.write_quorum.and(Quorum::Majority)
+    }
+
+    /// Returns the newest version in a quorum, whether the `holders` have it, and the outstanding replies.
+    async fn newest(&self, key: Bytes, version_only: bool, quorum: Quorum, holders: impl Holders) -> Result<(Newest<Held>, Stragglers), Error> {
         let call = self.members.call(|nodes| nodes.read(ReadRequest { key: key.clone(), version_only }));
-        let rule = |view: &View| newest_of(majority(view), majority(view), |held: &Held| held.version);
+        let rule = |view: &View| newest_of(view.quorums(quorum), view.quorums(holders), |held: &Held| held.version);
         call.decide_with_stragglers(rule).await.map_err(Error::Read)
     }
 
-    /// Returns the newest version, and makes sure that no later read returns an older one.
-    async fn read(&self, key: Bytes) -> Result<Held, Error> {
-        let (newest, stragglers) = self.newest(key.clone(), false).await?;
+    /// Returns the newest version in a quorum, once the `holders` have it. Later reads that ask one of them get no older one.
+    async fn read(&self, key: Bytes, quorum: Quorum, holders: impl Holders) -> Result<Held, Error> {
+        let (newest, stragglers) = self.newest(key.clone(), false, quorum, holders).await?;
         let held = newest.value;
         if held.version.is_some() {
             let entry = Entry { key, version: held.version, value: held.value.clone() };
             if newest.needs_write_back {
                 // This writes to all nodes, so it also repairs them.
-                self.write(vec![entry], held.generation).await.map_err(Error::Read)?;
+                self.write(vec![entry], held.generation, holders).await.map_err(Error::Read)?;
             } else if newest.holders.len() < self.members.configuration().len() {
                 self.repair(entry, held.generation, stragglers);
             }
@@ -251,15 +283,15 @@ impl Store {
         let generation = generation.max(before.generation);
         let version = Version { generation, number: number.saturating_add(1), writer };
         let entry = Entry { key, version: Some(version), value };
-        self.write(vec![entry], before.generation).await.map_err(Error::Write)
+        self.write(vec![entry], before.generation, self.after_write()).await.map_err(Error::Write)
     }
 
-    /// Writes entries to a majority. Then leaves hints for the nodes that have missed them.
-    async fn write(&self, entries: Vec<Entry>, generation: u64) -> Result<(), QuorumError> {
+    /// Writes entries until the `holders` have them. Then leaves hints for the nodes that have missed them.
+    async fn write(&self, entries: Vec<Entry>, generation: u64, holders: impl Holders) -> Result<(), QuorumError> {
         let missed = entries.iter().map(|entry| Entry { value: None, ..entry.clone() }).collect();
         let request = WriteRequest { entries, generation };
         let call = self.members.call(|nodes| nodes.write(request.clone()));
-        let (holders, stragglers) = call.decide_with_stragglers(|view| gather(majority(view))).await?;
+        let (holders, stragglers) = call.decide_with_stragglers(|view| gather(view.quorums(holders))).await?;
         let (members, late) = (self.members.clone(), self.is_late());
         self.repairs.spawn(async move {
             let replies: Vec<_> = stragglers.take_until(late).collect().await;
@@ -286,7 +318,7 @@ impl Store {
         }
     }
 
-    /// Writes an entry to the stragglers that reply with an older version. The others are a majority that has the entry.
+    /// Writes an entry to the stragglers that reply with an older version.
     fn repair(&self, entry: Entry, generation: u64, stragglers: Stragglers) {
         let (members, late) = (self.members.clone(), self.is_late());
         self.repairs.spawn(async move {
@@ -301,10 +333,10 @@ impl Store {
     }
 }
 
-/// The quorums for reads and writes. Any two of them have a node in common, even while the members change.
-fn majority(view: &View) -> ViewQuorums<Quorum> {
-    view.quorums(Quorum::Majority)
-}
+/// The sets of nodes that are enough to hold a version.
+trait Holders: QuorumSystem + Copy {}
+
+impl<S: QuorumSystem + Copy> Holders for S {}
 
 /// The first key after all keys with a prefix; empty if there is none.
 fn end_of(prefix: &[u8]) -> Bytes {

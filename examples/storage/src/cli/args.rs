@@ -7,7 +7,7 @@ use clap::{ArgAction, Parser, Subcommand};
 use common::TlsOptions;
 use common::load::Load;
 use common::options::duration;
-use gorums::Configuration;
+use gorums::{Configuration, Quorum};
 use gorums::membership::Members;
 use storage::Store;
 use tracing::level_filters::LevelFilter;
@@ -54,6 +54,14 @@ pub(crate) struct Connection {
     /// The timeout of each call, as `2s`, `500ms` or `0.5`.
     #[arg(long, short, global = true, value_name = "TIME", value_parser = duration, default_value = "2s")]
     pub(crate) timeout: Duration,
+
+    /// How many members answer a read: `majority`, `all` or a number. With less than a majority, reads may return old values.
+    #[arg(long, global = true, value_name = "NODES", value_parser = quorum, default_value = "majority")]
+    read_quorum: Quorum,
+
+    /// How many members store a write: `majority`, `all` or a number. A write always waits for at least a majority.
+    #[arg(long, global = true, value_name = "NODES", value_parser = quorum, default_value = "majority")]
+    write_quorum: Quorum,
 
     #[command(flatten)]
     pub(crate) tls: TlsOptions,
@@ -204,7 +212,21 @@ impl Connection {
 
     /// The store on the nodes in --nodes.
     pub(crate) fn store(&self) -> Result<Store, Failure> {
-        Ok(Store::new(Members::new(self.configuration(self.members())?)))
+        Ok(self.store_on(self.configuration(self.members())?))
+    }
+
+    /// The store on these nodes.
+    pub(crate) fn store_on(&self, nodes: Configuration) -> Store {
+        Store::new(Members::new(nodes)).read_quorum(self.read_quorum).write_quorum(self.write_quorum)
+    }
+}
+
+fn quorum(text: &str) -> Result<Quorum, &'static str> {
+    match (text, text.parse()) {
+        ("majority", _) => Ok(Quorum::Majority),
+        ("all", _) => Ok(Quorum::All),
+        (_, Ok(nodes @ 1..)) => Ok(Quorum::Threshold(nodes)),
+        _ => Err("write `majority`, `all`, or a number from 1 up"),
     }
 }
 

@@ -52,7 +52,7 @@ pub(crate) fn run(runtime: &Runtime, args: Args, logs: &Logs) -> Result<ExitCode
         connection
             .configuration(local.as_ref().map_or_else(|| connection.members(), LocalCluster::members))?
     };
-    let runner = Runner::new(nodes, connection.timeout, local, logs.clone());
+    let runner = Runner::new(nodes, &connection, local, logs.clone());
     let mut session = Session::new(runner);
 
     let mut code = None;

@@ -6,10 +6,10 @@ use std::process::ExitCode;
 use common::http::{self, Pages};
 use common::{descriptors, terminate};
 use futures_util::StreamExt;
-use gorums::membership::{Members, View};
+use gorums::membership::View;
 use gorums::{Configuration, NodeId, Server, Status, System};
 use storage::proto::key_value_server::KeyValueServer;
-use storage::{Disk, Options, Store};
+use storage::{Disk, Options};
 
 use crate::cli::args::{Connection, Serve};
 use crate::cli::failure::Failure;
@@ -45,7 +45,7 @@ pub(crate) async fn run(
     let founders = if own.is_some() { View::first(members.clone()) } else { View::default() };
 
     // For clients in other languages. It connects when the first of them calls.
-    let store = Store::new(Members::new(connection.configuration(members.clone())?));
+    let store = connection.store_on(connection.configuration(members.clone())?);
     let server = Server::builder().max_connections(descriptors::max_connections());
     let server = server.add_grpc_service(KeyValueServer::new(store.clone()));
     let mut server = interceptors::add(server, interceptors);

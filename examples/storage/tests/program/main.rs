@@ -16,6 +16,7 @@ mod operations;
 mod partitions;
 mod power;
 mod processes;
+mod quorums;
 mod repairs;
 mod script;
 mod simulation;

@@ -11,6 +11,7 @@ use std::thread;
 use std::time::Duration;
 
 use bytes::Bytes;
+use gorums::Quorum;
 use gorums::membership::{Change, Members};
 use gorums::testing::{Direction, Traffic};
 use rand::rngs::SmallRng;
@@ -65,6 +66,8 @@ async fn client(mut store: Store, history: Shared, seed: u64, number: u32) {
             let first = u64::from(number) << 32 | (step + 1) << 16;
             store = Store::numbered(Members::new(store.members().configuration()), first);
         }
+        // Too small a write quorum must do no harm.
+        store = store.write_quorum(if number.is_multiple_of(2) { Quorum::First } else { Quorum::Majority });
         let key = keys[rng.random_range(0..keys.len())];
         let from = begin(&history);
         let choice = rng.random_range(0..100);

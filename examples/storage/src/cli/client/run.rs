@@ -4,12 +4,12 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use common::options::node_list;
-use gorums::membership::{Change, Members};
+use gorums::membership::Change;
 use gorums::{Configuration, Node, NodeError, NodeId, QuorumError, Versioned};
 use storage::Store;
 use tokio::time::timeout;
 
-use crate::cli::args::{NewNode, StoreCommand};
+use crate::cli::args::{Connection, NewNode, StoreCommand};
 use crate::cli::client::commands::{Command, QuorumOperation, RpcOperation, Write};
 use crate::cli::client::{help, render, status};
 use crate::cli::demo::proto::{ReadRequest, ReadResponse, StorageClient, StorageNodeClient, WriteRequest};
@@ -95,12 +95,12 @@ pub(crate) struct Runner {
 impl Runner {
     pub(crate) fn new(
         nodes: Configuration,
-        timeout: Duration,
+        connection: &Connection,
         local: Option<LocalCluster>,
         logs: Logs,
     ) -> Self {
-        let store = Store::new(Members::new(nodes.clone()));
-        Self { store, nodes, timeout, local, logs, dialled: false }
+        let store = connection.store_on(nodes.clone());
+        Self { store, nodes, timeout: connection.timeout, local, logs, dialled: false }
     }
 
     pub(crate) fn configuration(&self) -> &Configuration {

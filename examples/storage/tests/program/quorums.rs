@@ -1,0 +1,40 @@
+//! Clients choose how many members they wait for.
+
+use gorums::Quorum;
+use gorums::testing::Traffic;
+use storage::Options;
+
+use crate::common::run;
+use crate::world::World;
+
+#[tokio::test(start_paused = true)]
+async fn one_node_serves_what_all_have_stored() {
+    let mut world = World::start(3, Options::default()).await;
+    world.client(1).write_quorum(Quorum::All).put("k", "v").await.unwrap();
+    world.kill(1).await;
+    world.kill(2).await;
+    let store = world.client(2).read_quorum(Quorum::First);
+    assert_eq!(store.get("k").await.unwrap().unwrap(), "v");
+    assert_eq!(store.scan("", "").await.unwrap().entries, [("k".into(), "v".into())]);
+    assert!(world.client(3).get("k").await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn changes_wait_for_the_write_quorum() {
+    let world = World::start(3, Options::default()).await;
+    let store = world.client(1).write_quorum(Quorum::All);
+    store.put("k", "old").await.unwrap();
+    world.isolate(3, Traffic::Hold);
+    assert!(store.put("k", "new").await.unwrap_err().is_ambiguous());
+    assert!(store.delete("k").await.unwrap_err().is_ambiguous());
+    assert!(store.delete("k").await.is_err(), "node 3 still has the old value");
+    assert_eq!(store.get("k").await.unwrap(), None);
+}
+
+#[test]
+fn quorums_are_options() {
+    let chosen = run(&["--read-quorum", "1", "--write-quorum", "all", "-e", "put k v; get k"]);
+    assert_eq!((chosen.out.as_str(), chosen.code), ("OK\nv\n", Some(0)));
+    assert_eq!(run(&["--read-quorum", "5", "-e", "get k"]).code, Some(1), "there are four nodes");
+    assert_eq!(run(&["--write-quorum", "0", "-e", "put k v"]).code, Some(2));
+}
