@@ -44,7 +44,7 @@ fn decoding(criterion: &mut Criterion) {
         let message = message(len).slice(PREFIX..);
         group.throughput(Throughput::Bytes(len as u64));
         group.bench_function(BenchmarkId::from_parameter(len), |bencher| {
-            bencher.iter(|| parse(black_box(message.clone())));
+            bencher.iter(|| parse(black_box(&message)));
         });
     }
     group.finish();

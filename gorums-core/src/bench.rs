@@ -28,8 +28,8 @@ pub fn encode(buf: &mut BytesMut, id: u64, method: &str, timeout: Option<Duratio
 /// # Errors
 ///
 /// The message is malformed.
-pub fn parse(message: Bytes) -> Result<usize, wire::DecodeError> {
-    Message::parse(message).map(|message| message.into_payload().len())
+pub fn parse(message: &Bytes) -> Result<usize, wire::DecodeError> {
+    Message::parse(message).map(|message| message.payload().len())
 }
 
 /// The queue to one node.

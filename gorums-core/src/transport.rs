@@ -246,7 +246,7 @@ pub(crate) fn open(streams: &mut Streams, opening: Opening<'_>) -> Result<Duplex
 const USER_AGENT: &str = concat!("gorums-rust/", env!("CARGO_PKG_VERSION"));
 
 /// What this end offers in either direction.
-pub(crate) const OFFERED_FEATURES: &str = "cancel,end,window";
+pub(crate) const OFFERED_FEATURES: &str = "cancel,end,short,window";
 
 /// Whether an HTTP status says that a request was turned away for its head, which is before its body is handed to anybody.
 /// Others may be a proxy's that has waited for the node in vain.

@@ -32,6 +32,9 @@ pub const FEATURE_CANCEL: &str = "cancel";
 /// The feature `end`: the replies of a streaming call end with a message that has the status OK.
 pub const FEATURE_END: &str = "end";
 
+/// The feature `short`: this end finds the call of a reply by its id alone, so replies need not repeat the method.
+pub const FEATURE_SHORT: &str = "short";
+
 /// The feature `window`: this end grants its peer a window of 4 MiB for the stream, so that the peer can keep a part of
 /// it free for replies. The default window of HTTP/2 would be too small for this.
 pub const FEATURE_WINDOW: &str = "window";

@@ -70,7 +70,7 @@ fn encode_reply(times: u64) {
 fn parse_request(times: u64) {
     let message = message().slice(PREFIX..);
     for _ in 0..times {
-        black_box(parse(message.clone())).expect("a message");
+        black_box(parse(black_box(&message))).expect("a message");
     }
 }
 

@@ -254,9 +254,16 @@ impl Store {
     }
 
     /// Returns the newest version in a quorum, whether the `holders` have it, and the outstanding replies.
-    async fn newest(&self, key: Bytes, version_only: bool, quorum: Quorum, holders: impl Holders) -> Result<(Newest<Held>, Stragglers), Error> {
+    async fn newest(
+        &self,
+        key: Bytes,
+        version_only: bool,
+        quorum: Quorum,
+        holders: impl Holders,
+    ) -> Result<(Newest<Held>, Stragglers), Error> {
         let call = self.members.call(|nodes| nodes.read(ReadRequest { key: key.clone(), version_only }));
-        let rule = |view: &View| newest_of(view.quorums(quorum), view.quorums(holders), |held: &Held| held.version);
+        let rule =
+            |view: &View| newest_of(view.quorums(quorum), view.quorums(holders), |held: &Held| held.version);
         call.decide_with_stragglers(rule).await.map_err(Error::Read)
     }
 
@@ -287,7 +294,12 @@ impl Store {
     }
 
     /// Writes entries until the `holders` have them. Then leaves hints for the nodes that have missed them.
-    async fn write(&self, entries: Vec<Entry>, generation: u64, holders: impl Holders) -> Result<(), QuorumError> {
+    async fn write(
+        &self,
+        entries: Vec<Entry>,
+        generation: u64,
+        holders: impl Holders,
+    ) -> Result<(), QuorumError> {
         let missed = entries.iter().map(|entry| Entry { value: None, ..entry.clone() }).collect();
         let request = WriteRequest { entries, generation };
         let call = self.members.call(|nodes| nodes.write(request.clone()));

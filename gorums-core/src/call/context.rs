@@ -12,6 +12,7 @@ use crate::link::node::Targets;
 const CONTEXT: [&str; 2] = ["traceparent", "tracestate"];
 
 /// Adds the context of a call to its metadata.
+#[inline]
 pub(crate) fn inject(
     targets: &Targets,
     observed: Option<&Observed>,

@@ -43,6 +43,7 @@ pub(crate) struct Description<Req: 'static, Resp: 'static> {
 }
 
 impl<Req, Resp> Description<Req, Resp> {
+    #[inline]
     pub(crate) fn new(targets: Targets, method: &'static Method<Req, Resp>, request: Req) -> Self {
         let mut options = targets.call_options().cloned().unwrap_or_default();
         if matches!(&targets, Targets::One(node) if node.order_key().is_some()) {
@@ -70,13 +71,13 @@ impl<Req, Resp> Description<Req, Resp> {
 
     /// Starts a call with one reply from each node, and reports each of them.
     #[inline]
-    pub(crate) fn start_each(self) -> Call<Resp> {
+    pub(crate) fn start_each(&mut self) -> Call<Resp> {
         self.start_deciding(None, false)
     }
 
     /// Starts a call with one reply from each node. `quorum` is set if the rule only counts successes, and `once` if
     /// the caller wants to be woken only for the decision. With both, no reply is reported before the call is decided.
-    pub(crate) fn start_deciding(mut self, quorum: Option<Quorum>, once: bool) -> Call<Resp> {
+    pub(crate) fn start_deciding(&mut self, quorum: Option<Quorum>, once: bool) -> Call<Resp> {
         let own = self.prepare();
         if let Some(stage) = self.stage.take() {
             let requests = self.requests(&own);
@@ -125,7 +126,7 @@ impl<Req, Resp> Description<Req, Resp> {
     }
 
     /// Starts the call, once it was [prepared](Self::prepare).
-    pub(super) fn start(mut self, mode: Mode, own: &[Own<Req>]) -> Call<Resp> {
+    pub(super) fn start(&mut self, mode: Mode, own: &[Own<Req>]) -> Call<Resp> {
         let now = Instant::now();
         let left_behind = match &mode {
             Mode::Counted(tally) => self.left_behind(tally.needed(), own, now),
@@ -160,6 +161,7 @@ impl<Req, Resp> Description<Req, Resp> {
     }
 
     /// Registers the call, which gets the targets, after `prepare` has changed its entry. Nothing is sent yet.
+    #[inline]
     pub(crate) fn register(
         &mut self,
         mode: Mode,
@@ -254,34 +256,28 @@ impl<Req, Resp> Description<Req, Resp> {
         mut refused: impl FnMut(&Node, Fault),
     ) -> Places {
         let (template, timing) = (self.template(), Timing::new(deadline, now));
+        let outgoing = |body| template.outgoing(id, body, awaits, timing);
         let mut shared = None;
         let mut offer_to = |index: usize, target: &Node| {
-            if left_behind.contains(&index) {
-                return Ok(0);
+            let own = own.get(index).filter(|own| !own.is_shared());
+            if own.is_some() || target.channel().is_local() {
+                return offer(target, &mut outgoing(self.separate(id, timing, target, own)?), now);
             }
-            let own = own.get(index);
-            if own.is_some_and(|own| own.skipped) {
-                return Err(Fault::unsent(NodeErrorKind::Skipped, None));
-            }
-            let mut separate = None;
-            let outgoing = |body| template.outgoing(id, body, awaits, timing);
-            let request = match own.filter(|own| !own.is_shared()) {
-                own if target.channel().is_local() => separate.insert(outgoing(self.local(id, timing, own)?)),
-                Some(own) => separate.insert(outgoing(self.encode(id, timing, Some(own))?)),
-                None => match &mut shared {
-                    Some(shared) => shared,
-                    None => shared.insert(outgoing(self.encode(id, timing, None)?)),
-                },
+            let request = match &mut shared {
+                Some(shared) => shared,
+                None => shared.insert(outgoing(self.encode(id, timing, None)?)),
             };
-            offer(target, request, now).map(|()| request.place)
+            offer(target, request, now)
         };
-        let places = targets.iter().enumerate().map(|(index, target)| {
-            offer_to(index, target).unwrap_or_else(|fault| {
-                refused(target, fault);
-                0
-            })
-        });
-        let places = places.collect();
+        let mut places = Places::from_elem(0, targets.len());
+        for (index, (target, place)) in targets.iter().zip(&mut places).enumerate() {
+            if left_behind.is_empty() || !left_behind.contains(&index) {
+                match offer_to(index, target) {
+                    Ok(given) => *place = given,
+                    Err(fault) => refused(target, fault),
+                }
+            }
+        }
         if let Some(shared) = shared {
             shared.body.recycle();
         }
@@ -301,6 +297,21 @@ impl<Req, Resp> Description<Req, Resp> {
             idempotent: self.method.is_idempotent(),
             overflow,
             wait_for_ready: options.wait_for_ready.unwrap_or_default(),
+        }
+    }
+
+    /// The message for a node that does not get the same bytes as the others.
+    fn separate(
+        &self,
+        id: MessageId,
+        timing: Timing,
+        node: &Node,
+        own: Option<&Own<Req>>,
+    ) -> Result<Body, Fault> {
+        match own {
+            Some(own) if own.skipped => Err(Fault::unsent(NodeErrorKind::Skipped, None)),
+            _ if node.channel().is_local() => self.local(id, timing, own),
+            _ => self.encode(id, timing, own),
         }
     }
 

@@ -98,6 +98,7 @@ pub(super) type LeftBehind = SmallVec<[usize; 2]>;
 pub(super) type Places = SmallVec<[u64; 4]>;
 
 impl<Resp> Call<Resp> {
+    #[inline]
     pub(super) fn pool(&self) -> Option<&Arc<Pool>> {
         self.targets.iter().next().map(|node| node.channel().pool())
     }
@@ -130,7 +131,7 @@ impl<Resp> Call<Resp> {
     }
 
     /// The next reply, if one has arrived.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn look(&mut self, waker: &Waker) -> Look {
         if self.schedule.is_some() { self.look_on_schedule(waker) } else { self.look_for_replies(waker) }
     }
@@ -159,7 +160,7 @@ impl<Resp> Call<Resp> {
         look
     }
 
-    #[inline]
+    #[inline(always)]
     fn look_for_replies(&mut self, waker: &Waker) -> Look {
         let (Some(id), Some(pool)) = (self.id, self.pool()) else { return Look::Done };
         match pool.pending().look(id, waker) {
@@ -246,7 +247,7 @@ impl<Resp> Call<Resp> {
 
     /// Decodes a reply and passes it through the interceptors; `None` if one of them has left it out and more
     /// may come.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn receive(&mut self, reply: RawReply) -> Option<Result<Resp, NodeError>> {
         let target = reply.target;
         let reply = self.decode(reply);
@@ -257,7 +258,7 @@ impl<Resp> Call<Resp> {
     }
 
     /// Passes a reply or error through the interceptors, and counts what comes out.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn pass(
         &mut self,
         target: usize,
@@ -308,6 +309,7 @@ impl<Resp> Call<Resp> {
         }
     }
 
+    #[inline]
     pub(crate) fn node(&self, target: usize) -> crate::id::NodeId {
         self.targets.get(target).id()
     }
@@ -433,6 +435,7 @@ impl<Resp> Call<Resp> {
     }
 
     /// Records how the call has ended, for its span and metrics.
+    #[inline]
     pub(crate) fn record_outcome(&mut self, outcome: CallOutcome) {
         if let Some(mut observed) = self.observed.take() {
             observed.ended(outcome);
@@ -497,6 +500,8 @@ impl<Resp> Drop for Call<Resp> {
             let gives_up = self.is_open();
             self.record_outcome(if gives_up { CallOutcome::Dropped } else { CallOutcome::Ended });
         }
-        self.end();
+        if self.id.is_some() {
+            self.end();
+        }
     }
 }

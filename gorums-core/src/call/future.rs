@@ -6,7 +6,6 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use smallvec::SmallVec;
 use tokio::time::{Sleep, sleep};
 
 use crate::call::description::Description;
@@ -14,7 +13,6 @@ use crate::call::flight::Call;
 use crate::call::lazy::Lazy;
 use crate::call::replies::Replies;
 use crate::error::{NodeError, QuorumError};
-use crate::id::NodeId;
 use crate::quorum::newest::Versioned;
 use crate::quorum::{FirstReply, NewestReply, QuorumRule, Verdict};
 
@@ -130,15 +128,13 @@ impl<Req, Resp, R: QuorumRule<Resp>> QuorumFuture<Req, Resp, R> {
         reached: fn(&mut Call<Resp>, &mut Context<'_>) -> Poll<()>,
     ) -> Poll<Result<R::Output, QuorumError>> {
         let Some(rule) = &mut self.rule else { return Poll::Pending };
-        let start = |description: Description<Req, Resp>| {
+        let start = |description: &mut Description<Req, Resp>| {
             // During a grace period, every reply has to be reported.
             Replies::new(description.start_deciding(rule.counts(), self.grace.is_zero()))
         };
-        let Some(replies) = self.call.started(start) else { return Poll::Pending };
+        let replies = self.call.started(start);
         if self.verdict.is_none() {
-            let call = replies.call();
-            let nodes: SmallVec<[NodeId; 8]> = (0..call.size()).map(|target| call.node(target)).collect();
-            self.verdict = Some(rule.begin(&nodes));
+            self.verdict = Some(replies.call().targets.with_ids(|nodes| rule.begin(nodes)));
         }
         loop {
             let is_over = match self.verdict {

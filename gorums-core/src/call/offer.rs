@@ -9,12 +9,12 @@ use crate::link::channel::queue::Outgoing;
 use crate::link::node::Node;
 use crate::wire;
 
-/// Offers a request to one node.
-pub(super) fn offer(node: &Node, request: &mut Outgoing, now: Instant) -> Result<(), Fault> {
+/// Offers a request to one node. Returns its place in the queue.
+pub(super) fn offer(node: &Node, request: &mut Outgoing, now: Instant) -> Result<u64, Fault> {
     let limit = node.channel().pool().options().transport.max_message_size;
     match too_long(request.len() - wire::PREFIX, limit) {
         Some(fault) => Err(fault),
-        None => node.channel().offer(request, now),
+        None => node.channel().offer(request, now).map(|()| request.place),
     }
 }
 

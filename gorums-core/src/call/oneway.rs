@@ -62,7 +62,7 @@ impl<Req> Description<Req, ()> {
         };
         let (needed, tally) = (quorum.needed(self.size()), Tally::new(quorum, self.size()));
         let mut replies = Replies::new(self.start(Mode::Handover(tally), &own));
-        drop(own);
+        drop((self, own));
         let (mut taken, mut errors) = (0, Vec::new());
         while taken < needed {
             match poll_fn(|cx| replies.poll_received(cx)).await {

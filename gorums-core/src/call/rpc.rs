@@ -82,11 +82,8 @@ impl<Req, Resp> Rpc<Req, Resp> {
     /// node.
     pub fn send(self) -> RpcFuture<Resp> {
         match self.call {
-            Lazy::Described(description) => RpcFuture::new(description.ahead()),
+            Lazy::Described(description) => RpcFuture::new(&mut description.ahead()),
             Lazy::Started(call) => call,
-            Lazy::Starting => {
-                unreachable!("a call that was polled is sent, unless an interceptor has panicked")
-            }
         }
     }
 
@@ -119,10 +116,7 @@ impl<Req, Resp> Future for Rpc<Req, Resp> {
     type Output = Result<Resp, NodeError>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        match self.call.started(RpcFuture::new) {
-            Some(call) => Pin::new(call).poll(cx),
-            None => Poll::Pending,
-        }
+        Pin::new(self.call.started(RpcFuture::new)).poll(cx)
     }
 }
 
@@ -146,7 +140,7 @@ pub struct RpcFuture<Resp> {
 }
 
 impl<Resp> RpcFuture<Resp> {
-    fn new<Req>(description: Description<Req, Resp>) -> Self {
+    fn new<Req>(description: &mut Description<Req, Resp>) -> Self {
         Self { replies: Replies::new(description.start_each()), failed: None }
     }
 }

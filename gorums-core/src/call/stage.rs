@@ -156,7 +156,7 @@ pub(super) struct Stages {
 impl<Req, Resp> Description<Req, Resp> {
     /// Starts a call that asks only its first stage: as many nodes as `quorum` needs, if a quorum decides.
     pub(super) fn start_staged(
-        mut self,
+        &mut self,
         stage: Stage,
         quorum: Option<Quorum>,
         requests: Requests,

@@ -33,7 +33,7 @@ impl Template {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn outline<'a>(
         &self,
         id: MessageId,
@@ -44,6 +44,7 @@ impl Template {
     }
 
     /// A request to another process. `message` writes its content, which is `len` long.
+    #[inline]
     pub(crate) fn encode(
         &self,
         id: MessageId,
@@ -87,6 +88,7 @@ impl Timing {
         Self { deadline, now }
     }
 
+    #[inline]
     fn timeout(self) -> Option<Duration> {
         self.deadline.map(|deadline| deadline.saturating_duration_since(self.now))
     }

@@ -39,14 +39,22 @@ impl<T: Send + Sync + 'static> Value for Typed<T> {
 
 impl Payload {
     /// The message of this type. Two types may be encoded in the same way, as those of a service that was generated twice.
+    #[inline]
     pub(crate) fn open<T: 'static>(
         self,
         decode: impl FnOnce(Bytes) -> Result<T, MessageError>,
     ) -> Result<T, MessageError> {
-        let value = match self {
-            Self::Encoded(payload) => return decode(payload),
-            Self::Value(value) => value,
-        };
+        match self {
+            Self::Encoded(payload) => decode(payload),
+            Self::Value(value) => Self::open_value(value, decode),
+        }
+    }
+
+    #[inline(never)]
+    fn open_value<T: 'static>(
+        value: Box<dyn Value>,
+        decode: impl FnOnce(Bytes) -> Result<T, MessageError>,
+    ) -> Result<T, MessageError> {
         if !(&*value as &dyn Any).is::<Typed<T>>() {
             return decode(value.encode()?);
         }

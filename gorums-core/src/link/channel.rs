@@ -347,7 +347,7 @@ impl Channel {
     }
 
     /// Offers a request to the queue, without waiting.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn offer(self: &Arc<Self>, request: &mut Outgoing, now: Instant) -> Result<(), Fault> {
         match self.with_queue(|queue| queue.push(request, now)) {
             Push::Queued(waker) => wake(waker),
@@ -366,7 +366,7 @@ impl Channel {
 
     /// Marks a request that was taken out of the queue as sent on the connection with number `epoch`. Returns whether a
     /// caller waits for it, or `None` if it must not be sent: it comes too late, or was withdrawn at the last moment.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn mark_sent(&self, request: &Outgoing, epoch: u32) -> Option<bool> {
         if request.holder == Holder::Nobody {
             return None;
@@ -413,7 +413,7 @@ impl Channel {
     }
 
     /// Delivers a reply or failure from the node. False if nobody waits for it.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn deliver(&self, id: MessageId, incoming: Incoming, now: Instant) -> bool {
         let has_expired = matches!(&incoming, Incoming::Failure(fault) if fault.has_expired());
         let delivered = self.pool.pending().deliver(id, self.ordinal, incoming, now);
@@ -544,7 +544,10 @@ impl Channel {
     pub(crate) fn with_queue<T>(&self, access: impl FnOnce(&mut Queue) -> T) -> T {
         let mut queue = self.queue.lock();
         let result = access(&mut queue);
-        self.reply_bytes.store(queue.reply_bytes(), Relaxed);
+        // A needless write would take the cache line away from all other callers.
+        if self.reply_bytes() != queue.reply_bytes() {
+            self.reply_bytes.store(queue.reply_bytes(), Relaxed);
+        }
         result
     }
 
@@ -599,6 +602,7 @@ fn secret() -> u128 {
     u128::from(state.hash_one(0)) << 64 | u128::from(state.hash_one(1))
 }
 
+#[inline]
 fn wake(waker: Option<Waker>) {
     if let Some(waker) = waker {
         waker.wake();

@@ -65,6 +65,7 @@ pub(crate) async fn scope<F: Future>(request: Arc<impl Handled + 'static>, handl
 }
 
 /// Handles a request while `run` runs.
+#[inline(always)]
 pub(crate) fn within<T>(request: &Arc<impl Handled + 'static>, run: impl FnOnce() -> T) -> T {
     let mut before: Option<Arc<dyn Handled>> = Some(request.clone());
     let _back = Lent::new(&mut before);
@@ -87,6 +88,7 @@ impl Drop for Lent<'_> {
     }
 }
 
+#[inline]
 fn current<T>(ask: impl FnOnce(&Arc<dyn Handled>) -> Option<T>) -> Option<T> {
     CURRENT.try_with(|current| current.borrow().as_ref().and_then(ask)).ok().flatten()
 }
@@ -102,6 +104,7 @@ pub(crate) struct Inherited {
 
 /// What a call inherits from the current handler, if there is one. The call ends with the caller of the handler only if
 /// both the call and that caller wait for replies.
+#[inline]
 pub(crate) fn inherit(for_replies: bool) -> Option<Inherited> {
     current(|current| {
         let ends_with_caller = for_replies && !current.is_one_way();
@@ -131,6 +134,7 @@ impl Drop for WaitsForOthers {
 }
 
 /// Shows the metadata of the request of the current handler, if there is any.
+#[inline]
 pub(crate) fn with_metadata(show: impl FnOnce(&MetadataMap)) {
     if let Some(metadata) = current(|current| current.metadata()) {
         show(&metadata);
@@ -139,6 +143,7 @@ pub(crate) fn with_metadata(show: impl FnOnce(&MetadataMap)) {
 
 /// The channel of the own node, and the error for the call, if the current handler was called over this channel and
 /// still holds its turn.
+#[inline]
 pub(crate) fn own_turn_held() -> Option<(Arc<Channel>, Status)> {
     current(|current| {
         let held = current.channel().is_local() && current.holds_turn();

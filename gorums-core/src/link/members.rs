@@ -4,15 +4,20 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+use crate::id::NodeId;
 use crate::link::node::Node;
 use crate::link::options::CallOptions;
 use crate::link::pool::Pool;
 use crate::sync::Mutex;
 
 /// The nodes of a configuration, and how to find them.
+///
+/// Aligned, so that the reference count, which each call changes, has a cache line of its own.
+#[repr(align(128))]
 pub(crate) struct Members {
     pool: Arc<Pool>,
     nodes: Vec<Node>,
+    ids: Vec<NodeId>,
     /// Ordinals and the indices of their nodes, sorted by ordinal.
     by_ordinal: Vec<(u32, usize)>,
     /// What holds for calls that do not say otherwise.
@@ -26,7 +31,8 @@ impl Members {
         let mut by_ordinal: Vec<_> =
             nodes.iter().enumerate().map(|(index, node)| (node.channel().ordinal(), index)).collect();
         by_ordinal.sort_unstable();
-        Self { pool, nodes, by_ordinal, call_options, ordered: Mutex::default() }
+        let ids = nodes.iter().map(Node::id).collect();
+        Self { pool, nodes, ids, by_ordinal, call_options, ordered: Mutex::default() }
     }
 
     pub(crate) fn pool(&self) -> &Arc<Pool> {
@@ -35,6 +41,10 @@ impl Members {
 
     pub(crate) fn nodes(&self) -> &[Node] {
         &self.nodes
+    }
+
+    pub(crate) fn ids(&self) -> &[NodeId] {
+        &self.ids
     }
 
     pub(crate) fn call_options(&self) -> Option<&Arc<CallOptions>> {
@@ -49,6 +59,7 @@ impl Members {
         ordered.entry(key).or_insert_with(members).clone()
     }
 
+    #[inline]
     pub(crate) fn position(&self, ordinal: u32) -> Option<usize> {
         let found = self.by_ordinal.binary_search_by_key(&ordinal, |&(ordinal, _)| ordinal).ok()?;
         Some(self.by_ordinal[found].1)

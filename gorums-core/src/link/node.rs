@@ -274,11 +274,22 @@ pub(crate) enum Targets {
 }
 
 impl Targets {
+    #[inline]
     pub(crate) fn nodes(&self) -> &[Node] {
         match self {
             Self::Nobody => &[],
             Self::One(node) => std::slice::from_ref(node),
             Self::Many(members) => members.nodes(),
+        }
+    }
+
+    /// Shows the ids of the nodes.
+    #[inline]
+    pub(crate) fn with_ids<T>(&self, show: impl FnOnce(&[NodeId]) -> T) -> T {
+        match self {
+            Self::Nobody => show(&[]),
+            Self::One(node) => show(&[node.id()]),
+            Self::Many(members) => show(members.ids()),
         }
     }
 
@@ -292,6 +303,7 @@ impl Targets {
     }
 
     /// The options of the configuration, for calls on these nodes that do not set their own.
+    #[inline]
     pub(crate) fn call_options(&self) -> Option<&CallOptions> {
         match self {
             Self::Nobody => None,
@@ -300,19 +312,23 @@ impl Targets {
         }
     }
 
+    #[inline]
     pub(crate) fn len(&self) -> usize {
         self.nodes().len()
     }
 
+    #[inline]
     pub(crate) fn iter(&self) -> std::slice::Iter<'_, Node> {
         self.nodes().iter()
     }
 
+    #[inline]
     pub(crate) fn get(&self, index: usize) -> &Node {
         &self.nodes()[index]
     }
 
     /// The index of the node whose channel has this ordinal.
+    #[inline]
     pub(crate) fn position(&self, ordinal: u32) -> Option<usize> {
         match self {
             Self::Nobody => None,

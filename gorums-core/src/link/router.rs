@@ -40,16 +40,18 @@ impl MessageRouter {
         Self { own: channel.pool().pending().initiator(), channel, dispatcher, dropped: None }
     }
 
-    /// Routes one message. An error means that the peer does not speak the protocol.
-    #[inline]
+    /// Routes one message, which is a part of `data`. An error means that the peer does not speak the protocol.
+    #[inline(always)]
     pub(crate) fn route(
         &mut self,
-        message: Bytes,
+        data: &Bytes,
+        message: &[u8],
         now: Instant,
         cx: &mut Context<'_>,
     ) -> Result<(), DecodeError> {
-        let size = wire::PREFIX + message.len();
-        let message = Message::parse(message)?;
+        let mut message = Message::unread(data, message);
+        message.read()?;
+        let size = message.size();
         let id = MessageId::from_wire(message.id());
         let limit = self.channel.pool().options().transport.max_metadata_size;
         let is_too_large = message.metadata_size() > limit;
@@ -57,7 +59,7 @@ impl MessageRouter {
             if is_too_large {
                 return Err(DecodeError::Metadata { limit });
             }
-            self.reply(id, message, now);
+            self.reply(id, &message, now);
             self.note_unused_bytes(size);
         } else if is_too_large {
             let reason = format!("the metadata of the request is larger than the limit of {limit} bytes");
@@ -67,13 +69,14 @@ impl MessageRouter {
                 dispatcher.cancel(id);
             }
             self.note_unused_bytes(size);
+        } else if let (Some(dispatcher), None) = (&mut self.dispatcher, self.dropped) {
+            dispatcher.receive(&message, now, cx);
         } else {
-            self.request(Request { id, content: Content::Received(message), size, received: now }, cx);
+            self.request(Request::of(&message, now), cx);
         }
         Ok(())
     }
 
-    #[inline]
     fn request(&mut self, request: Request, cx: &mut Context<'_>) {
         if let Some(dropped) = &mut self.dropped {
             *dropped += request.size;
@@ -91,7 +94,7 @@ impl MessageRouter {
     /// Refuses a request that takes `size` bytes of the window until then.
     #[cold]
     fn refuse(&mut self, id: MessageId, reason: String, size: usize, now: Instant, cx: &mut Context<'_>) {
-        let content = Content::Refused(RpcStatus::from_status(&Status::out_of_range(reason)));
+        let content = Content::Refused(Box::new(RpcStatus::from_status(&Status::out_of_range(reason))));
         self.request(Request { id, content, size, received: now }, cx);
     }
 
@@ -127,10 +130,10 @@ impl MessageRouter {
     }
 
     #[inline]
-    fn reply(&self, id: MessageId, message: Message, now: Instant) {
+    fn reply(&self, id: MessageId, message: &Message<'_>, now: Instant) {
         let incoming = match message.status() {
             Some(status) => Incoming::of(status),
-            None => Incoming::Reply(Payload::Encoded(message.into_payload())),
+            None => Incoming::Reply(Payload::Encoded(message.payload())),
         };
         self.channel.deliver(id, incoming, now);
     }
@@ -140,10 +143,8 @@ impl MessageRouter {
         if announces(headers, wire::FEATURE_CANCEL) {
             self.channel.set_supports_cancel();
         }
-        if let Some(dispatcher) = &self.dispatcher
-            && announces(headers, wire::FEATURE_END)
-        {
-            dispatcher.set_supports_end();
+        if let Some(dispatcher) = &self.dispatcher {
+            dispatcher.announced(headers);
         }
     }
 

@@ -4,8 +4,9 @@
 use std::sync::Arc;
 use std::task::Context;
 
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use http::HeaderValue;
+use http::{HeaderMap, HeaderValue};
 use tokio::time::Instant;
 
 use crate::id::MessageId;
@@ -27,14 +28,23 @@ pub(crate) struct Request {
     pub(crate) received: Instant,
 }
 
+impl Request {
+    /// Keeps a request that cannot start at once.
+    pub(crate) fn of(message: &Message<'_>, received: Instant) -> Self {
+        let content = Content::Received(message.to_bytes());
+        Self { id: MessageId::from_wire(message.id()), content, size: message.size(), received }
+    }
+}
+
 /// The message of a request.
 pub(crate) enum Content {
-    Received(Message),
+    /// A valid [`Message`].
+    Received(Bytes),
     /// From a caller in this process.
     Local(Box<LocalRequest>),
     /// One that this end does not take. It is refused in its turn: so a client that does not read the answers is soon no
     /// longer read from.
-    Refused(RpcStatus),
+    Refused(Box<RpcStatus>),
     /// Cancelled before its turn.
     Cancelled,
 }
@@ -42,7 +52,7 @@ pub(crate) enum Content {
 impl Content {
     pub(crate) fn method(&self) -> &str {
         match self {
-            Self::Received(message) => message.method(),
+            Self::Received(message) => Message::parse(message).map_or("", |message| message.method()),
             Self::Local(request) => request.method,
             Self::Refused(_) | Self::Cancelled => "",
         }
@@ -51,17 +61,8 @@ impl Content {
     /// What the caller is told if there is no handler for it.
     pub(crate) fn refusal(&self) -> RpcStatus {
         match self {
-            Self::Refused(status) => status.clone(),
+            Self::Refused(status) => RpcStatus::clone(status),
             content => wire::no_handler(content.method()),
-        }
-    }
-
-    /// Whether the method has this name.
-    pub(crate) fn is_of(&self, method: &str) -> bool {
-        match self {
-            Self::Received(message) => message.method_bytes() == method.as_bytes(),
-            Self::Local(request) => request.method == method,
-            Self::Refused(_) | Self::Cancelled => false,
         }
     }
 }
@@ -74,6 +75,9 @@ pub(crate) trait Dispatch: Send {
 
     /// Takes a request, and starts it if it is its turn. A handler that finishes at once does so here.
     fn push(&mut self, request: Request, cx: &mut Context<'_>);
+
+    /// The same, for a request that is still a part of the received data.
+    fn receive(&mut self, message: &Message<'_>, now: Instant, cx: &mut Context<'_>);
 
     /// The caller has given a request up.
     fn cancel(&mut self, id: MessageId);
@@ -94,8 +98,8 @@ pub(crate) trait Dispatch: Send {
     /// No request waits or runs.
     fn is_idle(&self) -> bool;
 
-    /// The caller wants to know of the ends of streaming calls.
-    fn set_supports_end(&self);
+    /// The caller has told which extensions of the wire format it understands.
+    fn announced(&self, headers: &HeaderMap);
 
     /// The stream has ended.
     fn close(&self);

@@ -85,6 +85,7 @@ impl Counters {
     }
 
     /// If two replies are counted at once, one of them may be lost, which does no harm to an average.
+    #[inline]
     pub(crate) fn replied_after(&self, latency: Duration) {
         #[cfg(feature = "metrics")]
         if let Some(histogram) = self.histogram.get() {
@@ -93,6 +94,7 @@ impl Counters {
         self.average(latency);
     }
 
+    #[inline]
     fn average(&self, latency: Duration) {
         let sample = u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX).max(1);
         let average = match self.latency.load(Relaxed) {

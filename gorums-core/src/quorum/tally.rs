@@ -24,6 +24,7 @@ pub enum Quorum {
 
 impl Quorum {
     /// How many replies this needs from a configuration of `size` nodes.
+    #[inline]
     pub fn needed(self, size: usize) -> usize {
         match self {
             Self::First => 1,
@@ -52,6 +53,7 @@ pub(crate) struct Tally {
 }
 
 impl Tally {
+    #[inline]
     pub(crate) fn new(quorum: Quorum, size: usize) -> Self {
         Self { needed: quorum.needed(size), size, successes: 0, failures: 0 }
     }
@@ -62,6 +64,7 @@ impl Tally {
     }
 
     /// Counts a node that succeeded or failed.
+    #[inline]
     pub(crate) fn count(&mut self, succeeded: bool) {
         if succeeded {
             self.successes += 1;
@@ -76,6 +79,7 @@ impl Tally {
         self.failures += 1;
     }
 
+    #[inline]
     pub(crate) fn outcome(&self) -> Outcome {
         if self.successes >= self.needed {
             Outcome::Reached

@@ -66,6 +66,7 @@ impl Active {
     }
 
     /// Lets the next request of the same sender start.
+    #[inline]
     pub(crate) fn release(&self) {
         self.session.pass(self.facts.turn);
     }
@@ -148,7 +149,7 @@ pub(crate) struct RequestSlot(Option<Arc<Active>>);
 
 impl RequestSlot {
     /// To be followed by [`end`](Self::end).
-    #[inline]
+    #[inline(always)]
     pub(crate) fn start(&mut self, session: &Arc<Session>, facts: Facts) -> Arc<Active> {
         if let Some(mut last) = self.0.take()
             && let Some(active) = Arc::get_mut(&mut last)
@@ -166,7 +167,7 @@ impl RequestSlot {
     }
 
     /// The request has ended, or goes on elsewhere.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn end(&mut self, mut request: Arc<Active>) {
         if let Some(active) = Arc::get_mut(&mut request) {
             active.forget_cancellation();

@@ -90,6 +90,7 @@ impl ServerContext {
     /// If a handler calls its own caller, and the caller has to send another request before it can answer, the
     /// handler has to release first. Otherwise, the call fails at its deadline, with an error that mentions
     /// this method. If a handler calls its own node within the process, it gets this error at once.
+    #[inline]
     pub fn release(&self) {
         self.request.release();
     }
@@ -233,6 +234,7 @@ impl ServerContext {
 }
 
 impl Drop for ServerContext {
+    #[inline]
     fn drop(&mut self) {
         if !self.turn_is_held {
             self.release();

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures_util::future::BoxFuture;
+use http::HeaderMap;
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::Status;
@@ -24,6 +25,7 @@ use crate::server::replier::Replier;
 use crate::server::services::Services;
 use crate::server::session::Session;
 use crate::server::waiting::Waiting;
+use crate::wire::{self, Message};
 
 pub(crate) struct Dispatcher {
     services: Services,
@@ -80,30 +82,47 @@ impl Dispatcher {
             && (self.session.is_closed() || self.session.reply_bytes() < MAX_REPLY_BYTES)
     }
 
-    fn start_one(&mut self, request: Request, now: Instant, cx: &mut Context<'_>) {
+    /// Whether a request that arrives now need not wait.
+    #[inline]
+    fn is_free(&self) -> bool {
+        self.waiting.is_empty() && self.after.is_empty() && self.has_turn()
+    }
+
+    fn start_request(&mut self, request: Request, now: Instant, cx: &mut Context<'_>) {
         let Request { id, content, received, .. } = request;
-        let methods = self.methods.get_or_insert_with(|| self.services.methods());
-        // Most requests are of the same method as the one before.
-        let again = self.last.filter(|&last| content.is_of(methods.handler(last).name()));
-        let Some(found) = again.or_else(|| methods.find(content.method())) else {
-            self.session.reply_status(id, content.method(), &content.refusal());
-            return;
-        };
-        let handler = methods.handler(found);
-        let (payload, deadline, metadata) = match content {
+        match content {
             Content::Received(message) => {
-                let deadline = message.timeout().and_then(|timeout| received.checked_add(timeout));
-                let metadata = message.with_metadata().map_or(Metadata::None, Metadata::Encoded);
-                (Payload::Encoded(message.into_payload()), deadline, metadata)
+                if let Ok(message) = Message::parse(&message) {
+                    self.start_handler(Opened::of(&message, received), now, cx);
+                }
             }
             Content::Local(request) => {
-                let LocalRequest { payload, deadline, metadata, .. } = *request;
-                (payload, deadline, metadata.map_or(Metadata::None, Metadata::Local))
+                let LocalRequest { method, payload, deadline, metadata, .. } = *request;
+                let metadata = metadata.map_or(Metadata::None, Metadata::Local);
+                self.start_handler(
+                    Opened { id, method: method.as_bytes(), payload, deadline, metadata },
+                    now,
+                    cx,
+                );
             }
-            Content::Refused(_) | Content::Cancelled => return,
+            Content::Refused(status) => self.session.reply_status(id, "", &status),
+            Content::Cancelled => {}
+        }
+    }
+
+    #[inline(always)]
+    fn start_handler(&mut self, request: Opened<'_>, now: Instant, cx: &mut Context<'_>) {
+        let Opened { id, method, payload, deadline, metadata } = request;
+        let methods = self.methods.get_or_insert_with(|| self.services.methods());
+        // Most requests are of the same method as the one before.
+        let again = self.last.filter(|&last| methods.handler(last).name().as_bytes() == method);
+        let name = || std::str::from_utf8(method).unwrap_or_default();
+        let Some(found) = again.or_else(|| methods.find(name())) else {
+            return self.session.reply_status(id, name(), &wire::no_handler(name()));
         };
+        let handler = methods.handler(found);
         let (turn, method, call_type) = (self.next, handler.name(), handler.call_type());
-        let last = self.last.map(|last| methods.handler(last).name());
+        let last = || self.last.map(|last| methods.handler(last).name());
         let refusal = refusal(&self.session, handler, last, deadline, now);
         let facts = Facts { id, turn, method, call_type, deadline, metadata };
         let request = self.slot.start(&self.session, facts);
@@ -129,13 +148,35 @@ impl Dispatcher {
     }
 }
 
+/// What a handler needs of its request, wherever that came from.
+struct Opened<'a> {
+    id: MessageId,
+    method: &'a [u8],
+    payload: Payload,
+    deadline: Option<Instant>,
+    metadata: Metadata,
+}
+
+impl<'a> Opened<'a> {
+    #[inline(always)]
+    fn of(message: &Message<'a>, received: Instant) -> Self {
+        Self {
+            id: MessageId::from_wire(message.id()),
+            method: message.method_bytes(),
+            deadline: message.timeout().and_then(|timeout| received.checked_add(timeout)),
+            metadata: message.with_metadata().map_or(Metadata::None, Metadata::Encoded),
+            payload: Payload::Encoded(message.payload()),
+        }
+    }
+}
+
 impl Dispatch for Dispatcher {
     fn close(&self) {
         self.session.close();
     }
 
-    fn set_supports_end(&self) {
-        self.session.set_supports_end();
+    fn announced(&self, headers: &HeaderMap) {
+        self.session.announced(headers);
     }
 
     fn begin(&self) {
@@ -143,11 +184,19 @@ impl Dispatch for Dispatcher {
     }
 
     fn push(&mut self, request: Request, cx: &mut Context<'_>) {
-        if self.waiting.is_empty() && self.after.is_empty() && self.has_turn() {
+        if self.is_free() {
             let now = request.received;
-            self.start_one(request, now, cx);
+            self.start_request(request, now, cx);
         } else {
             self.waiting.push(request);
+        }
+    }
+
+    fn receive(&mut self, message: &Message<'_>, now: Instant, cx: &mut Context<'_>) {
+        if self.is_free() {
+            self.start_handler(Opened::of(message, now), now, cx);
+        } else {
+            self.waiting.push(Request::of(message, now));
         }
     }
 
@@ -182,7 +231,7 @@ impl Dispatch for Dispatcher {
             while self.has_turn() {
                 let Some(request) = self.waiting.pop() else { break };
                 progress = true;
-                self.start_one(request, Instant::now(), cx);
+                self.start_request(request, Instant::now(), cx);
             }
         }
     }
@@ -211,16 +260,17 @@ impl Dispatch for Dispatcher {
 
 /// Why a request need not be started: its deadline has passed, or nobody is there to get the reply. A request that the
 /// caller will send again is started anyway. Otherwise, it would run after the one-way requests that follow it (G1).
+#[inline(always)]
 fn refusal(
     session: &Session,
     handler: &Handler,
-    last: Option<&str>,
+    last: impl FnOnce() -> Option<&'static str>,
     deadline: Option<Instant>,
     now: Instant,
 ) -> Option<Status> {
     if deadline.is_some_and(|deadline| now >= deadline) {
         let mut reason = "the deadline passed before the handler could start".to_owned();
-        if let Some(last) = last {
+        if let Some(last) = last() {
             let _ = write!(
                 reason,
                 ", because the handler of {last} was running: handlers that wait should call `ctx.release()`"

@@ -133,7 +133,7 @@ impl Local {
     fn cancel(&mut self, messages: Bytes) {
         self.messages.add(messages);
         while let Ok(Some(message)) = self.messages.next_message() {
-            if let Ok(message) = Message::parse(message) {
+            if let Ok(message) = Message::parse(&message) {
                 self.dispatcher.cancel(MessageId::from_wire(message.id()));
             }
         }

@@ -56,6 +56,7 @@ impl Replier {
     }
 
     /// Sends a reply. False if the caller waits for no more of them: it has gone, or has got an error instead.
+    #[inline]
     pub(crate) fn reply<Resp>(&self, codec: &'static Codec<Resp>, response: Resp) -> bool {
         if let Some(outcome) = &self.outcome {
             let encoded = codec.encoded(&response).map_err(|error| self.unencodable(&error));
@@ -103,6 +104,7 @@ impl Replier {
         }
     }
 
+    #[inline]
     fn send(&self, len: usize, encode: impl FnOnce(&mut BytesMut)) -> bool {
         self.fits(len) && self.session().reply(self.id(), self.method(), len, encode)
     }
@@ -113,14 +115,19 @@ impl Replier {
         let limit = self.session().max_message_size();
         let fits = len + wire::overhead(self.method()) <= limit;
         if !fits {
-            let reason = format!(
-                "the handler has run, and its reply of {len} bytes is longer than the limit of {limit}: raise \
-                 `max_message_size` on both ends"
-            );
-            // The code must not say that the handler did nothing.
-            self.refuse(&Status::internal(reason));
+            self.refuse_long_reply(len, limit);
         }
         fits
+    }
+
+    #[cold]
+    fn refuse_long_reply(&self, len: usize, limit: usize) {
+        let reason = format!(
+            "the handler has run, and its reply of {len} bytes is longer than the limit of {limit}: raise \
+             `max_message_size` on both ends"
+        );
+        // The code must not say that the handler did nothing.
+        self.refuse(&Status::internal(reason));
     }
 
     pub(crate) fn end(&self) {

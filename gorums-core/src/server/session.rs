@@ -10,6 +10,7 @@ use std::sync::atomic::{
 use std::task::Waker;
 
 use bytes::BytesMut;
+use http::HeaderMap;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -23,7 +24,7 @@ use crate::link::router::entry::Incoming;
 use crate::server::registry::Registry;
 use crate::server::tasks::{Counted, Tasks};
 use crate::sync::Mutex;
-use crate::transport::PeerCertificates;
+use crate::transport::{PeerCertificates, announces};
 use crate::wire::{self, RpcStatus};
 
 /// Who is at the other end of a stream.
@@ -55,6 +56,8 @@ pub(crate) struct Session {
     waiting: AtomicUsize,
     /// A caller in another process wants to be told when a streaming call ends.
     supports_end: AtomicBool,
+    /// The caller needs no method names in replies.
+    supports_short: AtomicBool,
     closed: CancellationToken,
     /// The same as `closed`, but cheaper to read, because it is read for every request.
     is_closed: AtomicBool,
@@ -76,6 +79,7 @@ impl Session {
     ) -> Arc<Self> {
         Arc::new(Self {
             supports_end: AtomicBool::new(false),
+            supports_short: AtomicBool::new(false),
             peer,
             channel,
             tasks,
@@ -91,8 +95,9 @@ impl Session {
         })
     }
 
-    pub(crate) fn set_supports_end(&self) {
-        self.supports_end.store(true, Relaxed);
+    pub(crate) fn announced(&self, headers: &HeaderMap) {
+        self.supports_end.store(announces(headers, wire::FEATURE_END), Relaxed);
+        self.supports_short.store(announces(headers, wire::FEATURE_SHORT), Relaxed);
     }
 
     pub(crate) fn peer(&self) -> &Peer {
@@ -113,6 +118,7 @@ impl Session {
     }
 
     /// The longest message that either end accepts, as far as this end knows.
+    #[inline]
     pub(crate) fn max_message_size(&self) -> usize {
         self.channel().pool().options().transport.max_message_size
     }
@@ -153,6 +159,7 @@ impl Session {
     }
 
     /// Whether one more handler may run. Those that wait for calls of their own do not count, up to a limit.
+    #[inline]
     pub(crate) fn has_room_for_handler(&self) -> bool {
         let (running, limit) =
             (self.running(), self.channel().pool().options().transport.max_concurrent_requests);
@@ -229,6 +236,7 @@ impl Session {
         self.wake();
     }
 
+    #[inline]
     pub(crate) fn is_closed(&self) -> bool {
         self.is_closed.load(SeqCst)
     }
@@ -249,6 +257,7 @@ impl Session {
     }
 
     /// Sends a reply to a caller elsewhere. `encode` writes `len` bytes. False if the caller has gone.
+    #[inline]
     pub(crate) fn reply(
         &self,
         id: MessageId,
@@ -256,6 +265,7 @@ impl Session {
         len: usize,
         encode: impl FnOnce(&mut BytesMut),
     ) -> bool {
+        let method = if self.supports_short.load(Relaxed) { "" } else { method };
         let outline = wire::Outline::reply(id.to_wire(), method);
         self.channel().reply(|buf| wire::encode(buf, &outline, len, encode));
         !self.is_closed()

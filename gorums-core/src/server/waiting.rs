@@ -3,6 +3,8 @@
 use std::collections::{HashMap, VecDeque};
 use std::mem;
 
+use bytes::Bytes;
+
 use crate::id::MessageId;
 use crate::link::serving::{Content, Request};
 
@@ -112,7 +114,7 @@ impl Waiting {
     fn tidy_up(&mut self) {
         for request in self.requests.iter_mut().skip(self.owned) {
             if let Content::Received(message) = &mut request.content {
-                message.detach();
+                *message = Bytes::copy_from_slice(message);
             }
         }
         self.requests.retain(|request| !matches!(request.content, Content::Cancelled));
@@ -144,19 +146,17 @@ impl Waiting {
 mod tests {
     use proptest::prelude::*;
 
-    use bytes::Bytes;
     use tokio::time::Instant;
 
     use super::*;
     use crate::id::Initiator;
-    use crate::wire::Message;
 
     fn id(number: u64) -> MessageId {
         MessageId::new(Initiator::Client, number)
     }
 
     fn request(number: u64) -> Request {
-        let content = Content::Received(Message::parse(Bytes::new()).unwrap());
+        let content = Content::Received(Bytes::new());
         Request { id: id(number), content, size: number as usize % 7, received: Instant::now() }
     }
 
@@ -194,7 +194,7 @@ mod tests {
         let piece = Bytes::from([8, 1].repeat(1 << 19));
         let mut waiting = Waiting::default();
         for number in 0..10 {
-            let content = Content::Received(Message::parse(piece.slice(..10)).unwrap());
+            let content = Content::Received(piece.slice(..10));
             waiting.push(Request { content, ..request(number) });
         }
         assert!(!piece.is_unique());

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use prost::Message;
-use prost::encoding::{encode_varint, encoded_len_varint};
+use prost::encoding::encoded_len_varint;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 
@@ -175,6 +175,7 @@ pub(crate) struct Outline<'a> {
 }
 
 impl<'a> Outline<'a> {
+    #[inline]
     pub(crate) fn request(
         id: u64,
         method: &'a str,
@@ -200,6 +201,7 @@ impl<'a> Outline<'a> {
 }
 
 /// Appends a message with its prefix to `buf`. `payload` writes `payload_len` bytes.
+#[inline]
 pub(crate) fn encode(
     buf: &mut BytesMut,
     outline: &Outline<'_>,
@@ -221,33 +223,26 @@ pub(crate) fn encode_status(buf: &mut BytesMut, id: u64, method: &str, status: &
 }
 
 /// Writes all of a message that is in front of the content of its last field, which has this key and length.
+#[inline(always)]
 fn begin(buf: &mut BytesMut, outline: &Outline<'_>, last: Option<(u8, usize)>) -> usize {
     let start = buf.len();
-    let mut head = Head::new();
-    if outline.id != 0 {
-        head.byte(0x08);
-        head.varint(outline.id);
+    // The prefix gets its length at the end.
+    if outline.id == 0 {
+        buf.extend_from_slice(&[0; PREFIX]);
+    } else {
+        put_number(buf, [0, 0, 0, 0, 0, 0x08], outline.id);
     }
-    if !outline.method.is_empty() {
-        head.byte(0x12);
-        head.varint(outline.method.len() as u64);
-        head.long(outline.method.as_bytes(), buf);
-    }
-    if let Some(timeout) = outline.timeout {
-        head.bytes(&timeout_entry(timeout.as_bytes().len()));
-        head.bytes(timeout.as_bytes());
+    put_field(buf, 0x12, outline.method.as_bytes());
+    if let Some(timeout) = &outline.timeout {
+        buf.extend_from_slice(&timeout_entry(timeout.as_bytes().len()));
+        buf.extend_from_slice(timeout.as_bytes());
     }
     if let Some(metadata) = outline.metadata {
-        head.flush(buf);
-        for (key, value) in metadata {
-            put_entry(buf, key.as_str().as_bytes(), value.as_bytes());
-        }
+        put_entries(buf, metadata);
     }
     if let Some((key, len)) = last {
-        head.byte(key);
-        head.varint(len as u64);
+        put_number(buf, [key], len as u64);
     }
-    head.flush(buf);
     // Not before: so the buffer of a long message grows once, to its exact length.
     buf.reserve(last.map_or(0, |(_, len)| len));
     start
@@ -260,72 +255,40 @@ fn timeout_entry(digits: usize) -> [u8; 18] {
     entry
 }
 
-/// The short fields of a message, gathered to be appended at once.
-struct Head {
-    bytes: [u8; Head::FIELDS + Head::NAME],
-    len: usize,
+/// Appends a few bytes, and a varint behind them.
+#[inline(always)]
+fn put_number<const N: usize>(buf: &mut BytesMut, front: [u8; N], mut number: u64) {
+    let start = buf.len();
+    // Room of a fixed length takes a few instructions, and any other length a call.
+    let mut room = [0; 16];
+    room[..N].copy_from_slice(&front);
+    buf.extend_from_slice(&room);
+    let mut end = start + N;
+    for byte in &mut buf[end..][..10] {
+        end += 1;
+        if number < 0x80 {
+            *byte = number as u8;
+            break;
+        }
+        *byte = number as u8 | 0x80;
+        number >>= 7;
+    }
+    buf.truncate(end);
 }
 
-impl Head {
-    /// Room for all fields but the method's name: prefix, id, deadline, and lengths.
-    const FIELDS: usize = 72;
-    /// Room for a name of usual length.
-    const NAME: usize = 56;
-
-    /// A prefix, of which the length is not known yet.
-    fn new() -> Self {
-        Self { bytes: [0; Self::FIELDS + Self::NAME], len: PREFIX }
-    }
-
-    #[inline]
-    fn byte(&mut self, byte: u8) {
-        self.bytes[self.len] = byte;
-        self.len += 1;
-    }
-
-    #[inline]
-    fn varint(&mut self, mut value: u64) {
-        while value >= 0x80 {
-            self.byte(value as u8 | 0x80);
-            value >>= 7;
-        }
-        self.byte(value as u8);
-    }
-
-    #[inline]
-    fn bytes(&mut self, bytes: &[u8]) {
-        self.bytes[self.len..][..bytes.len()].copy_from_slice(bytes);
-        self.len += bytes.len();
-    }
-
-    /// Adds bytes for which there may not be room.
-    #[inline]
-    fn long(&mut self, bytes: &[u8], buf: &mut BytesMut) {
-        if bytes.len() <= Self::NAME {
-            return self.bytes(bytes);
-        }
-        self.flush(buf);
-        buf.extend_from_slice(bytes);
-    }
-
-    #[inline]
-    fn flush(&mut self, buf: &mut BytesMut) {
-        buf.extend_from_slice(&self.bytes[..self.len]);
-        self.len = 0;
-    }
-}
-
+#[inline]
 fn finish(buf: &mut BytesMut, start: usize) {
     let len = (buf.len() - start - PREFIX) as u32;
     buf[start + 1..start + PREFIX].copy_from_slice(&len.to_be_bytes());
 }
 
-fn put_entry(buf: &mut BytesMut, key: &[u8], value: &[u8]) {
-    let len = field_len(key.len()) + field_len(value.len());
-    buf.put_u8(0x22);
-    encode_varint(len as u64, buf);
-    put_field(buf, 0x0a, key);
-    put_field(buf, 0x12, value);
+#[inline(never)]
+fn put_entries(buf: &mut BytesMut, metadata: &HeaderMap) {
+    for (key, value) in metadata {
+        put_number(buf, [0x22], (field_len(key.as_str().len()) + field_len(value.len())) as u64);
+        put_field(buf, 0x0a, key.as_str().as_bytes());
+        put_field(buf, 0x12, value.as_bytes());
+    }
 }
 
 /// The length of a field with its key and its length, around so many bytes; without any, there is no field.
@@ -338,10 +301,10 @@ fn entry_len(key: usize, value: usize) -> usize {
     1 + prost::length_delimiter_len(content) + content
 }
 
+#[inline(always)]
 fn put_field(buf: &mut BytesMut, key: u8, bytes: &[u8]) {
     if !bytes.is_empty() {
-        buf.put_u8(key);
-        encode_varint(bytes.len() as u64, buf);
+        put_number(buf, [key], bytes.len() as u64);
         buf.extend_from_slice(bytes);
     }
 }

@@ -5,10 +5,9 @@
 
 mod usual;
 
-use std::ops::Range;
 use std::time::Duration;
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use prost::encoding::{DecodeContext, WireType, check_wire_type, decode_key, decode_varint, skip_field};
 use prost::{DecodeError as Malformed, Message as _};
 use tonic::metadata::MetadataMap;
@@ -30,21 +29,53 @@ mod field {
     pub(super) const VALUE: u32 = 2;
 }
 
-/// A message that was received.
-#[derive(Clone, Debug)]
-pub(crate) struct Message {
-    bytes: Bytes,
-    parts: Parts,
+/// A message that was received. It borrows the received data, so only what is kept of it costs a reference count.
+#[derive(Debug)]
+pub(crate) struct Message<'a> {
+    /// The received data of which `bytes` is a part.
+    data: &'a Bytes,
+    bytes: &'a [u8],
+    id: u64,
+    method: &'a [u8],
+    payload: &'a [u8],
+    status: Option<Box<RpcStatus>>,
+    timeout: Option<Duration>,
+    /// There are entries other than the timeout.
+    has_metadata: bool,
+    metadata_size: usize,
 }
 
-impl Message {
+impl<'a> Message<'a> {
     /// Finds the parts of the message behind a prefix.
+    pub(crate) fn parse(bytes: &'a Bytes) -> Result<Self, DecodeError> {
+        let mut message = Self::unread(bytes, bytes);
+        message.read().map(|()| message)
+    }
+
+    /// A message that is a part of `data`, and has yet to be [read](Self::read).
     #[inline]
-    pub(crate) fn parse(bytes: Bytes) -> Result<Self, DecodeError> {
-        match usual::parse(&bytes) {
-            Some(parts) => Ok(Self { bytes, parts }),
-            None => Parts::parse(&bytes).map(|parts| Self { bytes, parts }),
+    pub(crate) fn unread(data: &'a Bytes, bytes: &'a [u8]) -> Self {
+        let (status, timeout) = (None, None);
+        Self {
+            data,
+            bytes,
+            id: 0,
+            method: &[],
+            payload: &[],
+            status,
+            timeout,
+            has_metadata: false,
+            metadata_size: 0,
         }
+    }
+
+    /// Finds the parts. Unlike [`parse`](Self::parse), this does not move the message.
+    #[inline(always)]
+    pub(crate) fn read(&mut self) -> Result<(), DecodeError> {
+        if usual::read(self).is_none() {
+            *self = Self::parse_any(self.data, self.bytes)?;
+        }
+        Ok(())
     }
 
     /// The id in the head of a message, of which the rest is missing. It is the first field, unless the peer writes fields in
@@ -58,45 +89,53 @@ impl Message {
     }
 
     pub(crate) fn id(&self) -> u64 {
-        self.parts.id
+        self.id
     }
 
     /// The method's name.
-    pub(crate) fn method(&self) -> &str {
+    pub(crate) fn method(&self) -> &'a str {
         std::str::from_utf8(self.method_bytes()).unwrap_or_default()
     }
 
     /// The method's name, which is known to be UTF-8.
-    pub(crate) fn method_bytes(&self) -> &[u8] {
-        self.parts.method.of(&self.bytes)
+    pub(crate) fn method_bytes(&self) -> &'a [u8] {
+        self.method
     }
 
     /// The remaining time that the caller gives this request, if it says so.
     pub(crate) fn timeout(&self) -> Option<Duration> {
-        self.parts.timeout
+        self.timeout
     }
 
     /// What the metadata counts for, deadline included: its bytes, and 32 for each entry.
     pub(crate) fn metadata_size(&self) -> usize {
-        self.parts.metadata_size
+        self.metadata_size
     }
 
     pub(crate) fn status(&self) -> Option<&RpcStatus> {
-        self.parts.status.as_deref()
+        self.status.as_deref()
     }
 
     /// The request or the reply, encoded.
     #[inline]
-    pub(crate) fn into_payload(mut self) -> Bytes {
-        let Span { start, end } = self.parts.payload;
-        self.bytes.truncate(end as usize);
-        self.bytes.advance(start as usize);
-        self.bytes
+    pub(crate) fn payload(&self) -> Bytes {
+        self.data.slice_ref(self.payload)
+    }
+
+    /// The length on the wire, with the prefix.
+    pub(crate) fn size(&self) -> usize {
+        super::PREFIX + self.bytes.len()
+    }
+
+    /// All of the message, to be parsed again later.
+    pub(crate) fn to_bytes(&self) -> Bytes {
+        self.data.slice_ref(self.bytes)
     }
 
     /// All of the message, if it has metadata other than a deadline.
+    #[inline]
     pub(crate) fn with_metadata(&self) -> Option<Bytes> {
-        self.parts.has_metadata.then(|| self.bytes.clone())
+        self.has_metadata.then(|| self.to_bytes())
     }
 
     /// The metadata in a message that was parsed before, without the deadline. Entries that HTTP would not allow are left out.
@@ -111,96 +150,52 @@ impl Message {
                 continue;
             }
             let Ok(content) = fields.content(tag, wire_type) else { break };
-            let Ok(Entry { key, value }) = Entry::parse(&bytes[content]) else { break };
+            let Ok(Entry { key, value }) = Entry::parse(content) else { break };
             envelope::append(&mut headers, key, value);
         }
         MetadataMap::from_headers(headers)
     }
 
-    /// Moves the message into memory of its own.
-    pub(crate) fn detach(&mut self) {
-        self.bytes = Bytes::copy_from_slice(&self.bytes);
-    }
-}
-
-/// Where the parts of a message are, and what is read at once.
-#[derive(Clone, Debug, Default)]
-struct Parts {
-    id: u64,
-    method: Span,
-    payload: Span,
-    status: Option<Box<RpcStatus>>,
-    timeout: Option<Duration>,
-    /// There are entries other than the timeout.
-    has_metadata: bool,
-    metadata_size: usize,
-}
-
-/// Some bytes of a message, whose length has 32 bits on the wire.
-#[derive(Clone, Copy, Debug, Default)]
-struct Span {
-    start: u32,
-    end: u32,
-}
-
-impl Span {
-    fn new(start: usize, end: usize) -> Self {
-        Self { start: start as u32, end: end as u32 }
-    }
-
-    fn of(self, bytes: &[u8]) -> &[u8] {
-        &bytes[self.start as usize..self.end as usize]
-    }
-}
-
-impl From<Range<usize>> for Span {
-    fn from(range: Range<usize>) -> Self {
-        Self::new(range.start, range.end)
-    }
-}
-
-impl Parts {
     /// Reads any message.
-    fn parse(bytes: &Bytes) -> Result<Self, DecodeError> {
-        let mut parts = Self::default();
+    fn parse_any(data: &'a Bytes, bytes: &'a [u8]) -> Result<Self, DecodeError> {
+        let mut message = Self::unread(data, bytes);
         let mut fields = Fields::of(bytes);
         let mut has_timeout = false;
         while let Some((tag, wire_type)) = fields.next()? {
             match tag {
                 field::ID => {
                     check_wire_type(WireType::Varint, wire_type)?;
-                    parts.id = decode_varint(&mut fields.rest)?;
+                    message.id = decode_varint(&mut fields.rest)?;
                 }
-                field::METHOD => parts.method = fields.content(tag, wire_type)?.into(),
-                field::PAYLOAD => parts.payload = fields.content(tag, wire_type)?.into(),
+                field::METHOD => message.method = fields.content(tag, wire_type)?,
+                field::PAYLOAD => message.payload = fields.content(tag, wire_type)?,
                 field::STATUS => {
                     let content = fields.content(tag, wire_type)?;
-                    let status = parts.status.get_or_insert_default();
+                    let status = message.status.get_or_insert_default();
                     // A field that occurs twice is merged.
-                    status.merge(bytes.slice(content))?;
+                    status.merge(data.slice_ref(content))?;
                 }
                 field::ENTRY => {
                     let content = fields.content(tag, wire_type)?;
-                    parts.metadata_size += content.len() + PER_ENTRY;
-                    let entry = Entry::parse(&bytes[content])?;
+                    message.metadata_size += content.len() + PER_ENTRY;
+                    let entry = Entry::parse(content)?;
                     // The first counts.
                     if entry.key == timeout::TIMEOUT.as_bytes() {
                         if !has_timeout {
-                            parts.timeout = timeout::parse(entry.value);
+                            message.timeout = timeout::parse(entry.value);
                         }
                         has_timeout = true;
                     } else {
-                        parts.has_metadata = true;
+                        message.has_metadata = true;
                     }
                 }
                 _ => fields.skip(tag, wire_type)?,
             }
         }
-        let method = parts.method.of(bytes);
-        if !method.is_ascii() && std::str::from_utf8(method).is_err() {
+        if std::str::from_utf8(message.method).is_err() {
             return Err(DecodeError::Method);
         }
-        Ok(parts)
+        Ok(message)
     }
 }
 
@@ -216,8 +211,8 @@ impl<'a> Entry<'a> {
         let mut fields = Fields::of(bytes);
         while let Some((tag, wire_type)) = fields.next()? {
             match tag {
-                field::KEY => entry.key = &bytes[fields.content(tag, wire_type)?],
-                field::VALUE => entry.value = &bytes[fields.content(tag, wire_type)?],
+                field::KEY => entry.key = fields.content(tag, wire_type)?,
+                field::VALUE => entry.value = fields.content(tag, wire_type)?,
                 _ => fields.skip(tag, wire_type)?,
             }
         }
@@ -227,13 +222,12 @@ impl<'a> Entry<'a> {
 
 /// The fields of a protobuf message.
 struct Fields<'a> {
-    whole: &'a [u8],
     rest: &'a [u8],
 }
 
 impl<'a> Fields<'a> {
     fn of(whole: &'a [u8]) -> Self {
-        Self { whole, rest: whole }
+        Self { rest: whole }
     }
 
     /// The number and type of the next field, of which the content is to be taken then.
@@ -249,28 +243,27 @@ impl<'a> Fields<'a> {
         if self.rest.is_empty() { Ok(None) } else { decode_key(&mut self.rest).map(Some) }
     }
 
-    /// Where the content of a field is that has a length.
+    /// The content of a field that has a length.
     #[inline]
-    fn content(&mut self, tag: u32, wire_type: WireType) -> Result<Range<usize>, Malformed> {
+    fn content(&mut self, tag: u32, wire_type: WireType) -> Result<&'a [u8], Malformed> {
         if let [len @ 0..=0x7f, rest @ ..] = self.rest
             && wire_type == WireType::LengthDelimited
-            && let Some(rest) = rest.get(usize::from(*len)..)
+            && let Some((content, rest)) = rest.split_at_checked(usize::from(*len))
         {
-            let end = self.whole.len() - rest.len();
             self.rest = rest;
-            return Ok(end - usize::from(*len)..end);
+            return Ok(content);
         }
         self.long_content(tag, wire_type)
     }
 
-    fn long_content(&mut self, tag: u32, wire_type: WireType) -> Result<Range<usize>, Malformed> {
+    fn long_content(&mut self, tag: u32, wire_type: WireType) -> Result<&'a [u8], Malformed> {
         check_wire_type(WireType::LengthDelimited, wire_type)?;
         let before = self.rest;
         self.skip(tag, wire_type)?;
-        let end = self.whole.len() - self.rest.len();
+        let end = before.len() - self.rest.len();
         // It was read before.
         let len = decode_varint(&mut &before[..])? as usize;
-        Ok(end - len..end)
+        Ok(&before[end - len..end])
     }
 
     fn skip(&mut self, tag: u32, wire_type: WireType) -> Result<(), Malformed> {

@@ -98,6 +98,28 @@ impl Messages {
         }
     }
 
+    /// Takes the next messages, as far as each lies whole in the data that was added last. `take` gets this data, and a
+    /// message in it. Anything else is left to [`next_cut`](Self::next_cut).
+    #[inline]
+    pub(crate) fn take_whole<E>(
+        &mut self,
+        mut take: impl FnMut(&Bytes, &[u8]) -> Result<(), E>,
+    ) -> Result<(), E> {
+        if self.skip > 0 || !self.partial.is_empty() {
+            return Ok(());
+        }
+        let data = std::mem::take(&mut self.piece);
+        let mut rest = &data[..];
+        while let Ok(Some(len)) = self.message_len(rest)
+            && let Some((message, behind)) = rest.split_at_checked(len)
+        {
+            take(&data, &message[PREFIX..])?;
+            rest = behind;
+        }
+        self.piece = data.slice_ref(rest);
+        Ok(())
+    }
+
     /// How many bytes were skipped since this was last called.
     pub fn take_skipped(&mut self) -> usize {
         std::mem::take(&mut self.skipped)
@@ -251,6 +273,32 @@ mod tests {
                 }
             }
             prop_assert_eq!(received, sent);
+        }
+
+        /// Zeros look like empty messages to a reader that is out of step.
+        #[test]
+        fn whole_messages_are_taken_between_those_that_are_cut_or_too_long(
+            lens in prop::collection::vec(0..200_usize, 0..20),
+            cut in 1..300_usize,
+        ) {
+            let sent: Vec<_> = lens.iter().map(|len| vec![0; *len]).collect();
+            let (mut messages, mut received) = (Messages::new(100), Vec::new());
+            for piece in stream(&sent).chunks(cut) {
+                messages.add(Bytes::copy_from_slice(piece));
+                loop {
+                    messages.take_whole(|_, message| {
+                        prop_assert!(message.len() <= 100);
+                        received.push(message.len());
+                        Ok(())
+                    })?;
+                    match messages.next_cut().unwrap() {
+                        Some(Cut::Message(message)) => received.push(message.len()),
+                        Some(Cut::TooLong { len, .. }) => received.push(len),
+                        None => break,
+                    }
+                }
+            }
+            prop_assert_eq!(received, lens);
         }
 
         #[test]

@@ -15,6 +15,7 @@ pub(crate) struct Text {
 }
 
 impl Text {
+    #[inline]
     pub(crate) fn as_bytes(&self) -> &[u8] {
         &self.bytes[..usize::from(self.len)]
     }
@@ -22,6 +23,7 @@ impl Text {
 
 /// Whole seconds as such: most timeouts are, and so are short. Else microseconds if they fit, else milliseconds, else seconds;
 /// rounded up, so that no time is never meant.
+#[inline]
 pub(crate) fn format(timeout: Duration) -> Text {
     let (secs, nanos) = (timeout.as_secs(), u64::from(timeout.subsec_nanos()));
     let micros = secs.saturating_mul(1_000_000).saturating_add(nanos.div_ceil(1_000));
@@ -46,6 +48,7 @@ pub(crate) fn format(timeout: Duration) -> Text {
 }
 
 /// `None` for what is not a timeout.
+#[inline(always)]
 pub(crate) fn parse(text: &[u8]) -> Option<Duration> {
     let (unit, digits) = text.split_last()?;
     if digits.is_empty() || digits.len() > 8 {

@@ -7,8 +7,8 @@ use clap::{ArgAction, Parser, Subcommand};
 use common::TlsOptions;
 use common::load::Load;
 use common::options::duration;
-use gorums::{Configuration, Quorum};
 use gorums::membership::Members;
+use gorums::{Configuration, Quorum};
 use storage::Store;
 use tracing::level_filters::LevelFilter;
 

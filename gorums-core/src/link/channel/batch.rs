@@ -66,18 +66,19 @@ impl Batch {
     fn add(&mut self, channel: &Channel, copied: &mut BytesMut) {
         let mut piece = Piece::default();
         let mut taken = std::mem::take(&mut self.taken);
-        for request in taken.drain(..) {
-            let Some(awaited) = channel.mark_sent(&request, self.epoch) else {
+        for request in &taken {
+            let Some(awaited) = channel.mark_sent(request, self.epoch) else {
                 self.end(&mut piece, copied, channel);
                 copied.advance(request.copied_len());
                 continue;
             };
-            let resent = awaited && resend::is_repeatable(&request);
-            if !piece.takes(&request) {
+            let resent = awaited && resend::is_repeatable(request);
+            if !piece.takes(request) {
                 self.end(&mut piece, copied, channel);
             }
             piece.add(request, resent);
         }
+        taken.clear();
         self.taken = taken;
         self.end(&mut piece, copied, channel);
     }
@@ -141,7 +142,7 @@ impl Piece {
         }
     }
 
-    fn add(&mut self, request: Outgoing, resent: bool) {
+    fn add(&mut self, request: &Outgoing, resent: bool) {
         let start = match &self.kind {
             Kind::Copied(len) => *len,
             Kind::Joined(bytes) => bytes.len(),
@@ -156,7 +157,7 @@ impl Piece {
         }
         if resent {
             let end = start + request.len();
-            self.resent.push((request, start..end));
+            self.resent.push((request.without_body(), start..end));
         }
     }
 }

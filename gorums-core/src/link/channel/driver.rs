@@ -218,10 +218,12 @@ impl Driver {
 
     /// Routes the messages that have come.
     fn route(&mut self, now: Instant, cx: &mut Context<'_>) -> Result<(), TransportError> {
-        while let Some(cut) = self.messages.next_cut()? {
-            match cut {
-                Cut::Message(message) => self.router.route(message, now, cx)?,
-                Cut::TooLong { head, len, limit } => {
+        loop {
+            self.messages.take_whole(|data, message| self.router.route(data, message, now, cx))?;
+            match self.messages.next_cut()? {
+                None => break,
+                Some(Cut::Message(message)) => self.router.route(&message, &message, now, cx)?,
+                Some(Cut::TooLong { head, len, limit }) => {
                     self.router.too_long(&head, FrameError::TooLong { len, limit }, now, cx)?;
                 }
             }

@@ -126,7 +126,7 @@ impl Queue {
         self.requests.can_hold(request.weight(), self.usual_limit)
     }
 
-    #[inline]
+    #[inline(always)]
     fn append(&mut self, request: &mut Outgoing) -> Option<Waker> {
         let is_held =
             request.overflow == Overflow::Wait || matches!(request.awaits, Awaits::Reply | Awaits::Replies);
@@ -137,7 +137,7 @@ impl Queue {
 
     /// Takes a request in, or applies its policy when there is no room. Requests whose deadline has passed by
     /// `now` make room. What is left of a request that was taken can be offered to another queue, unless it is local.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn push(&mut self, request: &mut Outgoing, now: Instant) -> Push {
         self.counts.offered += 1;
         request.place = 0;
@@ -221,6 +221,7 @@ impl Queue {
 
     /// Lets `encode` append a reply or control message, unless the stream is gone. It always has room: what
     /// bounds the replies is that no further requests are handled while many wait.
+    #[inline]
     pub(crate) fn push_reply(&mut self, encode: impl FnOnce(&mut BytesMut)) -> Option<Waker> {
         if self.gone {
             return None;

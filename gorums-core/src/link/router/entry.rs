@@ -115,7 +115,7 @@ pub(crate) struct Effect {
 #[derive(Debug)]
 #[repr(C)]
 pub(crate) struct Entry {
-    targets: Option<Targets>,
+    targets: Targets,
     open: u32,
     overrun: bool,
     progress: SmallVec<[Progress; 4]>,
@@ -160,7 +160,7 @@ impl Entry {
     /// No call.
     pub(crate) fn vacant() -> Self {
         Self {
-            targets: None,
+            targets: Targets::Nobody,
             progress: SmallVec::new(),
             mode: Mode::Each,
             replies: VecDeque::new(),
@@ -179,8 +179,8 @@ impl Entry {
     #[inline]
     pub(crate) fn begin(&mut self, targets: Targets, mode: Mode, started: Instant) {
         self.open = targets.len() as u32;
-        self.progress.resize(targets.len(), Progress::Queued);
-        self.targets = Some(targets);
+        targets.iter().for_each(|_| self.progress.push(Progress::Queued));
+        self.targets = targets;
         self.mode = mode;
         self.started = Started::at(started);
     }
@@ -217,18 +217,24 @@ impl Entry {
         self.in_doubt.clear();
         self.missed.clear();
         (self.dropped, self.overrun, self.deadline) = (0, false, None);
-        let replies: SmallVec<[RawReply; 1]> = self.replies.drain(..).collect();
-        self.replies.shrink_to(KEPT);
-        (self.targets.take(), replies, self.waker.take())
+        // Values from this process and the sources of errors may be types of the user.
+        while let Some(RawReply { result: Ok(Payload::Encoded(_)), .. }) = self.replies.front() {
+            self.replies.pop_front();
+        }
+        let gives_back = self.replies.capacity() > KEPT || !self.replies.is_empty();
+        let replies = gives_back.then(|| mem::take(&mut self.replies));
+        (mem::take(&mut self.targets), replies, self.waker.take())
     }
 
+    #[inline]
     fn target(&self, target: usize) -> Option<&Node> {
-        self.targets.as_ref().map(|targets| targets.get(target))
+        self.targets.nodes().get(target)
     }
 
     /// The index of the target with this ordinal.
+    #[inline]
     pub(crate) fn position(&self, ordinal: u32) -> Option<usize> {
-        self.targets.as_ref()?.position(ordinal)
+        self.targets.position(ordinal)
     }
 
     /// Whether a target was asked and has not replied.
@@ -238,7 +244,7 @@ impl Entry {
 
     /// The ordinals of the nodes that were asked and have not replied.
     pub(crate) fn owing(&self) -> impl Iterator<Item = u32> {
-        let nodes = self.targets.iter().flat_map(Targets::iter).enumerate();
+        let nodes = self.targets.iter().enumerate();
         nodes.filter(|(target, _)| self.owes(*target)).map(|(_, node)| node.channel().ordinal())
     }
 
@@ -258,8 +264,13 @@ impl Entry {
     /// The targets that have not come to an end, and how far the call has come with them.
     #[inline]
     pub(crate) fn open_targets(&self) -> OpenTargets {
-        let all = self.progress.iter().copied().enumerate();
-        all.filter(|(_, progress)| *progress != Progress::Settled).collect()
+        let mut open = OpenTargets::new();
+        for (target, &progress) in self.progress.iter().enumerate() {
+            if progress != Progress::Settled {
+                open.push((target, progress));
+            }
+        }
+        open
     }
 
     /// What is left of the call. If it has `succeeded`, what its targets have missed is counted.
@@ -283,11 +294,7 @@ impl Entry {
         missed.filter_map(|target| self.target(*target)).for_each(|node| node.counters().missed());
     }
 
-    /// When the call started, if its replies tell of the latency: those of a streaming call do not.
-    pub(crate) fn started(&self) -> Option<&Started> {
-        (!matches!(self.mode, Mode::Streaming { .. })).then_some(&self.started)
-    }
-
+    #[inline]
     pub(crate) fn progress(&self, target: usize) -> Progress {
         self.progress.get(target).copied().unwrap_or(Progress::Settled)
     }
@@ -299,7 +306,7 @@ impl Entry {
     }
 
     /// The request is about to be handed to the connection with number `epoch`.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn sent(&mut self, target: usize, epoch: u32) -> Effect {
         match self.progress(target) {
             Progress::Settled | Progress::Held => Effect::default(),
@@ -332,7 +339,7 @@ impl Entry {
     }
 
     /// Something came from a target. A reply before the request was sent is nobody's.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn deliver(&mut self, target: usize, incoming: Incoming, now: Instant) -> Effect {
         if !matches!(self.progress(target), Progress::Sent(_)) {
             return Effect::default();
@@ -404,24 +411,17 @@ impl Entry {
         mem::take(&mut self.dropped)
     }
 
+    #[inline]
     fn close(&mut self, target: usize) {
         self.progress[target] = Progress::Settled;
         self.open -= 1;
     }
 
-    #[inline]
+    #[inline(always)]
     fn settle(&mut self, target: usize, mut result: Result<Payload, Fault>) -> Effect {
         self.close(target);
         if let Err(fault) = &mut result {
-            fault.earlier |= self.in_doubt.contains(&target);
-            if !matches!(fault.kind, NodeErrorKind::Skipped)
-                && let Some(node) = self.target(target)
-            {
-                node.counters().failed(fault.kind.clone());
-                if fault.is_missed() {
-                    self.missed.push(target);
-                }
-            }
+            self.failed(target, fault);
         }
         let due = match &mut self.mode {
             Mode::Counted(tally) => {
@@ -437,6 +437,19 @@ impl Entry {
         self.replies.push_back(RawReply { target, result });
         let wake = if due || self.open == 0 { self.waker.take() } else { None };
         Effect { taken: true, wake }
+    }
+
+    #[cold]
+    fn failed(&mut self, target: usize, fault: &mut Fault) {
+        fault.earlier |= self.in_doubt.contains(&target);
+        if !matches!(fault.kind, NodeErrorKind::Skipped)
+            && let Some(node) = self.target(target)
+        {
+            node.counters().failed(fault.kind.clone());
+            if fault.is_missed() {
+                self.missed.push(target);
+            }
+        }
     }
 
     fn end(&mut self, target: usize) -> Effect {

@@ -83,6 +83,7 @@ impl PendingTable {
     }
 
     /// Registers a call, which `begin` puts into its entry; `None` when there are a million calls in flight.
+    #[inline]
     pub(crate) fn register(&self, begin: impl FnOnce(&mut Entry)) -> Option<MessageId> {
         let index = self.take_free()?;
         let mut slot = self.slot(index).lock();
@@ -101,7 +102,7 @@ impl PendingTable {
     pub(crate) fn end<T>(&self, id: MessageId, last: impl FnOnce(&mut Entry) -> T) -> Option<T> {
         let mut slot = self.lock(id)?;
         let result = last(&mut slot.entry);
-        slot.last_started = slot.entry.started().cloned();
+        slot.last_started = slot.entry.take_started();
         let kept = slot.entry.clear();
         slot.is_open = false;
         slot.generation += 1;
@@ -115,7 +116,7 @@ impl PendingTable {
     }
 
     /// Marks a request as handed to a connection. False if nobody waits for it any more at this node.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn sent(&self, id: MessageId, ordinal: u32, epoch: u32) -> bool {
         self.change(id, ordinal, |entry, target| entry.sent(target, epoch))
     }
@@ -131,7 +132,7 @@ impl PendingTable {
     }
 
     /// Delivers what came from a node.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn deliver(
         &self,
         id: MessageId,
@@ -208,7 +209,7 @@ impl PendingTable {
     }
 
     /// Takes the next of what has come for a call.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn look(&self, id: MessageId, waker: &Waker) -> Look {
         match self.lock(id) {
             Some(mut slot) => slot.entry.look(waker),
@@ -221,7 +222,7 @@ impl PendingTable {
         self.lock(id).map(|mut slot| change(&mut slot.entry))
     }
 
-    #[inline]
+    #[inline(always)]
     fn change(&self, id: MessageId, ordinal: u32, change: impl FnOnce(&mut Entry, usize) -> Effect) -> bool {
         let Some(mut slot) = self.lock(id) else { return false };
         let Some(target) = slot.position(ordinal) else { return false };
@@ -237,7 +238,7 @@ impl PendingTable {
     }
 
     /// The slot of a call, if it is still in flight.
-    #[inline]
+    #[inline(always)]
     fn lock(&self, id: MessageId) -> Option<MutexGuard<'_, Slot>> {
         let slot = self.slot_of(id)?.lock();
         (slot.generation == id.sequence() >> SLOT_BITS && slot.is_open).then_some(slot)
@@ -254,6 +255,7 @@ impl PendingTable {
         Some(&self.segments[segment].get()?[offset])
     }
 
+    #[inline]
     fn slot(&self, index: u32) -> &Mutex<Slot> {
         let (segment, offset) = place(index);
         let slots = self.segments[segment].get_or_init(|| {
@@ -269,6 +271,7 @@ impl PendingTable {
         self.free.lock().unused = MAX_SLOTS;
     }
 
+    #[inline]
     fn take_free(&self) -> Option<u32> {
         let mut free = self.free.lock();
         let index = free.take()?;
@@ -284,6 +287,7 @@ impl Slot {
     }
 
     /// The target with this ordinal of the call that is here, if there is one.
+    #[inline]
     fn position(&self, ordinal: u32) -> Option<usize> {
         if self.is_open { self.entry.position(ordinal) } else { None }
     }
@@ -307,6 +311,7 @@ impl FreeList {
 }
 
 /// Wakes the caller; to be called with no lock held.
+#[inline]
 fn wake(effect: Effect) {
     if let Some(waker) = effect.wake {
         waker.wake();
@@ -314,10 +319,11 @@ fn wake(effect: Effect) {
 }
 
 /// Segment `n` has the 64 * 2^n slots from 64 * (2^n - 1) on.
+#[inline]
 fn place(index: u32) -> (usize, usize) {
-    let segment = (index / FIRST_SEGMENT + 1).ilog2();
-    let first = FIRST_SEGMENT * ((1 << segment) - 1);
-    (segment as usize, (index - first) as usize)
+    let place = index + FIRST_SEGMENT;
+    let bit = place.ilog2();
+    ((bit - FIRST_SEGMENT.ilog2()) as usize, (place ^ (1 << bit)) as usize)
 }
 
 #[cfg(test)]

@@ -25,7 +25,7 @@ fn envelope() -> impl Strategy<Value = Envelope> {
 }
 
 fn compare(bytes: &Bytes) -> Result<(), TestCaseError> {
-    let parsed = Message::parse(bytes.clone());
+    let parsed = Message::parse(bytes);
     let decoded = Envelope::from_message(bytes.clone());
     prop_assert_eq!(parsed.is_err(), decoded.is_err(), "{:?}, {:?}", parsed, decoded);
     let (Ok(parsed), Ok(decoded)) = (parsed, decoded) else { return Ok(()) };
@@ -39,11 +39,9 @@ fn compare(bytes: &Bytes) -> Result<(), TestCaseError> {
     let metadata = Envelope::metadata(&decoded.entry);
     prop_assert_eq!(Message::metadata(bytes).into_headers(), metadata.clone().into_headers());
     prop_assert!(parsed.with_metadata().is_some() || metadata.is_empty());
-    let mut detached = parsed.clone();
-    detached.detach();
-    prop_assert_eq!(detached.into_payload(), decoded.payload.clone());
+    prop_assert_eq!(&parsed.to_bytes(), bytes);
     prop_assert_eq!(parsed.status(), decoded.status.as_ref());
-    prop_assert_eq!(parsed.into_payload(), decoded.payload);
+    prop_assert_eq!(parsed.payload(), decoded.payload);
     Ok(())
 }
 
@@ -52,7 +50,7 @@ fn a_message_is_not_copied() {
     let whole = Envelope { payload: Bytes::from(vec![7; 100]), ..Envelope::default() };
     let bytes = Bytes::from(whole.encode_to_vec());
     let range = bytes.as_ptr_range();
-    assert!(range.contains(&Message::parse(bytes.clone()).unwrap().into_payload().as_ptr()));
+    assert!(range.contains(&Message::parse(&bytes).unwrap().payload().as_ptr()));
 }
 
 #[test]
@@ -60,7 +58,7 @@ fn many_small_entries_and_one_large_one_weigh_the_same() {
     let size = |entries: usize, len: usize| {
         let entry = wire::Entry { key: Bytes::from(vec![b'k'; len]), value: Bytes::new() };
         let whole = Envelope { entry: vec![entry; entries], ..Envelope::default() };
-        Message::parse(whole.encode_to_vec().into()).unwrap().metadata_size()
+        Message::parse(&whole.encode_to_vec().into()).unwrap().metadata_size()
     };
     assert_eq!(size(512, 0), 16 << 10);
     assert_eq!(size(1, 1000), 1000 + 3 + PER_ENTRY);
@@ -70,7 +68,7 @@ proptest! {
     #[test]
     fn what_gorums_writes_is_read_the_short_way(
         id in 1..u64::MAX,
-        method in "[a-z.]{8,100}",
+        method in "[a-z.]{0,100}",
         millis in prop::option::of(any::<u32>()),
         payload in prop::collection::vec(any::<u8>(), 0..300),
         change in prop::option::of((any::<prop::sample::Index>(), any::<u8>())),
@@ -81,8 +79,9 @@ proptest! {
         wire::encode(&mut buf, &outline, payload.len(), |buf| buf.extend_from_slice(&payload));
         prop_assert_eq!(buf.len(), outline.encoded_len(payload.len()));
         let mut message = buf.split_off(wire::PREFIX);
-        prop_assert!(usual::parse(&message).is_some());
-        compare(&message.clone().freeze())?;
+        let written = message.clone().freeze();
+        prop_assert!(usual::read(&mut Message::unread(&written, &written)).is_some());
+        compare(&written)?;
         if let Some((index, byte)) = change {
             let index = index.index(message.len());
             message[index] = byte;

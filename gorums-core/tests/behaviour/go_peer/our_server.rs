@@ -94,6 +94,18 @@ async fn updates_end_only_for_who_wants_to_know() {
 }
 
 #[tokio::test]
+async fn replies_are_short_only_for_clients_that_announce_it() {
+    let (address, _handle) = serve(Storage::default()).await;
+    for (features, method) in [("cancel,end", READ_RPC.name()), ("short", "")] {
+        let mut peer = GoClient::open(address, &[("gorums-features", features)]).await;
+        peer.send(&read_rpc(7, "k")).await;
+        let reply = peer.receive().await;
+        assert_eq!((reply.message_seq_no, reply.method_name()), (7, method));
+        peer.close().await;
+    }
+}
+
+#[tokio::test]
 async fn a_bad_one_way_message_is_answered_as_go_does() {
     let (address, _handle) = serve(Storage::default()).await;
     let mut peer = GoClient::open(address, &[]).await;

@@ -84,7 +84,7 @@ impl Backlog {
 
     /// Takes a request in, behind all others. What is left of it can be offered to another queue, unless it is local.
     /// While the peer takes no more, only short ones are copied: a copy of others would save nothing.
-    #[inline]
+    #[inline(always)]
     pub(super) fn append(&mut self, request: &mut Outgoing, waits_for_room: bool) {
         if request.place == 0 {
             self.taken += 1;

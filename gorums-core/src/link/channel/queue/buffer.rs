@@ -16,6 +16,7 @@ pub(crate) struct Buffer {
 
 impl Buffer {
     /// For a message to be appended.
+    #[inline]
     pub(crate) fn tail(&mut self) -> &mut BytesMut {
         if self.bytes.is_empty() && self.bytes.capacity() < self.last {
             self.bytes.reserve(self.last);
@@ -24,6 +25,7 @@ impl Buffer {
     }
 
     /// Lets `encode` append a message: all of it, or nothing if that panics.
+    #[inline(always)]
     pub(crate) fn append(&mut self, encode: impl FnOnce(&mut BytesMut)) {
         let mut whole = Whole { start: self.bytes.len(), buffer: self.tail(), written: false };
         encode(whole.buffer);

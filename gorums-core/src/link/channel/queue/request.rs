@@ -72,6 +72,8 @@ pub(crate) enum Holder {
 pub(crate) const LARGE: usize = 128 << 10;
 /// A message whose content is not longer is encoded in memory that the thread keeps.
 const SHORT: usize = 4 << 10;
+/// Room for what is in front of the content of a usual message.
+const HEAD: usize = 128;
 
 thread_local! {
     /// Where short messages are encoded.
@@ -91,9 +93,10 @@ pub(crate) enum Body {
 
 impl Body {
     /// The message that `encode` writes around a content that is `len` long.
+    #[inline]
     pub(crate) fn encode(len: usize, encode: impl FnOnce(&mut BytesMut)) -> Self {
         if len > SHORT {
-            let mut message = BytesMut::new();
+            let mut message = BytesMut::with_capacity(HEAD);
             encode(&mut message);
             return Self::Shared(message.freeze());
         }
@@ -112,6 +115,7 @@ impl Body {
     }
 
     /// Keeps the memory for the next message of this thread.
+    #[inline]
     pub(crate) fn recycle(self) {
         if let Self::Short(scratch) = self
             && scratch.capacity() <= 4 * SHORT
@@ -171,6 +175,7 @@ impl Outgoing {
     }
 
     /// The length of the message with its prefix.
+    #[inline]
     pub(crate) fn len(&self) -> usize {
         match &self.body {
             Body::Short(message) => message.len(),

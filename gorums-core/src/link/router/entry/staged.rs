@@ -2,26 +2,27 @@
 
 use tokio::time::Instant;
 
-use super::{Entry, Progress};
-use crate::link::node::Targets;
+use super::{Entry, Mode, Progress};
 
 /// When a call started.
 #[derive(Clone, Debug)]
 pub(crate) struct Started {
     at: Instant,
     /// The ordinals of the nodes that were asked later, and when that was done last.
-    later: Option<Vec<(u32, Instant)>>,
+    later: Vec<(u32, Instant)>,
     is_staged: bool,
 }
 
 impl Started {
+    #[inline]
     pub(super) fn at(at: Instant) -> Self {
-        Self { at, later: None, is_staged: false }
+        Self { at, later: Vec::new(), is_staged: false }
     }
 
     /// When the node with this ordinal was asked.
+    #[inline]
     pub(crate) fn of(&self, ordinal: u32) -> Instant {
-        let later = self.later.iter().flatten().find(|(later, _)| *later == ordinal);
+        let later = self.later.iter().find(|(later, _)| *later == ordinal);
         later.map_or(self.at, |&(_, at)| at)
     }
 }
@@ -43,7 +44,7 @@ impl Entry {
         if let (true, Some(ordinal)) = (held, ordinal) {
             self.progress[target] = Progress::Queued;
             self.missed.retain(|missed| *missed != target);
-            let later = self.started.later.get_or_insert_default();
+            let later = &mut self.started.later;
             match later.iter_mut().find(|(asked, _)| *asked == ordinal) {
                 Some((_, at)) => *at = now,
                 None => later.push((ordinal, now)),
@@ -64,6 +65,13 @@ impl Entry {
         }
     }
 
+    /// When a call that ends had started, if its replies tell of the latency: those of a streaming call do not.
+    #[inline]
+    pub(crate) fn take_started(&mut self) -> Option<Started> {
+        let started = Started { later: std::mem::take(&mut self.started.later), ..self.started };
+        (!matches!(self.mode, Mode::Streaming { .. })).then_some(started)
+    }
+
     pub(crate) fn is_staged(&self) -> bool {
         self.started.is_staged
     }
@@ -72,10 +80,10 @@ impl Entry {
     /// not answered yet are at least as slow as the time so far. Without this, a node that hangs would keep its old,
     /// low latency.
     pub(crate) fn measure_unanswered(&self, now: Instant) {
-        if self.started.later.as_ref().is_none_or(Vec::is_empty) {
+        if self.started.later.is_empty() {
             return;
         }
-        for (target, node) in self.targets.iter().flat_map(Targets::iter).enumerate() {
+        for (target, node) in self.targets.iter().enumerate() {
             if self.owes(target) {
                 node.counters().took_at_least(now - self.started.of(node.channel().ordinal()));
             }
