@@ -234,6 +234,8 @@ impl Member {
         let learned = self.learn(self.members.view()).await;
         if let (Err(error), _) | (_, Err(error)) = (asked.map_err(Status::from), learned) {
             tracing::warn!(%error, "the node is behind the other members, and cannot learn their view");
+            // The node has asked itself, too. Without a pause, that request would start the next attempt, without end.
+            tokio::time::sleep(Duration::from_secs(1)).await;
         }
     }
 
