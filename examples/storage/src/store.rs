@@ -23,14 +23,14 @@ use crate::proto::{
 };
 
 /// How long a store that closes waits for nodes that have not stored a write yet. Then they count as having missed it, and get a
-/// hint. If they do store the write, the hint does no harm.
+/// hint. If they do store the write, the hint does no harm. Read repair waits equally long.
 const LATE: Duration = Duration::from_millis(300);
 
 /// A client of a replicated store. There is no leader: as long as a majority answers, nodes may crash, hang or be cut off
 /// without any effect on clients. Members may join and leave.
 ///
 /// Each key is linearizable: it behaves as if there were a single copy, which operations read or change one after the other.
-/// Clones share their connections.
+/// A smaller [read quorum](Self::read_quorum) gives this up, for `get` and `scan`. Clones share their connections.
 ///
 /// ```no_run
 /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
@@ -124,7 +124,8 @@ impl Store {
     ///
     /// With fewer, reads go on while most nodes are down, but are **not linearizable**: they may return an older value than an
     /// earlier read did. They still see every acknowledged write if the read quorum and the write quorum add up to more than
-    /// the number of members, and the members have not changed since. Other clients keep their guarantees.
+    /// the number of members, the members have not changed since, and removed nodes were stopped. Other clients
+    /// keep their guarantees.
     #[must_use]
     pub fn read_quorum(self, read_quorum: Quorum) -> Self {
         Self { read_quorum, ..self }
@@ -132,7 +133,8 @@ impl Store {
 
     /// Sets how many members have to store a [`put`](Self::put) or [`delete`](Self::delete) before it succeeds.
     ///
-    /// A majority is the default, and is always waited for: other clients and changes of the members rely on it.
+    /// A majority is the default, and is always waited for: other clients and changes of the members rely on it. With
+    /// more nodes than there are members, every change fails, but may take effect.
     #[must_use]
     pub fn write_quorum(self, write_quorum: Quorum) -> Self {
         Self { write_quorum, ..self }
@@ -170,8 +172,9 @@ impl Store {
     /// No quorum has answered in time.
     pub async fn delete(&self, key: impl Into<Bytes>) -> Result<(), Error> {
         let key = key.into();
-        let held = self.read(key.clone(), Quorum::Majority, self.after_write()).await?;
-        if held.value.is_none() {
+        let held = self.read(key.clone(), Quorum::Majority, Quorum::Majority).await?;
+        // An earlier deletion is only known to have reached a majority.
+        if held.value.is_none() && self.write_quorum == Quorum::Majority {
             return Ok(());
         }
         self.change(key, None, &held).await
@@ -332,9 +335,9 @@ impl Store {
 
     /// Writes an entry to the stragglers that reply with an older version.
     fn repair(&self, entry: Entry, generation: u64, stragglers: Stragglers) {
-        let (members, late) = (self.members.clone(), self.is_late());
+        let members = self.members.clone();
         self.repairs.spawn(async move {
-            let mut replies: Vec<_> = stragglers.take_until(late).collect().await;
+            let mut replies: Vec<_> = stragglers.take_until(sleep(LATE)).collect().await;
             replies.retain(|reply| reply.result.as_ref().is_ok_and(|held| held.version < entry.version));
             let old = members.configuration().only(replies.iter().map(|reply| reply.node));
             if !old.is_empty() {

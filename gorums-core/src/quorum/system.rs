@@ -249,7 +249,7 @@ impl Grid {
 }
 
 /// The system that [`QuorumSystem::and`] makes: it needs a quorum of each of two systems.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BothSystems<A, B>(A, B);
 
 impl<A: QuorumSystem, B: QuorumSystem> QuorumSystem for BothSystems<A, B> {
@@ -259,7 +259,7 @@ impl<A: QuorumSystem, B: QuorumSystem> QuorumSystem for BothSystems<A, B> {
 }
 
 /// The system that [`QuorumSystem::or`] makes: it needs a quorum of one of two systems.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EitherSystem<A, B>(A, B);
 
 impl<A: QuorumSystem, B: QuorumSystem> QuorumSystem for EitherSystem<A, B> {

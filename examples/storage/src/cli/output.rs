@@ -4,6 +4,7 @@
 
 use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::sync::OnceLock;
+use std::time::Duration;
 
 /// Why a result could not be written.
 static FAILURE: OnceLock<ErrorKind> = OnceLock::new();
@@ -61,4 +62,39 @@ pub(crate) fn exit_code() -> u8 {
 /// Whether stdout is a terminal.
 pub(crate) fn is_terminal() -> bool {
     io::stdout().is_terminal()
+}
+
+/// Progress on stderr: on a terminal, a bar that disappears when this is dropped; elsewhere, lines.
+pub(crate) struct ProgressBar {
+    is_drawn: bool,
+}
+
+/// Erases the line of the cursor.
+const ERASE: &str = "\r\x1b[K";
+
+impl ProgressBar {
+    pub(crate) fn new() -> Self {
+        Self { is_drawn: io::stderr().is_terminal() }
+    }
+
+    /// How often to show the progress.
+    pub(crate) fn interval(&self) -> Duration {
+        Duration::from_millis(if self.is_drawn { 250 } else { 5_000 })
+    }
+
+    pub(crate) fn show(&self, percent: u64, text: &str) {
+        if self.is_drawn {
+            let _ = write!(io::stderr(), "{ERASE}[{:25}] {text}", "=".repeat(percent as usize / 4));
+        } else {
+            notice(text);
+        }
+    }
+}
+
+impl Drop for ProgressBar {
+    fn drop(&mut self) {
+        if self.is_drawn {
+            let _ = write!(io::stderr(), "{ERASE}");
+        }
+    }
 }

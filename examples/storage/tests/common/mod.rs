@@ -170,7 +170,7 @@ pub fn store(addresses: &[String]) -> Store {
 
 /// The addresses and the data of three nodes.
 pub struct Cluster {
-    data: PathBuf,
+    pub data: PathBuf,
     pub addresses: Vec<String>,
 }
 

@@ -11,7 +11,7 @@ use gorums::membership::View;
 use gorums::{Next, ServerCall, Status, System};
 use storage::{Disk, Node, Options};
 
-use crate::common::{Process, Run, Server, free_addresses, on, program, run, store};
+use crate::common::{Cluster, Process, Run, Server, free_addresses, on, program, run, store};
 
 /// An empty directory.
 fn directory(name: &str) -> PathBuf {
@@ -219,6 +219,28 @@ fn data_that_cannot_be_used_is_told() {
         assert!(damaged.err.contains("storage.redb: it is damaged"), "{number}: {damaged:?}");
         assert!(damaged.err.contains("storage replace"), "{number}: {damaged:?}");
     }
+}
+
+#[test]
+fn a_node_with_a_damaged_file_is_replaced_while_the_others_serve() {
+    let cluster = Cluster::new("replaced");
+    let nodes = cluster.addresses.join(",");
+    let on = |arguments: &[&str]| run(&[&["--nodes", &nodes, "--timeout", "20s"], arguments].concat());
+    let [first, second, third] = [1, 2, 3].map(|id| cluster.start(id, "true"));
+    assert_eq!(on(&["put", "a", "before", "--write-quorum", "all"]).code, Some(0));
+    drop(third);
+    let data = cluster.data.join("3");
+    fs::write(data.join("storage.redb"), [0x55; 8192]).unwrap();
+    let damaged = on(&["serve", "--id", "3", "--data", data.to_str().unwrap()]);
+    assert!(damaged.code == Some(1) && damaged.err.contains("it is damaged"), "{damaged:?}");
+    assert_eq!(on(&["put", "b", "meanwhile"]).code, Some(0));
+
+    let new = Server::start(&["--id", "4", "--listen", "127.0.0.1:0", "--nodes", &nodes, "--quiet"]);
+    let new_node = format!("4={}", new.address);
+    assert_eq!(on(&["replace", "3", &new_node]).code, Some(0));
+    assert_eq!(on(&["get", "c", "--read-quorum", "all"]).code, Some(4), "all know the new members");
+    drop((first, second));
+    assert_eq!(run(&["--nodes", &new_node, "--read-quorum", "1", "scan"]).out, "a = before\nb = meanwhile\n");
 }
 
 #[test]

@@ -53,7 +53,7 @@ async fn storm() {
     let runtime = Handle::current();
     let figures = block_in_place(|| {
         for old in 1..=length(1, 5) {
-            storm.rage(length(Duration::ZERO, 100 * SECOND));
+            storm.rage(length(Duration::ZERO, 120 * SECOND));
             storm.replace(old, |new, address| {
                 runtime.block_on(change(&admin, &Change::replace(old, new, address)));
             });

@@ -107,19 +107,23 @@ impl Status {
     }
 }
 
-fn progress(comparison: Comparison) -> String {
-    let percent = comparison.done * 100 / comparison.total.max(1);
-    format!("{percent} % of node {}", comparison.node)
+fn percent(comparison: Comparison) -> u64 {
+    (comparison.done.saturating_mul(100) / comparison.total.max(1)).min(100)
 }
 
-/// Reports every 5 s how much the nodes have copied.
+fn progress(comparison: Comparison) -> String {
+    format!("{} % of node {}", percent(comparison), comparison.node)
+}
+
+/// Shows the progress of the node that has most left to copy.
 pub(crate) async fn tell_progress(store: &Store) -> Infallible {
+    let bar = output::ProgressBar::new();
     loop {
-        sleep(Duration::from_secs(5)).await;
-        for status in Status::ask(store).await.told() {
-            if let Some(comparison) = status.comparison {
-                output::notice(&format!("node {} has copied {}", status.node, progress(comparison)));
-            }
+        sleep(bar.interval()).await;
+        let all = Status::ask(store).await;
+        let copying = all.told().filter_map(|status| Some((status.node, status.comparison?)));
+        if let Some((node, comparison)) = copying.min_by_key(|(_, comparison)| percent(*comparison)) {
+            bar.show(percent(comparison), &format!("node {node} has copied {}", progress(comparison)));
         }
     }
 }
