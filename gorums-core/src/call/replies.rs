@@ -54,7 +54,7 @@ pub struct Replies<Resp> {
     /// Items to yield before anything else: the last replies and errors of a call that has ended, or failures
     /// that a terminal took earlier.
     next: std::vec::IntoIter<(NodeId, Result<Resp, NodeError>)>,
-    /// The nodes whose first reply was read, for a terminal that is used afterwards.
+    /// The nodes whose first reply was read and was a success, for a terminal that is used afterwards.
     succeeded: Vec<NodeId>,
     /// The errors that were read, one for each node.
     failures: Vec<NodeError>,
@@ -249,6 +249,7 @@ impl<Resp> Replies<Resp> {
             match &result {
                 Err(error) => error.clone().replace_in(&mut self.failures),
                 Ok(_) if self.succeeded.contains(&node) => {}
+                Ok(_) if self.failures.iter().any(|error| error.node() == node) => {}
                 Ok(_) => self.succeeded.push(node),
             }
             if result.as_ref().err().is_none_or(|error| !error.was_left_out()) {

@@ -307,10 +307,12 @@ async fn run_while_one_lags(program: Vec<(Fate, usize)>, limit: usize, slow: Opt
     for call in calls {
         within("every call ends", call).await.unwrap();
     }
+    // Until the slow node has handled what it got.
+    sleep(Duration::from_secs(5)).await;
     for (index, node) in nodes.iter().enumerate() {
         let seen = node.seen.numbers.lock().unwrap();
         assert!(
-            seen.is_sorted() && node.seen.overlaps.load(Ordering::SeqCst) == 0,
+            seen.is_sorted_by(|first, next| first < next) && node.seen.overlaps.load(Ordering::SeqCst) == 0,
             "node {}: {seen:?}",
             index + 1
         );

@@ -56,6 +56,23 @@ async fn a_straggler_that_lags_fails_at_once() {
     cluster.finish().await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn stragglers_that_are_dropped_still_get_the_request() {
+    let (mut cluster, nodes) = faulty(Transport::Memory, 3).await;
+    let configuration = cluster.configuration();
+    write(&configuration, 0).all().await.unwrap();
+    cluster.faults(3).set_both(Traffic::Hold);
+    for number in 1..100 {
+        drop(write(&configuration, number).majority().with_stragglers().await.unwrap());
+    }
+    assert!(configuration.node(3).unwrap().stats().queue.queued > 0, "some are not sent yet");
+    cluster.faults(3).set_both(Traffic::Forward);
+    write(&configuration, 100).all().await.unwrap();
+    assert_eq!(*nodes[2].seen.numbers.lock().unwrap(), (0..=100).collect::<Vec<_>>());
+    drop(configuration);
+    cluster.finish().await;
+}
+
 /// Two of three nodes are alive all the time, although one of them lags when another one falls silent.
 #[tokio::test(start_paused = true)]
 async fn a_node_that_lags_is_asked_when_another_one_is_silent() {

@@ -2,6 +2,7 @@
 
 mod drop_log;
 mod gone;
+mod lag;
 mod measured;
 mod otel;
 mod passed_on;

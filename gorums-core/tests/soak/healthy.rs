@@ -12,7 +12,7 @@ use gorums_core::{
 use tokio::time::{Instant, sleep};
 
 use crate::common::{OnConfiguration, eventually};
-use crate::tools::{MS, SECOND, alone, is_soak, length, median, report, resident_bytes};
+use crate::tools::{MS, SECOND, alone, is_soak, length, median, report, resident_bytes, take_peak_mib};
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Value {
@@ -167,12 +167,19 @@ async fn ordinary_load_is_refused_nowhere_and_reaches_every_node() {
             let call = configuration.quorum_call(method, request.clone()).majority();
             async { call.await.map_err(|error| error.to_string()) }
         };
+        take_peak_mib();
         let start = Instant::now();
         let succeeded = callers(&what, count, call).await;
         let rate = succeeded as f64 / start.elapsed().as_secs_f64();
         stores.all_have(&what, succeeded).await;
         let memory = resident_bytes();
-        report(&what, &format!("{succeeded} succeeded, {rate:.0}/s, memory {memory:?}"));
+        report(
+            &what,
+            &format!(
+                "{succeeded} succeeded, {rate:.0}/s, memory {memory:?}, at most {:?} MiB",
+                take_peak_mib()
+            ),
+        );
         // The guide allows 27 MiB for each of the three nodes, beside what callers hold. The nodes are in this process, too.
         assert!(!is_soak() || memory.is_none_or(|bytes| bytes < 100 << 20), "{what}: {memory:?}");
         stores.stop().await;
@@ -280,7 +287,9 @@ async fn members_call_one_another() {
         let calls = systems.iter().map(|system| {
             let configuration = system.configuration().clone();
             let call = move || {
-                let call = configuration.quorum_call(method, value(16)).timeout(30 * SECOND).majority();
+                let call = configuration.quorum_call(method, value(16));
+                // A build without optimization is too slow for the default.
+                let call = if is_soak() { call } else { call.timeout(30 * SECOND) }.majority();
                 async { call.await.map_err(|error| error.to_string()) }
             };
             callers(&what, count, call)
@@ -289,6 +298,14 @@ async fn members_call_one_another() {
         let expected = if method.name() == FORWARD.name() { 9 * succeeded } else { 3 * succeeded };
         let written = || stores.iter().map(|store| store.written.load(Relaxed)).sum::<u64>();
         eventually(&what, || written() >= expected).await;
+        assert!(stores.iter().all(|store| store.written.load(Relaxed) == expected / 3), "{what}");
+        assert!(
+            systems
+                .iter()
+                .flat_map(|system| system.configuration().iter())
+                .all(|node| node.stats().missed == 0),
+            "{what}"
+        );
         report(&what, &format!("{succeeded} succeeded"));
         for system in systems {
             system.stop().await.unwrap();

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::common::{OnConfiguration, soon, within};
 use crate::healthy::{Store, WRITE, value};
-use crate::tools::{MS, SECOND, alone, length, median, report, resident_bytes};
+use crate::tools::{MS, SECOND, alone, length, median, report, take_peak_mib};
 
 const CALLERS: usize = 64;
 
@@ -50,6 +50,7 @@ async fn write(configuration: &Configuration, needed: usize, len: usize, time: D
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_is_always_too_slow_costs_next_to_nothing() {
     let _alone = alone().await;
+    take_peak_mib();
     let stores: [Store; 3] = [Store::default(), Store::default(), Store::slow(5 * MS)];
     let addresses = join_all(stores.iter().map(|store| serve(store.clone()))).await;
     let all = Configuration::builder().nodes(addresses).connect().await.unwrap();
@@ -79,12 +80,12 @@ async fn a_node_that_is_always_too_slow_costs_next_to_nothing() {
         "one of three nodes takes 5 ms for each request",
         &format!(
             "{} calls in {block:?}, {ratio:.3} of those without it (medians); it handled {}, missed {}, of {succeeded}; \
-             ordinary {:?} after it had caught up; memory {:?}",
+             ordinary {:?} after it had caught up; at most {:?} MiB",
             median(&mut rates),
             stores[2].written.load(Relaxed),
             stats.missed,
             caught_up.elapsed(),
-            resident_bytes(),
+            take_peak_mib(),
         ),
     );
     assert_eq!(known(), succeeded, "{stats:?}");
@@ -135,6 +136,7 @@ async fn signal(process: &Child, signal: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_frozen_process_costs_one_short_pause() {
     let _alone = alone().await;
+    take_peak_mib();
     let (process, frozen) = node_process().await;
     let addresses = [serve(Store::default()).await, serve(Store::default()).await, frozen];
     let configuration = Configuration::builder().nodes(addresses).connect().await.unwrap();
@@ -153,8 +155,11 @@ async fn a_frozen_process_costs_one_short_pause() {
     report(
         "one of three nodes is frozen for 2 s",
         &format!(
-            "longest call {:?}, {:?} without that; it missed {missed} of {} requests",
-            with.1, without.1, with.0
+            "longest call {:?}, {:?} without that; it missed {missed} of {} requests; at most {:?} MiB",
+            with.1,
+            without.1,
+            with.0,
+            take_peak_mib()
         ),
     );
     assert!(missed > 0);

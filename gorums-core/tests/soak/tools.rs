@@ -184,8 +184,19 @@ pub fn median<T: Copy + PartialOrd>(values: &mut [T]) -> T {
 
 /// Bytes of memory that this process has; `None` where that cannot be told.
 pub fn resident_bytes() -> Option<u64> {
+    memory("VmRSS:")
+}
+
+/// The most resident memory since this was last called, in MiB. `None` where the system does not tell.
+pub fn take_peak_mib() -> Option<u64> {
+    let peak = memory("VmHWM:")?;
+    std::fs::write("/proc/self/clear_refs", "5").ok()?;
+    Some(peak >> 20)
+}
+
+fn memory(field: &str) -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
+    let line = status.lines().find_map(|line| line.strip_prefix(field))?;
     let kibibytes: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
     Some(kibibytes << 10)
 }

@@ -267,6 +267,26 @@ async fn a_node_that_fails_again_and_again_is_named_once() {
     finish(cluster, configuration).await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn the_first_reply_of_a_node_counts_even_if_it_was_read() {
+    let (cluster, _, configuration) = three().await;
+    cluster.faults(2).set_both(gorums_core::testing::Traffic::Hold);
+    let mut is_first = true;
+    let call = configuration.only([1, 2]).streaming_call(&COUNT, number(6)).map_reply(move |reply, node| {
+        if std::mem::take(&mut is_first) {
+            Err(NodeError::from_status(node, Status::data_loss("no")))
+        } else {
+            reply
+        }
+    });
+    let mut replies = call.send();
+    replies.next().await.unwrap().result.unwrap_err();
+    replies.next().await.unwrap().result.unwrap();
+    cluster.faults(2).set_both(gorums_core::testing::Traffic::Forward);
+    replies.all().await.unwrap_err();
+    finish(cluster, configuration).await;
+}
+
 /// Calls and replies stay what they were for those who send or share them.
 #[test]
 fn calls_can_be_sent_and_shared() {

@@ -9,7 +9,7 @@ use gorums_core::{Configuration, Overflow};
 use tokio::time::{Instant, sleep};
 
 #[derive(Clone, Default)]
-struct Log(Arc<Mutex<Vec<u8>>>);
+pub(super) struct Log(Arc<Mutex<Vec<u8>>>);
 
 impl Write for Log {
     fn write(&mut self, line: &[u8]) -> std::io::Result<usize> {
@@ -22,20 +22,30 @@ impl Write for Log {
 }
 
 impl Log {
-    /// The lines since the last look.
+    /// Takes what this thread logs, until the guard is dropped.
+    pub(super) fn start() -> (Self, tracing::subscriber::DefaultGuard) {
+        super::share_spans();
+        let log = Self::default();
+        let writer = log.clone();
+        let subscriber =
+            tracing_subscriber::fmt().with_ansi(false).with_writer(move || writer.clone()).finish();
+        (log, tracing::subscriber::set_default(subscriber))
+    }
+
+    /// The lines about drops since the last look.
     fn lines(&self) -> Vec<String> {
+        self.lines_with("queue full, dropped")
+    }
+
+    pub(super) fn lines_with(&self, words: &str) -> Vec<String> {
         let text = String::from_utf8(std::mem::take(&mut self.0.lock().unwrap())).unwrap();
-        text.lines().filter(|line| line.contains("queue full, dropped")).map(str::to_owned).collect()
+        text.lines().filter(|line| line.contains(words)).map(str::to_owned).collect()
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn one_line_in_each_window_while_dropping_and_none_otherwise() {
-    super::share_spans();
-    let log = Log::default();
-    let writer = log.clone();
-    let subscriber = tracing_subscriber::fmt().with_ansi(false).with_writer(move || writer.clone()).finish();
-    let _guard = tracing::subscriber::set_default(subscriber);
+    let (log, _guard) = Log::start();
     let configuration = Configuration::builder()
         .nodes(["10.0.0.1:1"])
         .connector(|_: Arc<str>| std::future::pending::<std::io::Result<gorums_core::BoxedIo>>())

@@ -1,0 +1,45 @@
+//! A node is never left behind silently.
+
+use futures_util::StreamExt;
+use gorums_core::NodeState;
+use gorums_core::testing::Traffic;
+use metrics_util::debugging::DebuggingRecorder;
+
+use super::drop_log::Log;
+use super::measured::{SECOND, read};
+use crate::common::{ECHO, OnConfiguration, Transport, faulty, text};
+
+#[tokio::test(start_paused = true)]
+async fn states_metrics_and_the_log_show_a_node_that_lags() {
+    let recorder = DebuggingRecorder::new();
+    let _recording = metrics::set_default_local_recorder(&recorder);
+    let (log, _logging) = Log::start();
+    let (mut cluster, _) = faulty(Transport::Memory, 3).await;
+    let configuration = cluster.configure(|builder| builder.metrics("replicas", SECOND)).unwrap();
+    let write = || configuration.quorum_call(&ECHO, text(&"x".repeat(1 << 20)));
+    write().all().await.unwrap();
+    let node = configuration.node(3).unwrap();
+    let mut states = node.states();
+    assert_eq!(states.next().await, Some(NodeState::Connected));
+
+    cluster.faults(3).set_both(Traffic::Hold);
+    while node.stats().missed < 3 {
+        write().majority().await.unwrap();
+    }
+    assert_eq!(states.next().await, Some(NodeState::Lagging));
+    assert_eq!(log.lines_with("does not keep up").len(), 1);
+    tokio::time::sleep(2 * SECOND).await;
+    let found = read(&recorder.snapshotter());
+    let of_node = |name| {
+        found.iter().find(|(key, _)| key.starts_with(name) && key.contains("node=3")).map(|(_, value)| *value)
+    };
+    assert_eq!(of_node("gorums_node_lagging"), Some(1.0));
+    assert_eq!(of_node("gorums_node_requests_missed_total"), Some(3.0));
+
+    cluster.faults(3).set_both(Traffic::Forward);
+    assert_eq!(states.next().await, Some(NodeState::Connected));
+    let lines = log.lines_with("keeps up again");
+    assert!(matches!(&lines[..], [line] if line.contains("missed=3")), "{lines:?}");
+    drop(configuration);
+    cluster.finish().await;
+}
