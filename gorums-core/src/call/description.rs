@@ -151,13 +151,18 @@ impl<Req, Resp> Description<Req, Resp> {
         if !self.targets.iter().any(lags) {
             return LeftBehind::new();
         }
-        let is_asked = |target: usize| own.get(target).is_none_or(|own| !own.skipped);
-        let asked = || self.targets.iter().enumerate().filter(|(target, _)| is_asked(*target));
-        let helps = |node: &Node| node.channel().keeps_up(now) && !node.counters().has_failed_lately(now);
-        if asked().filter(|(_, node)| helps(node)).count() < needed {
-            return LeftBehind::new();
+        let (mut lagging, mut helping) = (LeftBehind::new(), 0);
+        for (target, node) in self.targets.iter().enumerate() {
+            if own.get(target).is_some_and(|own| own.skipped) {
+                continue;
+            }
+            if lags(node) {
+                lagging.push(target);
+            } else if node.channel().keeps_up(now) && !node.counters().has_failed_lately(now) {
+                helping += 1;
+            }
         }
-        asked().filter(|(_, node)| lags(node)).map(|(target, _)| target).collect()
+        if helping < needed { LeftBehind::new() } else { lagging }
     }
 
     /// Registers the call, which gets the targets, after `prepare` has changed its entry. Nothing is sent yet.

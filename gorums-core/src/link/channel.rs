@@ -329,8 +329,8 @@ impl Channel {
 
     /// Whether the node is connected, does not lag, and has just answered.
     pub(crate) fn keeps_up(&self, now: Instant) -> bool {
-        let heard = self.created + Duration::from_millis(self.heard.load(Relaxed));
-        self.state.load(Relaxed) == NodeState::Connected as u8 && (self.is_local() || now <= heard + JUST_NOW)
+        let until = self.created + (Duration::from_millis(self.heard.load(Relaxed)) + JUST_NOW);
+        self.state.load(Relaxed) == NodeState::Connected as u8 && (self.is_local() || now <= until)
     }
 
     /// Something has come from the node.

@@ -1,13 +1,14 @@
 //! Counters and gauges of a node.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use crate::error::NodeErrorKind;
 use crate::link::channel::queue::QueueCounts;
-use crate::sync::Mutex;
+use crate::sync::{CachePadded, Mutex};
 
 /// A snapshot of the counters of a node.
 ///
@@ -53,7 +54,7 @@ pub struct NodeStats {
 #[derive(Default)]
 pub(crate) struct Counters {
     /// Requests that the node has not got, of calls that have succeeded.
-    missed: AtomicU64,
+    missed: StripedCounter,
     late_replies: AtomicU64,
     connections: AtomicU64,
     /// Nanoseconds, or 0 before the first reply.
@@ -61,8 +62,27 @@ pub(crate) struct Counters {
     /// Nanoseconds, or 0 before the first answer.
     ping: AtomicU64,
     last_error: Mutex<Option<(NodeErrorKind, Instant)>>,
+    /// Whether `last_error` may be recent; changed under its lock. Each call reads this while another node lags.
+    may_have_failed: CachePadded<AtomicBool>,
     #[cfg(feature = "metrics")]
-    histogram: std::sync::OnceLock<metrics::Histogram>,
+    histogram: OnceLock<metrics::Histogram>,
+}
+
+/// A counter that threads increment in different cache lines, because each call does so while the node lags.
+#[derive(Default)]
+struct StripedCounter(OnceLock<Box<[CachePadded<AtomicU64>; 8]>>);
+
+impl StripedCounter {
+    fn increment(&self) {
+        static THREADS: AtomicUsize = AtomicUsize::new(0);
+        thread_local!(static THREAD: usize = THREADS.fetch_add(1, Relaxed));
+        let stripes = self.0.get_or_init(Box::default);
+        stripes[THREAD.with(|thread| thread % stripes.len())].fetch_add(1, Relaxed);
+    }
+
+    fn sum(&self) -> u64 {
+        self.0.get().map_or(0, |stripes| stripes.iter().map(|stripe| stripe.load(Relaxed)).sum())
+    }
 }
 
 /// Each reply moves the average by this part of the difference, as TCP's smoothed round-trip time (RFC 6298).
@@ -77,7 +97,7 @@ impl Counters {
 
     /// A call has succeeded without the node, which has certainly not got its request.
     pub(crate) fn missed(&self) {
-        self.missed.fetch_add(1, Relaxed);
+        self.missed.increment();
     }
 
     pub(crate) fn connected(&self) {
@@ -123,7 +143,9 @@ impl Counters {
     }
 
     pub(crate) fn failed(&self, kind: NodeErrorKind) {
-        *self.last_error.lock() = Some((kind, Instant::now()));
+        let mut last_error = self.last_error.lock();
+        *last_error = Some((kind, Instant::now()));
+        self.may_have_failed.store(true, Relaxed);
     }
 
     pub(crate) fn latency(&self) -> Option<Duration> {
@@ -136,14 +158,20 @@ impl Counters {
 
     /// Whether a call or a connection has failed at the node in the last seconds.
     pub(crate) fn has_failed_lately(&self, now: Instant) -> bool {
-        self.last_error.lock().as_ref().is_some_and(|(_, failed)| now < *failed + LATELY)
+        if !self.may_have_failed.load(Relaxed) {
+            return false;
+        }
+        let last_error = self.last_error.lock();
+        let is_recent = last_error.as_ref().is_some_and(|(_, failed)| now < *failed + LATELY);
+        self.may_have_failed.store(is_recent, Relaxed);
+        is_recent
     }
 
     pub(crate) fn snapshot(&self, queue: QueueCounts, pending: usize, missed: u64) -> NodeStats {
         NodeStats {
             queue,
             pending,
-            missed: missed + self.missed.load(Relaxed),
+            missed: missed + self.missed.sum(),
             late_replies: self.late_replies.load(Relaxed),
             connections: self.connections.load(Relaxed),
             latency: self.latency(),

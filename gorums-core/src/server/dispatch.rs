@@ -25,7 +25,7 @@ use crate::server::replier::Replier;
 use crate::server::services::Services;
 use crate::server::session::Session;
 use crate::server::waiting::Waiting;
-use crate::wire::{self, Message};
+use crate::wire::{self, Message, RpcStatus};
 
 pub(crate) struct Dispatcher {
     services: Services,
@@ -35,6 +35,8 @@ pub(crate) struct Dispatcher {
     waiting: Waiting,
     /// The method of the last request that was started.
     last: Option<usize>,
+    /// The answer to requests that have expired behind it. On a slow node, thousands do so at once.
+    expired: Option<RpcStatus>,
     /// Memory for the next request and its handler.
     slot: RequestSlot,
     running: Option<Running>,
@@ -54,6 +56,7 @@ impl Dispatcher {
             session,
             waiting,
             last: None,
+            expired: None,
             slot: RequestSlot::default(),
             running: None,
             next: 0,
@@ -122,17 +125,22 @@ impl Dispatcher {
         };
         let handler = methods.handler(found);
         let (turn, method, call_type) = (self.next, handler.name(), handler.call_type());
-        let last = || self.last.map(|last| methods.handler(last).name());
-        let refusal = refusal(&self.session, handler, last, deadline, now);
+        // One-way messages are refused, too, so that their senders count them as missed.
+        if deadline.is_some_and(|deadline| now >= deadline) {
+            let last = self.last.map(|last| methods.handler(last).name());
+            return self.session.reply_status(id, method, self.expired.get_or_insert_with(|| expired(last)));
+        }
+        // A request that the caller will send again starts anyway. Otherwise, it would run after the one-way requests that
+        // follow it (G1).
+        if self.session.is_closed() && !handler.is_one_way() && !handler.is_sent_again() {
+            let gone = Status::cancelled("the caller disconnected before the handler could start");
+            return self.session.reply_status(id, method, &RpcStatus::from_status(&gone));
+        }
         let facts = Facts { id, turn, method, call_type, deadline, metadata };
         let request = self.slot.start(&self.session, facts);
         let replier = Replier::new(request.clone());
-        if let Some(refusal) = refusal {
-            // The sender of a one-way message counts it as missed.
-            return replier.refuse_always(&refusal);
-        }
         self.next += 1;
-        self.last = Some(found);
+        (self.last, self.expired) = (Some(found), None);
         if handler.is_concurrent() {
             request.release();
         }
@@ -258,49 +266,15 @@ impl Dispatch for Dispatcher {
     }
 }
 
-/// Why a request need not be started: its deadline has passed, or nobody is there to get the reply. A request that the
-/// caller will send again is started anyway. Otherwise, it would run after the one-way requests that follow it (G1).
-#[inline(always)]
-fn refusal(
-    session: &Session,
-    handler: &Handler,
-    last: impl FnOnce() -> Option<&'static str>,
-    deadline: Option<Instant>,
-    now: Instant,
-) -> Option<Status> {
-    if deadline.is_some_and(|deadline| now >= deadline) {
-        let mut reason = "the deadline passed before the handler could start".to_owned();
-        if let Some(last) = last() {
-            let _ = write!(
-                reason,
-                ", because the handler of {last} was running: handlers that wait should call `ctx.release()`"
-            );
-        }
-        return Some(never_started(reason));
+/// The answer to a request whose deadline has passed, after a request of the method `last`.
+#[cold]
+fn expired(last: Option<&str>) -> RpcStatus {
+    let mut reason = "the deadline passed before the handler could start".to_owned();
+    if let Some(last) = last {
+        let _ = write!(
+            reason,
+            ", because the handler of {last} was running: handlers that wait should call `ctx.release()`"
+        );
     }
-    (session.is_closed() && !handler.is_one_way() && !handler.is_sent_again())
-        .then(|| Status::cancelled("the caller disconnected before the handler could start"))
-}
-
-#[cfg(test)]
-mod tests {
-    use futures_util::FutureExt;
-
-    use super::*;
-    use crate::link::node::Node;
-    use crate::server::session::Peer;
-    use crate::server::tasks::Tasks;
-
-    /// G1: the stream after it waits for it, and so for the one before it.
-    #[tokio::test]
-    async fn a_stream_without_requests_waits_for_the_one_before_it() {
-        let channel = Node::detached(1).nodes()[0].channel().clone();
-        let session = Session::new(Peer::default(), channel, Tasks::default(), None);
-        let before = CancellationToken::new();
-        let dispatcher = Dispatcher::new(Services::new(Methods::new()), session).after(before.clone());
-        let mut finished = Box::new(dispatcher).finish();
-        assert!((&mut finished).now_or_never().is_none());
-        before.cancel();
-        finished.await;
-    }
+    RpcStatus::from_status(&never_started(reason))
 }

@@ -56,21 +56,27 @@ async fn a_node_that_is_always_too_slow_costs_next_to_nothing() {
     let all = Configuration::builder().nodes(addresses).connect().await.unwrap();
     let (others, slow) = (all.only([1, 2]), all.node(3).unwrap().clone());
     // The short form fills the queue with larger requests.
-    let (len, block, blocks) = length((64 << 10, 300 * MS, 3), (100, SECOND, 30));
+    let (len, runs, blocks) = length((64 << 10, 3, 3), (100, 5, 60));
+    let block = 100 * MS;
     let (mut succeeded, mut ratios, mut rates) = (0, Vec::new(), Vec::new());
     within("the state `Lagging`", async {
         while slow.state() != NodeState::Lagging {
-            succeeded += write(&all, 2, len, block / 4).await.0;
+            succeeded += write(&all, 2, len, block).await.0;
         }
     })
     .await;
-    for _ in 0..blocks {
-        let with_slow = write(&all, 2, len, block).await.0;
-        let without = write(&others, 2, len, block).await.0;
+    for _ in 0..runs {
+        // Short blocks in turns, because the speed of a machine changes within a second. Sums, so that each pause counts.
+        let (mut with_slow, mut without) = (0, 0);
+        for _ in 0..blocks {
+            with_slow += write(&all, 2, len, block).await.0;
+            without += write(&others, 2, len, block).await.0;
+        }
         succeeded += with_slow;
         rates.push(with_slow);
         ratios.push(with_slow as f64 / without as f64);
     }
+    report("of the calls without the slow node", &format!("{ratios:.3?}"));
     let known = || stores[2].written.load(Relaxed) + slow.stats().missed;
     soon("all is accounted for", 20 * SECOND, || known() >= succeeded).await;
     let caught_up = Instant::now();
@@ -79,7 +85,7 @@ async fn a_node_that_is_always_too_slow_costs_next_to_nothing() {
     report(
         "one of three nodes takes 5 ms for each request",
         &format!(
-            "{} calls in {block:?}, {ratio:.3} of those without it (medians); it handled {}, missed {}, of {succeeded}; \
+            "{} calls in {blocks} x {block:?}, {ratio:.3} of those without it (medians); it handled {}, missed {}, of {succeeded}; \
              ordinary {:?} after it had caught up; at most {:?} MiB",
             median(&mut rates),
             stores[2].written.load(Relaxed),

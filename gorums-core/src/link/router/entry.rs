@@ -129,7 +129,7 @@ pub(crate) struct Entry {
     /// Targets at which an earlier sending may have taken effect.
     in_doubt: Vec<usize>,
     /// Targets that have certainly not got the request: they miss it if the call succeeds.
-    missed: Vec<usize>,
+    missed: SmallVec<[usize; 2]>,
 }
 
 /// Targets that have not come to an end, and how far a call has come with them.
@@ -167,7 +167,7 @@ impl Entry {
             open: 0,
             dropped: 0,
             in_doubt: Vec::new(),
-            missed: Vec::new(),
+            missed: SmallVec::new(),
             overrun: false,
             deadline: None,
             started: Started::at(Instant::now()),
