@@ -211,7 +211,7 @@ impl<Req, Resp: Versioned + Clone> QuorumFuture<Req, Resp, NewestReply<Resp>> {
         E: From<QuorumError>,
     {
         let Self { call, rule, verdict, grace, grace_ends, errors } = self;
-        let rule = rule.map(|newest| newest.rule);
+        let rule = rule.map(NewestReply::with_holders);
         let newest = QuorumFuture { call, rule, verdict, grace, grace_ends, errors }.await?;
         newest.write_back(write).await
     }

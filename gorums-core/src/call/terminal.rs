@@ -87,7 +87,7 @@ macro_rules! terminals {
         where
             Resp: Versioned,
         {
-            self.decide(crate::quorum::newest::newest_reply())
+            self.decide(NewestReply::new())
         }
 
         /// Waits until a quorum function has decided. The function is called after each reply, with all replies so far.

@@ -10,7 +10,7 @@ use crate::quorum::tally::Quorum;
 /// The rule that [`QuorumRule::map`] makes.
 #[derive(Clone)]
 pub struct Map<R, F> {
-    pub(crate) rule: R,
+    rule: R,
     change: F,
 }
 

@@ -6,7 +6,6 @@ use std::fmt;
 
 use crate::error::NodeError;
 use crate::id::NodeId;
-use crate::quorum::combine::Map;
 use crate::quorum::gather::{Gather, gather};
 use crate::quorum::rule::{QuorumRule, Verdict};
 use crate::quorum::system::QuorumSystem;
@@ -195,8 +194,38 @@ type VersionOf<Resp> = fn(&Resp) -> <Resp as Versioned>::Version;
 
 /// The rule behind the terminal [`newest`](crate::QuorumCall::newest). Its output is the newest reply of a
 /// majority.
-pub type NewestReply<Resp> = Map<NewestRule<Quorum, Quorum, VersionOf<Resp>, Resp>, fn(Newest<Resp>) -> Resp>;
+#[derive(Clone, Debug)]
+pub struct NewestReply<Resp: Versioned> {
+    rule: NewestRule<Quorum, Quorum, VersionOf<Resp>, Resp>,
+}
 
-pub(crate) fn newest_reply<Resp: Versioned>() -> NewestReply<Resp> {
-    newest(Resp::version as VersionOf<Resp>).map(|newest| newest.value)
+impl<Resp: Versioned> NewestReply<Resp> {
+    pub(crate) fn new() -> Self {
+        Self { rule: newest(Resp::version) }
+    }
+
+    /// The same rule, which also says who has the reply.
+    pub(crate) fn with_holders(self) -> impl QuorumRule<Resp, Output = Newest<Resp>> {
+        self.rule
+    }
+}
+
+impl<Resp: Versioned> QuorumRule<Resp> for NewestReply<Resp> {
+    type Output = Resp;
+
+    fn begin(&mut self, nodes: &[NodeId]) -> Verdict {
+        self.rule.begin(nodes)
+    }
+
+    fn reply(&mut self, node: NodeId, reply: Result<Resp, NodeError>) -> Verdict {
+        self.rule.reply(node, reply)
+    }
+
+    fn output(self) -> Option<Resp> {
+        self.rule.output().map(|newest| newest.value)
+    }
+
+    fn counts(&self) -> Option<Quorum> {
+        self.rule.counts()
+    }
 }
