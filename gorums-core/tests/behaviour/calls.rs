@@ -234,8 +234,7 @@ async fn a_stream_that_never_ends_has_a_deadline() {
 async fn a_node_that_is_down_does_not_hold_up_a_majority() {
     let cluster = Cluster::start(2).await;
     let mut addresses: Vec<_> = cluster.addresses.iter().map(ToString::to_string).collect();
-    let free = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
-    addresses.push(free.to_string());
+    addresses.push("127.0.0.1:1".to_owned());
     let configuration = Configuration::builder().nodes(addresses).connect_lazy().unwrap();
     assert!(within("majority", configuration.quorum_call(&ECHO, text("x")).majority()).await.is_ok());
     let error = within("all", configuration.quorum_call(&ECHO, text("x")).all()).await.unwrap_err();

@@ -13,10 +13,8 @@ const SECOND: Duration = Duration::from_secs(1);
 /// Two live nodes, and a third one where nobody listens.
 async fn with_one_down() -> (Cluster, Configuration) {
     let cluster = Cluster::start(2).await;
-    let nobody = {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        listener.local_addr().unwrap().to_string()
-    };
+    // Not a port that was free a moment ago: a server of another test may get it.
+    let nobody = "127.0.0.1:1".to_owned();
     let addresses = cluster.addresses.iter().map(ToString::to_string).chain([nobody]);
     let often = Backoff { initial: Duration::from_millis(5), max: Duration::from_millis(5) };
     let builder = Configuration::builder().nodes(addresses).backoff(often).queue_limit(16 << 10);
