@@ -148,6 +148,8 @@ pub(crate) async fn callers<F: Future<Output = Result<(), String>> + Send>(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ordinary_load_is_refused_nowhere_and_reaches_every_node() {
     let _alone = alone().await;
+    // Earlier tests leave memory with the allocator.
+    let before = resident_bytes().unwrap_or(0) >> 20;
     for (method, len, count) in [
         (&WRITE, 100, 16),
         (&WRITE, 100, 64),
@@ -172,16 +174,11 @@ async fn ordinary_load_is_refused_nowhere_and_reaches_every_node() {
         let succeeded = callers(&what, count, call).await;
         let rate = succeeded as f64 / start.elapsed().as_secs_f64();
         stores.all_have(&what, succeeded).await;
-        let memory = resident_bytes();
-        report(
-            &what,
-            &format!(
-                "{succeeded} succeeded, {rate:.0}/s, memory {memory:?}, at most {:?} MiB",
-                take_peak_mib()
-            ),
-        );
+        let grown = take_peak_mib().map(|peak| peak.saturating_sub(before));
+        report(&what, &format!("{succeeded} succeeded, {rate:.0}/s, memory grown by at most {grown:?} MiB"));
         // The guide allows 27 MiB for each of the three nodes, beside what callers hold. The nodes are in this process, too.
-        assert!(!is_soak() || memory.is_none_or(|bytes| bytes < 100 << 20), "{what}: {memory:?}");
+        let allowed = 3 * 27 + ((count * len) >> 20) as u64;
+        assert!(!is_soak() || grown.is_none_or(|grown| grown <= allowed), "{what}: {grown:?} MiB");
         stores.stop().await;
     }
 }
