@@ -6,9 +6,13 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use crate::link::channel::{Channel, Connectivity};
+use crate::link::stats::NodeStats;
 
 /// How often to check whether the node keeps up again.
 const INTERVAL: Duration = Duration::from_millis(100);
+
+/// For how many intervals late replies keep a node lagging. Those of a streaming call may never end.
+const MAX_BUSY: u32 = 50;
 
 /// After this time a node that has caught up is trusted as before, unless it lags again.
 const PROBATION: Duration = Duration::from_secs(10);
@@ -26,10 +30,17 @@ pub(crate) fn begin(channel: &Arc<Channel>) {
 }
 
 async fn until_caught_up(channel: Weak<Channel>, missed_before: u64) {
+    let (mut before, mut busy) = (NodeStats::default(), 0);
     let lag = loop {
         sleep(INTERVAL).await;
         let Some(channel) = channel.upgrade() else { return };
-        if channel.with_queue(|queue| queue.catches_up(Instant::now())) {
+        // The queue also empties when its requests expire. If the node still answers old requests, its window may be full,
+        // and calls would only wait for it once more.
+        let stats = channel.stats_owing(0);
+        let is_unused = stats.queue.queued == 0 && stats.queue.offered == before.queue.offered;
+        let is_busy = is_unused && stats.late_replies > before.late_replies && busy < MAX_BUSY;
+        (before, busy) = (stats, busy + u32::from(is_busy));
+        if !is_busy && channel.with_queue(|queue| queue.catches_up(Instant::now())) {
             channel.change_connectivity(&Connectivity::Lagging, Connectivity::Up);
             let (node, address) = (channel.id(), channel.address());
             let missed = channel.stats().missed - missed_before;
