@@ -234,7 +234,8 @@ async fn a_stream_that_never_ends_has_a_deadline() {
 async fn a_node_that_is_down_does_not_hold_up_a_majority() {
     let cluster = Cluster::start(2).await;
     let mut addresses: Vec<_> = cluster.addresses.iter().map(ToString::to_string).collect();
-    addresses.push("127.0.0.1:1".to_owned());
+    let free = std::net::SocketAddr::from(([127, 0, 0, 1], 1));
+    addresses.push(free.to_string());
     let configuration = Configuration::builder().nodes(addresses).connect_lazy().unwrap();
     assert!(within("majority", configuration.quorum_call(&ECHO, text("x")).majority()).await.is_ok());
     let error = within("all", configuration.quorum_call(&ECHO, text("x")).all()).await.unwrap_err();
