@@ -23,7 +23,6 @@ mod callbacks;
 mod handshake;
 mod identity;
 mod listen;
-mod local;
 #[cfg(feature = "metrics")]
 pub(crate) mod metrics;
 mod refusals;

@@ -9,6 +9,7 @@
 
 mod activity;
 mod certificates;
+mod connection;
 mod connector;
 mod duplex;
 mod keepalive;
@@ -24,10 +25,12 @@ use http::{HeaderMap, HeaderValue, Request, Version};
 
 pub(crate) use self::activity::{Activity, watch};
 pub use self::certificates::PeerCertificates;
+pub(crate) use self::connection::{ClientConnection, ServerConnection};
 pub use self::connector::{BoxedIo, Connector, Io, TcpConnector};
 pub(crate) use self::connector::{connect_tcp, send_promptly};
 pub(crate) use self::duplex::{Duplex, Received};
-pub(crate) use self::keepalive::{Keepalive, PingPolicy, Traffic};
+use self::keepalive::Keepalive;
+pub(crate) use self::keepalive::{PingPolicy, Traffic};
 pub(crate) use self::security::{ClientSecurity, Secured, ServerSecurity, Unsecured};
 use crate::error::Source;
 use crate::id::NodeId;
@@ -38,7 +41,7 @@ const STREAM_WINDOW: u32 = 4 << 20;
 /// The window of all streams of a client together. Requests wait on the first one only, as the others carry no calls back.
 const CONNECTION_WINDOW: u32 = 2 * STREAM_WINDOW;
 /// What is sent on one stream waits for at most one such frame of each other.
-const MAX_FRAME: u32 = 256 << 10;
+pub(crate) const MAX_FRAME: u32 = 256 << 10;
 /// How much h2 keeps for a peer that does not read: a batch, and what is kept free for replies.
 const SEND_BUFFER: usize = 2 << 20;
 /// h2 counts 256 bytes less its size for each small DATA frame that waits to be read, and closes the
@@ -128,6 +131,11 @@ impl TransportError {
         }
     }
 
+    /// The same for an error that is still needed: only its text is kept.
+    pub(crate) fn to_source(&self) -> Source {
+        Arc::new(std::io::Error::other(self.to_string()))
+    }
+
     /// The peer has answered with something else than a node stream.
     pub(crate) fn is_refusal(&self) -> bool {
         matches!(self, Self::NotGorums(_) | Self::Refused(_) | Self::EndedBy(_))
@@ -164,15 +172,12 @@ impl TransportError {
 
 /// Opens streams over a connection.
 pub(crate) type Streams = h2::client::SendRequest<bytes::Bytes>;
-pub(crate) type ClientConnection = h2::client::Connection<BoxedIo, bytes::Bytes>;
-pub(crate) type ServerConnection = h2::server::Connection<BoxedIo, bytes::Bytes>;
 
 /// A new connection. It has to be polled for anything to happen.
 pub(crate) struct Connected {
     pub(crate) streams: Streams,
     /// Boxed, as it is large and moves through the futures of dialling and running, each of which would have room for it.
     pub(crate) connection: Box<ClientConnection>,
-    pub(crate) keepalive: Option<Keepalive>,
     pub(crate) certificates: Option<PeerCertificates>,
 }
 
@@ -183,6 +188,7 @@ pub(crate) async fn connect(
     address: &str,
     security: &ClientSecurity,
     options: &TransportOptions,
+    policy: PingPolicy,
 ) -> Result<Connected, TransportError> {
     let (io, activity) = watch(io, security.is_plain());
     let Secured { io, certificates } = security.secure(io, address, node).await?;
@@ -196,8 +202,9 @@ pub(crate) async fn connect(
         .enable_push(false)
         .handshake(io)
         .await?;
-    let keepalive = connection.ping_pong().map(|pings| Keepalive::new(pings, activity, options));
-    Ok(Connected { streams, connection: Box::new(connection), keepalive, certificates })
+    let keepalive =
+        connection.ping_pong().map(|pings| Keepalive::new(pings, activity, options).with_policy(policy));
+    Ok(Connected { streams, connection: ClientConnection::new(connection, keepalive), certificates })
 }
 
 /// What a client opens a node stream with.
@@ -272,20 +279,22 @@ pub(crate) fn announces(headers: &HeaderMap, feature: &str) -> bool {
 /// Accepts a connection over a byte stream that is secured.
 pub(crate) async fn accept(
     io: BoxedIo,
+    activity: Activity,
     max_streams: u32,
-    max_metadata_size: usize,
-) -> Result<ServerConnection, TransportError> {
+    options: &TransportOptions,
+) -> Result<Box<ServerConnection>, TransportError> {
     // The windows of all streams may be full of requests that wait, and none must keep another one from receiving.
     let window = STREAM_WINDOW.saturating_mul(max_streams).clamp(CONNECTION_WINDOW, i32::MAX as u32);
-    let connection = h2::server::Builder::new()
+    let mut connection = h2::server::Builder::new()
         .initial_window_size(STREAM_WINDOW)
         .initial_connection_window_size(window)
         .max_frame_size(MAX_FRAME)
         .max_send_buffer_size(SEND_BUFFER)
         .data_frame_budget(SMALL_FRAME_BUDGET)
         .max_concurrent_streams(max_streams)
-        .max_header_list_size(u32::try_from(max_metadata_size).unwrap_or(u32::MAX))
+        .max_header_list_size(u32::try_from(options.max_metadata_size).unwrap_or(u32::MAX))
         .handshake(io)
         .await?;
-    Ok(connection)
+    let keepalive = connection.ping_pong().map(|pings| Keepalive::new(pings, activity, options));
+    Ok(ServerConnection::new(connection, keepalive))
 }

@@ -12,6 +12,8 @@ pub(crate) mod batch;
 pub(crate) mod driver;
 mod drops;
 mod lagging;
+pub(crate) mod loopback;
+pub(crate) mod network;
 pub(crate) mod outbound;
 pub(crate) mod queue;
 pub(crate) mod redial;
@@ -289,6 +291,23 @@ impl Channel {
         self.connectivity.subscribe()
     }
 
+    /// There is a stream, and its peer is there.
+    pub(crate) fn go_up(&self) {
+        self.with_queue(Queue::go_up);
+        self.set_connectivity(Connectivity::Up);
+        self.take_peer_seen();
+        self.wake();
+    }
+
+    /// There is no stream. With `fail_fast`, requests fail from now on, unless they want to wait for one.
+    pub(crate) fn go_down(&self, source: Source, fail_fast: bool) {
+        if fail_fast {
+            let failed = self.with_queue(|queue| queue.go_down(Some(source.clone())));
+            self.fail_unsent(failed, &NodeErrorKind::Unavailable, Some(&source));
+        }
+        self.set_connectivity(Connectivity::Down(source));
+    }
+
     pub(crate) fn set_connectivity(&self, state: Connectivity) {
         if let Connectivity::Down(_) = &state {
             self.supports_cancel.store(false, Relaxed);
@@ -481,7 +500,7 @@ impl Channel {
     }
 
     pub(crate) fn is_closed(&self) -> bool {
-        self.queue.lock().is_closed()
+        self.closed_at.get().is_some()
     }
 
     /// When the driver of a closed channel gives up writing the rest.

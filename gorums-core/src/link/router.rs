@@ -40,6 +40,10 @@ impl MessageRouter {
         Self { own: channel.pool().pending().initiator(), channel, dispatcher, dropped: None }
     }
 
+    pub(crate) fn channel(&self) -> &Arc<Channel> {
+        &self.channel
+    }
+
     /// Routes one message, which is a part of `data`. An error means that the peer does not speak the protocol.
     #[inline(always)]
     pub(crate) fn route(
@@ -65,9 +69,7 @@ impl MessageRouter {
             let reason = format!("the metadata of the request is larger than the limit of {limit} bytes");
             self.refuse(id, reason, size, now, cx);
         } else if message.method_bytes() == wire::CANCEL.as_bytes() {
-            if let Some(dispatcher) = &mut self.dispatcher {
-                dispatcher.cancel(id);
-            }
+            self.cancel(id);
             self.note_unused_bytes(size);
         } else if let (Some(dispatcher), None) = (&mut self.dispatcher, self.dropped) {
             dispatcher.receive(&message, now, cx);
@@ -77,7 +79,15 @@ impl MessageRouter {
         Ok(())
     }
 
-    fn request(&mut self, request: Request, cx: &mut Context<'_>) {
+    /// The caller has given a request up.
+    pub(crate) fn cancel(&mut self, id: MessageId) {
+        if let Some(dispatcher) = &mut self.dispatcher {
+            dispatcher.cancel(id);
+        }
+    }
+
+    /// Routes a request, which is handled after those before it.
+    pub(crate) fn request(&mut self, request: Request, cx: &mut Context<'_>) {
         if let Some(dropped) = &mut self.dropped {
             *dropped += request.size;
         } else if let Some(dispatcher) = &mut self.dispatcher {
@@ -183,18 +193,19 @@ impl MessageRouter {
         waiting + self.dropped.unwrap_or(0)
     }
 
-    /// No request waits or runs.
-    pub(crate) fn is_idle(&self) -> bool {
-        self.dispatcher.as_ref().is_none_or(|dispatcher| dispatcher.is_idle())
+    /// Whether further requests should wait elsewhere, if they can.
+    pub(crate) fn is_crowded(&self) -> bool {
+        self.dispatcher.as_ref().is_some_and(|dispatcher| dispatcher.is_crowded())
     }
 
-    /// Whether the peer dialled.
-    pub(crate) fn serves_accepted_stream(&self) -> bool {
-        self.own == Initiator::Server
+    /// No request waits or runs, and nothing waits to be sent.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.dispatcher.as_ref().is_none_or(|dispatcher| dispatcher.is_idle())
+            && self.channel.with_queue(|queue| queue.is_empty())
     }
 
     /// Called when the stream has ended. Returns the dispatcher, which finishes the requests that still matter.
-    pub(crate) fn detach(self) -> Option<Box<dyn Dispatch>> {
-        self.dispatcher
+    pub(crate) fn detach(&mut self) -> Option<Box<dyn Dispatch>> {
+        self.dispatcher.take()
     }
 }

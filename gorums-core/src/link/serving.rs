@@ -95,6 +95,9 @@ pub(crate) trait Dispatch: Send {
     /// The size of the requests that wait.
     fn waiting_bytes(&self) -> usize;
 
+    /// Whether further requests should wait elsewhere, if they can.
+    fn is_crowded(&self) -> bool;
+
     /// No request waits or runs.
     fn is_idle(&self) -> bool;
 
@@ -122,12 +125,12 @@ pub(crate) trait Callbacks: Send + Sync {
     fn end(&self);
 }
 
-/// Handles the calls back that come over one channel, in order across its streams.
+/// Handles the requests that come over a dialled or local channel, in order across its streams.
 pub(crate) trait Handling: Send {
     /// What starts the handlers of a new stream, once those of the last one have had their turns.
     fn dispatcher(&self, certificates: Option<PeerCertificates>) -> Box<dyn Dispatch>;
 
-    /// A stream has ended: its handlers are told, and what it has left to start is started.
+    /// A stream has ended: what it has left to start is started.
     fn detach(&mut self, dispatcher: Box<dyn Dispatch>);
 
     /// Waits for what still runs, up to the drain timeout, and then drops it.

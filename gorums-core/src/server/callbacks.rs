@@ -4,16 +4,16 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use http::HeaderValue;
+use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use crate::configuration::ConfigurationBuilder;
 use crate::id::{AsNodeId, NodeId};
-use crate::link::channel::Channel;
+use crate::link::channel::{Channel, loopback};
 use crate::link::node::Node;
 use crate::link::serving::{Callbacks, Dispatch, Handling};
 use crate::server::dispatch::Dispatcher;
 use crate::server::handler::Methods;
-use crate::server::local;
 use crate::server::registry::Registry;
 use crate::server::services::Services;
 use crate::server::session::{Peer, Session};
@@ -32,11 +32,8 @@ impl ConfigurationBuilder {
     }
 
     fn own_node(self, id: u32, address: String, services: Services, registry: Option<Arc<Registry>>) -> Self {
-        self.here(
-            id,
-            address,
-            Arc::new(move |channel| Box::pin(local::run(channel, services.clone(), registry.clone()))),
-        )
+        let offered = Offered { services, registry };
+        self.here(id, address, Arc::new(move |channel| offered.serve_locally(channel)))
     }
 
     /// Adds this process as the member `id` of its system, and offers its services to the other nodes.
@@ -62,12 +59,19 @@ impl ConfigurationBuilder {
     }
 }
 
-/// The services of a client.
+/// The services that a process offers to the nodes that it dials, and to itself.
 #[derive(Clone)]
-struct Offered {
-    services: Services,
+pub(super) struct Offered {
+    pub(super) services: Services,
     /// The server of the same process, if it has one.
-    registry: Option<Arc<Registry>>,
+    pub(super) registry: Option<Arc<Registry>>,
+}
+
+impl Offered {
+    /// Handles the requests of a channel within the process.
+    pub(super) fn serve_locally(&self, channel: Arc<Channel>) -> BoxFuture<'static, ()> {
+        Box::pin(loopback::run(channel.clone(), self.handling(channel)))
+    }
 }
 
 impl Callbacks for Offered {
@@ -79,7 +83,7 @@ impl Callbacks for Offered {
     fn handling(&self, channel: Arc<Channel>) -> Box<dyn Handling> {
         let last = CancellationToken::new();
         last.cancel();
-        Box::new(CallsBack { offered: self.clone(), channel, tasks: Tasks::default(), last })
+        Box::new(Requests { offered: self.clone(), channel, tasks: Tasks::default(), last })
     }
 
     /// The services of a system end with the system.
@@ -90,8 +94,8 @@ impl Callbacks for Offered {
     }
 }
 
-/// The calls back that come over one channel.
-struct CallsBack {
+/// The requests that come over one channel.
+struct Requests {
     offered: Offered,
     channel: Arc<Channel>,
     tasks: Tasks,
@@ -99,7 +103,7 @@ struct CallsBack {
     last: CancellationToken,
 }
 
-impl Handling for CallsBack {
+impl Handling for Requests {
     fn dispatcher(&self, certificates: Option<PeerCertificates>) -> Box<dyn Dispatch> {
         let node = Some(Node::borrowed(self.channel.clone()));
         let peer = Peer { certificates, node, ..Peer::default() };
@@ -109,7 +113,6 @@ impl Handling for CallsBack {
     }
 
     fn detach(&mut self, dispatcher: Box<dyn Dispatch>) {
-        dispatcher.close();
         let ended = CancellationToken::new();
         self.last = ended.clone();
         let ended = ended.drop_guard();
@@ -124,7 +127,12 @@ impl Handling for CallsBack {
             self.tasks.tracker.close();
             // Requests for services that were never offered wait for ever: nobody waits for them.
             if self.offered.services.offered().is_cancelled() {
-                local::finish(&self.channel, self.tasks.tracker.wait()).await;
+                tokio::select! {
+                    biased;
+                    () = self.tasks.tracker.wait() => {}
+                    () = sleep_until(self.channel.drained_by().unwrap_or_else(Instant::now)) => {}
+                    () = self.channel.pool().aborting().cancelled() => {}
+                }
             }
             self.tasks.abort.cancel();
             self.tasks.tracker.wait().await;

@@ -4,7 +4,6 @@ use std::future::{Future, poll_fn};
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
-use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -17,9 +16,9 @@ use tokio::time::{sleep, timeout};
 use tokio_util::task::TaskTracker;
 use tonic::metadata::MetadataMap;
 
-use crate::error::{NodeErrorKind, Source};
+use crate::link::channel::Channel;
 use crate::link::channel::driver::{Driver, End};
-use crate::link::channel::{Channel, Connectivity};
+use crate::link::channel::network::Network;
 use crate::link::node::Node;
 use crate::link::router::MessageRouter;
 use crate::parts::{Part, Parts};
@@ -38,9 +37,8 @@ use crate::wire;
 
 /// The parts of the task of a connection, in order.
 const STOPPING: usize = 0;
-const KEEPALIVE: usize = 1;
-const CONNECTION: usize = 2;
-const UNUSED: usize = 3;
+const CONNECTION: usize = 1;
+const UNUSED: usize = 2;
 
 /// The number of the only stream of a channel: each accepted stream has its own channel.
 const EPOCH: u32 = 0;
@@ -79,7 +77,7 @@ async fn run(
     accepted: Accepted,
     address: Option<SocketAddr>,
 ) -> Result<(), TransportError> {
-    let Accepted { mut connection, mut keepalive, certificates } = accepted;
+    let Accepted { mut connection, certificates } = accepted;
     let client = Client { address, certificates, node: Arc::default() };
     let streams = TaskTracker::new();
     streams.close();
@@ -87,22 +85,17 @@ async fn run(
     let mut unused = pin!(unused(&streams, limit));
     let mut stopping = pin!(server.pool.closing().cancelled().fuse());
     let mut leaving = false;
-    let parts = Parts::<4>::new();
+    let parts = Parts::<3>::new();
     loop {
         let accepted = poll_fn(|cx| {
             parts.poll(cx, |part, cx| match part {
                 STOPPING => {
                     if !stopping.is_terminated() && stopping.as_mut().poll(cx).is_ready() {
                         connection.graceful_shutdown();
-                        parts.wake(CONNECTION);
                     }
                     Part::Waits
                 }
-                KEEPALIVE => match keepalive.as_mut().map(|keepalive| keepalive.poll_dead(cx)) {
-                    Some(Poll::Ready(error)) => Part::Ready(Err(error)),
-                    _ => Part::Waits,
-                },
-                CONNECTION => connection.poll_accept(cx).map(|accepted| Ok(accepted.transpose()?)).into(),
+                CONNECTION => connection.poll_accept(cx).into(),
                 UNUSED.. => {
                     let is_unused = unused.as_mut().poll(cx).is_ready();
                     if is_unused && server.has_grpc_services() && !leaving {
@@ -110,7 +103,6 @@ async fn run(
                         leaving = true;
                         connection.graceful_shutdown();
                         unused.set(self::unused(&streams, limit));
-                        parts.wake(CONNECTION);
                         return Part::Yields;
                     }
                     if is_unused { Part::Ready(Err(TransportError::Unused(limit))) } else { Part::Waits }
@@ -172,13 +164,13 @@ fn accept_stream(
     }
     let stream = if server.hooks.is_empty() && claim != Claim::Further {
         let Some(stream) = opening.open(server) else { return };
-        stream.run(server.clone()).left_future()
+        stream.run().left_future()
     } else {
         let server = server.clone();
         // Boxed, so that streams of servers without hooks have no room for it.
         let asked = Box::pin(async move {
             if let Some(stream) = opening.ask(&server).await {
-                stream.run(server).await;
+                stream.run().await;
             }
         });
         asked.right_future()
@@ -287,12 +279,10 @@ fn refusal(method: &Method, path: &str) -> Option<(StatusCode, Option<tonic::Sta
 
 /// A node stream that a client has opened.
 struct NodeStream {
-    driver: Driver,
-    session: Arc<Session>,
-    fence: Fence,
     /// Absent once nobody is there to be called.
     registration: Option<Registration>,
-    ending: Ending,
+    driver: Driver<Network>,
+    fence: Fence,
 }
 
 impl NodeStream {
@@ -310,7 +300,6 @@ impl NodeStream {
             .registry
             .enter(claim, fence.has_name(), |id| Channel::new(server.pool.clone(), id, name.into()));
         let channel = registration.channel().clone();
-        channel.set_connectivity(Connectivity::Up);
         let node = if claim == Claim::Further {
             node.get().cloned().flatten()
         } else {
@@ -322,44 +311,33 @@ impl NodeStream {
         let peer = Peer { address, metadata, certificates, node };
         let session =
             Session::new(peer, channel.clone(), server.tasks.clone(), Some(server.registry.clone()));
-        let dispatcher = Box::new(Dispatcher::new(server.services.clone(), session.clone()));
+        let dispatcher = Box::new(Dispatcher::new(server.services.clone(), session));
         let router = MessageRouter::new(channel.clone(), Some(dispatcher));
-        let mut driver = Driver::new(duplex, channel.clone(), EPOCH, router);
-        driver.announced(headers);
-        let ending = Ending { channel, lost: None };
-        Self { driver, session, fence, registration: Some(registration), ending }
+        let mut network = Network::new(duplex, channel, EPOCH);
+        network.announced(&router, headers);
+        Self { registration: Some(registration), driver: Driver::new(network, router, EPOCH), fence }
     }
 
-    async fn run(mut self, server: Arc<Shared>) {
+    /// Runs the stream to its end, which comes at once if the client opens a newer one.
+    async fn run(mut self) {
+        let lost = |()| End::Lost(TransportError::Superseded);
         let end = if self.may_start().await {
-            drive(&mut self.driver, self.session.channel(), &self.fence, &server).await
+            let mut superseded = pin!(self.fence.superseded());
+            self.driver.run(|_, cx| superseded.as_mut().poll(cx).map(lost)).await
         } else {
-            End::Lost(TransportError::Superseded)
+            lost(())
         };
-        drop(self.registration.take());
-        // Only the client can connect again.
-        self.ending.lost = match &end {
-            End::Closed => None,
-            // An aborted server may drop the connection before its streams. For callers, it was closed and did not break.
-            End::Lost(_) if server.pool.closing().is_cancelled() => None,
-            End::Lost(error) => Some(Arc::new(std::io::Error::other(error.to_string())) as Source),
-        };
-        drop(self.ending);
-        self.session.close();
-        if let End::Lost(error) = end {
-            if let Some(status) = error.status() {
-                self.driver.refuse(&status);
-            }
-            tracing::debug!(peer = %self.session.channel().address(), %error, "node stream ended");
+        if let End::Lost(error) = &end {
+            tracing::debug!(peer = %self.driver.channel().address(), %error, "node stream ended");
         }
-        let (_, router) = self.driver.into_parts();
-        if let Some(dispatcher) = router.detach() {
+        drop(self.registration);
+        let dispatcher = self.driver.end(&end);
+        drop(self.driver);
+        if let Some(dispatcher) = dispatcher {
             dispatcher.finish().await;
         }
     }
-}
 
-impl NodeStream {
     /// Waits until an older stream of the client has ended. False if a newer one was opened first. If the client
     /// disconnects meanwhile, it can no longer be called, but its requests are still handled.
     async fn may_start(&mut self) -> bool {
@@ -368,53 +346,11 @@ impl NodeStream {
         tokio::select! {
             biased;
             may_start = &mut wait => return may_start,
-            error = poll_fn(|cx| self.driver.poll_gone(cx)) => {
+            error = poll_fn(|cx| self.driver.transport().poll_gone(cx)) => {
                 self.registration = None;
-                let source: Source = Arc::new(std::io::Error::other(error.to_string()));
-                let channel = self.session.channel();
-                let failed = channel.with_queue(|queue| queue.go_down(Some(source.clone())));
-                channel.fail_unsent(failed, &NodeErrorKind::Unavailable, Some(&source));
-                channel.set_connectivity(Connectivity::Down(source));
+                self.driver.channel().go_down(error.to_source(), true);
             }
         }
         wait.await
     }
-}
-
-/// Ends the calls to a client with its stream, also if the task of the stream is dropped.
-struct Ending {
-    channel: Arc<Channel>,
-    /// Why the stream broke, if it did.
-    lost: Option<Source>,
-}
-
-impl Drop for Ending {
-    fn drop(&mut self) {
-        self.channel.end(EPOCH, self.lost.as_ref());
-    }
-}
-
-/// Runs a stream to its end. Ends it gracefully if the server shuts down, and at once if the client has opened a newer
-/// one.
-async fn drive(driver: &mut Driver, channel: &Channel, fence: &Fence, server: &Shared) -> End {
-    const SUPERSEDED: usize = 0;
-    const DRIVER: usize = 1;
-    const STOPPING: usize = 2;
-    let parts = Parts::<3>::new();
-    let mut stopping = pin!(server.pool.closing().cancelled().fuse());
-    let mut superseded = pin!(fence.superseded());
-    poll_fn(|cx| {
-        parts.poll(cx, |part, cx| match part {
-            SUPERSEDED => superseded.as_mut().poll(cx).map(|()| End::Lost(TransportError::Superseded)).into(),
-            DRIVER => driver.poll(cx),
-            STOPPING.. => {
-                if !stopping.is_terminated() && stopping.as_mut().poll(cx).is_ready() {
-                    channel.close();
-                    parts.wake(DRIVER);
-                }
-                Part::Waits
-            }
-        })
-    })
-    .await
 }

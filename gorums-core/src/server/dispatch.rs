@@ -73,11 +73,6 @@ impl Dispatcher {
         self
     }
 
-    /// Whether further requests should wait elsewhere, if they can.
-    pub(crate) fn is_crowded(&self) -> bool {
-        self.waiting.is_crowded()
-    }
-
     /// Whether the next request may start.
     fn has_turn(&self) -> bool {
         self.session.turn() == self.next
@@ -220,6 +215,10 @@ impl Dispatch for Dispatcher {
 
     fn waiting_bytes(&self) -> usize {
         self.waiting.bytes()
+    }
+
+    fn is_crowded(&self) -> bool {
+        self.waiting.is_crowded()
     }
 
     fn is_idle(&self) -> bool {

@@ -7,7 +7,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::server::Shared;
 use crate::transport::{
-    self, BoxedIo, Keepalive, PeerCertificates, Secured, ServerConnection, TransportError, Unsecured,
+    self, BoxedIo, PeerCertificates, Secured, ServerConnection, TransportError, Unsecured,
 };
 
 /// How long a client may take to read why it was refused.
@@ -17,7 +17,6 @@ const LINGER: Duration = Duration::from_secs(1);
 pub(super) struct Accepted {
     /// Boxed, because it is large, and each future that it passes through would reserve space for it.
     pub(super) connection: Box<ServerConnection>,
-    pub(super) keepalive: Option<Keepalive>,
     pub(super) certificates: Option<PeerCertificates>,
 }
 
@@ -48,14 +47,12 @@ pub(super) async fn accept(server: &Shared, io: BoxedIo) -> Result<Accepted, Ref
         }
     };
     let options = server.pool.options().transport;
-    let accepting = transport::accept(io, server.options.max_streams, options.max_metadata_size);
+    let accepting = transport::accept(io, activity.clone(), server.options.max_streams, &options);
     let connection = timeout(limit.saturating_sub(start.elapsed()), accepting)
         .await
         .map_err(late)
         .and_then(|accepted| accepted);
-    let mut connection = connection.map_err(refused)?;
-    let keepalive = connection.ping_pong().map(|pings| Keepalive::new(pings, activity, &options));
-    Ok(Accepted { connection: Box::new(connection), keepalive, certificates })
+    Ok(Accepted { connection: connection.map_err(refused)?, certificates })
 }
 
 /// Gives the client time to read the last message. Closing a socket with unread bytes could discard that message.

@@ -22,7 +22,7 @@ use tokio::time::{sleep, timeout};
 use crate::configuration::Configuration;
 use crate::error::ServerError;
 use crate::link::channel::Channel;
-use crate::server::callbacks::LOCAL;
+use crate::server::callbacks::{LOCAL, Offered};
 #[cfg(feature = "metrics")]
 use crate::server::metrics::ServerMetrics;
 use crate::server::registry::Registry;
@@ -224,7 +224,7 @@ fn serve_itself(shared: &Shared) {
     if let Some(id) = shared.registry.own_id() {
         let channel = Channel::local(shared.pool.clone(), id, LOCAL.into(), None);
         let (services, registry) = (shared.services.clone(), Some(shared.registry.clone()));
-        shared.pool.spawn(crate::server::local::run(channel.clone(), services, registry));
+        shared.pool.spawn(Offered { services, registry }.serve_locally(channel.clone()));
         shared.registry.add_local(channel);
     }
 }

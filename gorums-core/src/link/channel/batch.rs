@@ -103,8 +103,8 @@ impl Batch {
     }
 
     /// The idempotent requests that were sent and not yet answered, in the order in which they were sent.
-    pub(crate) fn into_resend(self) -> impl Iterator<Item = Outgoing> {
-        self.resend.into_requests()
+    pub(crate) fn take_unanswered(&mut self) -> Vec<Outgoing> {
+        std::mem::take(&mut self.resend).into_requests()
     }
 }
 
@@ -241,7 +241,7 @@ mod tests {
         }
         let kept = written.iter().filter(|piece| !piece.is_unique()).count();
         assert!(written.len() == 100 && kept < 10, "{kept} of {}", written.len());
-        assert!(batch.into_resend().all(|request| request.len() == 4));
+        assert!(batch.take_unanswered().into_iter().all(|request| request.len() == 4));
     }
 
     /// A call that fails has to know which nodes do not get its request, even if it fails while a batch is made.

@@ -2,25 +2,26 @@
 //!
 //! The channel for the order key 0 makes the connection. Those for other keys open their streams over it.
 
-use std::future::{Future, pending, poll_fn};
-use std::pin::Pin;
+use std::future::{pending, poll_fn};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::error::NodeErrorKind;
 use crate::link::channel::driver::{Driver, End};
+use crate::link::channel::network::Network;
 use crate::link::channel::queue::Queue;
 use crate::link::channel::redial::{Redial, Redialling};
-use crate::link::channel::{Channel, Connectivity, NEVER, resend};
+use crate::link::channel::{Channel, Connectivity, NEVER};
 use crate::link::router::MessageRouter;
 use crate::link::serving::Handling;
-use crate::parts::{Part, Parts};
+use crate::parts::Part;
 use crate::transport::{
-    self, ClientConnection, Connected, Duplex, Keepalive, Opening, PingPolicy, Role, Streams, TransportError,
+    self, ClientConnection, Connected, Duplex, Opening, PingPolicy, Role, Streams, TransportError,
 };
 
 /// Runs until the channel is closed, and its queue has been written or the time for this is over.
@@ -91,10 +92,7 @@ impl Outbound {
                 () = gone(&channel) => End::Closed,
                 // Boxed, so that its memory is free again when it is done.
                 connected = Box::pin(self.connect()) => match connected {
-                    Ok((duplex, connected)) => {
-                        let stream = self.start(duplex, connected);
-                        self.stream(stream).await
-                    }
+                    Ok((duplex, connected)) => Box::pin(self.stream(duplex, connected)).await,
                     Err(error) => End::Lost(error),
                 },
             };
@@ -155,8 +153,15 @@ impl Outbound {
                 Some(connector) => connector.connect(address.clone()).await?,
                 None => transport::connect_tcp(address, &options.transport).await?,
             };
-            let mut connected =
-                transport::connect(io, channel.id(), address, &options.security, &options.transport).await?;
+            let mut connected = transport::connect(
+                io,
+                channel.id(),
+                address,
+                &options.security,
+                &options.transport,
+                self.ping_policy.clone(),
+            )
+            .await?;
             let claim = options.callbacks.as_ref().map(|callbacks| callbacks.claim());
             let duplex = transport::open(&mut connected.streams, opening(Role::Main(claim)))?;
             Ok((duplex, Some(connected)))
@@ -164,62 +169,37 @@ impl Outbound {
         timeout(limit, dial).await.map_err(|_| TransportError::ConnectTimeout(limit))?
     }
 
-    /// Boxed, because it is large, and several futures would otherwise reserve space for it.
-    fn start(&mut self, duplex: Duplex, connected: Option<Connected>) -> Box<Stream> {
+    /// Runs a stream to its end.
+    async fn stream(&mut self, duplex: Duplex, connected: Option<Connected>) -> End {
         let epoch = self.redialling.connected(Instant::now());
-        let (mut connection, mut streams, mut keepalive, mut dispatcher) = (None, None, None, None);
+        let (mut connection, mut dispatcher) = (None, None);
         if let Some(connected) = connected {
             self.channel.counters().connected();
-            keepalive = connected.keepalive.map(|keepalive| keepalive.with_policy(self.ping_policy.clone()));
+            self.channel.set_streams(Some(connected.streams));
             dispatcher = self.handling.as_ref().map(|handling| handling.dispatcher(connected.certificates));
-            (connection, streams) = (Some(connected.connection), Some(connected.streams));
+            connection = Some(connected.connection);
         }
         let router = MessageRouter::new(self.channel.clone(), dispatcher);
-        let driver = Driver::new(duplex, self.channel.clone(), epoch, router);
-        Box::new(Stream {
-            parts: Parts::new(),
-            driver,
-            connection,
-            streams,
-            keepalive,
-            channel: self.channel.clone(),
-            up: false,
-        })
-    }
-
-    /// Runs a stream to its end.
-    async fn stream(&mut self, mut stream: Box<Stream>) -> End {
-        let closing = self.channel.pool().closing().clone();
-        let end = {
-            let run = poll_fn(|cx| stream.poll(cx));
-            tokio::pin!(run);
-            tokio::select! {
-                biased;
-                end = &mut run => end,
-                () = closing.cancelled() => {
-                    self.channel.close();
-                    run.await
-                }
-            }
+        let mut driver = Driver::new(Network::new(duplex, self.channel.clone(), epoch), router, epoch);
+        let end = if let Some(connection) = &mut connection {
+            run_over(&mut driver, connection).await
+        } else {
+            driver.transport().open();
+            driver.run(|_, _| Poll::Pending).await
         };
         // A node that answers pings but refuses the stream is treated like one that is down.
-        if stream.up && !matches!(&end, End::Lost(error) if error.is_refusal()) {
-            self.redialling.answered(Instant::now(), stream.driver.answered());
+        if driver.transport().is_open() && !matches!(&end, End::Lost(error) if error.is_refusal()) {
+            self.redialling.answered(Instant::now(), driver.transport().traffic().received > 0);
         }
-        let Stream { driver, connection, streams, .. } = *stream;
-        let (sent, router) = driver.into_parts();
-        if let Some((handling, dispatcher)) = self.handling.as_mut().zip(router.detach()) {
+        self.channel.set_streams(None);
+        if let Some((dispatcher, handling)) = driver.end(&end).zip(self.handling.as_mut()) {
             handling.detach(dispatcher);
         }
+        drop(driver);
         // The rest of the connection is for the streams of other order keys.
-        drop(streams);
-        self.channel.set_streams(None);
-        match (&end, connection) {
-            (End::Lost(error), _) => resend::settle(&self.channel, self.redialling.epoch, sent, error),
-            (End::Closed, Some(connection)) if self.channel.has_orders() => {
-                let _ = timeout(self.channel.pool().options().drain_timeout, connection).await;
-            }
-            (End::Closed, _) => {}
+        if let (End::Closed, Some(mut connection)) = (&end, connection.filter(|_| self.channel.has_orders()))
+        {
+            let _ = timeout(self.channel.pool().options().drain_timeout, connection.ended()).await;
         }
         end
     }
@@ -248,12 +228,7 @@ impl Outbound {
         }
         let (id, address) = (self.channel.id(), self.channel.address());
         tracing::debug!(node = %id, %address, %error, retry_in = ?redial.after, "no connection");
-        let source = error.into_source();
-        if redial.fail_fast {
-            let failed = self.channel.with_queue(|queue| queue.go_down(Some(source.clone())));
-            self.channel.fail_unsent(failed, &NodeErrorKind::Unavailable, Some(&source));
-        }
-        self.channel.set_connectivity(Connectivity::Down(source));
+        self.channel.go_down(error.into_source(), redial.fail_fast);
         redial.after
     }
 }
@@ -271,7 +246,7 @@ async fn join(
             Connectivity::Closed => return Err(TransportError::Ended),
             Connectivity::Waiting | Connectivity::Up | Connectivity::Lagging => {}
         }
-        if let Some(streams) = carrier.streams() {
+        if let Some(streams) = carrier.streams().filter(|_| carrier.is_up()) {
             return Ok(streams);
         }
         drop(carrier);
@@ -289,97 +264,29 @@ async fn changed(carrier: Option<&mut watch::Receiver<Connectivity>>) {
     pending::<()>().await;
 }
 
-/// A stream, and the connection that it is on, in one task.
-struct Stream {
-    parts: Parts<3>,
-    driver: Driver,
-    /// Absent if another channel has it.
-    connection: Option<Box<ClientConnection>>,
-    /// What opens further streams, until the peer is known to be there.
-    streams: Option<Streams>,
-    keepalive: Option<Keepalive>,
-    channel: Arc<Channel>,
-    /// The peer is known to be there.
-    up: bool,
-}
-
-/// The parts of the task, in order.
-const KEEPALIVE: usize = 0;
-const DRIVER: usize = 1;
-const CONNECTION: usize = 2;
-
-impl Stream {
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<End> {
-        let Self { parts, driver, connection, streams, keepalive, channel, up } = self;
-        let mut poll_connection = |cx: &mut Context<'_>| match connection {
-            Some(connection) => Pin::new(connection).poll(cx),
-            None => Poll::Pending,
-        };
-        parts.poll(cx, |part, cx| {
-            let mut ended = Poll::Pending;
-            let polled = match part {
-                KEEPALIVE => match keepalive {
-                    Some(keepalive) => {
-                        keepalive.saw(driver.traffic());
-                        keepalive.poll_dead(cx).map(End::Lost).into()
-                    }
-                    None => Part::Waits,
-                },
-                DRIVER => driver.poll(cx),
-                CONNECTION.. => {
-                    ended = poll_connection(cx);
-                    match ended {
-                        Poll::Pending => Part::Waits,
-                        // Messages that arrived together with the end are read first.
-                        Poll::Ready(_) => match driver.poll(cx) {
-                            Part::Ready(end) => Part::Ready(end),
-                            _ => Part::Ready(End::Lost(TransportError::Ended)),
-                        },
-                    }
-                }
-            };
-            let polled = match polled {
-                Part::Ready(End::Lost(error)) => {
-                    if part != CONNECTION {
-                        ended = poll_connection(cx);
-                    }
-                    Part::Ready(End::Lost(explained(error, ended)))
-                }
-                polled => polled,
-            };
-            if part == KEEPALIVE
-                && let Some(ping) = keepalive.as_ref().and_then(Keepalive::last)
-            {
-                channel.counters().pinged(ping);
-            }
-            if !*up
-                && (driver.answered()
-                    || keepalive.as_ref().is_none_or(|keepalive| keepalive.last().is_some()))
-            {
-                *up = true;
-                channel.set_streams(streams.take());
-                let_requests_go(driver, channel);
-                parts.wake(DRIVER);
-            }
-            polled
+/// Runs a stream, and the connection that it is on, until one of them is over.
+async fn run_over(driver: &mut Driver<Network>, connection: &mut ClientConnection) -> End {
+    let mut reason = None;
+    let watch = |driver: &mut Driver<Network>, cx: &mut Context<'_>| {
+        let ended = connection.poll_ended(driver.transport().traffic(), cx);
+        if let Some(ping) = connection.ping() {
+            driver.channel().counters().pinged(ping);
+            driver.transport().open();
+        }
+        ended.map(|error| {
+            // Messages that arrived together with the end are read first.
+            let last =
+                matches!(error, TransportError::Http2(_) | TransportError::Ended).then(|| driver.poll(cx));
+            reason = Some(error);
+            if let Some(Part::Ready(end)) = last { end } else { End::Lost(TransportError::Ended) }
         })
+    };
+    match driver.run(watch).await {
+        // Only the connection knows the reason that the server gave.
+        End::Lost(error @ (TransportError::Http2(_) | TransportError::Ended)) => {
+            let reason = reason.or_else(|| connection.ended().now_or_never());
+            End::Lost(reason.filter(|reason| !matches!(reason, TransportError::Ended)).unwrap_or(error))
+        }
+        end => end,
     }
-}
-
-/// The reason why a stream was lost. If its connection has ended, only the connection knows the reason that the server
-/// gave.
-fn explained(error: TransportError, connection: Poll<Result<(), h2::Error>>) -> TransportError {
-    match (error, connection) {
-        (TransportError::Http2(_) | TransportError::Ended, Poll::Ready(Err(reason))) => reason.into(),
-        (error, _) => error,
-    }
-}
-
-/// Lets requests be sent, now that the peer has shown that it is there. A host that accepts connections, but is
-/// otherwise dead, must not swallow requests.
-fn let_requests_go(driver: &mut Driver, channel: &Channel) {
-    driver.open();
-    channel.with_queue(Queue::go_up);
-    channel.set_connectivity(Connectivity::Up);
-    channel.take_peer_seen();
 }

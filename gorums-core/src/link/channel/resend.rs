@@ -2,9 +2,8 @@
 //! requests.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 
-use crate::error::{Fault, NodeErrorKind, Source};
+use crate::error::{Fault, NodeErrorKind};
 use crate::link::channel::Channel;
 use crate::link::channel::queue::{Awaits, Outgoing};
 use crate::transport::TransportError;
@@ -16,21 +15,15 @@ pub(super) fn is_repeatable(request: &Outgoing) -> bool {
 
 /// Settles the requests that were sent on a broken stream: they are sent again if their method allows it, and fail
 /// otherwise.
-pub(super) fn settle(
-    channel: &Channel,
-    epoch: u32,
-    sent: impl Iterator<Item = Outgoing>,
-    error: &TransportError,
-) {
+pub(super) fn settle(channel: &Channel, epoch: u32, sent: Vec<Outgoing>, error: &TransportError) {
     let pool = channel.pool();
     let ordinal = channel.ordinal();
     // Newest first: a call that has asked this node more than once waits for the last of its requests.
-    let sent: Vec<_> = sent.collect();
     let may_have_run = !error.took_nothing();
     let out = |request: &Outgoing| pool.pending().requeued(request.id, ordinal, epoch, may_have_run);
     let mut again: Vec<_> = sent.into_iter().rev().filter(out).collect();
     again.reverse();
-    let source: Source = Arc::new(std::io::Error::other(error.to_string()));
+    let source = error.to_source();
     let fault = if may_have_run {
         Fault::sent(NodeErrorKind::ConnectionLost, Some(source))
     } else {
@@ -99,7 +92,7 @@ impl Resend {
         self.prune_above = (2 * self.old + KEPT.0, weight + KEPT.1);
     }
 
-    pub(super) fn into_requests(self) -> impl Iterator<Item = Outgoing> {
-        self.requests.into_iter()
+    pub(super) fn into_requests(self) -> Vec<Outgoing> {
+        self.requests.into()
     }
 }

@@ -1,0 +1,94 @@
+//! A connection, from either of its ends: HTTP/2, and the keepalive beside it.
+
+use std::future::{Future, poll_fn};
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use h2::RecvStream;
+use h2::server::SendResponse;
+use http::Request;
+
+use crate::parts::Parts;
+use crate::transport::keepalive::Keepalive;
+use crate::transport::{BoxedIo, Traffic, TransportError};
+
+pub(crate) type ClientConnection = Connection<h2::client::Connection<BoxedIo, Bytes>>;
+pub(crate) type ServerConnection = Connection<h2::server::Connection<BoxedIo, Bytes>>;
+
+/// A stream that a client has opened, and what answers it.
+type Opened = (Request<RecvStream>, SendResponse<Bytes>);
+
+/// A connection. It has to be polled for anything to happen on its streams.
+pub(crate) struct Connection<H> {
+    http2: H,
+    keepalive: Option<Keepalive>,
+    parts: Parts<2>,
+}
+
+const KEEPALIVE: usize = 0;
+const HTTP2: usize = 1;
+
+impl<H> Connection<H> {
+    pub(super) fn new(http2: H, keepalive: Option<Keepalive>) -> Box<Self> {
+        Box::new(Self { http2, keepalive, parts: Parts::new() })
+    }
+
+    fn poll<T>(
+        &mut self,
+        cx: &mut Context<'_>,
+        mut poll_http2: impl FnMut(&mut H, &mut Context<'_>) -> Poll<Result<T, h2::Error>>,
+    ) -> Poll<Result<T, TransportError>> {
+        self.parts.poll(cx, |part, cx| match part {
+            KEEPALIVE => {
+                self.keepalive.as_mut().map_or(Poll::Pending, |alive| alive.poll_dead(cx).map(Err)).into()
+            }
+            HTTP2.. => poll_http2(&mut self.http2, cx).map_err(TransportError::from).into(),
+        })
+    }
+}
+
+impl ClientConnection {
+    /// How long the server took to answer the last ping; `None` before the first answer.
+    pub(crate) fn ping(&self) -> Option<Duration> {
+        self.keepalive.as_ref()?.last()
+    }
+
+    /// Ready when the connection has ended, with the reason. `traffic` is that of its first stream.
+    pub(crate) fn poll_ended(&mut self, traffic: Traffic, cx: &mut Context<'_>) -> Poll<TransportError> {
+        if let Some(keepalive) = &mut self.keepalive {
+            keepalive.saw(traffic);
+        }
+        self.poll(cx, |http2, cx| Pin::new(http2).poll(cx))
+            .map(|ended| ended.err().unwrap_or(TransportError::Ended))
+    }
+
+    /// Runs the connection to its end, without pings, after its first stream has ended.
+    pub(crate) async fn ended(&mut self) -> TransportError {
+        self.keepalive = None;
+        self.parts.wake(HTTP2);
+        poll_fn(|cx| self.poll_ended(Traffic::default(), cx)).await
+    }
+}
+
+impl ServerConnection {
+    /// The next stream that the client opens; `None` when the connection has ended in good order.
+    pub(crate) fn poll_accept(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<Option<Opened>, TransportError>> {
+        let accepted = self.poll(cx, |http2, cx| http2.poll_accept(cx).map(Option::transpose));
+        if accepted.is_ready() {
+            // The next stream may be there already.
+            self.parts.wake(HTTP2);
+        }
+        accepted
+    }
+
+    /// Tells the client to open no more streams. The connection ends with the last one.
+    pub(crate) fn graceful_shutdown(&mut self) {
+        self.http2.graceful_shutdown();
+        self.parts.wake(HTTP2);
+    }
+}
