@@ -16,9 +16,9 @@ by_part() {
     perf report -i "$data" --no-children -g none --sort dso,symbol --stdio 2>/dev/null | grep -v '^#' | awk '
         function part() {
             if (/\[k\]/) return "the kernel"
-            if (/gorums_core::(router|call|node|pool|configuration|stats|payload)/) return "calls: registering, counting, waking (`call`, `router`)"
-            if (/gorums_core::(channel|parts|transport)/) return "queues and streams (`channel`, `transport`)"
-            if (/gorums_core::server/) return "turns and handlers (`server`)"
+            if (/gorums_core::(call|quorum|codec|configuration|link::(router|node|pool|stats|members))/) return "calls: registering, counting, waking (`call`, `router`)"
+            if (/gorums_core::(link::channel|parts|transport)/) return "queues and streams (`channel`, `transport`)"
+            if (/gorums_core::(server|link::handling)/) return "turns and handlers (`server`)"
             if (/gorums_core::wire|prost::/) return "messages (`wire`, prost)"
             if (/bytes::|libc\.so|alloc::/) return "copying and sharing bytes, allocating (bytes, libc)"
             if (/h2::|http::|tracing/) return "HTTP/2 (h2)"

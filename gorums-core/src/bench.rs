@@ -99,7 +99,7 @@ impl Calls {
         }
         self.table.look(id, Waker::noop());
         for ordinal in ordinals() {
-            if self.table.deliver(id, ordinal, Incoming::Reply(Payload::default()), self.now).is_err() {
+            if self.table.deliver(id, ordinal, || Incoming::Reply(Payload::default()), self.now).is_err() {
                 return 0;
             }
         }

@@ -4,27 +4,23 @@
 //! request is encoded once, registered once, and offered to the queue of each node, without waiting. From
 //! then on a [`Call`](flight::Call) represents it. Dropping the `Call` removes the call everywhere.
 
-mod context;
 mod correctable;
-mod deadlock;
 mod description;
 mod flight;
 mod future;
 mod intercept;
-mod lazy;
 mod leftovers;
 mod observed;
-mod offer;
 mod oneway;
 mod overdue;
 mod quorum;
 mod replies;
+mod request;
 mod retry;
 mod rpc;
 mod schedule;
 mod stage;
 mod streaming;
-mod template;
 mod terminal;
 
 pub use self::correctable::Correctable;

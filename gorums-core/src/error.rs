@@ -19,7 +19,7 @@ use std::error::Error;
 use std::fmt;
 use std::iter::successors;
 
-pub(crate) use self::ambiguity::{never_started, of_nested_call, unfinished};
+pub(crate) use self::ambiguity::{details, never_started, of_nested_call, unfinished, with_detail};
 pub use self::class::ErrorClass;
 pub use self::config::{ConfigError, ServerError};
 pub(crate) use self::node::{Fault, Source};

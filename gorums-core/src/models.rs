@@ -69,7 +69,7 @@ impl Client {
 
     fn deliver(&self, id: MessageId) -> bool {
         let reply = Incoming::Reply(Payload::default());
-        self.pool().pending().deliver(id, self.channel().ordinal(), reply, Instant::now()).is_ok()
+        self.pool().pending().deliver(id, self.channel().ordinal(), || reply, Instant::now()).is_ok()
     }
 
     fn sent(&self, id: MessageId, epoch: u32) -> bool {

@@ -58,7 +58,8 @@ impl<const N: usize> Parts<N> {
         self.wakers[part].wake_by_ref();
     }
 
-    /// Polls the parts that are due, by their numbers, until none is, or one is ready.
+    /// Polls the parts that are due, by their numbers, until none is, or one is ready. After that, the task is not sure to be woken
+    /// until this is called again.
     pub(crate) fn poll<T>(
         &self,
         cx: &mut Context<'_>,

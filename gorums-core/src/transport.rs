@@ -13,6 +13,7 @@ mod connection;
 mod connector;
 mod duplex;
 mod keepalive;
+mod lean;
 mod security;
 #[cfg(feature = "tls")]
 pub(crate) mod tls;
@@ -25,12 +26,14 @@ use http::{HeaderMap, HeaderValue, Request, Version};
 
 pub(crate) use self::activity::{Activity, watch};
 pub use self::certificates::PeerCertificates;
-pub(crate) use self::connection::{ClientConnection, ServerConnection};
+pub(crate) use self::connection::{ClientConnection, Opened, ServerConnection};
 pub use self::connector::{BoxedIo, Connector, Io, TcpConnector};
 pub(crate) use self::connector::{connect_tcp, send_promptly};
 pub(crate) use self::duplex::{Duplex, Received};
 use self::keepalive::Keepalive;
 pub(crate) use self::keepalive::{PingPolicy, Traffic};
+pub(crate) use self::lean::LeanStream;
+use self::lean::{Side, Socket};
 pub(crate) use self::security::{ClientSecurity, Secured, ServerSecurity, Unsecured};
 use crate::error::Source;
 use crate::id::NodeId;
@@ -64,6 +67,8 @@ pub(crate) struct TransportOptions {
     pub(crate) max_metadata_size: usize,
     /// While so many handlers of a stream run, released or not, no more are started.
     pub(crate) max_concurrent_requests: usize,
+    /// [Lean frames](lean) are offered to the peer.
+    pub(crate) lean_frames: bool,
 }
 
 impl Default for TransportOptions {
@@ -74,6 +79,7 @@ impl Default for TransportOptions {
             max_message_size: 4 << 20,
             max_metadata_size: 16 << 10,
             max_concurrent_requests: 1024,
+            lean_frames: true,
         }
     }
 }
@@ -171,7 +177,18 @@ impl TransportError {
 }
 
 /// Opens streams over a connection.
-pub(crate) type Streams = h2::client::SendRequest<bytes::Bytes>;
+#[derive(Clone)]
+pub(crate) struct Streams {
+    requests: h2::client::SendRequest<bytes::Bytes>,
+    socket: Socket,
+}
+
+impl Streams {
+    /// Waits until the last stream is open, which it is not while the server takes no more of them.
+    pub(crate) async fn ready(self) -> Result<(), TransportError> {
+        Ok(self.requests.ready().await.map(drop)?)
+    }
+}
 
 /// A new connection. It has to be polled for anything to happen.
 pub(crate) struct Connected {
@@ -192,7 +209,8 @@ pub(crate) async fn connect(
 ) -> Result<Connected, TransportError> {
     let (io, activity) = watch(io, security.is_plain());
     let Secured { io, certificates } = security.secure(io, address, node).await?;
-    let (streams, mut connection) = h2::client::Builder::new()
+    let (socket, io) = Socket::new(io, Side::Client, options.lean_frames);
+    let (requests, mut connection) = h2::client::Builder::new()
         .initial_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .max_frame_size(MAX_FRAME)
@@ -204,7 +222,8 @@ pub(crate) async fn connect(
         .await?;
     let keepalive =
         connection.ping_pong().map(|pings| Keepalive::new(pings, activity, options).with_policy(policy));
-    Ok(Connected { streams, connection: ClientConnection::new(connection, keepalive), certificates })
+    let streams = Streams { requests, socket: socket.clone() };
+    Ok(Connected { streams, connection: ClientConnection::new(connection, socket, keepalive), certificates })
 }
 
 /// What a client opens a node stream with.
@@ -246,8 +265,9 @@ pub(crate) fn open(streams: &mut Streams, opening: Opening<'_>) -> Result<Duplex
         Role::Main(None) => {}
         Role::Ordered(key) => drop(announced.insert(wire::ORDER_KEY, u16::from(key).into())),
     }
-    let (response, sink) = streams.send_request(request, false)?;
-    Ok(Duplex::opened(sink, response))
+    let (response, sink) = streams.requests.send_request(request, false)?;
+    let lean = streams.socket.stream(sink.stream_id().as_u32());
+    Ok(Duplex::opened(sink, response, lean))
 }
 
 const USER_AGENT: &str = concat!("gorums-rust/", env!("CARGO_PKG_VERSION"));
@@ -285,6 +305,7 @@ pub(crate) async fn accept(
 ) -> Result<Box<ServerConnection>, TransportError> {
     // The windows of all streams may be full of requests that wait, and none must keep another one from receiving.
     let window = STREAM_WINDOW.saturating_mul(max_streams).clamp(CONNECTION_WINDOW, i32::MAX as u32);
+    let (socket, io) = Socket::new(io, Side::Server { max_streams }, options.lean_frames);
     let mut connection = h2::server::Builder::new()
         .initial_window_size(STREAM_WINDOW)
         .initial_connection_window_size(window)
@@ -296,5 +317,5 @@ pub(crate) async fn accept(
         .handshake(io)
         .await?;
     let keepalive = connection.ping_pong().map(|pings| Keepalive::new(pings, activity, options));
-    Ok(ServerConnection::new(connection, keepalive))
+    Ok(ServerConnection::new(connection, socket, keepalive))
 }

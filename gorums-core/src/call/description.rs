@@ -8,14 +8,12 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
 
-use crate::call::context;
 use crate::call::flight::{Call, Counts, LeftBehind, Places};
 use crate::call::intercept::{CallInterceptor, Chain, Own, ReplyChain};
-use crate::call::observed::Observed;
-use crate::call::offer::{fail, offer};
+use crate::call::observed::{Observed, inject_context};
+use crate::call::request::{Template, Timing, fail, offer};
 use crate::call::schedule::{Plan, Schedule};
 use crate::call::stage::Stage;
-use crate::call::template::{Template, Timing};
 use crate::codec::MessageError;
 use crate::error::{Fault, NodeError, NodeErrorKind};
 use crate::id::MessageId;
@@ -229,7 +227,7 @@ impl<Req, Resp> Description<Req, Resp> {
             self.targets = self.targets.ordered_by(key);
         }
         self.observed = Observed::of(&self.targets, self.method);
-        context::inject(&self.targets, self.observed.as_deref(), &mut self.options.metadata);
+        inject_context(&self.targets, self.observed.as_deref(), &mut self.options.metadata);
         let Some(chain) = &mut self.interceptors else { return Vec::new() };
         self.targets.iter().map(|node| chain.request(node, &self.request, &self.options)).collect()
     }

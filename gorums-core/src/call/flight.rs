@@ -14,7 +14,7 @@ use tonic::Code;
 use crate::call::intercept::ReplyChain;
 use crate::call::leftovers::Leftovers;
 use crate::call::observed::Observed;
-use crate::call::offer::fail;
+use crate::call::request::fail;
 use crate::call::schedule::Schedule;
 use crate::codec::MessageError;
 use crate::codec::payload::Payload;

@@ -10,7 +10,6 @@ use tokio::time::{Sleep, sleep};
 
 use crate::call::description::Description;
 use crate::call::flight::Call;
-use crate::call::lazy::Lazy;
 use crate::call::replies::Replies;
 use crate::error::{NodeError, QuorumError};
 use crate::quorum::newest::Versioned;
@@ -263,3 +262,21 @@ impl<Req, Resp, R: QuorumRule<Resp>> Future for QuorumFuture<Req, Resp, R> {
 }
 
 impl_debug! { QuorumFuture<Req, Resp, R>, |call| verdict = call.verdict, grace = call.grace }
+
+/// A call that is first only described, and then started.
+pub(super) enum Lazy<D, F> {
+    Described(D),
+    Started(F),
+}
+
+impl<D, F> Lazy<D, F> {
+    /// The started call. If it has not been started yet, `start` starts it.
+    #[inline]
+    pub(super) fn started(&mut self, start: impl FnOnce(&mut D) -> F) -> &mut F {
+        if let Self::Described(description) = self {
+            *self = Self::Started(start(description));
+        }
+        let Self::Started(started) = self else { unreachable!("it was just started") };
+        started
+    }
+}

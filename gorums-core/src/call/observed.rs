@@ -1,11 +1,13 @@
-//! Tracing and metrics of one call: a span with an event for each node, and metrics when it ends.
+//! Tracing and metrics of one call: a span with an event for each node, its context in the metadata, and metrics at the end.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
+use tonic::metadata::MetadataMap;
 use tracing::{Level, Span, field};
 
 use crate::error::NodeError;
+use crate::link::handling;
 use crate::link::node::{Node, Targets};
 use crate::method::{CallType, Method};
 use crate::observe::{CallOutcome, type_label};
@@ -120,6 +122,36 @@ impl Drop for Observed {
     fn drop(&mut self) {
         if !self.has_ended {
             self.ended(CallOutcome::Dropped);
+        }
+    }
+}
+
+/// The entries of the W3C recommendation "Trace Context". The calls that a handler makes inherit them from
+/// its request.
+const CONTEXT: [&str; 2] = ["traceparent", "tracestate"];
+
+/// Adds the context of a call to its metadata.
+#[inline]
+pub(crate) fn inject_context(
+    targets: &Targets,
+    observed: Option<&Observed>,
+    metadata: &mut Option<Box<MetadataMap>>,
+) {
+    handling::with_metadata(|inherited| {
+        for key in CONTEXT {
+            if let Some(value) = inherited.get(key)
+                && metadata.as_ref().is_none_or(|own| !own.contains_key(key))
+            {
+                metadata.get_or_insert_default().insert(key, value.clone());
+            }
+        }
+    });
+    let first = targets.iter().next();
+    if let Some(propagator) = first.and_then(|node| node.channel().pool().options().propagator.as_ref()) {
+        let metadata = metadata.get_or_insert_default();
+        match observed.map(Observed::span).filter(|span| !span.is_disabled()) {
+            Some(span) => propagator.inject(span, metadata),
+            None => propagator.inject(&Span::current(), metadata),
         }
     }
 }

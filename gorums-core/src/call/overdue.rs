@@ -1,12 +1,17 @@
-//! When a call has to end: at its deadline, or when nobody waits any more for the handler that made it.
+//! When a call has to end without its replies: at its deadline, when nobody waits any more for the handler that made it,
+//! or when it waits for the turn that this handler holds.
 
 use std::future::Future;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use tokio::time::{Instant, sleep_until};
 
 use crate::call::flight::Call;
-use crate::error::QuorumErrorKind;
+use crate::error::{Fault, NodeErrorKind, QuorumErrorKind};
+use crate::link::channel::queue::Awaits;
+use crate::link::handling;
+use crate::link::router::entry::{Entry, Progress};
 
 impl<Resp> Call<Resp> {
     /// Ready when the call has to end, with the reason. Poll it only after the call has [looked](Self::look) for
@@ -29,5 +34,24 @@ impl<Resp> Call<Resp> {
             return Poll::Pending;
         }
         self.timer.get_or_insert_with(|| Box::pin(sleep_until(deadline))).as_mut().poll(cx)
+    }
+
+    /// Fails the call on this process's own node if the call waits for no other node, and the own node cannot start the
+    /// request before the calling handler returns or releases its turn. Returns whether the call was failed.
+    pub(crate) fn fail_if_own_turn_is_held(&self) -> bool {
+        // A message is handed over whoever has the turn.
+        if self.awaits == Awaits::Handover {
+            return false;
+        }
+        let Some((own, status)) = handling::own_turn_held() else { return false };
+        let waits = |entry: &mut Entry| {
+            let target = entry.only_open()?;
+            Arc::ptr_eq(&own, self.target(target).channel()).then(|| entry.progress(target))
+        };
+        let Some(progress) = self.with(waits).flatten() else { return false };
+        let Some(id) = self.id else { return false };
+        own.pool().pending().fail(id, own.ordinal(), Fault::unsent(NodeErrorKind::Status(status), None));
+        own.give_up(id, 0, matches!(progress, Progress::Sent(_)));
+        true
     }
 }

@@ -9,7 +9,7 @@ use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use crate::call::description::Description;
 use crate::call::flight::Call;
-use crate::call::offer::fail;
+use crate::call::request::fail;
 use crate::call::schedule::Requests;
 use crate::error::{Fault, NodeError, NodeErrorKind};
 use crate::link::options::Retry;

@@ -10,8 +10,8 @@ use std::task::{Context, Poll, ready};
 use tonic::Status;
 
 use crate::call::description::Description;
+use crate::call::future::Lazy;
 use crate::call::intercept::call_interceptors;
-use crate::call::lazy::Lazy;
 use crate::call::replies::Replies;
 use crate::call::stage::{Stage, order};
 use crate::error::NodeError;

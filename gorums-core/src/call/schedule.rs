@@ -12,10 +12,9 @@ use tonic::metadata::MetadataMap;
 use crate::call::description::Description;
 use crate::call::flight::Call;
 use crate::call::intercept::Own;
-use crate::call::offer::{fail, offer_or_fail};
+use crate::call::request::{Template, Timing, fail, offer};
 use crate::call::retry::Retries;
 use crate::call::stage::Stages;
-use crate::call::template::{Template, Timing};
 use crate::codec::payload::Payload;
 use crate::error::{ErrorClass, Fault, NodeError, NodeErrorKind};
 use crate::id::MessageId;
@@ -102,7 +101,9 @@ impl Requests {
             self.template.encode(id, timing, metadata, encoded.len(), write)
         };
         let mut request = self.template.outgoing(id, body, Awaits::Reply, timing);
-        offer_or_fail(node, &mut request, now);
+        if let Err(fault) = offer(node, &mut request, now) {
+            fail(node, id, fault);
+        }
         call.moved(target, request.place);
     }
 }

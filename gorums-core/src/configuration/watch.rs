@@ -1,17 +1,14 @@
 //! Configurations that are derived again and again, such as that of the fastest nodes.
 
-use std::future::Future;
-use std::pin::Pin;
 use std::sync::{Arc, Weak};
-use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use futures_util::Stream;
-use futures_util::stream::FusedStream;
-use tokio::time::{Sleep, sleep};
+use futures_util::StreamExt;
+use futures_util::future::OptionFuture;
+use futures_util::stream::{FusedStream, unfold};
+use tokio::time::sleep;
 
 use crate::configuration::Configuration;
-use crate::link::pool::Pool;
 
 impl Configuration {
     /// Derives a configuration from this one, at once and then every `interval`. Yields it if its nodes, or
@@ -58,85 +55,27 @@ impl Configuration {
     where
         F: FnMut(&Self) -> Self + Send + Unpin,
     {
-        let (closing, aborting) = (this.pool().closing().clone(), this.pool().aborting().clone());
-        let closing = Box::pin(async move {
-            tokio::select! {
-                () = closing.cancelled() => {}
-                () = aborting.cancelled() => {}
-            }
-        });
         let interval = interval.max(Duration::from_millis(1));
-        Watch(Some(State { source: this.clone(), derive, interval, closing, due: None, last: None }))
-    }
-
-    fn fingerprint(&self) -> Fingerprint {
-        let ordinals = self.iter().map(|node| node.channel().ordinal()).collect();
-        Fingerprint { pool: Arc::downgrade(self.pool()), ordinals }
-    }
-}
-
-/// Identifies an ordered list of nodes, without keeping their connections open.
-struct Fingerprint {
-    pool: Weak<Pool>,
-    ordinals: Vec<u32>,
-}
-
-impl PartialEq for Fingerprint {
-    fn eq(&self, other: &Self) -> bool {
-        self.pool.ptr_eq(&other.pool) && self.ordinals == other.ordinals
-    }
-}
-
-/// `None` once it has ended.
-struct Watch<F>(Option<State<F>>);
-
-struct State<F> {
-    source: Configuration,
-    derive: F,
-    interval: Duration,
-    closing: Pin<Box<dyn Future<Output = ()> + Send>>,
-    /// When to derive next; `None` before the first time, which is at once.
-    due: Option<Pin<Box<Sleep>>>,
-    /// What was yielded last.
-    last: Option<Fingerprint>,
-}
-
-impl<F: FnMut(&Configuration) -> Configuration> State<F> {
-    fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Configuration>> {
-        loop {
-            if self.closing.as_mut().poll(cx).is_ready() {
-                return Poll::Ready(None);
-            }
-            if let Some(due) = &mut self.due {
-                ready!(due.as_mut().poll(cx));
-            }
-            self.due = Some(Box::pin(sleep(self.interval)));
-            let derived = (self.derive)(&self.source);
-            let fingerprint = derived.fingerprint();
-            if self.last.as_ref() != Some(&fingerprint) {
-                self.last = Some(fingerprint);
-                return Poll::Ready(Some(derived));
-            }
-        }
-    }
-}
-
-impl<F: FnMut(&Configuration) -> Configuration + Unpin> Stream for Watch<F> {
-    type Item = Configuration;
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Configuration>> {
-        let Some(state) = &mut self.0 else { return Poll::Ready(None) };
-        let next = ready!(state.poll_next(cx));
-        if next.is_none() {
-            self.0 = None;
-        }
-        Poll::Ready(next)
-    }
-}
-
-impl<F: FnMut(&Configuration) -> Configuration + Unpin> FusedStream for Watch<F> {
-    fn is_terminated(&self) -> bool {
-        self.0.is_none()
+        // The pool and the ordinals identify the nodes that were yielded last, without keeping their connections open.
+        let state = (this.clone(), derive, None, (Weak::new(), Vec::new()));
+        let changes =
+            unfold(state, move |(source, mut derive, mut due, (last_pool, last_ordinals))| async move {
+                loop {
+                    tokio::select! {
+                        biased;
+                        () = source.pool().closing().cancelled() => return None,
+                        () = source.pool().aborting().cancelled() => return None,
+                        _ = OptionFuture::from(due) => due = Some(sleep(interval)),
+                    }
+                    let derived = derive(&source);
+                    let pool = Arc::downgrade(derived.pool());
+                    let ordinals: Vec<_> = derived.iter().map(|node| node.channel().ordinal()).collect();
+                    if !pool.ptr_eq(&last_pool) || ordinals != last_ordinals {
+                        return Some((derived, (source, derive, due, (pool, ordinals))));
+                    }
+                }
+            });
+        Box::pin(changes.fuse())
     }
 }
 

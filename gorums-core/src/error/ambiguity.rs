@@ -58,8 +58,12 @@ pub(crate) fn of_nested_call(code: Code, text: String, may_have_run: bool) -> St
 }
 
 fn with_reason(code: Code, text: String, reason: &str) -> Status {
-    let info = ErrorInfo { reason: reason.to_owned(), domain: DOMAIN.to_owned() };
-    let detail = Any { type_url: TYPE.to_owned(), value: info.encode_to_vec().into() };
+    with_detail(code, text, TYPE, &ErrorInfo { reason: reason.to_owned(), domain: DOMAIN.to_owned() })
+}
+
+/// A status with one detail, of the type with this URL.
+pub(crate) fn with_detail(code: Code, text: String, type_url: &str, detail: &impl Message) -> Status {
+    let detail = Any { type_url: type_url.to_owned(), value: detail.encode_to_vec().into() };
     let whole = RpcStatus {
         code: code as i32,
         message: Bytes::copy_from_slice(text.as_bytes()),
@@ -75,15 +79,15 @@ fn is_told_by(code: Code) -> bool {
 
 /// The reason that the details of a status give, if any.
 fn reason(status: &Status) -> Option<String> {
-    if status.details().is_empty() {
-        return None;
-    }
-    let reason = |detail: &Bytes| {
-        let any = Any::decode(detail.clone()).ok().filter(|any| any.type_url == TYPE)?;
-        let info = ErrorInfo::decode(any.value).ok()?;
-        (info.domain == DOMAIN).then_some(info.reason)
-    };
-    RpcStatus::decode(status.details()).ok()?.details.iter().find_map(reason)
+    details::<ErrorInfo>(status, TYPE).find(|info| info.domain == DOMAIN).map(|info| info.reason)
+}
+
+/// The valid details of a status that are of the type with this URL.
+pub(crate) fn details<M: Message + Default>(status: &Status, type_url: &str) -> impl Iterator<Item = M> {
+    let all = RpcStatus::decode(status.details()).unwrap_or_default().details;
+    all.into_iter().filter_map(move |any| {
+        M::decode(Any::decode(any).ok().filter(|any| any.type_url == type_url)?.value).ok()
+    })
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@
 //! the same connection.
 
 pub(crate) mod batch;
+mod delay;
 pub(crate) mod driver;
 mod drops;
 mod lagging;
@@ -35,6 +36,7 @@ use http::HeaderValue;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
+use crate::codec::payload::Payload;
 use crate::error::{Fault, NodeErrorKind, Source};
 use crate::id::{MessageId, NodeId};
 use crate::link::channel::drops::DropLog;
@@ -432,11 +434,24 @@ impl Channel {
     }
 
     /// Delivers a reply or failure from the node. False if nobody waits for it.
-    #[inline(always)]
     pub(crate) fn deliver(&self, id: MessageId, incoming: Incoming, now: Instant) -> bool {
         let has_expired = matches!(&incoming, Incoming::Failure(fault) if fault.has_expired());
-        let delivered = self.pool.pending().deliver(id, self.ordinal, incoming, now);
-        if let Err(Late { asked }) = &delivered {
+        self.delivered(&self.pool.pending().deliver(id, self.ordinal, || incoming, now), has_expired, now)
+    }
+
+    /// The same for a reply, which is only taken out of the received data if a call waits for it.
+    #[inline(always)]
+    pub(crate) fn deliver_reply(&self, id: MessageId, reply: impl FnOnce() -> Payload, now: Instant) -> bool {
+        self.delivered(
+            &self.pool.pending().deliver(id, self.ordinal, || Incoming::Reply(reply()), now),
+            false,
+            now,
+        )
+    }
+
+    #[inline(always)]
+    fn delivered(&self, delivered: &Result<(), Late>, has_expired: bool, now: Instant) -> bool {
+        if let Err(Late { asked }) = delivered {
             self.counters.late_reply();
             if has_expired {
                 self.counters.missed();
@@ -453,6 +468,7 @@ impl Channel {
     }
 
     /// Bytes of replies that wait to be written.
+    #[inline]
     pub(crate) fn reply_bytes(&self) -> usize {
         self.reply_bytes.load(Relaxed)
     }
@@ -475,9 +491,10 @@ impl Channel {
 
     /// Takes no more requests; the driver writes what waits, if it can, and then ends.
     pub(crate) fn close(&self) {
-        self.closed_at.get_or_init(Instant::now);
-        let waker = self.queue.lock().close();
-        wake(waker);
+        wake(self.with_queue(|queue| {
+            self.closed_at.get_or_init(Instant::now);
+            queue.close()
+        }));
         self.room.notify_waiters();
         self.ordered().iter().for_each(|channel| channel.close());
     }

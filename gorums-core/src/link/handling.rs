@@ -61,7 +61,12 @@ struct TurnHeld {
 /// Handles a request for as long as `handling` runs.
 pub(crate) async fn scope<F: Future>(request: Arc<impl Handled + 'static>, handling: F) -> F::Output {
     let mut handling = pin!(handling);
-    poll_fn(|cx| within(&request, || handling.as_mut().poll(cx))).await
+    let mut request: Option<Arc<dyn Handled>> = Some(request);
+    poll_fn(|cx| {
+        let _back = Lent::new(&mut request);
+        handling.as_mut().poll(cx)
+    })
+    .await
 }
 
 /// Handles a request while `run` runs.
@@ -76,6 +81,7 @@ pub(crate) fn within<T>(request: &Arc<impl Handled + 'static>, run: impl FnOnce(
 struct Lent<'a>(&'a mut Option<Arc<dyn Handled>>);
 
 impl<'a> Lent<'a> {
+    #[inline(always)]
     fn new(request: &'a mut Option<Arc<dyn Handled>>) -> Self {
         CURRENT.with_borrow_mut(|current| std::mem::swap(current, request));
         Self(request)
@@ -83,12 +89,13 @@ impl<'a> Lent<'a> {
 }
 
 impl Drop for Lent<'_> {
+    #[inline(always)]
     fn drop(&mut self) {
         CURRENT.with_borrow_mut(|current| std::mem::swap(current, self.0));
     }
 }
 
-#[inline]
+#[inline(always)]
 fn current<T>(ask: impl FnOnce(&Arc<dyn Handled>) -> Option<T>) -> Option<T> {
     CURRENT.try_with(|current| current.borrow().as_ref().and_then(ask)).ok().flatten()
 }

@@ -61,6 +61,10 @@ impl Members {
 
     #[inline]
     pub(crate) fn position(&self, ordinal: u32) -> Option<usize> {
+        // The nodes of most configurations are the first ones of their pool.
+        if let Some(&(_, index)) = self.by_ordinal.get(ordinal as usize).filter(|found| found.0 == ordinal) {
+            return Some(index);
+        }
         let found = self.by_ordinal.binary_search_by_key(&ordinal, |&(ordinal, _)| ordinal).ok()?;
         Some(self.by_ordinal[found].1)
     }

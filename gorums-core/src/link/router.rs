@@ -141,11 +141,10 @@ impl MessageRouter {
 
     #[inline]
     fn reply(&self, id: MessageId, message: &Message<'_>, now: Instant) {
-        let incoming = match message.status() {
-            Some(status) => Incoming::of(status),
-            None => Incoming::Reply(Payload::Encoded(message.payload())),
+        match message.status() {
+            Some(status) => self.channel.deliver(id, Incoming::of(&status), now),
+            None => self.channel.deliver_reply(id, || Payload::Encoded(message.payload()), now),
         };
-        self.channel.deliver(id, incoming, now);
     }
 
     /// The peer has told what it understands.

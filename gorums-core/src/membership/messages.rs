@@ -1,15 +1,12 @@
 //! The messages between callers and members.
 
-use bytes::Bytes;
-use prost::Message;
 use tonic::{Code, Status};
 
-use crate::error::NodeError;
+use crate::error::{NodeError, details, with_detail};
 use crate::membership::change::Change;
 use crate::membership::decree::{Accepted, Vote};
 use crate::membership::view::View;
 use crate::method::{CallType, Method};
-use crate::wire::RpcStatus;
 
 /// The metadata entry that has the epoch of the caller.
 pub(super) const EPOCH: &str = "gorums-epoch";
@@ -40,33 +37,14 @@ pub(super) struct Learned {
 
 const TYPE: &str = "type.googleapis.com/gorums.Membership.View";
 
-/// The `google.protobuf.Any` with a view.
-#[derive(Clone, PartialEq, prost::Message)]
-struct Detail {
-    #[prost(string, tag = "1")]
-    type_url: String,
-    #[prost(message, optional, tag = "2")]
-    view: Option<View>,
-}
-
 /// The status of a request that the node has rejected because it knows this view, and not that of the caller. Its code says
 /// that the request has not taken effect, and must not be resent unchanged.
 pub(super) fn refusal(view: &View) -> Status {
     let text = format!("the node knows epoch {} of the membership, not that of the caller", view.epoch);
-    let detail = Detail { type_url: TYPE.to_owned(), view: Some(view.clone()) };
-    let code = Code::FailedPrecondition;
-    let whole = RpcStatus {
-        code: code as i32,
-        message: text.clone().into(),
-        details: vec![detail.encode_to_vec().into()],
-    };
-    Status::with_details(code, text, whole.encode_to_vec().into())
+    with_detail(Code::FailedPrecondition, text, TYPE, view)
 }
 
 /// The view of a node that has rejected a request because of its epoch.
 pub(super) fn refused_by(error: &NodeError) -> Option<View> {
-    let whole = RpcStatus::decode(error.status()?.details()).ok()?;
-    let view =
-        |detail: &Bytes| Detail::decode(detail.clone()).ok().filter(|detail| detail.type_url == TYPE)?.view;
-    whole.details.iter().find_map(view)
+    details(error.status()?, TYPE).next()
 }

@@ -185,6 +185,17 @@ impl ServerBuilder {
         self
     }
 
+    /// Sets whether Rust clients may exchange messages with this server in *lean frames*; they may by default.
+    ///
+    /// Lean frames extend HTTP/2, and take less time than its own. Both ends agree on them when they connect. Clients in other
+    /// languages, and clients behind an HTTP/2 proxy, always get plain gRPC. Turn them off to read the traffic with a tool
+    /// such as Wireshark.
+    #[must_use]
+    pub fn lean_frames(mut self, enabled: bool) -> Self {
+        self.transport.lean_frames = enabled;
+        self
+    }
+
     /// Sets how many connections may be open at the same time; 16,384 by default. Further clients wait until a
     /// connection closes.
     #[must_use]

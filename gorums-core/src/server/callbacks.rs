@@ -134,7 +134,7 @@ impl Handling for Requests {
                     () = self.channel.pool().aborting().cancelled() => {}
                 }
             }
-            self.tasks.abort.cancel();
+            self.tasks.abort();
             self.tasks.tracker.wait().await;
         })
     }

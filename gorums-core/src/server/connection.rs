@@ -10,7 +10,7 @@ use futures_util::FutureExt;
 use futures_util::future::FusedFuture;
 use h2::server::SendResponse;
 use h2::{Reason, RecvStream};
-use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
+use http::{HeaderMap, HeaderValue, Method, Response, StatusCode};
 use tokio::sync::SetOnce;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::TaskTracker;
@@ -32,7 +32,9 @@ use crate::server::registry::{Claim, Registration};
 use crate::server::session::{Peer, Session};
 use crate::server::tasks::Counted;
 use crate::server::{Shared, identity};
-use crate::transport::{BoxedIo, Duplex, OFFERED_FEATURES, PeerCertificates, TransportError};
+use crate::transport::{
+    BoxedIo, Duplex, LeanStream, OFFERED_FEATURES, Opened, PeerCertificates, TransportError,
+};
 use crate::wire;
 
 /// The parts of the task of a connection, in order.
@@ -109,13 +111,11 @@ async fn run(
                 }
             })
         });
-        let Some((request, respond)) = accepted.await? else { return Ok(()) };
-        accept_stream(server, request, respond, &client, &streams);
+        let Some(opened) = accepted.await? else { return Ok(()) };
+        accept_stream(server, opened, &client, &streams);
         if !streams.is_empty() {
             unused.set(self::unused(&streams, limit));
         }
-        // The next stream may be there already.
-        parts.wake(CONNECTION);
         parts.wake(UNUSED);
     }
 }
@@ -128,8 +128,7 @@ async fn unused(streams: &TaskTracker, limit: Duration) {
 
 fn accept_stream(
     server: &Arc<Shared>,
-    request: Request<RecvStream>,
-    mut respond: SendResponse<bytes::Bytes>,
+    (request, mut respond, lean): Opened,
     client: &Client,
     streams: &TaskTracker,
 ) {
@@ -156,7 +155,7 @@ fn accept_stream(
         return;
     }
     let claim = Claim::of(&head.headers);
-    let mut opening = Opening { headers: head.headers, body, respond, client: client.clone(), claim };
+    let mut opening = Opening { headers: head.headers, body, respond, lean, client: client.clone(), claim };
     let is_member = |id| server.registry.is_member(id);
     match identity::check(claim, client.certificates.as_ref(), is_member) {
         Ok(claim) => opening.claim = claim,
@@ -196,6 +195,7 @@ struct Opening {
     headers: HeaderMap,
     body: RecvStream,
     respond: SendResponse<bytes::Bytes>,
+    lean: LeanStream,
     client: Client,
     claim: Claim,
 }
@@ -249,7 +249,7 @@ impl Opening {
             return None;
         };
         let sink = self.respond.send_response(announcing_response(), false).ok()?;
-        let duplex = Duplex::accepted(sink, self.body);
+        let duplex = Duplex::accepted(sink, self.body, self.lean);
         Some(NodeStream::new(server, &self.headers, fence, self.client, self.claim, duplex))
     }
 

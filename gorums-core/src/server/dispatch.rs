@@ -135,7 +135,9 @@ impl Dispatcher {
         let request = self.slot.start(&self.session, facts);
         let replier = Replier::new(request.clone());
         self.next += 1;
-        (self.last, self.expired) = (Some(found), None);
+        if self.last.replace(found) != Some(found) {
+            self.expired = None;
+        }
         if handler.is_concurrent() {
             request.release();
         }

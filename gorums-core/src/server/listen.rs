@@ -385,7 +385,7 @@ impl ServerHandle {
     /// The shutdown continues if you drop the future.
     pub async fn abort(&self) {
         self.shared.pool.closing().cancel();
-        self.shared.tasks.abort.cancel();
+        self.shared.tasks.abort();
         self.shared.pool.aborting().cancel();
         shut_down(&self.shared).await;
     }
@@ -412,7 +412,7 @@ struct AbortOnDrop(Arc<Shared>);
 impl Drop for AbortOnDrop {
     fn drop(&mut self) {
         self.0.pool.closing().cancel();
-        self.0.tasks.abort.cancel();
+        self.0.tasks.abort();
         self.0.pool.aborting().cancel();
         self.0.registry.clear();
     }
@@ -428,7 +428,7 @@ async fn shut_down(shared: &Shared) {
         shared.pool.close().await;
     };
     if timeout(shared.options.drain_timeout, finished).await.is_err() {
-        tasks.abort.cancel();
+        tasks.abort();
         tasks.tracker.wait().await;
     }
     shared.registry.clear();

@@ -330,6 +330,6 @@ mod tests {
         session.cancel(id);
         assert!(session.is_cancelled(id, 1));
         assert!(session.cancellation(id, 1).is_cancelled());
-        session.tasks().abort.cancel();
+        session.tasks().abort();
     }
 }

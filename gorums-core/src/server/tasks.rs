@@ -1,6 +1,11 @@
 //! The tasks of a server: counted, and ended together.
 
+use std::future::poll_fn;
+use std::mem;
+use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::task::Poll;
 
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -40,8 +45,9 @@ pub(crate) enum Counted {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tasks {
     pub(crate) tracker: TaskTracker,
-    /// Drops what still runs.
-    pub(crate) abort: CancellationToken,
+    aborting: CancellationToken,
+    /// The same, to be read without a lock: every task does that whenever it is polled.
+    is_aborted: Arc<AtomicBool>,
     counts: Arc<[TaskTracker; Counted::Detached as usize + 1]>,
 }
 
@@ -59,6 +65,12 @@ impl Tasks {
         }
     }
 
+    /// Drops what still runs.
+    pub(crate) fn abort(&self) {
+        self.is_aborted.store(true, SeqCst);
+        self.aborting.cancel();
+    }
+
     /// Runs a task until it ends or all tasks are dropped. Box large futures: each layer around the task reserves space
     /// for them twice.
     pub(crate) fn spawn<T: Send + 'static>(
@@ -66,7 +78,19 @@ impl Tasks {
         what: Counted,
         task: impl Future<Output = T> + Send + 'static,
     ) -> JoinHandle<Option<T>> {
-        let task = self.abort.clone().run_until_cancelled_owned(task);
+        let (aborting, is_aborted) = (self.aborting.clone(), self.is_aborted.clone());
+        let task = async move {
+            let (mut task, mut aborted, mut is_first) = (pin!(task), pin!(aborting.cancelled()), true);
+            poll_fn(|cx| {
+                // The waker of a task does not change, so the token needs it once.
+                if mem::take(&mut is_first) && aborted.as_mut().poll(cx).is_ready() || is_aborted.load(SeqCst)
+                {
+                    return Poll::Ready(None);
+                }
+                task.as_mut().poll(cx).map(Some)
+            })
+            .await
+        };
         self.tracker.spawn(self.counts[what as usize].track_future(task))
     }
 }

@@ -1,8 +1,8 @@
-//! A connection, from either of its ends: HTTP/2, and the keepalive beside it.
+//! A connection, from either of its ends: HTTP/2, with the keepalive and the lean frames beside it.
 
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,29 +10,31 @@ use h2::RecvStream;
 use h2::server::SendResponse;
 use http::Request;
 
-use crate::parts::Parts;
+use crate::parts::{Part, Parts};
 use crate::transport::keepalive::Keepalive;
-use crate::transport::{BoxedIo, Traffic, TransportError};
+use crate::transport::{BoxedIo, LeanStream, Socket, Traffic, TransportError};
 
 pub(crate) type ClientConnection = Connection<h2::client::Connection<BoxedIo, Bytes>>;
 pub(crate) type ServerConnection = Connection<h2::server::Connection<BoxedIo, Bytes>>;
 
-/// A stream that a client has opened, and what answers it.
-type Opened = (Request<RecvStream>, SendResponse<Bytes>);
+/// A stream that a client has opened, what answers it, and its lean frames.
+pub(crate) type Opened = (Request<RecvStream>, SendResponse<Bytes>, LeanStream);
 
 /// A connection. It has to be polled for anything to happen on its streams.
 pub(crate) struct Connection<H> {
     http2: H,
+    socket: Socket,
     keepalive: Option<Keepalive>,
-    parts: Parts<2>,
+    parts: Parts<3>,
 }
 
 const KEEPALIVE: usize = 0;
-const HTTP2: usize = 1;
+const SOCKET: usize = 1;
+const HTTP2: usize = 2;
 
 impl<H> Connection<H> {
-    pub(super) fn new(http2: H, keepalive: Option<Keepalive>) -> Box<Self> {
-        Box::new(Self { http2, keepalive, parts: Parts::new() })
+    pub(super) fn new(http2: H, socket: Socket, keepalive: Option<Keepalive>) -> Box<Self> {
+        Box::new(Self { http2, socket, keepalive, parts: Parts::new() })
     }
 
     fn poll<T>(
@@ -43,6 +45,10 @@ impl<H> Connection<H> {
         self.parts.poll(cx, |part, cx| match part {
             KEEPALIVE => {
                 self.keepalive.as_mut().map_or(Poll::Pending, |alive| alive.poll_dead(cx).map(Err)).into()
+            }
+            SOCKET => {
+                self.socket.poll(cx);
+                Part::Waits
             }
             HTTP2.. => poll_http2(&mut self.http2, cx).map_err(TransportError::from).into(),
         })
@@ -78,12 +84,14 @@ impl ServerConnection {
         &mut self,
         cx: &mut Context<'_>,
     ) -> Poll<Result<Option<Opened>, TransportError>> {
-        let accepted = self.poll(cx, |http2, cx| http2.poll_accept(cx).map(Option::transpose));
-        if accepted.is_ready() {
-            // The next stream may be there already.
-            self.parts.wake(HTTP2);
-        }
-        accepted
+        let accepted = ready!(self.poll(cx, |http2, cx| http2.poll_accept(cx).map(Option::transpose)))?;
+        // The next stream may be there already. If another part is due, waking this one does not reach the task.
+        self.parts.wake(HTTP2);
+        cx.waker().wake_by_ref();
+        Poll::Ready(Ok(accepted.map(|(request, respond)| {
+            let lean = self.socket.stream(respond.stream_id().as_u32());
+            (request, respond, lean)
+        })))
     }
 
     /// Tells the client to open no more streams. The connection ends with the last one.

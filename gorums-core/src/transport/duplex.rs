@@ -1,4 +1,4 @@
-//! One HTTP/2 stream as a duplex of byte batches.
+//! One HTTP/2 stream as a duplex of byte batches. Its data travels in [lean frames](super::lean) if both ends use them.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -9,6 +9,7 @@ use h2::client::ResponseFuture;
 use h2::{Reason, RecvStream, SendStream};
 use http::HeaderMap;
 
+use crate::transport::lean::LeanStream;
 use crate::transport::{Traffic, TransportError};
 use crate::wire;
 
@@ -16,6 +17,8 @@ use crate::wire;
 pub(crate) struct Duplex {
     sink: SendStream<Bytes>,
     source: Source,
+    /// Absent once it is known that the peer does not use lean frames.
+    lean: Option<LeanStream>,
     /// Room that was asked for and not used.
     asked: usize,
     traffic: Traffic,
@@ -35,16 +38,21 @@ pub(crate) enum Received {
 }
 
 impl Duplex {
-    pub(crate) fn opened(sink: SendStream<Bytes>, response: ResponseFuture) -> Self {
-        Self::new(sink, Source::AwaitsHeaders(response))
+    pub(crate) fn opened(sink: SendStream<Bytes>, response: ResponseFuture, lean: LeanStream) -> Self {
+        Self::new(sink, Source::AwaitsHeaders(response), lean)
     }
 
-    pub(crate) fn accepted(sink: SendStream<Bytes>, source: RecvStream) -> Self {
-        Self::new(sink, Source::Open(source))
+    pub(crate) fn accepted(sink: SendStream<Bytes>, source: RecvStream, lean: LeanStream) -> Self {
+        Self::new(sink, Source::Open(source), lean)
     }
 
-    fn new(sink: SendStream<Bytes>, source: Source) -> Self {
-        Self { sink, source, asked: 0, traffic: Traffic::default() }
+    fn new(sink: SendStream<Bytes>, source: Source, lean: LeanStream) -> Self {
+        Self { sink, source, lean: Some(lean), asked: 0, traffic: Traffic::default() }
+    }
+
+    /// Settles which frames carry the data. To be called when the peer has been heard, before anything is sent.
+    pub(crate) fn negotiated(&mut self) {
+        self.lean.take_if(|lean| !lean.is_used());
     }
 
     /// What has happened on the stream so far.
@@ -59,6 +67,9 @@ impl Duplex {
         above: usize,
         wanted: usize,
     ) -> Poll<Result<usize, TransportError>> {
+        if let Some(lean) = &self.lean {
+            return lean.poll_room(above, cx).map(|room| Ok(room.min(wanted)));
+        }
         loop {
             self.asked = wanted;
             self.sink.reserve_capacity(wanted);
@@ -90,11 +101,15 @@ impl Duplex {
         }
     }
 
-    /// Sends bytes for which there is room.
+    /// Sends bytes for which there is room, at most a [frame](super::MAX_FRAME) of them.
     pub(crate) fn send(&mut self, data: Bytes) -> Result<(), TransportError> {
         self.asked = self.asked.saturating_sub(data.len());
         self.traffic.sent += 1;
-        Ok(self.sink.send_data(data, false)?)
+        match &self.lean {
+            Some(lean) => lean.send(&data),
+            None => self.sink.send_data(data, false)?,
+        }
+        Ok(())
     }
 
     /// Sends the end of this direction: what was sent before still arrives.
@@ -143,20 +158,30 @@ impl Duplex {
                 self.traffic.announced = head.headers.contains_key(wire::FEATURES);
                 Poll::Ready(Ok(Some(Received::Headers(head.headers))))
             }
-            Source::Open(body) => match ready!(body.poll_data(cx)) {
-                Some(Ok(data)) => {
-                    self.traffic.received += 1;
-                    Poll::Ready(Ok(Some(Received::Data(data))))
-                }
-                Some(Err(error)) => Poll::Ready(Err(error.into())),
-                None => Poll::Ready(Ok(None)),
-            },
+            Source::Open(body) => {
+                let lean = |cx: &mut Context<'_>| self.lean.as_ref().map(|lean| lean.poll_receive(cx));
+                let data = match lean(cx) {
+                    Some(Poll::Ready(data)) => Some(data),
+                    // Lean frames may have come meanwhile, in front of the end of the stream.
+                    _ => match (ready!(body.poll_data(cx)), lean(cx)) {
+                        (Some(Ok(data)), Some(_)) if !data.is_empty() => {
+                            return Poll::Ready(Err(h2::Error::from(Reason::PROTOCOL_ERROR).into()));
+                        }
+                        (_, Some(Poll::Ready(data))) => Some(data),
+                        (next, _) => next.transpose()?,
+                    },
+                };
+                self.traffic.received += u64::from(data.is_some());
+                Poll::Ready(Ok(data.map(Received::Data)))
+            }
         }
     }
 
     /// The peer may send this many bytes more.
     pub(crate) fn release(&mut self, bytes: usize) {
-        if let Source::Open(body) = &mut self.source {
+        if let Some(lean) = &self.lean {
+            lean.release(bytes);
+        } else if let Source::Open(body) = &mut self.source {
             // Fails only if more is released than was received, which the driver's count excludes.
             let _ = body.flow_control().release_capacity(bytes);
         }

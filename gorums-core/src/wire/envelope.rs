@@ -258,6 +258,9 @@ fn timeout_entry(digits: usize) -> [u8; 18] {
 /// Appends a few bytes, and a varint behind them.
 #[inline(always)]
 fn put_number<const N: usize>(buf: &mut BytesMut, front: [u8; N], mut number: u64) {
+    if let (&[key], ..0x80) = (&front[..], number) {
+        return buf.extend_from_slice(&[key, number as u8]);
+    }
     let start = buf.len();
     // Room of a fixed length takes a few instructions, and any other length a call.
     let mut room = [0; 16];

@@ -1,6 +1,6 @@
 //! One message as it came: where its parts are. Nothing is copied, and nothing is allocated for a usual one.
 //!
-//! Reads what [`Envelope`](super::Envelope) reads, and refuses what that refuses; the tests compare the two. A stream
+//! Reads what [`Envelope`] reads, and refuses what that refuses; the tests compare the two. A stream
 //! reads some hundred thousand messages a second, and most of the fields of most of them are looked at once, or never.
 
 mod usual;
@@ -12,7 +12,7 @@ use prost::encoding::{DecodeContext, WireType, check_wire_type, decode_key, deco
 use prost::{DecodeError as Malformed, Message as _};
 use tonic::metadata::MetadataMap;
 
-use super::envelope::{self, DecodeError, RpcStatus};
+use super::envelope::{self, DecodeError, Envelope, RpcStatus};
 use super::timeout;
 
 /// What an entry counts for beyond its bytes, as a header in HTTP/2 (RFC 9113, 6.5.2).
@@ -38,7 +38,7 @@ pub(crate) struct Message<'a> {
     id: u64,
     method: &'a [u8],
     payload: &'a [u8],
-    status: Option<Box<RpcStatus>>,
+    has_status: bool,
     timeout: Option<Duration>,
     /// There are entries other than the timeout.
     has_metadata: bool,
@@ -55,15 +55,14 @@ impl<'a> Message<'a> {
     /// A message that is a part of `data`, and has yet to be [read](Self::read).
     #[inline]
     pub(crate) fn unread(data: &'a Bytes, bytes: &'a [u8]) -> Self {
-        let (status, timeout) = (None, None);
         Self {
             data,
             bytes,
             id: 0,
             method: &[],
             payload: &[],
-            status,
-            timeout,
+            has_status: false,
+            timeout: None,
             has_metadata: false,
             metadata_size: 0,
         }
@@ -112,8 +111,10 @@ impl<'a> Message<'a> {
         self.metadata_size
     }
 
-    pub(crate) fn status(&self) -> Option<&RpcStatus> {
-        self.status.as_deref()
+    /// The status of an error reply, or of the end of a streaming call.
+    #[inline]
+    pub(crate) fn status(&self) -> Option<RpcStatus> {
+        if self.has_status { Envelope::decode(self.to_bytes()).ok()?.status } else { None }
     }
 
     /// The request or the reply, encoded.
@@ -171,9 +172,8 @@ impl<'a> Message<'a> {
                 field::PAYLOAD => message.payload = fields.content(tag, wire_type)?,
                 field::STATUS => {
                     let content = fields.content(tag, wire_type)?;
-                    let status = message.status.get_or_insert_default();
-                    // A field that occurs twice is merged.
-                    status.merge(data.slice_ref(content))?;
+                    RpcStatus::decode(data.slice_ref(content))?;
+                    message.has_status = true;
                 }
                 field::ENTRY => {
                     let content = fields.content(tag, wire_type)?;

@@ -29,6 +29,7 @@ mod go_peer;
 mod grpc;
 mod interceptors;
 mod lagging;
+mod lean;
 mod local;
 mod membership;
 mod mocks;

@@ -76,9 +76,10 @@ fn build(plan: &Arc<Plan>, record: &Record, servers: &Arc<Mutex<Vec<(u32, Server
         simulation.host(server_name(node), move || {
             let log = Log { node, record: record.clone() };
             let (keepalive, servers) = (plan.options.keepalive, servers.clone());
+            let is_lean = !(plan.seed ^ u64::from(node)).is_multiple_of(3);
             async move {
                 let server = Server::builder().add_service(log).keepalive(keepalive.0, keepalive.1);
-                let server = server.handshake_timeout(HANDSHAKE).idle_timeout(HANDSHAKE);
+                let server = server.handshake_timeout(HANDSHAKE).idle_timeout(HANDSHAKE).lean_frames(is_lean);
                 let server = server.with_incoming(TurmoilIncoming::bind(("0.0.0.0", PORT)).await?);
                 servers.lock().unwrap().push((node, server.handle()));
                 server.serve().await?;

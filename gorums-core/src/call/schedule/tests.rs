@@ -67,7 +67,7 @@ async fn a_reply_that_comes_after_the_call_is_measured_from_when_its_node_was_as
     drop(call);
     let asked = |node: &Node| {
         let (id, reply) = (id.unwrap(), Incoming::Reply(Payload::default()));
-        let late = nodes.pool().pending().deliver(id, node.channel().ordinal(), reply, Instant::now());
+        let late = nodes.pool().pending().deliver(id, node.channel().ordinal(), || reply, Instant::now());
         late.unwrap_err().asked.unwrap() - start
     };
     let asked: Vec<_> = nodes.iter().map(asked).collect();

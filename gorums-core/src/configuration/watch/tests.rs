@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
-use futures_util::{FutureExt, StreamExt};
+use futures_util::{FutureExt, Stream};
 use tokio::time::advance;
 
 use super::*;

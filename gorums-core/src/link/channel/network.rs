@@ -1,13 +1,16 @@
 //! The transport to another process: messages as bytes on a stream with flow control, sent in batches.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use http::HeaderMap;
+use tokio::task::yield_now;
 use tokio::time::Instant;
 
 use crate::link::channel::Channel;
 use crate::link::channel::batch::Batch;
+use crate::link::channel::delay::{Delay, Load, Round};
 use crate::link::channel::driver::{End, Next, Transport};
 use crate::link::channel::queue::Outgoing;
 use crate::link::router::MessageRouter;
@@ -20,8 +23,6 @@ const BATCH: usize = 1 << 20;
 /// deadlock: requests that wait for their turn at the peer use up the window, while the handler that holds the turn
 /// waits for a reply from this end.
 const REPLY_RESERVE: usize = 1 << 20;
-/// With more calls than this in flight, a batch waits one pass for more to write.
-const FEW_CALLS: usize = 8;
 /// How many frames are read in one pass.
 const MAX_READS: usize = 32;
 
@@ -35,17 +36,10 @@ pub(crate) struct Network {
     batch: Batch,
     /// Bytes of the window that requests leave to replies.
     reserve: usize,
-    /// The batch was delayed once, so that callers can add to it.
-    yielded: bool,
+    delay: Delay,
     /// Messages may be sent.
     is_open: bool,
     ended: Ended,
-}
-
-/// How much waits to be written, and how much of the window is to be left to replies.
-struct Waiting {
-    bytes: usize,
-    leave: usize,
 }
 
 /// Which directions of the stream have ended.
@@ -60,7 +54,17 @@ impl Network {
     pub(crate) fn new(duplex: Duplex, channel: Arc<Channel>, epoch: u32) -> Self {
         let messages = Messages::new(channel.pool().options().transport.max_message_size);
         let (batch, ended) = (Batch::new(epoch), Ended::default());
-        Self { duplex, channel, messages, held: 0, batch, reserve: 0, yielded: false, is_open: false, ended }
+        Self {
+            duplex,
+            channel,
+            messages,
+            held: 0,
+            batch,
+            reserve: 0,
+            delay: Delay::default(),
+            is_open: false,
+            ended,
+        }
     }
 
     /// The peer has announced its features and the size of its window.
@@ -76,6 +80,7 @@ impl Network {
     /// otherwise dead, must not swallow requests.
     pub(crate) fn open(&mut self) {
         if !std::mem::replace(&mut self.is_open, true) {
+            self.duplex.negotiated();
             self.channel.go_up();
         }
     }
@@ -132,10 +137,10 @@ impl Network {
     }
 
     /// What waits to be written. If there is nothing, the queue will wake this task.
-    fn waiting(&self, cx: &mut Context<'_>) -> Option<Waiting> {
+    fn waiting(&self, cx: &mut Context<'_>) -> Option<Load> {
         if !self.batch.is_empty() {
             // A batch that has been started is finished first.
-            return Some(Waiting { bytes: self.batch.len(), leave: 0 });
+            return Some(Load { bytes: self.batch.len(), ..Load::default() });
         }
         self.channel.with_queue(|queue| {
             let (replies, bytes) = (queue.reply_bytes(), queue.bytes());
@@ -143,7 +148,8 @@ impl Network {
                 queue.park(cx.waker());
                 return None;
             }
-            Some(Waiting { bytes: replies + bytes, leave: if replies > 0 { 0 } else { self.reserve } })
+            let requests = queue.counts().queued as usize;
+            Some(Load { bytes: replies + bytes, requests, has_replies: replies > 0 })
         })
     }
 }
@@ -187,12 +193,13 @@ impl Transport for Network {
             self.channel.with_queue(|queue| queue.park(cx.waker()));
         }
         while self.is_open && !self.ended.output {
-            let Some(Waiting { bytes, leave }) = self.waiting(cx) else {
+            let Some(load) = self.waiting(cx) else {
                 // Room that is not used is kept from the other streams of the connection.
                 self.duplex.give_room_back();
                 break;
             };
-            let Poll::Ready(room) = self.duplex.poll_room(cx, leave, bytes.min(BATCH) + leave)? else {
+            let leave = if self.batch.is_empty() && !load.has_replies { self.reserve } else { 0 };
+            let Poll::Ready(room) = self.duplex.poll_room(cx, leave, load.bytes.min(BATCH) + leave)? else {
                 let parked = self.channel.with_queue(|queue| {
                     // A reply was queued meanwhile, which may use the reserve.
                     let parks = leave == 0 || queue.reply_bytes() == 0;
@@ -207,12 +214,16 @@ impl Transport for Network {
                 continue;
             };
             if self.batch.is_empty() {
-                // The batch is delayed once, so that callers can queue more.
-                self.yielded = !self.yielded && self.channel.pool().pending().open() > FEW_CALLS;
-                if self.yielded {
-                    return Ok(Next::AfterOtherTasks);
+                let calls = if load.requests > 0 { self.channel.pool().pending().open() } else { 0 };
+                match self.delay.next(load, calls, Instant::now) {
+                    Some(Round::Tasks) => return Ok(Next::AfterOtherTasks),
+                    Some(Round::Sockets) => {
+                        // Unlike a task that wakes itself, this is woken only after the runtime has polled its sockets.
+                        let _ = pin!(yield_now()).poll(cx);
+                        break;
+                    }
+                    None => self.batch.fill(&self.channel, room, self.reserve),
                 }
-                self.batch.fill(&self.channel, room, self.reserve);
             }
             if let Some(piece) = self.batch.next(room.min(MAX_FRAME as usize)) {
                 self.duplex.send(piece)?;

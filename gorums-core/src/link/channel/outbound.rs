@@ -141,7 +141,6 @@ impl Outbound {
             let mut streams = join(carrier, connectivity).await?;
             let opened = async {
                 let duplex = transport::open(&mut streams, opening(Role::Ordered(*key)))?;
-                // The stream waits while the server takes no more of them.
                 streams.ready().await?;
                 Ok::<_, TransportError>(duplex)
             };

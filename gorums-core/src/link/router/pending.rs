@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use crate::error::Fault;
 use crate::id::{Initiator, MessageId};
 use crate::link::router::entry::{Effect, Entry, Incoming, Look, Progress, Started};
-use crate::sync::{AtomicU64, AtomicUsize, CachePadded, Mutex, MutexGuard};
+use crate::sync::{AtomicU64, CachePadded, Mutex, MutexGuard};
 
 const SLOT_BITS: u32 = 20;
 const MAX_SLOTS: u32 = (1 << SLOT_BITS) - 1;
@@ -30,8 +30,6 @@ pub(crate) struct PendingTable {
     initiator: Initiator,
     segments: [OnceLock<Segment>; SEGMENTS],
     free: CachePadded<Mutex<FreeList>>,
-    /// What the list of free slots says, for those who only want to know.
-    open: CachePadded<AtomicUsize>,
     one_way: CachePadded<AtomicU64>,
 }
 
@@ -68,7 +66,6 @@ impl PendingTable {
             initiator,
             segments: std::array::from_fn(|_| OnceLock::new()),
             free: CachePadded::default(),
-            open: CachePadded::default(),
             one_way: CachePadded(AtomicU64::new(1)),
         }
     }
@@ -79,13 +76,13 @@ impl PendingTable {
 
     /// How many calls are in flight.
     pub(crate) fn open(&self) -> usize {
-        self.open.load(Relaxed)
+        self.free.lock().open()
     }
 
     /// Registers a call, which `begin` puts into its entry; `None` when there are a million calls in flight.
     #[inline]
     pub(crate) fn register(&self, begin: impl FnOnce(&mut Entry)) -> Option<MessageId> {
-        let index = self.take_free()?;
+        let index = self.free.lock().take()?;
         let mut slot = self.slot(index).lock();
         begin(&mut slot.entry);
         slot.is_open = true;
@@ -109,9 +106,7 @@ impl PendingTable {
         drop(slot);
         // What other code may have a part in is dropped with no lock held.
         drop(kept);
-        let mut free = self.free.lock();
-        free.returned.push(Self::index(id));
-        self.open.store(free.open(), Relaxed);
+        self.free.lock().returned.push(Self::index(id));
         Some(result)
     }
 
@@ -137,7 +132,7 @@ impl PendingTable {
         &self,
         id: MessageId,
         ordinal: u32,
-        incoming: Incoming,
+        incoming: impl FnOnce() -> Incoming,
         now: Instant,
     ) -> Result<(), Late> {
         let Some(mut slot) = self.slot_of(id).map(|slot| slot.lock()) else { return Err(Late::default()) };
@@ -147,7 +142,7 @@ impl PendingTable {
             return Err(Late { asked: last.map(|started| started.of(ordinal)) });
         }
         let Some(target) = slot.position(ordinal) else { return Err(Late::default()) };
-        let effect = slot.entry.deliver(target, incoming, now);
+        let effect = slot.entry.deliver(target, incoming(), now);
         drop(slot);
         let taken = effect.taken;
         wake(effect);
@@ -270,14 +265,6 @@ impl PendingTable {
     pub(crate) fn fill(&self) {
         self.free.lock().unused = MAX_SLOTS;
     }
-
-    #[inline]
-    fn take_free(&self) -> Option<u32> {
-        let mut free = self.free.lock();
-        let index = free.take()?;
-        self.open.store(free.open(), Relaxed);
-        Some(index)
-    }
 }
 
 impl Slot {
@@ -294,6 +281,7 @@ impl Slot {
 }
 
 impl FreeList {
+    #[inline]
     fn take(&mut self) -> Option<u32> {
         self.returned.pop().or_else(|| {
             let index = self.unused;
@@ -334,6 +322,7 @@ mod tests {
     use super::*;
     use crate::codec::payload::Payload;
     use crate::link::router::entry::{Mode, RawReply};
+    use crate::sync::AtomicUsize;
 
     fn register(table: &PendingTable) -> MessageId {
         let targets = crate::link::node::Targets::Many(crate::Node::detached(2).members().clone());
@@ -345,7 +334,7 @@ mod tests {
     }
 
     fn reply(table: &PendingTable, id: MessageId, ordinal: u32) -> bool {
-        table.deliver(id, ordinal, Incoming::Reply(Payload::default()), Instant::now()).is_ok()
+        table.deliver(id, ordinal, || Incoming::Reply(Payload::default()), Instant::now()).is_ok()
     }
 
     #[test]

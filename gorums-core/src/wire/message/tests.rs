@@ -40,7 +40,7 @@ fn compare(bytes: &Bytes) -> Result<(), TestCaseError> {
     prop_assert_eq!(Message::metadata(bytes).into_headers(), metadata.clone().into_headers());
     prop_assert!(parsed.with_metadata().is_some() || metadata.is_empty());
     prop_assert_eq!(&parsed.to_bytes(), bytes);
-    prop_assert_eq!(parsed.status(), decoded.status.as_ref());
+    prop_assert_eq!(&parsed.status(), &decoded.status);
     prop_assert_eq!(parsed.payload(), decoded.payload);
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! Tests of what streams that break, and callers that go, do to the calls of others.
 
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 
 use crate::codec::payload::Payload;
 
@@ -14,7 +14,7 @@ fn register(table: &PendingTable, mode: Mode) -> MessageId {
 }
 
 fn reply(table: &PendingTable, id: MessageId) -> bool {
-    table.deliver(id, 0, Incoming::Reply(Payload::default()), Instant::now()).is_ok()
+    table.deliver(id, 0, || Incoming::Reply(Payload::default()), Instant::now()).is_ok()
 }
 
 fn lost() -> Fault {

@@ -1,15 +1,18 @@
-//! What the requests of one call have in common, and how each of them is made.
+//! The requests of one call: what they have in common, how each is made, and how it is offered to its node.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
 use tokio::time::Instant;
+use tonic::Status;
 use tonic::metadata::MetadataMap;
 
 use crate::codec::payload::Payload;
+use crate::error::{Fault, NodeErrorKind};
 use crate::id::MessageId;
 use crate::link::channel::queue::{Awaits, Body, LocalRequest, Outgoing, Overflow};
+use crate::link::node::Node;
 use crate::wire;
 
 /// What all requests of a call have in common, whatever their messages are.
@@ -92,4 +95,27 @@ impl Timing {
     fn timeout(self) -> Option<Duration> {
         self.deadline.map(|deadline| deadline.saturating_duration_since(self.now))
     }
+}
+
+/// Offers a request to one node. Returns its place in the queue.
+pub(super) fn offer(node: &Node, request: &mut Outgoing, now: Instant) -> Result<u64, Fault> {
+    let limit = node.channel().pool().options().transport.max_message_size;
+    match too_long(request.len() - wire::PREFIX, limit) {
+        Some(fault) => Err(fault),
+        None => node.channel().offer(request, now).map(|()| request.place),
+    }
+}
+
+/// Fails the call at a node before the request was sent.
+pub(super) fn fail(node: &Node, id: MessageId, fault: Fault) {
+    node.channel().pool().pending().fail(id, node.channel().ordinal(), fault);
+}
+
+fn too_long(len: usize, limit: usize) -> Option<Fault> {
+    (len > limit).then(|| {
+        let reason = format!(
+            "a request of {len} bytes is longer than the limit of {limit}: raise `max_message_size` on both ends"
+        );
+        Fault::unsent(NodeErrorKind::Status(Status::out_of_range(reason)), None)
+    })
 }

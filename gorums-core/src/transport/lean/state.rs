@@ -1,0 +1,443 @@
+//! What a [socket](super::Socket) has read and has to write, and for whom.
+//!
+//! All of it is bounded, whatever the peer does. Received data is within the window of its stream. Beyond a frame's worth
+//! of unwritten bytes, each stream has at most one frame of data and one of credit waiting, and `h2` one write.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io::{self, IoSlice};
+use std::mem;
+use std::pin::Pin;
+use std::task::{Context, Poll, Waker, ready};
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use smallvec::SmallVec;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio_util::io::poll_read_buf;
+
+use super::Side;
+use super::frame::{self, CREDIT, DATA, HEAD, HEADERS, Head, PREFACE, SETTING};
+use crate::transport::{BoxedIo, MAX_FRAME, STREAM_WINDOW};
+
+const FRAME: usize = MAX_FRAME as usize;
+const WINDOW: usize = STREAM_WINDOW as usize;
+/// The least memory that is allocated for reading.
+const READ: usize = 4 << 10;
+/// Up to this length, copying a frame costs less than writing its head and its data from two places.
+const SHORT: usize = 4 << 10;
+/// Reads in one go, before the streams have their turn.
+const MAX_READS: usize = 4;
+/// With this many unread frames of a stream, further ones are copied: each frame keeps all that was read with it.
+const MAX_UNREAD: usize = 16;
+
+pub(super) struct State {
+    pub(super) io: BoxedIo,
+    /// To be woken when the lock is released.
+    pub(super) woken: SmallVec<[Waker; 2]>,
+    side: Side,
+    /// Whether lean frames are used; `None` before the first frame of the peer.
+    lean: Option<bool>,
+    /// What the byte stream wakes while lean frames are used.
+    waker: Waker,
+    /// Bytes that were read, and are no whole frame yet.
+    input: BytesMut,
+    /// The length of the last frame: the next one is likely to be as long.
+    last: usize,
+    /// Whole frames that the byte stream has not taken yet, and how many bytes it has taken from here.
+    output: BytesMut,
+    written: u64,
+    /// Nothing more is read. `h2` gets the error, if there is one.
+    has_ended: bool,
+    error: Option<io::Error>,
+    /// A write has failed, so nothing more is written. What the peer has sent before it left is still read.
+    is_broken: bool,
+    http2: Http2,
+    streams: BTreeMap<u32, Stream>,
+    /// The id of the last stream that was opened. Streams with higher ids have data, but are yet to be accepted.
+    opened: u32,
+    /// The highest id in the headers that the client has sent. The data of a stream follows its headers.
+    begun: u32,
+}
+
+/// The bytes from and for `h2`.
+#[derive(Default)]
+struct Http2 {
+    received: BytesMut,
+    /// How much of the client's preface a server has yet to receive.
+    preface: usize,
+    /// Written, and no whole frame yet.
+    partial: BytesMut,
+    /// Its first frame, which gets the setting, is yet to be written.
+    announces: bool,
+    /// The value of [`State::written`] at which its frames are written.
+    sent_at: u64,
+    reader: Option<Waker>,
+    writer: Option<Waker>,
+}
+
+#[derive(Default)]
+struct Stream {
+    received: VecDeque<BytesMut>,
+    /// How many bytes the peer may send, and how many more it is yet to be told of.
+    window: usize,
+    released: usize,
+    /// How many bytes this end may send.
+    credit: usize,
+    /// The values of [`State::written`] at which its data and its credit for the peer are written.
+    sent_at: u64,
+    granted_at: u64,
+    reader: Option<Waker>,
+    writer: Option<Waker>,
+}
+
+/// For the connection.
+impl State {
+    pub(super) fn new(io: BoxedIo, side: Side, offers: bool) -> Self {
+        let preface = if side != Side::Client && offers { PREFACE } else { 0 };
+        Self {
+            io,
+            woken: SmallVec::new(),
+            side,
+            lean: (!offers).then_some(false),
+            waker: Waker::noop().clone(),
+            input: BytesMut::new(),
+            last: 0,
+            output: BytesMut::new(),
+            written: 0,
+            has_ended: false,
+            error: None,
+            is_broken: false,
+            http2: Http2 { preface, announces: offers, ..Http2::default() },
+            streams: BTreeMap::new(),
+            opened: 0,
+            begun: 0,
+        }
+    }
+
+    pub(super) fn is_lean(&self) -> bool {
+        self.lean == Some(true)
+    }
+
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>) {
+        self.waker.clone_from(cx.waker());
+        if !self.is_lean() {
+            return;
+        }
+        self.write();
+        // The byte stream keeps one waker for writing, and `h2` may have lost its own.
+        if let Some(writer) = self.http2.writer.take() {
+            self.woken.push(writer);
+        }
+        for _ in 0..MAX_READS {
+            if self.has_ended || self.http2.received.len() >= FRAME || self.poll_read(cx).is_pending() {
+                return;
+            }
+        }
+        self.woken.push(self.waker.clone());
+    }
+
+    /// Takes the byte stream away. Streams can still take what they have received.
+    pub(super) fn disconnect(&mut self) -> BoxedIo {
+        self.has_ended = true;
+        mem::replace(&mut self.io, Box::new(tokio::io::empty()))
+    }
+
+    fn end(&mut self, error: Option<io::Error>) {
+        self.has_ended = true;
+        self.error = error;
+        self.woken.extend(self.http2.reader.take());
+    }
+
+    /// Reads once, and passes on what has come.
+    fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let missing = Head::parse(&self.input).map(|head| (HEAD + head.len).saturating_sub(self.input.len()));
+        let wanted = missing.unwrap_or(self.last).min(FRAME) + 2 * HEAD;
+        if self.input.capacity() - self.input.len() < wanted {
+            self.input.reserve(wanted + READ);
+        }
+        let limit = if self.http2.preface > 0 { self.http2.preface } else { usize::MAX };
+        match ready!(poll_read_buf(Pin::new(&mut self.io), cx, &mut (&mut self.input).limit(limit))) {
+            Ok(0) => self.end(None),
+            Ok(_) => {
+                if let Err(what) = self.pass_on() {
+                    self.end(Some(io::Error::new(
+                        io::ErrorKind::InvalidData,
+                        format!("the peer sent {what}"),
+                    )));
+                }
+            }
+            Err(error) => self.end(Some(error)),
+        }
+        Poll::Ready(())
+    }
+
+    fn pass_on(&mut self) -> Result<(), &'static str> {
+        if self.lean.is_none() {
+            let preface = self.http2.preface.min(self.input.len());
+            self.http2.preface -= preface;
+            self.pass_to_http2(preface);
+            self.lean = frame::announces(&self.input);
+            match self.lean {
+                None => return Ok(()),
+                Some(false) => self.http2.received.extend_from_slice(&mem::take(&mut self.input)),
+                Some(true) => self.woken.push(self.waker.clone()),
+            }
+        }
+        while let Some(Head { len, kind, stream }) = Head::parse(&self.input) {
+            if len > FRAME {
+                return Err("a frame that is too long");
+            }
+            if self.input.len() < HEAD + len {
+                break;
+            }
+            self.last = len;
+            if kind == HEADERS && self.side != Side::Client {
+                self.begun = self.begun.max(stream);
+            }
+            if kind != DATA && kind != CREDIT {
+                self.pass_to_http2(HEAD + len);
+                continue;
+            }
+            self.input.advance(HEAD);
+            let content = self.input.split_to(len);
+            if let Side::Server { max_streams } = self.side
+                && (self.opened + 1..=self.begun).contains(&stream)
+                && !self.streams.contains_key(&stream)
+            {
+                self.streams.insert(stream, Stream::unused());
+                if self.streams.range(self.opened + 1..).count() > max_streams as usize {
+                    return Err("data for more streams than it may open");
+                }
+            }
+            // The peer may not know yet that a stream has ended.
+            if let Some(stream) = self.streams.get_mut(&stream)
+                && let Some(waker) =
+                    if kind == DATA { stream.add_data(content)? } else { stream.add_credit(&content)? }
+            {
+                self.woken.push(waker);
+            }
+        }
+        Ok(())
+    }
+
+    fn pass_to_http2(&mut self, len: usize) {
+        self.http2.received.extend_from_slice(&self.input.split_to(len));
+        self.woken.extend(self.http2.reader.take());
+    }
+
+    /// Writes what waits, as far as the byte stream takes it.
+    fn write(&mut self) {
+        let waker = mem::replace(&mut self.waker, Waker::noop().clone());
+        self.is_broken = self.is_broken
+            || matches!(self.poll_write(&mut Context::from_waker(&waker)), Poll::Ready(Err(_)));
+        self.waker = waker;
+        if self.is_broken {
+            self.written += mem::take(&mut self.output).len() as u64;
+            self.woken.extend(self.http2.writer.take());
+        }
+    }
+
+    fn poll_write(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while !self.output.is_empty() {
+            let len = ready!(Pin::new(&mut self.io).poll_write(cx, &self.output))?;
+            if len == 0 {
+                return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
+            }
+            self.output.advance(len);
+            self.written += len as u64;
+            if self.output.is_empty() && self.output.try_reclaim(4 * SHORT) {
+                // An idle connection does not keep so much memory.
+                self.output = BytesMut::new();
+            }
+            self.woken.extend(self.http2.writer.take());
+            for (&id, stream) in &mut self.streams {
+                stream.grant(id, &mut self.output, self.written);
+                self.woken.extend(stream.writer.take());
+            }
+        }
+        Pin::new(&mut self.io).poll_flush(cx)
+    }
+}
+
+/// For the node streams.
+impl State {
+    pub(super) fn open(&mut self, id: u32) {
+        // Streams are accepted in order, so `h2` has refused those in between.
+        self.streams.retain(|&other, _| other <= self.opened || other >= id);
+        self.opened = self.opened.max(id);
+        // Otherwise, a peer that does not read could have a frame added for each stream that it opens and resets.
+        self.streams.entry(id).or_insert_with(Stream::unused).sent_at =
+            self.written + self.output.len() as u64;
+    }
+
+    pub(super) fn close(&mut self, id: u32) {
+        self.streams.remove(&id);
+    }
+
+    pub(super) fn poll_receive(&mut self, id: u32, cx: &mut Context<'_>) -> Poll<Bytes> {
+        let Some(stream) = self.streams.get_mut(&id) else { return Poll::Pending };
+        match stream.received.pop_front() {
+            Some(data) => Poll::Ready(data.freeze()),
+            None => park(&mut stream.reader, cx),
+        }
+    }
+
+    pub(super) fn release(&mut self, id: u32, bytes: usize) {
+        let Some(stream) = self.streams.get_mut(&id) else { return };
+        stream.released += bytes;
+        if stream.grant(id, &mut self.output, self.written) {
+            self.write();
+        }
+    }
+
+    pub(super) fn poll_room(&mut self, id: u32, above: usize, cx: &mut Context<'_>) -> Poll<usize> {
+        let Some(stream) = self.streams.get_mut(&id) else { return Poll::Pending };
+        let has_turn = self.output.len() < FRAME || stream.sent_at <= self.written;
+        let is_open = id <= self.begun && !self.has_ended && !self.is_broken;
+        if is_open && has_turn && stream.credit > above {
+            Poll::Ready(stream.credit)
+        } else {
+            park(&mut stream.writer, cx)
+        }
+    }
+
+    /// Of a long frame, only what the byte stream does not take at once is copied.
+    pub(super) fn send(&mut self, id: u32, data: &[u8]) {
+        let Some(stream) = self.streams.get_mut(&id) else { return };
+        stream.credit -= data.len();
+        let head = Head { len: data.len(), kind: DATA, stream: id }.to_bytes();
+        let mut taken = 0;
+        if data.len() > SHORT && !self.is_broken && self.output.is_empty() && self.io.is_write_vectored() {
+            let frame = [IoSlice::new(&head), IoSlice::new(data)];
+            match Pin::new(&mut self.io).poll_write_vectored(&mut Context::from_waker(&self.waker), &frame) {
+                Poll::Ready(Ok(len)) => taken = len,
+                Poll::Ready(Err(_)) => self.is_broken = true,
+                Poll::Pending => {}
+            }
+        }
+        if taken < HEAD + data.len() {
+            self.output.extend_from_slice(&head[taken.min(HEAD)..]);
+            self.output.extend_from_slice(&data[taken.saturating_sub(HEAD)..]);
+            stream.sent_at = self.written + self.output.len() as u64;
+        }
+        self.write();
+    }
+}
+
+/// For `h2`. Unless lean frames are used, it reads and writes the byte stream itself.
+impl State {
+    pub(super) fn poll_read_http2(
+        &mut self,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        while self.http2.received.is_empty() {
+            match self.lean {
+                _ if self.has_ended => return Poll::Ready(self.error.take().map_or(Ok(()), Err)),
+                None => ready!(self.poll_read(cx)),
+                Some(false) => return Pin::new(&mut self.io).poll_read(cx, buf),
+                Some(true) => return park(&mut self.http2.reader, cx),
+            }
+        }
+        let received = &mut self.http2.received;
+        if received.len() >= FRAME {
+            self.woken.push(self.waker.clone());
+        }
+        buf.put_slice(&received.split_to(buf.remaining().min(received.len())));
+        Poll::Ready(Ok(()))
+    }
+
+    pub(super) fn poll_write_http2(
+        &mut self,
+        cx: &mut Context<'_>,
+        bufs: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        if self.http2.sent_at > self.written {
+            ready!(self.poll_flush_http2(cx))?;
+        }
+        let Http2 { partial, announces, sent_at, .. } = &mut self.http2;
+        if self.lean == Some(false) && !*announces && partial.is_empty() {
+            return Pin::new(&mut self.io).poll_write_vectored(cx, bufs);
+        }
+        for buf in bufs {
+            partial.extend_from_slice(buf);
+        }
+        let mut start = if *announces && self.side == Side::Client { PREFACE } else { 0 };
+        while let Some(head) = partial.get(start..).and_then(Head::of_whole_frame) {
+            let mut frame = partial.split_to(start + HEAD + head.len);
+            if mem::take(announces) {
+                self.output.extend_from_slice(&frame.split_to(mem::take(&mut start)));
+                self.output.extend_from_slice(&Head { len: SETTING.len() + head.len, ..head }.to_bytes());
+                self.output.extend_from_slice(&SETTING);
+                frame.advance(HEAD);
+            }
+            self.output.extend_from_slice(&frame);
+            if head.kind == HEADERS && head.stream > self.begun {
+                self.begun = head.stream;
+                self.woken.extend(self.streams.get_mut(&head.stream).and_then(|stream| stream.writer.take()));
+            }
+            *sent_at = self.written + self.output.len() as u64;
+        }
+        Poll::Ready(Ok(bufs.iter().map(|buf| buf.len()).sum()))
+    }
+
+    pub(super) fn poll_flush_http2(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if !self.is_lean() {
+            // Lean frames may come into use while it waits.
+            self.http2.writer = None;
+            let flushed = self.poll_write(cx);
+            return if flushed.is_ready() { flushed } else { park(&mut self.http2.writer, cx) };
+        }
+        self.write();
+        if self.http2.sent_at <= self.written {
+            Poll::Ready(Ok(()))
+        } else {
+            park(&mut self.http2.writer, cx)
+        }
+    }
+
+    pub(super) fn poll_shutdown_http2(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.poll_flush_http2(cx))?;
+        let closed = Pin::new(&mut self.io).poll_shutdown(cx);
+        if closed.is_ready() { closed } else { park(&mut self.http2.writer, cx) }
+    }
+}
+
+impl Stream {
+    fn unused() -> Self {
+        Self { window: WINDOW, credit: WINDOW, ..Self::default() }
+    }
+
+    /// Returns whom to wake.
+    fn add_data(&mut self, data: BytesMut) -> Result<Option<Waker>, &'static str> {
+        self.window = self.window.checked_sub(data.len()).ok_or("more data than it was allowed to")?;
+        match self.received.get_mut(MAX_UNREAD - 1) {
+            Some(last) => last.extend_from_slice(&data),
+            None => self.received.push_back(data),
+        }
+        Ok(self.reader.take())
+    }
+
+    /// Returns whom to wake.
+    fn add_credit(&mut self, content: &[u8]) -> Result<Option<Waker>, &'static str> {
+        let credit = content.try_into().map_err(|_| "a credit frame of the wrong length")?;
+        self.credit = self.credit.saturating_add(u32::from_be_bytes(credit) as usize);
+        Ok(self.writer.take())
+    }
+
+    /// Tells the peer what was released, once that is half of what it may still send. True if it did.
+    fn grant(&mut self, id: u32, output: &mut BytesMut, written: u64) -> bool {
+        let is_due = self.released > self.window / 2 && self.granted_at <= written;
+        if is_due {
+            output.extend_from_slice(&Head { len: 4, kind: CREDIT, stream: id }.to_bytes());
+            output.extend_from_slice(&(self.released as u32).to_be_bytes());
+            self.window += mem::take(&mut self.released);
+            self.granted_at = written + output.len() as u64;
+        }
+        is_due
+    }
+}
+
+fn park<T>(waker: &mut Option<Waker>, cx: &Context<'_>) -> Poll<T> {
+    waker.get_or_insert_with(|| cx.waker().clone()).clone_from(cx.waker());
+    Poll::Pending
+}

@@ -1,0 +1,167 @@
+use std::future::poll_fn;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use proptest::prelude::*;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
+use tokio::time::{sleep, timeout};
+
+use super::frame::{CREDIT, DATA, HEADERS, Head, SETTING};
+use super::*;
+use crate::transport::{MAX_FRAME, STREAM_WINDOW};
+
+const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+const SERVER: Side = Side::Server { max_streams: 2 };
+const FRAME: usize = MAX_FRAME as usize;
+const SETTINGS: u8 = 4;
+const PING: u8 = 6;
+/// Of the paused clock, which moves only when nothing else does.
+const A_WHILE: Duration = Duration::from_secs(1);
+
+fn frame(kind: u8, stream: u32, content: &[u8]) -> Vec<u8> {
+    [&Head { len: content.len(), kind, stream }.to_bytes(), content].concat()
+}
+
+fn running(io: DuplexStream, side: Side) -> (Socket, BoxedIo) {
+    let (socket, http2) = Socket::new(Box::new(io), side, true);
+    let polled = socket.clone();
+    tokio::spawn(poll_fn(move |cx| {
+        polled.poll(cx);
+        Poll::<()>::Pending
+    }));
+    (socket, http2)
+}
+
+async fn expect(io: &mut (impl AsyncRead + Unpin), bytes: &[u8]) {
+    let mut read = vec![0; bytes.len()];
+    timeout(A_WHILE, io.read_exact(&mut read)).await.unwrap().unwrap();
+    assert_eq!(read, bytes);
+}
+
+/// A server, its byte stream for `h2`, and a client that has announced lean frames and begun three streams.
+async fn greeted() -> (Socket, BoxedIo, DuplexStream) {
+    let (mut peer, io) = duplex(4096);
+    let (socket, mut http2) = running(io, SERVER);
+    let hello = [PREFACE, &frame(SETTINGS, 0, &SETTING), &frame(HEADERS, 5, &[])].concat();
+    peer.write_all(&hello).await.unwrap();
+    expect(&mut http2, &hello).await;
+    (socket, http2, peer)
+}
+
+async fn send(stream: &LeanStream, mut data: &[u8]) {
+    while !data.is_empty() {
+        let room = poll_fn(|cx| stream.poll_room(0, cx)).await;
+        stream.send(data.split_off(..room.min(FRAME).min(data.len())).unwrap());
+    }
+}
+
+async fn receive(stream: &LeanStream, len: usize) -> Vec<u8> {
+    let mut all = Vec::new();
+    while all.len() < len {
+        let data = poll_fn(|cx| stream.poll_receive(cx)).await;
+        stream.release(data.len());
+        all.extend_from_slice(&data);
+    }
+    all
+}
+
+/// Sends data in both directions, between frames that `h2` writes in pieces, through a pipe of this capacity.
+async fn exchange(capacity: usize, piece: usize, len: usize) {
+    let data: Vec<_> = (0..len).map(|index| (index % 251) as u8).collect();
+    let pings = [frame(HEADERS, 1, &[]), frame(PING, 0, b"12345678").repeat(20)].concat();
+    let end = async |io, side, own: &[u8], peers: &[u8]| {
+        let (socket, http2) = running(io, side);
+        let (stream, (mut reader, mut writer)) = (socket.stream(1), tokio::io::split(http2));
+        let write = async {
+            writer.write_all(&[own, &frame(SETTINGS, 0, &[])].concat()).await.unwrap();
+            for piece in pings.chunks(piece) {
+                writer.write_all(piece).await.unwrap();
+                writer.flush().await.unwrap();
+            }
+        };
+        let read = async {
+            expect(&mut reader, &[peers, &frame(SETTINGS, 0, &SETTING)].concat()).await;
+            tokio::join!(receive(&stream, len), send(&stream, &data), expect(&mut reader, &pings)).0
+        };
+        assert!(tokio::join!(write, read).1 == data);
+        (reader, writer)
+    };
+    let (near, far) = duplex(capacity);
+    let both = async { tokio::join!(end(near, Side::Client, PREFACE, &[]), end(far, SERVER, &[], PREFACE)) };
+    timeout(A_WHILE, both).await.expect("stalled");
+}
+
+proptest! {
+    #[test]
+    fn bytes_arrive_however_they_are_cut(capacity in 1..300_usize, piece in 1..40_usize, len in 1..9000_usize) {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+        runtime.unwrap().block_on(exchange(capacity, piece, len));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn credit_comes_back_while_both_directions_are_full() {
+    exchange(10_000, 7, 3 * STREAM_WINDOW as usize).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn h2_gets_everything_from_a_peer_with_other_settings() {
+    for settings in [&b""[..], b"\0\x05\0\0\x40\0", b"\xf6\x07gor2"] {
+        let (mut peer, io) = duplex(4096);
+        let (socket, mut http2) = running(io, Side::Client);
+        for bytes in [frame(SETTINGS, 0, settings), frame(DATA, 1, b"x")] {
+            peer.write_all(&bytes).await.unwrap();
+            expect(&mut http2, &bytes).await;
+        }
+        assert!(!socket.stream(1).is_used());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn data_waits_until_its_stream_is_accepted_or_refused() {
+    let (socket, _http2, mut peer) = greeted().await;
+    peer.write_all(&[frame(DATA, 1, b"refused"), frame(DATA, 3, b"x").repeat(100)].concat()).await.unwrap();
+    sleep(A_WHILE).await;
+    assert_eq!(receive(&socket.stream(3), 100).now_or_never().unwrap(), [b'x'; 100]);
+    assert_eq!(receive(&socket.stream(1), 1).now_or_never(), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_peer_that_breaks_a_limit_loses_its_connection() {
+    let window = frame(DATA, 1, &vec![0; FRAME]).repeat(STREAM_WINDOW as usize / FRAME);
+    for (bytes, reason) in [
+        ([window, frame(DATA, 1, b"x")].concat(), "more data than"),
+        (Head { len: FRAME + 1, kind: DATA, stream: 1 }.to_bytes().to_vec(), "too long"),
+        (frame(CREDIT, 1, b"x"), "wrong length"),
+        ([1, 3, 5].map(|stream| frame(DATA, stream, b"x")).concat(), "more streams than"),
+    ] {
+        let (_, mut http2, mut peer) = greeted().await;
+        peer.write_all(&bytes).await.unwrap();
+        let error = timeout(A_WHILE, http2.read_u8()).await.expect(reason).unwrap_err();
+        assert!(error.to_string().contains(reason), "{error}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn little_is_kept_for_a_peer_that_does_not_read() {
+    let (socket, mut http2, mut peer) = greeted().await;
+    let (stream, data) = (socket.stream(1), vec![0; FRAME]);
+    let frames = |stream: &LeanStream| (0..9).map_while(|_| send(stream, &data).now_or_never()).count();
+    assert_eq!((frames(&stream), frames(&socket.stream(3))), (2, 0));
+    let ping = frame(PING, 0, b"12345678");
+    assert_eq!((0..9).map_while(|_| http2.write(&ping).now_or_never()).count(), 1);
+    // Nor is more read than `h2` takes.
+    assert!(timeout(A_WHILE, peer.write_all(&ping.repeat(FRAME / 8))).await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_a_peer_sent_before_it_left_is_read_although_a_write_fails() {
+    let (socket, mut http2, mut peer) = greeted().await;
+    let stream = socket.stream(1);
+    peer.write_all(&frame(DATA, 1, b"last")).await.unwrap();
+    drop(peer);
+    send(&stream, b"too late").await;
+    assert_eq!(send(&stream, b"stays in the queue").now_or_never(), None);
+    assert_eq!(http2.read(&mut [0]).await.unwrap(), 0);
+    assert_eq!(receive(&stream, 4).now_or_never().unwrap(), b"last");
+}

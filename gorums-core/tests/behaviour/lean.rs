@@ -1,0 +1,48 @@
+//! Rust nodes agree on lean frames by themselves, unless the server has turned them off.
+
+use std::collections::BTreeSet;
+use std::sync::Mutex;
+
+use gorums_core::{Configuration, Server};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, duplex, split};
+
+use crate::common::{ECHO, OnNode, Test, text};
+
+/// The types of the long frames that a server sends, while it echoes more than the windows of two order keys hold.
+async fn frames_with_replies(server: gorums_core::ServerBuilder) -> BTreeSet<u8> {
+    let ((client, near), (far, accepted)) = (duplex(64 << 10), duplex(64 << 10));
+    let incoming = futures_util::stream::iter([Ok(accepted)]);
+    tokio::spawn(server.add_service(Test::new(1)).serve_with_incoming(incoming));
+    let ((mut from_client, mut to_client), (mut from_server, mut to_server)) = (split(near), split(far));
+    tokio::spawn(async move { copy(&mut from_client, &mut to_server).await });
+    let mut kinds = BTreeSet::new();
+    let listen = async {
+        while let Ok(head) = from_server.read_u32().await {
+            let mut rest = vec![0; 5 + (head >> 8) as usize];
+            from_server.read_exact(&mut rest).await.unwrap();
+            kinds.extend((rest.len() > 1000).then_some(head as u8));
+            to_client.write_all(&[&head.to_be_bytes()[..], &rest].concat()).await.unwrap();
+        }
+    };
+    let client = Mutex::new(Some(client));
+    let connector = move |_| std::future::ready(Ok(client.lock().unwrap().take().expect("one connection")));
+    let configuration =
+        Configuration::builder().nodes(["node:1"]).connector(connector).connect_lazy().unwrap();
+    let (node, long) = (configuration.node(1).unwrap(), "x".repeat(1 << 20));
+    let calls = (0..12).map(|call| node.rpc(&ECHO, text(&long)).order_key(call % 2));
+    tokio::select! {
+        () = listen => panic!("the server has closed"),
+        replies = futures_util::future::try_join_all(calls) => drop(replies.unwrap()),
+    }
+    kinds
+}
+
+#[tokio::test(start_paused = true)]
+async fn replies_come_in_lean_frames_by_default() {
+    assert_eq!(frames_with_replies(Server::builder()).await, [0xf6].into());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_server_can_keep_to_plain_http2() {
+    assert_eq!(frames_with_replies(Server::builder().lean_frames(false)).await, [0].into());
+}
