@@ -16,7 +16,7 @@ pub(crate) mod services;
 pub(crate) mod session;
 pub(crate) mod tasks;
 pub(crate) mod trace;
-pub(crate) mod waiting;
+pub(crate) mod turn_queue;
 
 mod builder;
 mod callbacks;

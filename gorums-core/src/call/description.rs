@@ -17,7 +17,7 @@ use crate::call::stage::Stage;
 use crate::codec::MessageError;
 use crate::error::{Fault, NodeError, NodeErrorKind};
 use crate::id::MessageId;
-use crate::link::channel::queue::{Awaits, Body, Overflow};
+use crate::link::channel::queue::{Awaits, Body};
 use crate::link::handling;
 use crate::link::node::{Node, Targets};
 use crate::link::options::{CallOptions, MAILBOX, Timeout};
@@ -289,18 +289,7 @@ impl<Req, Resp> Description<Req, Resp> {
 
     #[inline]
     pub(crate) fn template(&self) -> Template {
-        let options = &self.options;
-        let is_one_way = self.method.call_type().is_one_way();
-        let overflow = match options.overflow.filter(|_| is_one_way) {
-            None | Some(Overflow::Wait) if self.is_ahead => Overflow::Fail,
-            overflow => overflow.unwrap_or_default(),
-        };
-        Template {
-            method: self.method.name(),
-            idempotent: self.method.is_idempotent(),
-            overflow,
-            wait_for_ready: options.wait_for_ready.unwrap_or_default(),
-        }
+        Template::new(self.method, &self.options, self.is_ahead)
     }
 
     /// The message for a node that does not get the same bytes as the others.

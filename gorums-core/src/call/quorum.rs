@@ -10,7 +10,7 @@ use crate::call::replies::Replies;
 use crate::call::stage::Stage;
 use crate::call::terminal::terminals;
 use crate::link::node::Targets;
-use crate::link::options::{common_options, retry_option};
+use crate::link::options::{common_options, single_reply_options};
 use crate::method::Method;
 use crate::quorum::function::{FunctionRule, QuorumFunction};
 use crate::quorum::newest::Versioned;
@@ -68,7 +68,7 @@ impl<Req, Resp> QuorumCall<Req, Resp> {
     }
 
     common_options!();
-    retry_option!();
+    single_reply_options!();
     call_interceptors!(Resp);
 
     terminals!(Req);

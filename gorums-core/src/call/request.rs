@@ -13,6 +13,8 @@ use crate::error::{Fault, NodeErrorKind};
 use crate::id::MessageId;
 use crate::link::channel::queue::{Awaits, Body, LocalRequest, Outgoing, Overflow};
 use crate::link::node::Node;
+use crate::link::options::CallOptions;
+use crate::method::Method;
 use crate::wire;
 
 /// What all requests of a call have in common, whatever their messages are.
@@ -25,12 +27,23 @@ pub(crate) struct Template {
 }
 
 impl Template {
+    /// `is_ahead` says that the call is sent now, and awaited later or never.
+    #[inline]
+    pub(super) fn new<Req, Resp>(method: &Method<Req, Resp>, options: &CallOptions, is_ahead: bool) -> Self {
+        let overflow = match options.overflow.filter(|_| method.call_type().is_one_way()) {
+            None | Some(Overflow::Wait) if is_ahead => Overflow::Fail,
+            overflow => overflow.unwrap_or_default(),
+        };
+        let wait_for_ready = options.wait_for_ready.unwrap_or_default();
+        Self { method: method.name(), idempotent: method.is_idempotent(), overflow, wait_for_ready }
+    }
+
     #[inline]
     pub(crate) fn outgoing(&self, id: MessageId, body: Body, awaits: Awaits, timing: Timing) -> Outgoing {
         Outgoing {
             deadline: timing.deadline,
             overflow: self.overflow,
-            idempotent: self.idempotent,
+            may_resend: self.idempotent,
             wait_for_ready: self.wait_for_ready,
             ..Outgoing::new(id, body, awaits)
         }

@@ -17,7 +17,7 @@ use crate::call::stage::{Stage, order};
 use crate::error::NodeError;
 use crate::link::members::Members;
 use crate::link::node::{Node, Targets};
-use crate::link::options::{common_options, retry_option};
+use crate::link::options::{common_options, single_reply_options};
 use crate::method::Method;
 use crate::observe::CallOutcome;
 
@@ -74,7 +74,7 @@ impl<Req, Resp> Rpc<Req, Resp> {
     }
 
     common_options!();
-    retry_option!();
+    single_reply_options!();
     call_interceptors!(Resp);
 
     /// Sends the request now. Calls that one task sends reach the node in the order in which the task sent

@@ -1,8 +1,9 @@
 //! Options of calls, for one call or for all calls on a configuration.
 //!
 //! To add one, add a field and a method to [`CallOptions`], and the field to [`CallOptions::with_defaults`]. Single calls get
-//! a method from [`common_options`], those with one reply from each node from [`retry_option`], one-way calls in
-//! `call/oneway.rs`, and streaming calls in `call/streaming.rs`. For interceptors to see it, add a method to
+//! a method from [`common_options`], those with one reply from each node from [`single_reply_options`], one-way calls in
+//! `call/oneway.rs`, and streaming calls in `call/streaming.rs`. Options act on requests in `call/request.rs`.
+//! For interceptors to see it, add a method to
 //! [`NodeRequest`](crate::NodeRequest), which has the options of its call.
 
 mod retry;
@@ -214,7 +215,7 @@ macro_rules! common_options {
 pub(crate) use common_options;
 
 /// The options of calls with one reply from each node.
-macro_rules! retry_option {
+macro_rules! single_reply_options {
     () => {
         /// Asks nodes again after transient errors, where that is safe. See [`Retry`](crate::Retry).
         pub fn retry(self, retry: crate::link::options::Retry) -> Self {
@@ -222,7 +223,7 @@ macro_rules! retry_option {
         }
     };
 }
-pub(crate) use retry_option;
+pub(crate) use single_reply_options;
 
 #[cfg(test)]
 mod tests {

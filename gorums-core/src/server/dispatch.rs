@@ -24,7 +24,7 @@ use crate::server::handler::{Handler, Methods, Running};
 use crate::server::replier::Replier;
 use crate::server::services::Services;
 use crate::server::session::Session;
-use crate::server::waiting::Waiting;
+use crate::server::turn_queue::TurnQueue;
 use crate::wire::{self, Message, RpcStatus};
 
 pub(crate) struct Dispatcher {
@@ -32,7 +32,7 @@ pub(crate) struct Dispatcher {
     /// Taken from the services when the first request starts.
     methods: Option<Arc<Methods>>,
     session: Arc<Session>,
-    waiting: Waiting,
+    waiting: TurnQueue,
     /// The method of the last request that was started.
     last: Option<usize>,
     /// The answer to requests that have expired behind it. On a slow node, thousands do so at once.
@@ -49,7 +49,7 @@ pub(crate) struct Dispatcher {
 impl Dispatcher {
     pub(crate) fn new(services: Services, session: Arc<Session>) -> Self {
         let offered = services.offered().clone();
-        let waiting = Waiting::default();
+        let waiting = TurnQueue::default();
         Self {
             services,
             methods: None,

@@ -7,7 +7,7 @@ use h2::Reason;
 use crate::common::Test;
 use crate::peer::{ECHO, Ended, Peer, message, request};
 use crate::raw::{
-    ACK, CONTINUATION, DATA, END_HEADERS, END_STREAM, ENHANCE_YOUR_CALM, GOAWAY, HEADERS, PING,
+    ACK, CONTINUATION, DATA, END_HEADERS, END_STREAM, ENHANCE_YOUR_CALM, GOAWAY, HEADERS, PING, PREFACE,
     PROTOCOL_ERROR, RST_STREAM, Raw, SETTINGS, STREAM_CLOSED, WINDOW_UPDATE, frame, open, open_block, reset,
 };
 use crate::scene::Scene;
@@ -248,6 +248,35 @@ async fn streams_that_end_at_once() {
                 );
             }
             peer.close().await;
+        })
+        .await;
+}
+
+/// Lean frames that are empty, tiny, or for streams that do not exist, and then one that ends the connection.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lean_frames() {
+    const LEAN_DATA: u8 = 0xf6;
+    const CREDIT: u8 = 0xf7;
+    let scene = Scene::start().await;
+    scene
+        .bears("a flood of lean frames", length(FLOOD, LONG_FLOOD), async |scene, count| {
+            let mut raw = Raw::connect(scene.address).await;
+            raw.write(&[PREFACE, &frame(SETTINGS, 0, 0, b"\xf6\x07gor1"), &open(1, &[])].concat()).await;
+            let junk = [
+                frame(LEAN_DATA, 0, 1, &[]),
+                frame(LEAN_DATA, 0, u32::MAX, &[7; 1000]),
+                frame(CREDIT, 0, 1, &[0xff; 4]),
+                frame(CREDIT, 0, 0, &[0xff; 4]),
+            ];
+            for _ in 0..count / 100 {
+                assert!(raw.write(&junk.concat().repeat(100)).await);
+            }
+            for byte in message(&request(1, ECHO, "x")) {
+                raw.write(&frame(LEAN_DATA, 0, 1, &[byte])).await;
+            }
+            raw.next_of(LEAN_DATA).await.expect("a reply");
+            raw.write(&frame(CREDIT, 0, 1, &[])).await;
+            raw.drained(2 * crate::tools::SECOND).await;
         })
         .await;
 }

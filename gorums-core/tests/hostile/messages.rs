@@ -3,6 +3,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use gorums_core::Code;
 use gorums_core::wire::{CANCEL, Entry, Envelope, RpcStatus};
+use prost::Message;
 use rand::rngs::StdRng;
 use rand::{Rng, RngCore, SeedableRng};
 
@@ -214,10 +215,18 @@ async fn to_methods_that_are_not_there() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn with_names_and_metadata_of_a_megabyte() {
     let scene = Scene::start().await;
+    let (long, short) =
+        (Bytes::from("x".repeat(1 << 20)), Entry { key: "x-trace".into(), value: "x".into() });
+    // Encoded beforehand: so many entries take 6 MiB, which would count as memory of the server.
+    let encoded = |entry| Envelope { entry: vec![entry], ..Envelope::default() }.encode_to_vec();
+    let metadata = [
+        encoded(Entry { value: long.clone(), ..short.clone() }),
+        encoded(Entry { key: long.clone(), ..short.clone() }),
+        encoded(short).repeat(100_000),
+    ];
     scene
         .bears("names and metadata of a megabyte", length([8, 16], [100, 400]), async |scene, count| {
             let (mut peer, mut stream) = open(scene.address, &[]).await;
-            let long = Bytes::from("x".repeat(1 << 20));
             for id in 0..count as u64 {
                 let method = String::from_utf8(long.to_vec()).unwrap();
                 stream.send(message(&request(id, &method, "x"))).await;
@@ -225,13 +234,10 @@ async fn with_names_and_metadata_of_a_megabyte() {
                 let status = reply.status.unwrap();
                 assert_eq!(status.to_status().code(), Code::Unimplemented);
                 assert!(status.message.len() <= 64 << 10, "a text of {} bytes", status.message.len());
-                let short = Entry { key: "x-trace".into(), value: "x".into() };
-                for entry in [
-                    vec![Entry { value: long.clone(), ..short.clone() }],
-                    vec![Entry { key: long.clone(), ..short.clone() }],
-                    vec![short; 100_000],
-                ] {
-                    answered_or_refused(&mut stream, Envelope { entry, ..request(id, ECHO, "meta") }).await;
+                for entries in &metadata {
+                    let envelope = [&request(id, ECHO, "meta").encode_to_vec()[..], entries].concat();
+                    stream.send(framed(&envelope)).await;
+                    answered_or_refused(&mut stream, id).await;
                     if stream.sink.poll_reset(&mut noop()).is_ready() {
                         stream = peer.open(&[]).await;
                     }
@@ -247,10 +253,9 @@ fn noop() -> std::task::Context<'static> {
 }
 
 /// Either is good, as long as the peer is told.
-async fn answered_or_refused(stream: &mut Stream, envelope: Envelope) {
-    stream.send(message(&envelope)).await;
+async fn answered_or_refused(stream: &mut Stream, id: u64) {
     match stream.next().await {
-        Ok(reply) => assert_eq!(reply.message_seq_no, envelope.message_seq_no),
+        Ok(reply) => assert_eq!(reply.message_seq_no, id),
         Err(Ended::Status(status)) => assert_eq!(status.code(), Code::ResourceExhausted),
         Err(ended @ Ended::Broken(_)) => panic!("{ended:?}"),
     }

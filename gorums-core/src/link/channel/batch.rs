@@ -233,7 +233,7 @@ mod tests {
             let id = pending.register(|entry| entry.begin(targets, Mode::Each, now)).unwrap();
             let call = Outgoing::new(id, Body::Short(BytesMut::from("call")), Awaits::Reply);
             let bulk = request(channel, Body::Shared(vec![0; LARGE - 1].into()), false);
-            for mut request in [Outgoing { idempotent: true, ..call }, bulk] {
+            for mut request in [Outgoing { may_resend: true, ..call }, bulk] {
                 assert!(channel.offer(&mut request, now).is_ok());
             }
             batch.fill(channel, 1 << 20, 0);

@@ -10,7 +10,7 @@ use crate::transport::TransportError;
 
 /// Whether a request may be sent again although it may have reached the node.
 pub(super) fn is_repeatable(request: &Outgoing) -> bool {
-    request.idempotent && request.awaits == Awaits::Reply
+    request.may_resend && request.awaits == Awaits::Reply
 }
 
 /// Settles the requests that were sent on a broken stream: they are sent again if their method allows it, and fail

@@ -234,3 +234,20 @@ async fn a_key_too_many_is_an_error_that_says_so() {
     drop(configuration);
     cluster.finish().await;
 }
+
+/// h2 says that all streams are ready which are opened at the same moment, although most of them have to wait.
+#[tokio::test(start_paused = true)]
+async fn many_keys_too_many_at_once_send_nothing_and_disturb_no_other() {
+    let server = |_| Server::builder().add_service(Flaky::default()).max_streams(2);
+    let mut cluster = Cluster::in_memory(1, server).await;
+    let configuration = cluster.configuration();
+    let node = configuration.node(1).unwrap();
+    let calls = (0..9).map(|key| node.rpc(&ECHO, text("x")).order_key(key));
+    let errors: Vec<_> =
+        futures_util::future::join_all(calls).await.into_iter().filter_map(Result::err).collect();
+    assert_eq!(errors.len(), 7);
+    assert!(errors.iter().all(|error| !error.is_ambiguous()), "{errors:?}");
+    assert_eq!(node.stats().connections, 1);
+    drop(configuration);
+    cluster.finish().await;
+}

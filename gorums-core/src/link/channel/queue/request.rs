@@ -146,7 +146,7 @@ pub(crate) struct Outgoing {
     pub(crate) awaits: Awaits,
     pub(crate) overflow: Overflow,
     /// May be sent again after a reconnect although it may have reached the node.
-    pub(crate) idempotent: bool,
+    pub(crate) may_resend: bool,
     /// Waits for a node that is down, instead of failing.
     pub(crate) wait_for_ready: bool,
     /// Was sent before, on a stream that broke.
@@ -166,7 +166,7 @@ impl Outgoing {
             deadline: None,
             awaits,
             overflow: Overflow::Wait,
-            idempotent: false,
+            may_resend: false,
             wait_for_ready: false,
             sent_before: false,
             holder: Holder::Call,

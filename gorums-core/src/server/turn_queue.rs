@@ -19,7 +19,7 @@ const MAX_SCANNED: usize = 64;
 const MAX_WASTED: usize = 1 << 20;
 
 #[derive(Default)]
-pub(crate) struct Waiting {
+pub(crate) struct TurnQueue {
     requests: VecDeque<Request>,
     bytes: usize,
     /// How many requests have left.
@@ -35,7 +35,7 @@ pub(crate) struct Waiting {
     owned: usize,
 }
 
-impl Waiting {
+impl TurnQueue {
     pub(crate) fn is_empty(&self) -> bool {
         self.requests.is_empty()
     }
@@ -176,7 +176,7 @@ mod tests {
     /// Behind a request that does not go, others come and are cancelled.
     #[test]
     fn what_is_cancelled_keeps_no_place() {
-        let mut waiting = Waiting::default();
+        let mut waiting = TurnQueue::default();
         waiting.push(request(0));
         for number in 1..100_000 {
             waiting.push(request(number));
@@ -192,7 +192,7 @@ mod tests {
     #[test]
     fn what_waits_keeps_nothing_that_came_with_it() {
         let piece = Bytes::from([8, 1].repeat(1 << 19));
-        let mut waiting = Waiting::default();
+        let mut waiting = TurnQueue::default();
         for number in 0..10 {
             let content = Content::Received(piece.slice(..10));
             waiting.push(Request { content, ..request(number) });
@@ -205,7 +205,7 @@ mod tests {
     proptest! {
         #[test]
         fn gives_what_was_not_cancelled_in_order(pushed in 0..300_u64, steps in steps()) {
-            let mut waiting = Waiting::default();
+            let mut waiting = TurnQueue::default();
             let mut model = VecDeque::new();
             let mut next = 0;
             let steps = std::iter::repeat_n(Step::Push, pushed as usize).chain(steps);
