@@ -235,7 +235,6 @@ async fn a_key_too_many_is_an_error_that_says_so() {
     cluster.finish().await;
 }
 
-/// h2 says that all streams are ready which are opened at the same moment, although most of them have to wait.
 #[tokio::test(start_paused = true)]
 async fn many_keys_too_many_at_once_send_nothing_and_disturb_no_other() {
     let server = |_| Server::builder().add_service(Flaky::default()).max_streams(2);
