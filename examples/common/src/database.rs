@@ -1,6 +1,7 @@
 //! Databases that detect corruption of the disk.
 
 mod checked;
+mod deferred;
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -10,6 +11,7 @@ use redb::backends::FileBackend;
 use redb::{Database, DatabaseError, StorageBackend};
 
 use self::checked::Checked;
+pub(crate) use self::deferred::Deferred;
 
 /// The size of the page cache of a database.
 const CACHE_BYTES: usize = 64 << 20;
@@ -23,8 +25,13 @@ const ROOM: usize = 16 << 20;
 ///
 /// The file cannot be opened, is in use, or is corrupted.
 pub fn open(path: &Path) -> Result<Database, DatabaseError> {
+    on(file(path)?)
+}
+
+/// Opens or creates a file whose reads are verified.
+pub(crate) fn file(path: &Path) -> Result<impl StorageBackend, DatabaseError> {
     let file = File::options().read(true).write(true).create(true).truncate(false).open(path);
-    on(Checked::new(FileBackend::new(file.map_err(|error| DatabaseError::Storage(error.into()))?)?))
+    Ok(Checked::new(FileBackend::new(file.map_err(|error| DatabaseError::Storage(error.into()))?)?))
 }
 
 /// Opens or creates a database on another kind of storage.
@@ -50,7 +57,10 @@ pub fn check_room(directory: &Path) -> io::Result<()> {
     written.map_err(|error| {
         io::Error::new(error.kind(), format!("a node needs {} MiB of free space: {error}", ROOM >> 20))
     })?;
-    #[cfg(unix)]
-    File::open(directory)?.sync_all()?;
-    Ok(())
+    sync_directory(directory)
+}
+
+/// Makes the entries of a directory survive a crash.
+pub(crate) fn sync_directory(directory: &Path) -> io::Result<()> {
+    if cfg!(unix) { File::open(directory)?.sync_all() } else { Ok(()) }
 }

@@ -6,6 +6,7 @@
 pub mod database;
 pub mod descriptors;
 mod directory;
+pub mod format;
 pub mod http;
 pub mod load;
 pub mod options;

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod disk;
+pub mod fixtures;
 #[cfg(target_os = "linux")]
 pub mod namespace;
 mod served;

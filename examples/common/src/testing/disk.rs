@@ -24,12 +24,31 @@ struct State {
     syncs: u64,
     /// Whether syncs block.
     held: bool,
+    /// Syncs fail once `syncs` has reached this.
+    last_sync: Option<u64>,
 }
 
 impl Disk {
     /// An empty disk.
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// A disk with this content, all of it synced.
+    pub fn with_bytes(data: Vec<u8>) -> Self {
+        let state = State { synced_len: data.len(), data, ..State::default() };
+        Self { state: Arc::new(Mutex::new(state)), changed: Arc::default() }
+    }
+
+    /// The content, synced or not.
+    pub fn bytes(&self) -> Vec<u8> {
+        self.state().data.clone()
+    }
+
+    /// Lets `count` more syncs succeed. Later ones fail, until the next power failure.
+    pub fn fail_after_syncs(&self, count: u64) {
+        let mut state = self.state();
+        state.last_sync = Some(state.syncs + count);
     }
 
     /// A backend for a database. It stops working after a power failure.
@@ -51,6 +70,7 @@ impl Disk {
         data.resize(*synced_len, 0);
         *boots += 1;
         state.held = false;
+        state.last_sync = None;
         self.changed.notify_all();
     }
 
@@ -120,6 +140,9 @@ impl StorageBackend for DiskBackend {
         let held = |state: &mut State| state.held && state.boots == self.boot;
         drop(self.disk.changed.wait_while(self.state()?, held).unwrap_or_else(PoisonError::into_inner));
         let mut state = self.state()?;
+        if state.last_sync == Some(state.syncs) {
+            return Err(io::Error::other("the power is failing"));
+        }
         state.undo.clear();
         state.synced_len = state.data.len();
         state.syncs += 1;

@@ -1,0 +1,182 @@
+//! A disk whose changes wait in memory until they are released.
+//!
+//! redb writes to a file when it opens it, and cannot read the file of a killed process without a repair. Deferring these
+//! writes lets a program look at data, and refuse it untouched.
+
+use std::io;
+use std::ops::Bound;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use redb::{BackendError, StorageBackend};
+
+/// Clones share the disk.
+#[derive(Clone, Debug)]
+pub(crate) struct Deferred {
+    disk: Arc<dyn StorageBackend>,
+    /// Oldest first; `None` after the release.
+    changes: Arc<Mutex<Option<Vec<Change>>>>,
+}
+
+#[derive(Debug)]
+enum Change {
+    Write(u64, Vec<u8>),
+    SetLen(u64),
+    Sync,
+}
+
+impl Deferred {
+    pub(crate) fn new(disk: impl StorageBackend) -> Self {
+        Self { disk: Arc::new(disk), changes: Arc::new(Mutex::new(Some(Vec::new()))) }
+    }
+
+    /// Makes the changes in their order, syncs included, so that a crash leaves a state that redb expects. Later changes go
+    /// straight to the disk, unless this fails.
+    pub(crate) fn release(&self) -> io::Result<()> {
+        let mut changes = self.changes();
+        changes.iter().flatten().try_for_each(|change| match change {
+            Change::Write(offset, data) => self.disk.write(*offset, data),
+            Change::SetLen(len) => self.disk.set_len(*len),
+            Change::Sync => self.disk.sync_data(),
+        })?;
+        *changes = None;
+        Ok(())
+    }
+
+    fn changes(&self) -> MutexGuard<'_, Option<Vec<Change>>> {
+        self.changes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns false after the release.
+    fn defer(&self, change: impl FnOnce() -> Change) -> bool {
+        self.changes().as_mut().map(|changes| changes.push(change())).is_some()
+    }
+
+    fn read_through(&self, changes: &[Change], offset: u64, out: &mut [u8]) -> io::Result<()> {
+        let (stored, end) = (self.disk.len()?, offset.saturating_add(out.len() as u64));
+        if end > len_after(changes, stored) {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        let index = |position: u64| (position.clamp(offset, end) - offset) as usize;
+        out[index(stored)..].fill(0);
+        if offset < stored {
+            self.disk.read(offset, &mut out[..index(stored)])?;
+        }
+        for change in changes {
+            match change {
+                Change::Write(start, data) => {
+                    let part = &mut out[index(*start)..index(start + data.len() as u64)];
+                    if !part.is_empty() {
+                        part.copy_from_slice(&data[offset.saturating_sub(*start) as usize..][..part.len()]);
+                    }
+                }
+                Change::SetLen(len) => out[index(*len)..].fill(0),
+                Change::Sync => {}
+            }
+        }
+        Ok(())
+    }
+}
+
+fn len_after(changes: &[Change], stored: u64) -> u64 {
+    changes.iter().fold(stored, |len, change| match change {
+        Change::Write(offset, data) => len.max(offset + data.len() as u64),
+        Change::SetLen(len) => *len,
+        Change::Sync => len,
+    })
+}
+
+impl StorageBackend for Deferred {
+    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        if let Some(changes) = &*self.changes() {
+            return self.read_through(changes, offset, out);
+        }
+        self.disk.read(offset, out)
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        if self.defer(|| Change::Write(offset, data.to_vec())) {
+            Ok(())
+        } else {
+            self.disk.write(offset, data)
+        }
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        if self.defer(|| Change::SetLen(len)) { Ok(()) } else { self.disk.set_len(len) }
+    }
+
+    fn len(&self) -> io::Result<u64> {
+        Ok(len_after(self.changes().as_deref().unwrap_or_default(), self.disk.len()?))
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        if self.defer(|| Change::Sync) { Ok(()) } else { self.disk.sync_data() }
+    }
+
+    fn close(&self) -> io::Result<()> {
+        self.disk.close()
+    }
+
+    fn try_lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<bool, BackendError> {
+        self.disk.try_lock_range(start, end)
+    }
+
+    fn try_lock_shared_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<bool, BackendError> {
+        self.disk.try_lock_shared_range(start, end)
+    }
+
+    fn lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<(), BackendError> {
+        self.disk.lock_range(start, end)
+    }
+
+    fn lock_shared_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<(), BackendError> {
+        self.disk.lock_shared_range(start, end)
+    }
+
+    fn unlock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<(), BackendError> {
+        self.disk.unlock_range(start, end)
+    }
+
+    fn query_lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<bool, BackendError> {
+        self.disk.query_lock_range(start, end)
+    }
+}
+
+#[cfg(all(test, feature = "testing"))]
+mod tests {
+    use rand::rngs::StdRng;
+    use rand::{RngExt, SeedableRng};
+
+    use super::*;
+    use crate::testing::Disk;
+
+    #[test]
+    fn it_reads_like_a_disk_that_was_written() {
+        for seed in 0..200 {
+            let mut rng = StdRng::seed_from_u64(seed);
+            let [model, disk] = [(); 2].map(|()| Disk::with_bytes(vec![255; 32]));
+            let deferred = Deferred::new(disk.backend());
+            for step in 1..10 {
+                let len: usize = rng.random_range(1..64);
+                let [written, read] = [(); 2].map(|()| {
+                    let start = rng.random_range(0..len);
+                    start..rng.random_range(start..=len)
+                });
+                let backends: [&dyn StorageBackend; 2] = [&model.backend(), &deferred];
+                for backend in backends {
+                    backend.set_len(len as u64).unwrap();
+                    backend
+                        .write(written.start as u64, &(step..).take(written.len()).collect::<Vec<u8>>())
+                        .unwrap();
+                }
+                let mut out = vec![254; read.len()];
+                deferred.read(read.start as u64, &mut out).unwrap();
+                let expected: &[u8] = &model.bytes()[read];
+                assert_eq!(out, expected, "seed {seed}");
+            }
+            assert_eq!(disk.bytes(), [255; 32]);
+            deferred.release().unwrap();
+            assert_eq!(disk.bytes(), model.bytes(), "seed {seed}");
+        }
+    }
+}

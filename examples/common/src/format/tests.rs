@@ -1,0 +1,78 @@
+use super::*;
+use crate::Directory;
+use crate::testing::Disk;
+
+const ENTRIES: TableDefinition<u8, u32> = TableDefinition::new("entries");
+const SECOND: Format<'_> = Format { name: "storage", version: 2, tables: &["entries"] };
+
+/// Each migration adds one to a row.
+fn migrate(transaction: &WriteTransaction, _: Found) -> Result<(), redb::Error> {
+    let mut table = transaction.open_table(ENTRIES)?;
+    let count = table.get(0)?.map_or(0, |count| count.value());
+    table.insert(0, count + 1)?;
+    Ok(())
+}
+
+fn open(disk: &Disk, format: &Format<'_>) -> Result<Database, Error> {
+    Unchecked::on(disk.backend()).map_err(redb::Error::from)?.accept(format, migrate)
+}
+
+/// The disk of a killed process, which redb repairs when it opens it.
+fn unmarked() -> Disk {
+    let disk = Disk::new();
+    let database = database::on(disk.backend()).unwrap();
+    let transaction = database.begin_write().unwrap();
+    migrate(&transaction, Found::Empty).unwrap();
+    transaction.commit().unwrap();
+    disk.lose_power();
+    disk
+}
+
+#[test]
+fn refused_data_keeps_every_byte() {
+    let (unmarked, marked) = (unmarked(), Disk::new());
+    drop(open(&marked, &SECOND).unwrap());
+    let renamed = Format { tables: &["entries", "numbers"], ..SECOND };
+    for (disk, format, message) in [
+        (&marked, Format { name: "raft", ..SECOND }, "another program, storage"),
+        (&marked, Format { version: 1, ..SECOND }, "format 2 of storage, which is newer than format 1"),
+        (&marked, renamed, "\"numbers\" is missing"),
+        (&unmarked, renamed, "\"numbers\" is missing"),
+        (&unmarked, Format { name: "raft", version: 3, tables: &["log"] }, "another program, storage"),
+    ] {
+        let before = disk.bytes();
+        let error = open(disk, &format).unwrap_err().to_string();
+        assert!(error.contains(message), "{error}");
+        assert!(disk.bytes() == before, "{message}: the disk was changed");
+    }
+}
+
+#[test]
+fn a_migration_takes_effect_once_wherever_the_power_fails() {
+    for syncs in 0.. {
+        let disk = unmarked();
+        disk.fail_after_syncs(syncs);
+        let finished = open(&disk, &SECOND).is_ok();
+        disk.lose_power();
+        let database = open(&disk, &SECOND).unwrap();
+        let table = database.begin_read().unwrap().open_table(ENTRIES).unwrap();
+        assert_eq!(table.get(0).unwrap().unwrap().value(), 2, "after {syncs} syncs");
+        if finished {
+            assert!(syncs > 0);
+            break;
+        }
+    }
+}
+
+#[test]
+fn the_directory_of_another_program_is_refused() {
+    let root = Directory::new(None, "format");
+    let directory = root.path().join("a/b");
+    prepare_directory(&directory, &["storage.redb"]).unwrap();
+    let file = directory.join("storage.redb");
+    let _database = Unchecked::open(&file).unwrap().accept(&SECOND, migrate).unwrap();
+    assert!(matches!(Unchecked::open(&file), Err(DatabaseError::DatabaseAlreadyOpen)));
+    prepare_directory(&directory, &["storage.redb"]).unwrap();
+    let error = prepare_directory(&directory, &["log.redb", "state.redb"]).unwrap_err();
+    assert!(error.to_string().contains("another program, storage"), "{error}");
+}
