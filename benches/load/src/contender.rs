@@ -37,6 +37,8 @@ pub(crate) struct Job {
 pub(crate) struct Connect {
     pub(crate) addresses: Vec<String>,
     pub(crate) raw_tcp_queue: FullQueue,
+    pub(crate) queue_messages: Option<usize>,
+    pub(crate) queue_bytes: Option<usize>,
     /// The first node is this process: the contender serves it itself, and the addresses are those of the others.
     pub(crate) local: Option<Arc<Counts>>,
     /// Nodes may be unreachable.

@@ -101,6 +101,8 @@ impl Measurement {
         let connect = Connect {
             addresses: servers.addresses.clone(),
             raw_tcp_queue: self.environment.raw_tcp_queue,
+            queue_messages: self.environment.queue_messages,
+            queue_bytes: self.environment.queue_bytes,
             local: servers.local.clone(),
             lazy: self.setup.scenario == Scenario::BlackHole,
         };

@@ -83,6 +83,8 @@ pub(crate) struct Environment {
     /// Servers that run already. Without any, servers are started in this process.
     pub(crate) remotes: Vec<String>,
     pub(crate) raw_tcp_queue: FullQueue,
+    pub(crate) queue_messages: Option<usize>,
+    pub(crate) queue_bytes: Option<usize>,
 }
 
 /// What the router over TCP does with a message when the queue is full.

@@ -62,7 +62,13 @@ pub(crate) struct LoadArgs {
     /// Worker threads of the runtime; 0 is a current-thread runtime [default: one for each core]
     #[arg(long, value_name = "NUMBER")]
     pub(crate) workers: Option<usize>,
-    /// What raw-tcp does when 1,024 messages wait for a node
+    /// Messages that may wait for a node of raw-tcp; gorums counts only bytes [default: 1,024]
+    #[arg(long, value_name = "NUMBER", value_parser = positive)]
+    pub(crate) queue_messages: Option<usize>,
+    /// The queue limit of gorums [default: that of the library]
+    #[arg(long, value_name = "BYTES", value_parser = bytes)]
+    pub(crate) queue_bytes: Option<usize>,
+    /// What raw-tcp does when the queue to a node is full
     #[arg(long, value_enum, value_name = "POLICY", default_value = "wait")]
     pub(crate) raw_tcp_queue: FullQueue,
     #[command(flatten)]
@@ -219,6 +225,11 @@ impl LoadArgs {
     }
 
     fn environment(&self) -> Environment {
-        Environment { remotes: self.remotes.clone(), raw_tcp_queue: self.raw_tcp_queue }
+        Environment {
+            remotes: self.remotes.clone(),
+            raw_tcp_queue: self.raw_tcp_queue,
+            queue_messages: self.queue_messages,
+            queue_bytes: self.queue_bytes,
+        }
     }
 }

@@ -93,6 +93,9 @@ impl Contender for Gorums {
 
     async fn connect(connect: &Connect) -> Result<Self> {
         let mut builder = Configuration::builder();
+        if let Some(bytes) = connect.queue_bytes {
+            builder = builder.queue_limit(bytes);
+        }
         if let Some(counts) = &connect.local {
             builder = builder.local_node(1, LoadServer::new(Peer(counts.clone())));
         }

@@ -83,7 +83,9 @@ impl Link {
         let full = connect.raw_tcp_queue;
         let bound = match full {
             FullQueue::Grow => Semaphore::MAX_PERMITS,
-            FullQueue::Wait | FullQueue::Fail => QUEUE,
+            FullQueue::Wait | FullQueue::Fail => {
+                connect.queue_messages.unwrap_or(QUEUE).min(Semaphore::MAX_PERMITS)
+            }
         };
         let (queue, queued) = mpsc::channel(bound);
         let pending = Pending::default();

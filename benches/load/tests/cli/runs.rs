@@ -38,6 +38,14 @@ fn every_contender_and_what_it_can_do() {
 }
 
 #[test]
+fn short_queues_lose_no_calls() {
+    let rows =
+        rows(&["run", "--contenders", "gorums,raw-tcp", "--queue-messages", "2", "--queue-bytes", "64k"]);
+    assert_eq!(rows.len(), 2);
+    rows.iter().for_each(assert_measured);
+}
+
+#[test]
 fn runtimes_clients_and_local_nodes() {
     for options in [["--workers", "0", "--clients", "1"], ["--workers", "1", "--clients", "3"]] {
         let rows = rows(&[&["run", "--local-node", "--calls", "quorum-all"][..], &options].concat());
