@@ -1,4 +1,4 @@
-//! A replicated register in one file: three nodes, a majority write, and a majority read that survives the
+//! A replicated register in one file: three nodes, a write to all of them, and majorities that survive the
 //! loss of a node.
 //!
 //!     cargo run --example quickstart
@@ -75,14 +75,14 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
 
     let configuration = Configuration::builder().nodes(addresses).connect().await?;
-    configuration.write(Value { text: "hello".into(), version: 1 }).majority().await?;
+    configuration.all().write(Value { text: "hello".into(), version: 1 }).await?;
     show(&configuration.read(()).newest().await?);
 
     handles[0].shutdown().await;
-    configuration.write(Value { text: "still here".into(), version: 2 }).majority().await?;
+    configuration.majority().write(Value { text: "still here".into(), version: 2 }).await?;
     show(&configuration.read(()).newest().await?);
 
-    match configuration.read(()).all().await {
+    match configuration.all().read(()).await {
         Ok(value) => show(&value),
         Err(error) => report(&format!("all three cannot answer any more: {error}")),
     }

@@ -4,6 +4,7 @@
 //! request is encoded once, registered once, and offered to the queue of each node, without waiting. From
 //! then on a [`Call`](flight::Call) represents it. Dropping the `Call` removes the call everywhere.
 
+mod choice;
 mod correctable;
 mod description;
 mod flight;
@@ -23,6 +24,8 @@ mod stage;
 mod streaming;
 mod terminal;
 
+pub(crate) use self::choice::Choice;
+pub use self::choice::{Decided, Undecided};
 pub use self::correctable::Correctable;
 pub use self::future::QuorumFuture;
 pub use self::intercept::{CallInterceptor, NodeRequest};

@@ -1,8 +1,8 @@
-//! What generated code may name. Not meant to be used by hand, and not covered by semantic versioning.
+//! What generated code may name. Not meant to be used by hand. Users check generated code in, so nothing here may go.
 
 pub use tonic::Status;
 
-pub use crate::call::{Multicast, QuorumCall, Rpc, StreamingCall, Unicast};
+pub use crate::call::{Multicast, QuorumCall, Rpc, StreamingCall, Undecided, Unicast};
 #[cfg(feature = "postcard")]
 pub use crate::codec::postcard;
 pub use crate::codec::prost;
@@ -11,5 +11,7 @@ pub use crate::method::{CallType, Method};
 pub use crate::server::context::ServerContext;
 pub use crate::server::handler::{Methods, Service};
 pub use crate::server::replier::Updates;
+#[cfg(feature = "testing")]
+pub use crate::testing::mock::show::Show;
 #[cfg(feature = "testing")]
 pub use crate::testing::{MockMethod, MockNodes, MockOneWay, MockStream};

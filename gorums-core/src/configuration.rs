@@ -2,8 +2,10 @@
 
 mod algebra;
 mod builder;
+mod ext;
 mod failover;
 mod order;
+mod quorum;
 mod report;
 mod scope;
 mod watch;
@@ -13,8 +15,12 @@ use std::sync::Arc;
 
 pub use self::builder::ConfigurationBuilder;
 pub(crate) use self::builder::NodeSpec;
+pub use self::ext::ConfigurationExt;
 pub use self::order::{id, last_error, latency};
+pub(crate) use self::quorum::Chosen;
+pub use self::quorum::QuorumConfiguration;
 pub use self::report::{ConfigurationStats, NodeReport};
+pub(crate) use self::scope::sealed::Sealed;
 pub use self::scope::{NodeTarget, QuorumTarget};
 use crate::error::ConfigError;
 use crate::id::{AsNodeId, NodeId};
@@ -38,13 +44,15 @@ use crate::link::pool::Pool;
 /// # Ok(()) }
 /// ```
 ///
+/// [`all`](ConfigurationExt::all), [`majority`](ConfigurationExt::majority), [`first`](ConfigurationExt::first) and
+/// [`threshold`](ConfigurationExt::threshold) choose how many nodes a call waits for: `nodes.all().write(7).await`.
+///
 /// It is cheap to clone. Configurations that are derived from one another share the connections to their nodes.
 /// The connection to a node closes when the last configuration or [`Node`] that uses it is dropped.
 ///
 /// Two configurations are equal if they have the same nodes, in any order.
-#[derive(Clone)]
 pub struct Configuration {
-    members: Arc<Members>,
+    ext: ConfigurationExt,
 }
 
 #[cfg(any(test, feature = "bench"))]
@@ -73,7 +81,7 @@ impl Configuration {
     }
 
     fn from_parts(pool: Arc<Pool>, nodes: Vec<Node>, call_options: Option<Arc<CallOptions>>) -> Self {
-        Self { members: Arc::new(Members::new(pool, nodes, call_options)) }
+        Self { ext: ConfigurationExt { members: Arc::new(Members::new(pool, nodes, call_options)) } }
     }
 
     pub(crate) fn pool(&self) -> &Arc<Pool> {

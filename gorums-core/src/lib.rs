@@ -15,6 +15,7 @@ mod call;
 mod codec;
 #[doc(hidden)]
 pub mod codegen;
+mod compat;
 mod configuration;
 mod error;
 mod id;
@@ -38,13 +39,14 @@ pub use tonic::metadata::{MetadataMap, MetadataValue};
 pub use tonic::{Code, Status};
 
 pub use crate::call::{
-    CallInterceptor, Correctable, Multicast, NodeRequest, QuorumCall, QuorumFuture, Replies, Rpc, RpcFuture,
-    Stage, StreamingCall, Unicast,
+    CallInterceptor, Correctable, Decided, Multicast, NodeRequest, QuorumCall, QuorumFuture, Replies, Rpc,
+    RpcFuture, Stage, StreamingCall, Undecided, Unicast,
 };
 pub use crate::codec::MessageError;
+pub use crate::compat::*;
 pub use crate::configuration::{
-    Configuration, ConfigurationBuilder, ConfigurationStats, NodeReport, NodeTarget, QuorumTarget, id,
-    last_error, latency,
+    Configuration, ConfigurationBuilder, ConfigurationExt, ConfigurationStats, NodeReport, NodeTarget,
+    QuorumConfiguration, QuorumTarget, id, last_error, latency,
 };
 pub use crate::error::{
     ConfigError, ErrorClass, NodeError, NodeErrorKind, QuorumError, QuorumErrorKind, ServerError, SystemError,
@@ -52,7 +54,7 @@ pub use crate::error::{
 pub use crate::id::{AsNodeId, Initiator, InvalidNodeId, MessageId, NodeId};
 pub use crate::link::channel::queue::{Overflow, QueueCounts};
 pub use crate::link::channel::redial::Backoff;
-pub use crate::link::node::{Node, NodeState};
+pub use crate::link::node::{Handle as NodeExt, Node, NodeState};
 pub use crate::link::options::{CallOptions, Retry};
 pub use crate::link::router::entry::MailboxOverflow;
 pub use crate::link::stats::NodeStats;

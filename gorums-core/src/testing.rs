@@ -11,7 +11,7 @@
 
 mod cluster;
 mod fault;
-mod mock;
+pub(crate) mod mock;
 mod network;
 mod proxy;
 #[cfg(feature = "turmoil")]

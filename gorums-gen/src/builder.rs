@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use prost_build::{Config, ServiceGenerator};
 
+use crate::compat;
 use crate::emit::Options;
 use crate::error::{Error, ErrorKind};
 use crate::generate::{self, Descriptors};
@@ -46,6 +47,7 @@ pub fn compile_protos(proto: impl AsRef<Path>) -> Result<(), Error> {
 pub fn configure() -> Builder {
     Builder {
         base: None,
+        out_dir: None,
         setters: Vec::new(),
         btree_map: Vec::new(),
         bytes: Vec::new(),
@@ -69,6 +71,7 @@ pub fn configure() -> Builder {
 #[must_use = "a builder does nothing until it compiles something"]
 pub struct Builder {
     base: Option<Config>,
+    out_dir: Option<PathBuf>,
     /// What to change in prost's configuration, in order.
     setters: Vec<Setter>,
     btree_map: Vec<String>,
@@ -123,8 +126,11 @@ impl Builder {
         }
         let emit_warnings = self.emit_warnings;
         let grpc_generator = self.grpc_generator.take();
+        let out_dir = self.out_dir.take().or_else(|| env::var_os("OUT_DIR").map(PathBuf::from));
+        let mut without_package = "_";
         if self.base.is_none() {
-            let name = descriptors.name_without_package(|_| true).to_owned();
+            without_package = descriptors.name_without_package(|_| true);
+            let name = without_package.to_owned();
             self = self.set(|config| config.default_package_filename(name));
         }
         let (mut config, settings) = self.into_parts();
@@ -137,7 +143,9 @@ impl Builder {
         generate::guarded(|| config.compile_fds(descriptors.to_set())).map_err(|error| {
             // It has generated all this before, without writing it.
             Error::new(ErrorKind::Output, format!("cannot write the code: {error}")).with_source(error)
-        })
+        })?;
+        let out_dir = out_dir.filter(|_| descriptors.files.iter().any(|file| file.package().is_empty()));
+        out_dir.map_or(Ok(()), |folder| compat::write_forward(&folder, without_package))
     }
 
     /// What prost is to do, and what the emitter.

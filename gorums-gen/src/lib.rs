@@ -65,6 +65,8 @@ pub mod validate;
 #[cfg(feature = "protobuf")]
 mod builder;
 #[cfg(feature = "protobuf")]
+mod compat;
+#[cfg(feature = "protobuf")]
 mod descriptor;
 #[cfg(feature = "protobuf")]
 mod editions;

@@ -45,6 +45,7 @@ use prost_types::compiler::CodeGeneratorResponse;
 use prost_types::compiler::code_generator_response::{Feature, File};
 
 use self::parameters::Parameters;
+use crate::compat;
 use crate::error::{Error, ErrorKind};
 use crate::generate::Descriptors;
 
@@ -136,7 +137,9 @@ fn generate(request: &[u8]) -> Result<(Vec<File>, Vec<String>), Error> {
         named.collect()
     };
     let included = include_file.map(|name| (name, include_tree(&modules)));
-    let files = modules.into_values().chain(included).map(|(name, code)| File {
+    let forward = compat::forward(without_package, if messages { "rs" } else { "gorums.rs" });
+    let forward = forward.filter(|_| modules.keys().any(Module::is_empty));
+    let files = modules.into_values().chain(included).chain(forward).map(|(name, code)| File {
         name: Some(format!("{out_dir}{name}")),
         content: Some(code),
         ..File::default()

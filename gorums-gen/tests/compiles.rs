@@ -108,14 +108,18 @@ pub mod codegen {
         }
     }
 
+    /// No quorum was chosen.
+    #[derive(Debug)]
+    pub struct Undecided;
+
     /// A configuration.
-    pub trait QuorumTarget {
+    pub trait QuorumTarget<Q = Undecided> {
         /// Describes a quorum call.
         fn quorum_call<Req, Resp>(
             &self,
             method: &'static Method<Req, Resp>,
             request: Req,
-        ) -> QuorumCall<Req, Resp> {
+        ) -> QuorumCall<Req, Resp, Q> {
             QuorumCall(method.name, request, PhantomData)
         }
         /// Describes a streaming quorum call.
@@ -154,7 +158,7 @@ pub mod codegen {
 
     /// A call.
     #[derive(Debug)]
-    pub struct QuorumCall<Req, Resp>(pub &'static str, pub Req, PhantomData<Resp>);
+    pub struct QuorumCall<Req, Resp, Q>(pub &'static str, pub Req, PhantomData<(Resp, Q)>);
     /// A call.
     #[derive(Debug)]
     pub struct StreamingCall<Req, Resp>(pub &'static str, pub Req, PhantomData<Resp>);

@@ -22,26 +22,27 @@ use crate::quorum::tally::{Quorum, Tally};
 
 impl<Req> Description<Req, ()> {
     /// Queues the message, without waiting.
-    fn send(&mut self) -> Result<(), QuorumError> {
+    fn send(&mut self, quorum: Quorum) -> Result<(), QuorumError> {
         let own = self.prepare();
         let started = self.start_unwatched(&own);
-        self.taken(started)
+        self.taken(quorum, started)
     }
 
     /// Queues the message, and waits until there is room for it.
-    async fn queued(&mut self) -> Result<(), QuorumError> {
+    async fn queued(&mut self, quorum: Quorum) -> Result<(), QuorumError> {
         let own = self.prepare();
         let started = self.start_unwatched(&own);
         drop(own);
         let queued = started.queued(&self.targets).await;
-        self.taken(queued)
+        self.taken(quorum, queued)
     }
 
-    /// Ends a call that has to be queued for all nodes that are not skipped.
-    fn taken(&self, queued: Unwatched) -> Result<(), QuorumError> {
+    /// Ends a call that has to be queued for a quorum. `All` means all nodes that are not skipped.
+    fn taken(&self, quorum: Quorum, queued: Unwatched) -> Result<(), QuorumError> {
         let size = self.size();
         let skipped = queued.errors.iter().filter(|error| error.is_left_out()).count();
-        let (needed, taken) = (Quorum::All.needed(size) - skipped, size - queued.errors.len());
+        let needed = quorum.needed(size) - if quorum == Quorum::All { skipped } else { 0 };
+        let taken = size - queued.errors.len();
         let is_enough = taken >= needed;
         if let Some(mut observed) = queued.observed {
             observed.queued(&queued.errors, is_enough);
@@ -58,7 +59,7 @@ impl<Req> Description<Req, ()> {
         let own = self.prepare();
         let Some(quorum) = among_called(quorum, &own) else {
             let started = self.start_unwatched(&own);
-            return self.taken(started);
+            return self.taken(quorum, started);
         };
         let (needed, tally) = (quorum.needed(self.size()), Tally::new(quorum, self.size()));
         let mut replies = Replies::new(self.start(Mode::Handover(tally), &own));
@@ -184,7 +185,7 @@ impl<Req> Unicast<Req> {
     /// later, you get no error.
     pub fn send(self) -> Result<(), NodeError> {
         let mut description = self.description.ahead();
-        description.send().map_err(|error| only(error, description.targets.get(0)))
+        description.send(Quorum::All).map_err(|error| only(error, description.targets.get(0)))
     }
 
     /// Waits until there is room in the queue, and queues the message. Use it to send many messages as fast as
@@ -201,7 +202,10 @@ impl<Req> Unicast<Req> {
     /// If the future is dropped while the message waits for room, the message is withdrawn. Otherwise it was
     /// queued.
     pub async fn queued(mut self) -> Result<(), NodeError> {
-        self.description.queued().await.map_err(|error| only(error, self.description.targets.get(0)))
+        self.description
+            .queued(Quorum::All)
+            .await
+            .map_err(|error| only(error, self.description.targets.get(0)))
     }
 }
 
@@ -234,7 +238,8 @@ impl_debug! { Unicast<Req: Debug>, |call| description = call.description }
 ///
 /// The message always goes to all nodes. A terminal such as [`majority`](Self::majority) only says how many of
 /// them the call waits for. It waits until the message has been handed to their transport, which does not prove
-/// that the message arrives.
+/// that the message arrives. Without a terminal, the call needs all nodes, or the quorum that was
+/// [chosen on the configuration](crate::QuorumConfiguration): `nodes.majority().spread(5).await`.
 ///
 /// Nodes that the call does not wait for still get the message, unless they [lag](crate::NodeState::Lagging).
 /// If the message cannot be sent to a node, the others still get it.
@@ -261,14 +266,21 @@ impl_debug! { Unicast<Req: Debug>, |call| description = call.description }
 ///
 /// If you drop the future of a terminal, the message is withdrawn from the nodes to which it has not been sent
 /// yet.
-#[must_use = "a call does nothing until a terminal such as `all()` is awaited, or `send()` is called"]
+#[must_use = "a call does nothing until it is awaited or `send()` is called"]
 pub struct Multicast<Req: 'static> {
     description: Description<Req, ()>,
+    /// What the call needs if it has no terminal.
+    quorum: Quorum,
 }
 
 impl<Req> Multicast<Req> {
-    pub(crate) fn new(targets: Targets, method: &'static Method<Req, ()>, request: Req) -> Self {
-        Self { description: Description::new(targets, method, request) }
+    pub(crate) fn new(
+        targets: Targets,
+        method: &'static Method<Req, ()>,
+        request: Req,
+        quorum: Quorum,
+    ) -> Self {
+        Self { description: Description::new(targets, method, request), quorum }
     }
 
     oneway_options!();
@@ -298,10 +310,10 @@ impl<Req> Multicast<Req> {
     ///
     /// # Errors
     ///
-    /// [`QuorumErrorKind::SendFailure`] if the message could not be queued for a node. It still goes to the
-    /// others. If a connection breaks later, you get no error.
+    /// [`QuorumErrorKind::SendFailure`] if the message could not be queued for as many nodes as the call needs. It
+    /// still goes to the others. If a connection breaks later, you get no error.
     pub fn send(self) -> Result<(), QuorumError> {
-        self.description.ahead().send()
+        self.description.ahead().send(self.quorum)
     }
 
     /// Waits until the queue of every node has room, and queues the message. Use it to send many messages as
@@ -319,7 +331,16 @@ impl<Req> Multicast<Req> {
     /// If the future is dropped, the message stays queued for the nodes that had room, and is withdrawn from
     /// the others.
     pub async fn queued(mut self) -> Result<(), QuorumError> {
-        self.description.queued().await
+        self.description.queued(self.quorum).await
+    }
+}
+
+impl<Req: Send + Sync + 'static> IntoFuture for Multicast<Req> {
+    type Output = Result<(), QuorumError>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.description.hand_over(self.quorum))
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::fmt::Debug;
 
+use crate::call::choice::{Decided, Undecided};
 use crate::call::correctable::Correctable;
 use crate::call::description::Description;
 use crate::call::future::QuorumFuture;
@@ -9,6 +10,7 @@ use crate::call::intercept::call_interceptors;
 use crate::call::replies::Replies;
 use crate::call::stage::Stage;
 use crate::call::terminal::terminals;
+use crate::error::QuorumError;
 use crate::link::node::Targets;
 use crate::link::options::{common_options, single_reply_options};
 use crate::method::Method;
@@ -30,6 +32,8 @@ use crate::quorum::{FirstReply, NewestReply, QuorumRule};
 /// # Ok(()) }
 /// ```
 ///
+/// A call on a [`QuorumConfiguration`](crate::QuorumConfiguration) needs no terminal: `nodes.all().write(7).await`.
+///
 /// To read a value, use [`newest`](Self::newest): the other terminals return the first reply, which may be an
 /// old one.
 ///
@@ -49,13 +53,14 @@ use crate::quorum::{FirstReply, NewestReply, QuorumRule};
 /// # Ok(()) }
 /// ```
 #[must_use = "a call does nothing until a terminal such as `majority()` is awaited, or `send()` is called"]
-pub struct QuorumCall<Req: 'static, Resp: 'static> {
+pub struct QuorumCall<Req: 'static, Resp: 'static, Q = Undecided> {
     description: Description<Req, Resp>,
+    quorum: Q,
 }
 
-impl<Req, Resp> QuorumCall<Req, Resp> {
-    pub(crate) fn new(targets: Targets, method: &'static Method<Req, Resp>, request: Req) -> Self {
-        Self { description: Description::new(targets, method, request) }
+impl<Req, Resp, Q> QuorumCall<Req, Resp, Q> {
+    pub(crate) fn new(targets: Targets, method: &'static Method<Req, Resp>, request: Req, quorum: Q) -> Self {
+        Self { description: Description::new(targets, method, request), quorum }
     }
 
     fn describe(mut self, change: impl FnOnce(&mut Description<Req, Resp>)) -> Self {
@@ -72,6 +77,23 @@ impl<Req, Resp> QuorumCall<Req, Resp> {
     call_interceptors!(Resp);
 
     terminals!(Req);
+
+    /// Waits for successful replies from more than half of the nodes, and returns the newest of them, by its
+    /// [version](Versioned). If a quorum was chosen on the configuration, it waits for that quorum instead.
+    ///
+    /// A majority never misses a value that was written to a majority, because any two majorities have a node in
+    /// common. To make sure that later readers find the value too, add [`write_back`].
+    ///
+    /// [`write_back`]: QuorumFuture::write_back
+    #[inline]
+    pub fn newest(self) -> QuorumFuture<Req, Resp, NewestReply<Resp>>
+    where
+        Resp: Versioned,
+        Q: Copy + Into<Option<Quorum>>,
+    {
+        let quorum = self.quorum.into().unwrap_or(Quorum::Majority);
+        self.decide(NewestReply::new(quorum))
+    }
 
     #[inline]
     fn reach(self, quorum: Quorum) -> QuorumFuture<Req, Resp> {
@@ -149,4 +171,16 @@ impl<Req, Resp> QuorumCall<Req, Resp> {
     }
 }
 
-impl_debug! { QuorumCall<Req: Debug, Resp>, |call| description = call.description }
+impl<Req, Resp> IntoFuture for QuorumCall<Req, Resp, Decided> {
+    type Output = Result<Resp, QuorumError>;
+    type IntoFuture = QuorumFuture<Req, Resp>;
+
+    /// Waits for the quorum that was chosen on the configuration, and returns the first reply.
+    #[inline]
+    fn into_future(self) -> Self::IntoFuture {
+        let Decided(quorum) = self.quorum;
+        self.reach(quorum)
+    }
+}
+
+impl_debug! { QuorumCall<Req: Debug, Resp, Q>, |call| description = call.description }

@@ -158,6 +158,16 @@ impl<Resp> Replies<Resp> {
 
     terminals!(());
 
+    /// Waits for successful replies from more than half of the nodes, and returns the newest of them. See
+    /// [`QuorumCall::newest`](crate::QuorumCall::newest).
+    #[inline]
+    pub fn newest(self) -> QuorumFuture<(), Resp, NewestReply<Resp>>
+    where
+        Resp: Versioned,
+    {
+        self.decide(NewestReply::new(Quorum::Majority))
+    }
+
     /// Waits until a quorum rule has decided: one of the module [`quorum`](crate::quorum), or your own. The
     /// rule sees only replies that you have not read.
     #[inline]

@@ -1,14 +1,14 @@
-//! Terminals, such as `majority()`, and what the compiler says when a call to several nodes is awaited without one.
+//! Terminals, such as `majority()`, and what the compiler says when a quorum call is awaited without one.
 
 use std::future::Future;
 use std::marker::PhantomData;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use crate::call::{Multicast, QuorumCall};
+use crate::call::QuorumCall;
 use crate::error::QuorumError;
 
-/// No type implements this trait, so [`QuorumCall`] and [`Multicast`] are not futures. If you await one without a
+/// No type implements this trait, so a [`QuorumCall`] is not a future. If you await one without a
 /// terminal, the compiler prints the messages below.
 #[diagnostic::on_unimplemented(
     message = "this call does not say how many nodes it waits for",
@@ -27,18 +27,6 @@ where
     WithoutTerminal<Req, Resp>: HasTerminal,
 {
     type Output = Result<Resp, QuorumError>;
-
-    fn poll(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Self::Output> {
-        Poll::Pending
-    }
-}
-
-#[doc(hidden)]
-impl<Req> Future for Multicast<Req>
-where
-    WithoutTerminal<Req, ()>: HasTerminal,
-{
-    type Output = Result<(), QuorumError>;
 
     fn poll(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Self::Output> {
         Poll::Pending
@@ -73,21 +61,6 @@ macro_rules! terminals {
         #[inline]
         pub fn threshold(self, replies: usize) -> QuorumFuture<$req, Resp> {
             self.reach(Quorum::Threshold(replies))
-        }
-
-        /// Waits for successful replies from more than half of the nodes, and returns the newest of them, by its
-        /// [version](Versioned).
-        ///
-        /// A read never misses a value that was written to a majority, because any two majorities have a node in
-        /// common. To make sure that later readers find the value too, add [`write_back`].
-        ///
-        /// [`write_back`]: QuorumFuture::write_back
-        #[inline]
-        pub fn newest(self) -> QuorumFuture<$req, Resp, NewestReply<Resp>>
-        where
-            Resp: Versioned,
-        {
-            self.decide(NewestReply::new())
         }
 
         /// Waits until a quorum function has decided. The function is called after each reply, with all replies so far.

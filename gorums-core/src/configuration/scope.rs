@@ -1,55 +1,71 @@
 //! The traits that generated clients extend.
 
-use crate::call::{Multicast, QuorumCall, Rpc, StreamingCall, Unicast};
-use crate::configuration::Configuration;
+use crate::call::{Choice, Decided, Multicast, QuorumCall, Rpc, StreamingCall, Undecided, Unicast};
+use crate::configuration::{Configuration, QuorumConfiguration};
 use crate::link::node::{Node, Targets};
 use crate::method::Method;
+use crate::quorum::tally::Quorum;
 
-/// What the generated traits such as `StorageClient` extend: their methods are those of a [`Configuration`].
+/// What the generated traits such as `StorageClient` extend: their methods are those of a [`Configuration`],
+/// or of a [`QuorumConfiguration`] if `Q` is [`Decided`].
 ///
 /// Its functions take no `self`, so that they do not clash with the methods of a service.
 #[diagnostic::on_unimplemented(
     message = "this client trait has the calls on a `Configuration`, not on `{Self}`",
     label = "for calls on one node, import the service's other client trait, whose name ends in `NodeClient`"
 )]
-pub trait QuorumTarget: sealed::Sealed {
+pub trait QuorumTarget<Q = Undecided>: sealed::Sealed {
+    /// The same as `Q`, except for the target of earlier generators in the module `compat`.
     #[doc(hidden)]
-    fn quorum_call<Req, Resp>(
+    type Quorum: Choice<Q> + Choice<Self::Quorum> + Into<Option<Quorum>>;
+
+    #[doc(hidden)]
+    fn nodes_and_quorum(target: &Self) -> (&Configuration, Self::Quorum);
+
+    #[doc(hidden)]
+    fn quorum_call<Req, Resp, C>(
         target: &Self,
         method: &'static Method<Req, Resp>,
         request: Req,
-    ) -> QuorumCall<Req, Resp>;
-
-    #[doc(hidden)]
-    fn streaming_call<Req, Resp>(
-        target: &Self,
-        method: &'static Method<Req, Resp>,
-        request: Req,
-    ) -> StreamingCall<Req, Resp>;
-
-    #[doc(hidden)]
-    fn multicast<Req>(target: &Self, method: &'static Method<Req, ()>, request: Req) -> Multicast<Req>;
-}
-
-impl QuorumTarget for Configuration {
-    fn quorum_call<Req, Resp>(
-        target: &Self,
-        method: &'static Method<Req, Resp>,
-        request: Req,
-    ) -> QuorumCall<Req, Resp> {
-        QuorumCall::new(target.targets(), method, request)
+    ) -> QuorumCall<Req, Resp, C>
+    where
+        Self::Quorum: Choice<C>,
+    {
+        let (nodes, quorum) = Self::nodes_and_quorum(target);
+        QuorumCall::new(nodes.targets(), method, request, quorum.for_call())
     }
 
+    #[doc(hidden)]
     fn streaming_call<Req, Resp>(
         target: &Self,
         method: &'static Method<Req, Resp>,
         request: Req,
     ) -> StreamingCall<Req, Resp> {
-        StreamingCall::new(target.targets(), method, request)
+        StreamingCall::new(Self::nodes_and_quorum(target).0.targets(), method, request)
     }
 
+    #[doc(hidden)]
     fn multicast<Req>(target: &Self, method: &'static Method<Req, ()>, request: Req) -> Multicast<Req> {
-        Multicast::new(target.targets(), method, request)
+        let (nodes, quorum) = Self::nodes_and_quorum(target);
+        Multicast::new(nodes.targets(), method, request, quorum.into().unwrap_or(Quorum::All))
+    }
+}
+
+impl QuorumTarget for Configuration {
+    type Quorum = Undecided;
+
+    #[inline]
+    fn nodes_and_quorum(target: &Self) -> (&Configuration, Undecided) {
+        (target, Undecided)
+    }
+}
+
+impl QuorumTarget<Decided> for QuorumConfiguration {
+    type Quorum = Decided;
+
+    #[inline]
+    fn nodes_and_quorum(target: &Self) -> (&Configuration, Decided) {
+        (target.configuration(), Decided(target.quorum()))
     }
 }
 
@@ -99,8 +115,9 @@ impl Configuration {
     }
 }
 
-mod sealed {
+pub(crate) mod sealed {
     pub trait Sealed {}
     impl Sealed for super::Configuration {}
+    impl Sealed for super::QuorumConfiguration {}
     impl Sealed for super::Node {}
 }

@@ -37,8 +37,25 @@ pub struct Node {
     handle: Arc<Handle>,
 }
 
-/// Closes the channel when the last handle to the node is gone, unless the channel has another owner.
-pub(crate) struct Handle {
+impl std::ops::Deref for Node {
+    type Target = Handle;
+
+    fn deref(&self) -> &Handle {
+        &self.handle
+    }
+}
+
+impl Handle {
+    /// The channel of the node itself, whatever the order key.
+    pub(crate) fn own_channel(&self) -> &Arc<Channel> {
+        self.node.as_ref().map_or(&self.channel, Node::channel)
+    }
+}
+
+/// More methods of [`Node`], which dereferences to this type. Methods of a service with the same names take
+/// precedence.
+// Closes the channel when the last handle to the node is gone, unless the channel has another owner.
+pub struct Handle {
     channel: Arc<Channel>,
     owned: bool,
     /// The node itself, if this handle has an order key of its own.

@@ -193,15 +193,15 @@ impl<R: fmt::Debug, W: fmt::Debug, F, Resp> fmt::Debug for NewestRule<R, W, F, R
 type VersionOf<Resp> = fn(&Resp) -> <Resp as Versioned>::Version;
 
 /// The rule behind the terminal [`newest`](crate::QuorumCall::newest). Its output is the newest reply of a
-/// majority.
+/// quorum.
 #[derive(Clone, Debug)]
 pub struct NewestReply<Resp: Versioned> {
     rule: NewestRule<Quorum, Quorum, VersionOf<Resp>, Resp>,
 }
 
 impl<Resp: Versioned> NewestReply<Resp> {
-    pub(crate) fn new() -> Self {
-        Self { rule: newest(Resp::version) }
+    pub(crate) fn new(read: Quorum) -> Self {
+        Self { rule: newest_of(read, Quorum::Majority, Resp::version) }
     }
 
     /// The same rule, which also says who has the reply.

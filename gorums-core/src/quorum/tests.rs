@@ -274,7 +274,7 @@ impl Versioned for Held {
 
 #[test]
 fn the_newest_reply_comes_last_and_is_some() {
-    let mut rule = NewestReply::new();
+    let mut rule = NewestReply::new(Quorum::Majority);
     rule.begin(&nodes(5));
     for (id, held) in [(1, Some(Held(1))), (2, None), (5, Some(Held(2)))] {
         rule.reply(node(id), Ok(held));

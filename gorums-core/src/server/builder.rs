@@ -47,7 +47,7 @@ use crate::transport::{ServerSecurity, TransportOptions};
 /// ```
 #[derive(Debug)]
 pub struct ServerBuilder {
-    methods: Methods,
+    pub(crate) methods: Methods,
     transport: TransportOptions,
     options: ServerOptions,
     membership: Membership,

@@ -78,8 +78,9 @@ impl Builder {
     }
 
     /// The output folder. Default: cargo's `OUT_DIR`.
-    pub fn out_dir(self, folder: impl Into<PathBuf>) -> Self {
+    pub fn out_dir(mut self, folder: impl Into<PathBuf>) -> Self {
         let folder = folder.into();
+        self.out_dir = Some(folder.clone());
         self.set(|config| config.out_dir(folder))
     }
 

@@ -13,7 +13,7 @@ pub(super) fn items(service: &Service) -> TokenStream {
 }
 
 fn client_trait(service: &Service, target: Target) -> TokenStream {
-    let Service { visibility, deprecated, .. } = service;
+    let Service { visibility, deprecated, runtime, .. } = service;
     let docs = docs(&[format!(
         " Calls of `{}` on {}.",
         service.full_name(),
@@ -26,16 +26,20 @@ fn client_trait(service: &Service, target: Target) -> TokenStream {
     let ident = service.client_ident(target);
     let target_trait = target_trait(service, target);
     let methods = service.methods_on(target).map(|method| client_method(service, method, target));
+    // Whether the quorum was chosen on the configuration. The name must not hide that of a message.
+    let quorum = (target == Target::Configuration).then(|| quote!(__Quorum));
+    let declared = quorum.as_ref().map(|quorum| quote!(<#quorum = #runtime::codegen::Undecided>));
+    let passed = quorum.as_ref().map(|quorum| quote!(<#quorum>));
     quote! {
         #docs
         #deprecated
         #allow
-        #visibility trait #ident: #target_trait {
+        #visibility trait #ident #declared: #target_trait #passed {
             #(#methods)*
         }
 
         #allow
-        impl<T: #target_trait + ?Sized> #ident for T {}
+        impl<T: #target_trait #passed + ?Sized, #quorum> #ident #passed for T {}
     }
 }
 
@@ -49,7 +53,7 @@ fn client_method(service: &Service, method: &Method, target: Target) -> TokenStr
     let constant = method.const_ident();
     let (function, call) = match (method.call_type, target) {
         (CallType::QuorumCall, Target::Configuration) => {
-            (quote!(quorum_call), quote!(QuorumCall<#request, #response>))
+            (quote!(quorum_call), quote!(QuorumCall<#request, #response, __Quorum>))
         }
         (CallType::Multicast, Target::Configuration) => (quote!(multicast), quote!(Multicast<#request>)),
         (CallType::StreamingQuorumCall, _) => {

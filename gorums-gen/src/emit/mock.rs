@@ -32,7 +32,9 @@ fn structure(service: &Service, condition: &TokenStream) -> TokenStream {
     let methods = service.methods_ident();
     let new = service.methods.iter().map(|method| {
         let (ident, fake, constant) = (&method.ident, fake(method.call_type), method.const_ident());
-        quote!(#ident: #runtime::codegen::#fake::new(&#methods::#constant))
+        let request = &method.request;
+        let printer = quote!(#runtime::codegen::Show::<#request>::NEW.printer());
+        quote!(#ident: #runtime::codegen::#fake::with_printer(&#methods::#constant, #printer))
     });
     quote! {
         #[cfg(#condition)]

@@ -5,6 +5,9 @@
 //!
 //! Only the target that a method is meant for counts. A quorum call may be named `state`: to call it on one node, where
 //! `Node::state` hides it, one writes `StorageNodeClient::state(&node, request)`.
+//!
+//! These lists must not grow: a released program may use any other name. New methods go to `ConfigurationExt` and
+//! `NodeExt`, where they give way to those of a service.
 
 use crate::model::Target;
 

@@ -26,7 +26,7 @@ fn each_package_is_a_file() {
     assert_eq!(project.outputs(), ["acme.storage.v1.rs", "ids.rs"]);
     let code = project.output("acme.storage.v1.rs");
     assert!(code.contains("trait Storage:"), "{code}");
-    assert!(code.contains("-> ::gorums::codegen::QuorumCall<Entry, super::super::super::ids::Id>"));
+    assert!(code.contains("-> ::gorums::codegen::QuorumCall<Entry, super::super::super::ids::Id, __Quorum>"));
 }
 
 /// As `include_proto!` describes it.
@@ -44,7 +44,8 @@ fn without_a_package_the_file_has_the_name_of_the_proto() {
     let (store, imported) = (plain("import \"used.proto\";", "User"), plain("", "Used"));
     let project = Project::new(&[("store.proto", &store), ("used.proto", &imported)]);
     project.compile_files(configure(), &["store.proto"]).unwrap();
-    assert_eq!(project.outputs(), ["store.rs"]);
+    assert_eq!(project.outputs(), ["_.rs", "store.rs"]);
+    assert!(project.output("_.rs").ends_with("include!(\"store.rs\");\n"));
     assert!(
         project.output("store.rs").contains("struct Used")
             && project.output("store.rs").contains("struct User")
@@ -54,6 +55,14 @@ fn without_a_package_the_file_has_the_name_of_the_proto() {
     let project = Project::new(&[("store.proto", &store), ("used.proto", &packaged)]);
     project.compile_files(configure(), &["store.proto"]).unwrap();
     assert_eq!(project.outputs(), ["_.rs", "store.rs"]);
+}
+
+#[test]
+fn the_earlier_file_name_does_not_replace_code_of_the_same_build() {
+    let project = Project::new(&[("a.proto", "message A {}"), ("b.proto", "message B {}")]);
+    project.compile_files(configure().config(prost_build::Config::new()), &["a.proto"]).unwrap();
+    project.compile_files(configure(), &["b.proto"]).unwrap();
+    assert!(project.output("_.rs").contains("struct A"));
 }
 
 /// A file with a service of gorums, and one of tonic, which share their messages.
@@ -136,7 +145,7 @@ fn messages_are_as_the_settings_say() {
         "BTreeMap",
         "Box<::acme_ids::Id>",
         "#[any]\n#[member]",
-        "QuorumCall<Entry, ::acme_ids::Id>",
+        "QuorumCall<Entry, ::acme_ids::Id, __Quorum>",
     ];
     for part in parts {
         assert!(code.contains(part), "{part} in\n{code}");

@@ -42,7 +42,7 @@ fn names_that_need_care() {
 fn only_the_client() {
     let code = generate(STORAGE, configure().build_server(false), "storage.rs");
     assert!(!code.contains("trait Storage:") && !code.contains("StorageServer"));
-    assert!(code.contains("trait StorageClient:") && code.contains("trait StorageNodeClient:"));
+    assert!(code.contains("trait StorageClient<") && code.contains("trait StorageNodeClient:"));
     assert!(code.contains("struct StorageMethods"));
 }
 

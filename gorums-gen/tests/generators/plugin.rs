@@ -178,7 +178,7 @@ fn replies_that_are_never_sent_are_a_warning() {
     let source = "syntax = \"proto3\"; import \"gorums.proto\"; message M {}
 service S { rpc A(M) returns (M) { option (gorums.unicast) = true; } }";
     let request = Request::new(&[("test.proto", source)], &["test.proto"], "");
-    assert_eq!(request.files().len(), 1);
+    assert_eq!(request.files().len(), 2, "test.rs, and _.rs, which includes it");
     assert_eq!(
         plugin::run(&request.encode_to_vec()).warnings,
         ["test.proto:2:13: S.A: a unicast has no reply, so `M` is never sent; \

@@ -137,10 +137,15 @@ impl KeywordNamesMethods {
 /// Calls of `keyword_names` on a configuration.
 #[deprecated]
 #[allow(deprecated, dead_code, unreachable_pub, clippy::all, clippy::pedantic)]
-pub trait KeywordNamesClient: ::gorums::codegen::QuorumTarget {
+pub trait KeywordNamesClient<
+    __Quorum = ::gorums::codegen::Undecided,
+>: ::gorums::codegen::QuorumTarget<__Quorum> {
     /// A quorum call: calls `keyword_names._1` on every node.
     #[deprecated]
-    fn _1(&self, request: Outer) -> ::gorums::codegen::QuorumCall<Outer, Outer> {
+    fn _1(
+        &self,
+        request: Outer,
+    ) -> ::gorums::codegen::QuorumCall<Outer, Outer, __Quorum> {
         ::gorums::codegen::QuorumTarget::quorum_call(
             self,
             &KeywordNamesMethods::_1,
@@ -149,7 +154,10 @@ pub trait KeywordNamesClient: ::gorums::codegen::QuorumTarget {
     }
 }
 #[allow(deprecated, dead_code, unreachable_pub, clippy::all, clippy::pedantic)]
-impl<T: ::gorums::codegen::QuorumTarget + ?Sized> KeywordNamesClient for T {}
+impl<
+    T: ::gorums::codegen::QuorumTarget<__Quorum> + ?Sized,
+    __Quorum,
+> KeywordNamesClient<__Quorum> for T {}
 /// Calls of `keyword_names` on one node.
 #[deprecated]
 #[allow(deprecated, dead_code, unreachable_pub, clippy::all, clippy::pedantic)]

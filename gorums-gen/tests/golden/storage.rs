@@ -214,7 +214,9 @@ impl StorageMethods {
 }
 /// Calls of `storage.Storage` on a configuration.
 #[allow(dead_code, unreachable_pub, clippy::all, clippy::pedantic)]
-pub trait StorageClient: ::gorums::codegen::QuorumTarget {
+pub trait StorageClient<
+    __Quorum = ::gorums::codegen::Undecided,
+>: ::gorums::codegen::QuorumTarget<__Quorum> {
     /// WriteMulticast writes a value to every node.
     ///
     /// A multicast: sends `storage.Storage.WriteMulticast` to every node, one way.
@@ -234,7 +236,7 @@ pub trait StorageClient: ::gorums::codegen::QuorumTarget {
     fn read_qc(
         &self,
         request: ReadRequest,
-    ) -> ::gorums::codegen::QuorumCall<ReadRequest, ReadResponse> {
+    ) -> ::gorums::codegen::QuorumCall<ReadRequest, ReadResponse, __Quorum> {
         ::gorums::codegen::QuorumTarget::quorum_call(
             self,
             &StorageMethods::READ_QC,
@@ -245,7 +247,7 @@ pub trait StorageClient: ::gorums::codegen::QuorumTarget {
     fn write_qc(
         &self,
         request: WriteRequest,
-    ) -> ::gorums::codegen::QuorumCall<WriteRequest, WriteResponse> {
+    ) -> ::gorums::codegen::QuorumCall<WriteRequest, WriteResponse, __Quorum> {
         ::gorums::codegen::QuorumTarget::quorum_call(
             self,
             &StorageMethods::WRITE_QC,
@@ -267,7 +269,10 @@ pub trait StorageClient: ::gorums::codegen::QuorumTarget {
     }
 }
 #[allow(dead_code, unreachable_pub, clippy::all, clippy::pedantic)]
-impl<T: ::gorums::codegen::QuorumTarget + ?Sized> StorageClient for T {}
+impl<
+    T: ::gorums::codegen::QuorumTarget<__Quorum> + ?Sized,
+    __Quorum,
+> StorageClient<__Quorum> for T {}
 /// Calls of `storage.Storage` on one node.
 #[allow(dead_code, unreachable_pub, clippy::all, clippy::pedantic)]
 pub trait StorageNodeClient: ::gorums::codegen::NodeTarget {

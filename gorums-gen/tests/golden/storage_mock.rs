@@ -35,16 +35,30 @@ impl StorageMock {
 impl ::core::default::Default for StorageMock {
     fn default() -> Self {
         Self {
-            read_rpc: ::gorums::codegen::MockMethod::new(&StorageMethods::READ_RPC),
-            write_unicast: ::gorums::codegen::MockOneWay::new(
+            read_rpc: ::gorums::codegen::MockMethod::with_printer(
+                &StorageMethods::READ_RPC,
+                ::gorums::codegen::Show::<ReadRequest>::NEW.printer(),
+            ),
+            write_unicast: ::gorums::codegen::MockOneWay::with_printer(
                 &StorageMethods::WRITE_UNICAST,
+                ::gorums::codegen::Show::<WriteRequest>::NEW.printer(),
             ),
-            write_multicast: ::gorums::codegen::MockOneWay::new(
+            write_multicast: ::gorums::codegen::MockOneWay::with_printer(
                 &StorageMethods::WRITE_MULTICAST,
+                ::gorums::codegen::Show::<WriteRequest>::NEW.printer(),
             ),
-            read_qc: ::gorums::codegen::MockMethod::new(&StorageMethods::READ_QC),
-            write_qc: ::gorums::codegen::MockMethod::new(&StorageMethods::WRITE_QC),
-            watch: ::gorums::codegen::MockStream::new(&StorageMethods::WATCH),
+            read_qc: ::gorums::codegen::MockMethod::with_printer(
+                &StorageMethods::READ_QC,
+                ::gorums::codegen::Show::<ReadRequest>::NEW.printer(),
+            ),
+            write_qc: ::gorums::codegen::MockMethod::with_printer(
+                &StorageMethods::WRITE_QC,
+                ::gorums::codegen::Show::<WriteRequest>::NEW.printer(),
+            ),
+            watch: ::gorums::codegen::MockStream::with_printer(
+                &StorageMethods::WATCH,
+                ::gorums::codegen::Show::<ReadRequest>::NEW.printer(),
+            ),
         }
     }
 }

@@ -45,6 +45,77 @@ async fn every_call_type_of_a_fake_node() {
     assert!(error.nodes().iter().any(|error| matches!(error.kind(), NodeErrorKind::Unavailable)), "{error}");
 }
 
+#[tokio::test(start_paused = true)]
+async fn the_quorum_of_a_configuration_applies_to_every_way_of_waiting() {
+    let mocks = StorageMock::nodes(5);
+    let nodes = mocks.configuration();
+    for mock in &mocks {
+        mock.read_all.replies(entry(1));
+    }
+    let quorums = [(nodes.all(), 5), (nodes.majority(), 3), (nodes.threshold(2), 2), (nodes.first(), 1)];
+    for up in (1..=5_u32).rev() {
+        for (nodes, needed) in &quorums {
+            // The first call finds out who is down.
+            let _ = nodes.read_all(Id::default()).send().count().await;
+            let results = [
+                nodes.read_all(Id::default()).await.map(drop),
+                nodes.read_all(Id::default()).staged(gorums::Stage::adaptive()).await.map(drop),
+                nodes.tell_all(Any::default()).await,
+                nodes.tell_all(Any::default()).queued().await,
+                nodes.tell_all(Any::default()).send(),
+            ];
+            let expected = if up >= *needed { Ok(()) } else { Err(*needed as usize) };
+            assert_eq!(
+                results.map(|result| result.map_err(|error| error.needed())),
+                [expected; 5],
+                "{up} up"
+            );
+            // A terminal replaces the quorum.
+            nodes.read_all(Id::default()).first().await.unwrap();
+            nodes.tell_all(Any::default()).first().await.unwrap();
+        }
+        mocks.stop(up).await;
+    }
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct Version(#[prost(uint64, tag = "1")] u64);
+
+impl gorums::Versioned for Version {
+    type Version = u64;
+
+    fn version(&self) -> u64 {
+        self.0
+    }
+}
+
+#[gorums::service(mock)]
+trait Versions {
+    #[quorumcall]
+    async fn latest(&self, ctx: &gorums::ServerContext, request: u64) -> Result<Version, Status>;
+}
+
+#[tokio::test(start_paused = true)]
+async fn newest_waits_for_the_quorum_of_the_configuration() {
+    let mocks = VersionsMock::nodes(3);
+    let nodes = mocks.configuration();
+    mocks[0].latest.replies(Version(1));
+    mocks[1].latest.replies(Version(2));
+    mocks[2].latest.hangs();
+    assert_eq!(nodes.latest(0).newest().await.unwrap(), Version(2));
+    assert_eq!(nodes.all().latest(0).newest().await.unwrap_err().needed(), 3);
+    mocks[2].latest.replies(Version(3));
+    assert_eq!(nodes.all().latest(0).newest().await.unwrap(), Version(3));
+}
+
+#[tokio::test(start_paused = true)]
+#[should_panic = "got 1: [42]"]
+async fn a_mock_that_waits_in_vain_shows_its_requests() {
+    let mocks = VersionsMock::nodes(1);
+    let _ = mocks.configuration().all().latest(42).await;
+    mocks[0].latest.received(2).await;
+}
+
 /// A mock is also what a server implements, for code that takes that; and one service among others.
 #[tokio::test(start_paused = true)]
 async fn a_mock_in_a_real_server() {

@@ -11,6 +11,7 @@ use crate::server::context::ServerContext;
 use crate::server::handler::Methods;
 use crate::testing::mock::journal::Journal;
 use crate::testing::mock::script::{Script, recorded};
+use crate::testing::mock::show::{Printer, Show};
 
 /// A fake rpc or quorum call of one node. It answers as the test tells it, and records its requests.
 ///
@@ -64,12 +65,20 @@ pub struct MockMethod<Req: 'static, Resp: 'static> {
 
 impl<Req, Resp> MockMethod<Req, Resp>
 where
-    Req: Clone + Debug + Send + Sync + 'static,
+    Req: Clone + Send + Sync + 'static,
     Resp: Send + Sync + 'static,
 {
     /// Makes a method that has no answer yet.
-    pub fn new(method: &'static Method<Req, Resp>) -> Self {
-        Self { method, script: Script::new(method.name()) }
+    pub fn new(method: &'static Method<Req, Resp>) -> Self
+    where
+        Req: Debug,
+    {
+        Self::with_printer(method, Show::<Req>::NEW.printer())
+    }
+
+    #[doc(hidden)]
+    pub fn with_printer(method: &'static Method<Req, Resp>, print: Printer<Req>) -> Self {
+        Self { method, script: Script::new(method.name(), print) }
     }
 
     /// Answers each request with the result of a closure.

@@ -246,10 +246,10 @@ impl<M> Drop for MockNodes<M> {
     }
 }
 
-impl<M> Index<usize> for MockNodes<M> {
-    type Output = M;
+impl<M, I: slice::SliceIndex<[M]>> Index<I> for MockNodes<M> {
+    type Output = I::Output;
 
-    fn index(&self, index: usize) -> &M {
+    fn index(&self, index: I) -> &I::Output {
         &self.mocks[index]
     }
 }

@@ -7,6 +7,7 @@ use crate::method::Method;
 use crate::server::context::ServerContext;
 use crate::server::handler::Methods;
 use crate::testing::mock::script::{Script, recorded};
+use crate::testing::mock::show::{Printer, Show};
 
 /// A fake unicast or multicast of one node. It records its requests, and can run a closure for each.
 ///
@@ -43,10 +44,18 @@ pub struct MockOneWay<Req: 'static> {
     script: Arc<Script<Req, ()>>,
 }
 
-impl<Req: Clone + Debug + Send + Sync + 'static> MockOneWay<Req> {
+impl<Req: Clone + Send + Sync + 'static> MockOneWay<Req> {
     /// Makes a method that only records its requests.
-    pub fn new(method: &'static Method<Req, ()>) -> Self {
-        Self { method, script: Script::new(method.name()) }
+    pub fn new(method: &'static Method<Req, ()>) -> Self
+    where
+        Req: Debug,
+    {
+        Self::with_printer(method, Show::<Req>::NEW.printer())
+    }
+
+    #[doc(hidden)]
+    pub fn with_printer(method: &'static Method<Req, ()>, print: Printer<Req>) -> Self {
+        Self { method, script: Script::new(method.name(), print) }
     }
 
     /// Runs a closure for each request.

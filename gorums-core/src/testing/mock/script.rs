@@ -1,7 +1,6 @@
 //! The answers that a test has set for a fake method, and the requests that have come.
 
 use std::collections::VecDeque;
-use std::fmt::Debug;
 use std::future::pending;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
@@ -11,12 +10,14 @@ use tokio::sync::{oneshot, watch};
 use crate::server::context::ServerContext;
 use crate::sync::Mutex;
 use crate::testing::mock::journal::{Journal, Recorded};
+use crate::testing::mock::show::Printer;
 
 /// The answers that a test has set for a fake method, and the requests that have arrived.
 pub(super) struct Script<Req, Out> {
     /// The method and its node.
     pub(super) name: String,
     pub(super) journal: Journal,
+    print: Printer<Req>,
     state: Mutex<State<Req, Out>>,
     /// How many requests have come, without those whose closure still runs.
     received: watch::Sender<usize>,
@@ -46,17 +47,18 @@ type Answers<Req, Out> = Box<dyn FnMut(Req) -> Out + Send>;
 
 impl<Req, Out> Script<Req, Out>
 where
-    Req: Debug + Send + 'static,
+    Req: Send + 'static,
     Out: Send + 'static,
 {
     /// A script without answers.
-    pub(super) fn new(method: &str) -> Arc<Self> {
+    pub(super) fn new(method: &str, print: Printer<Req>) -> Arc<Self> {
         let (node, journal) = Journal::of_new_method();
         let name = node.map_or_else(|| method.to_owned(), |node| format!("{method} at node {node}"));
         let (requests, planned) = (Vec::new(), VecDeque::new());
         let script = Arc::new(Self {
             name,
             journal,
+            print,
             state: Mutex::new(State { requests, planned, standing: Arc::new(Standing::Untold) }),
             received: watch::Sender::new(0),
         });
@@ -69,12 +71,13 @@ where
 /// How many requests of a method are shown.
 const SHOWN: usize = 3;
 
-impl<Req: Debug + Send, Out: Send> Recorded for Script<Req, Out> {
+impl<Req: Send, Out: Send> Recorded for Script<Req, Out> {
     fn came(&self) -> Option<String> {
         let requests = &self.state.lock().requests;
         let last = &requests[requests.len().saturating_sub(SHOWN)..];
         let lately = if requests.len() > SHOWN { ", lately" } else { ":" };
-        (!last.is_empty()).then(|| format!("- {} got {}{lately} {last:?}", self.name, requests.len()))
+        (!last.is_empty())
+            .then(|| format!("- {} got {}{lately} {}", self.name, requests.len(), (self.print)(last)))
     }
 }
 

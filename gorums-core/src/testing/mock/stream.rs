@@ -12,6 +12,7 @@ use crate::server::handler::Methods;
 use crate::server::replier::Updates;
 use crate::testing::mock::method::{dropped, untold};
 use crate::testing::mock::script::{Script, recorded};
+use crate::testing::mock::show::{Printer, Show};
 
 /// A fake streaming quorum call of one node. It sends the replies that the test has set, and records its
 /// requests.
@@ -71,12 +72,20 @@ enum Step<Resp> {
 
 impl<Req, Resp> MockStream<Req, Resp>
 where
-    Req: Clone + Debug + Send + Sync + 'static,
+    Req: Clone + Send + Sync + 'static,
     Resp: Send + Sync + 'static,
 {
     /// Makes a method that has no answer yet.
-    pub fn new(method: &'static Method<Req, Resp>) -> Self {
-        Self { method, script: Script::new(method.name()) }
+    pub fn new(method: &'static Method<Req, Resp>) -> Self
+    where
+        Req: Debug,
+    {
+        Self::with_printer(method, Show::<Req>::NEW.printer())
+    }
+
+    #[doc(hidden)]
+    pub fn with_printer(method: &'static Method<Req, Resp>, print: Printer<Req>) -> Self {
+        Self { method, script: Script::new(method.name(), print) }
     }
 
     /// Answers each request with the replies that a closure returns, and ends the stream.

@@ -1,4 +1,4 @@
-//! A call to several nodes that does not say how many it waits for.
+//! A quorum call that does not say how many nodes it waits for. A multicast waits for all.
 
 use gorums::{Configuration, ServerContext, Status};
 
