@@ -79,6 +79,9 @@ fn with_table(mut command: Command, table: &DeTable<'_>) -> Result<Command, Stri
             let Some(arg) = command.get_arguments().find(|arg| arg.get_long() == Some(name)) else {
                 return Err(format!("there is no option `{name}`"));
             };
+            if matches!(value.get_ref(), DeValue::Array(values) if values.is_empty()) {
+                continue;
+            }
             let (id, value) = (arg.get_id().clone(), text_of(value.get_ref()));
             command = command.mut_arg(id.as_str(), |arg| arg.default_value(value).required(false));
         }
@@ -90,7 +93,8 @@ fn with_table(mut command: Command, table: &DeTable<'_>) -> Result<Command, Stri
 fn text_of(value: &DeValue<'_>) -> String {
     match value {
         DeValue::String(text) => text.to_string(),
-        DeValue::Integer(number) => number.to_string(),
+        DeValue::Integer(number) => i128::from_str_radix(number.as_str(), number.radix())
+            .map_or_else(|_| number.to_string(), |number| number.to_string()),
         DeValue::Float(number) => number.to_string(),
         DeValue::Boolean(is_set) => is_set.to_string(),
         DeValue::Datetime(time) => time.to_string(),
@@ -127,6 +131,18 @@ pub fn node_list(nodes: impl IntoIterator<Item = (impl Display, impl Display)>) 
 ///
 /// The text is invalid. The error says why.
 pub fn duration(text: &str) -> Result<Duration, String> {
+    match Duration::try_from_secs_f64(seconds(text)?) {
+        Ok(duration) if duration >= Duration::from_millis(1) => Ok(duration),
+        _ => Err("it must be 1 ms or more".to_owned()),
+    }
+}
+
+/// Like [`duration`], without a minimum.
+pub fn duration_or_zero(text: &str) -> Result<Duration, String> {
+    Duration::try_from_secs_f64(seconds(text)?).map_err(|error| error.to_string())
+}
+
+fn seconds(text: &str) -> Result<f64, String> {
     let text = text.trim();
     let number = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let unit = match &text[number.len()..] {
@@ -136,10 +152,7 @@ pub fn duration(text: &str) -> Result<Duration, String> {
         other => return Err(format!("`{other}` is not a unit of time: use `s`, `ms` or `m`")),
     };
     let seconds: f64 = number.trim().parse().map_err(|_| "write it as `2s`, `500ms` or `0.5`".to_owned())?;
-    match Duration::try_from_secs_f64(seconds * unit) {
-        Ok(duration) if duration >= Duration::from_millis(1) => Ok(duration),
-        _ => Err("it must be 1 ms or more".to_owned()),
-    }
+    Ok(seconds * unit)
 }
 
 #[cfg(test)]
@@ -185,6 +198,14 @@ mod tests {
         assert_eq!((id, http.as_deref()), (3, Some("a:80")));
         let Serve::Serve { id, .. } = parse(file, &["serve"]).unwrap().command;
         assert_eq!(id, 2, "what is required may be in the file");
+    }
+
+    #[test]
+    fn a_file_may_have_empty_lists_and_numbers_in_any_notation() {
+        for id in ["0x10", "1_6", "+16"] {
+            let options = parse(&format!("nodes = []\n[serve]\nid = {id}"), &["serve"]).unwrap();
+            assert!(options.nodes.is_empty() && matches!(options.command, Serve::Serve { id: 16, .. }));
+        }
     }
 
     #[test]

@@ -65,6 +65,11 @@ pub struct Tls {
 }
 
 impl Tls {
+    /// The file of the CA, and those of this process: its certificate and its key.
+    pub fn new(ca: PathBuf, identity: Option<(PathBuf, PathBuf)>) -> Self {
+        Self { ca, identity }
+    }
+
     fn client(&self) -> Result<ClientTls, TlsError> {
         let tls = ClientTls::from_ca_file(&self.ca)?;
         match &self.identity {

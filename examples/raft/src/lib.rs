@@ -10,6 +10,7 @@
 
 mod chance;
 mod client;
+mod compat;
 mod convert;
 pub mod details;
 mod error;
@@ -26,6 +27,9 @@ pub mod testing;
 mod types;
 
 pub use client::{Client, ClientBuilder, Watch, WatchedChange};
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use compat::program;
 pub use convert::Malformed;
 pub use error::Error;
 pub use node::{

@@ -10,6 +10,7 @@
 
 mod application;
 mod apply;
+mod format;
 mod identity;
 mod log_store;
 mod log_tables;
@@ -25,10 +26,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use common::database;
+use common::format::{Unchecked, prepare_directory};
 use openraft::type_config::alias::SnapshotOf;
-use redb::{Database, DatabaseError, StorageBackend, StorageError};
+use redb::{DatabaseError, StorageBackend, StorageError};
 
 pub use self::application::{Application, ApplicationState, NoApplication};
+use self::format::{LOG_FILE, STATE_FILE};
 pub(crate) use self::log_store::LogStore;
 use self::log_tables::LogTables;
 pub(crate) use self::reader::{StateReader, Updated};
@@ -44,8 +47,8 @@ pub(crate) type Raft = openraft::Raft<Types, StateMachine>;
 
 /// Where a node keeps its log and its state.
 pub struct Storage {
-    log: Database,
-    state: Database,
+    log: Unchecked,
+    state: Unchecked,
     /// Whether reads and writes take place in the calling task, as a simulation needs it, and not in threads.
     inline: bool,
     synced: bool,
@@ -56,21 +59,20 @@ impl Storage {
     ///
     /// # Errors
     ///
-    /// The directory or the files cannot be used, or belong to a process that runs; a file was altered; or the disk has less
-    /// than 16 MiB left.
+    /// The directory or the files cannot be used, or belong to another program or to a process that runs; a file was altered; or
+    /// the disk has less than 16 MiB left.
     pub fn in_directory(directory: impl AsRef<Path>) -> io::Result<Self> {
         let directory = directory.as_ref();
-        std::fs::create_dir_all(directory)?;
+        prepare_directory(directory, &[LOG_FILE, STATE_FILE])?;
         let open = |name| {
-            database::open(&directory.join(name)).map_err(|error| match error {
+            Unchecked::open(&directory.join(name)).map_err(|error| match error {
                 DatabaseError::Storage(StorageError::Corrupted(what)) => {
                     io::Error::other(format!("{name} is damaged: {what}. {}", identity::REPLACE))
                 }
                 error => io::Error::other(format!("{name}: {error}")),
             })
         };
-        let storage =
-            Self { log: open("log.redb")?, state: open("state.redb")?, inline: false, synced: true };
+        let storage = Self { log: open(LOG_FILE)?, state: open(STATE_FILE)?, inline: false, synced: true };
         database::check_room(directory)?;
         Ok(storage)
     }
@@ -91,8 +93,8 @@ impl Storage {
     ///
     /// What is on a disk is not a database.
     pub fn on(log: impl StorageBackend, state: impl StorageBackend) -> io::Result<Self> {
-        let log = database::on(log).map_err(io::Error::other)?;
-        let state = database::on(state).map_err(io::Error::other)?;
+        let log = Unchecked::on(log).map_err(io::Error::other)?;
+        let state = Unchecked::on(state).map_err(io::Error::other)?;
         Ok(Self { log, state, inline: true, synced: true })
     }
 
@@ -116,14 +118,10 @@ impl Storage {
         node: u32,
         application: Arc<dyn Application>,
     ) -> io::Result<(LogStore, StateMachine)> {
-        let mut tables = LogTables::open(self.log)?;
-        state_tables::create(&self.state)?;
-        identity::check(&tables, &self.state)?;
-        tables.claim(node)?;
-        tables.synced = self.synced;
-        let log = LogStore::open(tables, self.inline)?;
+        let (log, state) = format::open(self.log, self.state, node, application.data_format())?;
+        let log = LogStore::open(LogTables::new(log, self.synced), self.inline)?;
         let worker = if self.inline { Worker::inline() } else { Worker::thread("state")? };
-        Ok((log, StateMachine::open(self.state, worker, application)?))
+        Ok((log, StateMachine::open(state, worker, application)?))
     }
 }
 

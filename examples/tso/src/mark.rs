@@ -86,6 +86,10 @@ impl Application for MarkMachine {
         }
         Ok(raised.encode())
     }
+
+    fn data_format(&self) -> Option<&'static str> {
+        Some("tso")
+    }
 }
 
 /// What becomes of a mark when a leader wants another one.

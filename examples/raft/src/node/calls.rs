@@ -226,9 +226,14 @@ impl Node {
     }
 
     /// The index that a new session begins with: what the leader has applied. Every session that was forgotten by now was
-    /// opened before it.
+    /// opened before it. It is never 0, which stands for a session that was not opened.
+    fn session_index(&self) -> u64 {
+        self.inner.reader.applied().max(1)
+    }
+
+    /// Asks the leader for its [`session_index`](Self::session_index).
     pub(crate) async fn open_session(&self, routing: Routing, deadline: Instant) -> Result<u64, Error> {
-        let here = async || self.leads().map(|()| SessionOpened { index: self.inner.reader.applied() });
+        let here = async || self.leads().map(|()| SessionOpened { index: self.session_index() });
         let there = |node: gorums::Node, time| {
             node.open_session(OpenSessionRequest { routing: Routing::Redirect.into() }).timeout(time).send()
         };
@@ -237,6 +242,9 @@ impl Node {
 
     async fn write_in(&self, session: Session, write: &Write, deadline: Instant) -> Result<Written, Error> {
         let here = async || {
+            // Clients of release f4fab93 do not open their sessions.
+            let opened = if session.opened == 0 { self.session_index() } else { session.opened };
+            let session = Session { opened, ..session };
             let operation = Operation { session: Some(session), change: Some(write.change.clone()) };
             let result = self.inner.proposals.enqueue(operation);
             match timeout_at(deadline, result).await {

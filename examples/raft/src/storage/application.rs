@@ -5,6 +5,8 @@ use std::io;
 use bytes::Bytes;
 use redb::{ReadableTable, Table};
 
+use crate::storage::format::RAFT;
+
 /// A state machine of an application, in the same log as the store.
 ///
 /// Commands come from [`Node::propose`](crate::Node::propose), and are applied on every node in the same order. The state
@@ -18,6 +20,12 @@ pub trait Application: Send + Sync + 'static {
     /// Those of the state itself, and nothing else: a node that cannot read or write its state stops for good. A command
     /// that makes no sense is answered so.
     fn apply(&self, state: &mut ApplicationState<'_, '_>, command: Bytes) -> io::Result<Bytes>;
+
+    /// The name that marks the data of this application. A node refuses data with another name, so choose it before the
+    /// first start. Without one, the data has the name `raft`.
+    fn data_format(&self) -> Option<&'static str> {
+        None
+    }
 }
 
 /// No application: commands are ignored.
@@ -27,6 +35,10 @@ pub struct NoApplication;
 impl Application for NoApplication {
     fn apply(&self, _: &mut ApplicationState<'_, '_>, _: Bytes) -> io::Result<Bytes> {
         Ok(Bytes::new())
+    }
+
+    fn data_format(&self) -> Option<&'static str> {
+        Some(RAFT)
     }
 }
 

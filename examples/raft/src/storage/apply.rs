@@ -9,7 +9,7 @@ use redb::ReadableTable;
 use crate::proto::{
     CompareAndSwap, Operation, Outcome, Session, SessionLost, SessionRecord, Written, operation, outcome,
 };
-use crate::storage::state_tables::StateTables;
+use crate::storage::state_tables::{Origin, StateTables};
 
 /// Sessions that are remembered. When there are more, those that were not used for longest are forgotten.
 const MAX_SESSIONS: u64 = 10_000;
@@ -113,6 +113,9 @@ impl StateTables<'_> {
 
     /// Whether a session that is not remembered was opened after all those that were forgotten, and before this entry.
     fn may_be_new(&self, index: u64, session: &Session) -> io::Result<bool> {
+        if session.opened == 0 && self.origin == Origin::Format1 {
+            return Ok(true);
+        }
         Ok((self.counter(FORGOTTEN)?..index).contains(&session.opened))
     }
 
@@ -151,6 +154,9 @@ impl StateTables<'_> {
         let record = self.sessions.remove(&client[..]).map_err(io::Error::other)?;
         let record = record.map(|record| SessionRecord::decode(record.value())).transpose();
         let opened = record.map_err(io::Error::other)?.map_or(0, |record| record.opened);
+        if opened == 0 && self.origin != Origin::Format2 {
+            return Ok(());
+        }
         self.set_counter(FORGOTTEN, self.counter(FORGOTTEN)?.max(opened + 1))
     }
 }
@@ -215,7 +221,11 @@ mod tests {
             });
             let operation = Operation { session, change: Some(change) };
             let outcome = state_tables::write(&self.database, false, |transaction| {
-                StateTables::open(transaction)?.execute(self.index, operation, &mut self.changes)
+                StateTables::open(transaction, Origin::Format3)?.execute(
+                    self.index,
+                    operation,
+                    &mut self.changes,
+                )
             });
             match outcome.unwrap().result.unwrap() {
                 outcome::Result::Written(written) => Some(written),
@@ -285,6 +295,34 @@ mod tests {
         machine.execute(Some((99_999, 1)), put("k", "e"));
         assert_eq!(machine.execute(Some((2, 2)), put("k", "f")), None, "the least recently used one");
         assert!(machine.execute(Some((1, 3)), put("k", "g")).is_some());
+    }
+
+    #[test]
+    fn sessions_that_were_never_opened_replay_as_their_release_answered() {
+        for (origin, forgotten, executed) in [
+            (Origin::Format1, 0, true),
+            (Origin::Format1, 1, true),
+            (Origin::Format2, 0, false),
+            (Origin::Format3, 0, true),
+            (Origin::Format3, 1, false),
+        ] {
+            let outcome = state_tables::write(&Machine::new().database, false, |transaction| {
+                let mut tables = StateTables::open(transaction, origin)?;
+                tables.set_counter(SESSION_COUNT, MAX_SESSIONS - 1)?;
+                let mut write = |client, opened| {
+                    let session = Some(Session { client, sequence: 1, opened });
+                    tables.execute(
+                        client,
+                        Operation { session, change: Some(put("k", "v")) },
+                        &mut Vec::new(),
+                    )
+                };
+                write(2, forgotten)?;
+                write(3, 0)?;
+                write(4, 0)
+            });
+            assert_eq!(outcome.unwrap() != lost(), executed, "{origin:?}, {forgotten}");
+        }
     }
 
     /// The first write of a session comes again after the session was forgotten: a program that writes once has no other.

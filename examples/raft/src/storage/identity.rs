@@ -6,34 +6,41 @@
 
 use std::io;
 
-use redb::Database;
+use redb::{Database, ReadableDatabase};
 
-use crate::storage::log_tables::LogTables;
-use crate::storage::state_tables;
+use crate::storage::{log_tables, state_tables};
+use crate::types::Id;
 
 /// What to do about a node that has lost data.
 pub(crate) const REPLACE: &str = "Without it, the cluster could lose writes that this node has acknowledged. Put a new node in \
      its place, with an id and a directory that were never used: `raft member replace <old id> <new id>=<host:port>`";
 
-/// Makes sure that the log and the state belong together, and that neither is missing. Two new ones are marked.
-pub(crate) fn check(log: &LogTables, state: &Database) -> io::Result<()> {
+/// Makes sure that the log and the state belong together and to this node, and that neither is missing. `None` stands for an
+/// empty database. Returns the number that both are to carry.
+pub(crate) fn check(log: Option<&Database>, state: Option<&Database>, node: Id) -> io::Result<u64> {
     let lost = |what: &str| Err(io::Error::other(format!("{what}. {REPLACE}")));
-    match (log.identity()?, state_tables::identity(state)?) {
-        (Some(log), Some(state)) if log == state => Ok(()),
+    let no_log = || lost("the log (log.redb) is missing or empty, and the state (state.redb) is there");
+    let no_state = || lost("the state (state.redb) is missing or empty, and the log (log.redb) is there");
+    let Some(log) = log.map(log_tables::summary).transpose()? else {
+        return if state.is_some() { no_log() } else { Ok(rand::random()) };
+    };
+    if let Some(other) = log.node.filter(|other| *other != node) {
+        return Err(io::Error::other(format!("this is the data of node {other}, not of node {node}")));
+    }
+    let identity = log.identity.unwrap_or_else(rand::random);
+    let Some(state) = state else {
+        // Its first start may have ended between the two files.
+        return if log.is_used { no_state() } else { Ok(identity) };
+    };
+    let applied = state_tables::meta(&state.begin_read().map_err(io::Error::other)?)?.last_log_id;
+    match (log.identity, state_tables::identity(state)?) {
+        (Some(log), Some(state)) if log == state => Ok(identity),
         (Some(_), Some(_)) => lost("the log (log.redb) and the state (state.redb) are not of the same node"),
-        (None, Some(_)) => {
-            lost("the log (log.redb) is missing or empty, and the state (state.redb) is there")
-        }
-        // Its first start may have ended in between.
-        (Some(identity), None) if log.is_unused()? => state_tables::set_identity(state, identity),
-        (Some(_), None) => {
-            lost("the state (state.redb) is missing or empty, and the log (log.redb) is there")
-        }
-        (None, None) => {
-            let identity = rand::random();
-            log.set_identity(identity)?;
-            state_tables::set_identity(state, identity)
-        }
+        (None, Some(_)) => no_log(),
+        // Format 1 has no numbers, and its migration may have ended between the two files. The content has to tell.
+        (_, None) if applied.is_some() && !log.is_used => no_log(),
+        (_, None) if applied < log.purged => no_state(),
+        (_, None) => Ok(identity),
     }
 }
 

@@ -10,8 +10,8 @@ use crate::storage::tail::part;
 use crate::types::{Entry, LogId, Vote};
 use crate::{convert, proto};
 
-const LOG: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
-const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");
+pub(crate) const LOG: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
+pub(crate) const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");
 
 const NODE: &str = "node";
 const IDENTITY: &str = "identity";
@@ -24,49 +24,17 @@ const COMMITTED: &str = "committed";
 pub(crate) struct LogTables {
     database: Database,
     /// Whether what has to be on disk is waited for.
-    pub(crate) synced: bool,
+    synced: bool,
 }
 
 impl LogTables {
-    pub(crate) fn open(database: Database) -> io::Result<Self> {
-        let tables = Self { database, synced: true };
-        tables.write(true, |transaction| {
-            transaction.open_table(LOG).map_err(io::Error::other)?;
-            transaction.open_table(META).map(drop).map_err(io::Error::other)
-        })?;
-        Ok(tables)
-    }
-
-    /// Makes sure that this is the log of no other node.
-    pub(crate) fn claim(&self, node: u32) -> io::Result<()> {
-        match self.meta(NODE)? {
-            Some(id) if id == node.to_be_bytes() => Ok(()),
-            Some(id) => {
-                let other = id.try_into().map_or(0, u32::from_be_bytes);
-                Err(io::Error::other(format!("this is the data of node {other}, not of node {node}")))
-            }
-            None => self.put_meta(true, NODE, &node.to_be_bytes()),
-        }
-    }
-
-    /// The number that the log shares with the state of its node.
-    pub(crate) fn identity(&self) -> io::Result<Option<u64>> {
-        let identity = self.meta(IDENTITY)?.map(|bytes| bytes.as_slice().try_into().map(u64::from_be_bytes));
-        identity.transpose().map_err(io::Error::other)
-    }
-
-    pub(crate) fn set_identity(&self, identity: u64) -> io::Result<()> {
-        self.put_meta(true, IDENTITY, &identity.to_be_bytes())
-    }
-
-    /// Whether the node has neither voted nor got an entry.
-    pub(crate) fn is_unused(&self) -> io::Result<bool> {
-        Ok(self.vote()?.is_none() && self.bounds()?.0.is_none())
+    pub(crate) fn new(database: Database, synced: bool) -> Self {
+        Self { database, synced }
     }
 
     /// The first and the last entry there are, and up to where they were purged.
     pub(crate) fn bounds(&self) -> io::Result<(Option<LogId>, Option<LogId>)> {
-        let purged: Option<LogId> = self.message::<proto::LogId>(PURGED)?.map(Into::into);
+        let purged: Option<LogId> = message::<proto::LogId>(&self.database, PURGED)?.map(Into::into);
         let read = self.database.begin_read().map_err(io::Error::other)?;
         let log = read.open_table(LOG).map_err(io::Error::other)?;
         let last = match log.last().map_err(io::Error::other)? {
@@ -124,7 +92,7 @@ impl LogTables {
     }
 
     pub(crate) fn vote(&self) -> io::Result<Option<Vote>> {
-        Ok(self.message::<proto::Ballot>(VOTE)?.map(Into::into))
+        Ok(message::<proto::Ballot>(&self.database, VOTE)?.map(Into::into))
     }
 
     pub(crate) fn save_vote(&self, vote: &Vote) -> io::Result<()> {
@@ -132,23 +100,12 @@ impl LogTables {
     }
 
     pub(crate) fn committed(&self) -> io::Result<Option<LogId>> {
-        Ok(self.message::<proto::LogId>(COMMITTED)?.map(Into::into))
+        Ok(message::<proto::LogId>(&self.database, COMMITTED)?.map(Into::into))
     }
 
     /// Notes what is known to be committed. It reaches the disk with the next append.
     pub(crate) fn save_committed(&self, committed: &LogId) -> io::Result<()> {
         self.put_meta(false, COMMITTED, &proto::LogId::from(committed).encode_to_vec())
-    }
-
-    fn message<M: Message + Default>(&self, key: &str) -> io::Result<Option<M>> {
-        self.meta(key)?.map(|bytes| M::decode(bytes.as_slice()).map_err(io::Error::other)).transpose()
-    }
-
-    fn meta(&self, key: &str) -> io::Result<Option<Vec<u8>>> {
-        let read = self.database.begin_read().map_err(io::Error::other)?;
-        let meta = read.open_table(META).map_err(io::Error::other)?;
-        let value = meta.get(key).map_err(io::Error::other)?;
-        Ok(value.map(|value| value.value().to_vec()))
     }
 
     fn put_meta(&self, durable: bool, key: &str, value: &[u8]) -> io::Result<()> {
@@ -163,6 +120,63 @@ impl LogTables {
         work(&transaction)?;
         transaction.commit().map_err(io::Error::other)
     }
+}
+
+/// Whose log it is, and how far it has come.
+pub(crate) struct Summary {
+    pub(crate) node: Option<u32>,
+    /// The number that the log shares with the state of its node.
+    pub(crate) identity: Option<u64>,
+    /// Whether the node has voted, or has got an entry.
+    pub(crate) is_used: bool,
+    pub(crate) purged: Option<LogId>,
+}
+
+pub(crate) fn summary(database: &Database) -> io::Result<Summary> {
+    let node = meta(database, NODE)?.map(|bytes| bytes[..].try_into().map(u32::from_be_bytes));
+    let identity = meta(database, IDENTITY)?.map(|bytes| bytes[..].try_into().map(u64::from_be_bytes));
+    let purged = message::<proto::LogId>(database, PURGED)?.map(Into::into);
+    Ok(Summary {
+        node: node.transpose().map_err(io::Error::other)?,
+        identity: identity.transpose().map_err(io::Error::other)?,
+        is_used: purged.is_some()
+            || meta(database, VOTE)?.is_some()
+            || find(database, |_| Some(()))?.is_some(),
+        purged,
+    })
+}
+
+/// Makes the tables if they are not there, and notes whose they are.
+pub(crate) fn create(transaction: &WriteTransaction, node: u32, identity: u64) -> io::Result<()> {
+    transaction.open_table(LOG).map_err(io::Error::other)?;
+    put(transaction, NODE, &node.to_be_bytes())?;
+    put(transaction, IDENTITY, &identity.to_be_bytes())
+}
+
+/// Reads the entries in order, until `select` returns something.
+pub(crate) fn find<T>(
+    database: &Database,
+    mut select: impl FnMut(&Entry) -> Option<T>,
+) -> io::Result<Option<T>> {
+    let read = database.begin_read().map_err(io::Error::other)?;
+    let log = read.open_table(LOG).map_err(io::Error::other)?;
+    for row in log.iter().map_err(io::Error::other)? {
+        if let Some(found) = select(&decode(row.map_err(io::Error::other)?.1.value())?) {
+            return Ok(Some(found));
+        }
+    }
+    Ok(None)
+}
+
+fn message<M: Message + Default>(database: &Database, key: &str) -> io::Result<Option<M>> {
+    meta(database, key)?.map(|bytes| M::decode(bytes.as_slice()).map_err(io::Error::other)).transpose()
+}
+
+fn meta(database: &Database, key: &str) -> io::Result<Option<Vec<u8>>> {
+    let read = database.begin_read().map_err(io::Error::other)?;
+    let meta = read.open_table(META).map_err(io::Error::other)?;
+    let value = meta.get(key).map_err(io::Error::other)?;
+    Ok(value.map(|value| value.value().to_vec()))
 }
 
 fn put(transaction: &WriteTransaction, key: &str, value: &[u8]) -> io::Result<()> {

@@ -8,7 +8,7 @@ use redb::{Database, ReadableDatabase};
 use tokio::sync::{broadcast, watch};
 
 use crate::storage::apply::{Change, split};
-use crate::storage::state_tables::{APPLICATION, COUNTERS, STORE};
+use crate::storage::state_tables::{self, APPLICATION, COUNTERS, STORE};
 
 /// Updates that a watcher may be behind.
 const FEED: usize = 1024;
@@ -67,10 +67,7 @@ impl StateReader {
 
     /// A value of the application's.
     pub(crate) fn application(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
-        let read = self.database.begin_read().map_err(io::Error::other)?;
-        let table = read.open_table(APPLICATION).map_err(io::Error::other)?;
-        let value = table.get(key).map_err(io::Error::other)?;
-        Ok(value.map(|value| Bytes::copy_from_slice(value.value())))
+        state_tables::row(&self.database, APPLICATION, key)
     }
 
     /// The revision of the store.

@@ -290,7 +290,7 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
-    use crate::storage::state_tables::STORE;
+    use crate::storage::state_tables::{Origin, STORE};
     use crate::types::{StoredMembership, log_id};
 
     fn record(key: &'static str) -> Vec<Record> {
@@ -300,7 +300,8 @@ mod tests {
     #[tokio::test]
     async fn chunks_of_two_transfers_do_not_mix() {
         let database = Arc::new(Database::builder().create_with_backend(InMemoryBackend::new()).unwrap());
-        state_tables::create(&database).unwrap();
+        state_tables::write(&database, true, |write| state_tables::create(write, 1, Origin::Format3))
+            .unwrap();
         let stage = Stage::new(database.clone(), Worker::inline());
         assert!(!stage.put(7, 1, record("early")).await.unwrap(), "the first one is missing");
         for (transfer, sequence, key, taken) in [
@@ -342,7 +343,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_old_state_is_deleted_after_the_new_one_is_in_place() {
         let database = Arc::new(Database::builder().create_with_backend(InMemoryBackend::new()).unwrap());
-        state_tables::create(&database).unwrap();
+        state_tables::write(&database, true, |write| state_tables::create(write, 1, Origin::Format3))
+            .unwrap();
         let stage = Stage::new(database.clone(), Worker::inline());
         let meta =
             SnapshotMeta { last_log_id: Some(log_id(1, 9)), last_membership: StoredMembership::default() };

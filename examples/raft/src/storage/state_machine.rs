@@ -14,7 +14,7 @@ use crate::storage::Snapshot;
 use crate::storage::application::{Application, ApplicationState};
 use crate::storage::reader::{Feed, StateReader, Updated};
 use crate::storage::snapshot::{SnapshotData, Stage, View};
-use crate::storage::state_tables::{self, StateTables};
+use crate::storage::state_tables::{self, Origin, StateTables};
 use crate::storage::worker::Worker;
 use crate::types::{Applied, Entry, LogId, Payload, SnapshotMeta, StoredMembership, Types};
 
@@ -30,6 +30,7 @@ pub(crate) struct StateMachine {
     worker: Worker,
     stage: Stage,
     feed: Feed,
+    origin: Origin,
     application: Arc<dyn Application>,
     /// What the state is of; changed by the jobs of the worker alone.
     meta: Arc<Mutex<SnapshotMeta>>,
@@ -44,10 +45,11 @@ impl StateMachine {
         let read = database.begin_read().map_err(io::Error::other)?;
         let meta = state_tables::meta(&read)?;
         let feed = Feed::new(meta.last_log_id.map_or(0, |id| id.index()));
+        let origin = state_tables::origin(&read)?;
         drop(read);
         let (database, meta) = (Arc::new(database), Arc::new(Mutex::new(meta)));
         let stage = Stage::new(database.clone(), worker.clone());
-        Ok(Self { database, worker, stage, feed, application, meta })
+        Ok(Self { database, worker, stage, feed, origin, application, meta })
     }
 
     pub(crate) fn reader(&self) -> StateReader {
@@ -73,7 +75,7 @@ impl StateMachine {
         let first = before.last_log_id.map_or(0, |id| id.index() + 1);
         let durable = first / SYNCED_EVERY != (last + 1) / SYNCED_EVERY;
         let (applied, changes, meta) = state_tables::write(&self.database, durable, |transaction| {
-            let mut tables = StateTables::open(transaction)?;
+            let mut tables = StateTables::open(transaction, self.origin)?;
             let (mut applied, mut changes, mut meta) =
                 (Vec::with_capacity(entries.len()), Vec::new(), before);
             for Entry { log_id, payload } in entries {

@@ -2,8 +2,12 @@
 
 use std::io;
 
+use bytes::Bytes;
 use prost::Message;
-use redb::{Database, Durability, ReadableDatabase, Table, TableDefinition, TableError, WriteTransaction};
+use redb::{
+    Database, Durability, ReadableDatabase, ReadableTable, Table, TableDefinition, TableError,
+    WriteTransaction,
+};
 
 use crate::proto;
 use crate::types::{LogId, SnapshotMeta, StoredMembership};
@@ -32,9 +36,22 @@ pub(crate) const TABLES: [(Rows, Rows); 5] = [
 ];
 
 /// What was applied last, and the membership then.
-const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");
+pub(crate) const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");
 const APPLIED: &str = "applied";
 const IDENTITY: &str = "identity";
+const ORIGIN: &str = "origin";
+
+/// The format in which the data of a node began. It says which release accepted the entries whose sessions were never
+/// opened (`opened` is 0), and so by which rule they replay. Later releases propose no such entries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Origin {
+    /// The first write of such a session is always executed.
+    Format1 = 1,
+    /// It is refused once any session was forgotten.
+    Format2 = 2,
+    /// The node has joined a cluster of either kind. The write is refused once an opened session was forgotten.
+    Format3 = 3,
+}
 
 /// The tables in one transaction.
 pub(crate) struct StateTables<'t> {
@@ -43,10 +60,11 @@ pub(crate) struct StateTables<'t> {
     pub(crate) sessions_by_use: RowsOf<'t>,
     pub(crate) application: RowsOf<'t>,
     pub(crate) counters: RowsOf<'t>,
+    pub(crate) origin: Origin,
 }
 
 impl<'t> StateTables<'t> {
-    pub(crate) fn open(transaction: &'t WriteTransaction) -> io::Result<Self> {
+    pub(crate) fn open(transaction: &'t WriteTransaction, origin: Origin) -> io::Result<Self> {
         let open = |table| transaction.open_table(table).map_err(io::Error::other);
         Ok(Self {
             store: open(STORE)?,
@@ -54,6 +72,7 @@ impl<'t> StateTables<'t> {
             sessions_by_use: open(SESSIONS_BY_USE)?,
             application: open(APPLICATION)?,
             counters: open(COUNTERS)?,
+            origin,
         })
     }
 }
@@ -73,12 +92,32 @@ pub(crate) fn write<T>(
     Ok(result)
 }
 
-/// Makes all tables, if they are not there.
-pub(crate) fn create(database: &Database) -> io::Result<()> {
-    write(database, true, |transaction| {
-        drop(StateTables::open(transaction)?);
-        transaction.open_table(META).map(drop).map_err(io::Error::other)
-    })
+/// Makes all tables if they are not there, and notes whose they are.
+pub(crate) fn create(transaction: &WriteTransaction, identity: u64, origin: Origin) -> io::Result<()> {
+    drop(StateTables::open(transaction, origin)?);
+    let mut meta = transaction.open_table(META).map_err(io::Error::other)?;
+    meta.insert(IDENTITY, &identity.to_be_bytes()[..]).map_err(io::Error::other)?;
+    if meta.get(ORIGIN).map_err(io::Error::other)?.is_none() {
+        meta.insert(ORIGIN, &[origin as u8][..]).map_err(io::Error::other)?;
+    }
+    Ok(())
+}
+
+pub(crate) fn origin(read: &redb::ReadTransaction) -> io::Result<Origin> {
+    let table = read.open_table(META).map_err(io::Error::other)?;
+    match table.get(ORIGIN).map_err(io::Error::other)?.as_ref().map(redb::AccessGuard::value) {
+        Some([1]) => Ok(Origin::Format1),
+        Some([2]) => Ok(Origin::Format2),
+        Some([3]) => Ok(Origin::Format3),
+        _ => Err(io::Error::other("the state does not say in which format it began")),
+    }
+}
+
+/// The value of a key in one of the tables.
+pub(crate) fn row(database: &Database, table: Rows, key: &[u8]) -> io::Result<Option<Bytes>> {
+    let read = database.begin_read().map_err(io::Error::other)?;
+    let value = read.open_table(table).map_err(io::Error::other)?.get(key).map_err(io::Error::other)?;
+    Ok(value.map(|value| Bytes::copy_from_slice(value.value())))
 }
 
 /// What the state is of, as a transaction sees it.
@@ -102,14 +141,6 @@ pub(crate) fn identity(database: &Database) -> io::Result<Option<u64>> {
         .map(|bytes| bytes.value().try_into().map(u64::from_be_bytes))
         .transpose()
         .map_err(io::Error::other)
-}
-
-/// Notes it. On disk when this returns.
-pub(crate) fn set_identity(database: &Database, identity: u64) -> io::Result<()> {
-    write(database, true, |transaction| {
-        let mut table = transaction.open_table(META).map_err(io::Error::other)?;
-        table.insert(IDENTITY, &identity.to_be_bytes()[..]).map(drop).map_err(io::Error::other)
-    })
 }
 
 fn empty() -> SnapshotMeta {

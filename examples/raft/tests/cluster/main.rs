@@ -11,4 +11,5 @@ mod lanes;
 mod leadership;
 mod membership;
 mod power;
+mod releases;
 mod store;

@@ -4,3 +4,4 @@
 mod client;
 mod embedded;
 mod fence;
+mod releases;

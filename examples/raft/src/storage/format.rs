@@ -1,0 +1,86 @@
+//! The format of the log and the state, and the migration of earlier ones.
+//!
+//! | version | release | difference |
+//! |---|---|---|
+//! | 1 | f4fab93 | |
+//! | 2 | 523aeab | both files have an [identity]; sessions say when they were opened |
+//! | 3 | | both files have a mark; the state has its [`Origin`] |
+
+use std::io;
+
+use common::format::{self, Format, Found, Unchecked};
+use redb::{Database, TableHandle};
+
+use crate::proto::command;
+use crate::storage::state_tables::{APPLICATION, COUNTERS, Origin, SESSIONS, SESSIONS_BY_USE, STORE};
+use crate::storage::{identity, log_tables, state_tables};
+use crate::types::{Id, Payload};
+
+const VERSION: u32 = 3;
+pub(crate) const LOG_FILE: &str = "log.redb";
+pub(crate) const STATE_FILE: &str = "state.redb";
+
+/// The name of the data without an application, or with one that has no name.
+pub(crate) const RAFT: &str = "raft";
+/// The other program that wrote unmarked data: its name, its key, and the length of its commands.
+const TSO: &str = "tso";
+const TSO_KEY: &[u8] = b"tso/mark";
+const TSO_COMMAND: usize = 16;
+
+/// Brings the log and the state to the current format. Nothing is written until both have passed all checks.
+///
+/// Each file takes one transaction, the log first. After a crash in between, the next start finishes the work.
+pub(crate) fn open(
+    log: Unchecked,
+    state: Unchecked,
+    node: Id,
+    application: Option<&str>,
+) -> io::Result<(Database, Database)> {
+    let name = application.unwrap_or(RAFT);
+    let log_format =
+        Format { name, version: VERSION, tables: &[log_tables::LOG.name(), log_tables::META.name()] };
+    let tables = [&STORE, &SESSIONS, &SESSIONS_BY_USE, &APPLICATION, &COUNTERS].map(TableHandle::name);
+    let tables = [&tables[..], &[state_tables::META.name()]].concat();
+    let state_format = Format { tables: &tables, ..log_format };
+    let refused = |file| move |error: format::Error| io::Error::other(format!("{file}: {error}"));
+
+    let in_log = log.check(&log_format).map_err(refused(LOG_FILE))?;
+    let in_state = state.check(&state_format).map_err(refused(STATE_FILE))?;
+    let old_log = (in_log != Found::Empty).then(|| log.database());
+    let old_state = (in_state != Found::Empty).then(|| state.database());
+    if (in_log, in_state) == (Found::Unmarked, Found::Unmarked)
+        && matches!(application, Some(RAFT | TSO))
+        && let Some(program) = program(log.database(), state.database())?
+        && program != name
+    {
+        return Err(io::Error::other(format::Error::OtherProgram(program.to_owned())));
+    }
+    let identity = identity::check(old_log, old_state, node)?;
+    let origin = match old_state.map(state_tables::identity).transpose()? {
+        None => Origin::Format3,
+        Some(None) => Origin::Format1,
+        Some(Some(_)) => Origin::Format2,
+    };
+
+    let log = log.accept(&log_format, |transaction, _| Ok(log_tables::create(transaction, node, identity)?));
+    let log = log.map_err(refused(LOG_FILE))?;
+    let state = state
+        .accept(&state_format, |transaction, _| Ok(state_tables::create(transaction, identity, origin)?));
+    Ok((log, state.map_err(refused(STATE_FILE))?))
+}
+
+/// The program that wrote unmarked data; `None` if it has neither a key nor a mark of timestamps.
+fn program(log: &Database, state: &Database) -> io::Result<Option<&'static str>> {
+    if state_tables::row(state, APPLICATION, TSO_KEY)?.is_some() {
+        return Ok(Some(TSO));
+    }
+    let mut has_writes = state_tables::row(state, COUNTERS, b"revision")?.is_some();
+    // A killed node may have everything in its log alone.
+    let mark = log_tables::find(log, |entry| {
+        let Payload::Normal(command) = &entry.payload else { return None };
+        has_writes |= matches!(command.kind, Some(command::Kind::Batch(_)));
+        matches!(&command.kind, Some(command::Kind::Application(bytes)) if bytes.len() == TSO_COMMAND)
+            .then_some(TSO)
+    })?;
+    Ok(mark.or(has_writes.then_some(RAFT)))
+}

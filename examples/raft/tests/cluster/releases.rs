@@ -1,0 +1,197 @@
+//! The data and the programs of earlier releases. `tests/releases/record` writes the data.
+
+use std::path::{Path, PathBuf};
+
+use ::common::testing::{Disk, fixtures};
+use futures_util::future::join_all;
+use raft::proto::{GetRequest, Put, Session};
+use raft::testing::Cluster;
+use raft::{Error, Leadership, NoApplication, Node, Options, Storage, Write};
+use redb::{TableDefinition, TableHandle, WriteTransaction};
+
+fn recorded(program: &str) -> impl Iterator<Item = PathBuf> {
+    let examples = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+    fixtures::folders(examples.join(program).join("tests/releases")).into_iter().flat_map(fixtures::folders)
+}
+
+fn small() -> impl Iterator<Item = PathBuf> {
+    recorded("raft").filter(|folder| folder.ends_with("killed") || folder.ends_with("stopped"))
+}
+
+fn disks(folder: &Path) -> [Disk; 2] {
+    ["log.redb.gz", "state.redb.gz"].map(|file| Disk::with_bytes(fixtures::read(folder.join(file))))
+}
+
+async fn start([log, state]: &[Disk; 2]) -> Result<Node, Error> {
+    let storage = Storage::on(log.backend(), state.backend())?;
+    Node::start(Options::new(1, "node1:1"), storage, |builder| builder, NoApplication).await
+}
+
+async fn kill(node: Option<Node>, disks: &[Disk; 2]) {
+    disks.iter().for_each(Disk::lose_power);
+    if let Some(node) = node {
+        node.shutdown().await;
+    }
+}
+
+/// Starts a node, and checks that it answers as the release did.
+async fn start_checked(folder: &Path, disks: &[Disk; 2]) -> Node {
+    let node = start(disks).await.unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
+    node.leadership().wait_for(Leadership::is_leading).await.unwrap();
+    let answers = std::fs::read_to_string(folder.join("answers")).unwrap();
+    assert!(!answers.is_empty());
+    for (key, expected) in answers.lines().map(|line| line.split_once(": ").unwrap()) {
+        let request = GetRequest { key: key.to_owned().into(), ..GetRequest::default() };
+        let found = node.get(request, None).await.unwrap();
+        let answer = found.value.map_or("no value".to_owned(), |value| {
+            format!("{} (revision {})", String::from_utf8_lossy(&value), found.revision)
+        });
+        assert_eq!(answer, expected, "{key} in {}", folder.display());
+    }
+    node
+}
+
+async fn assert_refused(disks: &[Disk; 2], message: &str) {
+    let before = disks.each_ref().map(Disk::bytes);
+    let error = start(disks).await.unwrap_err().to_string();
+    assert!(error.contains(message) && !error.contains("damaged"), "not {message:?}: {error}");
+    assert!(disks.each_ref().map(Disk::bytes) == before, "{message}: the data was changed");
+}
+
+fn edit<T>(disk: &Disk, change: impl FnOnce(&WriteTransaction) -> T) -> T {
+    let database = ::common::database::on(disk.backend()).unwrap();
+    let transaction = database.begin_write().unwrap();
+    let result = change(&transaction);
+    transaction.commit().unwrap();
+    result
+}
+
+fn put() -> Write {
+    Write::new(Put { key: "new".into(), value: "v".into() })
+}
+
+#[tokio::test(start_paused = true)]
+async fn data_of_each_release_gives_the_same_answers_and_takes_writes() {
+    for folder in recorded("raft") {
+        let disks = disks(&folder);
+        for restarts in 0..2 {
+            let node = start_checked(&folder, &disks).await;
+            let last = node.get(GetRequest { key: "last".into(), ..GetRequest::default() }, None).await;
+            assert_eq!(
+                node.write(put(), None).await.unwrap().revision,
+                last.unwrap().revision + restarts + 1
+            );
+            kill(Some(node), &disks).await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_migration_survives_a_power_failure_at_each_sync() {
+    for folder in recorded("raft") {
+        let recorded = disks(&folder);
+        for file in 0..2 {
+            for syncs in 0.. {
+                let disks = recorded.each_ref().map(|disk| Disk::with_bytes(disk.bytes()));
+                disks[file].fail_after_syncs(syncs);
+                let node = start(&disks).await.ok();
+                let is_migrated = node.is_some();
+                kill(node, &disks).await;
+                kill(Some(start_checked(&folder, &disks).await), &disks).await;
+                if is_migrated {
+                    assert!(syncs > 0);
+                    break;
+                }
+            }
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn data_of_tso_is_refused_untouched() {
+    for folder in recorded("tso") {
+        assert_refused(&disks(&folder), "another program, tso").await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_newer_format_or_a_missing_file_is_refused_untouched() {
+    for folder in small() {
+        for file in 0..2 {
+            let mut disks = disks(&folder);
+            edit(&disks[file], |write| {
+                let mut mark = write.open_table(TableDefinition::<&str, u32>::new("format")).unwrap();
+                mark.insert("raft", 99).unwrap();
+            });
+            assert_refused(&disks, "format 99 of raft, which is newer").await;
+            disks[file] = Disk::new();
+            assert_refused(&disks, "is missing or empty").await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_renamed_table_is_noticed() {
+    for folder in small() {
+        for file in 0..2 {
+            let tables: Vec<_> = edit(&disks(&folder)[file], |write| write.list_tables().unwrap().collect());
+            for table in tables.into_iter().filter(|table| table.name() != "format") {
+                let (disks, message) = (disks(&folder), format!("{:?} is missing", table.name()));
+                edit(&disks[file], |write| write.rename_table(table, TableDefinition::<(), ()>::new("x")))
+                    .unwrap();
+                assert_refused(&disks, &message).await;
+            }
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_that_opens_no_session_writes_once_after_sessions_were_forgotten() {
+    let cluster = Cluster::builder(1).start().await;
+    let node = cluster.node(1);
+    let write = |client, opened| {
+        node.write(Write { session: Some(Session { client, sequence: 1, opened }), ..put() }, None)
+    };
+    for round in 0..11 {
+        let opened = node.status().applied.max(1);
+        let written = join_all((0..1_000).map(|client| write(1_000 * round + client, opened))).await;
+        assert!(written.iter().all(Result::is_ok));
+    }
+    for _ in 0..2 {
+        assert_eq!(write(99_999, 0).await.unwrap().revision, 11_001);
+    }
+    cluster.finish().await;
+}
+
+#[tokio::test]
+#[allow(deprecated)]
+async fn a_program_of_the_first_release_still_works() {
+    use raft::program::{Tls, http, output, parse, terminate};
+
+    assert_eq!(raft::Defect::SharedConnection, raft::Defect::OneOrder);
+    assert!(parse::duration("0").unwrap().is_zero());
+    assert_eq!(parse::node("3=a:1"), Ok((3, "a:1".to_owned())));
+    let _ = (output::result, output::notice, terminate::requested, terminate::stdin_closed);
+
+    let directory = ::common::Directory::new(None, "raft-program");
+    let options = ::common::testing::Certificates::new(directory.path()).options("one", Some(1));
+    let [ca, certificate, key] = [1, 3, 5].map(|at| PathBuf::from(&options[at]));
+    Tls::of(Some(&ca), Some(&certificate), None).unwrap_err();
+    let tls = Tls::of(Some(&ca), Some(&certificate), Some(&key)).unwrap().unwrap();
+    assert_eq!((&tls.ca, &tls.identity), (&ca, &Some((certificate, key))));
+    let (storage, connect) = (Storage::in_memory().unwrap(), tls.connector().unwrap());
+    let node = Node::start(Options::new(1, "node1:1"), storage, connect, NoApplication).await.unwrap();
+    let server = tls.accept(node.add_services(gorums::Server::builder(), true)).unwrap();
+    let bound = server.bind("127.0.0.1:0").await.unwrap();
+    let client = raft::Client::builder().nodes([(1, bound.local_addr().to_string())]);
+    let client = client.connections(tls.connect(gorums::Configuration::builder()).unwrap()).build().unwrap();
+    tokio::spawn(bound.serve());
+    assert_eq!(client.status(1).await.unwrap().node, 1);
+
+    let listener = http::listen("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let extras = http::Extras { metrics: Box::new(|| "own 1\n".to_owned()), ..http::Extras::default() };
+    tokio::spawn(http::serve(listener, node, extras));
+    let page = tokio::task::spawn_blocking(move || ::common::testing::http(&address, "/metrics"));
+    assert!(page.await.unwrap().unwrap().1.starts_with("own 1\n"));
+}

@@ -1,0 +1,52 @@
+//! The data of earlier releases. `raft/tests/releases/record` writes it.
+
+use std::path::{Path, PathBuf};
+
+use common::Directory;
+use common::testing::{SECOND, fixtures};
+use raft::testing::Disk;
+use raft::{Application, Leadership, NoApplication, Node, Options, Storage};
+use tso::{MarkMachine, MarkStore, RaftStore, Timestamp};
+
+fn recorded(program: &str) -> impl Iterator<Item = PathBuf> {
+    let examples = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+    fixtures::folders(examples.join(program).join("tests/releases")).into_iter().flat_map(fixtures::folders)
+}
+
+async fn start(storage: Storage, application: impl Application) -> Result<Node, raft::Error> {
+    Node::start(Options::new(1, "node1:1"), storage, |builder| builder, application).await
+}
+
+/// It reads the mark, because timestamps would grow with the clock even without it.
+#[tokio::test(start_paused = true)]
+async fn the_mark_of_each_release_covers_its_last_timestamp() {
+    for folder in recorded("tso") {
+        let last = std::fs::read_to_string(folder.join("answers")).unwrap();
+        let last = Timestamp::from_raw(last.trim().parse().unwrap()).physical();
+        let disks =
+            ["log.redb.gz", "state.redb.gz"].map(|file| Disk::with_bytes(fixtures::read(folder.join(file))));
+        let storage = || Storage::on(disks[0].backend(), disks[1].backend()).unwrap();
+        for _ in 0..2 {
+            let node = start(storage(), MarkMachine).await.unwrap();
+            node.leadership().wait_for(Leadership::is_leading).await.unwrap();
+            let mark = RaftStore::new(node.clone(), SECOND).load().await.unwrap().unwrap();
+            assert!((last..last + 10_000).contains(&mark.physical), "{}: {mark:?}", folder.display());
+            disks.iter().for_each(Disk::lose_power);
+            node.shutdown().await;
+        }
+        let error = start(storage(), NoApplication).await.unwrap_err();
+        assert!(error.to_string().contains("another program, tso"), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn a_directory_of_raft_is_refused_untouched() {
+    for folder in recorded("raft") {
+        let directory = Directory::new(None, "tso-releases");
+        fixtures::unpack(&folder, directory.path());
+        let before = fixtures::contents(directory.path());
+        let error = start(Storage::in_directory(directory.path()).unwrap(), MarkMachine).await.unwrap_err();
+        assert!(error.to_string().contains("another program, raft"), "{error}");
+        assert!(fixtures::contents(directory.path()) == before, "{} was changed", folder.display());
+    }
+}
