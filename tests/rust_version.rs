@@ -1,0 +1,44 @@
+//! The oldest Rust that the README names is new enough for the dependencies in `Cargo.lock`.
+#![allow(clippy::unwrap_used)]
+
+use std::process::Command;
+
+use serde_json::Value;
+
+fn cargo(arguments: &str) -> String {
+    let output = Command::new(env!("CARGO")).args(arguments.split(' ')).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// The highest `rust-version` in the output of `cargo tree` with these arguments, and a package that states it.
+fn needed(selection: &str) -> (String, String) {
+    let version = cargo("-vV");
+    let host = version.lines().find_map(|line| line.strip_prefix("host: ")).unwrap();
+    let metadata = cargo(&format!("metadata --locked --format-version 1 --filter-platform {host}"));
+    let metadata: Value = serde_json::from_str(&metadata).unwrap();
+    let tree = cargo(&format!("tree --locked --prefix none {selection}"));
+    let stated = metadata["packages"].as_array().unwrap().iter().filter_map(|package| {
+        let name = format!("{} v{}", package["name"].as_str()?, package["version"].as_str()?);
+        let minor: u32 = package["rust_version"].as_str()?.split('.').nth(1)?.parse().unwrap();
+        tree.lines().any(|line| line.starts_with(&name)).then_some((minor, name))
+    });
+    let (minor, name) = stated.max().unwrap();
+    (format!("1.{minor}"), name)
+}
+
+const README: &str = include_str!("../README.md");
+
+#[test]
+fn for_the_commands_of_the_readme() {
+    let (version, package) = needed("--workspace");
+    assert!(README.contains(&format!("You need Rust {version} or newer")), "{package} needs {version}");
+}
+
+#[test]
+fn for_the_library() {
+    let (version, package) = needed("-p gorums -p gorums-gen --all-features --edges no-dev");
+    assert_eq!(version, env!("CARGO_PKG_RUST_VERSION"), "{package}");
+    assert!(README.contains(&format!("library alone needs {version}")));
+    assert!(include_str!("../docs/guide/src/quick-start.md").contains(&format!("Rust {version} or newer")));
+}
