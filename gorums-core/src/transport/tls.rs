@@ -8,6 +8,7 @@ mod error;
 mod explain;
 mod material;
 mod reload;
+mod renewal;
 mod server;
 mod verify;
 

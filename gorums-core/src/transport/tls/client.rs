@@ -14,6 +14,7 @@ use crate::transport::security::Secured;
 use crate::transport::tls::explain::{CLIENT, explained, failure, wrong_protocol};
 use crate::transport::tls::material::{Identity, Source, roots};
 use crate::transport::tls::reload::Reloadable;
+use crate::transport::tls::renewal::{Chain, Usage};
 use crate::transport::tls::verify::NodeVerifier;
 use crate::transport::tls::{ALPN, TlsError, VERSIONS, provider, shown};
 use crate::transport::{BoxedIo, TransportError};
@@ -109,7 +110,8 @@ impl ClientTls {
     ///
     /// # Errors
     ///
-    /// If the new files cannot be used, or if there are no files. The old certificates then stay in use.
+    /// If the new files cannot be used, or if there are no files. The old certificates then stay in use. A certificate that
+    /// works is not replaced by one that is not valid now, or that has lost its node id or intermediate CA.
     pub fn reload(&self) -> Result<(), TlsError> {
         let Material { ca, identity } = self.setup.material();
         if !ca.is_file() && !identity.is_some_and(|identity| identity.has_files()) {
@@ -175,7 +177,7 @@ impl ClientTls {
     }
 }
 
-fn build(material: &Material) -> Result<Setup, TlsError> {
+fn build(material: &Material) -> Result<(Setup, Option<Chain>), TlsError> {
     let Material { ca, identity } = material;
     let unusable = |error: &dyn std::fmt::Display| TlsError::BadCertificate {
         from: ca.to_string(),
@@ -187,16 +189,22 @@ fn build(material: &Material) -> Result<Setup, TlsError> {
     let builder = ClientConfig::builder_with_provider(provider());
     let builder = builder.with_protocol_versions(VERSIONS).map_err(|error| unusable(&error))?;
     let builder = builder.with_root_certificates(roots);
+    let mut chain = None;
     let mut config = match identity {
         None => builder.with_no_client_auth(),
         Some(identity) => {
             let (certificates, key) = identity.load()?;
+            chain = Some(Chain {
+                certificates: certificates.clone(),
+                from: identity.certificates.clone(),
+                usage: Usage::Client,
+            });
             builder.with_client_auth_cert(certificates, key).map_err(|error| identity.unusable(&error))?
         }
     };
     config.alpn_protocols = vec![ALPN.to_vec()];
     config.resumption = Resumption::disabled();
-    Ok(Setup { config, verifier })
+    Ok((Setup { config, verifier }, chain))
 }
 
 fn parse_name(name: &str) -> Result<ServerName<'static>, TlsError> {

@@ -5,19 +5,23 @@ use std::sync::Arc;
 
 use crate::sync::Mutex;
 use crate::transport::tls::TlsError;
+use crate::transport::tls::renewal::Chain;
+
+/// Builds a configuration, and returns the certificates that it shows, too.
+type Build<M, T> = fn(&M) -> Result<(T, Option<Chain>), TlsError>;
 
 /// Certificates and keys, and the configuration that was built from them for new connections.
 pub(super) struct Reloadable<M, T> {
-    build: fn(&M) -> Result<T, TlsError>,
-    /// Held while a new configuration is built, so that the last change wins.
-    changing: Mutex<()>,
+    build: Build<M, T>,
+    /// The certificates that are shown. Held while a new configuration is built, so that the last change wins.
+    changing: Mutex<Option<Chain>>,
     current: Mutex<(M, Arc<T>)>,
 }
 
 impl<M: Clone, T> Reloadable<M, T> {
-    pub(super) fn new(material: M, build: fn(&M) -> Result<T, TlsError>) -> Result<Self, TlsError> {
-        let made = Arc::new(build(&material)?);
-        Ok(Self { build, changing: Mutex::default(), current: Mutex::new((material, made)) })
+    pub(super) fn new(material: M, build: Build<M, T>) -> Result<Self, TlsError> {
+        let (made, chain) = build(&material)?;
+        Ok(Self { build, changing: Mutex::new(chain), current: Mutex::new((material, Arc::new(made))) })
     }
 
     pub(super) fn current(&self) -> Arc<T> {
@@ -30,11 +34,15 @@ impl<M: Clone, T> Reloadable<M, T> {
 
     /// Changes the material, and builds the configuration again. If that fails, everything stays as it was.
     pub(super) fn change(&self, change: impl FnOnce(&mut M)) -> Result<(), TlsError> {
-        let _changing = self.changing.lock();
+        let mut shown = self.changing.lock();
         let mut material = self.material();
         change(&mut material);
-        let made = Arc::new((self.build)(&material)?);
-        *self.current.lock() = (material, made);
+        let (made, chain) = (self.build)(&material)?;
+        if let (Some(old), Some(new)) = (&*shown, &chain) {
+            new.check_succeeds(old)?;
+        }
+        *shown = chain;
+        *self.current.lock() = (material, Arc::new(made));
         Ok(())
     }
 }

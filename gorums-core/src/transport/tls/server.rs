@@ -13,6 +13,7 @@ use crate::transport::security::{Secured, Unsecured};
 use crate::transport::tls::explain::{SERVER, explained, failure, wrong_protocol};
 use crate::transport::tls::material::{Identity, Source, roots};
 use crate::transport::tls::reload::Reloadable;
+use crate::transport::tls::renewal::{Chain, Usage};
 use crate::transport::tls::{ALPN, TlsError, VERSIONS, provider, shown};
 use crate::transport::{BoxedIo, PeerCertificates};
 
@@ -90,7 +91,8 @@ impl ServerTls {
     ///
     /// # Errors
     ///
-    /// If the new files cannot be used, or if there are no files. The old certificates then stay in use.
+    /// If the new files cannot be used, or if there are no files. The old certificates then stay in use. A certificate that
+    /// works is not replaced by one that is not valid now, or that has lost its hosts, node id or intermediate CA.
     pub fn reload(&self) -> Result<(), TlsError> {
         let Material { identity, client_ca } = self.setup.material();
         if !identity.has_files() && !client_ca.is_some_and(|ca| ca.is_file()) {
@@ -142,7 +144,7 @@ impl ServerTls {
     }
 }
 
-fn build(material: &Material) -> Result<ServerConfig, TlsError> {
+fn build(material: &Material) -> Result<(ServerConfig, Option<Chain>), TlsError> {
     let Material { identity, client_ca } = material;
     let unusable = |error| identity.unusable(&error);
     let builder = ServerConfig::builder_with_provider(provider());
@@ -159,11 +161,16 @@ fn build(material: &Material) -> Result<ServerConfig, TlsError> {
         }
     };
     let (certificates, key) = identity.load()?;
+    let chain = Chain {
+        certificates: certificates.clone(),
+        from: identity.certificates.clone(),
+        usage: Usage::Server,
+    };
     let mut config = builder.with_single_cert(certificates, key).map_err(unusable)?;
     config.alpn_protocols = vec![ALPN.to_vec()];
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
-    Ok(config)
+    Ok((config, Some(chain)))
 }
 
 impl_debug! { ServerTls, |tls| setup = tls.setup }

@@ -26,6 +26,17 @@ impl Ca {
         Self { pem, issuer: Issuer::new(params, key) }
     }
 
+    /// An intermediate CA below this one, valid until this year.
+    pub(crate) fn intermediate(&self, until: i32) -> Self {
+        let mut params = CertificateParams::new(Vec::new()).unwrap();
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.distinguished_name.push(DnType::CommonName, "intermediate");
+        params.not_after = date_time_ymd(until, 1, 1);
+        let key = KeyPair::generate().unwrap();
+        let pem = params.signed_by(&key, &self.issuer).unwrap().pem();
+        Self { pem, issuer: Issuer::new(params, key) }
+    }
+
     /// A certificate for DNS names and URIs.
     pub(crate) fn issue(&self, names: &[&str]) -> Issued {
         self.issue_with(names, |_| ())
@@ -38,7 +49,7 @@ impl Ca {
         })
     }
 
-    fn issue_with(&self, names: &[&str], change: impl FnOnce(&mut CertificateParams)) -> Issued {
+    pub(crate) fn issue_with(&self, names: &[&str], change: impl FnOnce(&mut CertificateParams)) -> Issued {
         let (uris, hosts): (Vec<&str>, Vec<&str>) = names.iter().partition(|name| name.contains("://"));
         let hosts: Vec<String> = hosts.into_iter().map(str::to_owned).collect();
         let mut params = CertificateParams::new(hosts).unwrap();
@@ -75,6 +86,11 @@ impl Ca {
 }
 
 impl Issued {
+    pub(crate) fn followed_by(mut self, ca: &Ca) -> Self {
+        self.certificate += &ca.pem;
+        self
+    }
+
     pub(crate) fn server(&self) -> ServerTls {
         ServerTls::from_pem(&self.certificate, &self.key).unwrap()
     }

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use gorums_core::{ClientTls, ServerTls, TlsError};
+use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, date_time_ymd};
 
 use crate::common::{ECHO, OnNode, text};
 use crate::tls::pki::{Ca, Issued};
@@ -114,6 +115,85 @@ async fn a_client_takes_new_certificates_when_it_dials_again() {
     client.replace_identity_pem(&named.certificate, &named.key).unwrap();
     scene.healthy().rpc(&ECHO, text("with the new ones")).wait_for_ready(true).await.unwrap();
     scene.cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_certificate_that_works_is_not_replaced_by_one_that_cannot() {
+    let (root, files, names) = (Ca::new("root"), Files::new("unfit"), ["node1", "gorums://node/1"]);
+    let (ca, expired_ca) = (root.intermediate(4000), root.intermediate(2021));
+    let good = ca.issue(&names).followed_by(&ca);
+    files.write_identity(&good);
+    let server = ServerTls::from_files(files.path("node.pem"), files.path("node.key")).unwrap();
+    let server = server.client_ca_pem(&root.pem).unwrap();
+    let client = root.client().identity_files(files.path("node.pem"), files.path("node.key")).unwrap();
+    let mut scene = Scene::with_tls(server.clone(), client.clone()).await;
+    let with = |change: fn(&mut CertificateParams)| root.issue_with(&names, change);
+    for (issued, reason) in [
+        (root.issue_expired(&names), "it expired"),
+        (with(|new| new.not_before = date_time_ymd(3000, 1, 1)), "not valid yet"),
+        (with(|new| new.is_ca = IsCa::Ca(BasicConstraints::Unconstrained)), "of a CA"),
+        (with(|new| new.extended_key_usages = vec![ExtendedKeyUsagePurpose::CodeSigning]), "key usage"),
+        (expired_ca.issue(&names).followed_by(&expired_ca), "intermediate CA expired"),
+        (root.intermediate(4000).issue(&names).followed_by(&ca), "has not signed it"),
+        (ca.issue(&names), "without its intermediate CA"),
+        (root.issue(&["node1", "gorums://node/2"]), "does not name gorums://node/1"),
+        (root.issue(&["node1"]), "does not name gorums://node/1"),
+    ] {
+        files.write_identity(&issued);
+        // A new CA has the other files read again, too.
+        for result in [server.reload(), client.reload(), client.replace_ca_pem(&root.pem)] {
+            let error = result.expect_err(reason).to_string();
+            assert!(error.contains("node.pem") && error.contains(reason), "{reason}: {error}");
+        }
+        let another = scene.configure(|builder| builder.tls(client.clone()));
+        another.node(1).unwrap().rpc(&ECHO, text("x")).await.unwrap();
+    }
+    for (file, whole) in [("node.pem", &good.certificate), ("node.key", &good.key)] {
+        files.write_identity(&good);
+        for written in 0..whole.trim_end().len() {
+            files.write(file, &whole[..written]);
+            assert!(server.reload().is_err(), "{written} bytes of {file}");
+        }
+    }
+    for fit in [ca.issue(&names).followed_by(&expired_ca).followed_by(&ca), root.issue(&names)] {
+        files.write_identity(&fit);
+        server.reload().unwrap();
+        client.reload().unwrap();
+    }
+    scene.cluster.finish().await;
+}
+
+#[test]
+fn the_file_of_a_server_has_to_keep_one_of_its_hosts() {
+    let (ca, files) = (Ca::new("ca"), Files::new("hosts"));
+    let issue = |names: &str| ca.issue(&names.split(' ').collect::<Vec<_>>());
+    for (old, new, is_taken) in [
+        ("a", "b", false),
+        ("a gorums://node/1", "b gorums://node/1", false),
+        ("10.0.0.1", "10.0.0.2", false),
+        ("a b", "b c", true),
+        ("a 10.0.0.1", "b 10.0.0.1", true),
+        ("a.example.org", "*.example.org", true),
+        ("*.example.org", "a.example.org", true),
+    ] {
+        files.write_identity(&issue(old));
+        let server = ServerTls::from_files(files.path("node.pem"), files.path("node.key")).unwrap();
+        let issued = issue(new);
+        files.write_identity(&issued);
+        assert_eq!(server.reload().is_ok(), is_taken, "{old} to {new}");
+        server.replace_pem(&issued.certificate, &issued.key).unwrap();
+    }
+}
+
+#[test]
+fn only_a_certificate_that_works_is_protected() {
+    let ca = Ca::new("ca");
+    let (expired, good) = (ca.issue_expired(&["node1"]), ca.issue(&["node1"]));
+    let server = expired.server();
+    server.replace_client_ca_pem(&ca.pem).unwrap();
+    server.replace_pem(&good.certificate, &good.key).unwrap();
+    let error = server.replace_pem(&expired.certificate, &expired.key).unwrap_err();
+    assert!(matches!(error, TlsError::BadCertificate { .. }), "{error}");
 }
 
 #[test]

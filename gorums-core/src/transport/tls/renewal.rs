@@ -1,0 +1,131 @@
+//! Whether a new certificate can take the place of the one in use.
+//!
+//! This end does not know which CAs its peers trust, so it checks what holds with any CA.
+
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, TrustAnchor, UnixTime};
+use webpki::{EndEntityCert, Error, KeyUsage};
+
+use crate::transport::tls::material::Source;
+use crate::transport::tls::{TlsError, provider, shown};
+
+/// Which end shows a certificate.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Usage {
+    Client,
+    Server,
+}
+
+/// The certificates that this end shows: its own, then those of CAs. Never empty.
+pub(super) struct Chain {
+    pub(super) certificates: Vec<CertificateDer<'static>>,
+    pub(super) from: Source,
+    pub(super) usage: Usage,
+}
+
+impl Chain {
+    /// Fails if `old` works, and this chain cannot take its place.
+    pub(super) fn check_succeeds(&self, old: &Self) -> Result<(), TlsError> {
+        let now = UnixTime::now();
+        let reason = match (old.verify(now), self.verify(now)) {
+            (Err(_), _) => return Ok(()),
+            (Ok(_), Err(reason)) => reason,
+            (Ok(old_leaf), Ok(leaf)) => match self.lost(&leaf, old, &old_leaf) {
+                // Files may be half-written, or meant for another node. Bytes are the choice of the program.
+                Some(lost) if self.from.is_file() => format!(
+                    "unlike the certificate in use, it {lost}; if that is meant, restart or use a `replace_..` method"
+                ),
+                _ => return Ok(()),
+            },
+        };
+        Err(TlsError::BadCertificate { from: self.from.to_string(), reason })
+    }
+
+    /// Returns the own certificate, or why every peer would refuse it.
+    fn verify(&self, now: UnixTime) -> Result<EndEntityCert<'_>, String> {
+        let leaf = EndEntityCert::try_from(&self.certificates[0]).map_err(|error| explain("it", &error))?;
+        let algorithms = provider().signature_verification_algorithms.all;
+        let usage =
+            if self.usage == Usage::Server { KeyUsage::server_auth() } else { KeyUsage::client_auth() };
+        let verify = |anchors: &[TrustAnchor<'_>], issuers: &[CertificateDer<'_>]| match leaf
+            .verify_for_usage(algorithms, anchors, issuers, now, usage, None, None)
+        {
+            Ok(_) | Err(Error::UnknownIssuer) => Ok(()),
+            Err(error) => Err(error),
+        };
+        verify(&[], &[]).map_err(|error| explain("it", &error))?;
+        // One good issuer is enough, and peers may need nothing above it.
+        let by_issuer = self.issuers(&leaf).map(|issuer| {
+            verify(&[], std::slice::from_ref(issuer))?;
+            verify(&[webpki::anchor_from_trusted_cert(issuer)?], &[])
+        });
+        by_issuer.reduce(Result::or).transpose().map_err(|error| explain("its intermediate CA", &error))?;
+        Ok(leaf)
+    }
+
+    /// The intermediate CAs that have the name of the issuer of `leaf`.
+    fn issuers(&self, leaf: &EndEntityCert<'_>) -> impl Iterator<Item = &CertificateDer<'static>> {
+        self.certificates[1..].iter().filter(|&ca| {
+            EndEntityCert::try_from(ca)
+                .is_ok_and(|ca| ca.subject() == leaf.issuer() && ca.subject() != ca.issuer())
+        })
+    }
+
+    /// What peers rely on in `old`, and do not find here.
+    fn lost(&self, leaf: &EndEntityCert<'_>, old: &Self, old_leaf: &EndEntityCert<'_>) -> Option<String> {
+        let [names, old_names] = [self, old].map(|chain| shown(&chain.certificates));
+        if old.issuers(leaf).next().is_some() && self.issuers(leaf).next().is_none() {
+            Some("comes without its intermediate CA (is the file complete?)".to_owned())
+        } else if let [node, ..] = old_names.node_ids()
+            && !old_names.node_ids().iter().any(|id| names.node_ids().contains(id))
+        {
+            Some(format!("does not name gorums://node/{node}"))
+        } else if self.usage == Usage::Server && !share_a_host(leaf, old_leaf) {
+            Some(format!("is valid for none of {}", hosts(old_leaf).join(", ")))
+        } else {
+            None
+        }
+    }
+}
+
+fn share_a_host(new: &EndEntityCert<'_>, old: &EndEntityCert<'_>) -> bool {
+    // A wildcard on either side.
+    let covers = |wide: &EndEntityCert<'_>, narrow: &EndEntityCert<'_>| {
+        let mut names = narrow.valid_dns_names().filter_map(|name| ServerName::try_from(name).ok());
+        names.any(|name| wide.verify_is_valid_for_subject_name(&name).is_ok())
+    };
+    let before = hosts(old);
+    before.is_empty()
+        || hosts(new).iter().any(|host| before.contains(host))
+        || covers(new, old)
+        || covers(old, new)
+}
+
+/// DNS names and IP addresses, as text. webpki lists the addresses only in the error about a wrong name.
+fn hosts(leaf: &EndEntityCert<'_>) -> Vec<String> {
+    match leaf.verify_is_valid_for_subject_name(&std::net::Ipv4Addr::BROADCAST.into()) {
+        Err(Error::CertNotValidForName(names)) => {
+            names.presented.into_iter().filter(|name| !name.contains("://")).collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+fn explain(who: &str, error: &Error) -> String {
+    let apart = |first: &UnixTime, second: &UnixTime| first.as_secs().abs_diff(second.as_secs());
+    match error {
+        Error::CertExpired { time, not_after } => {
+            format!("{who} expired {} s ago; renew it", apart(time, not_after))
+        }
+        Error::CertNotValidYet { time, not_before } => {
+            format!("{who} is not valid yet; check the clock, or try again in {} s", apart(time, not_before))
+        }
+        Error::CaUsedAsEndEntity => {
+            format!("{who} is the certificate of a CA; use one that the CA has issued")
+        }
+        Error::RequiredEkuNotFoundContext(_) => {
+            format!("{who} has the wrong extended key usage: servers need serverAuth, and clients clientAuth")
+        }
+        Error::InvalidSignatureForPublicKey => format!("{who} has not signed it; add the one that has"),
+        error => format!("{who} would be refused by peers: {error}"),
+    }
+}
