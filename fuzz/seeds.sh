@@ -1,10 +1,9 @@
 #!/usr/bin/env bash
-# Makes the seed corpora, corpus/envelope and corpus/stream, from the recorded messages. Then, for example:
-#   ./seeds.sh && cargo +nightly fuzz run stream -- -max_total_time=60
+# Makes the seeds of each target, in corpus/, from the recorded messages.
 set -euo pipefail
 cd "$(dirname "$0")"
-recorded=../gorums-core/tests/vectors/recorded.txt
-mkdir -p corpus/envelope corpus/stream
+recorded=../gorums-core/tests/behaviour/vectors/recorded.txt
+mkdir -p corpus/envelope corpus/stream corpus/lean
 
 # Writes hexadecimal digits as bytes.
 unhex() {
@@ -19,8 +18,11 @@ while read -r prefix message; do
     printf %s "$message" | unhex > "$(printf 'corpus/envelope/recorded-%02d' "$number")"
     # Two cuts, of 3 and 16 bytes.
     printf %s "020310$prefix$message" | unhex > "$(printf 'corpus/stream/recorded-%02d' "$number")"
+    # The same cuts; then the announcement, headers, the message as data, and credit.
+    printf '020310%s%s%06xf60000000001%s%s' 000006040000000000f607676f7231 00000101040000000188 \
+        $((5 + ${#message} / 2)) "$prefix$message" 000004f7000000000100200000 |
+        unhex > "$(printf 'corpus/lean/recorded-%02d' "$number")"
 done <<< "$messages"
 # Everything in one stream, in pieces of 100 bytes, and a message with a deadline.
 printf %s "0164$(tr -d ' \n' <<< "$messages")" | unhex > corpus/stream/recorded-all
 printf '\x08\x01\x12\x03a.b\x22\x15\x0a\x0cgrpc-timeout\x12\x055000m\x2a\x01x' > corpus/envelope/deadline
-echo "$((number + 1)) seeds for each target"

@@ -6,6 +6,14 @@ use gorums_core::wire::{Envelope, RpcStatus};
 use libfuzzer_sys::fuzz_target;
 use prost::Message;
 
+#[derive(Message)]
+struct Any {
+    #[prost(string, tag = "1")]
+    type_url: String,
+    #[prost(bytes = "bytes", tag = "2")]
+    value: Bytes,
+}
+
 fuzz_target!(|data: &[u8]| {
     let Ok(envelope) = Envelope::from_message(Bytes::copy_from_slice(data)) else {
         return;
@@ -17,7 +25,14 @@ fuzz_target!(|data: &[u8]| {
     if let Some(rpc_status) = &envelope.status {
         let status = rpc_status.to_status();
         let back = RpcStatus::from_status(&status);
-        assert_eq!((back.code, &back.details), (status.code() as i32, &rpc_status.details));
+        assert_eq!(back.code, status.code() as i32);
+        match (rpc_status.details.len(), rpc_status.details.first().cloned().map(Any::decode)) {
+            // A single detail without a type only wraps the bytes of a handler.
+            (1, Some(Ok(any))) if any.type_url.is_empty() && !any.value.is_empty() => {
+                assert_eq!(status.details(), any.value);
+            }
+            _ => assert_eq!(back.details, rpc_status.details),
+        }
     }
     let encoded = envelope.encode_to_vec();
     assert_eq!(encoded.len(), envelope.encoded_len());

@@ -6,6 +6,9 @@
 //! reasons and the measurements.
 
 mod frame;
+#[cfg(test)]
+mod oracle;
+mod parser;
 mod state;
 
 use std::io::{self, IoSlice};

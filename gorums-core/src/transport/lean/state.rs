@@ -9,19 +9,18 @@ use std::mem;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker, ready};
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use smallvec::SmallVec;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_util::io::poll_read_buf;
 
 use super::Side;
-use super::frame::{self, CREDIT, DATA, HEAD, HEADERS, Head, PREFACE, SETTING};
+use super::frame::{CREDIT, DATA, HEAD, HEADERS, Head, PREFACE, SETTING};
+use super::parser::{Frame, Parser};
 use crate::transport::{BoxedIo, MAX_FRAME, STREAM_WINDOW};
 
 const FRAME: usize = MAX_FRAME as usize;
 const WINDOW: usize = STREAM_WINDOW as usize;
-/// The least memory that is allocated for reading.
-const READ: usize = 4 << 10;
 /// Up to this length, copying a frame costs less than writing its head and its data from two places.
 const SHORT: usize = 4 << 10;
 /// Reads in one go, before the streams have their turn.
@@ -34,14 +33,9 @@ pub(super) struct State {
     /// To be woken when the lock is released.
     pub(super) woken: SmallVec<[Waker; 2]>,
     side: Side,
-    /// Whether lean frames are used; `None` before the first frame of the peer.
-    lean: Option<bool>,
+    parser: Parser<FRAME>,
     /// What the byte stream wakes while lean frames are used.
     waker: Waker,
-    /// Bytes that were read, and are no whole frame yet.
-    input: BytesMut,
-    /// The length of the last frame: the next one is likely to be as long.
-    last: usize,
     /// Whole frames that the byte stream has not taken yet, and how many bytes it has taken from here.
     output: BytesMut,
     written: u64,
@@ -62,8 +56,6 @@ pub(super) struct State {
 #[derive(Default)]
 struct Http2 {
     received: BytesMut,
-    /// How much of the client's preface a server has yet to receive.
-    preface: usize,
     /// Written, and no whole frame yet.
     partial: BytesMut,
     /// Its first frame, which gets the setting, is yet to be written.
@@ -92,21 +84,19 @@ struct Stream {
 /// For the connection.
 impl State {
     pub(super) fn new(io: BoxedIo, side: Side, offers: bool) -> Self {
-        let preface = if side != Side::Client && offers { PREFACE } else { 0 };
+        let preface = if side == Side::Client { 0 } else { PREFACE };
         Self {
             io,
             woken: SmallVec::new(),
             side,
-            lean: (!offers).then_some(false),
+            parser: Parser::new(preface, offers),
             waker: Waker::noop().clone(),
-            input: BytesMut::new(),
-            last: 0,
             output: BytesMut::new(),
             written: 0,
             has_ended: false,
             error: None,
             is_broken: false,
-            http2: Http2 { preface, announces: offers, ..Http2::default() },
+            http2: Http2 { announces: offers, ..Http2::default() },
             streams: BTreeMap::new(),
             opened: 0,
             begun: 0,
@@ -114,7 +104,7 @@ impl State {
     }
 
     pub(super) fn is_lean(&self) -> bool {
-        self.lean == Some(true)
+        self.parser.is_lean() == Some(true)
     }
 
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) {
@@ -149,13 +139,7 @@ impl State {
 
     /// Reads once, and passes on what has come.
     fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        let missing = Head::parse(&self.input).map(|head| (HEAD + head.len).saturating_sub(self.input.len()));
-        let wanted = missing.unwrap_or(self.last).min(FRAME) + 2 * HEAD;
-        if self.input.capacity() - self.input.len() < wanted {
-            self.input.reserve(wanted + READ);
-        }
-        let limit = if self.http2.preface > 0 { self.http2.preface } else { usize::MAX };
-        match ready!(poll_read_buf(Pin::new(&mut self.io), cx, &mut (&mut self.input).limit(limit))) {
+        match ready!(poll_read_buf(Pin::new(&mut self.io), cx, self.parser.buffer())) {
             Ok(0) => self.end(None),
             Ok(_) => {
                 if let Err(what) = self.pass_on() {
@@ -171,56 +155,54 @@ impl State {
     }
 
     fn pass_on(&mut self) -> Result<(), &'static str> {
-        if self.lean.is_none() {
-            let preface = self.http2.preface.min(self.input.len());
-            self.http2.preface -= preface;
-            self.pass_to_http2(preface);
-            self.lean = frame::announces(&self.input);
-            match self.lean {
-                None => return Ok(()),
-                Some(false) => self.http2.received.extend_from_slice(&mem::take(&mut self.input)),
-                Some(true) => self.woken.push(self.waker.clone()),
-            }
-        }
-        while let Some(Head { len, kind, stream }) = Head::parse(&self.input) {
-            if len > FRAME {
-                return Err("a frame that is too long");
-            }
-            if self.input.len() < HEAD + len {
-                break;
-            }
-            self.last = len;
-            if kind == HEADERS && self.side != Side::Client {
-                self.begun = self.begun.max(stream);
-            }
-            if kind != DATA && kind != CREDIT {
-                self.pass_to_http2(HEAD + len);
-                continue;
-            }
-            self.input.advance(HEAD);
-            let content = self.input.split_to(len);
-            if let Side::Server { max_streams } = self.side
-                && (self.opened + 1..=self.begun).contains(&stream)
-                && !self.streams.contains_key(&stream)
-            {
-                self.streams.insert(stream, Stream::unused());
-                if self.streams.range(self.opened + 1..).count() > max_streams as usize {
-                    return Err("data for more streams than it may open");
+        while let Some(frame) = self.parser.next_frame()? {
+            match frame {
+                Frame::Data { stream, content } => {
+                    self.pass_to_stream(stream, |stream| stream.add_data(content))?;
                 }
-            }
-            // The peer may not know yet that a stream has ended.
-            if let Some(stream) = self.streams.get_mut(&stream)
-                && let Some(waker) =
-                    if kind == DATA { stream.add_data(content)? } else { stream.add_credit(&content)? }
-            {
-                self.woken.push(waker);
+                Frame::Credit { stream, bytes } => {
+                    self.pass_to_stream(stream, |stream| Ok(stream.add_credit(bytes)))?;
+                }
+                Frame::Headers { stream, frame } => {
+                    if self.side != Side::Client {
+                        self.begun = self.begun.max(stream);
+                    }
+                    self.pass_to_http2(&frame);
+                }
+                Frame::Http2(bytes) => self.pass_to_http2(&bytes),
             }
         }
         Ok(())
     }
 
-    fn pass_to_http2(&mut self, len: usize) {
-        self.http2.received.extend_from_slice(&self.input.split_to(len));
+    #[inline(always)]
+    fn pass_to_stream(
+        &mut self,
+        id: u32,
+        add: impl FnOnce(&mut Stream) -> Result<Option<Waker>, &'static str>,
+    ) -> Result<(), &'static str> {
+        if let Side::Server { max_streams } = self.side
+            && id > self.opened
+            && id <= self.begun
+            && !self.streams.contains_key(&id)
+        {
+            self.streams.insert(id, Stream::unused());
+            if self.streams.range(self.opened + 1..).count() > max_streams as usize {
+                return Err("data for more streams than it may open");
+            }
+        }
+        // The peer may not know yet that a stream has ended.
+        if let Some(stream) = self.streams.get_mut(&id)
+            && let Some(waker) = add(stream)?
+        {
+            self.woken.push(waker);
+        }
+        Ok(())
+    }
+
+    #[cold]
+    fn pass_to_http2(&mut self, bytes: &[u8]) {
+        self.http2.received.extend_from_slice(bytes);
         self.woken.extend(self.http2.reader.take());
     }
 
@@ -331,9 +313,15 @@ impl State {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         while self.http2.received.is_empty() {
-            match self.lean {
+            match self.parser.is_lean() {
                 _ if self.has_ended => return Poll::Ready(self.error.take().map_or(Ok(()), Err)),
-                None => ready!(self.poll_read(cx)),
+                None => {
+                    ready!(self.poll_read(cx));
+                    if self.is_lean() {
+                        // From now on, `poll` reads.
+                        self.woken.push(self.waker.clone());
+                    }
+                }
                 Some(false) => return Pin::new(&mut self.io).poll_read(cx, buf),
                 Some(true) => return park(&mut self.http2.reader, cx),
             }
@@ -355,7 +343,7 @@ impl State {
             ready!(self.poll_flush_http2(cx))?;
         }
         let Http2 { partial, announces, sent_at, .. } = &mut self.http2;
-        if self.lean == Some(false) && !*announces && partial.is_empty() {
+        if self.parser.is_lean() == Some(false) && !*announces && partial.is_empty() {
             return Pin::new(&mut self.io).poll_write_vectored(cx, bufs);
         }
         for buf in bufs {
@@ -418,10 +406,9 @@ impl Stream {
     }
 
     /// Returns whom to wake.
-    fn add_credit(&mut self, content: &[u8]) -> Result<Option<Waker>, &'static str> {
-        let credit = content.try_into().map_err(|_| "a credit frame of the wrong length")?;
-        self.credit = self.credit.saturating_add(u32::from_be_bytes(credit) as usize);
-        Ok(self.writer.take())
+    fn add_credit(&mut self, bytes: u32) -> Option<Waker> {
+        self.credit = self.credit.saturating_add(bytes as usize);
+        self.writer.take()
     }
 
     /// Tells the peer what was released, once that is half of what it may still send. True if it did.

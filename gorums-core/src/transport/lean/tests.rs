@@ -2,7 +2,10 @@ use std::future::poll_fn;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use proptest::collection::vec;
 use proptest::prelude::*;
+use proptest::sample::{Index, select};
+use proptest::test_runner::RngSeed;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::time::{sleep, timeout};
 
@@ -91,7 +94,49 @@ async fn exchange(capacity: usize, piece: usize, len: usize) {
     timeout(A_WHILE, both).await.expect("stalled");
 }
 
+/// Frames of all types, a few of them around the limit of their length.
+fn any_frame() -> impl Strategy<Value = Vec<u8>> {
+    let of = |kinds: &[u8], len| (select(kinds.to_vec()), any::<u32>(), vec(any::<u8>(), len));
+    let parts = prop_oneof![
+        20 => of(&[DATA, DATA, HEADERS, SETTINGS, PING, 0, 0xf8], 0..40),
+        5 => of(&[CREDIT], 4..5),
+        1 => of(&[CREDIT], 0..9),
+        2 => of(&[DATA, HEADERS], oracle::MAX - 1..oracle::MAX + 2),
+    ];
+    parts.prop_map(|(kind, stream, content)| frame(kind, stream, &content))
+}
+
 proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+    #[test]
+    fn frames_are_parsed_however_they_are_cut(
+        preface in select(vec![PREFACE, &[]]),
+        frames in vec(any_frame(), 0..30),
+        cuts in vec(0..60_u8, 0..5),
+    ) {
+        let input = [preface, &frame(SETTINGS, 0, &SETTING), &frames.concat()].concat();
+        for offers in [true, false] {
+            oracle::check(&input, &cuts, preface.len(), offers);
+        }
+    }
+
+    #[test]
+    fn damaged_input_is_parsed_wherever_it_ends(
+        preface in select(vec![PREFACE, &[]]),
+        frames in vec(any_frame(), 0..4),
+        damage in vec(any::<(Index, u8)>(), 1..3),
+        cuts in vec(0..60_u8, 0..5),
+    ) {
+        let mut input = [preface, &frame(SETTINGS, 0, &SETTING), &frames.concat()].concat();
+        for (place, byte) in damage {
+            *place.get_mut(&mut input) = byte;
+        }
+        for end in 0..=input.len() {
+            oracle::check(&input[..end], &cuts, preface.len(), true);
+        }
+    }
+
     #[test]
     fn bytes_arrive_however_they_are_cut(capacity in 1..300_usize, piece in 1..40_usize, len in 1..9000_usize) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
