@@ -1,0 +1,48 @@
+//! Today's client and server talk with each release, as recorded in `recorded/<release>/`.
+//!
+//! To add a release, run this at its commit: `GORUMS_RELEASE=<release> cargo test --test releases -- --ignored`.
+#![allow(clippy::unwrap_used, missing_docs, unreachable_pub)]
+
+mod meaning;
+mod recording;
+mod replay;
+mod script;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use crate::recording::Side;
+
+const RECORDED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/releases/recorded");
+
+#[tokio::test(start_paused = true)]
+async fn the_server_answers_each_release_as_its_own_server_did() {
+    replay_all(Side::Server).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_client_calls_each_release_as_its_own_client_did() {
+    replay_all(Side::Client).await;
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "writes the recordings of a new release"]
+async fn record() {
+    let release = std::env::var("GORUMS_RELEASE").expect("GORUMS_RELEASE has to name the release");
+    recording::record_all(&Path::new(RECORDED).join(release)).await;
+}
+
+async fn replay_all(today: Side) {
+    for file in entries(Path::new(RECORDED)).iter().flat_map(|release| entries(release)) {
+        eprintln!("{}", file.display());
+        let steps = recording::parse(&fs::read_to_string(&file).unwrap());
+        replay::replay(file.file_stem().unwrap().to_str().unwrap(), &steps, today).await;
+    }
+}
+
+fn entries(folder: &Path) -> Vec<PathBuf> {
+    let mut entries: Vec<_> = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
+    assert!(!entries.is_empty(), "{} is empty", folder.display());
+    entries.sort();
+    entries
+}

@@ -1,0 +1,166 @@
+//! What the frames of one end say to a release, however they are cut and compressed. Shares no code with the library.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use httlib_hpack::Decoder;
+use prost::Message as _;
+
+use crate::recording::{PREFACE, hex};
+
+const DATA: u8 = 0;
+const HEADERS: u8 = 1;
+pub const SETTINGS: u8 = 4;
+pub const PING: u8 = 6;
+const LEAN_DATA: u8 = 0xf6;
+const LEAN_CREDIT: u8 = 0xf7;
+const LEAN_WINDOW: usize = 4 << 20;
+const MAX_FRAME: usize = 256 << 10;
+
+#[derive(Default)]
+pub struct Meaning {
+    decoder: Decoder<'static>,
+    /// Headers, features and ends of streams. Today's code may say more than a release did.
+    facts: BTreeSet<String>,
+    /// By stream and type of frame. Today's code has to send the same.
+    data: BTreeMap<(usize, u8), Data>,
+    /// By stream, in lean frames.
+    credit: BTreeMap<usize, usize>,
+}
+
+impl Meaning {
+    pub fn add(&mut self, frame: &[u8]) {
+        if frame == PREFACE {
+            return;
+        }
+        let number = |bytes: &[u8]| u32::from_be_bytes(bytes.try_into().unwrap()) as usize;
+        let (kind, flags, stream, content) = (frame[3], frame[4], number(&frame[5..9]), &frame[9..]);
+        assert!(content.len() <= MAX_FRAME, "a frame of {} bytes", content.len());
+        match kind {
+            DATA | LEAN_DATA if !content.is_empty() => {
+                self.data.entry((stream, kind)).or_default().add(content);
+            }
+            LEAN_CREDIT => *self.credit.entry(stream).or_default() += number(content),
+            SETTINGS if content.starts_with(b"\xf6") => {
+                self.facts.insert(format!("the first setting is {}", hex(&content[..6])));
+            }
+            HEADERS => self.add_headers(stream, content),
+            _ => {}
+        }
+        if matches!(kind, DATA | HEADERS) && flags & 1 == 1 {
+            self.facts.insert(format!("stream {stream} ends"));
+        }
+    }
+
+    fn add_headers(&mut self, stream: usize, block: &[u8]) {
+        let mut headers = Vec::new();
+        self.decoder.decode(&mut block.to_vec(), &mut headers).unwrap();
+        for (name, value, _) in headers {
+            let [name, value] = [name, value].map(|text| String::from_utf8(text).unwrap());
+            let values = match name.as_str() {
+                "gorums-features" => value.split(',').collect(),
+                "user-agent" => value.split('/').take(1).collect(),
+                // A random name, and the number of the dial.
+                "gorums-client" if is_client_name(&value) => vec!["<name>-<number>"],
+                _ => vec![value.as_str()],
+            };
+            self.facts.extend(values.iter().map(|value| format!("stream {stream} has {name}: {value}")));
+        }
+    }
+
+    /// Whether it has come as far as `recorded`.
+    pub fn has_reached(&self, recorded: &Self) -> bool {
+        self.facts.is_superset(&recorded.facts)
+            && recorded.data.iter().all(|(key, data)| {
+                self.data.get(key).is_some_and(|own| own.messages.len() >= data.messages.len())
+            })
+    }
+
+    /// Whether it has granted the credit for what `peer` has sent in lean frames.
+    pub fn allows(&self, peer: &Self) -> bool {
+        let mut lean = peer.data.iter().filter(|((_, kind), _)| *kind == LEAN_DATA);
+        lean.all(|((stream, _), data)| data.len <= LEAN_WINDOW + self.credit.get(stream).unwrap_or(&0))
+    }
+
+    /// Whether it has granted no more credit than `peer` has used.
+    pub fn keeps_window(&self, peer: &Self) -> bool {
+        self.credit.iter().all(|(&stream, &credit)| {
+            credit <= peer.data.get(&(stream, LEAN_DATA)).map_or(0, |data| data.len)
+        })
+    }
+
+    pub fn assert_says(&self, recorded: &Self) {
+        let missing: Vec<_> = recorded.facts.difference(&self.facts).collect();
+        assert!(missing.is_empty(), "today's code does not say {missing:#?}, but {:#?}", self.facts);
+        for key in self.data.keys().chain(recorded.data.keys()) {
+            let [today, recorded] =
+                [self, recorded].map(|end| end.data.get(key).map(|data| (&data.messages, &data.rest)));
+            assert_eq!(
+                today, recorded,
+                "today's and the recorded messages, for the stream and type of frame {key:x?}"
+            );
+        }
+    }
+}
+
+#[derive(Default)]
+struct Data {
+    len: usize,
+    messages: Vec<String>,
+    rest: Vec<u8>,
+}
+
+impl Data {
+    fn add(&mut self, bytes: &[u8]) {
+        self.len += bytes.len();
+        self.rest.extend(bytes);
+        while let Some(&[0, len @ ..]) = self.rest.first_chunk::<5>()
+            && let Some(message) = self.rest[5..].get(..u32::from_be_bytes(len) as usize)
+        {
+            let Envelope { id, method, status, entries, payload } = Envelope::decode(message).unwrap();
+            let entries: BTreeSet<_> = entries.iter().map(Entry::meaning).collect();
+            self.messages.push(format!("{id} {method} {status:02x?} {entries:?} {}", hex(&payload)));
+            self.rest.drain(..5 + message.len());
+        }
+    }
+}
+
+#[derive(prost::Message)]
+struct Envelope {
+    #[prost(uint64, tag = "1")]
+    id: u64,
+    #[prost(string, tag = "2")]
+    method: String,
+    #[prost(bytes = "vec", optional, tag = "3")]
+    status: Option<Vec<u8>>,
+    #[prost(message, repeated, tag = "4")]
+    entries: Vec<Entry>,
+    #[prost(bytes = "vec", tag = "5")]
+    payload: Vec<u8>,
+}
+
+#[derive(prost::Message)]
+struct Entry {
+    #[prost(string, tag = "1")]
+    key: String,
+    #[prost(string, tag = "2")]
+    value: String,
+}
+
+impl Entry {
+    /// A timeout may have any unit.
+    fn meaning(&self) -> String {
+        let units = [('n', 1e-9), ('u', 1e-6), ('m', 1e-3), ('S', 1.0), ('M', 60.0), ('H', 3600.0)];
+        let seconds = units.iter().find_map(|&(unit, seconds)| {
+            Some(f64::from(self.value.strip_suffix(unit)?.parse::<u32>().ok()?) * seconds)
+        });
+        match seconds {
+            Some(seconds) if self.key == "grpc-timeout" => format!("within {seconds:.1} s"),
+            _ => format!("{}: {}", self.key, self.value),
+        }
+    }
+}
+
+/// As the releases read it.
+fn is_client_name(value: &str) -> bool {
+    value.len() <= 64 && value.rsplit_once('-').is_some_and(|(_, dial)| dial.parse::<u64>().is_ok())
+}

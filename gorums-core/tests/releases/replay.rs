@@ -1,0 +1,98 @@
+//! Plays one end of a recording to today's other end.
+
+use std::time::Duration;
+
+use tokio::io::{AsyncWriteExt, DuplexStream, duplex};
+use tokio::time::timeout;
+
+use crate::meaning::{Meaning, PING, SETTINGS};
+use crate::recording::{BUFFER, Side, Step, read_frame};
+use crate::script::{self, Client};
+
+/// Of the paused clock.
+const PATIENCE: Duration = Duration::from_secs(3);
+
+pub async fn replay(conversation: &str, steps: &[Step], today: Side) {
+    assert!(!steps.is_empty());
+    let (io, far) = duplex(BUFFER);
+    let (client, server) = match today {
+        Side::Client => (Some(Client::new(conversation, far)), None),
+        Side::Server => (None, Some(script::server(conversation, far))),
+    };
+    let (played, recorded, heard) = Default::default();
+    let mut release = Player { io, today, played, recorded, heard, early: Some(Vec::new()) };
+    for step in steps {
+        eprintln!("  {}", step.name);
+        let act = async {
+            if let Some(client) = &client {
+                client.step(&step.name).await;
+            }
+            if let Some(server) = &server {
+                script::server_step(server, &step.name).await;
+            }
+        };
+        tokio::join!(release.play(step), timeout(2 * PATIENCE, act)).1.expect("the step hangs");
+    }
+}
+
+struct Player {
+    io: DuplexStream,
+    today: Side,
+    played: Meaning,
+    /// What the release said in the place of today's code, and what today's code says.
+    recorded: Meaning,
+    heard: Meaning,
+    /// Answers to pings that wait for the settings, which have to be the first frame.
+    early: Option<Vec<u8>>,
+}
+
+impl Player {
+    /// Sends each frame once today's code has said what came before it.
+    async fn play(&mut self, step: &Step) {
+        for (side, frame) in &step.frames {
+            if *side == self.today {
+                self.recorded.add(frame);
+            } else if frame[3..5] != [PING, 1] {
+                self.played.add(frame);
+                self.catch_up().await;
+                self.send(frame).await;
+                if let Some(answers) = self.early.take_if(|_| frame[3] == SETTINGS) {
+                    self.send(&answers).await;
+                }
+            }
+        }
+        self.catch_up().await;
+        while self.listen(Duration::from_millis(100)).await {}
+        self.heard.assert_says(&self.recorded);
+    }
+
+    async fn catch_up(&mut self) {
+        while !(self.heard.has_reached(&self.recorded) && self.heard.allows(&self.played)) {
+            if !self.listen(PATIENCE).await {
+                self.heard.assert_says(&self.recorded);
+                panic!("today's code grants too little credit");
+            }
+        }
+    }
+
+    /// False if no frame comes in time. Pings are answered as they come, and not from the recording.
+    async fn listen(&mut self, limit: Duration) -> bool {
+        let Ok(Some(mut frame)) = timeout(limit, read_frame(&mut self.io)).await else { return false };
+        self.heard.add(&frame);
+        assert!(self.played.allows(&self.heard), "today's code sends without credit");
+        assert!(self.heard.keeps_window(&self.played), "today's code grants too much credit");
+        if frame[3..5] == [PING, 0] {
+            frame[4] = 1;
+            match &mut self.early {
+                Some(answers) => answers.extend(frame),
+                None => self.send(&frame).await,
+            }
+        }
+        true
+    }
+
+    async fn send(&mut self, frame: &[u8]) {
+        // If today's code has left too early, its next frames are missed.
+        let _ = self.io.write_all(frame).await;
+    }
+}
