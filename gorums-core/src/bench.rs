@@ -10,10 +10,11 @@ use tokio::time::Instant;
 
 use crate::codec::payload::Payload;
 use crate::id::{Initiator, MessageId};
-use crate::link::channel::queue::{Awaits, Body, DEFAULT_LIMIT, Outgoing, Push, Queue};
-use crate::link::node::{Node, Targets};
-use crate::link::router::entry::{Entry, Incoming, Look, Mode};
-use crate::link::router::pending::PendingTable;
+use crate::link::entry::{Entry, Incoming, Look, Mode};
+use crate::link::members::Targets;
+use crate::link::node::Node;
+use crate::link::pending::PendingTable;
+use crate::link::queue::{Awaits, Body, DEFAULT_LIMIT, Outgoing, Push, Queue};
 use crate::quorum::tally::{Outcome, Quorum, Tally};
 use crate::wire::{self, Message, Outline};
 
@@ -91,7 +92,7 @@ impl Calls {
     /// that the caller sees; 0 if anything went wrong.
     pub fn run(&self) -> usize {
         let tally = Tally::new(Quorum::Threshold(self.needed), self.targets.len());
-        let begin = |entry: &mut Entry| entry.begin(self.targets.clone(), Mode::Counted(tally), self.now);
+        let begin = |entry: &mut Entry| entry.begin(self.targets.roster(), Mode::Counted(tally), self.now);
         let Some(id) = self.table.register(begin) else { return 0 };
         let ordinals = || self.targets.iter().map(|node| node.channel().ordinal());
         for ordinal in ordinals() {

@@ -24,6 +24,7 @@ pub(crate) use self::scope::sealed::Sealed;
 pub use self::scope::{NodeTarget, QuorumTarget};
 use crate::error::ConfigError;
 use crate::id::{AsNodeId, NodeId};
+use crate::link::directory::Directory;
 use crate::link::members::Members;
 use crate::link::node::Node;
 use crate::link::options::CallOptions;
@@ -59,13 +60,13 @@ pub struct Configuration {
 impl Node {
     /// Nodes with ids from 1 to `size`, without the tasks that drive them.
     pub(crate) fn detached(size: u32) -> Configuration {
-        let pool = Pool::detached();
+        let directory = Directory::new(Pool::detached(), crate::link::claims::Naming::Position, None);
         let nodes = (1..=size).filter_map(NodeId::new).map(|id| {
             let address = format!("node{id}:1").into();
-            Self::new(crate::link::channel::Channel::new(pool.clone(), id, address))
+            directory.add(crate::link::channel::Channel::new(directory.pool.clone(), id, address), None)
         });
         let nodes = nodes.collect();
-        Configuration::from_nodes(pool, nodes)
+        Configuration::from_directory(directory, nodes)
     }
 }
 
@@ -77,11 +78,16 @@ impl Configuration {
 
     pub(crate) fn from_nodes(pool: Arc<Pool>, nodes: Vec<Node>) -> Self {
         let call_options = pool.options().call_options.clone();
-        Self::from_parts(pool, nodes, call_options)
+        Self::from_members(Members::new(pool, None, nodes, call_options))
     }
 
-    fn from_parts(pool: Arc<Pool>, nodes: Vec<Node>, call_options: Option<Arc<CallOptions>>) -> Self {
-        Self { ext: ConfigurationExt { members: Arc::new(Members::new(pool, nodes, call_options)) } }
+    fn from_directory(directory: Arc<Directory>, nodes: Vec<Node>) -> Self {
+        let call_options = directory.pool.options().call_options.clone();
+        Self::from_members(Members::new(directory.pool.clone(), Some(directory), nodes, call_options))
+    }
+
+    fn from_members(members: Members) -> Self {
+        Self { ext: ConfigurationExt { members: Arc::new(members) } }
     }
 
     pub(crate) fn pool(&self) -> &Arc<Pool> {
@@ -140,7 +146,7 @@ impl Configuration {
             Some(others) => options.with_defaults(others),
             None => options,
         };
-        Self::from_parts(self.pool().clone(), self.nodes().to_vec(), Some(Arc::new(options)))
+        Self::from_members(self.members().derive(self.nodes().to_vec(), Some(Arc::new(options))))
     }
 
     /// Connects to all nodes, and waits until every node is connected.
@@ -177,8 +183,8 @@ impl Configuration {
     ///
     /// Closing continues if you drop the future.
     pub async fn close(&self) {
-        if !self.pool().is_inbound() {
-            self.pool().close().await;
+        if let Some(directory) = self.members().directory() {
+            directory.close().await;
         }
     }
 
@@ -190,8 +196,9 @@ impl Configuration {
     ///
     /// Closing continues if you drop the future.
     pub async fn abort(&self) {
-        if !self.pool().is_inbound() {
+        if let Some(directory) = self.members().directory() {
             self.pool().abort().await;
+            directory.close().await;
         }
     }
 }

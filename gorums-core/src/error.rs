@@ -22,7 +22,7 @@ use std::iter::successors;
 pub(crate) use self::ambiguity::{details, never_started, of_nested_call, unfinished, with_detail};
 pub use self::class::ErrorClass;
 pub use self::config::{ConfigError, ServerError};
-pub(crate) use self::node::{Fault, Source};
+pub(crate) use self::node::{Fault, Source, StreamStatus};
 pub use self::node::{NodeError, NodeErrorKind};
 pub use self::quorum::{QuorumError, QuorumErrorKind};
 pub use self::reason::Reason;

@@ -19,6 +19,7 @@ mod compat;
 mod configuration;
 mod error;
 mod id;
+mod identity;
 mod link;
 pub mod membership;
 mod method;
@@ -52,11 +53,13 @@ pub use crate::error::{
     ConfigError, ErrorClass, NodeError, NodeErrorKind, QuorumError, QuorumErrorKind, ServerError, SystemError,
 };
 pub use crate::id::{AsNodeId, Initiator, InvalidNodeId, MessageId, NodeId};
-pub use crate::link::channel::queue::{Overflow, QueueCounts};
-pub use crate::link::channel::redial::Backoff;
-pub use crate::link::node::{Handle as NodeExt, Node, NodeState};
+pub use crate::identity::{ClusterId, InvalidClusterId, ServerIdentity};
+pub use crate::link::entry::MailboxOverflow;
+pub use crate::link::node::{Handle as NodeExt, Node};
 pub use crate::link::options::{CallOptions, Retry};
-pub use crate::link::router::entry::MailboxOverflow;
+pub use crate::link::queue::{Overflow, QueueCounts};
+pub use crate::link::redial::Backoff;
+pub use crate::link::state::NodeState;
 pub use crate::link::stats::NodeStats;
 pub use crate::method::{CallType, Method};
 pub use crate::observe::Propagator;

@@ -17,10 +17,11 @@ use crate::codec::payload::Payload;
 use crate::error::{Fault, NodeErrorKind};
 use crate::id::MessageId;
 use crate::link::channel::Channel;
-use crate::link::channel::queue::{Awaits, Body, Leave, Left, Outgoing, Queue};
-use crate::link::node::{Node, Targets};
+use crate::link::entry::{Entry, Incoming, Look, Mode, Progress, RawReply};
+use crate::link::members::Targets;
+use crate::link::node::Node;
 use crate::link::pool::Pool;
-use crate::link::router::entry::{Entry, Incoming, Look, Mode, Progress, RawReply};
+use crate::link::queue::{Awaits, Body, Leave, Left, Outgoing, Queue};
 use crate::parts::{Part, Parts};
 use crate::sync::{AtomicUsize, Ordering::SeqCst};
 
@@ -55,7 +56,10 @@ impl Client {
 
     fn register(&self) -> MessageId {
         let targets = Targets::Many(self.configuration.members().clone());
-        self.pool().pending().register(|entry| entry.begin(targets, Mode::Each, Instant::now())).unwrap()
+        self.pool()
+            .pending()
+            .register(|entry| entry.begin(targets.roster(), Mode::Each, Instant::now()))
+            .unwrap()
     }
 
     /// Registers a call and offers its request.
@@ -294,7 +298,7 @@ fn who_waits_for_room_hears_of_it() {
             move || {
                 assert_eq!(client.take().unwrap().id, first);
                 let admitted = client.channel().with_queue(Queue::admit);
-                client.channel().made_room(&admitted);
+                crate::link::queue::wake_all(&admitted);
             }
         });
         let waker = Arc::new(AtomicWaker::new());

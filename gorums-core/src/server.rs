@@ -25,7 +25,9 @@ mod identity;
 mod listen;
 #[cfg(feature = "metrics")]
 pub(crate) mod metrics;
+mod opening;
 mod refusals;
+mod stream;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,6 +44,7 @@ use self::registry::Registry;
 use self::services::Services;
 pub use self::tasks::ServerStats;
 use self::tasks::Tasks;
+use crate::identity::ClusterId;
 use crate::link::pool::Pool;
 use crate::transport::ServerSecurity;
 
@@ -66,6 +69,7 @@ pub(crate) struct Shared {
     pub(crate) fences: Arc<Fences>,
     pub(crate) security: ServerSecurity,
     pub(crate) hooks: Hooks,
+    pub(crate) cluster_id: tokio::sync::watch::Receiver<Option<ClusterId>>,
     #[cfg(feature = "grpc")]
     pub(crate) grpc: GrpcServices,
     pub(crate) refusals: Refusals,

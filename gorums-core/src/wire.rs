@@ -11,7 +11,9 @@ mod message;
 mod messages;
 mod timeout;
 
-pub(crate) use self::envelope::{Any, Outline, encode, encode_status};
+pub(crate) use self::envelope::{
+    Any, MAX_STATUS_METADATA, Outline, encode, encode_status, metadata_size, shorten,
+};
 pub use self::envelope::{DecodeError, Entry, Envelope, RpcStatus};
 pub(crate) use self::message::Message;
 pub use self::messages::{Cut, FrameError, Messages};
@@ -46,8 +48,38 @@ pub const CLIENT: &str = "gorums-client";
 /// The header in which a client says that it can be called back: its id, or 0 if it has none.
 pub const NODE_ID: &str = "gorums-node-id";
 
-/// The header with which a client opens a further stream over a connection, for the requests with this order key. The client is
-/// the one that has opened the first stream.
+/// The feature `retire`: this end answers a message with the method [`RETIRE`] with one of its own.
+pub const FEATURE_RETIRE: &str = "retire";
+
+/// The method of the message behind the last request that an end sends on a stream. Its sequence number is 0.
+pub const RETIRE: &str = "gorums.Retire";
+
+/// The method of a request with the id 0 that no server knows. The error in reply shows that a node has accepted the stream.
+pub const PROBE: &str = "gorums.Probe";
+
+/// The header with the value `1` that a server sends when it accepts a stream.
+pub const ACCEPTED: &str = "gorums-accepted";
+
+/// The same as [`CLIENT`] in the form of Go Gorums: `<name>.<number>`.
+pub const STREAM: &str = "gorums-stream";
+
+/// The header that lists the numbers of a client's older streams that still drain, separated by commas. The server does
+/// not end them, and runs their requests first.
+pub const DRAINING: &str = "gorums-draining";
+
+/// The header of a response with 32 hex digits that are new each time the server starts.
+pub const INSTANCE: &str = "gorums-instance";
+
+/// The header with the node id of the server: in a request the expected one, in a response the true one.
+pub const SERVER_ID: &str = "gorums-server-id";
+
+/// The header with the cluster id of the server: in a request the expected one, in a response the true one.
+pub const CLUSTER_ID: &str = "gorums-cluster-id";
+
+/// The header beside [`ORDER_KEY`] that says who the client is: the name in the [`CLIENT`] header of its main stream.
+pub const MAIN_STREAM: &str = "gorums-main-stream";
+
+/// The header with which a client opens a further stream, for the requests with this order key.
 pub const ORDER_KEY: &str = "gorums-order-key";
 
 /// The method of a cancellation message.
@@ -62,8 +94,6 @@ pub(crate) const fn overhead(method: &str) -> usize {
 }
 
 /// The status of a request whose method is not known.
-pub(crate) fn no_handler(method: &str) -> RpcStatus {
-    RpcStatus::from_status(&tonic::Status::unimplemented(format!(
-        "no handler registered for method {method}"
-    )))
+pub(crate) fn no_handler(method: &str) -> tonic::Status {
+    tonic::Status::unimplemented(format!("no handler registered for method {method}"))
 }

@@ -17,11 +17,12 @@ use crate::call::stage::Stage;
 use crate::codec::MessageError;
 use crate::error::{Fault, NodeError, NodeErrorKind};
 use crate::id::MessageId;
-use crate::link::channel::queue::{Awaits, Body};
+use crate::link::entry::{Entry, MailboxOverflow, Mode};
 use crate::link::handling;
-use crate::link::node::{Node, Targets};
+use crate::link::members::Targets;
+use crate::link::node::Node;
 use crate::link::options::{CallOptions, MAILBOX, Timeout};
-use crate::link::router::entry::{Entry, MailboxOverflow, Mode};
+use crate::link::queue::{Awaits, Body};
 use crate::method::Method;
 use crate::quorum::tally::{Quorum, Tally};
 
@@ -205,9 +206,9 @@ impl<Req, Resp> Description<Req, Resp> {
             observed: self.observed.take(),
         };
         let Some(pool) = call.pool() else { return call };
-        let targets = call.targets.clone();
+        let targets = &call.targets;
         let registered = pool.pending().register(|entry| {
-            entry.begin(targets, mode, now);
+            entry.begin(targets.roster(), mode, now);
             entry.ends_at(deadline);
             prepare(entry);
         });

@@ -20,11 +20,12 @@ use crate::codec::MessageError;
 use crate::codec::payload::Payload;
 use crate::error::{Fault, NodeError, NodeErrorKind, QuorumError, QuorumErrorKind};
 use crate::id::MessageId;
-use crate::link::channel::queue::{Awaits, Leave, Left};
+use crate::link::entry::{Ended, Entry, Look, Progress, RawReply};
 use crate::link::handling::{self, WaitsForOthers};
-use crate::link::node::{Node, Targets};
+use crate::link::members::Targets;
+use crate::link::node::Node;
 use crate::link::pool::Pool;
-use crate::link::router::entry::{Ended, Entry, Look, Progress, RawReply};
+use crate::link::queue::{Awaits, Leave, Left};
 use crate::observe::CallOutcome;
 
 /// A call in flight. Dropping it removes the call everywhere at once (G4).
@@ -356,12 +357,13 @@ impl<Resp> Call<Resp> {
             // "No connection" says more than "the call ended".
             let down = self.targets.get(target).channel().down_because();
             let fault = if let Some(source) =
-                down.filter(|_| !sent && matches!(kind, NodeErrorKind::Cancelled))
+                down.clone().filter(|_| !sent && matches!(kind, NodeErrorKind::Cancelled))
             {
                 Fault::unsent(NodeErrorKind::Unavailable, Some(source))
             } else {
                 let late = matches!(kind, NodeErrorKind::DeadlineExceeded);
-                let held = late.then(|| handling::turn_held(self.targets.get(target).channel())).flatten();
+                let held =
+                    late.then(|| handling::turn_held(self.targets.get(target).channel()).or(down)).flatten();
                 if sent { Fault::sent(kind.clone(), held) } else { Fault::unsent(kind.clone(), held) }
             };
             errors.push(error(target, fault));
@@ -468,7 +470,7 @@ impl<Resp> Call<Resp> {
         let Some(Ended { open, is_staged, is_overrun, .. }) = ended else { return };
         if is_overrun {
             // Nodes keep replying to an overrun call until they are told to stop.
-            return self.targets.iter().for_each(|node| node.channel().give_up(id, 0, true));
+            return self.targets.iter().for_each(|node| node.channel().cancel(id));
         }
         // A staged call need not reach every node.
         let stays = goes_on && !is_staged;
@@ -485,9 +487,9 @@ impl<Resp> Call<Resp> {
                 }
                 Progress::Sent(_) if goes_on => {}
                 Progress::Queued | Progress::Requeued => {
-                    self.target(target).channel().give_up(id, self.place(target), false);
+                    self.target(target).channel().give_up(id, self.place(target));
                 }
-                Progress::Sent(_) => self.target(target).channel().give_up(id, 0, true),
+                Progress::Sent(_) => self.target(target).channel().cancel(id),
             }
         }
     }

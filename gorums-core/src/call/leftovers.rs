@@ -12,8 +12,8 @@ use futures_util::task::AtomicWaker;
 use smallvec::SmallVec;
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use crate::link::channel::queue::{Leave, Left, PATIENCE};
 use crate::link::node::Node;
+use crate::link::queue::{Leave, Left, PATIENCE};
 
 /// Resolves when each request is in the queue of its node, or the node has [missed](Self::take_missed) it.
 ///
@@ -98,7 +98,7 @@ impl Future for Leftovers {
 impl Drop for Leftovers {
     fn drop(&mut self) {
         for (node, left) in &self.waiting {
-            node.channel().give_up(left.id, left.place, false);
+            node.channel().give_up(left.id, left.place);
         }
     }
 }

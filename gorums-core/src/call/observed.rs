@@ -8,7 +8,8 @@ use tracing::{Level, Span, field};
 
 use crate::error::NodeError;
 use crate::link::handling;
-use crate::link::node::{Node, Targets};
+use crate::link::members::Targets;
+use crate::link::node::Node;
 use crate::method::{CallType, Method};
 use crate::observe::{CallOutcome, type_label};
 

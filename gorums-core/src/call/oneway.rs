@@ -13,10 +13,11 @@ use crate::call::intercept::{Own, request_interceptors};
 use crate::call::leftovers::Leftovers;
 use crate::call::replies::Replies;
 use crate::error::{Fault, NodeError, NodeErrorKind, QuorumError, QuorumErrorKind};
-use crate::link::channel::queue::{Awaits, Leave, Left, Overflow};
-use crate::link::node::{Node, Targets};
+use crate::link::entry::Mode;
+use crate::link::members::Targets;
+use crate::link::node::Node;
 use crate::link::options::common_options;
-use crate::link::router::entry::Mode;
+use crate::link::queue::{Awaits, Leave, Left, Overflow};
 use crate::method::Method;
 use crate::quorum::tally::{Quorum, Tally};
 

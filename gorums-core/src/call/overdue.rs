@@ -9,9 +9,9 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::call::flight::Call;
 use crate::error::{Fault, NodeErrorKind, QuorumErrorKind};
-use crate::link::channel::queue::Awaits;
+use crate::link::entry::{Entry, Progress};
 use crate::link::handling;
-use crate::link::router::entry::{Entry, Progress};
+use crate::link::queue::Awaits;
 
 impl<Resp> Call<Resp> {
     /// Ready when the call has to end, with the reason. Poll it only after the call has [looked](Self::look) for
@@ -51,7 +51,11 @@ impl<Resp> Call<Resp> {
         let Some(progress) = self.with(waits).flatten() else { return false };
         let Some(id) = self.id else { return false };
         own.pool().pending().fail(id, own.ordinal(), Fault::unsent(NodeErrorKind::Status(status), None));
-        own.give_up(id, 0, matches!(progress, Progress::Sent(_)));
+        if matches!(progress, Progress::Sent(_)) {
+            own.cancel(id);
+        } else {
+            own.give_up(id, 0);
+        }
         true
     }
 }

@@ -11,7 +11,7 @@ use crate::call::replies::Replies;
 use crate::call::stage::Stage;
 use crate::call::terminal::terminals;
 use crate::error::QuorumError;
-use crate::link::node::Targets;
+use crate::link::members::Targets;
 use crate::link::options::{common_options, single_reply_options};
 use crate::method::Method;
 use crate::quorum::function::{FunctionRule, QuorumFunction};

@@ -14,7 +14,7 @@ use crate::call::future::QuorumFuture;
 use crate::call::terminal::terminals;
 use crate::error::{NodeError, QuorumErrorKind};
 use crate::id::{AsNodeId, NodeId};
-use crate::link::router::entry::Look;
+use crate::link::entry::Look;
 use crate::observe::CallOutcome;
 use crate::quorum::function::{FunctionRule, NodeReply, QuorumFunction};
 use crate::quorum::newest::Versioned;

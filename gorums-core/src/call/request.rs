@@ -11,9 +11,9 @@ use tonic::metadata::MetadataMap;
 use crate::codec::payload::Payload;
 use crate::error::{Fault, NodeErrorKind};
 use crate::id::MessageId;
-use crate::link::channel::queue::{Awaits, Body, LocalRequest, Outgoing, Overflow};
 use crate::link::node::Node;
 use crate::link::options::CallOptions;
+use crate::link::queue::{Awaits, Body, LocalRequest, Outgoing, Overflow};
 use crate::method::Method;
 use crate::wire;
 

@@ -12,8 +12,8 @@ use crate::call::flight::Call;
 use crate::call::request::fail;
 use crate::call::schedule::Requests;
 use crate::error::{Fault, NodeError, NodeErrorKind};
+use crate::link::entry::RawReply;
 use crate::link::options::Retry;
-use crate::link::router::entry::RawReply;
 
 /// What is known of one node of a call that is retried.
 #[derive(Clone, Default)]

@@ -15,8 +15,8 @@ use crate::call::intercept::call_interceptors;
 use crate::call::replies::Replies;
 use crate::call::stage::{Stage, order};
 use crate::error::NodeError;
-use crate::link::members::Members;
-use crate::link::node::{Node, Targets};
+use crate::link::members::{Members, Targets};
+use crate::link::node::Node;
 use crate::link::options::{common_options, single_reply_options};
 use crate::method::Method;
 use crate::observe::CallOutcome;
@@ -104,7 +104,7 @@ impl<Req, Resp> Rpc<Req, Resp> {
             let others = order(nodes.nodes()).into_iter().map(|index| &nodes.nodes()[index]);
             let others = others.filter(|node| **node != first).cloned();
             let all = iter::once(first.clone()).chain(others).collect();
-            description.targets = Targets::Many(Arc::new(Members::new(nodes.pool().clone(), all, None)));
+            description.targets = Targets::Many(Arc::new(nodes.derive(all, None)));
             description.stage = Some(Box::new(Stage::failover()));
         })
     }

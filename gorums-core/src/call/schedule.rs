@@ -18,8 +18,8 @@ use crate::call::stage::Stages;
 use crate::codec::payload::Payload;
 use crate::error::{ErrorClass, Fault, NodeError, NodeErrorKind};
 use crate::id::MessageId;
-use crate::link::channel::queue::Awaits;
-use crate::link::router::entry::RawReply;
+use crate::link::entry::RawReply;
+use crate::link::queue::Awaits;
 
 /// The part of a call that asks nodes later. It is polled when the call looks for replies.
 pub(crate) struct Schedule {

@@ -17,8 +17,9 @@ use crate::call::description::Description;
 use crate::call::flight::Call;
 use crate::call::schedule::{Plan, Requests, Schedule};
 use crate::error::NodeErrorKind;
-use crate::link::node::{Node, NodeState};
-use crate::link::router::entry::Mode;
+use crate::link::entry::Mode;
+use crate::link::node::Node;
+use crate::link::state::NodeState;
 use crate::quorum::tally::Quorum;
 
 /// Which nodes a [staged](crate::QuorumCall::staged) call asks first, and when it asks the others.
@@ -246,7 +247,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::link::channel::Connectivity;
+    use crate::link::state::Connectivity;
 
     const MS: Duration = Duration::from_millis(1);
 

@@ -6,10 +6,10 @@ use crate::call::correctable::Correctable;
 use crate::call::description::Description;
 use crate::call::intercept::call_interceptors;
 use crate::call::replies::Replies;
-use crate::link::node::Targets;
+use crate::link::entry::MailboxOverflow;
+use crate::link::members::Targets;
 use crate::link::options::Timeout;
 use crate::link::options::common_options;
-use crate::link::router::entry::MailboxOverflow;
 use crate::method::Method;
 
 /// A call to all nodes of a configuration, where each node may reply any number of times.

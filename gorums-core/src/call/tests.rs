@@ -13,9 +13,9 @@ use crate::codec::payload::Payload;
 use crate::configuration::{Configuration, NodeTarget, QuorumTarget};
 use crate::error::{NodeErrorKind, QuorumErrorKind};
 use crate::id::MessageId;
-use crate::link::channel::queue::Queue;
+use crate::link::entry::Incoming;
 use crate::link::node::Node;
-use crate::link::router::entry::Incoming;
+use crate::link::queue::Queue;
 use crate::method::{CallType, Method};
 
 const ASK: Method<String, String> = Method::prost("test.Ask", CallType::QuorumCall);

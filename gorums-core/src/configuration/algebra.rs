@@ -6,11 +6,12 @@ use std::sync::Arc;
 use crate::configuration::{Configuration, NodeSpec, builder};
 use crate::error::{ConfigError, NodeError, NodeErrorKind, QuorumError};
 use crate::id::AsNodeId;
+use crate::link::claims::Naming;
 use crate::link::node::Node;
 
 impl Configuration {
     fn with_nodes(&self, nodes: Vec<Node>) -> Self {
-        Self::from_parts(self.pool().clone(), nodes, self.members().call_options().cloned())
+        Self::from_members(self.members().derive(nodes, self.members().call_options().cloned()))
     }
 
     fn retain(&self, keep: impl Fn(&Node) -> bool) -> Self {
@@ -114,13 +115,23 @@ impl Configuration {
         A: ToString,
     {
         let specs = nodes.into_iter().map(|(id, address)| NodeSpec::new(id.number(), address.to_string()));
-        Ok(self.with_nodes(builder::add_nodes(self.pool(), self.nodes(), specs.collect())?))
+        Ok(self.with_nodes(builder::add_nodes(self.members().directory(), self.nodes(), specs.collect())?))
     }
 
     /// The nodes with these ids and addresses. Those that are in use keep their connections.
     pub(crate) fn with_members(&self, members: &BTreeMap<u32, String>) -> Result<Self, ConfigError> {
-        let specs = members.iter().map(|(id, address)| NodeSpec::new(*id, address.clone()));
-        Ok(self.with_nodes(builder::add_nodes(self.pool(), &[], specs.collect())?))
+        let specs =
+            members.iter().map(|(id, address)| NodeSpec::new(*id, address.clone()).named(Naming::Member));
+        let members = self.with_nodes(builder::add_nodes(self.members().directory(), &[], specs.collect())?);
+        members.set_naming(Naming::Member);
+        Ok(members)
+    }
+
+    /// Changes what the ids of these nodes say about their servers.
+    pub(crate) fn set_naming(&self, naming: Naming) {
+        if let Some(directory) = self.members().directory() {
+            self.iter().for_each(|node| directory.claims.set_naming(node.channel(), naming));
+        }
     }
 
     /// The same nodes, sorted by ascending key: [`id`](crate::id), [`latency`](crate::latency),

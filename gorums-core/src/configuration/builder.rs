@@ -11,12 +11,15 @@ use tonic::metadata::MetadataMap;
 use crate::configuration::Configuration;
 use crate::error::{ConfigError, Fault, NodeError, NodeErrorKind};
 use crate::id::{AsNodeId, Initiator, NodeId};
-use crate::link::channel::redial::Backoff;
-use crate::link::channel::{Channel, Connectivity, HandlesHere};
-use crate::link::node::Node;
+use crate::identity::ClusterId;
+use crate::link::claims::Naming;
+use crate::link::directory::Directory;
+use crate::link::node::{Node, Serve};
 use crate::link::options::CallOptions;
 use crate::link::pool::{Pool, PoolOptions};
+use crate::link::redial::Backoff;
 use crate::link::serving::Callbacks;
+use crate::link::state::Connectivity;
 use crate::observe::Propagator;
 use crate::transport::Connector;
 
@@ -24,8 +27,10 @@ use crate::transport::Connector;
 pub(crate) struct NodeSpec {
     id: u32,
     address: String,
+    /// Absent if the id means as much as those of the first nodes.
+    naming: Option<Naming>,
     /// For a node in this process.
-    handles: Option<HandlesHere>,
+    handles: Option<Serve>,
 }
 
 impl fmt::Debug for NodeSpec {
@@ -36,14 +41,21 @@ impl fmt::Debug for NodeSpec {
 
 impl NodeSpec {
     pub(crate) fn new(id: u32, address: String) -> Self {
-        Self { id, address, handles: None }
+        Self { id, address, naming: None, handles: None }
+    }
+
+    pub(crate) fn named(self, naming: Naming) -> Self {
+        Self { naming: Some(naming), ..self }
     }
 
     /// Adds nodes with these addresses. Their ids follow the highest id so far.
     pub(crate) fn append<A: ToString>(nodes: &mut Vec<Self>, addresses: impl IntoIterator<Item = A>) {
         let highest = nodes.iter().map(Self::id).max().unwrap_or(0);
         let ids = highest.saturating_add(1)..;
-        nodes.extend(ids.zip(addresses).map(|(id, address)| Self::new(id, address.to_string())));
+        nodes.extend(
+            ids.zip(addresses)
+                .map(|(id, address)| Self::new(id, address.to_string()).named(Naming::Position)),
+        );
     }
 
     pub(crate) fn id(&self) -> u32 {
@@ -73,21 +85,24 @@ impl NodeSpec {
 pub struct ConfigurationBuilder {
     nodes: Vec<NodeSpec>,
     options: PoolOptions,
+    cluster: Option<ClusterId>,
+    callbacks: Option<Arc<dyn Callbacks>>,
 }
 
 impl ConfigurationBuilder {
     pub(crate) fn new() -> Self {
-        Self { nodes: Vec::new(), options: PoolOptions::default() }
+        Self { nodes: Vec::new(), options: PoolOptions::default(), cluster: None, callbacks: None }
     }
 
     /// Adds nodes by their addresses, in the form `host:port`. Their ids follow the highest id so far, in
-    /// order: 1, 2, 3, ..
+    /// order: 1, 2, 3, .. These ids are only positions in the list: the servers may have others.
     pub fn nodes<A: ToString>(mut self, addresses: impl IntoIterator<Item = A>) -> Self {
         NodeSpec::append(&mut self.nodes, addresses);
         self
     }
 
-    /// Adds a node with this id, from 1 up, and this address.
+    /// Adds a node with this id, from 1 up, and this address. If the address leads to another member of the cluster, that
+    /// server handles nothing, and calls on the node fail as [`Unavailable`](NodeErrorKind::Unavailable).
     #[expect(clippy::needless_pass_by_value, reason = "strings and socket addresses are given as they are")]
     pub fn node(self, id: impl AsNodeId, address: impl ToString) -> Self {
         self.add(NodeSpec::new(id.number(), address.to_string()))
@@ -104,19 +119,26 @@ impl ConfigurationBuilder {
     }
 
     /// Adds a node that is in this process.
-    pub(crate) fn here(self, id: u32, address: String, handles: HandlesHere) -> Self {
-        self.add(NodeSpec { id, address, handles: Some(handles) })
+    pub(crate) fn here(self, id: u32, address: String, handles: Serve) -> Self {
+        self.add(NodeSpec { id, address, naming: None, handles: Some(handles) })
     }
 
     /// Offers services to the nodes.
     pub(crate) fn offers(mut self, callbacks: impl Callbacks + 'static) -> Self {
-        self.options.callbacks = Some(Arc::new(callbacks));
+        self.callbacks = Some(Arc::new(callbacks));
         self
     }
 
     /// Whether nodes were given.
     pub(crate) fn has_nodes(&self) -> bool {
         !self.nodes.is_empty()
+    }
+
+    /// Uses only servers of this cluster, and those that have no cluster id. Any other handles nothing, and calls on its node
+    /// fail as [`Unavailable`](NodeErrorKind::Unavailable).
+    pub fn cluster_id(mut self, id: ClusterId) -> Self {
+        self.cluster = Some(id);
+        self
     }
 
     /// The timeout of calls that do not set one; 5 s by default.
@@ -263,13 +285,19 @@ impl ConfigurationBuilder {
             return Err(ConfigError::NoNodes);
         }
         let pool = Pool::new(Initiator::Client, self.options);
-        let nodes = add_nodes(&pool, &[], self.nodes)?;
-        #[cfg(feature = "metrics")]
-        if let Some((_, every)) = &pool.options().metrics {
-            let (pool, closing) = (Arc::downgrade(&pool), pool.closing().clone());
-            tokio::spawn(crate::link::metrics::publish_client(pool, closing, *every));
+        let has_positions = self.nodes.iter().any(|node| node.naming == Some(Naming::Position));
+        let directory = Directory::new(
+            pool,
+            if has_positions { Naming::Position } else { Naming::Given },
+            self.callbacks,
+        );
+        if let Some(cluster) = self.cluster {
+            directory.claims.set_cluster(cluster);
         }
-        Ok(Configuration::from_nodes(pool, nodes))
+        let nodes = add_nodes(Some(&directory), &[], self.nodes)?;
+        #[cfg(feature = "metrics")]
+        directory.pool.publish_metrics();
+        Ok(Configuration::from_directory(directory, nodes))
     }
 
     /// Creates the configuration, and waits until every node is connected.
@@ -316,21 +344,19 @@ impl Member {
 /// Adds nodes to `nodes`. One that has the id of a present node takes its place. Connections that the pool has
 /// already are shared: a node is dialled only if its id or its address is new. Nothing is opened if there is an error.
 pub(crate) fn add_nodes(
-    pool: &Arc<Pool>,
+    directory: Option<&Arc<Directory>>,
     nodes: &[Node],
     specs: Vec<NodeSpec>,
 ) -> Result<Vec<Node>, ConfigError> {
-    if pool.is_inbound() {
-        return Err(ConfigError::Inbound);
-    }
-    let _adding = pool.adding();
-    let in_use = pool.nodes();
+    let directory = directory.ok_or(ConfigError::Inbound)?;
+    let _adding = directory.adding();
+    let in_use = directory.nodes();
     let mut members: Vec<_> = nodes.iter().cloned().map(Member::Known).collect();
     let mut given = BTreeMap::new();
     for spec in specs {
         let address = spec.address().to_owned();
         let id = NodeId::new(spec.id).ok_or_else(|| ConfigError::ZeroId { address: address.clone() })?;
-        if spec.handles.is_none() && pool.options().connector.is_none() {
+        if spec.handles.is_none() && directory.pool.options().connector.is_none() {
             check_address(&address)?;
         }
         // The node in this process is called here, at whatever address others reach it.
@@ -351,7 +377,9 @@ pub(crate) fn add_nodes(
     check_distinct(members.iter().map(|member| (member.id(), member.address())))?;
     let open = |member| match member {
         Member::Known(node) => node,
-        Member::New(id, spec) => open(pool, id, spec),
+        Member::New(id, spec) => {
+            directory.open(id, spec.address.into(), spec.naming.unwrap_or(directory.naming), spec.handles)
+        }
     };
     Ok(members.into_iter().map(open).collect())
 }
@@ -367,21 +395,6 @@ pub(crate) fn check_distinct<'a>(
         }
     }
     Ok(())
-}
-
-fn open(pool: &Arc<Pool>, id: NodeId, spec: NodeSpec) -> Node {
-    let address = spec.address.into();
-    let channel = match spec.handles {
-        None => Channel::new(pool.clone(), id, address),
-        handles => Channel::local(pool.clone(), id, address, handles),
-    };
-    channel.start();
-    let node = Node::new(channel);
-    #[cfg(feature = "metrics")]
-    if let Some(metrics) = pool.metrics() {
-        metrics.watch(&node);
-    }
-    node
 }
 
 /// Whether an address has the form `host:port`.
@@ -418,7 +431,7 @@ pub(crate) async fn wait_connected(nodes: &[Node]) -> Result<(), ConfigError> {
 }
 
 async fn wait_one(node: &Node) -> Option<NodeError> {
-    let mut connectivity = node.channel().connectivity();
+    let mut connectivity = node.channel().endpoint().connectivity();
     node.channel().want();
     let error = |kind, source| Some(Fault::unsent(kind, source).of(node));
     // A node that is already down gets one more dial.

@@ -4,6 +4,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use crate::configuration::Configuration;
+use crate::identity::ClusterId;
 use crate::link::members::Members;
 
 /// More methods of [`Configuration`], which dereferences to this type.
@@ -15,6 +16,19 @@ pub struct ConfigurationExt {
 }
 
 impl ConfigurationExt {
+    /// The [cluster](crate::ConfigurationBuilder::cluster_id) whose servers this configuration uses, if one was set.
+    pub fn cluster_id(&self) -> Option<ClusterId> {
+        self.members.directory()?.claims.cluster()
+    }
+
+    /// Sets the [cluster](crate::ConfigurationBuilder::cluster_id) of this configuration and all related ones, for a client
+    /// that learns it while it runs. Open streams are checked again. Does nothing for the peers and clients of a server.
+    pub fn set_cluster_id(&self, id: ClusterId) {
+        if let Some(directory) = self.members.directory() {
+            directory.set_cluster(id);
+        }
+    }
+
     #[inline]
     pub(crate) fn to_configuration(&self) -> Configuration {
         Configuration { ext: Self { members: self.members.clone() } }

@@ -7,7 +7,8 @@ use std::time::Duration;
 use crate::configuration::Configuration;
 use crate::error::NodeErrorKind;
 use crate::id::NodeId;
-use crate::link::node::{Node, NodeState};
+use crate::link::node::Node;
+use crate::link::state::NodeState;
 use crate::link::stats::NodeStats;
 
 /// A snapshot of a configuration, from [`Configuration::stats`]. It prints as a table:
@@ -55,7 +56,7 @@ impl Configuration {
     /// Takes a snapshot of all nodes, which prints as a table. This looks at every call in flight once.
     pub fn stats(&self) -> ConfigurationStats {
         let owed = self.pool().pending().owed_by_node();
-        let report = |node: &Node| NodeReport::of(node, node.channel().owes(&owed));
+        let report = |node: &Node| NodeReport::of(node, node.channel().endpoint().owes(&owed));
         ConfigurationStats { nodes: self.iter().map(report).collect(), pending: self.pending() }
     }
 }
@@ -66,7 +67,7 @@ impl NodeReport {
             id: node.id(),
             address: node.address().to_owned(),
             state: node.state(),
-            stats: node.channel().stats_owing(owed),
+            stats: node.channel().endpoint().stats(owed),
             last_error: node.last_error(),
         }
     }

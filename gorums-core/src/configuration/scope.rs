@@ -2,7 +2,8 @@
 
 use crate::call::{Choice, Decided, Multicast, QuorumCall, Rpc, StreamingCall, Undecided, Unicast};
 use crate::configuration::{Configuration, QuorumConfiguration};
-use crate::link::node::{Node, Targets};
+use crate::link::members::Targets;
+use crate::link::node::Node;
 use crate::method::Method;
 use crate::quorum::tally::Quorum;
 

@@ -104,6 +104,15 @@ impl fmt::Display for NodeErrorKind {
     }
 }
 
+/// The status with which a server has refused or ended a whole stream.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("the server {} the node stream: {:?}: {}", if *.is_refusal { "refused" } else { "ended" }, .status.code(), .status.message())]
+pub(crate) struct StreamStatus {
+    pub(crate) status: Status,
+    /// It is certain that no request on the stream was handled.
+    pub(crate) is_refusal: bool,
+}
+
 /// A fault that is not assigned to a node yet.
 #[derive(Clone, Debug)]
 pub(crate) struct Fault {
@@ -253,6 +262,12 @@ impl NodeError {
             NodeErrorKind::Status(status) => Some(status),
             _ => None,
         }
+    }
+
+    /// The status with which the node refused or ended its whole stream, if that failed the call. An example is the error of
+    /// a [connect hook](crate::ServerBuilder::on_connect).
+    pub fn stream_status(&self) -> Option<&Status> {
+        self.fault.source.as_ref()?.downcast_ref::<StreamStatus>().map(|ended| &ended.status)
     }
 
     /// What to do after this error.

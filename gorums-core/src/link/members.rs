@@ -1,13 +1,15 @@
-//! The nodes of a configuration.
+//! The nodes of a configuration, and of a call.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
 use crate::id::NodeId;
+use crate::link::directory::Directory;
 use crate::link::node::Node;
 use crate::link::options::CallOptions;
 use crate::link::pool::Pool;
+use crate::link::roster::Roster;
 use crate::sync::Mutex;
 
 /// The nodes of a configuration, and how to find them.
@@ -18,8 +20,9 @@ pub(crate) struct Members {
     pool: Arc<Pool>,
     nodes: Vec<Node>,
     ids: Vec<NodeId>,
-    /// Ordinals and the indices of their nodes, sorted by ordinal.
-    by_ordinal: Vec<(u32, usize)>,
+    roster: Arc<Roster>,
+    /// Absent for the nodes of a server, which have connected by themselves.
+    directory: Option<Arc<Directory>>,
     /// What holds for calls that do not say otherwise.
     call_options: Option<Arc<CallOptions>>,
     /// The same nodes, for calls with other order keys.
@@ -27,12 +30,24 @@ pub(crate) struct Members {
 }
 
 impl Members {
-    pub(crate) fn new(pool: Arc<Pool>, nodes: Vec<Node>, call_options: Option<Arc<CallOptions>>) -> Self {
-        let mut by_ordinal: Vec<_> =
-            nodes.iter().enumerate().map(|(index, node)| (node.channel().ordinal(), index)).collect();
-        by_ordinal.sort_unstable();
+    pub(crate) fn new(
+        pool: Arc<Pool>,
+        directory: Option<Arc<Directory>>,
+        nodes: Vec<Node>,
+        call_options: Option<Arc<CallOptions>>,
+    ) -> Self {
+        let roster = Roster::new(nodes.iter().map(|node| node.channel().target()).collect());
         let ids = nodes.iter().map(Node::id).collect();
-        Self { pool, nodes, ids, by_ordinal, call_options, ordered: Mutex::default() }
+        Self { pool, nodes, ids, roster, directory, call_options, ordered: Mutex::default() }
+    }
+
+    /// Other nodes of the same pool.
+    pub(crate) fn derive(&self, nodes: Vec<Node>, call_options: Option<Arc<CallOptions>>) -> Self {
+        Self::new(self.pool.clone(), self.directory.clone(), nodes, call_options)
+    }
+
+    pub(crate) fn directory(&self) -> Option<&Arc<Directory>> {
+        self.directory.as_ref()
     }
 
     pub(crate) fn pool(&self) -> &Arc<Pool> {
@@ -55,23 +70,88 @@ impl Members {
     pub(crate) fn ordered_by(&self, key: u8) -> Arc<Self> {
         let mut ordered = self.ordered.lock();
         let nodes = || self.nodes.iter().map(|node| node.with_order_key(key)).collect();
-        let members = || Arc::new(Self::new(self.pool.clone(), nodes(), self.call_options.clone()));
+        let members = || Arc::new(self.derive(nodes(), self.call_options.clone()));
         ordered.entry(key).or_insert_with(members).clone()
-    }
-
-    #[inline]
-    pub(crate) fn position(&self, ordinal: u32) -> Option<usize> {
-        // The nodes of most configurations are the first ones of their pool.
-        if let Some(&(_, index)) = self.by_ordinal.get(ordinal as usize).filter(|found| found.0 == ordinal) {
-            return Some(index);
-        }
-        let found = self.by_ordinal.binary_search_by_key(&ordinal, |&(ordinal, _)| ordinal).ok()?;
-        Some(self.by_ordinal[found].1)
     }
 }
 
 impl fmt::Debug for Members {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list().entries(&self.nodes).finish()
+    }
+}
+
+/// The nodes of one call, in order.
+#[derive(Clone, Debug, Default)]
+pub(crate) enum Targets {
+    /// What is left of a description that has given its nodes to the call.
+    #[default]
+    Nobody,
+    One(Node),
+    Many(Arc<Members>),
+}
+
+impl Targets {
+    #[inline]
+    pub(crate) fn nodes(&self) -> &[Node] {
+        match self {
+            Self::Nobody => &[],
+            Self::One(node) => std::slice::from_ref(node),
+            Self::Many(members) => members.nodes(),
+        }
+    }
+
+    /// Shows the ids of the nodes.
+    #[inline]
+    pub(crate) fn with_ids<T>(&self, show: impl FnOnce(&[NodeId]) -> T) -> T {
+        match self {
+            Self::Nobody => show(&[]),
+            Self::One(node) => show(&[node.id()]),
+            Self::Many(members) => show(members.ids()),
+        }
+    }
+
+    /// The same nodes, for calls with this order key.
+    pub(crate) fn ordered_by(&self, key: u8) -> Self {
+        match self {
+            Self::Nobody => Self::Nobody,
+            Self::One(node) => Self::One(node.with_order_key(key)),
+            Self::Many(members) => Self::Many(members.ordered_by(key)),
+        }
+    }
+
+    /// The options of the configuration, for calls on these nodes that do not set their own.
+    #[inline]
+    pub(crate) fn call_options(&self) -> Option<&CallOptions> {
+        match self {
+            Self::Nobody => None,
+            Self::One(node) => node.channel().pool().options().call_options.as_deref(),
+            Self::Many(members) => members.call_options().map(|options| &**options),
+        }
+    }
+
+    #[inline]
+    pub(crate) fn len(&self) -> usize {
+        self.nodes().len()
+    }
+
+    #[inline]
+    pub(crate) fn iter(&self) -> std::slice::Iter<'_, Node> {
+        self.nodes().iter()
+    }
+
+    #[inline]
+    pub(crate) fn get(&self, index: usize) -> &Node {
+        &self.nodes()[index]
+    }
+
+    /// The same targets, for the table of calls.
+    #[inline]
+    pub(crate) fn roster(&self) -> Option<Arc<Roster>> {
+        match self {
+            Self::Nobody => None,
+            Self::One(node) => Some(node.channel().roster().clone()),
+            Self::Many(members) => Some(members.roster.clone()),
+        }
     }
 }

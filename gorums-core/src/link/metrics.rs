@@ -2,20 +2,19 @@
 #![expect(clippy::cast_precision_loss, reason = "gauges are floats")]
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use dashmap::DashMap;
 use metrics::{Counter, Histogram, SharedString, counter, histogram};
-use tokio_util::sync::CancellationToken;
 
-use crate::link::channel::Channel;
-use crate::link::node::Node;
-use crate::link::pool::Pool;
+use crate::link::endpoint::Endpoint;
+use crate::link::pending::PendingTable;
+use crate::link::state::NodeState;
 use crate::link::stats::NodeStats;
 use crate::method::CallType;
 use crate::observe::metrics::gauges::Gauges;
-use crate::observe::metrics::{Ticks, describe, of_method};
+use crate::observe::metrics::{describe, of_method};
 use crate::observe::{CallOutcome, type_label};
 use crate::sync::Mutex;
 
@@ -31,7 +30,7 @@ pub(crate) struct Metrics {
 
 /// What was published of a node.
 struct Published {
-    channel: Weak<Channel>,
+    endpoint: Arc<Endpoint>,
     gauges: Arc<Gauges>,
     /// The counters, of which only what was added since is published: a recorder goes on with those of an earlier node of
     /// the same name.
@@ -74,48 +73,43 @@ impl Metrics {
     }
 
     /// Records the latencies of a node, and publishes what is counted of it until its channel is [gone](Self::gone).
-    pub(crate) fn watch(&self, node: &Node) {
+    pub(crate) fn watch(&self, ordinal: u32, node: &Arc<Endpoint>) {
         let gauges = Gauges::of(vec![
             ("configuration", self.name.clone()),
-            ("node", node.id().to_string().into()),
-            ("address", node.address().to_owned().into()),
+            ("node", node.id.to_string().into()),
+            ("address", node.address.to_string().into()),
         ]);
-        node.counters().record_in(|| histogram!("gorums_node_latency_seconds", gauges.labels()));
-        let published =
-            Published { channel: Arc::downgrade(node.channel()), gauges, counters: [0; COUNTERS.len()] };
-        self.nodes.lock().insert(node.channel().ordinal(), published);
+        node.counters.record_in(|| histogram!("gorums_node_latency_seconds", gauges.labels()));
+        let published = Published { endpoint: node.clone(), gauges, counters: [0; COUNTERS.len()] };
+        self.nodes.lock().insert(ordinal, published);
     }
 
     /// Publishes what is counted anyway.
-    pub(crate) fn publish(&self, pool: &Pool) {
-        // Let go after the lock: the last one to have a channel publishes it once more.
-        let mut alive = Vec::new();
+    pub(crate) fn publish(&self, pending: &PendingTable) {
         let mut nodes = self.nodes.lock();
-        let owed = pool.pending().owed_by_node();
-        self.gauges.set("gorums_client_pending_calls", pool.pending().open() as f64);
+        let owed = pending.owed_by_node();
+        self.gauges.set("gorums_client_pending_calls", pending.open() as f64);
         for node in nodes.values_mut() {
-            let Some(channel) = node.channel.upgrade() else { continue };
-            node.publish(&channel, channel.owes(&owed));
-            alive.push(channel);
+            node.publish(node.endpoint.owes(&owed));
         }
     }
 
     /// A channel is dropped: nothing more is counted of it.
-    pub(crate) fn gone(&self, channel: &Channel) {
-        let gone = self.nodes.lock().remove(&channel.ordinal());
+    pub(crate) fn gone(&self, ordinal: u32) {
+        let gone = self.nodes.lock().remove(&ordinal);
         if let Some(mut node) = gone {
-            node.count(&channel.stats_owing(0));
+            node.count(&node.endpoint.stats(0));
         }
     }
 }
 
 impl Published {
-    fn publish(&mut self, channel: &Channel, pending: usize) {
-        let stats = channel.stats_owing(pending);
+    fn publish(&mut self, pending: usize) {
+        let stats = self.endpoint.stats(pending);
         self.count(&stats);
         for (name, value) in [
-            ("gorums_node_connected", f64::from(u8::from(channel.is_up()))),
-            ("gorums_node_lagging", f64::from(u8::from(channel.is_lagging()))),
+            ("gorums_node_connected", f64::from(u8::from(self.endpoint.is_up()))),
+            ("gorums_node_lagging", f64::from(u8::from(self.endpoint.state() == NodeState::Lagging))),
             ("gorums_node_pending_calls", stats.pending as f64),
             ("gorums_node_queue_requests", stats.queue.queued as f64),
             ("gorums_node_queue_bytes", stats.queue.queued_bytes as f64),
@@ -187,24 +181,14 @@ impl MethodMetrics {
     }
 }
 
-/// Publishes what is counted anyway at an interval, until the pool is closed or nobody has it any more.
-pub(crate) async fn publish_client(pool: Weak<Pool>, closing: CancellationToken, every: Duration) {
-    let mut ticks = Ticks::new(every);
-    while closing.run_until_cancelled(ticks.tick()).await.is_some() {
-        let Some(pool) = pool.upgrade() else { return };
-        if let Some(metrics) = pool.metrics() {
-            metrics.publish(&pool);
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use metrics_util::debugging::{DebugValue, DebuggingRecorder};
 
     use super::*;
     use crate::id::{Initiator, NodeId};
-    use crate::link::pool::PoolOptions;
+    use crate::link::channel::Channel;
+    use crate::link::pool::{Pool, PoolOptions};
 
     /// As while a configuration is closed and aborted at once, or closed when it is time to publish.
     #[test]
@@ -213,9 +197,9 @@ mod tests {
         let options =
             PoolOptions { metrics: Some(("at once".into(), Duration::MAX)), ..PoolOptions::default() };
         let pool = Pool::new(Initiator::Client, options);
-        let node = Node::new(Channel::new(pool.clone(), NodeId::new(1).unwrap(), "node1:1".into()));
-        let publish = || pool.metrics().unwrap().publish(&pool);
-        pool.metrics().unwrap().watch(&node);
+        let node = Channel::new(pool.clone(), NodeId::new(1).unwrap(), "node1:1".into());
+        let publish = || pool.metrics().unwrap().publish(pool.pending());
+        pool.metrics().unwrap().watch(node.ordinal(), node.endpoint());
         for _ in 0..5 {
             node.counters().connected();
         }

@@ -1,20 +1,25 @@
 //! A node: a cheap handle to one process that can be called.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::hash::{Hash, Hasher};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use futures_util::{Stream, stream};
+use tokio::runtime;
 use tokio::sync::watch;
 use tonic::Status;
 
 use crate::error::{Fault, NodeError, NodeErrorKind};
 use crate::id::NodeId;
-use crate::link::channel::{Channel, Connectivity};
-use crate::link::members::Members;
-use crate::link::options::CallOptions;
+use crate::identity::ServerIdentity;
+use crate::link::channel::Channel;
+use crate::link::directory::Directory;
+use crate::link::state::{Connectivity, NodeState};
 use crate::link::stats::{Counters, NodeStats};
+use crate::sync::Mutex;
 
 /// A handle to a process that you can call. Handles are cheap to clone. They share one connection, which closes
 /// when the last handle is dropped.
@@ -46,6 +51,13 @@ impl std::ops::Deref for Node {
 }
 
 impl Handle {
+    /// Who the server said it is when it last accepted a stream. `None` before that, for nodes that this process has not
+    /// dialled, and for servers that do not say it: Go nodes, and those of earlier releases.
+    pub fn identity(&self) -> Option<ServerIdentity> {
+        let node = self.node.as_deref().unwrap_or(self);
+        node.owner.as_ref()?.directory.claims.seen(&node.channel)
+    }
+
     /// The channel of the node itself, whatever the order key.
     pub(crate) fn own_channel(&self) -> &Arc<Channel> {
         self.node.as_ref().map_or(&self.channel, Node::channel)
@@ -57,21 +69,27 @@ impl Handle {
 // Closes the channel when the last handle to the node is gone, unless the channel has another owner.
 pub struct Handle {
     channel: Arc<Channel>,
-    owned: bool,
+    owner: Option<Box<Owner>>,
     /// The node itself, if this handle has an order key of its own.
     node: Option<Node>,
 }
 
 impl Node {
-    pub(crate) fn new(channel: Arc<Channel>) -> Self {
-        let node = Self { handle: Arc::new(Handle { channel, owned: true, node: None }) };
-        node.channel().pool().remember(node.channel().ordinal(), &node.handle);
-        node
+    /// A node whose channels close with its last handle.
+    pub(crate) fn owned(directory: Arc<Directory>, channel: Arc<Channel>, serve: Option<Serve>) -> Self {
+        let serve = serve.map(|serve| (serve, runtime::Handle::current()));
+        let owner = Box::new(Owner { directory, serve, others: Mutex::default() });
+        owner.start(&channel);
+        Self { handle: Arc::new(Handle { channel, owner: Some(owner), node: None }) }
+    }
+
+    pub(crate) fn downgrade(&self) -> Weak<Handle> {
+        Arc::downgrade(&self.handle)
     }
 
     /// A node whose channel lives as long as its stream.
     pub(crate) fn borrowed(channel: Arc<Channel>) -> Self {
-        Self { handle: Arc::new(Handle { channel, owned: false, node: None }) }
+        Self { handle: Arc::new(Handle { channel, owner: None, node: None }) }
     }
 
     pub(crate) fn from_handle(handle: Arc<Handle>) -> Self {
@@ -82,7 +100,7 @@ impl Node {
         &self.handle.channel
     }
 
-    /// The same node, for rpcs and unicasts with this [order key](CallOptions::order_key). It overrides the key of the
+    /// The same node, for rpcs and unicasts with this [order key](crate::CallOptions::order_key). It overrides the key of the
     /// configuration, and a call can override it.
     ///
     /// ```
@@ -97,13 +115,17 @@ impl Node {
     #[must_use]
     pub fn with_order_key(&self, key: u8) -> Self {
         let node = self.itself();
-        let channel = node.channel().ordered_by(key);
-        Self { handle: Arc::new(Handle { channel, owned: false, node: Some(node.clone()) }) }
+        let channel = match &node.handle.owner {
+            Some(owner) if key != 0 => owner.channel(node.channel(), key),
+            // If the peer made the connection, there is only one channel.
+            _ => node.channel().clone(),
+        };
+        Self { handle: Arc::new(Handle { channel, owner: None, node: Some(node.clone()) }) }
     }
 
     /// The order key of this handle, if it has one of its own.
     pub(crate) fn order_key(&self) -> Option<u8> {
-        self.handle.node.as_ref().map(|_| self.channel().carrier().map_or(0, |(key, _)| *key))
+        self.handle.node.as_ref().map(|_| self.channel().key())
     }
 
     /// The node, whatever the order key of this handle is.
@@ -153,24 +175,24 @@ impl Node {
     /// This looks at every call in flight on related configurations, so its cost grows with the number of these
     /// calls.
     pub fn pending(&self) -> usize {
-        self.itself().channel().pending()
+        self.stats().pending
     }
 
     /// Whether there is a connection at this moment.
     pub fn is_connected(&self) -> bool {
-        self.itself().channel().is_up()
+        self.channel().endpoint().is_up()
     }
 
     /// The state of the connection at this moment.
     pub fn state(&self) -> NodeState {
-        (&*self.itself().channel().connectivity().borrow()).into()
+        self.channel().endpoint().state()
     }
 
     /// A stream that yields the current state of the connection, and then the new state after each change,
     /// until the node is closed. A slow reader gets the newest state, and may miss some in between. The stream
     /// does not keep the connection open.
     pub fn states(&self) -> impl Stream<Item = NodeState> + Send + Unpin + use<> {
-        Box::pin(stream::unfold(Some((self.itself().channel().connectivity(), None)), next_state))
+        Box::pin(stream::unfold(Some((self.channel().endpoint().connectivity(), None)), next_state))
     }
 
     /// Why the node is [unreachable](NodeState::Unreachable); `None` if it is not.
@@ -180,7 +202,7 @@ impl Node {
 
     /// The counters of the node, as they are at this moment.
     pub fn stats(&self) -> NodeStats {
-        self.itself().channel().stats()
+        self.channel().stats()
     }
 }
 
@@ -194,47 +216,6 @@ impl NodeError {
     /// Creates an error of `node`, with which an interceptor of a call can replace a reply or another error.
     pub fn from_status(node: &Node, status: Status) -> Self {
         Fault::sent(NodeErrorKind::Status(status), None).of(node)
-    }
-}
-
-/// The state of the connection to a node.
-///
-/// ```
-/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), gorums_core::ConfigError> {
-/// use gorums_core::{Configuration, NodeState};
-///
-/// let configuration = Configuration::builder().nodes(["10.0.0.1:8080", "10.0.0.2:8080"]).connect_lazy()?;
-/// let down = configuration.nodes().iter().filter(|node| node.state() == NodeState::Unreachable);
-/// assert_eq!(down.count(), 0); // nodes that were not used yet are `Idle`
-/// # Ok(()) }
-/// ```
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum NodeState {
-    /// The node has not been used yet, or gorums is connecting to it for the first time.
-    Idle,
-    /// There is a connection.
-    Connected,
-    /// There is a connection, but the node does not keep up: it takes less than half of the requests sent to
-    /// it, and [too many](crate::ConfigurationBuilder::queue_limit) wait. Calls that do not need the node do
-    /// not wait for it, and the requests that it [misses](crate::NodeStats::missed) are counted. Once it has
-    /// caught up, it is `Connected` again.
-    Lagging,
-    /// The connection broke or could not be made. gorums keeps trying to connect, with growing pauses.
-    Unreachable,
-    /// The node was closed, and will not be connected again.
-    Closed,
-}
-
-impl From<&Connectivity> for NodeState {
-    fn from(connectivity: &Connectivity) -> Self {
-        match connectivity {
-            Connectivity::Waiting => Self::Idle,
-            Connectivity::Up => Self::Connected,
-            Connectivity::Lagging => Self::Lagging,
-            Connectivity::Down(_) => Self::Unreachable,
-            Connectivity::Closed => Self::Closed,
-        }
     }
 }
 
@@ -273,84 +254,55 @@ impl fmt::Display for Node {
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        if self.owned {
-            self.channel.close();
-            self.channel.pool().forget(self.channel.ordinal());
+        if let Some(owner) = &self.owner {
+            let others = std::mem::take(&mut *owner.others.lock());
+            others.values().chain([&self.channel]).for_each(|channel| channel.close());
         }
     }
 }
 
-/// The nodes of one call, in order.
-#[derive(Clone, Debug, Default)]
-pub(crate) enum Targets {
-    /// What is left of a description that has given its nodes to the call.
-    #[default]
-    Nobody,
-    One(Node),
-    Many(Arc<Members>),
+/// Makes the task that serves a channel.
+pub(crate) type Serve = Arc<dyn Fn(Arc<Channel>) -> BoxFuture<'static, ()> + Send + Sync>;
+
+/// Opens the channels of a node.
+struct Owner {
+    directory: Arc<Directory>,
+    /// All tasks of a node run on one runtime, whichever runtime first uses an order key.
+    serve: Option<(Serve, runtime::Handle)>,
+    /// The channels for order keys other than 0.
+    others: Mutex<BTreeMap<u8, Arc<Channel>>>,
 }
 
-impl Targets {
-    #[inline]
-    pub(crate) fn nodes(&self) -> &[Node] {
-        match self {
-            Self::Nobody => &[],
-            Self::One(node) => std::slice::from_ref(node),
-            Self::Many(members) => members.nodes(),
-        }
+impl Owner {
+    fn channel(&self, main: &Channel, key: u8) -> Arc<Channel> {
+        let open = || {
+            let channel = main.sibling(key);
+            if main.pool().closing().is_cancelled() {
+                channel.close();
+            }
+            self.start(&channel);
+            channel
+        };
+        self.others.lock().entry(key).or_insert_with(open).clone()
     }
 
-    /// Shows the ids of the nodes.
-    #[inline]
-    pub(crate) fn with_ids<T>(&self, show: impl FnOnce(&[NodeId]) -> T) -> T {
-        match self {
-            Self::Nobody => show(&[]),
-            Self::One(node) => show(&[node.id()]),
-            Self::Many(members) => show(members.ids()),
-        }
+    fn start(&self, channel: &Arc<Channel>) {
+        let Some((serve, runtime)) = &self.serve else { return };
+        let (task, guard) = (serve(channel.clone()), EndOnDrop(channel.clone()));
+        let _runtime = runtime.enter();
+        self.directory.pool.spawn(async move {
+            task.await;
+            drop(guard);
+        });
     }
+}
 
-    /// The same nodes, for calls with this order key.
-    pub(crate) fn ordered_by(&self, key: u8) -> Self {
-        match self {
-            Self::Nobody => Self::Nobody,
-            Self::One(node) => Self::One(node.with_order_key(key)),
-            Self::Many(members) => Self::Many(members.ordered_by(key)),
-        }
-    }
+/// Ends a channel with its task, even if the task never ran.
+struct EndOnDrop(Arc<Channel>);
 
-    /// The options of the configuration, for calls on these nodes that do not set their own.
-    #[inline]
-    pub(crate) fn call_options(&self) -> Option<&CallOptions> {
-        match self {
-            Self::Nobody => None,
-            Self::One(node) => node.channel().pool().options().call_options.as_deref(),
-            Self::Many(members) => members.call_options().map(|options| &**options),
-        }
-    }
-
-    #[inline]
-    pub(crate) fn len(&self) -> usize {
-        self.nodes().len()
-    }
-
-    #[inline]
-    pub(crate) fn iter(&self) -> std::slice::Iter<'_, Node> {
-        self.nodes().iter()
-    }
-
-    #[inline]
-    pub(crate) fn get(&self, index: usize) -> &Node {
-        &self.nodes()[index]
-    }
-
-    /// The index of the node whose channel has this ordinal.
-    #[inline]
-    pub(crate) fn position(&self, ordinal: u32) -> Option<usize> {
-        match self {
-            Self::Nobody => None,
-            Self::One(node) => (node.channel().ordinal() == ordinal).then_some(0),
-            Self::Many(members) => members.position(ordinal),
-        }
+impl Drop for EndOnDrop {
+    fn drop(&mut self) {
+        self.0.task_dropped();
+        self.0.end(None);
     }
 }

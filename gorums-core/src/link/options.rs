@@ -14,8 +14,8 @@ use std::time::Duration;
 use tonic::metadata::MetadataMap;
 
 pub use self::retry::Retry;
-use crate::link::channel::queue::Overflow;
-use crate::link::router::entry::MailboxOverflow;
+use crate::link::entry::MailboxOverflow;
+use crate::link::queue::Overflow;
 
 /// How long a call may take.
 #[derive(Clone, Copy, Debug)]

@@ -2,23 +2,19 @@
 
 mod clock;
 
-use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::id::Initiator;
-use crate::link::channel::queue;
-use crate::link::channel::redial::Backoff;
-use crate::link::node::{Handle, Node};
 use crate::link::options::CallOptions;
-use crate::link::router::pending::PendingTable;
-use crate::link::serving::Callbacks;
+use crate::link::pending::PendingTable;
+use crate::link::queue;
+use crate::link::redial::Backoff;
 use crate::observe::Propagator;
-use crate::sync::{Mutex, MutexGuard};
 use crate::transport::{ClientSecurity, Connector, TransportOptions};
 
 /// What holds for all the nodes of a pool unless a call says otherwise.
@@ -35,8 +31,6 @@ pub(crate) struct PoolOptions {
     /// Absent for TCP.
     pub(crate) connector: Option<Arc<dyn Connector>>,
     pub(crate) security: ClientSecurity,
-    /// What the nodes may call.
-    pub(crate) callbacks: Option<Arc<dyn Callbacks>>,
     /// Sent with the headers of each stream.
     pub(crate) headers: http::HeaderMap,
     /// What the jitter of the back-off is drawn from; from the operating system if absent.
@@ -60,7 +54,6 @@ impl Default for PoolOptions {
             transport: TransportOptions::default(),
             connector: None,
             security: ClientSecurity::default(),
-            callbacks: None,
             headers: http::HeaderMap::new(),
             jitter_seed: None,
             call_options: None,
@@ -75,10 +68,6 @@ pub(crate) struct Pool {
     pending: PendingTable,
     options: PoolOptions,
     ordinals: AtomicU32,
-    /// Held while nodes are added, so that no two have the same id and address.
-    adding: Mutex<()>,
-    /// By their ordinals: a node that has moved is there twice while its old address is in use.
-    nodes: Mutex<BTreeMap<u32, Weak<Handle>>>,
     tasks: TaskTracker,
     /// The number of the runtime on which the [clock] runs, or 0.
     clock: AtomicU64,
@@ -100,8 +89,6 @@ impl Pool {
                 .map(|(name, _)| crate::link::metrics::Metrics::new(name.clone())),
             options,
             ordinals: AtomicU32::new(0),
-            adding: Mutex::default(),
-            nodes: Mutex::default(),
             tasks: TaskTracker::new(),
             clock: AtomicU64::new(0),
             closing: CancellationToken::new(),
@@ -138,20 +125,6 @@ impl Pool {
         self.ordinals.fetch_add(1, Relaxed)
     }
 
-    /// To be held from looking at the nodes there are until new ones were added.
-    pub(crate) fn adding(&self) -> MutexGuard<'_, ()> {
-        self.adding.lock()
-    }
-
-    /// The nodes that are still in use somewhere, the oldest first.
-    pub(crate) fn nodes(&self) -> Vec<Node> {
-        self.nodes.lock().values().filter_map(Weak::upgrade).map(Node::from_handle).collect()
-    }
-
-    pub(crate) fn remember(&self, ordinal: u32, handle: &Arc<Handle>) {
-        self.nodes.lock().insert(ordinal, Arc::downgrade(handle));
-    }
-
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.tasks.spawn(task);
     }
@@ -175,10 +148,7 @@ impl Pool {
         self.tasks.wait().await;
         #[cfg(feature = "metrics")]
         if let Some(metrics) = &self.metrics {
-            metrics.publish(self);
-        }
-        if let Some(callbacks) = &self.options.callbacks {
-            callbacks.end();
+            metrics.publish(&self.pending);
         }
     }
 
@@ -189,13 +159,23 @@ impl Pool {
 
     /// Closes every node at once: what is queued is not written, and calls in flight end as `Closed`.
     pub(crate) async fn abort(&self) {
+        self.closing.cancel();
         self.aborting.cancel();
         self.close().await;
     }
 
-    /// Forgets a node whose last handle is gone.
-    pub(crate) fn forget(&self, ordinal: u32) {
-        self.nodes.lock().remove(&ordinal);
+    /// Publishes the metrics at an interval, until the pool is closed or nobody has it any more.
+    #[cfg(feature = "metrics")]
+    pub(crate) fn publish_metrics(self: &Arc<Self>) {
+        let Some((_, every)) = self.options.metrics else { return };
+        let (pool, closing) = (Arc::downgrade(self), self.closing.clone());
+        tokio::spawn(async move {
+            let mut ticks = crate::observe::metrics::Ticks::new(every);
+            while closing.run_until_cancelled(ticks.tick()).await.is_some() {
+                let Some(pool) = pool.upgrade() else { return };
+                pool.metrics.iter().for_each(|metrics| metrics.publish(&pool.pending));
+            }
+        });
     }
 }
 

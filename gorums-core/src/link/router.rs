@@ -1,24 +1,23 @@
 //! Routes what arrives on a stream: replies to the calls that this end made, requests to its handlers.
 
-pub(crate) mod entry;
-pub(crate) mod pending;
-
 use std::sync::Arc;
 use std::task::Context;
 
 use bytes::Bytes;
 use http::HeaderMap;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use crate::codec::payload::Payload;
 use crate::error::{Fault, NodeErrorKind};
 use crate::id::{Initiator, MessageId};
 use crate::link::channel::Channel;
-use crate::link::router::entry::Incoming;
+use crate::link::entry::Incoming;
+use crate::link::outbox::Outbox;
 use crate::link::serving::{Content, Dispatch, MAX_REPLY_BYTES, Request};
 use crate::transport::announces;
-use crate::wire::{self, DecodeError, FrameError, Message, RpcStatus};
+use crate::wire::{self, DecodeError, FrameError, Message};
 
 /// Routes the messages of one stream by who started the call: the high bit of the id tells.
 ///
@@ -26,6 +25,7 @@ use crate::wire::{self, DecodeError, FrameError, Message, RpcStatus};
 /// for their turn.
 pub(crate) struct MessageRouter {
     channel: Arc<Channel>,
+    outbox: Arc<Outbox>,
     /// Which end of the stream this is.
     own: Initiator,
     /// Absent on a stream whose peer may not call back.
@@ -33,11 +33,53 @@ pub(crate) struct MessageRouter {
     /// The size of the requests that were dropped, if they are. The peer learns that with the end of the stream. Until then
     /// they take up its window, so that it keeps the rest for its next connection.
     dropped: Option<usize>,
+    /// This end sends no more requests on the stream.
+    is_retired: bool,
+    /// The peer understands [`wire::RETIRE`].
+    pub(super) peer_can_retire: bool,
+    /// Cancelled when the last request of the peer has arrived.
+    pub(super) peer_retired: CancellationToken,
 }
 
 impl MessageRouter {
-    pub(crate) fn new(channel: Arc<Channel>, dispatcher: Option<Box<dyn Dispatch>>) -> Self {
-        Self { own: channel.pool().pending().initiator(), channel, dispatcher, dropped: None }
+    pub(crate) fn new(
+        channel: Arc<Channel>,
+        outbox: Arc<Outbox>,
+        dispatcher: Option<Box<dyn Dispatch>>,
+    ) -> Self {
+        Self {
+            own: channel.pool().pending().initiator(),
+            channel,
+            outbox,
+            dispatcher,
+            dropped: None,
+            is_retired: false,
+            peer_can_retire: false,
+            peer_retired: CancellationToken::new(),
+        }
+    }
+
+    pub(crate) fn outbox(&self) -> &Outbox {
+        &self.outbox
+    }
+
+    /// Leaves the queued requests to the next stream, and tells the peer.
+    pub(super) fn retire(&mut self) {
+        self.is_retired = true;
+        if self.peer_can_retire {
+            self.outbox.control(MessageId::new(self.own, 0), wire::RETIRE);
+        }
+    }
+
+    pub(super) fn is_retired(&self) -> bool {
+        self.is_retired
+    }
+
+    /// Lets the requests of the next stream follow those that have arrived.
+    pub(super) fn hand_over(&mut self) {
+        if let Some(dispatcher) = &mut self.dispatcher {
+            dispatcher.hand_over();
+        }
     }
 
     pub(crate) fn channel(&self) -> &Arc<Channel> {
@@ -60,7 +102,7 @@ impl MessageRouter {
         let limit = self.channel.pool().options().transport.max_metadata_size;
         let is_too_large = message.metadata_size() > limit;
         if id.initiator() == self.own {
-            if is_too_large {
+            if is_too_large && message.status().is_none() {
                 return Err(DecodeError::Metadata { limit });
             }
             self.reply(id, &message, now);
@@ -70,6 +112,12 @@ impl MessageRouter {
             self.refuse(id, reason, size, now, cx);
         } else if message.method_bytes() == wire::CANCEL.as_bytes() {
             self.cancel(id);
+            self.note_unused_bytes(size);
+        } else if message.method_bytes() == wire::RETIRE.as_bytes() {
+            // An end that drops requests must not confirm that it has them all.
+            if self.dropped.is_none() {
+                self.peer_retired.cancel();
+            }
             self.note_unused_bytes(size);
         } else if let (Some(dispatcher), None) = (&mut self.dispatcher, self.dropped) {
             dispatcher.receive(&message, now, cx);
@@ -92,19 +140,19 @@ impl MessageRouter {
             *dropped += request.size;
         } else if let Some(dispatcher) = &mut self.dispatcher {
             dispatcher.push(request, cx);
-        } else if self.channel.reply_bytes() < MAX_REPLY_BYTES {
+        } else if self.outbox.len() < MAX_REPLY_BYTES {
             let Request { id, content, .. } = request;
             let encode = |buf: &mut _| {
                 wire::encode_status(buf, id.to_wire(), content.method(), &content.refusal());
             };
-            self.channel.reply(encode);
+            self.outbox.push(encode);
         }
     }
 
     /// Refuses a request that takes `size` bytes of the window until then.
     #[cold]
     fn refuse(&mut self, id: MessageId, reason: String, size: usize, now: Instant, cx: &mut Context<'_>) {
-        let content = Content::Refused(Box::new(RpcStatus::from_status(&Status::out_of_range(reason))));
+        let content = Content::Refused(Box::new(Status::out_of_range(reason)));
         self.request(Request { id, content, size, received: now }, cx);
     }
 
@@ -124,7 +172,7 @@ impl MessageRouter {
             let failure = Incoming::Failure(Fault::sent(NodeErrorKind::Decode, Some(Arc::new(error))));
             if self.channel.deliver(id, failure, now) {
                 // A node that streams its replies need not go on.
-                self.channel.give_up(id, 0, true);
+                self.channel.cancel(id);
             }
         } else {
             self.refuse(id, error.to_string(), wire::PREFIX + head.len(), now, cx);
@@ -142,15 +190,30 @@ impl MessageRouter {
     #[inline]
     fn reply(&self, id: MessageId, message: &Message<'_>, now: Instant) {
         match message.status() {
-            Some(status) => self.channel.deliver(id, Incoming::of(&status), now),
+            // The answer to a probe.
+            Some(_) if id.sequence() == 0 => false,
+            Some(status) => self.channel.deliver(id, Incoming::of(self.with_metadata(&status, message)), now),
             None => self.channel.deliver_reply(id, || Payload::Encoded(message.payload()), now),
         };
     }
 
+    #[cold]
+    fn with_metadata(&self, status: &wire::RpcStatus, message: &Message<'_>) -> Status {
+        let mut status = status.to_status();
+        if message.metadata_size()
+            <= self.channel.pool().options().transport.max_metadata_size.max(wire::MAX_STATUS_METADATA)
+            && let Some(message) = message.with_metadata()
+        {
+            *status.metadata_mut() = Message::metadata(&message);
+        }
+        status
+    }
+
     /// The peer has told what it understands.
-    pub(crate) fn announced(&self, headers: &HeaderMap) {
+    pub(crate) fn announced(&mut self, headers: &HeaderMap) {
+        self.peer_can_retire = announces(headers, wire::FEATURE_RETIRE);
         if announces(headers, wire::FEATURE_CANCEL) {
-            self.channel.set_supports_cancel();
+            self.outbox.set_supports_cancel();
         }
         if let Some(dispatcher) = &self.dispatcher {
             dispatcher.announced(headers);
@@ -200,7 +263,8 @@ impl MessageRouter {
     /// No request waits or runs, and nothing waits to be sent.
     pub(crate) fn is_idle(&self) -> bool {
         self.dispatcher.as_ref().is_none_or(|dispatcher| dispatcher.is_idle())
-            && self.channel.with_queue(|queue| queue.is_empty())
+            && self.outbox.len() == 0
+            && (self.is_retired || self.channel.with_queue(|queue| queue.is_empty()))
     }
 
     /// Called when the stream has ended. Returns the dispatcher, which finishes the requests that still matter.

@@ -8,12 +8,14 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::{HeaderMap, HeaderValue};
 use tokio::time::Instant;
+use tonic::Status;
 
 use crate::id::MessageId;
 use crate::link::channel::Channel;
-use crate::link::channel::queue::LocalRequest;
+use crate::link::outbox::Outbox;
+use crate::link::queue::LocalRequest;
 use crate::transport::PeerCertificates;
-use crate::wire::{self, Message, RpcStatus};
+use crate::wire::{self, Message};
 
 /// While this many bytes of replies wait to be written, no more requests are started. So a client that stops reading is
 /// soon no longer read from.
@@ -44,7 +46,7 @@ pub(crate) enum Content {
     Local(Box<LocalRequest>),
     /// One that this end does not take. It is refused in its turn: so a client that does not read the answers is soon no
     /// longer read from.
-    Refused(Box<RpcStatus>),
+    Refused(Box<Status>),
     /// Cancelled before its turn.
     Cancelled,
 }
@@ -59,9 +61,9 @@ impl Content {
     }
 
     /// What the caller is told if there is no handler for it.
-    pub(crate) fn refusal(&self) -> RpcStatus {
+    pub(crate) fn refusal(&self) -> Status {
         match self {
-            Self::Refused(status) => RpcStatus::clone(status),
+            Self::Refused(status) => Status::clone(status),
             content => wire::no_handler(content.method()),
         }
     }
@@ -104,6 +106,9 @@ pub(crate) trait Dispatch: Send {
     /// The caller has told which extensions of the wire format it understands.
     fn announced(&self, headers: &HeaderMap);
 
+    /// The next stream may start its requests once those that have arrived here have had their turns.
+    fn hand_over(&mut self);
+
     /// The stream has ended.
     fn close(&self);
 
@@ -119,20 +124,20 @@ pub(crate) trait Callbacks: Send + Sync {
     fn claim(&self) -> HeaderValue;
 
     /// What handles the calls back that come over a channel.
-    fn handling(&self, channel: Arc<Channel>) -> Box<dyn Handling>;
+    fn handling(&self, channel: Arc<Channel>) -> Arc<dyn Handling>;
 
     /// No call back will come any more.
     fn end(&self);
 }
 
 /// Handles the requests that come over a dialled or local channel, in order across its streams.
-pub(crate) trait Handling: Send {
+pub(crate) trait Handling: Send + Sync {
     /// What starts the handlers of a new stream, once those of the last one have had their turns.
-    fn dispatcher(&self, certificates: Option<PeerCertificates>) -> Box<dyn Dispatch>;
+    fn dispatcher(&self, outbox: Arc<Outbox>, certificates: Option<PeerCertificates>) -> Box<dyn Dispatch>;
 
     /// A stream has ended: what it has left to start is started.
-    fn detach(&mut self, dispatcher: Box<dyn Dispatch>);
+    fn detach(&self, dispatcher: Box<dyn Dispatch>);
 
     /// Waits for what still runs, up to the drain timeout, and then drops it.
-    fn end(self: Box<Self>) -> BoxFuture<'static, ()>;
+    fn end(&self) -> BoxFuture<'_, ()>;
 }

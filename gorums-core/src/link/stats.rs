@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::error::NodeErrorKind;
-use crate::link::channel::queue::QueueCounts;
+use crate::link::queue::QueueCounts;
 use crate::sync::{CachePadded, Mutex};
 
 /// A snapshot of the counters of a node.

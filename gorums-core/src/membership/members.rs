@@ -71,6 +71,7 @@ impl Members {
     /// [`node_map`](crate::ConfigurationBuilder::node_map).
     #[expect(clippy::needless_pass_by_value, reason = "the members take its connections over")]
     pub fn new(seeds: Configuration) -> Self {
+        seeds.set_naming(crate::link::claims::Naming::Seed);
         let view = View { epoch: 0, ..View::first(seeds.iter().map(|node| (node.id(), node.address()))) };
         Self { current: Arc::new(watch::Sender::new(Current::new(view, &seeds))) }
     }

@@ -7,10 +7,12 @@ use std::time::Duration;
 
 use futures_util::Stream;
 use tokio::net::ToSocketAddrs;
+use tokio::sync::watch;
 use tonic::Status;
 
 use crate::error::ServerError;
-use crate::id::{AsNodeId, Initiator};
+use crate::id::{AsNodeId, Initiator, NodeId};
+use crate::identity::ClusterId;
 use crate::link::pool::{Pool, PoolOptions};
 use crate::server::connect::{ConnectRequest, Hooks};
 #[cfg(feature = "grpc")]
@@ -51,6 +53,8 @@ pub struct ServerBuilder {
     transport: TransportOptions,
     options: ServerOptions,
     membership: Membership,
+    node_id: Option<NodeId>,
+    cluster_id: watch::Receiver<Option<ClusterId>>,
     security: ServerSecurity,
     hooks: Hooks,
     #[cfg(feature = "metrics")]
@@ -72,6 +76,8 @@ impl ServerBuilder {
                 max_connections: 16_384,
             },
             membership: Membership::default(),
+            node_id: None,
+            cluster_id: watch::channel(None).1,
             security: ServerSecurity::default(),
             hooks: Hooks::default(),
             #[cfg(feature = "metrics")]
@@ -104,6 +110,27 @@ impl ServerBuilder {
             Some(id) if self.membership.known.contains(&id) => Ok(self),
             _ => Err(bad(own.number())),
         }
+    }
+
+    /// Sets the id of this node. The server refuses clients that expect another node at its address.
+    /// [`membership`](Self::membership) sets the id, too.
+    #[must_use]
+    pub fn node_id(mut self, id: NodeId) -> Self {
+        self.node_id = Some(id);
+        self
+    }
+
+    /// Sets the id of this node's cluster. The server refuses clients that expect another cluster at its address.
+    #[must_use]
+    pub fn cluster_id(self, id: ClusterId) -> Self {
+        self.cluster_id_from(watch::channel(Some(id)).1)
+    }
+
+    /// Takes the [cluster id](Self::cluster_id) from a service that learns it while the server runs.
+    #[must_use]
+    pub fn cluster_id_from(mut self, id: watch::Receiver<Option<ClusterId>>) -> Self {
+        self.cluster_id = id;
+        self
     }
 
     /// Adds a service.
@@ -231,7 +258,7 @@ impl ServerBuilder {
 
     /// Adds a hook that decides whether a client may connect.
     ///
-    /// The server calls the hook for each client that opens a stream, before it handles any request on it. If
+    /// The server calls the hook for each stream, one for each order key of a client, before it handles any request on it. If
     /// the hook returns an error, the client gets this status: its calls fail as `Unavailable`, and it tries
     /// again with growing pauses.
     ///
@@ -383,12 +410,19 @@ impl ServerBuilder {
             fences: Arc::default(),
             security: self.security,
             hooks: self.hooks,
+            cluster_id: self.cluster_id.clone(),
             #[cfg(feature = "grpc")]
             grpc: self.grpc,
             refusals: Refusals::default(),
             #[cfg(feature = "metrics")]
             metrics: self.metrics,
         };
+        if let Some(id) = self.node_id {
+            shared.registry.set_node_id(id);
+        }
+        if let Some(id) = *self.cluster_id.borrow() {
+            shared.registry.set_cluster_id(id);
+        }
         (Arc::new(shared), methods)
     }
 }

@@ -9,15 +9,18 @@ use tokio_util::sync::CancellationToken;
 
 use crate::configuration::ConfigurationBuilder;
 use crate::id::{AsNodeId, NodeId};
-use crate::link::channel::{Channel, loopback};
+use crate::link::channel::Channel;
 use crate::link::node::Node;
+use crate::link::outbox::Outbox;
 use crate::link::serving::{Callbacks, Dispatch, Handling};
+use crate::link::stream::loopback;
 use crate::server::dispatch::Dispatcher;
 use crate::server::handler::Methods;
 use crate::server::registry::Registry;
 use crate::server::services::Services;
 use crate::server::session::{Peer, Session};
 use crate::server::tasks::{Counted, Tasks};
+use crate::sync::Mutex;
 use crate::transport::PeerCertificates;
 
 /// The address of a node in this process that nobody else can reach.
@@ -80,10 +83,8 @@ impl Callbacks for Offered {
         HeaderValue::from(own_id.map_or(0, NodeId::get))
     }
 
-    fn handling(&self, channel: Arc<Channel>) -> Box<dyn Handling> {
-        let last = CancellationToken::new();
-        last.cancel();
-        Box::new(Requests { offered: self.clone(), channel, tasks: Tasks::default(), last })
+    fn handling(&self, channel: Arc<Channel>) -> Arc<dyn Handling> {
+        Arc::new(Requests { offered: self.clone(), channel, tasks: Tasks::default(), last: Mutex::default() })
     }
 
     /// The services of a system end with the system.
@@ -100,29 +101,30 @@ struct Requests {
     channel: Arc<Channel>,
     tasks: Tasks,
     /// Cancelled when no request of the last stream will start any more.
-    last: CancellationToken,
+    last: Mutex<Option<CancellationToken>>,
 }
 
 impl Handling for Requests {
-    fn dispatcher(&self, certificates: Option<PeerCertificates>) -> Box<dyn Dispatch> {
+    fn dispatcher(&self, outbox: Arc<Outbox>, certificates: Option<PeerCertificates>) -> Box<dyn Dispatch> {
         let node = Some(Node::borrowed(self.channel.clone()));
         let peer = Peer { certificates, node, ..Peer::default() };
-        let session =
-            Session::new(peer, self.channel.clone(), self.tasks.clone(), self.offered.registry.clone());
-        Box::new(Dispatcher::new(self.offered.services.clone(), session).after(self.last.clone()))
+        let session = Session::new(
+            peer,
+            self.channel.clone(),
+            outbox,
+            self.tasks.clone(),
+            self.offered.registry.clone(),
+        );
+        let dispatcher = Dispatcher::new(self.offered.services.clone(), session);
+        let last = self.last.lock().replace(dispatcher.passed());
+        Box::new(dispatcher.after(last))
     }
 
-    fn detach(&mut self, dispatcher: Box<dyn Dispatch>) {
-        let ended = CancellationToken::new();
-        self.last = ended.clone();
-        let ended = ended.drop_guard();
-        self.tasks.spawn(Counted::Detached, async move {
-            dispatcher.finish().await;
-            drop(ended);
-        });
+    fn detach(&self, dispatcher: Box<dyn Dispatch>) {
+        self.tasks.spawn(Counted::Detached, dispatcher.finish());
     }
 
-    fn end(self: Box<Self>) -> BoxFuture<'static, ()> {
+    fn end(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             self.tasks.tracker.close();
             // Requests for services that were never offered wait for ever: nobody waits for them.

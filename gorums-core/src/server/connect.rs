@@ -62,7 +62,7 @@ impl ConnectRequest {
     pub fn claimed_id(&self) -> Option<NodeId> {
         match self.claim {
             Claim::Peer(id) => Some(id),
-            Claim::Plain | Claim::Anonymous | Claim::Further => None,
+            Claim::Plain | Claim::Anonymous => None,
         }
     }
 

@@ -15,8 +15,8 @@ use tonic::Status;
 use crate::codec::payload::Payload;
 use crate::error::never_started;
 use crate::id::MessageId;
-use crate::link::channel::queue::LocalRequest;
 use crate::link::handling;
+use crate::link::queue::LocalRequest;
 use crate::link::serving::{Content, Dispatch, MAX_REPLY_BYTES, Request};
 use crate::server::active::{Facts, Metadata, RequestSlot};
 use crate::server::context::ServerContext;
@@ -25,7 +25,7 @@ use crate::server::replier::Replier;
 use crate::server::services::Services;
 use crate::server::session::Session;
 use crate::server::turn_queue::TurnQueue;
-use crate::wire::{self, Message, RpcStatus};
+use crate::wire::{self, Message};
 
 pub(crate) struct Dispatcher {
     services: Services,
@@ -36,7 +36,7 @@ pub(crate) struct Dispatcher {
     /// The method of the last request that was started.
     last: Option<usize>,
     /// The answer to requests that have expired behind it. On a slow node, thousands do so at once.
-    expired: Option<RpcStatus>,
+    expired: Option<Status>,
     /// Memory for the next request and its handler.
     slot: RequestSlot,
     running: Option<Running>,
@@ -44,6 +44,16 @@ pub(crate) struct Dispatcher {
     next: u64,
     /// Nothing starts before all of these are cancelled.
     after: Vec<Pin<Box<WaitForCancellationFutureOwned>>>,
+    /// Cancelled when every request of the stream has had its turn.
+    passed: CancellationToken,
+    /// No more requests are expected, and `passed` is yet to be cancelled.
+    is_handing_over: bool,
+}
+
+impl Drop for Dispatcher {
+    fn drop(&mut self) {
+        self.passed.cancel();
+    }
 }
 
 impl Dispatcher {
@@ -61,16 +71,28 @@ impl Dispatcher {
             running: None,
             next: 0,
             after: Vec::new(),
+            passed: CancellationToken::new(),
+            is_handing_over: false,
         }
-        .after(offered)
+        .after(Some(offered))
     }
 
     /// Starts nothing until this is cancelled.
-    pub(crate) fn after(mut self, event: CancellationToken) -> Self {
-        if !event.is_cancelled() {
+    pub(crate) fn after(mut self, event: Option<CancellationToken>) -> Self {
+        if let Some(event) = event.filter(|event| !event.is_cancelled()) {
             self.after.push(Box::pin(event.cancelled_owned()));
         }
         self
+    }
+
+    /// What the requests of the next stream wait for.
+    pub(crate) fn passed(&self) -> CancellationToken {
+        self.passed.clone()
+    }
+
+    /// Whether every request that has arrived has had its turn.
+    fn has_passed(&self) -> bool {
+        self.after.is_empty() && self.waiting.is_empty() && self.session.turn() == self.next
     }
 
     /// Whether the next request may start.
@@ -129,7 +151,7 @@ impl Dispatcher {
         // follow it (G1).
         if self.session.is_closed() && !handler.is_one_way() && !handler.is_sent_again() {
             let gone = Status::cancelled("the caller disconnected before the handler could start");
-            return self.session.reply_status(id, method, &RpcStatus::from_status(&gone));
+            return self.session.reply_status(id, method, &gone);
         }
         let facts = Facts { id, turn, method, call_type, deadline, metadata };
         let request = self.slot.start(&self.session, facts);
@@ -176,6 +198,10 @@ impl<'a> Opened<'a> {
 }
 
 impl Dispatch for Dispatcher {
+    fn hand_over(&mut self) {
+        self.is_handing_over = true;
+    }
+
     fn close(&self) {
         self.session.close();
     }
@@ -234,6 +260,10 @@ impl Dispatch for Dispatcher {
             // Whose turn has ended until here is seen below, and who passes it on later wakes this task.
             self.session.set_starting(false);
             if !self.may_start() {
+                if self.is_handing_over && self.has_passed() {
+                    self.is_handing_over = false;
+                    self.passed.cancel();
+                }
                 return progress;
             }
             self.session.set_starting(true);
@@ -258,9 +288,7 @@ impl Dispatch for Dispatcher {
             poll_fn(|cx| {
                 self.session.park(cx.waker());
                 self.start(cx);
-                let passed =
-                    self.after.is_empty() && self.waiting.is_empty() && self.session.turn() == self.next;
-                if passed { Poll::Ready(()) } else { Poll::Pending }
+                if self.has_passed() { Poll::Ready(()) } else { Poll::Pending }
             })
             .await;
         })
@@ -269,7 +297,7 @@ impl Dispatch for Dispatcher {
 
 /// The answer to a request whose deadline has passed, after a request of the method `last`.
 #[cold]
-fn expired(last: Option<&str>) -> RpcStatus {
+fn expired(last: Option<&str>) -> Status {
     let mut reason = "the deadline passed before the handler could start".to_owned();
     if let Some(last) = last {
         let _ = write!(
@@ -277,5 +305,5 @@ fn expired(last: Option<&str>) -> RpcStatus {
             ", because the handler of {last} was running: handlers that wait should call `ctx.release()`"
         );
     }
-    RpcStatus::from_status(&never_started(reason))
+    never_started(reason)
 }

@@ -3,13 +3,19 @@
 //! A client identifies itself when it opens a stream. Before its new stream is served, the old one is ended, even if
 //! its connection still seems to work. Requests that were not read from the old stream are never handled. Those that
 //! were read have had their turns. So a request that the client has given up as lost never runs after a later one.
+//!
+//! A client may ask that its old stream drains instead. If it has retired that stream, the new one takes over at once, and
+//! its requests wait for their turns. Otherwise, the new one waits for the end of the old one.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use http::HeaderMap;
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+use crate::server::registry::{Caller, Claim, Registration};
 use crate::sync::Mutex;
 use crate::wire;
 
@@ -17,13 +23,13 @@ use crate::wire;
 const MAX_NAME: usize = 64;
 
 /// The clients that have named themselves, and of which there is a stream.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(crate) struct Fences {
     clients: Mutex<HashMap<String, Streams>>,
 }
 
 /// The streams of one client. At most two of them matter: no other stream between them was served, or ever will be.
-#[derive(Debug, Default)]
+#[derive(Default)]
 struct Streams {
     /// The client's number for its newest attempt to open one.
     dial: u64,
@@ -31,15 +37,26 @@ struct Streams {
     newest: Option<Arc<Marks>>,
     /// The stream that was served last, while some of its requests may still start.
     served: Option<Arc<Marks>>,
+    /// The stream that has taken over from it, and need not wait for its end.
+    followed_by: Option<Arc<Marks>>,
 }
 
 /// What the streams of one client know of each other.
-#[derive(Debug, Default)]
+#[derive(Default)]
 struct Marks {
     /// There is a newer stream.
     superseded: CancellationToken,
     /// Nothing of this stream will start any more.
     ended: CancellationToken,
+    caller: OnceLock<Caller>,
+    handover: Mutex<Option<Handover>>,
+}
+
+/// What a retired stream leaves to the next one.
+pub(crate) struct Handover {
+    pub(crate) registration: Registration,
+    /// Cancelled when all of its requests have had their turns.
+    pub(crate) passed: CancellationToken,
 }
 
 /// When a stream may be served.
@@ -51,13 +68,14 @@ enum Turn {
 }
 
 /// The place of a stream among those of its client. Dropping it lets the next one start.
-#[derive(Debug)]
 pub(crate) struct Fence {
     fences: Arc<Fences>,
     /// Absent for clients that do not identify themselves, such as Go clients. Their requests have no order across
     /// streams.
     client: Option<String>,
     own: Arc<Marks>,
+    /// The stream before this one, while it may drain.
+    draining: Mutex<Option<Arc<Marks>>>,
 }
 
 impl Fences {
@@ -70,39 +88,93 @@ impl Fences {
     pub(crate) fn enter(self: &Arc<Self>, headers: &HeaderMap) -> Option<Fence> {
         let own = Arc::<Marks>::default();
         let Some((client, dial)) = named(headers) else {
-            return Some(Fence { fences: self.clone(), client: None, own });
+            return Some(Fence { fences: self.clone(), client: None, own, draining: Mutex::default() });
         };
-        let older = {
+        let (drains, mut older) = {
             let mut clients = self.clients.lock();
             let streams = clients.entry(client.clone()).or_default();
             if streams.dial > dial {
                 return None;
             }
-            streams.dial = dial;
-            streams.newest.replace(own.clone())
+            (
+                is_draining(headers, std::mem::replace(&mut streams.dial, dial)),
+                streams.newest.replace(own.clone()),
+            )
         };
-        if let Some(older) = older {
+        if let Some(older) = older.take_if(|_| !drains) {
             older.superseded.cancel();
         }
-        Some(Fence { fences: self.clone(), client: Some(client), own })
+        Some(Fence { fences: self.clone(), client: Some(client), own, draining: Mutex::new(older) })
+    }
+
+    /// Who has opened the newest stream with this name.
+    pub(crate) fn caller(&self, name: &str) -> Option<Caller> {
+        self.clients.lock().get(name)?.newest.as_ref()?.caller.get().cloned()
     }
 }
 
 /// The client that opens a stream, and the number of its attempt.
 fn named(headers: &HeaderMap) -> Option<(String, u64)> {
-    let value = headers.get(wire::CLIENT).filter(|value| value.len() <= MAX_NAME)?;
-    let (client, dial) = value.to_str().ok()?.rsplit_once('-')?;
+    let text = |name| headers.get(name).filter(|value| value.len() <= MAX_NAME)?.to_str().ok();
+    let split = |name, separator| text(name)?.rsplit_once(separator);
+    let (client, dial) = split(wire::CLIENT, '-').or_else(|| split(wire::STREAM, '.'))?;
     Some((client.to_owned(), dial.parse().ok()?))
 }
 
+/// Whether the headers list the stream with this number as one that drains.
+fn is_draining(headers: &HeaderMap, dial: u64) -> bool {
+    crate::transport::lists(headers, wire::DRAINING, &dial.to_string())
+}
+
 impl Fence {
+    pub(crate) fn set_caller(&self, caller: Caller) {
+        self.own.caller.get_or_init(|| caller);
+    }
+
+    pub(crate) fn offer(&self, handover: Handover) {
+        *self.own.handover.lock() = Some(handover);
+    }
+
+    /// Takes back what no stream has taken over.
+    pub(crate) fn withdraw(&self) -> Option<Registration> {
+        self.own.handover.lock().take().map(|handover| handover.registration)
+    }
+
+    /// Takes the place of the stream before this one, if that has retired and has the same claim.
+    pub(crate) fn take_over(&self, claim: Claim) -> Option<Handover> {
+        let older = self.draining.lock().clone()?;
+        older.caller.get().filter(|caller| caller.claim == claim)?;
+        let mut clients = self.fences.clients.lock();
+        let streams = clients.get_mut(self.client.as_ref()?)?;
+        let handover = older.handover.lock().take()?;
+        // The older stream counts as served until this one has started: see `try_start`.
+        streams.followed_by = Some(self.own.clone());
+        Some(handover)
+    }
+
     /// Whether the client identifies itself.
     pub(crate) fn has_name(&self) -> bool {
         self.client.is_some()
     }
 
     /// Resolves to true when this stream may be served, and to false when there is a newer one, so that it never may.
-    pub(crate) async fn wait(&self) -> bool {
+    /// An older stream that drains is ended after `patience`.
+    pub(crate) async fn wait(&self, patience: Duration) -> bool {
+        if self.draining.lock().is_some() {
+            if let Ok(may_start) = timeout(patience, self.turn()).await {
+                return may_start;
+            }
+            self.end_draining();
+        }
+        self.turn().await
+    }
+
+    fn end_draining(&self) {
+        let older = self.draining.lock().take();
+        older.inspect(|older| older.superseded.cancel());
+    }
+
+    async fn turn(&self) -> bool {
         loop {
             match self.try_start() {
                 Turn::Now => return true,
@@ -126,9 +198,12 @@ impl Fence {
             return Turn::Never;
         };
         match &streams.served {
-            Some(served) if !is_own(served) => Turn::After(served.clone()),
+            Some(served) if !is_own(served) && !streams.followed_by.as_ref().is_some_and(is_own) => {
+                Turn::After(served.clone())
+            }
             _ => {
                 streams.served = Some(self.own.clone());
+                self.draining.lock().take();
                 Turn::Now
             }
         }
@@ -142,11 +217,14 @@ impl Fence {
 
 impl Drop for Fence {
     fn drop(&mut self) {
+        // A stream that never started leaves no older one running that the next would wait for.
+        self.end_draining();
+        drop(self.withdraw());
         if let Some(client) = &self.client {
             let mut clients = self.fences.clients.lock();
             if let Some(streams) = clients.get_mut(client) {
                 // Must not remove the entries of other streams (I3).
-                for place in [&mut streams.newest, &mut streams.served] {
+                for place in [&mut streams.newest, &mut streams.served, &mut streams.followed_by] {
                     place.take_if(|marks| Arc::ptr_eq(marks, &self.own));
                 }
                 if streams.newest.is_none() && streams.served.is_none() {
@@ -171,7 +249,7 @@ mod tests {
     }
 
     fn may_start(fence: &Fence) -> bool {
-        fence.wait().now_or_never() == Some(true)
+        fence.turn().now_or_never() == Some(true)
     }
 
     #[test]
@@ -195,9 +273,9 @@ mod tests {
         let first = fences.enter(&headers("a-1")).unwrap();
         assert!(may_start(&first));
         let second = fences.enter(&headers("a-2")).unwrap();
-        assert!(second.wait().now_or_never().is_none());
+        assert!(second.turn().now_or_never().is_none());
         let third = fences.enter(&headers("a-5")).unwrap();
-        assert_eq!(second.wait().now_or_never(), Some(false));
+        assert_eq!(second.turn().now_or_never(), Some(false));
         drop(second);
         assert!(!may_start(&third), "beside the first");
         assert!(fences.enter(&headers("a-3")).is_none(), "older than the third");

@@ -21,6 +21,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::configuration::Configuration;
 use crate::error::ServerError;
+use crate::identity::ClusterId;
 use crate::link::channel::Channel;
 use crate::server::callbacks::{LOCAL, Offered};
 #[cfg(feature = "metrics")]
@@ -211,6 +212,7 @@ where
             biased;
             () = shared.pool.closing().cancelled() => {}
             () = signal => {}
+            never = follow_cluster_id(&shared) => match never {},
             () = accept(&shared, incoming) => {}
             never = publish => match never {},
         }
@@ -219,10 +221,19 @@ where
     }
 }
 
+async fn follow_cluster_id(shared: &Shared) -> Infallible {
+    let mut ids = shared.cluster_id.clone();
+    while ids.changed().await.is_ok() {
+        let id = *ids.borrow_and_update();
+        id.inspect(|id| shared.registry.set_cluster_id(*id));
+    }
+    pending().await
+}
+
 /// Makes a server that is a member of a system one of its own peers.
 fn serve_itself(shared: &Shared) {
     if let Some(id) = shared.registry.own_id() {
-        let channel = Channel::local(shared.pool.clone(), id, LOCAL.into(), None);
+        let channel = Channel::local(shared.pool.clone(), id, LOCAL.into());
         let (services, registry) = (shared.services.clone(), Some(shared.registry.clone()));
         shared.pool.spawn(Offered { services, registry }.serve_locally(channel.clone()));
         shared.registry.add_local(channel);
@@ -285,6 +296,12 @@ pub struct ServerHandle {
 impl ServerHandle {
     pub(crate) fn registry(&self) -> &Arc<Registry> {
         &self.shared.registry
+    }
+
+    /// Sets the [cluster id](crate::ServerBuilder::cluster_id) of a server that learns it while it runs. The streams of
+    /// clients that expect another cluster end.
+    pub fn set_cluster_id(&self, id: ClusterId) {
+        self.shared.registry.set_cluster_id(id);
     }
 
     /// Shuts the server down gracefully: running handlers may finish and reply within the drain timeout. When

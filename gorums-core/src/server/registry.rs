@@ -8,7 +8,9 @@ use tokio::sync::watch;
 
 use crate::configuration::Configuration;
 use crate::id::NodeId;
+use crate::identity::{ClusterId, NodeName, ServerIdentity, Token, WrongServer};
 use crate::link::channel::Channel;
+use crate::link::directory::Directory;
 use crate::link::node::Node;
 use crate::link::pool::Pool;
 use crate::sync::Mutex;
@@ -38,15 +40,21 @@ pub(crate) enum Claim {
     Anonymous,
     /// It offers services, and has this id.
     Peer(NodeId),
-    /// It is the client that opened the first stream of the connection.
-    Further,
+}
+
+/// Who has opened a stream.
+#[derive(Clone)]
+pub(crate) struct Caller {
+    pub(crate) claim: Claim,
+    /// Absent if it cannot be called back.
+    pub(crate) node: Option<Node>,
 }
 
 impl Claim {
     /// Reads the claim from the headers. An invalid id counts as anonymous, as in Go Gorums.
     pub(crate) fn of(headers: &HeaderMap) -> Self {
         if headers.contains_key(wire::ORDER_KEY) {
-            return Self::Further;
+            return Self::Plain;
         }
         let Some(value) = headers.get(wire::NODE_ID) else { return Self::Plain };
         let number = value.to_str().ok().and_then(|text| text.parse().ok());
@@ -62,7 +70,8 @@ pub(crate) struct Registry {
     peers: watch::Sender<Configuration>,
     clients: watch::Sender<Configuration>,
     /// Where this process dials the members, if it does.
-    dialled: OnceLock<Weak<Pool>>,
+    dialled: OnceLock<Weak<Directory>>,
+    identity: watch::Sender<ServerIdentity>,
 }
 
 #[derive(Default)]
@@ -77,7 +86,7 @@ struct State {
     numbered: u32,
 }
 
-/// A stream's place in the registry. Dropping it takes the node out, unless another stream has taken its place (I3).
+/// A channel's place in the registry. Dropping it ends the channel, and leaves other channels of the same node alone (I3).
 pub(crate) struct Registration {
     registry: Arc<Registry>,
     channel: Arc<Channel>,
@@ -90,7 +99,54 @@ impl Registry {
         let (peers, clients) = (watch::Sender::new(nobody.clone()), watch::Sender::new(nobody));
         let Membership { own, known } = membership;
         let state = Mutex::new(State { known, ..State::default() });
-        Arc::new(Self { pool, own, state, peers, clients, dialled: OnceLock::new() })
+        let identity =
+            ServerIdentity { instance: Token::random(), name: NodeName { node: own, cluster: None } };
+        Arc::new(Self {
+            pool,
+            own,
+            state,
+            peers,
+            clients,
+            dialled: OnceLock::new(),
+            identity: watch::Sender::new(identity),
+        })
+    }
+
+    /// Who this server says it is.
+    pub(crate) fn identity(&self) -> ServerIdentity {
+        *self.identity.borrow()
+    }
+
+    pub(crate) fn set_node_id(&self, id: NodeId) {
+        self.identity.send_if_modified(|identity| identity.name.node.replace(id) != Some(id));
+    }
+
+    /// Sets the cluster of this server, and of the members that it dials.
+    pub(crate) fn set_cluster_id(&self, id: ClusterId) {
+        self.identity.send_if_modified(|identity| identity.name.cluster.replace(id) != Some(id));
+        if let Some(dialled) = self.dialled.get().and_then(Weak::upgrade) {
+            dialled.set_cluster(id);
+        }
+    }
+
+    /// Fails if a client means another server. A client outside the cluster may use ids that no member has as mere labels.
+    pub(crate) fn check(&self, mut expected: NodeName, claim: Claim) -> Result<(), WrongServer> {
+        if self.own.is_some() && expected.cluster.is_none() && !matches!(claim, Claim::Peer(_)) {
+            expected.node.take_if(|id| !self.is_member(*id));
+        }
+        expected.check(self.identity())
+    }
+
+    /// Resolves when this server gets an id that fails the [check](Self::check).
+    pub(crate) async fn contradicts(&self, expected: NodeName, claim: Claim) -> WrongServer {
+        let mut identity = self.identity.subscribe();
+        loop {
+            if let Err(wrong) = self.check(expected, claim) {
+                return wrong;
+            }
+            // Cannot fail, as `self` keeps the sender.
+            let _ = identity.changed().await;
+        }
     }
 
     /// The id of this process, if it has one.
@@ -132,9 +188,13 @@ impl Registry {
         &self.clients
     }
 
-    /// Sets the pool that dials the members. When a member connects to this server, the pool dials it at once.
-    pub(crate) fn dialled_by(&self, pool: &Arc<Pool>) {
-        self.dialled.get_or_init(|| Arc::downgrade(pool));
+    /// Sets the configuration that dials the members. When a member connects to this server, it is dialled at once.
+    pub(crate) fn dialled_by(&self, members: &Configuration) {
+        let Some(directory) = members.members().directory() else { return };
+        self.dialled.get_or_init(|| Arc::downgrade(directory));
+        if let Some(cluster) = self.identity().cluster_id().or(directory.claims.cluster()) {
+            self.set_cluster_id(cluster);
+        }
     }
 
     /// A member has connected, so it can be dialled.
@@ -194,7 +254,7 @@ impl Registry {
                 self.publish(state.clients.values(), &self.clients);
                 (channel, Some(node))
             }
-            Claim::Peer(_) | Claim::Plain | Claim::Further => (channel(state.next_client()), None),
+            Claim::Peer(_) | Claim::Plain => (channel(state.next_client()), None),
         };
         Registration { registry: self.clone(), channel, node }
     }
@@ -245,6 +305,11 @@ impl State {
 }
 
 impl Registration {
+    /// Takes the node out of the registry.
+    pub(crate) fn leave(&self) {
+        self.registry.leave(&self.channel);
+    }
+
     pub(crate) fn channel(&self) -> &Arc<Channel> {
         &self.channel
     }
@@ -257,7 +322,8 @@ impl Registration {
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        self.registry.leave(&self.channel);
+        self.leave();
+        self.channel.end(None);
     }
 }
 

@@ -14,7 +14,7 @@ use crate::link::serving::MAX_REPLY_BYTES;
 use crate::server::active::Active;
 use crate::server::interceptor::Outcome;
 use crate::server::session::Session;
-use crate::wire::{self, RpcStatus};
+use crate::wire;
 
 /// Sends replies to the caller of one request.
 #[derive(Clone)]
@@ -142,7 +142,7 @@ impl Replier {
             // The first answer counts.
             Some(outcome) => drop(outcome.set(Err(status.clone()))),
             None if self.is_one_way() || self.request.is_cut_short() => {}
-            None => self.session().reply_status(self.id(), self.method(), &RpcStatus::from_status(status)),
+            None => self.session().reply_status(self.id(), self.method(), status),
         }
     }
 
@@ -151,7 +151,7 @@ impl Replier {
     pub(crate) fn refuse_always(&self, status: &Status) {
         self.refuse(status);
         if self.is_one_way() {
-            self.session().reply_status(self.id(), self.method(), &RpcStatus::from_status(status));
+            self.session().reply_status(self.id(), self.method(), status);
         }
     }
 

@@ -14,18 +14,20 @@ use http::HeaderMap;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use tonic::Status;
 use tonic::metadata::MetadataMap;
 
 use crate::codec::payload::Payload;
 use crate::id::MessageId;
 use crate::link::channel::Channel;
+use crate::link::entry::Incoming;
 use crate::link::node::Node;
-use crate::link::router::entry::Incoming;
+use crate::link::outbox::Outbox;
 use crate::server::registry::Registry;
 use crate::server::tasks::{Counted, Tasks};
 use crate::sync::Mutex;
 use crate::transport::{PeerCertificates, announces};
-use crate::wire::{self, RpcStatus};
+use crate::wire;
 
 /// Who is at the other end of a stream.
 #[derive(Clone, Debug, Default)]
@@ -44,8 +46,10 @@ const MAX_NESTED: usize = 16;
 /// A stream, as its handlers see it.
 pub(crate) struct Session {
     peer: Peer,
-    /// The way to the caller.
+    /// The way for requests to the caller.
     channel: Arc<Channel>,
+    /// The way for replies, which ends with the stream.
+    outbox: Arc<Outbox>,
     tasks: Tasks,
     /// Who else is connected to this process.
     registry: Option<Arc<Registry>>,
@@ -74,6 +78,7 @@ impl Session {
     pub(crate) fn new(
         peer: Peer,
         channel: Arc<Channel>,
+        outbox: Arc<Outbox>,
         tasks: Tasks,
         registry: Option<Arc<Registry>>,
     ) -> Arc<Self> {
@@ -82,6 +87,7 @@ impl Session {
             supports_short: AtomicBool::new(false),
             peer,
             channel,
+            outbox,
             tasks,
             registry,
             turn: AtomicU64::new(0),
@@ -142,7 +148,7 @@ impl Session {
     }
 
     fn wake(&self) {
-        self.channel().wake();
+        self.outbox.wake();
         let finisher = if self.is_closed() { self.finisher.lock().take() } else { None };
         if let Some(waker) = finisher {
             waker.wake();
@@ -243,16 +249,12 @@ impl Session {
 
     /// Bytes of replies that wait to be written.
     pub(crate) fn reply_bytes(&self) -> usize {
-        self.channel.reply_bytes()
+        self.outbox.len()
     }
 
     /// Waits until there is room for another reply of a streaming call. False if the caller has gone.
     pub(crate) async fn room_for_reply(&self, limit: usize) -> bool {
-        tokio::select! {
-            biased;
-            () = self.channel.wait_for_replies_below(limit) => {}
-            () = self.closed.cancelled() => {}
-        }
+        self.outbox.wait_below(limit).await;
         !self.is_closed()
     }
 
@@ -267,28 +269,28 @@ impl Session {
     ) -> bool {
         let method = if self.supports_short.load(Relaxed) { "" } else { method };
         let outline = wire::Outline::reply(id.to_wire(), method);
-        self.channel().reply(|buf| wire::encode(buf, &outline, len, encode));
+        self.outbox.push(|buf| wire::encode(buf, &outline, len, encode));
         !self.is_closed()
     }
 
     /// Hands a reply to the caller in this process. False if it has gone.
     pub(crate) fn reply_local(&self, id: MessageId, payload: Payload) -> bool {
-        self.channel().deliver(id, Incoming::Reply(payload), Instant::now())
+        self.channel().deliver_reply(id, || payload, Instant::now())
     }
 
     /// Sends an error reply.
-    pub(crate) fn reply_status(&self, id: MessageId, method: &str, status: &RpcStatus) {
+    pub(crate) fn reply_status(&self, id: MessageId, method: &str, status: &Status) {
         if self.is_local() {
-            self.channel.deliver(id, Incoming::of(status), Instant::now());
+            self.channel.deliver(id, Incoming::of(status.clone()), Instant::now());
         } else {
-            self.channel.reply(|buf| wire::encode_status(buf, id.to_wire(), method, status));
+            self.outbox.push(|buf| wire::encode_status(buf, id.to_wire(), method, status));
         }
     }
 
     /// Tells the caller that a streaming call has ended well, if it wants to know.
     pub(crate) fn reply_end(&self, id: MessageId, method: &str) {
         if self.is_local() || self.supports_end.load(Relaxed) {
-            self.reply_status(id, method, &RpcStatus::default());
+            self.reply_status(id, method, &Status::ok(""));
         }
     }
 }
@@ -319,7 +321,7 @@ mod tests {
     async fn an_attempt_that_ends_leaves_the_next_one_what_cancels_it() {
         let nodes = Node::detached(1);
         let channel = nodes.nodes()[0].channel().clone();
-        let session = Session::new(Peer::default(), channel, Tasks::default(), None);
+        let session = Session::new(Peer::default(), channel, Arc::default(), Tasks::default(), None);
         let id = MessageId::new(Initiator::Client, 1);
         // Its task, and so the end of the first attempt, comes to run when this one waits.
         session.spawn(id, 0, ready(()));

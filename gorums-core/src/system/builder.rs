@@ -176,11 +176,11 @@ impl SystemBuilder {
             if member.id() == id.get() {
                 builder.member(id, address.clone(), &services, &shared.registry)
             } else {
-                builder.add(member)
+                builder.node(member.id(), member.address())
             }
         });
         let configuration = builder.connect_lazy()?;
-        shared.registry.dialled_by(configuration.pool());
+        shared.registry.dialled_by(&configuration);
         let bound = BoundServer::new(shared, incoming.map(|io| io.map(Into::into)).boxed());
         let server = bound.handle();
         let on_stop = Vec::new();

@@ -1,20 +1,21 @@
 //! A connection, from either of its ends: HTTP/2, with the keepalive and the lean frames beside it.
 
-use std::future::{Future, poll_fn};
+use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
 use h2::RecvStream;
+use h2::client::SendRequest;
 use h2::server::SendResponse;
 use http::Request;
 
 use crate::parts::{Part, Parts};
 use crate::transport::keepalive::Keepalive;
-use crate::transport::{BoxedIo, LeanStream, Socket, Traffic, TransportError};
+use crate::transport::{BoxedIo, Hop, LeanStream, Socket, Traffic, TransportError};
 
-pub(crate) type ClientConnection = Connection<h2::client::Connection<BoxedIo, Bytes>>;
+pub(crate) type ClientConnection = Connection<Client>;
 pub(crate) type ServerConnection = Connection<h2::server::Connection<BoxedIo, Bytes>>;
 
 /// A stream that a client has opened, what answers it, and its lean frames.
@@ -26,6 +27,34 @@ pub(crate) struct Connection<H> {
     socket: Socket,
     keepalive: Option<Keepalive>,
     parts: Parts<3>,
+    pub(crate) hop: Hop,
+}
+
+/// HTTP/2 of the end that dialled.
+pub(crate) struct Client {
+    connection: h2::client::Connection<BoxedIo, Bytes>,
+    /// `h2` shows a GOAWAY only to whoever wants to open a stream. This handle also keeps the connection open.
+    requests: Option<SendRequest<Bytes>>,
+    goes_away: bool,
+}
+
+impl Client {
+    pub(super) fn new(
+        connection: h2::client::Connection<BoxedIo, Bytes>,
+        requests: SendRequest<Bytes>,
+    ) -> Self {
+        Self { connection, requests: Some(requests), goes_away: false }
+    }
+
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), h2::Error>> {
+        let ended = Pin::new(&mut self.connection).poll(cx);
+        if let Some(Poll::Ready(Err(error))) = self.requests.as_mut().map(|requests| requests.poll_ready(cx))
+        {
+            self.goes_away = error.reason() == Some(h2::Reason::NO_ERROR);
+            self.requests = None;
+        }
+        ended
+    }
 }
 
 const KEEPALIVE: usize = 0;
@@ -33,8 +62,8 @@ const SOCKET: usize = 1;
 const HTTP2: usize = 2;
 
 impl<H> Connection<H> {
-    pub(super) fn new(http2: H, socket: Socket, keepalive: Option<Keepalive>) -> Box<Self> {
-        Box::new(Self { http2, socket, keepalive, parts: Parts::new() })
+    pub(super) fn new(http2: H, socket: Socket, keepalive: Option<Keepalive>, hop: Hop) -> Box<Self> {
+        Box::new(Self { http2, socket, keepalive, parts: Parts::new(), hop })
     }
 
     fn poll<T>(
@@ -66,15 +95,18 @@ impl ClientConnection {
         if let Some(keepalive) = &mut self.keepalive {
             keepalive.saw(traffic);
         }
-        self.poll(cx, |http2, cx| Pin::new(http2).poll(cx))
-            .map(|ended| ended.err().unwrap_or(TransportError::Ended))
+        self.poll(cx, Client::poll).map(|ended| ended.err().unwrap_or(TransportError::Ended))
     }
 
-    /// Runs the connection to its end, without pings, after its first stream has ended.
-    pub(crate) async fn ended(&mut self) -> TransportError {
-        self.keepalive = None;
+    /// Whether the peer has asked for a graceful end since the last call.
+    pub(crate) fn take_go_away(&mut self) -> bool {
+        std::mem::take(&mut self.http2.goes_away)
+    }
+
+    /// Lets the connection end with its last stream.
+    pub(crate) fn release(&mut self) {
+        self.http2.requests = None;
         self.parts.wake(HTTP2);
-        poll_fn(|cx| self.poll_ended(Traffic::default(), cx)).await
     }
 }
 

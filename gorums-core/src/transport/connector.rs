@@ -1,5 +1,7 @@
 //! How connections to nodes are made.
 
+mod lookup;
+
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,10 +12,11 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::transport::TransportOptions;
+use self::lookup::Lookup;
+use crate::transport::{TransportError, TransportOptions};
 
 /// A byte stream to or from a node.
 pub trait Io: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
@@ -74,7 +77,8 @@ where
 /// Connects over TCP, without delay for small packets (`TCP_NODELAY`). Host names are resolved at each attempt.
 /// The operating system closes the connection when the node's host has been silent for 13 s.
 ///
-/// Without a connector, a configuration does the same. A connector of your own can build on this one:
+/// Without a connector, a configuration does the same, and also lets a slow look-up of a name outlast the connect
+/// timeout. A connector of your own can build on this one:
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), gorums_core::ConfigError> {
@@ -94,20 +98,37 @@ pub struct TcpConnector;
 
 impl Connector for TcpConnector {
     fn connect(&self, address: Arc<str>) -> BoxFuture<'static, io::Result<BoxedIo>> {
-        Box::pin(async move { connect_tcp(&address, &TransportOptions::default()).await })
+        Box::pin(async move { TcpDialler::default().connect(&address, &TransportOptions::default()).await })
     }
 }
 
-/// Connects over TCP, and lets the kernel notice a dead host as fast as pings do. Servers in other languages
-/// may get too few pings for that.
-pub(crate) async fn connect_tcp(address: &str, options: &TransportOptions) -> io::Result<BoxedIo> {
-    let stream = connect_to_any(lookup_host(address).await?).await?;
-    send_promptly(&stream)?;
-    // The connection works without it too.
-    if let Err(error) = notice_dead_host(&stream, options.keepalive_interval, options.keepalive_timeout) {
-        tracing::debug!(address, %error, "no TCP keepalive");
+/// Connects to one node over TCP, attempt after attempt.
+#[derive(Default)]
+pub(crate) struct TcpDialler {
+    lookup: Lookup,
+}
+
+impl TcpDialler {
+    /// Connects, and lets the kernel notice a dead host as fast as pings do. Servers in other languages may get too few
+    /// pings for that. If this is cancelled, the next attempt continues its look-up of the name.
+    pub(crate) async fn connect(&mut self, address: &str, options: &TransportOptions) -> io::Result<BoxedIo> {
+        let stream = connect_to_any(self.lookup.resolve(address).await?.into_iter()).await?;
+        send_promptly(&stream)?;
+        // The connection works without it too.
+        if let Err(error) = notice_dead_host(&stream, options.keepalive_interval, options.keepalive_timeout) {
+            tracing::debug!(address, %error, "no TCP keepalive");
+        }
+        Ok(Box::new(stream))
     }
-    Ok(Box::new(stream))
+
+    /// Ends an attempt that has reached its `limit`, and returns its error.
+    pub(crate) fn timed_out(&mut self, limit: Duration) -> TransportError {
+        let error = TransportError::ConnectTimeout(limit);
+        match self.lookup.timed_out(limit) {
+            Some(reason) => io::Error::new(io::ErrorKind::TimedOut, format!("{error}: {reason}")).into(),
+            None => error,
+        }
+    }
 }
 
 /// How long an address may take before the next one of the same host is tried, too.

@@ -8,9 +8,12 @@ use bytes::Bytes;
 use h2::client::ResponseFuture;
 use h2::{Reason, RecvStream, SendStream};
 use http::HeaderMap;
+use tonic::{Code, Status};
 
+use crate::error::StreamStatus;
 use crate::transport::lean::LeanStream;
-use crate::transport::{Traffic, TransportError};
+use crate::transport::status::{read_error, write_status};
+use crate::transport::{Hop, Traffic, TransportError};
 use crate::wire;
 
 /// The two directions of a node stream.
@@ -19,6 +22,7 @@ pub(crate) struct Duplex {
     source: Source,
     /// Absent once it is known that the peer does not use lean frames.
     lean: Option<LeanStream>,
+    hop: Hop,
     /// Room that was asked for and not used.
     asked: usize,
     traffic: Traffic,
@@ -38,16 +42,21 @@ pub(crate) enum Received {
 }
 
 impl Duplex {
-    pub(crate) fn opened(sink: SendStream<Bytes>, response: ResponseFuture, lean: LeanStream) -> Self {
-        Self::new(sink, Source::AwaitsHeaders(response), lean)
+    pub(crate) fn opened(
+        sink: SendStream<Bytes>,
+        response: ResponseFuture,
+        lean: LeanStream,
+        hop: Hop,
+    ) -> Self {
+        Self::new(sink, Source::AwaitsHeaders(response), lean, hop)
     }
 
-    pub(crate) fn accepted(sink: SendStream<Bytes>, source: RecvStream, lean: LeanStream) -> Self {
-        Self::new(sink, Source::Open(source), lean)
+    pub(crate) fn accepted(sink: SendStream<Bytes>, source: RecvStream, lean: LeanStream, hop: Hop) -> Self {
+        Self::new(sink, Source::Open(source), lean, hop)
     }
 
-    fn new(sink: SendStream<Bytes>, source: Source, lean: LeanStream) -> Self {
-        Self { sink, source, lean: Some(lean), asked: 0, traffic: Traffic::default() }
+    fn new(sink: SendStream<Bytes>, source: Source, lean: LeanStream, hop: Hop) -> Self {
+        Self { sink, source, lean: Some(lean), hop, asked: 0, traffic: Traffic::default() }
     }
 
     /// Settles which frames carry the data. To be called when the peer has been heard, before anything is sent.
@@ -119,16 +128,55 @@ impl Duplex {
     }
 
     /// Sends the end of this direction as a gRPC server does, with a status.
-    pub(crate) fn finish_with_status(&mut self, status: &tonic::Status) {
+    pub(crate) fn finish_with_status(&mut self, status: &Status) {
         let mut trailers = HeaderMap::new();
-        if status.add_header(&mut trailers).is_ok() {
-            let _ = self.sink.send_trailers(trailers);
-        }
+        write_status(status, &self.hop, &mut trailers);
+        let _ = self.sink.send_trailers(trailers);
     }
 
     /// Gives the stream up.
     pub(crate) fn reset(&mut self) {
         self.sink.send_reset(Reason::CANCEL);
+    }
+
+    pub(crate) fn hop(&self) -> &Hop {
+        &self.hop
+    }
+
+    /// The headers with which the server accepts the stream; `None` if they were read before.
+    pub(crate) fn poll_headers(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<Option<HeaderMap>, TransportError>> {
+        let Source::AwaitsHeaders(response) = &mut self.source else { return Poll::Ready(Ok(None)) };
+        let (head, body) = ready!(Pin::new(response).poll(cx))?.into_parts();
+        if head.status == http::StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE {
+            let status = Status::out_of_range(
+                "the metadata of the configuration is larger than the server's `max_metadata_size`",
+            );
+            return Poll::Ready(Err(TransportError::Status(StreamStatus { status, is_refusal: true })));
+        }
+        if head.status != http::StatusCode::OK {
+            return Poll::Ready(Err(TransportError::NotGorums(head.status)));
+        }
+        if let Some(status) = read_error(&head.headers) {
+            return Poll::Ready(Err(ended_by(status, &head.headers)));
+        }
+        self.source = Source::Open(body);
+        self.traffic.received += 1;
+        self.traffic.announced = head.headers.contains_key(wire::FEATURES);
+        Poll::Ready(Ok(Some(head.headers)))
+    }
+
+    /// Why the server has ended the stream. To be called after its last data.
+    pub(crate) fn ending(&mut self, cx: &mut Context<'_>) -> TransportError {
+        if let Source::Open(body) = &mut self.source
+            && let Poll::Ready(Ok(Some(trailers))) = body.poll_trailers(cx)
+            && let Some(status) = read_error(&trailers)
+        {
+            return TransportError::Status(StreamStatus { status, is_refusal: false });
+        }
+        TransportError::Ended
     }
 
     /// What comes next; `None` after the last.
@@ -137,26 +185,8 @@ impl Duplex {
         cx: &mut Context<'_>,
     ) -> Poll<Result<Option<Received>, TransportError>> {
         match &mut self.source {
-            Source::AwaitsHeaders(response) => {
-                let response = ready!(Pin::new(response).poll(cx))?;
-                let (head, body) = response.into_parts();
-                if head.status == http::StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE {
-                    let limit =
-                        "the metadata of the configuration is larger than the server's `max_metadata_size`";
-                    return Poll::Ready(Err(TransportError::Refused(limit.into())));
-                }
-                if head.status != http::StatusCode::OK {
-                    return Poll::Ready(Err(TransportError::NotGorums(head.status)));
-                }
-                if let Some(status) = tonic::Status::from_header_map(&head.headers)
-                    && status.code() != tonic::Code::Ok
-                {
-                    return Poll::Ready(Err(ended_by(&status, &head.headers)));
-                }
-                self.source = Source::Open(body);
-                self.traffic.received += 1;
-                self.traffic.announced = head.headers.contains_key(wire::FEATURES);
-                Poll::Ready(Ok(Some(Received::Headers(head.headers))))
+            Source::AwaitsHeaders(_) => {
+                self.poll_headers(cx).map_ok(|headers| headers.map(Received::Headers))
             }
             Source::Open(body) => {
                 let lean = |cx: &mut Context<'_>| self.lean.as_ref().map(|lean| lean.poll_receive(cx));
@@ -191,11 +221,7 @@ impl Duplex {
 /// What a status in place of a node stream means. A server of ours marks those that it gives before it takes any request,
 /// and a server that does not know of node streams has none to take. All others may be the end of a stream on which
 /// requests were handled.
-fn ended_by(status: &tonic::Status, headers: &HeaderMap) -> TransportError {
-    let reason = format!("{:?}: {}", status.code(), status.message());
-    if headers.contains_key(wire::FEATURES) || status.code() == tonic::Code::Unimplemented {
-        TransportError::Refused(reason)
-    } else {
-        TransportError::EndedBy(reason)
-    }
+fn ended_by(status: Status, headers: &HeaderMap) -> TransportError {
+    let is_refusal = headers.contains_key(wire::FEATURES) || status.code() == Code::Unimplemented;
+    TransportError::Status(StreamStatus { status, is_refusal })
 }

@@ -5,7 +5,7 @@
 //! headers, ends of streams, pings, and gRPC calls. Otherwise, `h2` gets everything. `docs/decisions/lean-frames.md` has the
 //! reasons and the measurements.
 
-mod frame;
+pub(super) mod frame;
 #[cfg(test)]
 mod oracle;
 mod parser;

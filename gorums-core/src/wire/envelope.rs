@@ -25,7 +25,7 @@ pub struct Envelope {
     /// Field 3: only in error replies.
     #[prost(message, optional, tag = "3")]
     pub status: Option<RpcStatus>,
-    /// Field 4: metadata of a request.
+    /// Field 4: metadata of a request, or of the status of a reply.
     #[prost(message, repeated, tag = "4")]
     pub entry: Vec<Entry>,
     /// Field 5: the request or reply, encoded.
@@ -150,9 +150,7 @@ impl RpcStatus {
         if details.iter().map(Bytes::len).sum::<usize>() > MAX_STATUS {
             details.clear();
         }
-        let text = status.message();
-        let end = (0..=text.len().min(MAX_STATUS)).rev().find(|&end| text.is_char_boundary(end)).unwrap_or(0);
-        let message = Bytes::copy_from_slice(&text.as_bytes()[..end]);
+        let message = Bytes::copy_from_slice(shorten(status.message(), MAX_STATUS).as_bytes());
         Self { code: status.code() as i32, message, details }
     }
 }
@@ -165,6 +163,19 @@ fn untyped(detail: &Bytes) -> Option<Bytes> {
 
 /// The longest text and the longest details of a status.
 const MAX_STATUS: usize = 64 << 10;
+
+/// The largest metadata of a status. Receivers of earlier releases end the stream at twice as much.
+pub(crate) const MAX_STATUS_METADATA: usize = 8 << 10;
+
+/// The start of a text, of at most `len` bytes.
+pub(crate) fn shorten(text: &str, len: usize) -> &str {
+    (0..=len.min(text.len())).rev().find_map(|end| text.get(..end)).unwrap_or_default()
+}
+
+/// The size of metadata, as HTTP/2 counts headers.
+pub(crate) fn metadata_size(metadata: &HeaderMap) -> usize {
+    metadata.iter().map(|(key, value)| key.as_str().len() + value.len() + 32).sum()
+}
 
 /// All of a message but its payload.
 pub(crate) struct Outline<'a> {
@@ -216,8 +227,17 @@ pub(crate) fn encode(
 }
 
 /// Appends an error reply, or the end of a streaming call, with its prefix to `buf`.
-pub(crate) fn encode_status(buf: &mut BytesMut, id: u64, method: &str, status: &RpcStatus) {
-    let start = begin(buf, &Outline::reply(id, method), Some((0x1a, status.encoded_len())));
+pub(crate) fn encode_status(buf: &mut BytesMut, id: u64, method: &str, status: &Status) {
+    let (metadata, mut status) = (status.metadata().as_ref(), RpcStatus::from_status(status));
+    // Go ends the stream at a value that is not UTF-8.
+    let fits = metadata_size(metadata) <= MAX_STATUS_METADATA
+        && metadata.values().all(|value| str::from_utf8(value.as_bytes()).is_ok());
+    if !fits {
+        status.message =
+            [&status.message[..], b" [metadata left out: it is over 8 KiB, or not text]"].concat().into();
+    }
+    let outline = Outline { metadata: fits.then_some(metadata), ..Outline::reply(id, method) };
+    let start = begin(buf, &outline, Some((0x1a, status.encoded_len())));
     status.encode_raw(buf);
     finish(buf, start);
 }

@@ -5,6 +5,7 @@
 
 mod client;
 mod enforcement;
+mod numbered_streams;
 mod our_client;
 mod our_server;
 mod pings;

@@ -147,3 +147,19 @@ async fn a_call_that_fails_names_the_node_that_is_still_at_work() {
     drop(configuration);
     cluster.finish().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn lag_with_any_order_key_shows_in_the_state_of_the_node() {
+    let (mut cluster, _) = faulty(Transport::Memory, 3).await;
+    let configuration = cluster.configuration();
+    write(&configuration, 0).order_key(1).all().await.unwrap();
+    cluster.faults(3).set_both(Traffic::Hold);
+    let node = configuration.node(3).unwrap();
+    while node.stats().missed == 0 {
+        write(&configuration, 0).order_key(1).majority().await.unwrap();
+    }
+    assert_eq!(node.state(), NodeState::Lagging);
+    cluster.faults(3).set_both(Traffic::Forward);
+    sleep(2 * SECOND).await;
+    assert_eq!(node.state(), NodeState::Connected);
+}

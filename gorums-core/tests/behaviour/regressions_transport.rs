@@ -29,7 +29,9 @@ async fn a_reply_right_before_the_close_counts() {
         })
     };
     tokio::spawn(async move {
-        let mut connection = h2::server::handshake(server).await.unwrap();
+        // With the settings of a Go node, so that the first message is the request.
+        let mut connection =
+            h2::server::Builder::new().max_frame_size(16_384).handshake(server).await.unwrap();
         let (request, mut respond) = connection.accept().await.unwrap().unwrap();
         let mut body = request.into_body();
         let data =

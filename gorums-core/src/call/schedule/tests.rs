@@ -14,9 +14,9 @@ use crate::codec::Encoding;
 use crate::codec::payload::Payload;
 use crate::configuration::{Configuration, QuorumTarget};
 use crate::id::MessageId;
-use crate::link::channel::queue::{Body, Queue};
+use crate::link::entry::Incoming;
 use crate::link::node::Node;
-use crate::link::router::entry::Incoming;
+use crate::link::queue::{Body, Queue};
 use crate::method::{CallType, Method};
 use crate::wire;
 
@@ -43,12 +43,15 @@ fn call(nodes: &Configuration) -> crate::call::QuorumFuture<String, String> {
 #[tokio::test(start_paused = true)]
 async fn only_nodes_that_have_the_request_are_told_that_it_was_given_up() {
     let nodes = Node::detached(3);
-    nodes.iter().for_each(|node| node.channel().set_supports_cancel());
+    let streams: Vec<_> = nodes.iter().map(|node| node.channel().open_stream()).collect();
+    for stream in &streams {
+        stream.set_supports_cancel();
+    }
     let mut call = Box::pin(call(&nodes));
     assert!(call.as_mut().now_or_never().is_none());
     assert_eq!(hand_over(&nodes).0, [1]);
     drop(call);
-    let told: Vec<_> = nodes.iter().map(|node| node.channel().reply_bytes() > 0).collect();
+    let told: Vec<_> = streams.iter().map(|stream| stream.len() > 0).collect();
     assert_eq!(told, [true, false, false]);
     assert_eq!(nodes.pending(), 0);
 }

@@ -116,7 +116,8 @@ async fn it_ends_when_the_configuration_is_closed() {
 async fn it_keeps_its_nodes_until_it_is_dropped_or_ends_and_no_others() {
     let all = nodes(&[10, 20]);
     let pool = all.pool().clone();
-    let open = || pool.nodes().len();
+    let directory = all.members().directory().unwrap().clone();
+    let open = || directory.nodes().len();
     let mut watch = Configuration::watch(&all, MS, |all| all.take(1).extend([(7, "node7:1")]).unwrap());
     let first = next(&mut watch).await.unwrap();
     drop(all);

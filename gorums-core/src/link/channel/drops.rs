@@ -8,7 +8,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::link::channel::{Channel, Connectivity};
+use crate::link::channel::Channel;
+use crate::link::state::Connectivity;
 use crate::sync::Mutex;
 
 /// Drops are logged at most this often.
@@ -25,17 +26,17 @@ pub(crate) struct DropLog {
 
 /// A message was dropped, and counted.
 pub(crate) fn dropped(channel: &Arc<Channel>) {
-    let open = &channel.drop_log().open;
+    let open = &channel.drop_log.open;
     if !open.load(SeqCst) && !open.swap(true, SeqCst) {
         tell(channel);
-        channel.pool().spawn(windows(Arc::downgrade(channel), channel.connectivity()));
+        channel.pool().spawn(windows(Arc::downgrade(channel), channel.endpoint.connectivity()));
     }
 }
 
 /// Tells of the drops that nothing was said of yet. False if there are none.
 fn tell(channel: &Channel) -> bool {
     let (new, total) = {
-        let mut told = channel.drop_log().told.lock();
+        let mut told = channel.drop_log.told.lock();
         let total = channel.with_queue(|queue| queue.dropped());
         (total - mem::replace(&mut *told, total), total)
     };
@@ -54,7 +55,7 @@ async fn windows(channel: Weak<Channel>, mut connectivity: watch::Receiver<Conne
         let closed = timeout(WINDOW, closed).await.is_ok();
         let Some(channel) = channel.upgrade() else { return };
         // Closed before the drops are counted: one that is not among them opens the next window.
-        let open = &channel.drop_log().open;
+        let open = &channel.drop_log.open;
         open.store(false, SeqCst);
         if !tell(&channel) || closed || open.swap(true, SeqCst) {
             return;

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use crate::link::channel::{Channel, Connectivity};
+use crate::link::channel::Channel;
+use crate::link::state::Connectivity;
 use crate::link::stats::NodeStats;
 
 /// How often to check whether the node keeps up again.
@@ -19,7 +20,7 @@ const PROBATION: Duration = Duration::from_secs(10);
 
 /// A node lags from now on.
 pub(crate) fn begin(channel: &Arc<Channel>) {
-    channel.change_connectivity(&Connectivity::Up, Connectivity::Lagging);
+    channel.change_connectivity(Connectivity::is_up, Connectivity::Lagging);
     let (node, address) = (channel.id(), channel.address());
     tracing::warn!(%node, %address, "node does not keep up: calls that do not need it no longer wait for it");
     let (closing, watch) =
@@ -36,12 +37,13 @@ async fn until_caught_up(channel: Weak<Channel>, missed_before: u64) {
         let Some(channel) = channel.upgrade() else { return };
         // The queue also empties when its requests expire. If the node still answers old requests, its window may be full,
         // and calls would only wait for it once more.
-        let stats = channel.stats_owing(0);
+        let stats =
+            NodeStats { queue: channel.with_queue(|queue| queue.counts()), ..channel.endpoint.stats(0) };
         let is_unused = stats.queue.queued == 0 && stats.queue.offered == before.queue.offered;
         let is_busy = is_unused && stats.late_replies > before.late_replies && busy < MAX_BUSY;
         (before, busy) = (stats, busy + u32::from(is_busy));
         if !is_busy && channel.with_queue(|queue| queue.catches_up(Instant::now())) {
-            channel.change_connectivity(&Connectivity::Lagging, Connectivity::Up);
+            channel.change_connectivity(Connectivity::is_up, Connectivity::Up);
             let (node, address) = (channel.id(), channel.address());
             let missed = channel.stats().missed - missed_before;
             tracing::info!(%node, %address, missed, "node keeps up again, but has missed requests");
@@ -49,7 +51,7 @@ async fn until_caught_up(channel: Weak<Channel>, missed_before: u64) {
         }
         if !channel.with_queue(|queue| queue.lags()) {
             // Its connection broke, which has its own lines. There may be a new one since before the lag was noted.
-            channel.change_connectivity(&Connectivity::Lagging, Connectivity::Up);
+            channel.change_connectivity(Connectivity::is_up, Connectivity::Up);
             return;
         }
     };

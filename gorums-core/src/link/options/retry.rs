@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::error::NodeError;
-use crate::link::channel::redial::Backoff;
+use crate::link::redial::Backoff;
 
 /// Which nodes a call asks again after a failure, how often, and when.
 ///

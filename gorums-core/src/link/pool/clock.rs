@@ -14,14 +14,14 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
 
 use super::Pool;
-use crate::link::router::entry::Entry;
+use crate::link::entry::Entry;
 
 const TICK: Duration = Duration::from_millis(500);
 /// A deadline that is nearer than this may pass before the clock has ticked twice.
 const NEAR: Duration = Duration::from_secs(1);
 
 impl Pool {
-    /// Whether a call that is [registered](crate::link::router::pending::PendingTable::register) is woken some time before this
+    /// Whether a call that is [registered](crate::link::pending::PendingTable::register) is woken some time before this
     /// deadline, so that it needs no timer yet.
     pub(crate) fn wakes_before(self: &Arc<Self>, deadline: Instant) -> bool {
         if deadline <= Instant::now() + NEAR {

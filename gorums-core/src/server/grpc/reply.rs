@@ -10,7 +10,7 @@ use http::{HeaderMap, Response};
 use tonic::Status;
 use tonic::body::Body;
 
-use crate::server::connection::grpc_response;
+use crate::transport::grpc_response;
 
 /// How much of the client's window is reserved at once, so that a large message leaves room for other streams.
 const CHUNK: usize = 64 << 10;

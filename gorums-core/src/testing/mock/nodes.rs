@@ -10,8 +10,9 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use crate::configuration::{Configuration, ConfigurationBuilder};
 use crate::error::ConfigError;
 use crate::id::{AsNodeId, NodeId};
-use crate::link::channel::{Channel, Connectivity};
-use crate::link::pool::Pool;
+use crate::link::channel::Channel;
+use crate::link::directory::Directory;
+use crate::link::state::Connectivity;
 use crate::server::handler::Service;
 use crate::server::{Server, ServerHandle};
 use crate::sync::Mutex;
@@ -69,7 +70,7 @@ pub struct MockNodes<M> {
     network: Network,
     configuration: Configuration,
     /// The pools of the other configurations.
-    pools: Mutex<Vec<Weak<Pool>>>,
+    pools: Mutex<Vec<Weak<Directory>>>,
     journal: Journal,
 }
 
@@ -127,7 +128,7 @@ impl<M: Service + Clone + Default> MockNodes<M> {
         options: impl FnOnce(ConfigurationBuilder) -> ConfigurationBuilder,
     ) -> Result<Configuration, ConfigError> {
         let configuration = options(builder(&self.members, &self.network)).connect_lazy()?;
-        self.pools.lock().push(Arc::downgrade(configuration.pool()));
+        self.pools.lock().extend(configuration.members().directory().map(Arc::downgrade));
         Ok(configuration)
     }
 
@@ -194,7 +195,7 @@ impl<M: Service + Clone + Default> MockNodes<M> {
     /// The channels of all configurations to a node.
     fn channels(&self, id: NodeId) -> Vec<Arc<Channel>> {
         let others = self.pools.lock().iter().filter_map(Weak::upgrade).collect::<Vec<_>>();
-        let pools = [self.configuration.pool().clone()].into_iter().chain(others);
+        let pools = self.configuration.members().directory().cloned().into_iter().chain(others);
         let nodes = pools.flat_map(|pool| pool.nodes()).filter(|node| node.id() == id);
         nodes.map(|node| node.channel().clone()).collect()
     }
@@ -237,7 +238,7 @@ fn builder(members: &[Member], network: &Network) -> ConfigurationBuilder {
 
 async fn wait_until(channel: &Channel, holds: impl Fn(&Connectivity) -> bool) {
     // Fails only if there is no sender, and the channel has one.
-    let _ = channel.connectivity().wait_for(holds).await;
+    let _ = channel.endpoint().connectivity().wait_for(holds).await;
 }
 
 impl<M> Drop for MockNodes<M> {

@@ -4,9 +4,9 @@
 //! proxies do not pass it on.
 
 /// The length of what a client of HTTP/2 sends in front of its first frame.
-pub(super) const PREFACE: usize = 24;
+pub(crate) const PREFACE: usize = 24;
 /// The length of the head of a frame.
-pub(super) const HEAD: usize = 9;
+pub(crate) const HEAD: usize = 9;
 
 /// The type of a frame with data of a node stream.
 pub(super) const DATA: u8 = 0xf6;
@@ -17,20 +17,20 @@ pub(super) const HEADERS: u8 = 0x01;
 const SETTINGS: u8 = 0x04;
 
 /// The setting that announces lean frames, and its value. It is the first setting of the first frame.
-pub(super) const SETTING: [u8; 6] = *b"\xf6\x07gor1";
+pub(crate) const SETTING: [u8; 6] = *b"\xf6\x07gor1";
 
 /// The head of a frame, without its flags.
 #[derive(Clone, Copy)]
-pub(super) struct Head {
+pub(crate) struct Head {
     /// The length of the content.
-    pub(super) len: usize,
+    pub(crate) len: usize,
     pub(super) kind: u8,
     pub(super) stream: u32,
 }
 
 impl Head {
     /// The head at the start of `bytes`, if all of it is there.
-    pub(super) fn parse(bytes: &[u8]) -> Option<Self> {
+    pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
         let &[high, middle, low, kind, _flags, stream @ ..] = bytes.first_chunk::<HEAD>()?;
         Some(Self {
             len: u32::from_be_bytes([0, high, middle, low]) as usize,

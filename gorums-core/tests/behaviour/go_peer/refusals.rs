@@ -113,8 +113,7 @@ async fn what_may_be_repeated_is_sent_again_in_order() {
     }
 }
 
-/// A server of ours says that its refusal comes before everything else, although the request was sent: the ping was answered
-/// long before.
+/// A server of ours gets no request before it has accepted the stream, although it has answered the ping long before.
 #[tokio::test]
 async fn our_server_refuses_before_it_reads() {
     let hook = |_| async {
@@ -129,10 +128,10 @@ async fn our_server_refuses_before_it_reads() {
         gorums_core::Configuration::builder().nodes([address.to_string()]).connect_lazy().unwrap();
     let node = configuration.node(1).unwrap();
     let call = node.rpc(&ECHO, text("x")).send();
-    crate::common::eventually("the request is sent", || node.stats().queue.sent == 1).await;
     let error = within("refused", call).await.unwrap_err();
     assert!(matches!(error.kind(), NodeErrorKind::Unavailable), "{error}");
     assert!(!error.is_ambiguous() && format!("{error:#}").contains("not you"), "{error}");
+    assert_eq!(node.stats().queue.sent, 0);
     handle.shutdown().await;
     serving.await.unwrap().unwrap();
 }

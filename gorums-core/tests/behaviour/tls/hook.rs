@@ -75,7 +75,7 @@ async fn a_hook_may_take_its_time_but_not_for_ever() {
 async fn a_hook_ends_with_its_client() {
     let mut scene = scene().await;
     let stuck = scene.configure(|builder| with(builder, "mood", "stuck"));
-    stuck.wait_connected().await.unwrap();
+    tokio::time::timeout(Duration::from_secs(1), stuck.wait_connected()).await.expect_err("not accepted yet");
     let server = scene.cluster.server(1).unwrap().clone();
     sleep(Duration::from_millis(100)).await;
     assert_eq!(server.stats().streams, 2);

@@ -4,16 +4,18 @@
 
 use std::collections::VecDeque;
 use std::mem;
+use std::sync::Arc;
 use std::task::Waker;
 
 use smallvec::SmallVec;
 use tokio::time::Instant;
+use tonic::{Code, Status};
 
 use crate::codec::payload::Payload;
 use crate::error::{Fault, NodeErrorKind};
-use crate::link::node::{Node, Targets};
+use crate::link::endpoint::Endpoint;
+use crate::link::roster::{Roster, Target};
 use crate::quorum::tally::{Outcome, Tally};
-use crate::wire::RpcStatus;
 
 /// A reply as it came from the target with this index.
 #[derive(Debug)]
@@ -90,11 +92,11 @@ pub(crate) enum Incoming {
 
 impl Incoming {
     /// What the caller of a request gets for a status.
-    pub(crate) fn of(status: &RpcStatus) -> Self {
-        if status.code == 0 {
+    pub(crate) fn of(status: Status) -> Self {
+        if status.code() == Code::Ok {
             Self::End
         } else {
-            Self::Failure(Fault::sent(NodeErrorKind::Status(status.to_status()), None))
+            Self::Failure(Fault::sent(NodeErrorKind::Status(status), None))
         }
     }
 }
@@ -115,7 +117,7 @@ pub(crate) struct Effect {
 #[derive(Debug)]
 #[repr(C)]
 pub(crate) struct Entry {
-    targets: Targets,
+    roster: Option<Arc<Roster>>,
     open: u32,
     overrun: bool,
     progress: SmallVec<[Progress; 4]>,
@@ -160,7 +162,7 @@ impl Entry {
     /// No call.
     pub(crate) fn vacant() -> Self {
         Self {
-            targets: Targets::Nobody,
+            roster: None,
             progress: SmallVec::new(),
             mode: Mode::Each,
             replies: VecDeque::new(),
@@ -177,10 +179,10 @@ impl Entry {
 
     /// Begins a call, in the memory of the one before it.
     #[inline]
-    pub(crate) fn begin(&mut self, targets: Targets, mode: Mode, started: Instant) {
-        self.open = targets.len() as u32;
-        targets.iter().for_each(|_| self.progress.push(Progress::Queued));
-        self.targets = targets;
+    pub(crate) fn begin(&mut self, roster: Option<Arc<Roster>>, mode: Mode, started: Instant) {
+        self.roster = roster;
+        self.open = self.targets().len() as u32;
+        (0..self.open).for_each(|_| self.progress.push(Progress::Queued));
         self.mode = mode;
         self.started = Started::at(started);
     }
@@ -223,18 +225,41 @@ impl Entry {
         }
         let gives_back = self.replies.capacity() > KEPT || !self.replies.is_empty();
         let replies = gives_back.then(|| mem::take(&mut self.replies));
-        (mem::take(&mut self.targets), replies, self.waker.take())
+        (self.roster.take(), replies, self.waker.take())
     }
 
     #[inline]
-    fn target(&self, target: usize) -> Option<&Node> {
-        self.targets.nodes().get(target)
+    fn target(&self, target: usize) -> Option<&Target> {
+        self.targets().get(target)
+    }
+
+    #[inline]
+    fn targets(&self) -> &[Target] {
+        self.roster.as_ref().map_or(&[], |roster| roster.targets())
+    }
+
+    /// Whether the call waits for a reply on stream `epoch` of the channel with this ordinal.
+    pub(crate) fn was_sent_on(&self, ordinal: u32, epoch: u32) -> bool {
+        self.position(ordinal).is_some_and(|target| self.progress(target) == Progress::Sent(epoch))
+    }
+
+    /// Whether the call may count a reply that `open` has yet to give beside one that `other` gave up to `until`.
+    pub(crate) fn counts_both(&self, open: &Arc<Endpoint>, other: &Arc<Endpoint>, until: Instant) -> bool {
+        let find =
+            |endpoint| self.targets().iter().position(|target| Arc::ptr_eq(&target.endpoint, endpoint));
+        self.started.at <= until
+            && find(open).is_some()
+            && find(other).is_some_and(|other| {
+                self.progress(other) == Progress::Settled && !self.missed.contains(&other)
+            })
+            && (!matches!(self.mode, Mode::Streaming { .. })
+                || find(open).is_some_and(|open| self.owes(open)))
     }
 
     /// The index of the target with this ordinal.
     #[inline]
     pub(crate) fn position(&self, ordinal: u32) -> Option<usize> {
-        self.targets.position(ordinal)
+        self.roster.as_ref()?.position(ordinal)
     }
 
     /// Whether a target was asked and has not replied.
@@ -244,8 +269,8 @@ impl Entry {
 
     /// The ordinals of the nodes that were asked and have not replied.
     pub(crate) fn owing(&self) -> impl Iterator<Item = u32> {
-        let nodes = self.targets.iter().enumerate();
-        nodes.filter(|(target, _)| self.owes(*target)).map(|(_, node)| node.channel().ordinal())
+        let nodes = self.targets().iter().enumerate();
+        nodes.filter(|(target, _)| self.owes(*target)).map(|(_, node)| node.ordinal)
     }
 
     /// The call has succeeded. Its caller still takes the replies of the other targets, which are given.
@@ -291,7 +316,7 @@ impl Entry {
     #[cold]
     fn count_missed(&self) {
         let missed = self.missed.iter().filter(|_| !self.is_staged());
-        missed.filter_map(|target| self.target(*target)).for_each(|node| node.counters().missed());
+        missed.filter_map(|target| self.target(*target)).for_each(|node| node.endpoint.counters.missed());
     }
 
     #[inline]
@@ -348,7 +373,7 @@ impl Entry {
             && !matches!(self.mode, Mode::Streaming { .. })
             && let Some(node) = self.target(target)
         {
-            node.counters().replied_after(now - self.started.of(node.channel().ordinal()));
+            node.endpoint.counters.replied_after(now - self.started.of(node.ordinal));
         }
         match (incoming, &self.mode) {
             (Incoming::Failure(fault), _) => self.settle(target, Err(fault)),
@@ -445,7 +470,7 @@ impl Entry {
         if !matches!(fault.kind, NodeErrorKind::Skipped)
             && let Some(node) = self.target(target)
         {
-            node.counters().failed(fault.kind.clone());
+            node.endpoint.counters.failed(fault.kind.clone());
             if fault.is_missed() {
                 self.missed.push(target);
             }

@@ -7,8 +7,8 @@ use bytes::{Buf, Bytes, BytesMut};
 use tokio::time::Instant;
 
 use crate::link::channel::Channel;
-use crate::link::channel::queue::{Body, LARGE, Outgoing};
-use crate::link::channel::resend::{self, Resend};
+use crate::link::queue::{Body, LARGE, Outgoing, wake_all};
+use crate::link::stream::resend::{self, Resend};
 
 /// The messages that were taken out of the queue of a channel and are not written yet.
 ///
@@ -44,23 +44,22 @@ impl Batch {
         self.pieces.pop_front()
     }
 
-    /// Takes the replies out of the queue, and then requests, up to `room` bytes in total. Requests leave `reserve`
-    /// bytes of this free for replies. Requests whose deadline has passed or whose call has failed are left out.
+    /// Adds replies and control messages.
+    pub(crate) fn push(&mut self, messages: BytesMut) {
+        self.pieces.push_back(messages.freeze());
+    }
+
+    /// Takes requests out of the queue, until the batch has `room` bytes less the `reserve` for replies. Requests whose
+    /// deadline has passed or whose call has failed are left out.
     pub(crate) fn fill(&mut self, channel: &Channel, room: usize, reserve: usize) {
-        let taken = &mut self.taken;
-        let (replies, mut copied, admitted) = channel.with_queue(|queue| {
-            let replies = queue.take_replies();
-            let room = room.saturating_sub(replies.len() + reserve);
-            let copied = queue.take(room, replies.is_empty() && room > 0, taken, Instant::now);
-            (replies, copied, queue.admit())
-        });
-        if !replies.is_empty() {
-            self.pieces.push_back(replies.freeze());
-        }
+        let room = room.saturating_sub(self.len() + reserve);
+        let any = self.is_empty() && room > 0;
+        let (mut copied, admitted) =
+            channel.with_queue(|queue| (queue.take(room, any, &mut self.taken, Instant::now), queue.admit()));
         if !self.taken.is_empty() {
             self.add(channel, &mut copied);
         }
-        channel.made_room(&admitted);
+        wake_all(&admitted);
     }
 
     fn add(&mut self, channel: &Channel, copied: &mut BytesMut) {
@@ -167,9 +166,10 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::link::channel::queue::Awaits;
-    use crate::link::node::{Node, Targets};
-    use crate::link::router::entry::Mode;
+    use crate::link::entry::Mode;
+    use crate::link::members::Targets;
+    use crate::link::node::Node;
+    use crate::link::queue::Awaits;
 
     fn request(channel: &Channel, body: Body, late: bool) -> Outgoing {
         let now = Instant::now();
@@ -230,7 +230,7 @@ mod tests {
         let mut written = Vec::new();
         for _ in 0..100 {
             let targets = Targets::Many(nodes.members().clone());
-            let id = pending.register(|entry| entry.begin(targets, Mode::Each, now)).unwrap();
+            let id = pending.register(|entry| entry.begin(targets.roster(), Mode::Each, now)).unwrap();
             let call = Outgoing::new(id, Body::Short(BytesMut::from("call")), Awaits::Reply);
             let bulk = request(channel, Body::Shared(vec![0; LARGE - 1].into()), false);
             for mut request in [Outgoing { may_resend: true, ..call }, bulk] {
@@ -252,7 +252,7 @@ mod tests {
         let now = Instant::now();
         let calls = [None, Some(false), Some(true)].map(|ended| {
             let targets = Targets::Many(nodes.members().clone());
-            let id = pending.register(|entry| entry.begin(targets, Mode::Each, now)).unwrap();
+            let id = pending.register(|entry| entry.begin(targets.roster(), Mode::Each, now)).unwrap();
             let body = Body::Short(BytesMut::from(&[u8::from(ended == Some(true)); 3][..]));
             assert!(channel.offer(&mut Outgoing::new(id, body, Awaits::Reply), now).is_ok());
             (id, ended)

@@ -1,6 +1,6 @@
-//! The queue of messages that wait to be written to one node: bounded, in order, and counted.
+//! The queue of requests that wait to be written to one node: bounded, in order, and counted.
 //!
-//! Pure: no lock, no clock, no I/O. [`Channel`](super::Channel) keeps it behind a lock.
+//! Pure: no lock, no clock, no I/O. [`Channel`](super::channel::Channel) keeps it behind a lock.
 
 mod backlog;
 mod buffer;
@@ -15,11 +15,11 @@ use bytes::BytesMut;
 use tokio::time::Instant;
 
 use self::backlog::Backlog;
-use self::buffer::Buffer;
+pub(crate) use self::buffer::Buffer;
 use self::lag::Lag;
 pub(crate) use self::lag::PATIENCE;
 use self::leaving::Leaver;
-pub(crate) use self::leaving::{Leave, Left};
+pub(crate) use self::leaving::{Leave, Left, wake_all};
 pub(crate) use self::request::{Awaits, Body, Holder, LARGE, LocalRequest, Outgoing};
 pub use self::request::{Overflow, QueueCounts};
 use crate::error::{NodeErrorKind, Source};
@@ -36,7 +36,8 @@ enum Admission {
     Open,
     /// The node has been down for a while: requests that do not want to wait fail at once.
     Down(Option<Source>),
-    Closed,
+    /// With the cause, unless the user has closed it.
+    Closed(Option<Source>),
 }
 
 /// What became of a request that was offered.
@@ -59,8 +60,6 @@ pub(crate) struct Queue {
     driver: Option<Waker>,
     /// The driver waits until the peer accepts more data. Another waker tells it, so further requests need not wake it.
     waits_for_room: bool,
-    /// The stream is gone, and with it the way for replies.
-    gone: bool,
     admission: Admission,
     /// The [weight](Outgoing::weight) of the requests that it holds at the most: now, and usually.
     limit: usize,
@@ -81,8 +80,6 @@ pub(crate) struct Queue {
     is_sending: bool,
     /// What was withdrawn since then.
     withdrawn: Vec<MessageId>,
-    /// Replies and control messages, encoded one behind the other. They pass the requests.
-    replies: Buffer,
 }
 
 impl Queue {
@@ -106,11 +103,11 @@ impl Queue {
     }
 
     pub(crate) fn is_closed(&self) -> bool {
-        matches!(self.admission, Admission::Closed)
+        matches!(self.admission, Admission::Closed(_))
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.requests.is_empty() && self.replies.bytes.is_empty()
+        self.requests.is_empty()
     }
 
     /// Whether there is room for a request. Always true if its call holds it.
@@ -145,7 +142,7 @@ impl Queue {
             Admission::Open => None,
             Admission::Down(_) if request.wait_for_ready => None,
             Admission::Down(source) => Some((NodeErrorKind::Unavailable, source.clone())),
-            Admission::Closed => Some((NodeErrorKind::Closed, None)),
+            Admission::Closed(cause) => Some((NodeErrorKind::Closed, cause.clone())),
         };
         if let Some((kind, source)) = refusal {
             self.counts.failed += 1;
@@ -219,29 +216,9 @@ impl Queue {
         self.lag.shrank(0, self.requests.held(), self.limit);
     }
 
-    /// Lets `encode` append a reply or control message, unless the stream is gone. It always has room: what
-    /// bounds the replies is that no further requests are handled while many wait.
-    #[inline]
-    pub(crate) fn push_reply(&mut self, encode: impl FnOnce(&mut BytesMut)) -> Option<Waker> {
-        if self.gone {
-            return None;
-        }
-        self.replies.append(encode);
-        self.driver.take()
-    }
-
     /// The size of the requests that wait.
     pub(crate) fn bytes(&self) -> usize {
         self.requests.bytes()
-    }
-
-    pub(crate) fn reply_bytes(&self) -> usize {
-        self.replies.bytes.len()
-    }
-
-    /// Takes the replies that wait.
-    pub(crate) fn take_replies(&mut self) -> BytesMut {
-        self.replies.take()
     }
 
     /// Takes requests that together have at most `room` bytes. If `any` is set, takes the first one even if it is
@@ -341,9 +318,8 @@ impl Queue {
         self.fail(|request| !request.wait_for_ready)
     }
 
-    /// Whether requests that do not want to wait are refused.
-    pub(crate) fn is_down(&self) -> bool {
-        matches!(self.admission, Admission::Down(_))
+    pub(crate) fn closed_because(&self) -> Option<Source> {
+        if let Admission::Closed(cause) = &self.admission { cause.clone() } else { None }
     }
 
     /// There is a new connection, or soon will be.
@@ -355,17 +331,17 @@ impl Queue {
         }
     }
 
-    /// Takes no more requests. What waits, and replies, may still be written.
-    pub(crate) fn close(&mut self) -> Option<Waker> {
-        self.admission = Admission::Closed;
+    /// Takes no more requests. What waits may still be written.
+    pub(crate) fn close(&mut self, cause: Option<Source>) -> Option<Waker> {
+        if !self.is_closed() {
+            self.admission = Admission::Closed(cause);
+        }
         self.driver.take()
     }
 
     /// Takes out everything that waits: it is not going to be sent.
     pub(crate) fn clear(&mut self) -> Vec<Outgoing> {
-        self.gone = true;
         self.has_sent();
-        self.replies.clear();
         self.fail(|_| true)
     }
 

@@ -7,15 +7,18 @@
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::Context;
 
 use futures_util::FutureExt;
 use tokio::time::{Sleep, sleep_until};
+use tokio_util::sync::CancellationToken;
 
-use crate::link::channel::queue::{Outgoing, Queue};
-use crate::link::channel::{Channel, resend};
+use crate::error::{Fault, NodeErrorKind, Source};
+use crate::link::channel::Channel;
+use crate::link::queue::{Outgoing, Queue};
 use crate::link::router::MessageRouter;
 use crate::link::serving::Dispatch;
+use crate::link::stream::resend;
 use crate::parts::{Part, Parts};
 use crate::transport::TransportError;
 
@@ -44,7 +47,8 @@ pub(crate) trait Transport {
 pub(crate) enum Next {
     Now,
     AfterOtherTasks,
-    WhenWoken,
+    /// The transport has seen so many bytes in the outbox, and cannot write them yet.
+    WhenWoken(usize),
 }
 
 /// How a stream ended.
@@ -58,15 +62,16 @@ pub(crate) enum End {
 pub(crate) struct Driver<T: Transport> {
     transport: T,
     router: MessageRouter,
-    /// The number of the stream, until it has ended.
-    epoch: Option<u32>,
+    /// The next stream of the channel may have started.
+    is_handed_over: bool,
+    has_ended: bool,
     /// Ready when the time is over that closing may take.
     draining: Option<Pin<Box<Sleep>>>,
 }
 
 impl<T: Transport> Driver<T> {
-    pub(crate) fn new(transport: T, router: MessageRouter, epoch: u32) -> Self {
-        Self { transport, router, epoch: Some(epoch), draining: None }
+    pub(crate) fn new(transport: T, router: MessageRouter) -> Self {
+        Self { transport, router, is_handed_over: false, has_ended: false, draining: None }
     }
 
     pub(crate) fn channel(&self) -> &Arc<Channel> {
@@ -77,19 +82,56 @@ impl<T: Transport> Driver<T> {
         &mut self.transport
     }
 
-    /// Runs the stream until it is over. `watch` runs in the same task, and may find another reason why it is.
-    pub(crate) async fn run(
+    pub(crate) fn epoch(&self) -> u32 {
+        self.router.outbox().epoch()
+    }
+
+    /// Takes no more requests from the queue, and tells the peer. Replies still travel in both directions.
+    pub(crate) fn retire(&mut self) {
+        self.router.retire();
+    }
+
+    pub(crate) fn peer_can_retire(&self) -> bool {
+        self.router.peer_can_retire
+    }
+
+    /// Cancelled when the peer has retired the stream, and all of its requests have arrived.
+    pub(crate) fn peer_retired(&self) -> CancellationToken {
+        self.router.peer_retired.clone()
+    }
+
+    /// Lets the next stream start beside this retired one.
+    pub(crate) fn hand_over(&mut self) {
+        debug_assert!(self.router.is_retired(), "two streams would take requests from one queue");
+        self.is_handed_over = true;
+        self.router.hand_over();
+    }
+
+    /// Runs the stream until `until` resolves, or the stream is over.
+    pub(crate) fn run<U>(&mut self, until: impl Future<Output = U>) -> impl Future<Output = Result<U, End>> {
+        self.run_beside(|_, _| {}, until)
+    }
+
+    /// The same, while `beside` is polled in the same task.
+    pub(crate) async fn run_beside<U>(
         &mut self,
-        mut watch: impl FnMut(&mut Self, &mut Context<'_>) -> Poll<End>,
-    ) -> End {
-        const WATCH: usize = 0;
-        const STREAM: usize = 1;
-        const CLOSING: usize = 2;
-        let parts = Parts::<3>::new();
+        mut beside: impl FnMut(&mut Self, &mut Context<'_>),
+        until: impl Future<Output = U>,
+    ) -> Result<U, End> {
+        const BESIDE: usize = 0;
+        const UNTIL: usize = 1;
+        const STREAM: usize = 2;
+        const CLOSING: usize = 3;
+        let parts = Parts::<4>::new();
+        let mut until = pin!(until);
         let mut closing = pin!(self.channel().pool().closing().clone().cancelled_owned().fuse());
         poll_fn(|cx| {
             parts.poll(cx, |part, cx| match part {
-                WATCH => watch(self, cx).into(),
+                BESIDE => {
+                    beside(self, cx);
+                    Part::Waits
+                }
+                UNTIL => until.as_mut().poll(cx).map(Ok).into(),
                 STREAM => self.poll(cx),
                 CLOSING.. => {
                     if closing.as_mut().poll(cx).is_ready() {
@@ -104,17 +146,22 @@ impl<T: Transport> Driver<T> {
     }
 
     /// Does what can be done now. Ready when the stream is over.
-    pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Part<End> {
-        self.channel().with_queue(Queue::unpark);
+    fn poll<U>(&mut self, cx: &mut Context<'_>) -> Part<Result<U, End>> {
+        self.router.outbox().unpark();
+        if !self.router.is_retired() {
+            self.channel().with_queue(Queue::unpark);
+        }
         for _ in 0..MAX_PASSES {
             match self.pass(cx) {
-                Err(error) => return Part::Ready(End::Lost(error)),
+                Err(error) => return Part::Ready(Err(End::Lost(error))),
                 Ok(_) if self.transport.close(&mut self.router) || self.is_late(cx) => {
-                    return Part::Ready(End::Closed);
+                    return Part::Ready(Err(End::Closed));
                 }
-                Ok(Next::Now) => {}
                 Ok(Next::AfterOtherTasks) => break,
-                Ok(Next::WhenWoken) => return Part::Waits,
+                Ok(Next::WhenWoken(seen)) if self.router.outbox().park(cx.waker(), seen) => {
+                    return Part::Waits;
+                }
+                Ok(Next::Now | Next::WhenWoken(_)) => {}
             }
         }
         Part::Yields
@@ -141,26 +188,46 @@ impl<T: Transport> Driver<T> {
     /// The calls over the stream learn of its end first, and the handlers then. So a handler that calls its caller back gets
     /// the cause, and not a mere cancellation.
     pub(crate) fn end(&mut self, end: &End) -> Option<Box<dyn Dispatch>> {
-        let epoch = self.epoch.take()?;
+        self.has_ended = true;
         let unanswered = self.transport.abandon(end);
-        let channel = self.channel();
+        let (channel, epoch) = (self.channel(), self.epoch());
+        let pool = channel.pool();
+        channel.end_stream(self.router.outbox());
         match end {
-            // Only the end that dialled can connect again.
-            End::Lost(error) if !channel.pool().is_inbound() => {
+            // Only the end that dialled can connect again. After a hand-over, that would put requests behind later ones (G1).
+            End::Lost(error) if !pool.is_inbound() && !self.is_handed_over => {
                 resend::settle(channel, epoch, unanswered, error);
             }
             // An aborted server may drop a connection before its streams. For callers, it was closed and did not break.
-            End::Lost(error) if !channel.pool().closing().is_cancelled() => {
-                channel.end(epoch, Some(&error.to_source()));
-            }
-            End::Lost(_) | End::Closed => channel.end(epoch, None),
+            End::Lost(error) if !pool.closing().is_cancelled() => self.fail_calls(Some(error.to_source())),
+            End::Lost(_) | End::Closed => self.fail_calls(None),
         }
         self.router.detach().inspect(|dispatcher| dispatcher.close())
+    }
+
+    /// Fails the calls on this stream, and ends the channel unless another stream follows.
+    fn fail_calls(&self, lost: Option<Source>) {
+        let (channel, pending) = (self.channel(), self.channel().pool().pending());
+        if !self.router.is_retired() {
+            channel.end(lost.as_ref());
+        }
+        let fault = if lost.is_none() && channel.is_closed() {
+            Fault::sent(NodeErrorKind::Closed, channel.with_queue(|queue| queue.closed_because()))
+        } else {
+            Fault::sent(NodeErrorKind::ConnectionLost, lost)
+        };
+        // This looks at every call in flight.
+        if pending.open() > 0 {
+            pending.fail_sent(channel.ordinal(), self.epoch(), &fault);
+        }
     }
 }
 
 impl<T: Transport> Drop for Driver<T> {
     fn drop(&mut self) {
-        self.end(&End::Closed);
+        if !self.has_ended {
+            self.channel().task_dropped();
+            self.end(&End::Closed);
+        }
     }
 }

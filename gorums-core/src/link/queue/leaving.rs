@@ -191,3 +191,10 @@ impl Queue {
         self.lag.lags()
     }
 }
+
+/// Wakes the calls that the queue has [admitted](Queue::admit). To be called with no lock held.
+pub(crate) fn wake_all(wakers: &[Arc<AtomicWaker>]) {
+    for waker in wakers {
+        waker.wake();
+    }
+}

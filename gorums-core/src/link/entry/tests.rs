@@ -6,6 +6,7 @@ use bytes::Bytes;
 use tonic::Status;
 
 use super::*;
+use crate::link::members::Targets;
 use crate::link::node::Node;
 use crate::quorum::tally::Quorum;
 
@@ -38,7 +39,7 @@ impl Caller {
 fn entry(size: u32, mode: impl FnOnce(usize) -> Mode) -> Entry {
     let targets = Targets::Many(Node::detached(size).members().clone());
     let mut entry = Entry::vacant();
-    entry.begin(targets, mode(size as usize), Instant::now());
+    entry.begin(targets.roster(), mode(size as usize), Instant::now());
     entry
 }
 

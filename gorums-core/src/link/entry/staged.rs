@@ -7,7 +7,7 @@ use super::{Entry, Mode, Progress};
 /// When a call started.
 #[derive(Clone, Debug)]
 pub(crate) struct Started {
-    at: Instant,
+    pub(super) at: Instant,
     /// The ordinals of the nodes that were asked later, and when that was done last.
     later: Vec<(u32, Instant)>,
     is_staged: bool,
@@ -40,7 +40,7 @@ impl Entry {
     /// The request is about to be offered to a target from which it was held back. False if it was not.
     pub(crate) fn offered(&mut self, target: usize, now: Instant) -> bool {
         let held = self.progress(target) == Progress::Held;
-        let ordinal = self.target(target).map(|node| node.channel().ordinal());
+        let ordinal = self.target(target).map(|node| node.ordinal);
         if let (true, Some(ordinal)) = (held, ordinal) {
             self.progress[target] = Progress::Queued;
             self.missed.retain(|missed| *missed != target);
@@ -83,9 +83,9 @@ impl Entry {
         if self.started.later.is_empty() {
             return;
         }
-        for (target, node) in self.targets.iter().enumerate() {
+        for (target, node) in self.targets().iter().enumerate() {
             if self.owes(target) {
-                node.counters().took_at_least(now - self.started.of(node.channel().ordinal()));
+                node.endpoint.counters.took_at_least(now - self.started.of(node.ordinal));
             }
         }
     }
@@ -99,15 +99,16 @@ mod tests {
 
     use super::*;
     use crate::error::{Fault, NodeErrorKind};
-    use crate::link::node::{Node, Targets};
-    use crate::link::router::entry::{Incoming, Mode};
+    use crate::link::entry::{Incoming, Mode};
+    use crate::link::members::Targets;
+    use crate::link::node::Node;
 
     const MS: Duration = Duration::from_millis(1);
 
     /// A call to three nodes, of which the last two are asked later.
     fn staged(start: Instant) -> Entry {
         let mut entry = Entry::vacant();
-        entry.begin(Targets::Many(Node::detached(3).members().clone()), Mode::Each, start);
+        entry.begin(Targets::Many(Node::detached(3).members().clone()).roster(), Mode::Each, start);
         entry.hold(&[1, 2]);
         entry
     }
@@ -117,7 +118,7 @@ mod tests {
     }
 
     fn latencies(entry: &Entry) -> [Option<Duration>; 3] {
-        [0, 1, 2].map(|target| entry.target(target).unwrap().latency())
+        [0, 1, 2].map(|target| entry.target(target).unwrap().endpoint.counters.latency())
     }
 
     #[test]
@@ -151,7 +152,7 @@ mod tests {
         entry.measure_unanswered(start + 50 * MS);
         assert_eq!(latencies(&entry), [None; 3], "nobody was asked in its stead");
         assert!(entry.offered(1, start + 40 * MS));
-        entry.target(1).unwrap().counters().replied_after(20 * MS);
+        entry.target(1).unwrap().endpoint.counters.replied_after(20 * MS);
         entry.measure_unanswered(start + 50 * MS);
         assert_eq!(latencies(&entry), [Some(50 * MS), Some(20 * MS), None], "20 ms may still be right");
     }

@@ -46,8 +46,8 @@ impl Buffer {
         last
     }
 
-    pub(crate) fn clear(&mut self) {
-        *self = Self::default();
+    pub(crate) fn len(&self) -> usize {
+        self.bytes.len()
     }
 }
 

@@ -289,7 +289,7 @@ fn a_node_that_is_down_keeps_only_what_wants_to_wait() {
 fn a_closed_queue_takes_nothing_and_keeps_what_waits() {
     let mut queue = Queue::new(DEFAULT_LIMIT);
     queue.push(&mut request(1, 1), Instant::now());
-    queue.close();
+    queue.close(None);
     assert!(matches!(
         queue.push(&mut request(2, 1), Instant::now()),
         Push::Refused(NodeErrorKind::Closed, _)
@@ -306,9 +306,9 @@ fn requests_do_not_wake_a_driver_that_waits_for_room() {
     let mut queue = Queue::new(DEFAULT_LIMIT);
     queue.park_for_room(Waker::noop());
     assert!(matches!(queue.push(&mut request(1, 1), Instant::now()), Push::Queued(None)));
-    assert!(queue.push_reply(|_| {}).is_some());
+    assert!(queue.wake().is_some());
     queue.park_for_room(Waker::noop());
-    assert!(queue.close().is_some());
+    assert!(queue.close(None).is_some());
     let mut queue = Queue::new(DEFAULT_LIMIT);
     queue.park_for_room(Waker::noop());
     queue.unpark();

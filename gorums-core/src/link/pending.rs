@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use crate::error::Fault;
 use crate::id::{Initiator, MessageId};
-use crate::link::router::entry::{Effect, Entry, Incoming, Look, Progress, Started};
+use crate::link::entry::{Effect, Entry, Incoming, Look, Progress, Started};
 use crate::sync::{AtomicU64, CachePadded, Mutex, MutexGuard};
 
 const SLOT_BITS: u32 = 20;
@@ -190,6 +190,12 @@ impl PendingTable {
         owed
     }
 
+    /// Whether `holds` is true of any call in flight.
+    pub(crate) fn any(&self, holds: impl Fn(&Entry) -> bool) -> bool {
+        let used = self.free.lock().unused;
+        (0..used).map(|index| self.slot(index).lock()).any(|slot| slot.is_open && holds(&slot.entry))
+    }
+
     /// Wakes the callers that `whom` gives for their calls.
     pub(crate) fn wake(&self, whom: impl Fn(&mut Entry) -> Option<Waker>) {
         let used = self.free.lock().unused;
@@ -321,12 +327,12 @@ mod streams;
 mod tests {
     use super::*;
     use crate::codec::payload::Payload;
-    use crate::link::router::entry::{Mode, RawReply};
+    use crate::link::entry::{Mode, RawReply};
     use crate::sync::AtomicUsize;
 
     fn register(table: &PendingTable) -> MessageId {
-        let targets = crate::link::node::Targets::Many(crate::Node::detached(2).members().clone());
-        table.register(|entry| entry.begin(targets, Mode::Each, Instant::now())).unwrap()
+        let targets = crate::link::members::Targets::Many(crate::Node::detached(2).members().clone());
+        table.register(|entry| entry.begin(targets.roster(), Mode::Each, Instant::now())).unwrap()
     }
 
     fn end(table: &PendingTable, id: MessageId) -> Option<Vec<RawReply>> {

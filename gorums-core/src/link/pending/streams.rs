@@ -6,11 +6,11 @@ use crate::codec::payload::Payload;
 
 use super::*;
 use crate::error::NodeErrorKind;
-use crate::link::router::entry::{MailboxOverflow, Mode};
+use crate::link::entry::{MailboxOverflow, Mode};
 
 fn register(table: &PendingTable, mode: Mode) -> MessageId {
-    let targets = crate::link::node::Targets::Many(crate::Node::detached(1).members().clone());
-    table.register(|entry| entry.begin(targets, mode, Instant::now())).unwrap()
+    let targets = crate::link::members::Targets::Many(crate::Node::detached(1).members().clone());
+    table.register(|entry| entry.begin(targets.roster(), mode, Instant::now())).unwrap()
 }
 
 fn reply(table: &PendingTable, id: MessageId) -> bool {

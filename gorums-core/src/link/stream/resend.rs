@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 use crate::error::{Fault, NodeErrorKind};
 use crate::link::channel::Channel;
-use crate::link::channel::queue::{Awaits, Outgoing};
+use crate::link::queue::{Awaits, Outgoing};
 use crate::transport::TransportError;
 
 /// Whether a request may be sent again although it may have reached the node.
@@ -20,7 +20,11 @@ pub(super) fn settle(channel: &Channel, epoch: u32, sent: Vec<Outgoing>, error: 
     let ordinal = channel.ordinal();
     // Newest first: a call that has asked this node more than once waits for the last of its requests.
     let may_have_run = !error.took_nothing();
-    let out = |request: &Outgoing| pool.pending().requeued(request.id, ordinal, epoch, may_have_run);
+    // A request may be the reason why the node ended the stream. Then it gets one more try, and not one on every stream.
+    let is_suspect = |request: &Outgoing| request.sent_before && error.may_recur();
+    let out = |request: &Outgoing| {
+        !is_suspect(request) && pool.pending().requeued(request.id, ordinal, epoch, may_have_run)
+    };
     let mut again: Vec<_> = sent.into_iter().rev().filter(out).collect();
     again.reverse();
     let source = error.to_source();
@@ -31,10 +35,7 @@ pub(super) fn settle(channel: &Channel, epoch: u32, sent: Vec<Outgoing>, error: 
     };
     pool.pending().fail_sent(ordinal, epoch, &fault);
     let places: Vec<_> = again.iter().map(|request| (request.id, request.place)).collect();
-    channel.with_queue(|queue| {
-        queue.take_replies();
-        queue.requeue(again.into_iter());
-    });
+    channel.with_queue(|queue| queue.requeue(again.into_iter()));
     // A call that ended before its request was back in the queue could not withdraw it.
     for (id, place) in places {
         if !pool.pending().is_open(id, ordinal) {

@@ -62,8 +62,8 @@ pub(crate) struct Redialling {
     down_since: Option<Instant>,
     up_since: Option<Instant>,
     answered: bool,
-    /// Counts the streams: what belongs to an old one never touches its successor (I3).
-    pub(super) epoch: u32,
+    /// When a stream retired last.
+    retired_at: Option<Instant>,
 }
 
 /// What to do after a failure.
@@ -77,7 +77,7 @@ pub(crate) struct Redial {
 
 impl Redialling {
     pub(crate) fn new(backoff: Backoff) -> Self {
-        Self { backoff, failures: 0, down_since: None, up_since: None, answered: false, epoch: 0 }
+        Self { backoff, failures: 0, down_since: None, up_since: None, answered: false, retired_at: None }
     }
 
     /// A dial begins.
@@ -85,12 +85,10 @@ impl Redialling {
         self.down_since.get_or_insert(now);
     }
 
-    /// A dial succeeded. Gives the new stream's number.
-    pub(crate) fn connected(&mut self, now: Instant) -> u32 {
+    /// A dial succeeded.
+    pub(crate) fn connected(&mut self, now: Instant) {
         self.up_since = Some(now);
         self.answered = false;
-        self.epoch = self.epoch.wrapping_add(1);
-        self.epoch
     }
 
     /// The peer has answered on the stream, or only a ping. A Go server has nothing else to answer before the first
@@ -111,6 +109,13 @@ impl Redialling {
     pub(crate) fn peer_seen(&mut self) {
         self.failures = 0;
         self.down_since = None;
+    }
+
+    /// A stream has retired. Gives the pause before the next dial: none, unless streams retire in quick succession.
+    pub(crate) fn retired(&mut self, now: Instant, jitter: f64) -> Duration {
+        (self.answered, self.failures, self.down_since) = (false, 0, None);
+        let is_frequent = self.retired_at.replace(now).is_some_and(|last| now - last < SETTLED);
+        if is_frequent { self.backoff.wait(1, jitter) } else { Duration::ZERO }
     }
 
     /// A dial failed or the stream ended. `jitter` is evenly distributed from 0 to 1.
@@ -163,10 +168,10 @@ mod tests {
         let now = Instant::now();
         let mut link = Redialling::new(Backoff::default());
         link.dialling(now);
-        assert_eq!(link.connected(now), 1);
+        link.connected(now);
         link.answered(now, true);
         assert_eq!(link.failed(now + SETTLED, 1.0), Redial { after: Duration::ZERO, fail_fast: false });
-        assert_eq!(link.connected(now), 2);
+        link.connected(now);
         link.answered(now, true);
         assert_eq!(link.failed(now, 1.0), Redial { after: 100 * MS, fail_fast: false });
     }

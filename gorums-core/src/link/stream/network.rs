@@ -9,11 +9,11 @@ use tokio::task::yield_now;
 use tokio::time::Instant;
 
 use crate::link::channel::Channel;
-use crate::link::channel::batch::Batch;
-use crate::link::channel::delay::{Delay, Load, Round};
-use crate::link::channel::driver::{End, Next, Transport};
-use crate::link::channel::queue::Outgoing;
+use crate::link::queue::Outgoing;
 use crate::link::router::MessageRouter;
+use crate::link::stream::batch::Batch;
+use crate::link::stream::delay::{Delay, Load, Round};
+use crate::link::stream::driver::{End, Next, Transport};
 use crate::transport::{Duplex, MAX_FRAME, Received, Traffic, TransportError, announces};
 use crate::wire::{self, Cut, FrameError, Messages};
 
@@ -37,9 +37,10 @@ pub(crate) struct Network {
     /// Bytes of the window that requests leave to replies.
     reserve: usize,
     delay: Delay,
-    /// Messages may be sent.
-    is_open: bool,
+    is_finishing: bool,
     ended: Ended,
+    /// Reported after all that has arrived was read: replies, and the status with which the peer ended the stream.
+    write_error: Option<TransportError>,
 }
 
 /// Which directions of the stream have ended.
@@ -50,43 +51,36 @@ struct Ended {
 }
 
 impl Network {
-    /// The stream with number `epoch`. Nothing is sent before it is [open](Self::open).
-    pub(crate) fn new(duplex: Duplex, channel: Arc<Channel>, epoch: u32) -> Self {
-        let messages = Messages::new(channel.pool().options().transport.max_message_size);
-        let (batch, ended) = (Batch::new(epoch), Ended::default());
+    pub(crate) fn new(mut duplex: Duplex, router: &MessageRouter) -> Self {
+        duplex.negotiated();
+        let channel = router.channel().clone();
         Self {
             duplex,
+            messages: Messages::new(channel.pool().options().transport.max_message_size),
             channel,
-            messages,
             held: 0,
-            batch,
+            batch: Batch::new(router.outbox().epoch()),
             reserve: 0,
             delay: Delay::default(),
-            is_open: false,
-            ended,
+            is_finishing: false,
+            ended: Ended::default(),
+            write_error: None,
         }
     }
 
-    /// The peer has announced its features and the size of its window.
-    pub(crate) fn announced(&mut self, router: &MessageRouter, headers: &HeaderMap) {
+    /// The peer has announced its features.
+    pub(crate) fn announced(&mut self, router: &mut MessageRouter, headers: &HeaderMap) {
         router.announced(headers);
-        if announces(headers, wire::FEATURE_WINDOW) && router.serves() {
+        // A proxy passes the header on, but has a window of its own.
+        if announces(headers, wire::FEATURE_WINDOW) && self.duplex.hop().has_full_window() && router.serves()
+        {
             self.reserve = REPLY_RESERVE;
         }
-        self.open();
     }
 
-    /// Lets messages be sent, now that the peer has shown that it is there. A host that accepts connections, but is
-    /// otherwise dead, must not swallow requests.
-    pub(crate) fn open(&mut self) {
-        if !std::mem::replace(&mut self.is_open, true) {
-            self.duplex.negotiated();
-            self.channel.go_up();
-        }
-    }
-
-    pub(crate) fn is_open(&self) -> bool {
-        self.is_open
+    /// Closes the stream when it is idle, although its channel stays open.
+    pub(crate) fn finish(&mut self) {
+        self.is_finishing = true;
     }
 
     /// What has happened on the stream so far.
@@ -136,21 +130,68 @@ impl Network {
         Ok(())
     }
 
-    /// What waits to be written. If there is nothing, the queue will wake this task.
-    fn waiting(&self, cx: &mut Context<'_>) -> Option<Load> {
+    /// What waits to be written, beside so many bytes of `replies`. If no request waits, the queue will wake this task.
+    fn waiting(&self, router: &MessageRouter, replies: usize, cx: &mut Context<'_>) -> Option<Load> {
         if !self.batch.is_empty() {
             // A batch that has been started is finished first.
             return Some(Load { bytes: self.batch.len(), ..Load::default() });
         }
-        self.channel.with_queue(|queue| {
-            let (replies, bytes) = (queue.reply_bytes(), queue.bytes());
-            if queue.is_empty() {
-                queue.park(cx.waker());
-                return None;
+        let mut load = Load { bytes: replies, requests: 0, has_replies: replies > 0 };
+        if !router.is_retired() {
+            self.channel.with_queue(|queue| {
+                if queue.is_empty() && replies == 0 {
+                    queue.park(cx.waker());
+                }
+                load.bytes += queue.bytes();
+                load.requests = queue.counts().queued as usize;
+            });
+        }
+        (load.has_replies || load.requests > 0).then_some(load)
+    }
+
+    fn write(&mut self, router: &MessageRouter, cx: &mut Context<'_>) -> Result<Next, TransportError> {
+        let waiting = router.waiting_bytes();
+        if self.held > waiting {
+            self.duplex.release(self.held - waiting);
+            self.held = waiting;
+        }
+        while !self.ended.output {
+            let replies = router.outbox().len();
+            let Some(load) = self.waiting(router, replies, cx) else {
+                // Room that is not used is kept from the other streams of the connection.
+                self.duplex.give_room_back();
+                return Ok(Next::WhenWoken(0));
+            };
+            let leave = if self.batch.is_empty() && !load.has_replies { self.reserve } else { 0 };
+            let Poll::Ready(room) = self.duplex.poll_room(cx, leave, load.bytes.min(BATCH) + leave)? else {
+                if !router.is_retired() {
+                    self.channel.with_queue(|queue| queue.park_for_room(cx.waker()));
+                }
+                return Ok(Next::WhenWoken(replies));
+            };
+            if self.batch.is_empty() {
+                let calls = if load.requests > 0 { self.channel.pool().pending().open() } else { 0 };
+                match self.delay.next(load, calls, Instant::now) {
+                    Some(Round::Tasks) => return Ok(Next::AfterOtherTasks),
+                    Some(Round::Sockets) => {
+                        // Unlike a task that wakes itself, this is woken only after the runtime has polled its sockets.
+                        let _ = pin!(yield_now()).poll(cx);
+                        break;
+                    }
+                    None => {}
+                }
+                if let Some(replies) = router.outbox().take() {
+                    self.batch.push(replies);
+                }
+                if load.requests > 0 {
+                    self.batch.fill(&self.channel, room, self.reserve);
+                }
             }
-            let requests = queue.counts().queued as usize;
-            Some(Load { bytes: replies + bytes, requests, has_replies: replies > 0 })
-        })
+            if let Some(piece) = self.batch.next(room.min(MAX_FRAME as usize)) {
+                self.duplex.send(piece)?;
+            }
+        }
+        Ok(Next::WhenWoken(usize::MAX))
     }
 }
 
@@ -163,13 +204,13 @@ impl Transport for Network {
             if self.ended.input {
                 // Nothing is read, but the end of the stream is still noticed: handlers may wait for it.
                 self.duplex.poll_gone(cx)?;
-                return Ok(false);
+                return self.write_error.take().map_or(Ok(false), Err);
             }
             match self.duplex.poll_receive(cx)? {
-                Poll::Pending => return Ok(false),
+                Poll::Pending => return self.write_error.take().map_or(Ok(false), Err),
                 // A peer that dialled still gets the replies to its requests.
                 Poll::Ready(None) if self.ended.output || self.is_accepted() => self.ended.input = true,
-                Poll::Ready(None) => return Err(TransportError::Ended),
+                Poll::Ready(None) => return Err(self.duplex.ending(cx)),
                 Poll::Ready(Some(Received::Headers(headers))) => self.announced(router, &headers),
                 Poll::Ready(Some(Received::Data(data))) => {
                     self.held += data.len();
@@ -184,52 +225,13 @@ impl Transport for Network {
     }
 
     fn send(&mut self, router: &MessageRouter, cx: &mut Context<'_>) -> Result<Next, TransportError> {
-        let waiting = router.waiting_bytes();
-        if self.held > waiting {
-            self.duplex.release(self.held - waiting);
-            self.held = waiting;
+        if self.write_error.is_some() {
+            return Ok(Next::Now);
         }
-        if !self.is_open {
-            self.channel.with_queue(|queue| queue.park(cx.waker()));
-        }
-        while self.is_open && !self.ended.output {
-            let Some(load) = self.waiting(cx) else {
-                // Room that is not used is kept from the other streams of the connection.
-                self.duplex.give_room_back();
-                break;
-            };
-            let leave = if self.batch.is_empty() && !load.has_replies { self.reserve } else { 0 };
-            let Poll::Ready(room) = self.duplex.poll_room(cx, leave, load.bytes.min(BATCH) + leave)? else {
-                let parked = self.channel.with_queue(|queue| {
-                    // A reply was queued meanwhile, which may use the reserve.
-                    let parks = leave == 0 || queue.reply_bytes() == 0;
-                    if parks {
-                        queue.park_for_room(cx.waker());
-                    }
-                    parks
-                });
-                if parked {
-                    break;
-                }
-                continue;
-            };
-            if self.batch.is_empty() {
-                let calls = if load.requests > 0 { self.channel.pool().pending().open() } else { 0 };
-                match self.delay.next(load, calls, Instant::now) {
-                    Some(Round::Tasks) => return Ok(Next::AfterOtherTasks),
-                    Some(Round::Sockets) => {
-                        // Unlike a task that wakes itself, this is woken only after the runtime has polled its sockets.
-                        let _ = pin!(yield_now()).poll(cx);
-                        break;
-                    }
-                    None => self.batch.fill(&self.channel, room, self.reserve),
-                }
-            }
-            if let Some(piece) = self.batch.next(room.min(MAX_FRAME as usize)) {
-                self.duplex.send(piece)?;
-            }
-        }
-        Ok(Next::WhenWoken)
+        Ok(self.write(router, cx).unwrap_or_else(|error| {
+            self.write_error = Some(error);
+            Next::Now
+        }))
     }
 
     fn close(&mut self, router: &mut MessageRouter) -> bool {
@@ -238,8 +240,8 @@ impl Transport for Network {
             // Replies are still taken, as handlers may wait for them.
             router.take_no_more_requests();
         }
-        if (is_closed || self.ended.input) && !self.ended.output && self.batch.is_empty() && router.is_idle()
-        {
+        let ends = is_closed && !self.channel.is_held() || self.ended.input || self.is_finishing;
+        if ends && !self.ended.output && self.batch.is_empty() && router.is_idle() {
             self.ended.output = true;
             if self.is_accepted() {
                 self.duplex.finish_with_status(&tonic::Status::ok(""));

@@ -1,0 +1,199 @@
+//! Who a server is, and whom a client expects. These checks guard against accidents; against attackers, there is TLS.
+
+use std::fmt;
+use std::hash::{BuildHasher, RandomState};
+use std::str::FromStr;
+
+use http::{HeaderMap, HeaderValue};
+
+use crate::id::NodeId;
+use crate::wire;
+
+/// The id of a cluster: a random number that it gets at its founding, and keeps. As text, it is 32 hex digits.
+///
+/// ```
+/// use gorums_core::ClusterId;
+///
+/// let id = ClusterId::random();
+/// assert_eq!(id.to_string().parse(), Ok(id));
+/// assert_eq!(ClusterId::from_bytes(id.to_bytes()), id);
+/// ```
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ClusterId([u8; 16]);
+
+impl ClusterId {
+    /// An id that no other cluster has.
+    pub fn random() -> Self {
+        Self(Token::random().0.to_be_bytes())
+    }
+
+    /// The id with these bytes, for example those of a UUID.
+    pub const fn from_bytes(bytes: [u8; 16]) -> Self {
+        Self(bytes)
+    }
+
+    /// The bytes of the id.
+    pub const fn to_bytes(self) -> [u8; 16] {
+        self.0
+    }
+}
+
+impl fmt::Display for ClusterId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        Token(u128::from_be_bytes(self.0)).fmt(f)
+    }
+}
+
+impl fmt::Debug for ClusterId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "ClusterId({self})")
+    }
+}
+
+impl FromStr for ClusterId {
+    type Err = InvalidClusterId;
+
+    fn from_str(text: &str) -> Result<Self, InvalidClusterId> {
+        text.parse().map(|Token(number)| Self(number.to_be_bytes())).map_err(|()| InvalidClusterId)
+    }
+}
+
+/// The error for a text that is not a cluster id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("a cluster id is 32 hexadecimal digits")]
+pub struct InvalidClusterId;
+
+/// A random number that nobody can guess.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Token(u128);
+
+impl Token {
+    pub(crate) fn random() -> Self {
+        // The system gives each state a random key.
+        let state = RandomState::new();
+        Self(u128::from(state.hash_one(0)) << 64 | u128::from(state.hash_one(1)))
+    }
+}
+
+impl fmt::Display for Token {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:032x}", self.0)
+    }
+}
+
+impl FromStr for Token {
+    type Err = ();
+
+    fn from_str(text: &str) -> Result<Self, ()> {
+        let is_valid = text.len() == 32 && text.bytes().all(|digit| digit.is_ascii_hexdigit());
+        u128::from_str_radix(text, 16).ok().filter(|_| is_valid).map(Self).ok_or(())
+    }
+}
+
+/// Who a server says it is when it accepts a stream.
+///
+/// ```
+/// # fn show(node: gorums_core::Node) {
+/// if let Some(server) = node.identity() {
+///     println!("{node} is {server}, of the cluster {:?}", server.cluster_id());
+/// }
+/// # }
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ServerIdentity {
+    pub(crate) instance: Token,
+    pub(crate) name: NodeName,
+}
+
+impl ServerIdentity {
+    /// A random number that the server gets each time it starts.
+    pub fn instance(&self) -> u128 {
+        self.instance.0
+    }
+
+    /// The id of the node, if the server has one.
+    pub fn node_id(&self) -> Option<NodeId> {
+        self.name.node
+    }
+
+    /// The id of the server's cluster, if it has one.
+    pub fn cluster_id(&self) -> Option<ClusterId> {
+        self.name.cluster
+    }
+
+    /// Reads the headers of a response; `None` if the server does not say who it is.
+    pub(crate) fn read(headers: &HeaderMap) -> Option<Self> {
+        Some(Self { instance: header(headers, wire::INSTANCE)?, name: NodeName::read(headers) })
+    }
+
+    pub(crate) fn write(&self, headers: &mut HeaderMap) {
+        set_header(headers, wire::INSTANCE, Some(self.instance));
+        self.name.write(headers);
+    }
+}
+
+impl fmt::Display for ServerIdentity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} (instance {:08x})", self.name, self.instance.0 >> 96)
+    }
+}
+
+/// The ids of a node and of its cluster, as far as they are known. A request has the expected ones, a response the true ones.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct NodeName {
+    pub(crate) node: Option<NodeId>,
+    pub(crate) cluster: Option<ClusterId>,
+}
+
+impl NodeName {
+    pub(crate) fn read(headers: &HeaderMap) -> Self {
+        Self { node: header(headers, wire::SERVER_ID), cluster: header(headers, wire::CLUSTER_ID) }
+    }
+
+    pub(crate) fn write(&self, headers: &mut HeaderMap) {
+        set_header(headers, wire::SERVER_ID, self.node);
+        set_header(headers, wire::CLUSTER_ID, self.cluster);
+    }
+
+    /// Fails if the server has another id than the expected one. An id that either end lacks cannot be checked.
+    pub(crate) fn check(self, found: ServerIdentity) -> Result<(), WrongServer> {
+        if differ(self.node, found.name.node) || differ(self.cluster, found.name.cluster) {
+            return Err(WrongServer(format!(
+                "expected {self}, but the address leads to {found}: correct the address, or stop that server"
+            )));
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Display for NodeName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.node {
+            Some(id) => write!(f, "node {id}")?,
+            None => f.write_str("a node")?,
+        }
+        self.cluster.map_or(Ok(()), |cluster| write!(f, " of cluster {cluster}"))
+    }
+}
+
+/// An address leads to a server that must not be used there.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct WrongServer(pub(crate) String);
+
+/// Whether both values are known, and not equal.
+pub(crate) fn differ<T: PartialEq>(first: Option<T>, second: Option<T>) -> bool {
+    first.zip(second).is_some_and(|(first, second)| first != second)
+}
+
+fn header<T: FromStr>(headers: &HeaderMap, name: &str) -> Option<T> {
+    headers.get(name)?.to_str().ok()?.parse().ok()
+}
+
+/// Sets or removes a header. The metadata of users never stands in for it.
+pub(crate) fn set_header(headers: &mut HeaderMap, name: &'static str, value: Option<impl fmt::Display>) {
+    match value.and_then(|value| HeaderValue::try_from(value.to_string()).ok()) {
+        Some(value) => headers.insert(name, value),
+        None => headers.remove(name),
+    };
+}

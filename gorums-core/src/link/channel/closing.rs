@@ -1,0 +1,95 @@
+//! How a channel is closed, drains, and ends.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout_at};
+
+use super::{Channel, wake};
+use crate::error::{NodeErrorKind, Source};
+use crate::link::queue::Queue;
+use crate::link::state::Connectivity;
+
+/// A day: what counts as never.
+pub(crate) const NEVER: Duration = Duration::from_secs(24 * 3600);
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the Tokio runtime on which the configuration was made has shut down: make it on one that outlives its calls"
+)]
+struct RuntimeGone;
+
+/// Keeps the stream of a closed main channel open while another order key still needs it, up to the drain timeout.
+pub(crate) struct Hold(Arc<Channel>);
+
+impl Drop for Hold {
+    fn drop(&mut self) {
+        self.0.holds.fetch_sub(1, SeqCst);
+        self.0.wake();
+    }
+}
+
+impl Channel {
+    /// Takes no more requests; the driver writes what waits, if it can, and then ends.
+    pub(crate) fn close(&self) {
+        self.close_because(None);
+    }
+
+    fn close_because(&self, cause: Option<Source>) {
+        wake(self.with_queue(|queue| {
+            self.closed_at.get_or_init(Instant::now);
+            queue.close(cause)
+        }));
+        self.wake();
+    }
+
+    /// Called when a task of the channel is dropped. If nobody has closed the channel, its runtime is gone.
+    pub(crate) fn task_dropped(&self) {
+        if !self.pool.closing().is_cancelled() && !self.pool.is_inbound() && !std::thread::panicking() {
+            self.close_because(Some(Arc::new(RuntimeGone)));
+        }
+    }
+
+    /// Fails the requests that still wait, because no stream will follow. `lost` is the reason if the last one broke.
+    pub(crate) fn end(&self, lost: Option<&Source>) {
+        self.close();
+        self.set_connectivity(Connectivity::Closed);
+        let kind = if lost.is_some() { NodeErrorKind::Unavailable } else { NodeErrorKind::Closed };
+        let (failed, cause) = self.with_queue(|queue| (queue.clear(), queue.closed_because()));
+        self.fail_unsent(failed, &kind, lost.or(cause.as_ref()));
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.closed_at.get().is_some()
+    }
+
+    /// When the driver of a closed channel gives up writing the rest.
+    pub(crate) fn drained_by(&self) -> Option<Instant> {
+        let closed_at = *self.closed_at.get()?;
+        closed_at.checked_add(self.pool.options().drain_timeout).or_else(|| closed_at.checked_add(NEVER))
+    }
+
+    pub(crate) fn hold(self: &Arc<Self>) -> Hold {
+        self.holds.fetch_add(1, SeqCst);
+        Hold(self.clone())
+    }
+
+    pub(crate) fn is_held(&self) -> bool {
+        self.holds.load(SeqCst) > 0
+    }
+
+    /// Resolves when the channel or its pool is closed, and no stream is needed any more or the time to drain is over.
+    pub(crate) async fn drained(&self) {
+        tokio::select! {
+            biased;
+            () = poll_fn(|cx| self.poll_queue(cx, Queue::is_closed)) => {}
+            () = self.pool.closing().cancelled() => self.close(),
+        }
+        if let Some(end) = self.drained_by().filter(|end| Instant::now() < *end) {
+            let unused = poll_fn(|cx| self.poll_queue(cx, |queue| queue.is_empty() && !self.is_held()));
+            let _ = timeout_at(end, unused).await;
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! Whether a channel has a stream, and whether it needs one.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::Channel;
+use crate::error::{NodeErrorKind, Source};
+use crate::link::queue::Queue;
+use crate::link::state::{Connectivity, NodeState};
+
+/// Calls do without a node that lags only as long as they have heard of the others within this time.
+const JUST_NOW: Duration = Duration::from_millis(50);
+/// When a node was heard is noted once in so many milliseconds.
+const HEARD_EVERY: u64 = 10;
+
+impl Channel {
+    /// There is a stream, and its peer is there.
+    pub(super) fn go_up(&self) {
+        self.with_queue(Queue::go_up);
+        self.set_connectivity(Connectivity::Up);
+        self.take_peer_seen();
+    }
+
+    /// There is no stream. With `fail_fast`, requests fail from now on, unless they want to wait for one.
+    pub(crate) fn go_down(&self, source: Source, fail_fast: bool) {
+        if fail_fast {
+            let failed = self.with_queue(|queue| queue.go_down(Some(source.clone())));
+            self.fail_unsent(failed, &NodeErrorKind::Unavailable, Some(&source));
+        }
+        self.set_connectivity(Connectivity::Down(source));
+    }
+
+    pub(crate) fn set_connectivity(&self, to: Connectivity) {
+        self.change_connectivity(|_| true, to);
+    }
+
+    pub(super) fn change_connectivity(&self, from: impl FnOnce(&Connectivity) -> bool, to: Connectivity) {
+        let mut state = self.liveness.connectivity.lock();
+        if from(&state) {
+            self.liveness.state.store(NodeState::from(&to) as u8, Relaxed);
+            self.endpoint.report(self.key, &to);
+            *state = to;
+        }
+    }
+
+    /// Why there is no connection, if the last attempt failed.
+    pub(crate) fn down_because(&self) -> Option<Source> {
+        match &*self.liveness.connectivity.lock() {
+            Connectivity::Down(source) => Some(source.clone()),
+            Connectivity::Waiting | Connectivity::Up | Connectivity::Lagging | Connectivity::Closed => None,
+        }
+    }
+
+    pub(crate) fn is_up(&self) -> bool {
+        self.liveness.connectivity.lock().is_up()
+    }
+
+    /// Whether calls leave the node behind.
+    #[inline]
+    pub(crate) fn is_lagging(&self) -> bool {
+        self.liveness.state.load(Relaxed) == NodeState::Lagging as u8
+    }
+
+    /// Whether the node is connected, does not lag, and has just answered.
+    pub(crate) fn keeps_up(&self, now: Instant) -> bool {
+        let until =
+            self.liveness.created + (Duration::from_millis(self.liveness.heard.load(Relaxed)) + JUST_NOW);
+        self.liveness.state.load(Relaxed) == NodeState::Connected as u8 && (self.is_local() || now <= until)
+    }
+
+    /// Something has come from the node.
+    pub(crate) fn heard(&self, now: Instant) {
+        let heard = (now - self.liveness.created).as_millis() as u64;
+        // Seldom written, because each call reads what is beside it.
+        if heard >= self.liveness.heard.load(Relaxed) + HEARD_EVERY {
+            self.liveness.heard.store(heard, Relaxed);
+        }
+    }
+
+    /// Asks for a connection although nothing waits to be sent.
+    pub(crate) fn want(&self) {
+        self.liveness.wanted.store(true, Relaxed);
+        self.wake();
+    }
+
+    /// Ready when a connection is wanted, or never will be.
+    pub(crate) fn poll_wanted(&self, cx: &mut Context<'_>) -> Poll<()> {
+        self.poll_queue(cx, |queue| {
+            !queue.is_empty() || queue.is_closed() || self.liveness.wanted.load(Relaxed)
+        })
+    }
+
+    /// Called when the node has dialled this process. This shows that the node runs, so earlier failed dials no longer
+    /// matter. Requests wait for the next dial, which begins at once.
+    pub(crate) fn peer_seen(&self) {
+        if !self.is_up() {
+            self.liveness.peer_seen.store(true, Relaxed);
+            self.with_queue(Queue::go_up);
+            self.wake();
+        }
+    }
+
+    /// Whether the node has dialled this process since this was last asked.
+    fn take_peer_seen(&self) -> bool {
+        self.liveness.peer_seen.swap(false, Relaxed)
+    }
+
+    /// Ready when the node has dialled this process.
+    pub(crate) fn poll_peer_seen(&self, cx: &mut Context<'_>) -> Poll<()> {
+        self.poll_queue(cx, |_| self.take_peer_seen())
+    }
+}

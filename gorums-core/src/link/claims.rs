@@ -1,0 +1,261 @@
+//! Which server each node of a pool leads to. Keeps one server from counting twice, and two clusters from mixing.
+//!
+//! A stream carries no request before its node holds a [`Claim`] on the server that accepted it.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::identity::{ClusterId, NodeName, ServerIdentity, WrongServer, differ};
+use crate::link::channel::Channel;
+use crate::link::endpoint::Endpoint;
+use crate::link::state::NodeState;
+use crate::sync::Mutex;
+
+/// How many servers that a node has led to are remembered, for the calls that are still in flight.
+const HISTORY: usize = 8;
+
+/// What the id of a node says about its server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Naming {
+    /// Nothing: it is a position in a list.
+    Position,
+    /// The same, in the list from which `Members` learns its view. It compares the clusters of these nodes itself.
+    Seed,
+    /// The user chose it. The server refuses the id of another member, and takes any other as a mere label.
+    Given,
+    /// It is the id of a member of a view, so the server must have it.
+    Member,
+}
+
+#[derive(Default)]
+pub(crate) struct Claims {
+    state: Mutex<State>,
+    /// Tells open streams to check their servers again.
+    review: watch::Sender<()>,
+}
+
+#[derive(Default)]
+struct State {
+    cluster: Option<ClusterId>,
+    /// By the ordinal of the node's main channel.
+    nodes: BTreeMap<u32, Record>,
+}
+
+struct Record {
+    endpoint: Weak<Endpoint>,
+    naming: Naming,
+    /// The server that accepted the last stream, even if the stream was not used.
+    seen: Option<ServerIdentity>,
+    used: Vec<Use>,
+}
+
+/// A server that has got requests for a node.
+struct Use {
+    server: ServerIdentity,
+    claims: usize,
+    /// When the last claim ended.
+    until: Instant,
+}
+
+/// The right of a node to send requests to a server.
+pub(crate) struct Claim {
+    claims: Arc<Claims>,
+    ordinal: u32,
+    server: ServerIdentity,
+}
+
+impl Claims {
+    pub(crate) fn add(&self, channel: &Channel, naming: Naming) {
+        let record =
+            Record { endpoint: Arc::downgrade(channel.endpoint()), naming, seen: None, used: Vec::new() };
+        let nodes = &mut self.state.lock().nodes;
+        nodes.retain(|_, node| node.endpoint.strong_count() > 0);
+        nodes.insert(channel.ordinal(), record);
+    }
+
+    pub(crate) fn cluster(&self) -> Option<ClusterId> {
+        self.state.lock().cluster
+    }
+
+    pub(crate) fn set_cluster(&self, cluster: ClusterId) {
+        self.state.lock().cluster = Some(cluster);
+        self.review.send_replace(());
+    }
+
+    /// Changes what the id of a node means. A member stays one.
+    pub(crate) fn set_naming(&self, channel: &Channel, naming: Naming) {
+        let mut state = self.state.lock();
+        if let Some(node) =
+            state.nodes.get_mut(&channel.ordinal()).filter(|node| node.naming != Naming::Member)
+        {
+            node.naming = naming;
+            drop(state);
+            self.review.send_replace(());
+        }
+    }
+
+    /// Whom the next stream of a node asks for.
+    pub(crate) fn expected(&self, channel: &Channel) -> NodeName {
+        let state = self.state.lock();
+        let is_named = state
+            .nodes
+            .get(&channel.ordinal())
+            .is_some_and(|node| matches!(node.naming, Naming::Given | Naming::Member));
+        NodeName { node: is_named.then(|| channel.id()), cluster: state.cluster }
+    }
+
+    /// The server that accepted the last stream of a node.
+    pub(crate) fn seen(&self, channel: &Channel) -> Option<ServerIdentity> {
+        self.state.lock().nodes.get(&channel.ordinal())?.seen
+    }
+
+    /// Claims the server that has accepted a stream. `is_proven` says that its certificate names this node alone: then no
+    /// other server can lock it out by what it says. A server that does not say who it is cannot be checked.
+    pub(crate) fn claim(
+        self: &Arc<Self>,
+        channel: &Channel,
+        server: Option<ServerIdentity>,
+        is_proven: bool,
+    ) -> Result<Option<Claim>, WrongServer> {
+        let (mut state, ordinal) = (self.state.lock(), channel.ordinal());
+        state.nodes.entry(ordinal).and_modify(|node| node.seen = server);
+        let Some(server) = server else { return Ok(None) };
+        let mut verdict = state.check_name(channel, server);
+        if !is_proven {
+            verdict = verdict.and_then(|()| state.check_rivals(channel, server));
+        }
+        if verdict.is_ok() {
+            state.nodes.entry(ordinal).and_modify(|node| node.begin_use(server));
+        }
+        let is_mixed = state.of_other_cluster(server).is_some();
+        drop(state);
+        if is_mixed {
+            self.review.send_replace(());
+        }
+        verdict.map(|()| Some(Claim { claims: self.clone(), ordinal, server }))
+    }
+}
+
+impl State {
+    /// The open nodes that the user has listed. Those of views are checked by their ids instead.
+    fn listed(&self) -> impl Iterator<Item = (Arc<Endpoint>, &Record)> {
+        let listed = self.nodes.values().filter(|node| node.naming != Naming::Member);
+        listed.filter_map(|node| Some((node.endpoint.upgrade()?, node)))
+    }
+
+    fn is_member(&self, channel: &Channel) -> bool {
+        self.nodes.get(&channel.ordinal()).is_some_and(|node| node.naming == Naming::Member)
+    }
+
+    /// A node that leads to another cluster than that of `server`, unless the right cluster is known.
+    fn of_other_cluster(&self, server: ServerIdentity) -> Option<(Arc<Endpoint>, ServerIdentity)> {
+        let cluster = server.cluster_id().filter(|_| self.cluster.is_none())?;
+        let mut seen = self
+            .listed()
+            .filter(|(_, node)| node.naming != Naming::Seed)
+            .filter_map(|(endpoint, node)| Some((endpoint, node.seen?)));
+        seen.find(|(endpoint, other)| {
+            differ(other.cluster_id(), Some(cluster)) && endpoint.state() != NodeState::Closed
+        })
+    }
+
+    /// Checks the ids of a server. If the list mixes clusters, only one with a majority of the addresses is used.
+    fn check_name(&self, channel: &Channel, server: ServerIdentity) -> Result<(), WrongServer> {
+        let is_member = self.is_member(channel);
+        NodeName { node: is_member.then(|| channel.id()), cluster: self.cluster }.check(server)?;
+        let Some((endpoint, other)) = self.of_other_cluster(server).filter(|_| !is_member) else {
+            return Ok(());
+        };
+        let agrees = |node: &Record| node.seen.is_some_and(|seen| seen.cluster_id() == server.cluster_id());
+        if 2 * self.listed().filter(|(_, node)| agrees(node)).count() > self.listed().count() {
+            return Ok(());
+        }
+        Err(conflict(server, &endpoint, other))
+    }
+
+    /// Checks that no call can count this server beside itself, or beside a server of another cluster.
+    fn check_rivals(&self, channel: &Channel, server: ServerIdentity) -> Result<(), WrongServer> {
+        if self.is_member(channel) {
+            return Ok(());
+        }
+        let own = channel.endpoint();
+        // Nodes with the same id or address are never in one configuration.
+        let others = self.listed().filter(|(other, _)| other.id != own.id && other.address != own.address);
+        for (endpoint, node) in others {
+            for used in &node.used {
+                let has_same_name = server.node_id().is_some() && used.server.name == server.name;
+                let is_same =
+                    used.server.instance == server.instance || has_same_name && server.cluster_id().is_some();
+                let is_rival = is_same
+                    || node.naming != Naming::Seed && differ(used.server.cluster_id(), server.cluster_id());
+                let conflicts = if used.claims > 0 {
+                    is_rival
+                } else {
+                    // The server has moved, or was restarted at this address. A call may have its reply already.
+                    (is_rival || has_same_name)
+                        && channel.pool().pending().any(|entry| entry.counts_both(own, &endpoint, used.until))
+                };
+                if conflicts {
+                    return Err(conflict(server, &endpoint, used.server));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+fn conflict(server: ServerIdentity, rival: &Endpoint, other: ServerIdentity) -> WrongServer {
+    let Endpoint { id, address, .. } = rival;
+    let fault = if differ(server.cluster_id(), other.cluster_id()) {
+        "the list of nodes mixes two clusters"
+    } else {
+        "two addresses lead to the same server, which counts only once"
+    };
+    WrongServer(format!(
+        "{fault}: this address leads to {server}, and that of node {id} ({address}) to {other}; correct the addresses"
+    ))
+}
+
+impl Record {
+    fn begin_use(&mut self, server: ServerIdentity) {
+        if let Some(used) = self.used.iter_mut().find(|used| used.server == server) {
+            used.claims += 1;
+            return;
+        }
+        if self.used.len() >= HISTORY
+            && let Some(oldest) = self.used.iter().position(|used| used.claims == 0)
+        {
+            self.used.remove(oldest);
+        }
+        self.used.push(Use { server, claims: 1, until: Instant::now() });
+    }
+}
+
+impl Claim {
+    /// Resolves when the stream, which has asked for `asked`, must not go on: with an error if its server is the wrong one,
+    /// and without if only a new stream can tell.
+    pub(crate) async fn outdated(&self, channel: &Channel, asked: NodeName) -> Result<(), WrongServer> {
+        let mut review = self.claims.review.subscribe();
+        loop {
+            self.claims.state.lock().check_name(channel, self.server)?;
+            if self.server.cluster_id().is_none() && self.claims.expected(channel).cluster != asked.cluster {
+                return Ok(());
+            }
+            // Cannot fail, as `self` keeps the sender.
+            let _ = review.changed().await;
+        }
+    }
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        let mut state = self.claims.state.lock();
+        let uses = state.nodes.get_mut(&self.ordinal).into_iter().flat_map(|node| &mut node.used);
+        for used in uses.filter(|used| used.server == self.server) {
+            (used.claims, used.until) = (used.claims - 1, Instant::now());
+        }
+    }
+}

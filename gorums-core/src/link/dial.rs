@@ -1,0 +1,204 @@
+//! Keeps a stream open for each channel to a node that this process dials: opens one, runs it, and starts again.
+
+mod accept;
+mod connection;
+mod open;
+mod stream;
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::task::TaskTracker;
+
+use self::connection::Route;
+use self::open::{Opener, Remote};
+use self::stream::Dialled;
+use crate::error::NodeErrorKind;
+use crate::identity::Token;
+use crate::link::channel::{Channel, NEVER};
+use crate::link::claims::Claims;
+use crate::link::queue::Queue;
+use crate::link::redial::{Redial, Redialling};
+use crate::link::serving::Callbacks;
+use crate::link::stream::driver::End;
+use crate::transport::TransportError;
+
+/// Returns what makes the task for each channel to the node of `main`. A task runs until its channel is closed and drained.
+pub(crate) fn tasks(
+    main: &Arc<Channel>,
+    claims: Arc<Claims>,
+    callbacks: Option<Arc<dyn Callbacks>>,
+) -> impl Fn(Arc<Channel>) -> BoxFuture<'static, ()> + use<> {
+    let route = watch::Sender::new(Route::Dialling);
+    let remote = Arc::new(Remote { main: main.clone(), name: Token::random(), route, claims, callbacks });
+    move |channel| {
+        let hold = (!channel.is_main()).then(|| remote.main.hold());
+        let dialler = Dialler::new(channel, remote.clone());
+        Box::pin(async move {
+            dialler.run().await;
+            drop(hold);
+        })
+    }
+}
+
+struct Dialler {
+    channel: Arc<Channel>,
+    remote: Arc<Remote>,
+    opener: Opener,
+    redialling: Redialling,
+    /// Seeded only if the jitter has to be reproducible.
+    rng: Option<fastrand::Rng>,
+    /// Older streams and connections that still carry calls.
+    draining: TaskTracker,
+    /// Keeps the last stream open until the next one was tried.
+    successor: Option<DropGuard>,
+}
+
+impl Dialler {
+    fn new(channel: Arc<Channel>, remote: Arc<Remote>) -> Self {
+        let options = channel.pool().options();
+        let seed = options.jitter_seed.map(|seed| seed.wrapping_add(u64::from(channel.ordinal())));
+        Self {
+            opener: Opener::new(channel.clone(), remote.clone()),
+            redialling: Redialling::new(options.backoff),
+            rng: seed.map(fastrand::Rng::with_seed),
+            draining: TaskTracker::new(),
+            successor: None,
+            channel,
+            remote,
+        }
+    }
+
+    async fn run(mut self) {
+        let channel = self.channel.clone();
+        channel.pool().aborting().run_until_cancelled(self.keep_open()).await;
+        channel.end(None);
+        self.publish(Route::Dialling);
+        self.draining.close();
+        self.draining.wait().await;
+        if let Some(handling) = &self.opener.handling {
+            handling.end().await;
+        }
+    }
+
+    async fn keep_open(&mut self) {
+        let channel = self.channel.clone();
+        tokio::select! {
+            biased;
+            () = poll_fn(|cx| channel.poll_wanted(cx)) => {}
+            () = channel.pool().closing().cancelled() => channel.close(),
+        }
+        loop {
+            self.redialling.dialling(Instant::now());
+            let opened = tokio::select! {
+                biased;
+                () = channel.drained() => return,
+                // Boxed, so that its memory is free again when it is done.
+                opened = Box::pin(self.opener.open()) => opened,
+            };
+            self.successor = None;
+            let ended = match opened {
+                Ok(stream) => Box::pin(self.serve(stream)).await,
+                Err(error) => Err(error),
+            };
+            let jitter = self.rng.as_mut().map_or_else(fastrand::f64, fastrand::Rng::f64);
+            let pause = match ended {
+                Ok(()) => self.redialling.retired(Instant::now(), jitter),
+                Err(error) => self.lost(error, jitter),
+            };
+            self.pause(pause).await;
+        }
+    }
+
+    /// Runs a stream for as long as it takes the requests of the channel.
+    async fn serve(&mut self, mut stream: Box<Dialled>) -> Result<(), TransportError> {
+        let (node, key, epoch) = (self.channel.id(), self.channel.key(), stream.driver.epoch());
+        tracing::debug!(%node, key, epoch, "stream accepted");
+        self.redialling.connected(Instant::now());
+        let mut served = stream.serve().await;
+        self.publish(Route::Dialling);
+        if served.is_ok() {
+            tracing::debug!(%node, key, epoch, "stream retires");
+            stream.shared.retired.cancel();
+            served = Box::pin(stream.retire()).await;
+        }
+        let has_answered = stream.driver.transport().traffic().received > 0;
+        // A node that answers pings but refuses the stream is treated like one that is down.
+        if has_answered || !matches!(&served, Err(End::Lost(error)) if error.is_refusal()) {
+            self.redialling.answered(Instant::now(), has_answered);
+        }
+        let limit = self.channel.pool().options().drain_timeout;
+        let Err(end) = served else {
+            let tried = CancellationToken::new();
+            self.successor = Some(tried.clone().drop_guard());
+            self.opener.set_draining();
+            self.spawn(async move {
+                let end = stream.drain(tried).await;
+                if let Some(connection) = stream.end(&end) {
+                    connection.finish(limit).await;
+                }
+            });
+            return Ok(());
+        };
+        if let Some(connection) = stream.end(&end) {
+            self.spawn(connection.finish(limit));
+        }
+        if let End::Lost(error) = end { Err(error) } else { Ok(()) }
+    }
+
+    fn spawn(&self, draining: impl Future<Output = ()> + Send + 'static) {
+        self.draining.spawn(self.channel.pool().aborting().clone().run_until_cancelled_owned(draining));
+    }
+
+    /// Tells the channels of other order keys, if this is the main one.
+    fn publish(&self, route: Route) {
+        if self.channel.is_main() {
+            self.remote.route.send_replace(route);
+        }
+    }
+
+    /// Waits before the next dial, unless there is a reason not to.
+    async fn pause(&mut self, pause: Duration) {
+        let route = &mut self.opener.route;
+        let is_back = tokio::select! {
+            biased;
+            () = sleep(pause) => false,
+            () = self.channel.drained() => false,
+            _ = route.changed(), if !self.channel.is_main() => !matches!(*route.borrow(), Route::Down { .. }),
+            () = poll_fn(|cx| self.channel.poll_peer_seen(cx)) => true,
+        };
+        if is_back {
+            self.redialling.peer_seen();
+            self.channel.with_queue(Queue::go_up);
+            self.publish(Route::Dialling);
+        }
+    }
+
+    /// Decides how to go on after a failure, and gives the pause before the next attempt.
+    fn lost(&mut self, error: TransportError, jitter: f64) -> Duration {
+        if error.is_too_many_pings() {
+            self.opener.ping_policy.complained();
+        }
+        let (channel, now) = (&self.channel, Instant::now());
+        channel.expire(now);
+        let lost = if channel.is_up() { NodeErrorKind::ConnectionLost } else { NodeErrorKind::Unavailable };
+        channel.counters().failed(lost);
+        let mut redial = self.redialling.failed(now, jitter);
+        if let TransportError::Unconnected(_) = error {
+            // The main channel dials, and knows how long the node has been down.
+            let fail_fast = matches!(*self.opener.route.borrow(), Route::Down { fail_fast: true, .. });
+            redial = Redial { after: NEVER, fail_fast };
+        }
+        let (node, address, key) = (channel.id(), channel.address(), channel.key());
+        tracing::debug!(%node, %address, key, %error, retry_in = ?redial.after, "no connection");
+        let source = error.into_source();
+        channel.go_down(source.clone(), redial.fail_fast);
+        self.publish(Route::Down { source, fail_fast: redial.fail_fast });
+        redial.after
+    }
+}

@@ -1,0 +1,108 @@
+//! A connection that this process has dialled. The task of the main stream polls it; other order keys share it.
+
+use std::future::poll_fn;
+use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use crate::error::Source;
+use crate::link::claims::Claim;
+use crate::transport::{ClientConnection, Streams, Traffic, TransportError};
+
+/// What the main channel of a node offers to the channels of other order keys.
+#[derive(Clone)]
+pub(super) enum Route {
+    Dialling,
+    Up(Streams, Arc<Shared>),
+    Down { source: Source, fail_fast: bool },
+}
+
+/// What the streams of one connection share.
+#[derive(Default)]
+pub(super) struct Shared {
+    /// Cancelled when the streams are to move to a new connection.
+    pub(super) retired: CancellationToken,
+    /// The streams of other order keys.
+    pub(super) riders: TaskTracker,
+    /// Why the connection was given up.
+    pub(super) failure: OnceLock<Source>,
+    /// Lasts as long as any of the streams.
+    pub(super) claim: OnceLock<Claim>,
+}
+
+pub(super) struct Connection {
+    /// Absent once it has ended.
+    http2: Option<Box<ClientConnection>>,
+    pub(super) shared: Arc<Shared>,
+    traffic: Traffic,
+    /// Why it has ended.
+    reason: Option<TransportError>,
+}
+
+impl Connection {
+    pub(super) fn new(http2: Box<ClientConnection>) -> Self {
+        Self { http2: Some(http2), shared: Arc::default(), traffic: Traffic::default(), reason: None }
+    }
+
+    pub(super) fn ping(&self) -> Option<Duration> {
+        self.http2.as_ref()?.ping()
+    }
+
+    /// Ready once the connection has ended. Its streams can still read what has arrived. `traffic` is that of the main stream.
+    pub(super) fn poll(&mut self, traffic: Traffic, cx: &mut Context<'_>) -> Poll<()> {
+        let Some(http2) = &mut self.http2 else { return Poll::Ready(()) };
+        self.traffic = traffic;
+        if let Poll::Ready(reason) = http2.poll_ended(traffic, cx) {
+            self.abort(&reason);
+            self.reason = Some(reason);
+            return Poll::Ready(());
+        }
+        if http2.take_go_away() {
+            self.shared.retired.cancel();
+        }
+        Poll::Pending
+    }
+
+    /// Ends the connection, and all of its streams.
+    pub(super) fn abort(&mut self, reason: &TransportError) {
+        if !matches!(reason, TransportError::Ended) {
+            self.shared.failure.get_or_init(|| reason.to_source());
+        }
+        self.http2 = None;
+    }
+
+    /// Replaces the error of a stream by that of the connection, if only the connection knows the reason.
+    pub(super) fn explain(&mut self, error: TransportError) -> TransportError {
+        if !error.is_vague() {
+            return error;
+        }
+        self.ended().now_or_never();
+        self.reason.take().filter(|reason| !matches!(reason, TransportError::Ended)).unwrap_or(error)
+    }
+
+    async fn ended(&mut self) {
+        if let Some(http2) = &mut self.http2 {
+            http2.release();
+        }
+        poll_fn(|cx| self.poll(self.traffic, cx)).await;
+    }
+
+    /// Runs the connection after its main stream has ended, until the others have. Their last bytes may take up to `limit`.
+    pub(super) async fn finish(mut self, limit: Duration) {
+        let riders = self.shared.riders.clone();
+        if riders.is_empty() {
+            return;
+        }
+        riders.close();
+        tokio::select! {
+            biased;
+            () = self.ended() => {}
+            () = riders.wait() => drop(timeout(limit, self.ended()).await),
+        }
+    }
+}

@@ -1,0 +1,165 @@
+//! Opens the streams of a channel: the main stream over a new connection, and those of other order keys beside it.
+
+use std::sync::Arc;
+
+use http::HeaderMap;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use crate::identity::{NodeName, ServerIdentity, Token, set_header};
+use crate::link::channel::Channel;
+use crate::link::claims::Claims;
+use crate::link::dial::accept::accepted;
+use crate::link::dial::connection::{Connection, Route, Shared};
+use crate::link::dial::stream::{Dialled, Role};
+use crate::link::router::MessageRouter;
+use crate::link::serving::{Callbacks, Handling};
+use crate::link::stream::driver::Driver;
+use crate::link::stream::network::Network;
+use crate::transport::{
+    self, Connected, Duplex, PeerCertificates, PingPolicy, Streams, TcpDialler, TransportError,
+};
+use crate::wire;
+
+/// What the channels to one dialled node share.
+pub(super) struct Remote {
+    pub(super) main: Arc<Channel>,
+    /// The name of the main channel.
+    pub(super) name: Token,
+    pub(super) route: watch::Sender<Route>,
+    pub(super) claims: Arc<Claims>,
+    pub(super) callbacks: Option<Arc<dyn Callbacks>>,
+}
+
+pub(super) struct Opener {
+    channel: Arc<Channel>,
+    remote: Arc<Remote>,
+    /// Tells the node that the streams of this channel belong together. No other node learns it, so none can end a stream by
+    /// opening a newer one under this name.
+    name: Token,
+    /// Attempts so far.
+    dials: u64,
+    /// The attempt whose stream the next one follows without ending it.
+    draining: Option<u64>,
+    tcp: TcpDialler,
+    pub(super) ping_policy: PingPolicy,
+    pub(super) route: watch::Receiver<Route>,
+    /// Handles the calls that the node makes back to this process. Only the main stream carries them.
+    pub(super) handling: Option<Arc<dyn Handling>>,
+}
+
+impl Opener {
+    pub(super) fn new(channel: Arc<Channel>, remote: Arc<Remote>) -> Self {
+        let callbacks = remote.callbacks.as_ref().filter(|_| channel.is_main());
+        Self {
+            name: if channel.is_main() { remote.name } else { Token::random() },
+            dials: 0,
+            draining: None,
+            tcp: TcpDialler::default(),
+            ping_policy: PingPolicy::default(),
+            route: remote.route.subscribe(),
+            handling: callbacks.map(|callbacks| callbacks.handling(channel.clone())),
+            channel,
+            remote,
+        }
+    }
+
+    /// The last stream drains beside the next one.
+    pub(super) fn set_draining(&mut self) {
+        self.draining = Some(self.dials);
+    }
+
+    /// Returns a stream that the right node has accepted.
+    pub(super) async fn open(&mut self) -> Result<Box<Dialled>, TransportError> {
+        self.dials += 1;
+        let stream = if self.channel.is_main() { self.dial().await? } else { self.ride().await? };
+        self.draining = None;
+        Ok(stream)
+    }
+
+    async fn dial(&mut self) -> Result<Box<Dialled>, TransportError> {
+        let channel = &self.channel;
+        let (options, address) = (channel.pool().options(), channel.address());
+        let connecting = async {
+            let io = match &options.connector {
+                Some(connector) => connector.connect(address.clone()).await?,
+                None => self.tcp.connect(address, &options.transport).await?,
+            };
+            let policy = self.ping_policy.clone();
+            transport::connect(io, channel.id(), address, &options.security, &options.transport, policy).await
+        };
+        let limit = options.connect_timeout;
+        let connected = timeout(limit, connecting).await;
+        let Connected { mut streams, connection, certificates } =
+            connected.map_err(|_| self.tcp.timed_out(limit))??;
+        channel.counters().connected();
+        let mut connection = Connection::new(connection);
+        let asked = self.remote.claims.expected(channel);
+        let mut duplex = self.request(&mut streams, asked)?;
+        let headers = accepted(&mut duplex, Some(&mut connection), limit).await;
+        let headers = headers.map_err(|error| connection.explain(error))?;
+        let (shared, server) = (connection.shared.clone(), headers.as_ref().and_then(ServerIdentity::read));
+        let is_proven = certificates.as_ref().is_some_and(|shown| shown.node_ids() == [channel.id()]);
+        if let Some(claim) = self.remote.claims.claim(channel, server, is_proven)? {
+            shared.claim.get_or_init(|| claim);
+        }
+        self.remote.route.send_replace(Route::Up(streams, shared.clone()));
+        Ok(self.start(duplex, headers, certificates, shared, Role::Main(connection, asked)))
+    }
+
+    async fn ride(&mut self) -> Result<Box<Dialled>, TransportError> {
+        self.remote.main.want();
+        // The main channel has a time limit for the connection.
+        let (mut streams, shared) = loop {
+            match &*self.route.borrow_and_update() {
+                Route::Up(streams, shared) if !shared.retired.is_cancelled() => {
+                    break (streams.clone(), shared.clone());
+                }
+                Route::Down { source, .. } => return Err(TransportError::Unconnected(source.clone())),
+                Route::Up(..) | Route::Dialling => {}
+            }
+            self.route.changed().await.map_err(|_| TransportError::Ended)?;
+        };
+        let role = Role::Rider { _token: shared.riders.token() };
+        let limit = self.channel.pool().options().connect_timeout;
+        let mut duplex = self.request(&mut streams, self.remote.claims.expected(&self.remote.main))?;
+        timeout(limit, streams.ready()).await.map_err(|_| TransportError::NoMoreStreams(limit))??;
+        let headers = accepted(&mut duplex, None, limit).await?;
+        Ok(self.start(duplex, headers, None, shared, role))
+    }
+
+    /// Asks for a stream. It carries all that the node needs to know, because a proxy may move it to another connection.
+    fn request(&self, streams: &mut Streams, expected: NodeName) -> Result<Duplex, TransportError> {
+        let Self { channel, remote, name, dials, .. } = self;
+        let options = channel.pool().options();
+        let mut headers = options.headers.clone();
+        expected.write(&mut headers);
+        set_header(&mut headers, wire::CLIENT, Some(format!("{name}-{dials}")));
+        set_header(&mut headers, wire::STREAM, Some(format!("{name}.{dials}")));
+        set_header(&mut headers, wire::DRAINING, self.draining);
+        set_header(&mut headers, wire::ORDER_KEY, (!channel.is_main()).then(|| channel.key()));
+        set_header(&mut headers, wire::MAIN_STREAM, (!channel.is_main()).then_some(remote.name));
+        if let Some(callbacks) = remote.callbacks.as_ref().filter(|_| channel.is_main()) {
+            headers.insert(wire::NODE_ID, callbacks.claim());
+        }
+        streams.open(channel.address(), &options.security, headers)
+    }
+
+    fn start(
+        &self,
+        duplex: Duplex,
+        headers: Option<HeaderMap>,
+        certificates: Option<PeerCertificates>,
+        shared: Arc<Shared>,
+        role: Role,
+    ) -> Box<Dialled> {
+        let (outbox, handling) = (self.channel.open_stream(), self.handling.clone());
+        let dispatcher = handling.as_ref().map(|handling| handling.dispatcher(outbox.clone(), certificates));
+        let mut router = MessageRouter::new(self.channel.clone(), outbox, dispatcher);
+        let mut network = Network::new(duplex, &router);
+        if let Some(headers) = headers {
+            network.announced(&mut router, &headers);
+        }
+        Box::new(Dialled { driver: Driver::new(network, router), shared, role, handling })
+    }
+}

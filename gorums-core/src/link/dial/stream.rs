@@ -1,0 +1,134 @@
+//! A dialled stream, from its acceptance to its end.
+//!
+//! On GOAWAY, a stream *retires*: it takes no more requests, and tells the node so. When the node has confirmed that, the
+//! next stream starts, and the node runs its requests behind those of this one. This one drains meanwhile.
+
+use std::convert::Infallible;
+use std::future::pending;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::task_tracker::TaskTrackerToken;
+
+use crate::identity::NodeName;
+use crate::link::dial::connection::{Connection, Shared};
+use crate::link::serving::Handling;
+use crate::link::stream::driver::{Driver, End};
+use crate::link::stream::network::Network;
+use crate::transport::TransportError;
+
+/// The shortest and the longest pause between two looks at the calls of a stream that drains.
+const FIRST_LOOK: Duration = Duration::from_millis(2);
+const LAST_LOOK: Duration = Duration::from_millis(500);
+
+pub(super) struct Dialled {
+    pub(super) driver: Driver<Network>,
+    pub(super) shared: Arc<Shared>,
+    pub(super) role: Role,
+    pub(super) handling: Option<Arc<dyn Handling>>,
+}
+
+pub(super) enum Role {
+    /// The stream of the key 0, which polls the connection. It has asked for a server with this name.
+    Main(Connection, NodeName),
+    /// The stream of another key, which keeps the connection open.
+    Rider { _token: TaskTrackerToken },
+}
+
+impl Dialled {
+    /// Runs the stream until it has to retire, or has ended.
+    pub(super) async fn serve(&mut self) -> Result<(), End> {
+        let (shared, channel) = (self.shared.clone(), self.driver.channel().clone());
+        let asked = if let Role::Main(_, asked) = self.role { Some(asked) } else { None };
+        let outdated = async {
+            match shared.claim.get().zip(asked) {
+                Some((claim, asked)) => claim.outdated(&channel, asked).await,
+                None => pending().await,
+            }
+        };
+        let verdict = self.run(shared.retired.run_until_cancelled(outdated)).await?;
+        verdict.unwrap_or(Ok(())).map_err(|wrong| End::Lost(wrong.into()))
+    }
+
+    /// Takes no more requests, and runs the stream until the next one may start.
+    pub(super) async fn retire(&mut self) -> Result<(), End> {
+        let limit = self.driver.channel().pool().options().connect_timeout;
+        let confirmed = self.driver.peer_retired();
+        self.driver.retire();
+        // A node that cannot confirm has read all requests once it ends the stream.
+        let waited = if self.driver.peer_can_retire() {
+            timeout(limit, self.run(confirmed.cancelled())).await
+        } else {
+            timeout(limit, async { Err(self.finish().await) }).await
+        };
+        waited.unwrap_or(Ok(()))?;
+        self.driver.hand_over();
+        Ok(())
+    }
+
+    /// Runs a retired stream to its end. It stays open until the next stream was `tried`, so that the node knows this client
+    /// all the time.
+    pub(super) async fn drain(&mut self, tried: CancellationToken) -> End {
+        match self.run(tried.cancelled()).await {
+            Ok(()) => self.finish().await,
+            Err(end) => end,
+        }
+    }
+
+    /// Closes the stream once no call waits for it. A Go server drops the replies of a stream that is closed earlier.
+    async fn finish(&mut self) -> End {
+        let (channel, epoch) = (self.driver.channel().clone(), self.driver.epoch());
+        let answered = async {
+            let mut pause = FIRST_LOOK;
+            while channel.pool().pending().any(|entry| entry.was_sent_on(channel.ordinal(), epoch)) {
+                sleep(pause).await;
+                pause = (2 * pause).min(LAST_LOOK);
+            }
+        };
+        if let Err(end) = self.run(answered).await {
+            return end;
+        }
+        self.driver.transport().finish();
+        let Err(end) = self.run(pending::<Infallible>()).await;
+        end
+    }
+
+    async fn run<T>(&mut self, until: impl Future<Output = T>) -> Result<T, End> {
+        let Self { driver, role, shared, .. } = self;
+        let beside = |driver: &mut Driver<Network>, cx: &mut std::task::Context<'_>| {
+            // When the connection ends, the stream reads what has arrived, and then fails.
+            if let Role::Main(connection, _) = role
+                && connection.poll(driver.transport().traffic(), cx) == Poll::Pending
+                && let Some(ping) = connection.ping()
+            {
+                driver.channel().counters().pinged(ping);
+            }
+        };
+        driver.run_beside(beside, until).await.map_err(|end| match (end, role, shared.failure.get()) {
+            (End::Lost(error), Role::Main(connection, _), _) => End::Lost(connection.explain(error)),
+            (End::Lost(error), _, Some(failure)) if error.is_vague() => {
+                End::Lost(TransportError::Connection(failure.clone()))
+            }
+            (end, ..) => end,
+        })
+    }
+
+    /// Takes the stream down. Returns the connection, if other streams may still need it.
+    pub(super) fn end(mut self, end: &End) -> Option<Connection> {
+        if let Some((dispatcher, handling)) = self.driver.end(end).zip(self.handling) {
+            handling.detach(dispatcher);
+        }
+        let Role::Main(mut connection, _) = self.role else { return None };
+        if let End::Lost(error) = end {
+            if matches!(error, TransportError::WrongServer(_)) {
+                connection.abort(error);
+            }
+            // The node knows the other streams by this one.
+            self.shared.retired.cancel();
+        }
+        (!self.shared.riders.is_empty()).then_some(connection)
+    }
+}

@@ -1,0 +1,86 @@
+//! What lives as long as a node: its id, address, state and counters, over all of its order keys.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use tokio::sync::watch;
+
+use crate::id::NodeId;
+use crate::link::queue::{Queue, QueueCounts};
+use crate::link::state::{Connectivity, NodeState};
+use crate::link::stats::{Counters, NodeStats};
+use crate::sync::{CachePadded, Mutex};
+
+pub(crate) type SharedQueue = Arc<CachePadded<Mutex<Queue>>>;
+
+pub(crate) struct Endpoint {
+    pub(crate) id: NodeId,
+    pub(crate) address: Arc<str>,
+    pub(crate) counters: CachePadded<Counters>,
+    connectivity: watch::Sender<Connectivity>,
+    keys: Mutex<BTreeMap<u8, Key>>,
+}
+
+/// What the channel of one order key adds to the state of its node.
+struct Key {
+    ordinal: u32,
+    queue: SharedQueue,
+    lags: bool,
+}
+
+impl Endpoint {
+    pub(crate) fn new(id: NodeId, address: Arc<str>) -> Arc<Self> {
+        let connectivity = watch::Sender::new(Connectivity::Waiting);
+        Arc::new(Self { id, address, counters: CachePadded::default(), connectivity, keys: Mutex::default() })
+    }
+
+    pub(crate) fn add_key(&self, key: u8, ordinal: u32, queue: SharedQueue) {
+        self.keys.lock().insert(key, Key { ordinal, queue, lags: false });
+    }
+
+    /// Records the state of a channel. The node is connected if its main stream is, and lags if any channel does.
+    pub(crate) fn report(&self, key: u8, reported: &Connectivity) {
+        self.connectivity.send_if_modified(|state| {
+            let mut keys = self.keys.lock();
+            keys.entry(key).and_modify(|key| key.lags = matches!(reported, Connectivity::Lagging));
+            if key == 0 {
+                *state = reported.clone();
+            }
+            if state.is_up() {
+                *state =
+                    if keys.values().any(|key| key.lags) { Connectivity::Lagging } else { Connectivity::Up };
+            }
+            key == 0 || state.is_up()
+        });
+    }
+
+    pub(crate) fn connectivity(&self) -> watch::Receiver<Connectivity> {
+        self.connectivity.subscribe()
+    }
+
+    pub(crate) fn state(&self) -> NodeState {
+        (&*self.connectivity.borrow()).into()
+    }
+
+    pub(crate) fn is_up(&self) -> bool {
+        self.connectivity.borrow().is_up()
+    }
+
+    /// How many calls the node owes a reply, given that number for each channel.
+    pub(crate) fn owes(&self, owed: &HashMap<u32, usize>) -> usize {
+        self.keys.lock().values().filter_map(|key| owed.get(&key.ordinal)).sum()
+    }
+
+    /// The counters, given how many calls the node owes a reply.
+    pub(crate) fn stats(&self, pending: usize) -> NodeStats {
+        let (mut counts, mut missed) = (QueueCounts::default(), 0);
+        for key in self.keys.lock().values() {
+            let queue = key.queue.lock();
+            counts = counts + queue.counts();
+            missed += queue.missed();
+        }
+        self.counters.snapshot(counts, pending, missed)
+    }
+}
+
+impl_debug! { Endpoint, |endpoint| id = endpoint.id, address = endpoint.address }

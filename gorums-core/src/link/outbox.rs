@@ -1,0 +1,140 @@
+//! What lives as long as one stream, and is shared with its handlers: the replies that wait to be written.
+//!
+//! A handler holds the outbox of the stream on which its request came. So a reply can leave on no other stream (I3).
+
+use std::mem;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::task::Waker;
+
+use bytes::BytesMut;
+use tokio::sync::Notify;
+
+use crate::id::MessageId;
+use crate::link::queue::Buffer;
+use crate::sync::Mutex;
+use crate::wire;
+
+#[derive(Default)]
+pub(crate) struct Outbox {
+    /// The number of the stream among those of its channel.
+    epoch: u32,
+    state: Mutex<State>,
+    /// The length of the messages in `state`. Read for every request that is started.
+    len: AtomicUsize,
+    /// Notified when messages were taken out.
+    room: Notify,
+    /// The peer wants to be told about requests that are given up.
+    supports_cancel: AtomicBool,
+}
+
+#[derive(Default)]
+struct State {
+    /// Replies and control messages, encoded one behind the other. They pass the requests.
+    messages: Buffer,
+    driver: Option<Waker>,
+    /// The driver was woken while it was at work.
+    is_due: bool,
+    has_ended: bool,
+}
+
+impl Outbox {
+    pub(crate) fn new(epoch: u32) -> Self {
+        Self { epoch, ..Self::default() }
+    }
+
+    pub(crate) fn epoch(&self) -> u32 {
+        self.epoch
+    }
+
+    /// Lets `encode` append a message, unless the stream has ended. There is always room: replies are bounded because no
+    /// further requests start while many wait.
+    #[inline]
+    pub(crate) fn push(&self, encode: impl FnOnce(&mut BytesMut)) {
+        let mut state = self.state.lock();
+        if state.has_ended {
+            return;
+        }
+        state.messages.append(encode);
+        self.len.store(state.messages.len(), Relaxed);
+        if let Some(driver) = state.driver.take() {
+            drop(state);
+            driver.wake();
+        }
+    }
+
+    /// Appends a control message.
+    pub(crate) fn control(&self, id: MessageId, method: &str) {
+        self.push(|buf| wire::encode(buf, &wire::Outline::reply(id.to_wire(), method), 0, |_| {}));
+    }
+
+    pub(crate) fn set_supports_cancel(&self) {
+        self.supports_cancel.store(true, Relaxed);
+    }
+
+    pub(crate) fn supports_cancel(&self) -> bool {
+        self.supports_cancel.load(Relaxed)
+    }
+
+    /// Bytes that wait to be written.
+    #[inline]
+    pub(crate) fn len(&self) -> usize {
+        self.len.load(Relaxed)
+    }
+
+    /// Takes the messages that wait, if there are any.
+    pub(crate) fn take(&self) -> Option<BytesMut> {
+        if self.len() == 0 {
+            return None;
+        }
+        let mut state = self.state.lock();
+        let messages = state.messages.take();
+        self.len.store(0, Relaxed);
+        drop(state);
+        self.room.notify_waiters();
+        Some(messages)
+    }
+
+    /// Waits until fewer than `bytes` wait, or the stream has ended.
+    pub(crate) async fn wait_below(&self, bytes: usize) {
+        loop {
+            let notified = self.room.notified();
+            if self.state.lock().messages.len() < bytes {
+                return;
+            }
+            notified.await;
+        }
+    }
+
+    /// The driver is at work, and calls [`park`](Self::park) before it waits again.
+    pub(crate) fn unpark(&self) {
+        let mut state = self.state.lock();
+        (state.driver, state.is_due) = (None, false);
+    }
+
+    /// Lets the driver wait, unless it was woken meanwhile, or more than the `seen` bytes wait. Returns whether it may.
+    pub(crate) fn park(&self, waker: &Waker, seen: usize) -> bool {
+        let mut state = self.state.lock();
+        let may_wait = !mem::take(&mut state.is_due) && state.messages.len() <= seen;
+        if may_wait {
+            state.driver = Some(waker.clone());
+        }
+        may_wait
+    }
+
+    /// Makes the driver look again.
+    pub(crate) fn wake(&self) {
+        let mut state = self.state.lock();
+        state.is_due = true;
+        if let Some(driver) = state.driver.take() {
+            drop(state);
+            driver.wake();
+        }
+    }
+
+    /// Drops the waiting messages, and all later ones.
+    pub(crate) fn end(&self) {
+        *self.state.lock() = State { has_ended: true, ..State::default() };
+        self.len.store(0, Relaxed);
+        self.room.notify_waiters();
+    }
+}

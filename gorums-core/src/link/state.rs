@@ -1,0 +1,64 @@
+//! The state of the connection to a node, or of one of its channels.
+
+use crate::error::Source;
+
+/// The state of the connection to a node.
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), gorums_core::ConfigError> {
+/// use gorums_core::{Configuration, NodeState};
+///
+/// let configuration = Configuration::builder().nodes(["10.0.0.1:8080", "10.0.0.2:8080"]).connect_lazy()?;
+/// let down = configuration.nodes().iter().filter(|node| node.state() == NodeState::Unreachable);
+/// assert_eq!(down.count(), 0); // nodes that were not used yet are `Idle`
+/// # Ok(()) }
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum NodeState {
+    /// The node has not been used yet, or gorums is connecting to it for the first time.
+    Idle,
+    /// The node has accepted the stream. A connection to a proxy in front of it is not enough.
+    Connected,
+    /// There is a connection, but the node does not keep up: it takes less than half of the requests sent to
+    /// it, and [too many](crate::ConfigurationBuilder::queue_limit) wait. Calls that do not need the node do
+    /// not wait for it, and the requests that it [misses](crate::NodeStats::missed) are counted. Once it has
+    /// caught up with every order key, it is `Connected` again.
+    Lagging,
+    /// The connection broke or could not be made. gorums keeps trying to connect, with growing pauses.
+    Unreachable,
+    /// The node was closed, and will not be connected again.
+    Closed,
+}
+
+impl From<&Connectivity> for NodeState {
+    fn from(connectivity: &Connectivity) -> Self {
+        match connectivity {
+            Connectivity::Waiting => Self::Idle,
+            Connectivity::Up => Self::Connected,
+            Connectivity::Lagging => Self::Lagging,
+            Connectivity::Down(_) => Self::Unreachable,
+            Connectivity::Closed => Self::Closed,
+        }
+    }
+}
+
+/// The state of the connection.
+#[derive(Clone, Debug)]
+pub(crate) enum Connectivity {
+    /// No connection was requested yet, or it is being dialled.
+    Waiting,
+    Up,
+    /// There is a connection, but the node does not keep up with the requests.
+    Lagging,
+    /// The last dial failed, or the connection broke.
+    Down(Source),
+    /// There will be no connection any more.
+    Closed,
+}
+
+impl Connectivity {
+    pub(crate) fn is_up(&self) -> bool {
+        matches!(self, Self::Up | Self::Lagging)
+    }
+}

@@ -1,0 +1,149 @@
+//! A node stream that the server has admitted, from its start to its end.
+
+use std::convert::Infallible;
+use std::future::poll_fn;
+use std::net::SocketAddr;
+use std::pin::pin;
+
+use tokio_util::sync::CancellationToken;
+
+use crate::identity::NodeName;
+use crate::link::channel::{Channel, Hold};
+use crate::link::router::MessageRouter;
+use crate::link::stream::driver::{Driver, End};
+use crate::link::stream::network::Network;
+use crate::server::Shared;
+use crate::server::dispatch::Dispatcher;
+use crate::server::fence::{Fence, Handover};
+use crate::server::registry::{Caller, Claim, Registration};
+use crate::server::session::{Peer, Session};
+use crate::transport::{Duplex, TransportError};
+
+/// A stream that has its place among those of the server.
+pub(super) struct Admitted {
+    fence: Fence,
+    registration: Registration,
+    caller: Caller,
+    /// Cancelled when the requests of the stream that this one follows have had their turns.
+    after: Option<CancellationToken>,
+    hold: Option<Hold>,
+}
+
+impl Admitted {
+    /// `main` is given for the stream of an order key other than 0.
+    pub(super) fn new(
+        server: &Shared,
+        fence: Fence,
+        claim: Claim,
+        main: Option<Caller>,
+        address: Option<SocketAddr>,
+    ) -> Self {
+        let (registration, after) = if let Some(Handover { registration, passed }) = fence.take_over(claim) {
+            (registration, Some(passed))
+        } else {
+            let address = address.map_or_else(|| "unknown".into(), |address| address.to_string());
+            let channel = |id| Channel::new(server.pool.clone(), id, address.into());
+            // Only the main stream carries calls back.
+            let claim = if main.is_some() { Claim::Plain } else { claim };
+            (server.registry.enter(claim, fence.has_name(), channel), None)
+        };
+        let hold = main.as_ref().and_then(|main| main.node.as_ref()).map(|node| node.channel().hold());
+        let caller = main.unwrap_or_else(|| Caller { claim, node: registration.node().cloned() });
+        fence.set_caller(caller.clone());
+        Self { fence, registration, caller, after, hold }
+    }
+
+    pub(super) fn caller(&self) -> &Caller {
+        &self.caller
+    }
+
+    pub(super) fn start(self, server: &Shared, peer: Peer, duplex: Duplex) -> NodeStream {
+        let Self { fence, registration, caller, after, hold } = self;
+        let channel = registration.channel().clone();
+        let (outbox, registry) = (channel.open_stream(), Some(server.registry.clone()));
+        let session = Session::new(peer, channel.clone(), outbox.clone(), server.tasks.clone(), registry);
+        let dispatcher = Dispatcher::new(server.services.clone(), session.clone()).after(after);
+        let (passed, headers) = (dispatcher.passed(), session.peer().metadata.as_ref());
+        let mut router = MessageRouter::new(channel, outbox, Some(Box::new(dispatcher)));
+        let mut network = Network::new(duplex, &router);
+        network.announced(&mut router, headers);
+        NodeStream {
+            driver: Driver::new(network, router),
+            registration: Some(registration),
+            fence,
+            passed,
+            expected: NodeName::read(headers),
+            claim: caller.claim,
+            hold,
+        }
+    }
+}
+
+pub(super) struct NodeStream {
+    driver: Driver<Network>,
+    /// Absent once nobody is there to be called, or it was left to the next stream.
+    registration: Option<Registration>,
+    fence: Fence,
+    passed: CancellationToken,
+    expected: NodeName,
+    claim: Claim,
+    /// Keeps the main stream open during a shutdown, for the calls back of this stream's handlers.
+    hold: Option<Hold>,
+}
+
+impl NodeStream {
+    pub(super) async fn run(mut self, server: &Shared) {
+        let Err(end) = self.serve(server).await;
+        if let End::Lost(error) = &end {
+            tracing::debug!(peer = %self.driver.channel().address(), %error, "node stream ended");
+        }
+        let registration = self.registration.or_else(|| self.fence.withdraw());
+        registration.iter().for_each(Registration::leave);
+        let dispatcher = self.driver.end(&end);
+        drop((self.driver, registration, self.hold));
+        if let Some(dispatcher) = dispatcher {
+            dispatcher.finish().await;
+        }
+    }
+
+    /// Runs the stream to its end, which comes at once if the client replaces it, or turns out to mean another server.
+    async fn serve(&mut self, server: &Shared) -> Result<Infallible, End> {
+        if !Box::pin(self.may_start(server)).await {
+            return Err(End::Lost(TransportError::Superseded));
+        }
+        let Self { driver, fence, registration, passed, expected, claim, .. } = self;
+        let mut cut = pin!(async {
+            End::Lost(tokio::select! {
+                biased;
+                () = fence.superseded() => TransportError::Superseded,
+                wrong = server.registry.contradicts(*expected, *claim) => wrong.into(),
+            })
+        });
+        let retired = driver.peer_retired();
+        if let Some(end) = driver.run(retired.run_until_cancelled(&mut cut)).await? {
+            return Err(end);
+        }
+        // The client's next stream takes over its channel, so that calls back go on.
+        driver.retire();
+        driver.hand_over();
+        if let Some(registration) = registration.take() {
+            fence.offer(Handover { registration, passed: passed.clone() });
+        }
+        Err(driver.run(cut).await?)
+    }
+
+    /// Waits until an older stream of the client has ended. False if a newer one was opened first. If the client
+    /// disconnects meanwhile, it can no longer be called, but its requests are still handled.
+    async fn may_start(&mut self, server: &Shared) -> bool {
+        let mut wait = pin!(self.fence.wait(server.options.handshake_timeout));
+        tokio::select! {
+            biased;
+            may_start = &mut wait => return may_start,
+            error = poll_fn(|cx| self.driver.transport().poll_gone(cx)) => {
+                self.registration.iter().for_each(Registration::leave);
+                self.driver.channel().go_down(error.to_source(), true);
+            }
+        }
+        wait.await
+    }
+}

@@ -1,0 +1,164 @@
+//! The look-up of a node's name, which may take longer than an attempt to connect.
+
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use sync_wrapper::SyncWrapper;
+use tokio::net::lookup_host;
+use tokio::time::Instant;
+
+/// Once it has been polled, it makes progress by itself, as the system's resolver does on its thread.
+type Answer = BoxFuture<'static, io::Result<Vec<SocketAddr>>>;
+
+/// Resolves one name for each attempt to connect. An attempt that runs out of time leaves its look-up to the next one.
+pub(super) struct Lookup {
+    resolver: Box<dyn Fn(String) -> Answer + Send + Sync>,
+    state: State,
+}
+
+enum State {
+    Idle,
+    Running {
+        name: String,
+        since: Instant,
+        answer: SyncWrapper<Answer>,
+    },
+    /// The current attempt has waited this long for its addresses.
+    Answered {
+        addresses: Vec<SocketAddr>,
+        waited: Duration,
+    },
+    /// The addresses came too late for the last attempt.
+    Kept(Vec<SocketAddr>),
+}
+
+impl Default for Lookup {
+    fn default() -> Self {
+        Self::new(|name| Box::pin(async { Ok(lookup_host(name).await?.collect()) }))
+    }
+}
+
+impl Lookup {
+    fn new(resolver: impl Fn(String) -> Answer + Send + Sync + 'static) -> Self {
+        Self { resolver: Box::new(resolver), state: State::Idle }
+    }
+
+    /// The addresses for an attempt. Cancel-safe: the next call continues the look-up.
+    pub(super) async fn resolve(&mut self, name: &str) -> io::Result<Vec<SocketAddr>> {
+        let since = Instant::now();
+        let answer = loop {
+            match &mut self.state {
+                State::Running { answer, .. } => break answer.get_mut().await,
+                State::Kept(addresses) => break Ok(std::mem::take(addresses)),
+                State::Idle | State::Answered { .. } => {
+                    let answer = SyncWrapper::new((self.resolver)(name.to_owned()));
+                    self.state = State::Running { name: name.to_owned(), since, answer };
+                }
+            }
+        };
+        self.state = match &answer {
+            Ok(addresses) => State::Answered { addresses: addresses.clone(), waited: since.elapsed() },
+            Err(_) => State::Idle,
+        };
+        answer.map_err(|error| {
+            io::Error::new(error.kind(), format!("the DNS look-up of {name} failed: {error}"))
+        })
+    }
+
+    /// Ends an attempt that has reached its `limit`. Returns the look-up's part in that, if it has one.
+    pub(super) fn timed_out(&mut self, limit: Duration) -> Option<String> {
+        match &mut self.state {
+            State::Running { name, since, .. } => Some(format!(
+                "the DNS look-up of {name} has had no answer for {:.1?}, and continues",
+                since.elapsed()
+            )),
+            State::Answered { addresses, waited } if *waited > limit / 4 => {
+                let part = format!("the DNS look-up took {waited:.1?} of that");
+                self.state = State::Kept(std::mem::take(addresses));
+                Some(part)
+            }
+            _ => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicU16, Ordering};
+
+    use futures_util::FutureExt;
+    use tokio::time::{sleep, timeout};
+
+    use super::*;
+
+    const LIMIT: Duration = Duration::from_secs(2);
+
+    /// The port of each answer is the number of its look-up.
+    fn answering_after(millis: u64) -> Lookup {
+        let count = AtomicU16::new(1);
+        Lookup::new(move |_| {
+            let address = ([127, 0, 0, 1], count.fetch_add(1, Ordering::Relaxed)).into();
+            sleep(Duration::from_millis(millis)).map(move |()| Ok(vec![address])).boxed()
+        })
+    }
+
+    /// An attempt whose handshake takes so long. Returns the port, or what the look-up says to the timeout.
+    async fn attempt(lookup: &mut Lookup, millis: u64) -> Result<u16, Option<String>> {
+        let connect = async {
+            let addresses = lookup.resolve("node:1").await.unwrap();
+            sleep(Duration::from_millis(millis)).await;
+            addresses[0].port()
+        };
+        timeout(LIMIT, connect).await.map_err(|_| lookup.timed_out(LIMIT))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn one_look_up_leads_to_a_connection_however_long_it_takes() {
+        for millis in (0..9000).step_by(50) {
+            let (mut lookup, start) = (answering_after(millis), Instant::now());
+            let port = loop {
+                match attempt(&mut lookup, 300).await {
+                    Ok(port) => break port,
+                    Err(reason) => assert!(reason.unwrap().contains("DNS look-up")),
+                }
+                assert!(start.elapsed() < Duration::from_millis(millis) + LIMIT, "{millis} ms");
+            };
+            assert_eq!(port, 1, "{millis} ms");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_error_says_how_long_the_look_up_has_run() {
+        let mut lookup = answering_after(5000);
+        for seconds in [2, 4] {
+            let reason =
+                format!("the DNS look-up of node:1 has had no answer for {seconds}.0s, and continues");
+            assert_eq!(attempt(&mut lookup, 0).await, Err(Some(reason)));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_address_that_had_its_chance_is_looked_up_again() {
+        let mut fast = answering_after(10);
+        assert_eq!(attempt(&mut fast, 0).await, Ok(1));
+        assert_eq!(attempt(&mut fast, 9000).await, Err(None));
+        assert_eq!(attempt(&mut fast, 0).await, Ok(3));
+        let mut slow = answering_after(1500);
+        assert!(attempt(&mut slow, 9000).await.unwrap_err().is_some());
+        assert_eq!(attempt(&mut slow, 9000).await, Err(None));
+        assert_eq!(attempt(&mut slow, 0).await, Ok(2));
+    }
+
+    #[tokio::test]
+    async fn a_failure_names_the_look_up_and_keeps_its_kind() {
+        let mut lookup =
+            Lookup::new(|_| async { Err(io::Error::new(io::ErrorKind::NotFound, "unknown")) }.boxed());
+        for _ in 0..2 {
+            let error = lookup.resolve("node:1").await.unwrap_err();
+            assert_eq!(error.kind(), io::ErrorKind::NotFound);
+            assert_eq!(error.to_string(), "the DNS look-up of node:1 failed: unknown");
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! Why a connection or a stream ends, and what follows from that.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tonic::{Code, Status};
+
+use crate::error::{Source, StreamStatus};
+use crate::identity::WrongServer;
+use crate::wire;
+
+/// Why a connection could not be made, or ended.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum TransportError {
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+    /// The stream was to be opened over a connection that could not be made.
+    #[error("{0}")]
+    Unconnected(Source),
+    #[error("no connection within {0:?}")]
+    ConnectTimeout(Duration),
+    #[error("no stream for this order key within {0:?}; does the server's `max_streams` allow so many keys?")]
+    NoMoreStreams(Duration),
+    #[error("the client did not complete the handshake within {0:?}")]
+    HandshakeTimeout(Duration),
+    #[error("the connection had no node stream for {0:?}")]
+    Unused(Duration),
+    #[cfg(feature = "tls")]
+    #[error(transparent)]
+    Tls(#[from] super::tls::TlsError),
+    #[error(transparent)]
+    Http2(#[from] h2::Error),
+    /// The connection of the stream was given up.
+    #[error("{0}")]
+    Connection(Source),
+    #[error("no node accepted the stream within {0:?}; if there is a proxy, is the node behind it up?")]
+    NotAccepted(Duration),
+    #[error(transparent)]
+    WrongServer(#[from] WrongServer),
+    #[error("the server has no node stream (HTTP status {0}); {hint}", hint = hint(*.0))]
+    NotGorums(http::StatusCode),
+    #[error(transparent)]
+    Status(StreamStatus),
+    #[error("the peer closed the stream")]
+    Ended,
+    #[error("the client has opened a newer stream")]
+    Superseded,
+    #[error("no answer to a keepalive ping within {0:?}")]
+    KeepaliveTimeout(Duration),
+    #[error(transparent)]
+    Frame(#[from] wire::FrameError),
+    #[error(transparent)]
+    Message(#[from] wire::DecodeError),
+    #[error("the address is not valid in an HTTP request")]
+    Address(#[from] http::Error),
+}
+
+impl TransportError {
+    /// The cause of the errors of calls. One from the operating system is passed on as it is, so that users can look for
+    /// an [`std::io::Error`] in the chain of causes.
+    pub(crate) fn into_source(self) -> Source {
+        match self {
+            Self::Io(error) => Arc::new(error),
+            Self::Status(status) => Arc::new(status),
+            Self::Unconnected(source) | Self::Connection(source) => source,
+            error => Arc::new(error),
+        }
+    }
+
+    /// The same for an error that is still needed: only its text and status are kept.
+    pub(crate) fn to_source(&self) -> Source {
+        match self {
+            Self::Status(status) => Arc::new(status.clone()),
+            error => Arc::new(std::io::Error::other(error.to_string())),
+        }
+    }
+
+    /// The error of a stream whose connection may know more.
+    pub(crate) fn is_vague(&self) -> bool {
+        matches!(self, Self::Http2(_) | Self::Ended)
+    }
+
+    /// The peer may have ended the stream because of a request, and would do so again.
+    pub(crate) fn may_recur(&self) -> bool {
+        match self {
+            Self::Status(ended) => !ended.is_refusal && ended.status.code() != Code::Unavailable,
+            Self::Frame(_) | Self::Message(_) => true,
+            _ => false,
+        }
+    }
+
+    /// The peer has answered with something else than a node stream.
+    pub(crate) fn is_refusal(&self) -> bool {
+        matches!(self, Self::NotGorums(_) | Self::Status(_))
+    }
+
+    /// The peer is certain to have taken no request, although some were sent.
+    pub(crate) fn took_nothing(&self) -> bool {
+        match self {
+            Self::NotGorums(status) => is_about_head(*status),
+            Self::Status(ended) => ended.is_refusal,
+            _ => false,
+        }
+    }
+
+    /// What the client is told when the server ends a stream for this reason.
+    pub(crate) fn status(&self) -> Option<Status> {
+        match self {
+            Self::Frame(error @ wire::FrameError::TooLong { .. }) => {
+                Some(Status::resource_exhausted(error.to_string()))
+            }
+            Self::Frame(error) => Some(Status::internal(error.to_string())),
+            Self::Message(error) => Some(Status::internal(error.to_string())),
+            Self::WrongServer(wrong) => Some(Status::failed_precondition(wrong.to_string())),
+            _ => None,
+        }
+    }
+
+    /// The peer wants fewer keepalive pings, as a gRPC server with an enforcement policy does.
+    pub(crate) fn is_too_many_pings(&self) -> bool {
+        matches!(self, Self::Http2(error) if error.is_go_away()
+            && error.is_remote()
+            && error.reason() == Some(h2::Reason::ENHANCE_YOUR_CALM))
+    }
+}
+
+fn hint(status: http::StatusCode) -> &'static str {
+    if status.is_server_error() { "is the node behind the proxy up?" } else { "is it a gorums server?" }
+}
+
+/// Whether an HTTP status says that a request was turned away for its head, which is before its body is handed to anybody.
+/// Others may be a proxy's that has waited for the node in vain.
+fn is_about_head(status: http::StatusCode) -> bool {
+    use http::StatusCode as Http;
+    matches!(
+        status,
+        Http::UNAUTHORIZED
+            | Http::FORBIDDEN
+            | Http::NOT_FOUND
+            | Http::METHOD_NOT_ALLOWED
+            | Http::UNSUPPORTED_MEDIA_TYPE
+            | Http::REQUEST_HEADER_FIELDS_TOO_LARGE
+    )
+}
