@@ -19,6 +19,11 @@ impl MessageError {
     pub(crate) fn of(self, method: &str) -> Self {
         Self(format!("{method}: {}", self.0))
     }
+
+    /// The name that [`of`](Self::of) has added.
+    pub(crate) fn method(&self) -> Option<&str> {
+        self.0.split_once(": ").map(|(method, _)| method)
+    }
 }
 
 #[cfg(feature = "postcard")]

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use tonic::{Code, Status};
 
+use crate::codec::MessageError;
 use crate::error::{ErrorClass, ambiguity, print};
 use crate::id::NodeId;
 
@@ -302,7 +303,11 @@ impl fmt::Display for NodeError {
             NodeErrorKind::Cancelled if !fault.sent => &"not asked, as the call had ended already",
             kind => kind,
         };
-        print(f, format_args!("node {node} ({address}){earlier}: {what}"), self.source())
+        print(f, format_args!("node {node} ({address}){earlier}: {what}"), self.source())?;
+        // `{:#}` has printed the method with the cause.
+        let cause = self.source().filter(|_| matches!(fault.kind, NodeErrorKind::Encode) && !f.alternate());
+        let method = cause.and_then(|cause| cause.downcast_ref::<MessageError>()?.method());
+        method.map_or(Ok(()), |method| write!(f, ": {method}"))
     }
 }
 

@@ -183,7 +183,22 @@ mod with_serde {
 
     #[service(crate = "::gorums", codec = "postcard", mock(test))]
     trait Names {
+        async fn put(&self, ctx: &ServerContext, request: Flat) -> Result<(), Status>;
         async fn identity(&self, ctx: &ServerContext, request: Q) -> Result<u8, Status>;
+    }
+
+    /// postcard cannot encode it.
+    #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+    struct Flat {
+        #[serde(flatten)]
+        map: std::collections::BTreeMap<String, u8>,
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_encoding_error_names_the_method() {
+        let mocks = NamesMock::nodes(1);
+        let error = mocks.configuration().nodes()[0].put(Flat::default()).await.unwrap_err();
+        assert!(error.to_string().contains("Names.Put"), "{error}");
     }
 
     #[tokio::test]
