@@ -33,7 +33,8 @@ pub(crate) fn of_service(attributes: &[Attribute], errors: &mut Errors) -> Commo
         if is_async_trait(attribute) {
             errors.at(attribute, NO_ASYNC_TRAIT);
         } else if !common.takes(attribute) {
-            let help = "unknown attribute; a service can have doc comments and `#[deprecated]`";
+            let help =
+                "unknown attribute; a service can have docs, lint levels, `#[cfg]` and `#[deprecated]`";
             errors.at(attribute, help);
         }
     }
@@ -122,7 +123,7 @@ impl CallAttribute {
             errors.at(
                 attribute,
                 "unknown attribute; a method can have `#[rpc]`, `#[unicast]`, `#[multicast]`, \
-                 `#[quorumcall]`, doc comments and `#[deprecated]`",
+                 `#[quorumcall]`, docs, lint levels, `#[cfg]` and `#[deprecated]`",
             );
             return None;
         };

@@ -5,6 +5,8 @@
 
 mod arguments;
 mod attributes;
+mod builtin;
+mod conditions;
 mod errors;
 mod parse;
 mod signature;
@@ -32,7 +34,10 @@ pub fn service(arguments: proc_macro::TokenStream, item: proc_macro::TokenStream
 
 /// The generated code, or all errors. `testing` says whether the runtime was built with the feature for mocks.
 fn expand(arguments: TokenStream, item: TokenStream, testing: bool) -> syn::Result<TokenStream> {
-    let Parsed { mut service, type_checks } = parse::service(arguments, item)?;
+    if let Some(services) = conditions::split(&arguments, &item)? {
+        return Ok(services);
+    }
+    let Parsed { mut service, type_checks, builtin } = parse::service(arguments, item)?;
     let no_mock = if testing { None } else { service.mock.take().as_ref().map(needs_testing) };
     let options = Options::default();
     let types = message_names(&service);
@@ -43,8 +48,9 @@ fn expand(arguments: TokenStream, item: TokenStream, testing: bool) -> syn::Resu
     }
     let mut code = emit::service(&service, options);
     code.extend(type_checks);
+    let mut code = builtin.apply(&service, errors.or(code)?)?;
     code.extend(no_mock);
-    errors.or(code)
+    Ok(code)
 }
 
 /// An error in place of a mock, where the mock would be compiled.

@@ -9,6 +9,7 @@ use syn::{ItemTrait, TraitItem, TraitItemFn};
 
 use crate::arguments::{Arguments, is_proto_name};
 use crate::attributes;
+use crate::builtin::Builtin;
 use crate::errors::Errors;
 use crate::signature::Signature;
 use crate::type_check;
@@ -17,15 +18,17 @@ use crate::type_check;
 pub(crate) struct Parsed {
     pub(crate) service: Service,
     pub(crate) type_checks: TokenStream,
+    pub(crate) builtin: Builtin,
 }
 
 pub(crate) fn service(arguments: TokenStream, item: TokenStream) -> syn::Result<Parsed> {
     let mut errors = Errors::default();
     let arguments = Arguments::parse(arguments, &mut errors);
-    let item: ItemTrait = match syn::parse2(item) {
+    let mut item: ItemTrait = match syn::parse2(item) {
         Ok(item) => item,
         Err(error) => return errors.and(error),
     };
+    let builtin = Builtin::take(&mut item);
     plain_trait(&item, &mut errors);
     let common = attributes::of_service(&item.attrs, &mut errors);
     let mut methods = Vec::new();
@@ -56,7 +59,7 @@ pub(crate) fn service(arguments: TokenStream, item: TokenStream) -> syn::Result<
         methods,
         ident: item.ident,
     };
-    errors.or(Parsed { service, type_checks })
+    errors.or(Parsed { service, type_checks, builtin })
 }
 
 /// Rejects what a trait may have and a service may not.

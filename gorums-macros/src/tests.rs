@@ -138,7 +138,7 @@ fn mistakes_of_all_kinds_are_told_at_once() {
             "a package consists of names separated by dots, such as \"acme.storage.v1\"",
             "unknown argument `color`; use `package`, `crate`, `codec` or `mock`",
             "a service is not generic; name the types of its messages",
-            "unknown attribute; a service can have doc comments and `#[deprecated]`",
+            "unknown attribute; a service can have docs, lint levels, `#[cfg]` and `#[deprecated]`",
             "a service has only methods; move this out of the trait",
             "a method of a service must be `async`; write `async fn`",
             "a method must take `&self`, because calls run concurrently",
@@ -222,4 +222,33 @@ fn a_mock_whose_feature_is_off_says_so_where_it_would_be() {
     let error = with_mock.strip_prefix(&code(quote!())).expect("all else is the same");
     assert!(error.contains("# [cfg (feature = \"mocks\")] :: core :: compile_error !"), "{error}");
     assert!(error.contains("needs the feature `testing` of the crate `gorums`"), "{error}");
+}
+
+#[test]
+fn docs_of_every_form_keep_their_order_and_reach_the_clients() {
+    let item = quote! {
+        trait S {
+            #[doc = "one"]
+            #[doc = concat!("two")]
+            #[doc(alias = "three")]
+            #[multicast]
+            async fn a(&self, ctx: &ServerContext, req: M);
+        }
+    };
+    let docs = quote!(#[doc = "one"] #[doc = concat!("two")] #[doc(alias = "three")]);
+    assert_eq!(expand(quote!(), item).unwrap().to_string().matches(&docs.to_string()).count(), 3);
+}
+
+#[test]
+fn a_cfg_with_two_conditions_is_refused() {
+    let item = quote!(
+        trait S {
+            #[cfg(unix, test)]
+            async fn a(&self, ctx: &ServerContext, req: M);
+        }
+    );
+    assert_eq!(
+        errors(quote!(), item),
+        ["`cfg` takes one condition; combine them with `all(..)` or `any(..)`"]
+    );
 }

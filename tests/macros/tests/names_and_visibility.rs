@@ -72,3 +72,44 @@ impl Passed for Implementation {
 fn compiles() {
     let _ = (KeptServer::new(Implementation), PassedServer::new(Implementation));
 }
+
+/// Rust's own attributes.
+mod attributes {
+    use gorums::{CallType, ServerContext, Status};
+
+    #[deprecated]
+    type Old = u64;
+
+    #[gorums::service]
+    #[cfg(not(test))]
+    trait Conditional {
+        async fn absent(&self, ctx: &ServerContext, req: Missing) -> Result<Missing, Status>;
+    }
+
+    #[gorums::service(mock)]
+    #[cfg(test)]
+    #[cfg_attr(test, doc(hidden))]
+    #[forbid(dead_code, non_snake_case)]
+    #[doc = concat!("Computed", " docs.")]
+    #[rustfmt::skip]
+    trait Conditional {
+        #[cfg(not(test))]
+        async fn read(&self, ctx: &ServerContext, req: Missing) -> Result<Missing, Status>;
+
+        #[cfg(test)]
+        #[cfg_attr(test, must_use, cfg_attr(true, quorumcall(name = "Chosen")))]
+        #[cfg_attr(false, unicast)]
+        async fn read(&self, ctx: &ServerContext, req: u64) -> Result<u64, Status>;
+
+        #[allow(non_snake_case)]
+        #[expect(deprecated, reason = "it is old")]
+        async fn readOld(&self, ctx: &ServerContext, req: Old) -> Result<Old, Status>;
+    }
+
+    #[test]
+    fn conditions_choose_methods_and_their_attributes() {
+        let read = ConditionalMethods::READ;
+        assert_eq!((read.name(), read.call_type()), ("Conditional.Chosen", CallType::QuorumCall));
+        assert_eq!(ConditionalMock::default().readOld.calls(), 0);
+    }
+}

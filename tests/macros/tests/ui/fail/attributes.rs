@@ -4,7 +4,7 @@ trait Storage {
     #[broadcast]
     async fn a(&self, ctx: &ServerContext, req: M) -> Result<M, Status>;
 
-    #[cfg(unix)]
+    #[no_mangle]
     async fn b(&self, ctx: &ServerContext, req: M) -> Result<M, Status>;
 
     #[quorumcall = "stream"]
