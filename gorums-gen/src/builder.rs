@@ -89,10 +89,11 @@ impl Builder {
     /// Generates code for `.proto` files and the files that they import.
     ///
     /// This needs no `protoc`. The files have to be in one of the folders in `includes`, which are also
-    /// searched for imports. `gorums.proto` and Google's well-known files are always found. In files with an
-    /// edition, the syntax has to be that of proto3. If they use default values or extension ranges, run
-    /// `protoc`, and pass its output to [`compile_fds`](Self::compile_fds). Whether their repeated enums are packed
-    /// may differ from what the file says; every implementation of protobuf reads both.
+    /// searched for imports. `gorums.proto` and Google's well-known files are always found.
+    ///
+    /// Two kinds of files with an edition need `protoc`, whose output goes to [`compile_fds`](Self::compile_fds): those
+    /// with `DELIMITED` messages, and those with both `IMPLICIT` fields and an enum that does not start at 0. Whether
+    /// repeated enums are packed may differ from what the file says; every implementation of protobuf reads both.
     pub fn compile_protos(
         self,
         protos: &[impl AsRef<Path>],

@@ -1,39 +1,47 @@
 //! Turns files of editions 2023 and 2024 into proto2 or proto3, which is all that prost knows.
 //!
-//! A file whose fields have no presence (`features.field_presence = IMPLICIT`) becomes proto3,
-//! any other one proto2; what single messages and fields say differently is written out.
+//! A file with fields that have no presence (`features.field_presence = IMPLICIT`) becomes proto3, any other one
+//! proto2; what single fields say differently is written out. prost takes required fields and defaults in both.
+
+pub(crate) mod source;
 
 use prost_reflect::{DynamicMessage, ReflectMessage, Value};
 
 use crate::descriptor::path_matches;
 use crate::error::{Error, ErrorKind};
 
+pub(crate) fn is_edition(file: &DynamicMessage) -> bool {
+    text(file, "syntax") == "editions"
+}
+
 /// Rewrites a `FileDescriptorProto`; one that is not of an edition stays as it is.
 pub(crate) fn lower(file: &mut DynamicMessage) -> Result<(), Error> {
-    if text(file, "syntax") != "editions" {
+    if !is_edition(file) {
         return Ok(());
     }
     let features = Features::DEFAULT.refined_by(file)?;
-    let lowering = Lowering { file: text(file, "name"), proto3: features.presence == Presence::Implicit };
+    let proto3 = features.presence == Presence::Implicit || has_implicit_field(&mut file.clone())?;
+    let lowering = Lowering { file: text(file, "name"), proto3 };
     let syntax = if lowering.proto3 { "proto3" } else { "proto2" };
     file.set_field_by_name("syntax", Value::String(syntax.to_owned()));
     file.clear_field_by_name("edition");
     for message in messages(file, "message_type") {
         lowering.message(message, features)?;
     }
-    for extension in messages(file, "extension") {
-        lowering.field(extension, features, None)?;
-    }
-    // Only their options matter now: those that `refined_by` takes out are of no use to others.
-    for (list, members) in [("enum_type", "value"), ("service", "method")] {
-        for item in messages(file, list) {
-            features.refined_by(item)?;
-            for member in messages(item, members) {
-                features.refined_by(member)?;
+    lowering.other_items(file, features)
+}
+
+/// Whether a field of this file or message says that it has no presence. It takes the features out.
+fn has_implicit_field(parent: &mut DynamicMessage) -> Result<bool, Error> {
+    for list in ["message_type", "nested_type", "field"] {
+        for item in messages(parent, list) {
+            if Features::DEFAULT.refined_by(item)?.presence == Presence::Implicit || has_implicit_field(item)?
+            {
+                return Ok(true);
             }
         }
     }
-    Ok(())
+    Ok(false)
 }
 
 /// The features that change what prost generates.
@@ -146,6 +154,7 @@ impl Lowering {
             if is_map_entry(nested) {
                 maps.push(text(nested, "name"));
                 features.delimited = false;
+                features.presence = Presence::Implicit;
             }
             self.message(nested, features)?;
         }
@@ -163,6 +172,23 @@ impl Lowering {
         }
         for name in synthetic {
             add_oneof(message, name);
+        }
+        self.other_items(message, features)
+    }
+
+    /// The extensions, enums and services of a file or message.
+    fn other_items(&self, parent: &mut DynamicMessage, features: Features) -> Result<(), Error> {
+        for extension in messages(parent, "extension") {
+            self.field(extension, features, None)?;
+        }
+        // Only their options matter now: those that `refined_by` takes out are of no use to others.
+        for (list, members) in [("enum_type", "value"), ("service", "method")] {
+            for item in messages(parent, list) {
+                features.refined_by(item)?;
+                for member in messages(item, members) {
+                    features.refined_by(member)?;
+                }
+            }
         }
         Ok(())
     }
@@ -195,8 +221,11 @@ impl Lowering {
         if field.has_field_by_name("oneof_index") {
             return Ok(false);
         }
+        let is_optional =
+            if is_message { features.delimited } else { features.presence == Presence::Explicit };
         match (features.presence, self.proto3) {
-            (Presence::Explicit, true) if !is_message => {
+            // A group always has presence, but prost has to be told.
+            (Presence::Explicit | Presence::Implicit, true) if is_optional => {
                 let Some(oneof) = oneof.and_then(|n| i32::try_from(n).ok()) else {
                     return Ok(false);
                 };
@@ -204,25 +233,12 @@ impl Lowering {
                 field.set_field_by_name("oneof_index", Value::I32(oneof));
                 return Ok(true);
             }
-            (Presence::Required, false) => {
+            (Presence::Required, _) => {
                 field.set_field_by_name("label", Value::EnumNumber(LABEL_REQUIRED));
-            }
-            (Presence::Required, true) => return Err(self.unmixable(field, "LEGACY_REQUIRED")),
-            (Presence::Implicit, false) if !is_message => {
-                return Err(self.unmixable(field, "IMPLICIT"));
             }
             _ => {}
         }
         Ok(false)
-    }
-
-    fn unmixable(&self, field: &DynamicMessage, presence: &str) -> Error {
-        let others = if self.proto3 { "IMPLICIT" } else { "EXPLICIT" };
-        self.error(
-            field,
-            &format!("field_presence = {presence}"),
-            &format!("cannot be mixed with the file's `{others}`; move the message to a file of its own"),
-        )
     }
 
     fn error(&self, field: &DynamicMessage, feature: &str, problem: &str) -> Error {

@@ -51,14 +51,18 @@ impl Descriptors {
         let mut lowered = Vec::new();
         for file in files {
             let mut file = DynamicMessage::decode(kind.clone(), file).map_err(|e| invalid(&e))?;
+            let is_edition = editions::is_edition(&file);
             editions::lower(&mut file)?;
-            let file = file.encode_to_vec();
-            let read = FileDescriptorProto::decode(file.as_slice()).map_err(|error| invalid(&error))?;
+            let read: FileDescriptorProto = file.transcode_to().map_err(|error| invalid(&error))?;
+            if is_edition {
+                // The pool would refuse what only proto3 forbids, such as an enum that starts at 1.
+                file.clear_field_by_name("syntax");
+            }
             check_syntax(&read)?;
             if read.name() != GO_FEATURES_NAME {
                 lowered.push(read);
             }
-            set.file.push(file.into());
+            set.file.push(file.encode_to_vec().into());
         }
         let pool = DescriptorPool::decode(set.encode_to_vec().as_slice())
             .map_err(|error| Error::new(ErrorKind::Proto, format!("{error:?}")).with_source(error))?;

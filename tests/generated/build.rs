@@ -19,6 +19,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         "forms/modern.proto",
         "forms/classic.proto",
         "forms/explicit.proto",
+        "forms/mixed.proto",
         "forms/proto2.proto",
     ];
     compile(Path::new("proto"), &own.map(PathBuf::from), &out.join("own"), |builder| {

@@ -316,13 +316,7 @@ message M { map<string, M> inner = 1; }";
 }
 
 #[test]
-fn presence_that_cannot_be_mixed() {
-    let source = "edition = \"2023\"; message M { string a = 1 [features.field_presence = IMPLICIT]; }";
-    assert_eq!(
-        Project::new(&[("test.proto", source)]).mistakes(),
-        ["test.proto: the feature `field_presence = IMPLICIT` of field `a` cannot be mixed with the \
-          file's `EXPLICIT`; move the message to a file of its own"]
-    );
+fn a_presence_that_does_not_exist() {
     let source = "edition = \"2023\"; message M { string a = 1 [features.field_presence = MAYBE]; }";
     assert_eq!(
         Project::new(&[("test.proto", source)]).mistakes(),

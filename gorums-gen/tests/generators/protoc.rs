@@ -190,3 +190,32 @@ fn files_of_editions_give_the_same_code_by_protoc_and_by_build_script() {
         }
     }
 }
+
+#[test]
+fn protoc_passes_every_mix_of_features_on() {
+    let Some(mut protoc) = protoc() else { return };
+    let mixed = "edition = \"2023\"; package mixed;
+enum E { option features.enum_type = CLOSED; ONE = 1; }
+message M {
+  int32 plain = 1 [features.field_presence = IMPLICIT];
+  int32 must = 2 [features.field_presence = LEGACY_REQUIRED];
+  M inner = 3 [features.message_encoding = DELIMITED];
+  int32 maybe = 4 [default = 7];
+}";
+    let importer = "syntax = \"proto3\"; package test; import \"mixed.proto\"; message T {}";
+    let project = Project::new(&[("mixed.proto", mixed), ("test.proto", importer)]);
+    let output = run(&mut protoc, &project, &["--gorums_out=out", "mixed.proto", "test.proto"]);
+    if knows_no_editions(&output) {
+        return;
+    }
+    assert_success(&output);
+    let code = project.output("mixed.rs");
+    for part in [
+        "(int32, tag = \"1\")",
+        "(int32, required,",
+        "(group, optional,",
+        "optional, tag = \"4\", default = \"7\"",
+    ] {
+        assert!(code.contains(part), "{part} in\n{code}");
+    }
+}

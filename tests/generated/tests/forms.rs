@@ -184,3 +184,13 @@ async fn the_forms_call_each_other() {
     drop(configuration);
     cluster.finish().await;
 }
+
+#[test]
+fn each_field_has_its_own_presence() {
+    use forms::mixed::{All, all::Kind};
+    let empty = All { plain: 0, text: None, must: 0, next: None, ..All::default() };
+    assert_eq!((empty.text(), empty.kind()), ("}; \"x", Kind::B));
+    assert_eq!(empty.encode_to_vec(), [3 << 3, 0]);
+    let set = All { plain: 1, text: Some(String::new()), ..empty };
+    assert_eq!(set.encode_to_vec(), [1 << 3, 1, 2 << 3 | 2, 0, 3 << 3, 0]);
+}

@@ -1,0 +1,141 @@
+//! Rewrites the source of an edition for the parser of protox. Lines stay where they are.
+
+/// The source of a file of an edition with `syntax = "proto3"` in place of it: protox does not
+/// know editions, but their grammar is nearly that of proto3.
+pub(crate) fn as_proto3(source: &str) -> Option<String> {
+    let start = first_statement(source);
+    let (statement, rest) = source.get(start..)?.split_once(';')?;
+    let (keyword, value) = statement.split_once('=')?;
+    let edition = value.trim().trim_matches(['"', '\'']);
+    let known = keyword.trim() == "edition" && matches!(edition, "2023" | "2024");
+    known.then(|| {
+        // A statement over many lines keeps them, so that messages name the right ones.
+        let lines = "\n".repeat(statement.matches('\n').count());
+        format!("{}syntax = \"proto3\"{lines};{rest}", &source[..start])
+    })
+}
+
+/// The output of [`as_proto3`] in the grammar of proto2, for files with default values, reserved names without quotes,
+/// `import option`, `export` or `local`.
+pub(crate) fn as_proto2(source: &str) -> String {
+    let (gaps, tokens): (Vec<_>, Vec<_>) = tokens(source).unzip();
+    let mut output = String::new();
+    // For each open brace: whether its fields need a label.
+    let mut scopes = Vec::new();
+    // Where the statement starts, and how deep within its options the token is.
+    let (mut start, mut brackets) = (0, 0);
+    for (at, (gap, &token)) in gaps.iter().zip(&tokens).enumerate() {
+        output.push_str(gap);
+        let has_labels = scopes.last() == Some(&true);
+        match (at - start, &tokens[start..]) {
+            (2, ["syntax", ..]) if start == 0 => output.push_str("\"proto2\""),
+            (1, ["import", "option", ..]) => {}
+            (0, ["export" | "local", "message" | "enum", _, "{", ..]) => start += 1,
+            (1.., ["reserved", first, ..]) if is_name(first) && is_name(token) => {
+                output.extend(["\"", token, "\""])
+            }
+            (0, statement) if has_labels && lacks_label(statement) => output.extend(["optional ", token]),
+            _ => output.push_str(token),
+        }
+        match token {
+            "[" => brackets += 1,
+            "]" => brackets -= 1,
+            "{" if brackets == 0 => {
+                scopes.push(matches!(tokens[start..at], ["message" | "extend", name, ..] if name != ":"))
+            }
+            "}" if brackets == 0 => drop(scopes.pop()),
+            _ => {}
+        }
+        if brackets == 0 && matches!(token, "{" | "}" | ";") {
+            start = at + 1;
+        }
+    }
+    output
+}
+
+fn is_name(token: &str) -> bool {
+    token.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_' || c == '.')
+}
+
+/// Whether a statement in a message is a field for which proto2 demands a label.
+fn lacks_label(statement: &[&str]) -> bool {
+    const KEYWORDS: [&str; 8] =
+        ["enum", "extend", "extensions", "message", "oneof", "option", "repeated", "reserved"];
+    matches!(statement, [first, second, ..] if is_name(first) && !KEYWORDS.contains(first) && *second != "<")
+}
+
+/// The words, strings and marks, each with the white space and comments before it.
+fn tokens(mut source: &str) -> impl Iterator<Item = (&str, &str)> {
+    std::iter::from_fn(move || {
+        let (gap, rest) = source.split_at(first_statement(source));
+        let is_word = |c: char| c.is_alphanumeric() || c == '_' || c == '.';
+        let end = match rest.chars().next()? {
+            quote @ ('"' | '\'') => {
+                let mut is_escaped = true;
+                let closes = |c| {
+                    let closes = c == quote && !is_escaped;
+                    is_escaped = c == '\\' && !is_escaped;
+                    closes
+                };
+                rest.find(closes).map(|end| end + 1)
+            }
+            first if is_word(first) => rest.find(|c| !is_word(c)),
+            mark => Some(mark.len_utf8()),
+        };
+        let token;
+        (token, source) = rest.split_at(end.unwrap_or(rest.len()));
+        Some((gap, token))
+    })
+}
+
+/// Where white space and comments end.
+fn first_statement(source: &str) -> usize {
+    let mut rest = source;
+    loop {
+        rest = rest.trim_start_matches('\u{feff}').trim_start();
+        let comment_end = if rest.starts_with("//") {
+            rest.find('\n').map(|end| end + 1)
+        } else if rest.starts_with("/*") {
+            rest.find("*/").map(|end| end + 2)
+        } else {
+            None
+        };
+        match comment_end {
+            Some(end) => rest = &rest[end..],
+            None => return source.len() - rest.len(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_edition_is_found_behind_comments() {
+        let source = "// edition = \"1\";\n/* a\n */\nedition = \"2023\";\nmessage M {}\n";
+        let proto3 = "// edition = \"1\";\n/* a\n */\nsyntax = \"proto3\";\nmessage M {}\n";
+        assert_eq!(as_proto3(source).as_deref(), Some(proto3));
+    }
+
+    #[test]
+    fn lines_stay_where_they_are() {
+        let source = as_proto3("edition\n=\n'2024';\nmessage M {}\n");
+        assert_eq!(source.as_deref(), Some("syntax = \"proto3\"\n\n;\nmessage M {}\n"));
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn broken_sources_keep_their_lines(source in r#"(message |local |reserved |//|/\*|[a-c{};=\[\]"'\\é \n]){0,40}"#) {
+            let source = format!("{source}\nend");
+            assert_eq!(as_proto2(&source).lines().count(), source.lines().count());
+        }
+    }
+
+    #[test]
+    fn other_files_are_left_alone() {
+        for source in ["", "syntax = \"proto3\";", "edition = \"2099\";", "/* open", "édition=';"] {
+            assert_eq!(as_proto3(source), None, "{source}");
+        }
+    }
+}
