@@ -9,6 +9,8 @@
 //! | [`any()`], [`majority()`], [`all()`], [`threshold(n)`](threshold) | enough successes | these [`Successes`] |
 //! | [`gather(system)`](gather) | successful replies from a quorum of a [`QuorumSystem`] | these [`Successes`] |
 //! | [`matching(n)`](matching), [`matching_by`], [`matching_by_hash`] | `n` equal replies | these [`Successes`] |
+//! | [`agreement(system)`](agreement()), [`agreement_by`] | equal replies from a quorum | the [`Agreed`] value |
+//! | [`per_set(sets)`](per_set()) | a rule for each replica set | a result for each set |
 //! | [`newest(timestamp)`](newest), [`newest_of`] | successful replies from a quorum | the [`Newest`] of them |
 //!
 //! If you only want the newest value, you need no rule: declare what its version is
@@ -37,12 +39,13 @@
 //! ```
 //!
 //! A [`QuorumSystem`] says which sets of nodes are quorums: a number of nodes ([`Quorum`](crate::Quorum)),
-//! [`Byzantine`], [`Weighted`], the rows and columns of a [`Grid`], or [`Quorums`] that you list one by one.
+//! [`Byzantine`], [`Weighted`], copies in [`Zones`], the rows and columns of a [`Grid`], or [`Quorums`] that you list one by one.
 //! [`ReadWrite`] and [`disjoint_quorums`] check that quorums intersect.
 //!
 //! You can combine systems with [`QuorumSystem::and`] and [`QuorumSystem::or`], and rules with
 //! [`QuorumRule::and`], [`QuorumRule::or`] and [`QuorumRule::map`].
 
+mod agreement;
 mod combine;
 mod first_reply;
 pub(crate) mod function;
@@ -51,17 +54,22 @@ mod intersection;
 mod matching;
 pub(crate) mod newest;
 mod outstanding;
+mod per_set;
 mod rule;
 mod system;
 pub(crate) mod tally;
 #[cfg(test)]
 mod tests;
+mod zones;
 
+pub use self::agreement::{Agreed, Agreement, agreement, agreement_by};
 pub use self::combine::{And, Map, OneOf, Or};
 pub use self::first_reply::FirstReply;
 pub use self::gather::{Gather, Successes, all, any, gather, majority, threshold};
 pub use self::intersection::{DisjointQuorums, NoReadWrite, ReadWrite, TooManyNodes, disjoint_quorums};
 pub use self::matching::{Matching, matching, matching_by, matching_by_hash};
 pub use self::newest::{Newest, NewestReply, NewestRule, newest, newest_of};
+pub use self::per_set::{PerSet, per_set};
 pub use self::rule::{QuorumRule, Reason, Verdict};
 pub use self::system::{BothSystems, Byzantine, EitherSystem, Grid, NoGrid, QuorumSystem, Quorums, Weighted};
+pub use self::zones::{Spread, Transversals, Zones};

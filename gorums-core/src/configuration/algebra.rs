@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::configuration::{Configuration, NodeSpec, builder};
+use crate::configuration::{Configuration, ConfigurationExt, NodeSpec, builder};
 use crate::error::{ConfigError, NodeError, NodeErrorKind, QuorumError};
 use crate::id::AsNodeId;
 use crate::link::claims::Naming;
@@ -60,6 +60,8 @@ impl Configuration {
     }
 
     /// Only the nodes with these ids. Ids that no node has are ignored.
+    ///
+    /// For a replica set, use [`select`](ConfigurationExt::select), which fails on unknown ids.
     #[must_use]
     pub fn only<I: AsNodeId>(&self, ids: impl IntoIterator<Item = I>) -> Self {
         let kept: Vec<u32> = ids.into_iter().map(|id| id.number()).collect();
@@ -160,5 +162,23 @@ impl Configuration {
     #[must_use]
     pub fn take(&self, count: usize) -> Self {
         self.with_nodes(self.iter().take(count).cloned().collect())
+    }
+}
+
+impl ConfigurationExt {
+    /// The nodes with these ids, in the order of the configuration.
+    ///
+    /// # Errors
+    ///
+    /// [`ConfigError::UnknownNodes`] if an id is not in the configuration. [`only`](Configuration::only) ignores such
+    /// ids, which makes a majority smaller.
+    pub fn select<I: AsNodeId>(
+        &self,
+        ids: impl IntoIterator<Item = I>,
+    ) -> Result<Configuration, ConfigError> {
+        let mut ids: Vec<u32> = ids.into_iter().map(|id| id.number()).collect();
+        let selected = self.to_configuration().only(ids.iter().copied());
+        ids.retain(|id| !selected.contains(*id));
+        if ids.is_empty() { Ok(selected) } else { Err(ConfigError::UnknownNodes(ids)) }
     }
 }

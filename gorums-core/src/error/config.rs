@@ -79,6 +79,11 @@ pub enum ConfigError {
     /// [`wait_connected`](crate::Configuration::wait_connected) return this.
     #[error("could not connect to every node: {}", list(.0))]
     Connect(Vec<NodeError>),
+    /// [`select`](crate::ConfigurationExt::select) was given these ids, which the configuration does not have.
+    #[error(
+        "the configuration has no nodes with the ids {0:?}: correct the ids, or add the nodes with `extend`"
+    )]
+    UnknownNodes(Vec<u32>),
 }
 
 fn list(errors: &[NodeError]) -> String {

@@ -34,13 +34,23 @@ pub enum Reason {
     Neither(Box<Reason>, Box<Reason>),
     /// The reason of a rule of your own.
     Other(Cow<'static, str>),
+    /// No value can get the replies of a quorum.
+    #[non_exhaustive]
+    NoAgreement {
+        /// How many different values the nodes have replied.
+        values: usize,
+        /// What to do next: the class of the failures that would have to go away.
+        class: ErrorClass,
+    },
 }
 
 impl Reason {
     /// What to do next; `None` if the rule does not say.
     pub fn class(&self) -> Option<ErrorClass> {
         match self {
-            Self::NoQuorum { class, .. } | Self::NoMatch { class, .. } => Some(*class),
+            Self::NoQuorum { class, .. } | Self::NoMatch { class, .. } | Self::NoAgreement { class, .. } => {
+                Some(*class)
+            }
             Self::Neither(first, second) => {
                 let classes = [first.class()?, second.class()?];
                 let easier = [ErrorClass::Transient, ErrorClass::SteppedDown];
@@ -68,6 +78,9 @@ impl fmt::Display for Reason {
             }
             Self::NoMatch { needed, possible, .. } => {
                 write!(f, "{needed} equal replies were needed, and at most {possible} are possible")
+            }
+            Self::NoAgreement { values, .. } => {
+                write!(f, "no value can get a quorum (distinct replies: {values})")
             }
             Self::TooFewLeft => f.write_str("too few nodes are left"),
             Self::Neither(first, second) => write!(f, "{first}, and {second}"),

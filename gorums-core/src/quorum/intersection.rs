@@ -48,18 +48,28 @@ pub struct TooManyNodes {
 /// # Ok::<(), gorums::quorum::TooManyNodes>(())
 /// ```
 ///
-/// This tries all ways to divide the common nodes into two sets. With 20 common nodes, it may take a second.
+/// Systems that only [count](QuorumSystem::count_among) are checked by arithmetic, at any size. For others, this tries
+/// all ways to divide the common nodes into two sets. With 20 common nodes, it may take a second.
 ///
 /// # Errors
 ///
-/// [`TooManyNodes`] if the configurations have more than 20 nodes in common.
+/// [`TooManyNodes`] if it would have to divide more than 20 nodes.
 pub fn disjoint_quorums(
     (first, first_nodes): (&impl QuorumSystem, &[NodeId]),
     (second, second_nodes): (&impl QuorumSystem, &[NodeId]),
 ) -> Result<Option<DisjointQuorums>, TooManyNodes> {
     let (common, only_first): (Vec<_>, Vec<_>) =
         first_nodes.iter().copied().partition(|node| second_nodes.contains(node));
-    let only_second = second_nodes.iter().copied().filter(|node| !first_nodes.contains(node)).collect();
+    let only_second: Vec<_> =
+        second_nodes.iter().copied().filter(|node| !first_nodes.contains(node)).collect();
+    if let Some(needed) = first.count_among(first_nodes.len()).zip(second.count_among(second_nodes.len())) {
+        // The second quorum takes as few of the common nodes as it can.
+        let left = common.len().checked_sub(needed.1.saturating_sub(only_second.len()));
+        return Ok(left.filter(|left| only_first.len() + left >= needed.0).map(|left| DisjointQuorums {
+            first: [&only_first, &common[..left]].concat(),
+            second: [&only_second, &common[left..]].concat(),
+        }));
+    }
     if common.len() > MOST {
         return Err(TooManyNodes { nodes: common.len() });
     }

@@ -90,7 +90,8 @@ pub trait QuorumRule<Resp> {
     /// output is a pair.
     ///
     /// Each rule decides on its own. If two rules contradict each other, such as matches by two different keys, this
-    /// may be noticed only when the last node has replied.
+    /// may be noticed only when the last node has replied. They may also count different nodes: for equal replies from a
+    /// quorum, use [`agreement`](crate::quorum::agreement()).
     fn and<B: QuorumRule<Resp>>(self, other: B) -> And<Self, B>
     where
         Self: Sized,

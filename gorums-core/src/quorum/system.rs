@@ -34,6 +34,12 @@ pub trait QuorumSystem {
         None
     }
 
+    /// Like [`counts`](Self::counts), for a number that depends on how many `nodes` there are. It is more than `nodes`
+    /// if there is no quorum, and `None` if it matters which nodes reply.
+    fn count_among(&self, nodes: usize) -> Option<usize> {
+        self.counts().map(|quorum| quorum.needed(nodes))
+    }
+
     /// The system that needs a quorum of each of two systems.
     fn and<B: QuorumSystem>(self, other: B) -> BothSystems<Self, B>
     where
@@ -59,6 +65,10 @@ impl<S: QuorumSystem + ?Sized> QuorumSystem for &S {
     fn counts(&self) -> Option<Quorum> {
         (**self).counts()
     }
+
+    fn count_among(&self, nodes: usize) -> Option<usize> {
+        (**self).count_among(nodes)
+    }
 }
 
 impl<S: QuorumSystem + ?Sized> QuorumSystem for Arc<S> {
@@ -68,6 +78,10 @@ impl<S: QuorumSystem + ?Sized> QuorumSystem for Arc<S> {
 
     fn counts(&self) -> Option<Quorum> {
         (**self).counts()
+    }
+
+    fn count_among(&self, nodes: usize) -> Option<usize> {
+        (**self).count_among(nodes)
     }
 }
 
@@ -110,6 +124,11 @@ impl QuorumSystem for Byzantine {
     fn is_quorum(&self, nodes: &[NodeId], has: &dyn Fn(NodeId) -> bool) -> bool {
         let enough = nodes.len() > self.faults.saturating_mul(3);
         enough && nodes.iter().filter(|node| has(**node)).count() > usize::midpoint(nodes.len(), self.faults)
+    }
+
+    fn count_among(&self, nodes: usize) -> Option<usize> {
+        let enough = nodes > self.faults.saturating_mul(3);
+        Some(if enough { usize::midpoint(nodes, self.faults) + 1 } else { usize::MAX })
     }
 }
 
@@ -256,6 +275,10 @@ impl<A: QuorumSystem, B: QuorumSystem> QuorumSystem for BothSystems<A, B> {
     fn is_quorum(&self, nodes: &[NodeId], has: &dyn Fn(NodeId) -> bool) -> bool {
         self.0.is_quorum(nodes, has) && self.1.is_quorum(nodes, has)
     }
+
+    fn count_among(&self, nodes: usize) -> Option<usize> {
+        Some(self.0.count_among(nodes)?.max(self.1.count_among(nodes)?))
+    }
 }
 
 /// The system that [`QuorumSystem::or`] makes: it needs a quorum of one of two systems.
@@ -265,5 +288,9 @@ pub struct EitherSystem<A, B>(A, B);
 impl<A: QuorumSystem, B: QuorumSystem> QuorumSystem for EitherSystem<A, B> {
     fn is_quorum(&self, nodes: &[NodeId], has: &dyn Fn(NodeId) -> bool) -> bool {
         self.0.is_quorum(nodes, has) || self.1.is_quorum(nodes, has)
+    }
+
+    fn count_among(&self, nodes: usize) -> Option<usize> {
+        Some(self.0.count_among(nodes)?.min(self.1.count_among(nodes)?))
     }
 }

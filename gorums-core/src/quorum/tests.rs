@@ -1,6 +1,8 @@
 //! Every rule against a naive model of it: it decides what the model decides, at the earliest reply possible, finds the
 //! result out of reach at the earliest reply possible, and never changes its mind.
 
+mod placement;
+
 use std::fmt::Debug;
 
 use proptest::prelude::*;
@@ -296,7 +298,9 @@ fn systems_for_reading_and_writing() {
     );
     assert!(ReadWrite::new(&four, Quorum::Threshold(2), Quorum::Threshold(3)).is_ok());
     assert!(ReadWrite::new(&four, Quorum::First, Quorum::All).is_ok());
-    let error = ReadWrite::new(&nodes(21), Quorum::Majority, Quorum::Majority).unwrap_err();
+    assert!(ReadWrite::new(&nodes(21), Quorum::Majority, Quorum::Majority).is_ok());
+    assert!(ReadWrite::new(&nodes(100), Quorum::Threshold(34), Byzantine { faults: 33 }).is_ok());
+    let error = ReadWrite::new(&nodes(21), grid.rows(), Quorum::Majority).unwrap_err();
     assert_eq!(error, NoReadWrite::TooManyNodes(TooManyNodes { nodes: 21 }));
 }
 

@@ -116,6 +116,28 @@ async fn a_mock_that_waits_in_vain_shows_its_requests() {
     mocks[0].latest.received(2).await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_replica_set_that_hangs_does_not_take_the_results_of_the_others() {
+    use gorums::quorum::{agreement, per_set};
+    let mocks = VersionsMock::nodes(5);
+    let nodes = mocks.configuration();
+    for id in 1..=3 {
+        mocks.node(id).latest.replies(Version(7));
+    }
+    mocks.node(4).latest.hangs();
+    mocks.node(5).latest.hangs();
+    let sets = [[1, 2, 4], [3, 4, 5]].map(|ids| nodes.select(ids).unwrap());
+    let (stage, retry) = (gorums::Stage::adaptive(), gorums::Retry::up_to(2));
+    for call in [nodes.latest(0), nodes.latest(0).staged(stage), nodes.latest(0).retry(retry)] {
+        let rule = per_set(sets.iter().map(|set| (set.node_ids(), agreement(gorums::Quorum::Majority))));
+        let results = call.decide(rule).await.unwrap();
+        assert!(matches!(&results[..], [Ok(agreed), Err(_)] if agreed.value == Version(7)), "{results:?}");
+        assert_eq!(nodes.pending(), 0);
+    }
+    let error = nodes.select([1, 13, 14]).unwrap_err();
+    assert!(matches!(error, gorums::ConfigError::UnknownNodes(ids) if ids == [13, 14]));
+}
+
 /// A mock is also what a server implements, for code that takes that; and one service among others.
 #[tokio::test(start_paused = true)]
 async fn a_mock_in_a_real_server() {

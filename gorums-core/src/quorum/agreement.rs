@@ -1,0 +1,117 @@
+//! The rule that waits for equal replies from a quorum of any system.
+
+use std::collections::BTreeMap;
+
+use crate::error::NodeError;
+use crate::id::NodeId;
+use crate::quorum::gather::Successes;
+use crate::quorum::outstanding::Outstanding;
+use crate::quorum::rule::{QuorumRule, Reason, Verdict};
+use crate::quorum::system::QuorumSystem;
+
+/// The rule that [`agreement`] and [`agreement_by`] make.
+#[derive(Clone)]
+pub struct Agreement<S, F, K, Resp> {
+    system: S,
+    key: F,
+    nodes: Outstanding,
+    candidates: Vec<Agreed<K, Resp>>,
+    /// The candidate for which each node has voted.
+    votes: BTreeMap<NodeId, usize>,
+    winner: Option<usize>,
+    verdict: Verdict,
+}
+
+/// A value, and the replies of a quorum that back it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Agreed<K, Resp = K> {
+    /// What the replies have in common.
+    pub value: K,
+    /// The replies with this value, and no others.
+    pub votes: Successes<Resp>,
+}
+
+/// Waits until the nodes with equal replies are a quorum of `system`. Fails as soon as no value can get a quorum.
+///
+/// `matching(n).and(gather(system))` is weaker: its quorum may include nodes that disagree.
+pub fn agreement<S: QuorumSystem, Resp: Clone + PartialEq>(
+    system: S,
+) -> Agreement<S, fn(&Resp) -> Resp, Resp, Resp> {
+    agreement_by(system, Resp::clone as fn(&Resp) -> Resp)
+}
+
+/// Like [`agreement`], but compares a key of each reply, such as the digest that the node has signed.
+pub fn agreement_by<S, F, K, Resp>(system: S, key: F) -> Agreement<S, F, K, Resp>
+where
+    S: QuorumSystem,
+    F: Fn(&Resp) -> K,
+    K: PartialEq,
+{
+    Agreement {
+        system,
+        key,
+        nodes: Outstanding::default(),
+        candidates: Vec::new(),
+        votes: BTreeMap::new(),
+        winner: None,
+        verdict: Verdict::Undecided,
+    }
+}
+
+impl<S: QuorumSystem, F, K, Resp> Agreement<S, F, K, Resp> {
+    /// Whether the candidate has a quorum if `others` vote for it too.
+    fn wins(&self, candidate: usize, others: impl Fn(NodeId) -> bool) -> bool {
+        let has = |node| self.votes.get(&node).map_or_else(|| others(node), |vote| *vote == candidate);
+        self.system.is_quorum(self.nodes.nodes(), &has)
+    }
+
+    /// `voted` is the candidate that has just got a vote.
+    fn judge(&mut self, voted: Option<usize>) -> Verdict {
+        if self.verdict == Verdict::Undecided {
+            self.winner = voted.filter(|candidate| self.wins(*candidate, |_| false));
+            // The last candidate stands for a value that no node has named yet.
+            let can_win = |again: &[NodeId]| {
+                let may_vote = |node| self.nodes.has(node) || again.contains(&node);
+                (0..=self.candidates.len()).any(|candidate| self.wins(candidate, may_vote))
+            };
+            if self.winner.is_some() {
+                self.verdict = Verdict::Decided;
+            } else if !can_win(&[]) {
+                let (values, class) = (self.candidates.len(), self.nodes.class(can_win));
+                self.verdict = Verdict::Impossible(Reason::NoAgreement { values, class });
+            }
+        }
+        self.verdict.clone()
+    }
+}
+
+impl<S: QuorumSystem, F: Fn(&Resp) -> K, K: PartialEq, Resp> QuorumRule<Resp> for Agreement<S, F, K, Resp> {
+    type Output = Agreed<K, Resp>;
+
+    fn begin(&mut self, nodes: &[NodeId]) -> Verdict {
+        self.nodes.begin(nodes);
+        self.judge(None)
+    }
+
+    fn reply(&mut self, node: NodeId, reply: Result<Resp, NodeError>) -> Verdict {
+        let voted = self.nodes.take(node, reply).map(|reply| {
+            let value = (self.key)(&reply);
+            let known = self.candidates.iter().position(|candidate| candidate.value == value);
+            let candidate = known.unwrap_or_else(|| {
+                self.candidates.push(Agreed { value, votes: Vec::new() });
+                self.candidates.len() - 1
+            });
+            self.candidates[candidate].votes.push((node, reply));
+            self.votes.insert(node, candidate);
+            candidate
+        });
+        self.judge(voted)
+    }
+
+    fn output(mut self) -> Option<Self::Output> {
+        self.winner.map(|winner| self.candidates.swap_remove(winner))
+    }
+}
+
+impl_debug! { Agreement<S, F, K, Resp>, |rule| votes = rule.votes, verdict = rule.verdict }

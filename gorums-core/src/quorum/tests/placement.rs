@@ -1,0 +1,118 @@
+//! Agreement, zones, replica sets and the arithmetic check, against brute force over up to eight nodes.
+
+use proptest::collection::vec;
+use proptest::test_runner::RngSeed;
+
+use super::*;
+
+/// The nodes whose bits are set.
+fn subset(bits: u8) -> Vec<NodeId> {
+    nodes(8).into_iter().filter(|node| bits >> (node.get() - 1) & 1 == 1).collect()
+}
+
+fn up_to_eight() -> impl Strategy<Value = Vec<Said>> {
+    let order = (1..=8_u32).prop_flat_map(|size| Just(nodes(size)).prop_shuffle());
+    let values = vec(prop::option::weighted(0.8, prop_oneof![Just(0), 0..VALUES]), 8);
+    (order, values).prop_map(|(nodes, values)| nodes.into_iter().zip(values).collect())
+}
+
+fn check_agreement(system: &impl QuorumSystem, replies: &[Said]) -> Result<(), TestCaseError> {
+    let all = nodes(replies.len() as u32);
+    let is_quorum: Vec<_> =
+        (0..=255).map(subset).map(|set| system.is_quorum(&all, &|node| set.contains(&node))).collect();
+    let wins = |said: &[Said], value| {
+        let backers = said.iter().filter(|(_, other)| *other == Some(value));
+        is_quorum[backers.map(|(node, _)| 1 << (node.get() - 1)).sum::<usize>()]
+    };
+    let winner = |said: &[Said]| (0..VALUES).find(|value| wins(said, *value));
+    let output = check(agreement(system), replies, |said| winner(said).is_some())?;
+    let expected = (0..=replies.len()).find_map(|seen| winner(&replies[..seen])).map(|value| Agreed {
+        value,
+        votes: successes(replies).into_iter().filter(|vote| vote.1 == value).collect(),
+    });
+    prop_assert_eq!(output, expected);
+    Ok(())
+}
+
+/// Hides that a system only counts.
+struct Searched<S>(S);
+
+impl<S: QuorumSystem> QuorumSystem for Searched<S> {
+    fn is_quorum(&self, nodes: &[NodeId], has: &dyn Fn(NodeId) -> bool) -> bool {
+        self.0.is_quorum(nodes, has)
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+    #[test]
+    fn agreement_under_any_system(replies in up_to_eight(), numbers in vec(0..4_u64, 8), listed in quorums()) {
+        let numbered = || replies.iter().map(|(node, _)| *node).zip(numbers.clone());
+        check_agreement(&Weighted::new(numbered()), &replies)?;
+        check_agreement(&Zones::new(numbered()).spread(3, 2), &replies)?;
+        check_agreement(&Quorums::new(listed).or(Byzantine { faults: 1 }), &replies)?;
+    }
+
+    #[test]
+    fn copies_in_zones_and_their_readers(placed in vec(0..4_u8, 1..=8), copies in 0..6_usize, zones in 0..4_usize) {
+        let write = Zones::new(nodes(8).into_iter().zip(&placed)).spread(copies, zones);
+        let read = write.read_quorums();
+        let writes: Vec<u8> = (0..=255).filter(|bits| {
+            let held: Vec<_> = subset(*bits).iter().filter_map(|node| placed.get(node.get() as usize - 1)).collect();
+            held.len() >= copies.max(1) && (0..4).filter(|zone| held.contains(&zone)).count() >= zones
+        }).collect();
+        for bits in 0..=255 {
+            let set = subset(bits);
+            let meets_all = !writes.is_empty() && writes.iter().all(|write| write & bits != 0);
+            for called in [&nodes(8), &set] {
+                prop_assert_eq!(write.is_quorum(called, &|node| set.contains(&node)), writes.contains(&bits));
+                prop_assert_eq!(read.is_quorum(called, &|node| set.contains(&node)), meets_all);
+            }
+        }
+    }
+
+    #[test]
+    fn a_majority_in_each_set(replies in up_to_eight(), sets in vec(prop::num::u8::ANY.prop_map(subset), 0..4)) {
+        let of_set = |said: &[Said], set: &[NodeId]| {
+            let own: Vec<_> = successes(said).into_iter().filter(|(node, _)| set.contains(node)).collect();
+            (2 * own.len() > set.len()).then_some(own)
+        };
+        // A set is settled when it has the same outcome whichever of the other nodes succeed.
+        let is_settled = |said: &[Said]| {
+            let others = replies[said.len()..].iter().map(|(node, _)| (*node, Some(0)));
+            let best: Vec<_> = said.iter().copied().chain(others).collect();
+            sets.iter().all(|set| of_set(said, set).is_some() == of_set(&best, set).is_some())
+        };
+        let rule = per_set(sets.iter().map(|set| (set.repeat(2), majority())));
+        let output: Vec<_> = check(rule, &replies, is_settled)?.unwrap().into_iter().map(Result::ok).collect();
+        prop_assert_eq!(output, sets.iter().map(|set| of_set(&replies, set)).collect::<Vec<_>>());
+    }
+
+    #[test]
+    fn arithmetic_finds_what_the_search_finds(old: u8, new: u8, needed in 0..10_usize, faults in 0..3_usize) {
+        let (old, new) = (subset(old), subset(new));
+        let (a, b) = (Quorum::Threshold(needed), Byzantine { faults });
+        let systems: [&dyn QuorumSystem; 6] = [&a, &b, &a.and(b), &a.or(b), &Quorum::Majority, &Quorum::All];
+        for first in systems {
+            prop_assert!(first.count_among(old.len()).is_some());
+            for second in systems {
+                let searched = disjoint_quorums((&Searched(first), &old), (&Searched(second), &new));
+                prop_assert_eq!(disjoint_quorums((&first, &old), (&second, &new)), searched);
+            }
+        }
+    }
+}
+
+#[test]
+fn stake_that_disagrees_does_not_count() {
+    for (last, values, class) in [(Some(2), 2, ErrorClass::Permanent), (None, 1, ErrorClass::Transient)] {
+        let mut rule = agreement(Weighted::new(nodes(4).into_iter().zip([10, 20, 30, 40])).needing(67));
+        rule.begin(&nodes(4));
+        for node in nodes(3) {
+            assert_eq!(rule.reply(node, Ok(1)), Verdict::Undecided);
+        }
+        let verdict = rule.reply(node(4), reply((node(4), last)));
+        assert_eq!(verdict, Verdict::Impossible(Reason::NoAgreement { values, class }));
+    }
+}

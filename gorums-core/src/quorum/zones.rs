@@ -1,0 +1,82 @@
+//! Quorums by failure domain, and the read quorums that meet them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::id::NodeId;
+use crate::quorum::system::QuorumSystem;
+
+/// The failure domain of each node: its zone, rack or region.
+///
+/// For several levels, combine the systems of several `Zones` with [`and`](QuorumSystem::and).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Zones {
+    zones: Vec<Vec<NodeId>>,
+}
+
+impl Zones {
+    /// Nodes that are not listed never count. If a node has several zones, the last one counts.
+    pub fn new<Z: Ord>(nodes: impl IntoIterator<Item = (NodeId, Z)>) -> Self {
+        let mut zones = BTreeMap::<Z, Vec<_>>::new();
+        for (node, zone) in BTreeMap::from_iter(nodes) {
+            zones.entry(zone).or_default().push(node);
+        }
+        Self { zones: zones.into_values().collect() }
+    }
+
+    /// Each quorum has at least `copies` nodes, in at least `zones` zones; 0 counts as 1.
+    pub fn spread(&self, copies: usize, zones: usize) -> Spread {
+        Spread { placement: self.clone(), copies, zones: zones.max(1) }
+    }
+}
+
+/// The system that [`Zones::spread`] makes. Two of its quorums need not meet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Spread {
+    placement: Zones,
+    copies: usize,
+    zones: usize,
+}
+
+impl Spread {
+    /// The sets of nodes that meet every quorum of this system, and so see every write.
+    pub fn read_quorums(&self) -> Transversals<Self> {
+        Transversals::new(self.clone(), self.placement.zones.concat())
+    }
+}
+
+impl QuorumSystem for Spread {
+    fn is_quorum(&self, _: &[NodeId], has: &dyn Fn(NodeId) -> bool) -> bool {
+        let (mut copies, mut zones) = (0, 0);
+        for zone in &self.placement.zones {
+            let here = zone.iter().filter(|node| has(**node)).count();
+            copies += here;
+            zones += usize::from(here > 0);
+        }
+        copies >= self.copies && zones >= self.zones
+    }
+}
+
+/// The sets of nodes that meet every quorum of another system: the read quorums for its writes.
+///
+/// If the other system has no quorum, neither has this one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Transversals<S> {
+    write: S,
+    nodes: Vec<NodeId>,
+}
+
+impl<S: QuorumSystem> Transversals<S> {
+    /// `nodes` are all that writes go to. A read on fewer nodes still has to meet the writes to the others.
+    pub fn new(write: S, nodes: impl IntoIterator<Item = NodeId>) -> Self {
+        let mut seen = BTreeSet::new();
+        Self { write, nodes: nodes.into_iter().filter(|node| seen.insert(*node)).collect() }
+    }
+}
+
+impl<S: QuorumSystem> QuorumSystem for Transversals<S> {
+    fn is_quorum(&self, _: &[NodeId], has: &dyn Fn(NodeId) -> bool) -> bool {
+        let is_known = |node| self.nodes.contains(&node);
+        !self.write.is_quorum(&self.nodes, &|node| is_known(node) && !has(node))
+            && self.write.is_quorum(&self.nodes, &is_known)
+    }
+}
