@@ -50,11 +50,11 @@ impl Builtin {
                 }
                 // The generated code allows some lints, which `forbid` would make an error.
                 ("forbid", Meta::List(syn::MetaList { tokens, .. })) => {
-                    own.push(parse_quote!(#[deny(#tokens)]))
+                    own.push(parse_quote!(#[deny(#tokens)]));
                 }
                 ("doc", Meta::NameValue(_)) if !has_computed_docs => attributes.push(attribute),
                 ("warn" | "deny" | "doc" | "must_use" | "rustfmt" | "clippy" | "diagnostic", _) => {
-                    own.push(attribute)
+                    own.push(attribute);
                 }
                 _ => attributes.push(attribute),
             }

@@ -32,7 +32,7 @@ pub(crate) fn as_proto2(source: &str) -> String {
             (1, ["import", "option", ..]) => {}
             (0, ["export" | "local", "message" | "enum", _, "{", ..]) => start += 1,
             (1.., ["reserved", first, ..]) if is_name(first) && is_name(token) => {
-                output.extend(["\"", token, "\""])
+                output.extend(["\"", token, "\""]);
             }
             (0, statement) if has_labels && lacks_label(statement) => output.extend(["optional ", token]),
             _ => output.push_str(token),
@@ -41,7 +41,7 @@ pub(crate) fn as_proto2(source: &str) -> String {
             "[" => brackets += 1,
             "]" => brackets -= 1,
             "{" if brackets == 0 => {
-                scopes.push(matches!(tokens[start..at], ["message" | "extend", name, ..] if name != ":"))
+                scopes.push(matches!(tokens[start..at], ["message" | "extend", name, ..] if name != ":"));
             }
             "}" if brackets == 0 => drop(scopes.pop()),
             _ => {}
