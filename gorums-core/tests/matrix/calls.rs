@@ -1,0 +1,120 @@
+//! Makes a call of any type, and checks that each reply is from its node, and for its request.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::StreamExt;
+use futures_util::future::join_all;
+use gorums_core::{Configuration, NodeError, NodeId, NodeTarget, QuorumTarget, Replies};
+
+use crate::service::{ASK, IDEMPOTENT, NESTED, TELL, Tag, UPDATES, WATCH};
+
+/// Servers number the clients that have no id from here up.
+const FIRST_CLIENT: u32 = 1 << 20;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Call {
+    Rpc,
+    Idempotent,
+    /// An rpc whose handler calls its caller back.
+    Nested,
+    Unicast,
+    Multicast,
+    Quorum,
+    Streaming,
+}
+
+/// What a caller was told about a request to all its nodes.
+#[derive(Debug)]
+pub struct Outcome {
+    pub request: Tag,
+    pub succeeded: usize,
+    pub errors: Vec<NodeError>,
+}
+
+type Results = Vec<(NodeId, Result<Tag, NodeError>)>;
+
+impl Call {
+    pub const ALL: [Self; 7] = [
+        Self::Rpc,
+        Self::Idempotent,
+        Self::Nested,
+        Self::Unicast,
+        Self::Multicast,
+        Self::Quorum,
+        Self::Streaming,
+    ];
+
+    pub fn is_one_way(self) -> bool {
+        matches!(self, Self::Unicast | Self::Multicast)
+    }
+
+    /// `None` if there is no node to call.
+    pub async fn make(
+        self,
+        nodes: Configuration,
+        key: u8,
+        caller: u32,
+        number: u32,
+    ) -> Result<Option<Outcome>, String> {
+        if nodes.is_empty() {
+            return Ok(None);
+        }
+        let request = Tag { caller, number, ..Tag::default() };
+        let rpcs = |method| {
+            join_all(nodes.iter().map(move |node| async move {
+                (node.id(), NodeTarget::rpc(node, method, request).order_key(key).await)
+            }))
+        };
+        let all =
+            |replies: Replies<Tag>| replies.map(|reply| (reply.node, reply.result)).collect::<Results>();
+        let check = |results, each| check(request, &nodes, results, each);
+        let errors = match self {
+            Self::Rpc => check(rpcs(&ASK).await, 1)?,
+            Self::Idempotent => check(rpcs(&IDEMPOTENT).await, 1)?,
+            Self::Nested => check(rpcs(&NESTED).await, 1)?,
+            Self::Quorum => {
+                check(all(QuorumTarget::quorum_call(&nodes, &ASK, request).order_key(key).send()).await, 1)?
+            }
+            Self::Streaming => check(
+                all(QuorumTarget::streaming_call(&nodes, &WATCH, request).order_key(key).send()).await,
+                UPDATES,
+            )?,
+            Self::Unicast => {
+                let sent = nodes
+                    .iter()
+                    .map(|node| NodeTarget::unicast(node, &TELL, request).order_key(key).into_future());
+                join_all(sent).await.into_iter().filter_map(Result::err).collect()
+            }
+            Self::Multicast => {
+                let sent = QuorumTarget::multicast(&nodes, &TELL, request).order_key(key).all().await;
+                sent.err().map(|error| error.nodes().to_vec()).unwrap_or_default()
+            }
+        };
+        Ok(Some(Outcome { request, succeeded: nodes.len() - errors.len(), errors }))
+    }
+}
+
+/// Returns the errors. Each other node has to have sent `each` replies.
+fn check(request: Tag, nodes: &Configuration, results: Results, each: u32) -> Result<Vec<NodeError>, String> {
+    let mut counts: BTreeMap<_, _> = nodes.node_ids().map(|id| (id, 0)).collect();
+    let (mut errors, mut seen) = (Vec::new(), BTreeSet::new());
+    for (id, result) in results {
+        let update =
+            counts.remove(&id).ok_or(format!("{request:?} got {result:?} from {id}, which is not asked"))?;
+        match result {
+            Ok(reply) => {
+                let node = if id.get() < FIRST_CLIENT { id.get() } else { reply.node };
+                if reply != (Tag { node, update, ..request }) || !seen.insert((node, update)) {
+                    return Err(format!("{request:?} got {reply:?} from {id}"));
+                }
+                counts.insert(id, update + 1);
+            }
+            Err(error) => errors.push(error),
+        }
+    }
+    if counts.values().all(|&count| count == each) {
+        Ok(errors)
+    } else {
+        Err(format!("{request:?} got so many replies: {counts:?}"))
+    }
+}

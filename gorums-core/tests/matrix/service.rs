@@ -1,0 +1,141 @@
+//! A service whose replies name their request and their node, and the journal of its handlers.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use gorums_core::{CallType, Method, Methods, NodeId, NodeTarget, ServerContext, Service, Status};
+use tokio::time::sleep;
+
+use crate::PACE;
+use crate::world::Role;
+
+/// A request, and with the last two fields its reply.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct Tag {
+    #[prost(uint32, tag = "1")]
+    pub caller: u32,
+    #[prost(uint32, tag = "2")]
+    pub number: u32,
+    #[prost(uint32, tag = "3")]
+    pub node: u32,
+    #[prost(uint32, tag = "4")]
+    pub update: u32,
+}
+
+pub const ASK: Method<Tag, Tag> = Method::prost("matrix.Tags.Ask", CallType::QuorumCall);
+pub const IDEMPOTENT: Method<Tag, Tag> = Method::prost("matrix.Tags.Again", CallType::Rpc).idempotent();
+pub const NESTED: Method<Tag, Tag> = Method::prost("matrix.Tags.Nested", CallType::Rpc);
+pub const TELL: Method<Tag, ()> = Method::prost("matrix.Tags.Tell", CallType::Multicast);
+pub const WATCH: Method<Tag, Tag> = Method::prost("matrix.Tags.Watch", CallType::StreamingQuorumCall);
+const NAME: Method<Tag, Tag> = Method::prost("matrix.Tags.Name", CallType::Rpc);
+
+pub const UPDATES: u32 = 2;
+/// Outlasts a reconnect, so that an old reply could meet a new call.
+const WORK: Duration = Duration::from_millis(60);
+
+#[derive(Default)]
+pub struct Journal {
+    /// The numbers of the requests, by caller and node, in the order in which their turns ended.
+    handled: Mutex<BTreeMap<(u32, u32), Vec<u32>>>,
+    faults: Mutex<Vec<String>>,
+}
+
+impl Journal {
+    pub fn nodes_that_handled(&self, request: &Tag) -> usize {
+        let handled = self.handled.lock().unwrap();
+        handled
+            .iter()
+            .filter(|((caller, _), all)| *caller == request.caller && all.contains(&request.number))
+            .count()
+    }
+
+    /// Each node has handled the requests of each caller in order, and has known whose they were.
+    pub fn check(&self, may_repeat: bool) -> Result<(), String> {
+        for ((caller, node), numbers) in &*self.handled.lock().unwrap() {
+            let is_in_order = |pair: &[u32]| pair[0] < pair[1];
+            let steps_back = numbers.windows(2).filter(|pair| !is_in_order(pair)).count();
+            let skips = numbers.windows(2).any(|pair| pair[1] > pair[0] + 1);
+            if steps_back > usize::from(may_repeat && !skips) {
+                return Err(format!("{node} has handled the requests of {caller} in the order {numbers:?}"));
+            }
+        }
+        self.faults.lock().unwrap().pop().map_or(Ok(()), Err)
+    }
+}
+
+pub struct Tags {
+    pub node: u32,
+    pub role: Role,
+    pub journal: Arc<Journal>,
+}
+
+impl Tags {
+    async fn handle(&self, ctx: &ServerContext, request: Tag) -> Tag {
+        let peer = ctx.peer_id().map(NodeId::get);
+        let name = ctx.connection_metadata().get("name").and_then(|name| name.to_str().ok()?.parse().ok());
+        if peer != (self.role != Role::Client).then_some(request.caller)
+            || (!self.role.calls_back() && name != Some(request.caller))
+        {
+            self.fault(format!("{request:?} ran as the peer {peer:?}, with the metadata of {name:?}"));
+        }
+        // Some hold their turn, so that others wait for it, and could overtake them.
+        if request.number % 4 == 1 {
+            sleep(5 * PACE).await;
+        }
+        self.journal
+            .handled
+            .lock()
+            .unwrap()
+            .entry((request.caller, self.node))
+            .or_default()
+            .push(request.number);
+        ctx.release();
+        Tag { node: self.node, ..request }
+    }
+
+    fn fault(&self, fault: String) {
+        self.journal.faults.lock().unwrap().push(fault);
+    }
+}
+
+impl Service for Tags {
+    const NAME: &'static str = "matrix.Tags";
+
+    fn register(self, methods: &mut Methods) {
+        let tags = Arc::new(self);
+        for method in [&ASK, &IDEMPOTENT] {
+            methods.two_way(method, &tags, |tags, ctx, request| async move {
+                let reply = tags.handle(&ctx, request).await;
+                sleep(WORK).await;
+                Ok(reply)
+            });
+        }
+        methods.one_way(&TELL, &tags, |tags, ctx, request| async move {
+            tags.handle(&ctx, request).await;
+        });
+        methods.streaming(&WATCH, &tags, |tags, ctx, request, mut updates| async move {
+            let reply = tags.handle(&ctx, request).await;
+            for update in 0..UPDATES {
+                updates.send(Tag { update, ..reply }).await?;
+                sleep(WORK).await;
+            }
+            Ok(())
+        });
+        methods.two_way(&NESTED, &tags, |tags, ctx, request| async move {
+            let reply = tags.handle(&ctx, request).await;
+            let caller = ctx.caller().ok_or_else(|| Status::unknown("no caller"))?;
+            let named = NodeTarget::rpc(caller, &NAME, request).await;
+            let named = named.map_err(|error| Status::unknown(format!("the call back: {error:#}")))?;
+            if named != (Tag { node: request.caller, ..request }) {
+                tags.fault(format!("the call back for {request:?} got {named:?}"));
+            }
+            Ok(reply)
+        });
+        methods.two_way(
+            &NAME,
+            &tags,
+            |tags, _, request| async move { Ok(Tag { node: tags.node, ..request }) },
+        );
+    }
+}
