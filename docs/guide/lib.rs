@@ -34,6 +34,7 @@ mod pages {
         membership: "membership.md"
         security: "security.md"
         operations: "operations.md"
+        proxies: "proxies.md"
         observability: "observability.md"
         health: "health.md"
         mocks: "mocks.md"

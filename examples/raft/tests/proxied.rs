@@ -1,0 +1,67 @@
+//! Each node behind its own real proxy, which is reloaded under load: what clients see is linearizable, and writes go on.
+#![cfg(target_os = "linux")]
+#![allow(dead_code, missing_docs, unreachable_pub, clippy::unwrap_used)]
+
+#[path = "simulation/history.rs"]
+mod history;
+#[path = "faults/load.rs"]
+mod load;
+
+use std::process::{Command, Stdio};
+use std::sync::atomic::Ordering::Relaxed;
+
+use common::testing::{Process, SECOND, report, without_environment};
+use proxies::{Kind, PATIENCE, Proxy, keep_reloading};
+use raft::Client;
+use tokio::task::JoinSet;
+
+use crate::load::Load;
+
+const CLIENTS: u32 = 4;
+
+#[tokio::test]
+#[ignore = "takes two minutes for each proxy"]
+async fn what_clients_see_while_the_proxies_are_reloaded_is_linearizable() {
+    for kind in Kind::installed() {
+        behind(kind).await;
+    }
+}
+
+async fn behind(kind: Kind) {
+    let mut proxies = [Proxy::start(kind).await, Proxy::start(kind).await, Proxy::start(kind).await];
+    let nodes: Vec<(u32, _)> = (1..).zip(proxies.iter().map(|proxy| proxy.front.address())).collect();
+    let list: Vec<_> = nodes.iter().map(|(id, address)| format!("{id}={address}")).collect();
+    let data = format!("{}/proxied-{kind:?}", env!("CARGO_TARGET_TMPDIR"));
+    let _ = std::fs::remove_dir_all(&data);
+    let start = |(id, proxy): (u32, &Proxy)| {
+        let mut node = without_environment(Command::new(env!("CARGO_BIN_EXE_raft")), "RAFT_");
+        node.args(["serve", "--until-stdin-closes", "--id", &id.to_string(), "--nodes", &list.join(",")]);
+        node.args(["--listen", &proxy.back.address(), "--data", &format!("{data}/{id}")]);
+        let node = node.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        Process(node).wait_for(&format!("listening on {}", proxy.back.address()))
+    };
+    let _running: Vec<_> = (1..).zip(&proxies).map(start).collect();
+    let client = || Client::builder().nodes(nodes.clone());
+    let patient = client().timeout(PATIENCE).build().unwrap();
+    patient.put("up", "v").await.unwrap();
+
+    let load = Load::new(CLIENTS);
+    let clients: JoinSet<_> =
+        (1..=CLIENTS).map(|number| load::run(client().build().unwrap(), number, load.clone())).collect();
+    keep_reloading(&mut proxies).await;
+    let gap = load.written.gap(load.begun);
+    load.done.store(true, Relaxed);
+    clients.join_all().await;
+    load.read_back(&patient).await;
+
+    let history = &load.history;
+    if let Err(key) = history.check() {
+        panic!("{kind:?}: what was seen of key {key} is not linearizable:\n{}", history.of(key));
+    }
+    assert!(gap < 10 * SECOND, "{kind:?}: no write from one reload to the next");
+    let (operations, unknown) = (history.operations(), history.unknown());
+    let figures = format!(
+        "{operations} operations, {unknown} of unknown outcome, all linearizable; {gap:?} without a write"
+    );
+    report(&format!("{kind:?}"), &figures);
+}
