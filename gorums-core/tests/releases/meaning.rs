@@ -8,7 +8,7 @@ use prost::Message as _;
 use crate::recording::{PREFACE, hex};
 
 const DATA: u8 = 0;
-const HEADERS: u8 = 1;
+pub const HEADERS: u8 = 1;
 pub const SETTINGS: u8 = 4;
 pub const PING: u8 = 6;
 const LEAN_DATA: u8 = 0xf6;
@@ -19,8 +19,10 @@ const MAX_FRAME: usize = 256 << 10;
 #[derive(Default)]
 pub struct Meaning {
     decoder: Decoder<'static>,
-    /// Headers, features and ends of streams. Today's code may say more than a release did.
+    /// Settings, headers and features. Today's code may say more than a release did.
     facts: BTreeSet<String>,
+    /// The streams that it has ended, in their order.
+    pub ended: Vec<u32>,
     /// By stream and type of frame. Today's code has to send the same.
     data: BTreeMap<(usize, u8), Data>,
     /// By stream, in lean frames.
@@ -47,7 +49,7 @@ impl Meaning {
             _ => {}
         }
         if matches!(kind, DATA | HEADERS) && flags & 1 == 1 {
-            self.facts.insert(format!("stream {stream} ends"));
+            self.ended.push(stream as u32);
         }
     }
 
@@ -67,12 +69,15 @@ impl Meaning {
         }
     }
 
-    /// Whether it has come as far as `recorded`.
-    pub fn has_reached(&self, recorded: &Self) -> bool {
+    pub fn has_facts_of(&self, recorded: &Self) -> bool {
         self.facts.is_superset(&recorded.facts)
-            && recorded.data.iter().all(|(key, data)| {
-                self.data.get(key).is_some_and(|own| own.messages.len() >= data.messages.len())
-            })
+    }
+
+    /// Whether it has sent as many messages as `recorded`.
+    pub fn has_reached(&self, recorded: &Self) -> bool {
+        recorded.data.iter().all(|(key, data)| {
+            self.data.get(key).is_some_and(|own| own.messages.len() >= data.messages.len())
+        })
     }
 
     /// Whether it has granted the credit for what `peer` has sent in lean frames.
@@ -91,6 +96,11 @@ impl Meaning {
     pub fn assert_says(&self, recorded: &Self) {
         let missing: Vec<_> = recorded.facts.difference(&self.facts).collect();
         assert!(missing.is_empty(), "today's code does not say {missing:#?}, but {:#?}", self.facts);
+        assert_eq!(
+            BTreeSet::from_iter(&self.ended),
+            BTreeSet::from_iter(&recorded.ended),
+            "the ended streams"
+        );
         for key in self.data.keys().chain(recorded.data.keys()) {
             let [today, recorded] =
                 [self, recorded].map(|end| end.data.get(key).map(|data| (&data.messages, &data.rest)));
@@ -118,7 +128,10 @@ impl Data {
         {
             let Envelope { id, method, status, entries, payload } = Envelope::decode(message).unwrap();
             let entries: BTreeSet<_> = entries.iter().map(Entry::meaning).collect();
-            self.messages.push(format!("{id} {method} {status:02x?} {entries:?} {}", hex(&payload)));
+            // A release answers it as any unknown method, and no call has its id.
+            if (id, method.as_str()) != (0, "gorums.Probe") {
+                self.messages.push(format!("{id} {method} {status:02x?} {entries:?} {}", hex(&payload)));
+            }
             self.rest.drain(..5 + message.len());
         }
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::io::{AsyncWriteExt, DuplexStream, duplex};
 use tokio::time::timeout;
 
-use crate::meaning::{Meaning, PING, SETTINGS};
+use crate::meaning::{HEADERS, Meaning, PING, SETTINGS};
 use crate::recording::{BUFFER, Side, Step, read_frame};
 use crate::script::{self, Client};
 
@@ -54,20 +54,37 @@ impl Player {
                 self.recorded.add(frame);
             } else if frame[3..5] != [PING, 1] {
                 self.played.add(frame);
-                self.catch_up().await;
-                self.send(frame).await;
+                // A release accepts a stream without waiting for a message.
+                self.catch_up(frame[3] != HEADERS || frame[4] & 1 == 1).await;
+                let frame = self.for_ended_stream(frame.clone()).await;
+                self.send(&frame).await;
                 if let Some(answers) = self.early.take_if(|_| frame[3] == SETTINGS) {
                     self.send(&answers).await;
                 }
             }
         }
-        self.catch_up().await;
+        self.catch_up(true).await;
         while self.listen(Duration::from_millis(100)).await {}
         self.heard.assert_says(&self.recorded);
     }
 
-    async fn catch_up(&mut self) {
-        while !(self.heard.has_reached(&self.recorded) && self.heard.allows(&self.played)) {
+    /// Trailers that answer the end of a stream wait for one. Today's client may end its streams in another order.
+    async fn for_ended_stream(&mut self, mut frame: Vec<u8>) -> Vec<u8> {
+        let place = self.recorded.ended.iter().position(|stream| stream.to_be_bytes() == frame[5..9]);
+        if let (HEADERS, Some(place)) = (frame[3], place) {
+            while self.heard.ended.len() <= place {
+                assert!(self.listen(PATIENCE).await, "today's client does not end its streams");
+            }
+            frame[5..9].copy_from_slice(&self.heard.ended[place].to_be_bytes());
+        }
+        frame
+    }
+
+    async fn catch_up(&mut self, with_messages: bool) {
+        while !(self.heard.has_facts_of(&self.recorded)
+            && (!with_messages || self.heard.has_reached(&self.recorded))
+            && self.heard.allows(&self.played))
+        {
             if !self.listen(PATIENCE).await {
                 self.heard.assert_says(&self.recorded);
                 panic!("today's code grants too little credit");
