@@ -48,11 +48,16 @@ pub const CLIENT: &str = "gorums-client";
 /// The header in which a client says that it can be called back: its id, or 0 if it has none.
 pub const NODE_ID: &str = "gorums-node-id";
 
-/// The feature `retire`: this end answers a message with the method [`RETIRE`] with one of its own.
+/// The feature `retire`: this end answers a message with the method [`RETIRE`] with one of its own, and
+/// understands [`GO_AWAY`].
 pub const FEATURE_RETIRE: &str = "retire";
 
 /// The method of the message behind the last request that an end sends on a stream. Its sequence number is 0.
 pub const RETIRE: &str = "gorums.Retire";
+
+/// The method of the message with which an end that shuts down asks its peer to retire the stream. Unlike the frame GOAWAY,
+/// it passes proxies. Its sequence number is 0.
+pub const GO_AWAY: &str = "gorums.GoAway";
 
 /// The method of a request with the id 0 that no server knows. The error in reply shows that a node has accepted the stream.
 pub const PROBE: &str = "gorums.Probe";

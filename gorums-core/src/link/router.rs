@@ -1,5 +1,6 @@
 //! Routes what arrives on a stream: replies to the calls that this end made, requests to its handlers.
 
+use std::mem;
 use std::sync::Arc;
 use std::task::Context;
 
@@ -39,6 +40,16 @@ pub(crate) struct MessageRouter {
     pub(super) peer_can_retire: bool,
     /// Cancelled when the last request of the peer has arrived.
     pub(super) peer_retired: CancellationToken,
+    pub(super) go_away: GoAway,
+}
+
+/// Which ends have sent [`wire::GO_AWAY`].
+#[derive(Default)]
+pub(super) struct GoAway {
+    pub(super) is_sent: bool,
+    pub(super) is_received: bool,
+    /// Cancelled with `is_received`, which can be read without a lock.
+    pub(super) received: CancellationToken,
 }
 
 impl MessageRouter {
@@ -56,6 +67,7 @@ impl MessageRouter {
             is_retired: false,
             peer_can_retire: false,
             peer_retired: CancellationToken::new(),
+            go_away: GoAway::default(),
         }
     }
 
@@ -65,9 +77,15 @@ impl MessageRouter {
 
     /// Leaves the queued requests to the next stream, and tells the peer.
     pub(super) fn retire(&mut self) {
-        self.is_retired = true;
-        if self.peer_can_retire {
+        if !mem::replace(&mut self.is_retired, true) && self.peer_can_retire {
             self.outbox.control(MessageId::new(self.own, 0), wire::RETIRE);
+        }
+    }
+
+    /// Asks the peer to retire the stream. Its requests are handled until it has.
+    pub(super) fn send_go_away(&mut self) {
+        if !mem::replace(&mut self.go_away.is_sent, true) {
+            self.outbox.control(MessageId::new(self.own, 0), wire::GO_AWAY);
         }
     }
 
@@ -118,6 +136,10 @@ impl MessageRouter {
             if self.dropped.is_none() {
                 self.peer_retired.cancel();
             }
+            self.note_unused_bytes(size);
+        } else if message.method_bytes() == wire::GO_AWAY.as_bytes() {
+            self.go_away.is_received = true;
+            self.go_away.received.cancel();
             self.note_unused_bytes(size);
         } else if let (Some(dispatcher), None) = (&mut self.dispatcher, self.dropped) {
             dispatcher.receive(&message, now, cx);
@@ -212,6 +234,10 @@ impl MessageRouter {
     /// The peer has told what it understands.
     pub(crate) fn announced(&mut self, headers: &HeaderMap) {
         self.peer_can_retire = announces(headers, wire::FEATURE_RETIRE);
+        if mem::take(&mut self.is_retired) {
+            // The peer could not be told before.
+            self.retire();
+        }
         if announces(headers, wire::FEATURE_CANCEL) {
             self.outbox.set_supports_cancel();
         }

@@ -123,11 +123,13 @@ impl NodeStream {
         if let Some(end) = driver.run(retired.run_until_cancelled(&mut cut)).await? {
             return Err(end);
         }
-        // The client's next stream takes over its channel, so that calls back go on.
-        driver.retire();
-        driver.hand_over();
-        if let Some(registration) = registration.take() {
-            fence.offer(Handover { registration, passed: passed.clone() });
+        // The client's next stream takes over its channel, so that calls back go on. During a shutdown there is none.
+        if !server.pool.closing().is_cancelled() {
+            driver.retire();
+            driver.hand_over();
+            if let Some(registration) = registration.take() {
+                fence.offer(Handover { registration, passed: passed.clone() });
+            }
         }
         Err(driver.run(cut).await?)
     }

@@ -20,6 +20,8 @@ use crate::world::{Event, Role, World};
 /// Each caller starts so many calls around the event, one for each `PACE`. Many of them overlap.
 const CALLS: u32 = 16;
 const PACE: Duration = Duration::from_millis(5);
+/// Shorter than the drain timeout.
+const PROMPTLY: Duration = Duration::from_millis(900);
 /// Longer than any back-off.
 const SETTLED: Duration = Duration::from_secs(7);
 
@@ -89,9 +91,10 @@ impl Case {
         sleep(SETTLED).await;
         let event = async {
             sleep(self.moment * PACE - PACE / 2).await;
-            world.suffer(self.event).await;
+            timeout(PROMPTLY, world.suffer(self.event)).await
         };
-        let (around, ()) = tokio::join!(self.calls(&world, 0..CALLS), event);
+        let (around, suffered) = tokio::join!(self.calls(&world, 0..CALLS), event);
+        suffered.map_err(|_| "the shutdown waits for its drain timeout")?;
         sleep(SETTLED).await;
         let after = self.calls(&world, CALLS..CALLS + 2).await?;
         sleep(SETTLED).await;

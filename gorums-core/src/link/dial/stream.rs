@@ -1,6 +1,6 @@
 //! A dialled stream, from its acceptance to its end.
 //!
-//! On GOAWAY, a stream *retires*: it takes no more requests, and tells the node so. When the node has confirmed that, the
+//! On GOAWAY from the next hop or the node, a stream *retires*: it takes no more requests, and tells the node so. When the node has confirmed that, the
 //! next stream starts, and the node runs its requests behind those of this one. This one drains meanwhile.
 
 use std::convert::Infallible;
@@ -49,8 +49,9 @@ impl Dialled {
                 None => pending().await,
             }
         };
+        let outdated = self.driver.peer_goes_away().run_until_cancelled_owned(outdated);
         let verdict = self.run(shared.retired.run_until_cancelled(outdated)).await?;
-        verdict.unwrap_or(Ok(())).map_err(|wrong| End::Lost(wrong.into()))
+        verdict.flatten().unwrap_or(Ok(())).map_err(|wrong| End::Lost(wrong.into()))
     }
 
     /// Takes no more requests, and runs the stream until the next one may start.

@@ -100,6 +100,11 @@ impl<T: Transport> Driver<T> {
         self.router.peer_retired.clone()
     }
 
+    /// Cancelled when the peer shuts down.
+    pub(crate) fn peer_goes_away(&self) -> CancellationToken {
+        self.router.go_away.received.clone()
+    }
+
     /// Lets the next stream start beside this retired one.
     pub(crate) fn hand_over(&mut self) {
         debug_assert!(self.router.is_retired(), "two streams would take requests from one queue");
@@ -135,7 +140,7 @@ impl<T: Transport> Driver<T> {
                 STREAM => self.poll(cx),
                 CLOSING.. => {
                     if closing.as_mut().poll(cx).is_ready() {
-                        self.channel().close();
+                        self.shut_down();
                         parts.wake(STREAM);
                     }
                     Part::Waits
@@ -143,6 +148,16 @@ impl<T: Transport> Driver<T> {
             })
         })
         .await
+    }
+
+    /// A server keeps the channel open if it can ask its client to leave: handlers may still have to call back.
+    #[cold]
+    fn shut_down(&mut self) {
+        if self.channel().pool().is_inbound() && self.router.peer_can_retire {
+            self.router.send_go_away();
+        } else {
+            self.channel().close();
+        }
     }
 
     /// Does what can be done now. Ready when the stream is over.

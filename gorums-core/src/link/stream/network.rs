@@ -106,6 +106,48 @@ impl Network {
         self.ended.output && (self.ended.input || self.is_accepted())
     }
 
+    /// Takes the next step towards an orderly end. True when that is reached.
+    #[cold]
+    fn wind_down(&mut self, router: &mut MessageRouter) -> bool {
+        if !self.ended.output {
+            let ends = if self.is_accepted() { self.server_ends(router) } else { self.client_ends(router) };
+            if ends && self.batch.is_empty() && router.is_idle() {
+                self.ended.output = true;
+                if self.is_accepted() {
+                    self.duplex.finish_with_status(&tonic::Status::ok(""));
+                } else {
+                    self.duplex.finish();
+                }
+            }
+        }
+        self.is_done()
+    }
+
+    /// Whether an accepted stream ends once it is idle.
+    fn server_ends(&self, router: &mut MessageRouter) -> bool {
+        let (is_closed, is_held) = (self.channel.is_closed(), self.channel.is_held());
+        if is_closed {
+            // Replies are still taken, as handlers may wait for them.
+            router.take_no_more_requests();
+        }
+        // Until then, the handlers of a client that leaves may call it back.
+        if router.go_away.is_received && !is_held && router.is_idle() {
+            router.retire();
+        }
+        let has_last_request = router.go_away.is_sent && router.peer_retired.is_cancelled();
+        self.ended.input || (is_closed || has_last_request) && !is_held
+    }
+
+    /// Whether a dialled stream ends once it is idle. After that, it could not answer calls back that are on their way.
+    fn client_ends(&self, router: &mut MessageRouter) -> bool {
+        let is_closed = self.channel.is_closed() && !self.channel.is_held();
+        let may_be_called = router.serves() && router.peer_can_retire && !router.peer_retired.is_cancelled();
+        if is_closed && may_be_called && self.channel.with_queue(|queue| queue.is_empty()) {
+            router.send_go_away();
+        }
+        self.is_finishing || is_closed && !may_be_called
+    }
+
     /// Routes the messages that have come.
     fn route(
         &mut self,
@@ -235,21 +277,9 @@ impl Transport for Network {
     }
 
     fn close(&mut self, router: &mut MessageRouter) -> bool {
-        let is_closed = self.channel.is_closed();
-        if is_closed && self.is_accepted() {
-            // Replies are still taken, as handlers may wait for them.
-            router.take_no_more_requests();
-        }
-        let ends = is_closed && !self.channel.is_held() || self.ended.input || self.is_finishing;
-        if ends && !self.ended.output && self.batch.is_empty() && router.is_idle() {
-            self.ended.output = true;
-            if self.is_accepted() {
-                self.duplex.finish_with_status(&tonic::Status::ok(""));
-            } else {
-                self.duplex.finish();
-            }
-        }
-        self.is_done()
+        let goes_away = router.go_away.is_sent | router.go_away.is_received;
+        (goes_away | self.ended.input | self.is_finishing || self.channel.is_closed())
+            && self.wind_down(router)
     }
 
     fn abandon(&mut self, end: &End) -> Vec<Outgoing> {
