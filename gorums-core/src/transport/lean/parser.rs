@@ -45,7 +45,7 @@ pub(super) enum Frame {
 impl<const MAX: usize> Parser<MAX> {
     /// The first frame follows `preface` bytes. Unless this end `offers` lean frames, everything is for `h2`.
     pub(super) fn new(preface: usize, offers: bool) -> Self {
-        Self { input: BytesMut::new(), preface, lean: (!offers).then_some(false), last: 0 }
+        Self { input: BytesMut::with_capacity(preface), preface, lean: (!offers).then_some(false), last: 0 }
     }
 
     /// Whether lean frames are used; `None` before the first frame.
@@ -53,12 +53,13 @@ impl<const MAX: usize> Parser<MAX> {
         self.lean
     }
 
-    /// Where to append input. It has room for the rest of the current frame.
+    /// Where to append input. It has room for the rest of the current frame. The preface is read alone, so that the
+    /// keepalive, which starts after it, sees the first frame arrive.
     #[inline(always)]
     pub(super) fn buffer(&mut self) -> &mut BytesMut {
         let missing = Head::parse(&self.input).map(|head| (HEAD + head.len).saturating_sub(self.input.len()));
         let wanted = missing.map_or(self.last, |missing| missing.min(MAX)) + 2 * HEAD;
-        if self.input.capacity() - self.input.len() < wanted {
+        if self.input.capacity() - self.input.len() < wanted && self.preface == 0 {
             self.input.reserve(wanted + READ);
         }
         &mut self.input

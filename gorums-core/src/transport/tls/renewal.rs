@@ -1,4 +1,4 @@
-//! Whether a new certificate can take the place of the one in use.
+//! Whether a certificate in a file can take the place of the one in use.
 //!
 //! This end does not know which CAs its peers trust, so it checks what holds with any CA.
 
@@ -25,16 +25,19 @@ pub(super) struct Chain {
 impl Chain {
     /// Fails if `old` works, and this chain cannot take its place.
     pub(super) fn check_succeeds(&self, old: &Self) -> Result<(), TlsError> {
+        // Files may be half-written, or meant for another node. Bytes are the choice of the program.
+        if !self.from.is_file() {
+            return Ok(());
+        }
         let now = UnixTime::now();
         let reason = match (old.verify(now), self.verify(now)) {
             (Err(_), _) => return Ok(()),
             (Ok(_), Err(reason)) => reason,
             (Ok(old_leaf), Ok(leaf)) => match self.lost(&leaf, old, &old_leaf) {
-                // Files may be half-written, or meant for another node. Bytes are the choice of the program.
-                Some(lost) if self.from.is_file() => format!(
+                Some(lost) => format!(
                     "unlike the certificate in use, it {lost}; if that is meant, restart or use a `replace_..` method"
                 ),
-                _ => return Ok(()),
+                None => return Ok(()),
             },
         };
         Err(TlsError::BadCertificate { from: self.from.to_string(), reason })

@@ -189,10 +189,14 @@ fn the_file_of_a_server_has_to_keep_one_of_its_hosts() {
 fn only_a_certificate_that_works_is_protected() {
     let ca = Ca::new("ca");
     let (expired, good) = (ca.issue_expired(&["node1"]), ca.issue(&["node1"]));
-    let server = expired.server();
+    let files = Files::new("expired");
+    files.write_identity(&expired);
+    let server = ServerTls::from_files(files.path("node.pem"), files.path("node.key")).unwrap();
     server.replace_client_ca_pem(&ca.pem).unwrap();
-    server.replace_pem(&good.certificate, &good.key).unwrap();
-    let error = server.replace_pem(&expired.certificate, &expired.key).unwrap_err();
+    files.write_identity(&good);
+    server.reload().unwrap();
+    files.write_identity(&expired);
+    let error = server.reload().unwrap_err();
     assert!(matches!(error, TlsError::BadCertificate { .. }), "{error}");
 }
 
