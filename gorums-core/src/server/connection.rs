@@ -144,7 +144,9 @@ fn is_grpc(head: &Head) -> bool {
 /// The answer to a request that is not for a node stream.
 fn refusal(head: &Head, hop: &Hop) -> Option<Response<()>> {
     let (mut response, path) = (grpc_response(), head.uri.path());
-    if !is_grpc(head) {
+    if path == wire::NODE_STREAM && head.method != Method::POST {
+        *response.status_mut() = StatusCode::METHOD_NOT_ALLOWED;
+    } else if !is_grpc(head) {
         // Other clients would take the status 200 of a gRPC error for success.
         *response.status_mut() = StatusCode::UNSUPPORTED_MEDIA_TYPE;
     } else if path != wire::NODE_STREAM {
@@ -154,8 +156,6 @@ fn refusal(head: &Head, hop: &Hop) -> Option<Response<()>> {
             wire::NODE_STREAM
         ));
         write_status(&status, hop, response.headers_mut());
-    } else if head.method != Method::POST {
-        *response.status_mut() = StatusCode::METHOD_NOT_ALLOWED;
     } else {
         return None;
     }

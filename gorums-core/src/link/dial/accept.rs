@@ -9,7 +9,7 @@ use http::HeaderMap;
 use tokio::time::timeout;
 
 use crate::link::dial::connection::Connection;
-use crate::transport::{Duplex, TransportError};
+use crate::transport::{Duplex, Traffic, TransportError};
 use crate::wire;
 
 /// The time for connect hooks, on top of the connect timeout: the default limit of servers.
@@ -59,8 +59,10 @@ async fn headers(
     until: Until,
 ) -> Result<Option<HeaderMap>, TransportError> {
     poll_fn(|cx| {
+        // A Rust node takes any number of pings, so a link that dies before the headers come is noticed.
+        let traffic = Traffic { announced: duplex.hop().is_rust_node(), ..duplex.traffic() };
         let has_pong = connection.as_mut().is_some_and(|connection| {
-            connection.poll(duplex.traffic(), cx).is_pending() && connection.ping().is_some()
+            connection.poll(traffic, cx).is_pending() && connection.ping().is_some()
         });
         match duplex.poll_headers(cx) {
             Poll::Pending if has_pong && until == Until::Pong => Poll::Ready(Ok(None)),
