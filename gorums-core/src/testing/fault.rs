@@ -41,6 +41,14 @@ pub enum Traffic {
     /// The link does not read from the sender, so the sender's buffers fill up, as if the process of the peer
     /// were suspended.
     StopReading,
+    /// The bytes pass at a rate, and arrive after a delay. All connections over the link share the rate. See
+    /// [`Faults::set_link`].
+    Link {
+        /// The time from one end to the other.
+        delay: Duration,
+        /// The rate; at least 800.
+        bits_per_second: u64,
+    },
 }
 
 /// A direction of a link.
@@ -89,6 +97,13 @@ pub struct Faults {
 struct Way {
     traffic: Mutex<Traffic>,
     changed: Notify,
+    /// When a [`Traffic::Link`] has sent all that it has taken.
+    busy_until: Mutex<Option<Instant>>,
+}
+
+/// How long so many bytes hold a link.
+fn transmission(bytes: usize, bits_per_second: u64) -> Duration {
+    Duration::from_nanos(bytes as u64 * 8_000_000_000 / bits_per_second.max(800))
 }
 
 /// How a connection over a faulty link ended.
@@ -116,6 +131,17 @@ impl Faults {
         self.set(Direction::ToClient, traffic);
     }
 
+    /// Gives the link a round trip, and a bandwidth in each direction. With a paused clock, both take virtual time.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// let network = gorums_core::testing::Network::new();
+    /// network.between("oslo:1", "tokyo:1").set_link(Duration::from_millis(240), 100_000_000);
+    /// ```
+    pub fn set_link(&self, round_trip: Duration, bits_per_second: u64) {
+        self.set_both(Traffic::Link { delay: round_trip / 2, bits_per_second });
+    }
+
     /// Cuts all existing connections. Both ends see a reset, and bytes on their way are lost.
     pub fn reset(&self) {
         self.reset.notify_waiters();
@@ -124,7 +150,7 @@ impl Faults {
     /// Whether what is sent arrives in both directions, sooner or later.
     pub(crate) fn pass(&self) -> bool {
         [&self.to_server, &self.to_client].into_iter().all(|way| match *way.traffic.lock() {
-            Traffic::Forward | Traffic::Delay(_) | Traffic::Limit(_) => true,
+            Traffic::Forward | Traffic::Delay(_) | Traffic::Limit(_) | Traffic::Link { .. } => true,
             Traffic::Hold | Traffic::Drop | Traffic::StopReading => false,
         })
     }
@@ -173,6 +199,8 @@ struct Pump {
     bytes: usize,
     /// When a slow link is free again.
     free_at: Instant,
+    /// When the buffer in front of a [`Traffic::Link`] has room again.
+    takes_at: Instant,
     ended: bool,
     lost: bool,
 }
@@ -180,7 +208,7 @@ struct Pump {
 impl Pump {
     fn new() -> Self {
         let free_at = Instant::now();
-        Self { on_the_way: VecDeque::new(), bytes: 0, free_at, ended: false, lost: false }
+        Self { on_the_way: VecDeque::new(), bytes: 0, free_at, takes_at: free_at, ended: false, lost: false }
     }
 
     async fn run(
@@ -204,9 +232,10 @@ impl Pump {
             let most = match traffic {
                 Traffic::StopReading => 0,
                 Traffic::Forward | Traffic::Limit(_) => MAX_PASSING,
-                Traffic::Hold | Traffic::Drop | Traffic::Delay(_) => MAX_ON_THE_WAY,
+                Traffic::Hold | Traffic::Drop | Traffic::Delay(_) | Traffic::Link { .. } => MAX_ON_THE_WAY,
             };
-            let reads = !self.ended && self.bytes < most;
+            let is_full = matches!(traffic, Traffic::Link { .. }) && self.takes_at > Instant::now();
+            let reads = !self.ended && self.bytes < most && !is_full;
             let due = self.on_the_way.front().map(|(due, _)| self.free_at.max(*due)).filter(|_| passes);
             let rate = if let Traffic::Limit(rate) = traffic { Some(rate.max(100)) } else { None };
             // As much as the link carries in 10 ms.
@@ -222,16 +251,17 @@ impl Pump {
                         self.free_at = Instant::now() + SECOND * written as u32 / rate;
                     }
                 }
+                () = sleep_until(self.takes_at), if is_full => {}
                 read = from.read_buf(&mut buffer), if reads => {
                     let ended = read? == 0;
-                    self.take(traffic, buffer.split().freeze(), ended);
+                    self.take(way, traffic, buffer.split().freeze(), ended);
                     buffer.reserve(READ);
                 }
             }
         }
     }
 
-    fn take(&mut self, traffic: Traffic, data: Bytes, ended: bool) {
+    fn take(&mut self, way: &Way, traffic: Traffic, mut data: Bytes, ended: bool) {
         if traffic == Traffic::Drop {
             self.lost = true;
         }
@@ -241,7 +271,21 @@ impl Pump {
         }
         let delay = if let Traffic::Delay(delay) = traffic { delay } else { Duration::ZERO };
         self.ended = ended;
-        if !data.is_empty() {
+        if let Traffic::Link { delay, bits_per_second: rate } = traffic {
+            let (mut busy_until, now) = (way.busy_until.lock(), Instant::now());
+            let mut sent = busy_until.map_or(now, |until| until.max(now));
+            self.bytes += data.len();
+            while !data.is_empty() {
+                // As much as the link carries in 10 ms.
+                let packet = data.split_to(data.len().min((rate / 800).max(1) as usize));
+                sent += transmission(packet.len(), rate);
+                self.on_the_way.push_back((sent + delay, packet));
+            }
+            *busy_until = Some(sent);
+            // Timers count whole milliseconds, so a fast link needs a larger buffer to stay busy.
+            let buffered = transmission(MAX_PASSING / 2, rate).max(Duration::from_millis(2));
+            self.takes_at = now + (sent - now).saturating_sub(buffered);
+        } else if !data.is_empty() {
             self.bytes += data.len();
             self.on_the_way.push_back((Instant::now() + delay, data));
         }
