@@ -4,6 +4,7 @@
 //! request is encoded once, registered once, and offered to the queue of each node, without waiting. From
 //! then on a [`Call`](flight::Call) represents it. Dropping the `Call` removes the call everywhere.
 
+mod admission;
 mod choice;
 mod correctable;
 mod description;

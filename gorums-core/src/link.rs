@@ -5,6 +5,7 @@
 //!
 //! Incoming requests are passed on through [`serving`]: the link knows neither servers nor handlers.
 
+pub(crate) mod admission;
 pub(crate) mod channel;
 pub(crate) mod claims;
 pub(crate) mod dial;

@@ -28,6 +28,7 @@ pub(crate) mod metrics;
 mod opening;
 mod refusals;
 mod stream;
+mod time_slice;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -12,7 +12,7 @@ mod messages;
 mod timeout;
 
 pub(crate) use self::envelope::{
-    Any, MAX_STATUS_METADATA, Outline, encode, encode_status, metadata_size, shorten,
+    Any, MAX_STATUS_METADATA, Outline, encode, encode_status, metadata_size, restamp, shorten,
 };
 pub use self::envelope::{DecodeError, Entry, Envelope, RpcStatus};
 pub(crate) use self::message::Message;

@@ -13,14 +13,17 @@ use crate::history::History;
 
 /// Values that are kept for the bars.
 const KEPT: usize = 120;
-const COLUMNS: [(&str, Constraint); 9] = [
+const COLUMNS: [(&str, Constraint); 12] = [
     ("node", Constraint::Length(4)),
     ("address", Constraint::Min(14)),
     ("state", Constraint::Length(11)),
     ("latency", Constraint::Length(8)),
-    ("", Constraint::Length(24)),
+    ("", Constraint::Length(12)),
+    ("ping", Constraint::Length(8)),
+    ("window", Constraint::Length(6)),
     ("queue", Constraint::Length(12)),
-    ("missed", Constraint::Length(8)),
+    ("missed", Constraint::Length(7)),
+    ("refused", Constraint::Length(7)),
     ("dials", Constraint::Length(5)),
     ("last error", Constraint::Fill(2)),
 ];
@@ -96,9 +99,12 @@ fn row<'a>(node: &NodeReport, history: &History, longest: Duration) -> Row<'a> {
         Cell::from(node.address.clone()),
         Cell::from(state).style(color),
         Cell::from(latency(node).map_or_else(|| "-".to_owned(), time)),
-        Cell::from(history.bars(24, longest)).style(Color::Cyan),
+        Cell::from(history.bars(12, longest)).style(Color::Cyan),
+        Cell::from(node.stats.ping.map_or_else(|| "-".to_owned(), time)),
+        Cell::from(node.stats.window.map_or_else(|| "-".to_owned(), bytes)),
         Cell::from(waiting).style(worry(queue.queued > 0)),
         Cell::from(node.stats.missed.to_string()).style(worry(node.stats.missed > 0)),
+        Cell::from(node.stats.refused.to_string()).style(worry(node.stats.refused > 0)),
         Cell::from(node.stats.connections.to_string()),
         Cell::from(node.last_error.as_ref().map_or_else(|| "-".to_owned(), ToString::to_string)),
     ])

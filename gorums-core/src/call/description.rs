@@ -203,12 +203,20 @@ impl<Req, Resp> Description<Req, Resp> {
             left_behind: LeftBehind::new(),
             interceptors: chain.map(|chain| chain as Box<dyn ReplyChain<Resp>>),
             schedule: None,
+            ticket: None,
             observed: self.observed.take(),
         };
-        let Some(pool) = call.pool() else { return call };
-        let targets = &call.targets;
+        let Some(pool) = call.targets.iter().next().map(|node| node.channel().pool()) else { return call };
+        let roster = call.targets.roster();
+        if let (Awaits::Reply, true, Some(roster), Some(deadline)) =
+            (awaits, pool.options().admission_control, &roster, deadline)
+            && call.ticket.insert(roster.admit(&pool.gates, call.method, now, deadline)).is_refused()
+        {
+            call.refuse(deadline - now);
+            return call;
+        }
         let registered = pool.pending().register(|entry| {
-            entry.begin(targets.roster(), mode, now);
+            entry.begin(roster, mode, now);
             entry.ends_at(deadline);
             prepare(entry);
         });

@@ -20,6 +20,7 @@ use crate::codec::MessageError;
 use crate::codec::payload::Payload;
 use crate::error::{Fault, NodeError, NodeErrorKind, QuorumError, QuorumErrorKind};
 use crate::id::MessageId;
+use crate::link::admission::Ticket;
 use crate::link::entry::{Ended, Entry, Look, Progress, RawReply};
 use crate::link::handling::{self, WaitsForOthers};
 use crate::link::members::Targets;
@@ -36,7 +37,7 @@ pub(crate) struct Call<Resp> {
     pub(crate) method: &'static str,
     pub(super) open: fn(Payload) -> Result<Resp, MessageError>,
     pub(crate) deadline: Option<Instant>,
-    /// The timer of the deadline, once that is near.
+    /// The timer of the deadline, once that is near; or that of the pause of a refused call.
     pub(super) timer: Option<Pin<Box<Sleep>>>,
     /// Resolves when nobody waits any more for the handler that made the call.
     pub(super) caller_gone: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
@@ -61,6 +62,8 @@ pub(crate) struct Call<Resp> {
     pub(super) interceptors: Option<Box<dyn ReplyChain<Resp>>>,
     /// Asks nodes later, or again.
     pub(super) schedule: Option<Box<Schedule>>,
+    /// The decision of admission control, until the call is decided.
+    pub(super) ticket: Option<Ticket>,
     /// The span and metrics of the call, if it is observed.
     pub(super) observed: Option<Box<Observed>>,
 }
@@ -90,7 +93,7 @@ impl Counts {
 
 /// How much earlier than this process a node may report that the deadline has passed. The node measures the time from
 /// the arrival of the request, in whole milliseconds.
-const CLOCKS_DIFFER: Duration = Duration::from_millis(5);
+pub(super) const CLOCKS_DIFFER: Duration = Duration::from_millis(5);
 
 /// Targets that are not asked.
 pub(super) type LeftBehind = SmallVec<[usize; 2]>;
@@ -163,7 +166,7 @@ impl<Resp> Call<Resp> {
 
     #[inline(always)]
     fn look_for_replies(&mut self, waker: &Waker) -> Look {
-        let (Some(id), Some(pool)) = (self.id, self.pool()) else { return Look::Done };
+        let (Some(id), Some(pool)) = (self.id, self.pool()) else { return self.look_refused(waker) };
         match pool.pending().look(id, waker) {
             Look::Wait if self.fail_if_own_turn_is_held() => pool.pending().look(id, waker),
             look => look,
@@ -325,7 +328,13 @@ impl<Resp> Call<Resp> {
 
     /// An error for each node that was left behind, once.
     pub(crate) fn take_left_behind(&mut self) -> Vec<(usize, NodeError)> {
-        let kind = if self.id.is_some() { NodeErrorKind::Lagging } else { NodeErrorKind::QueueFull };
+        let kind = if self.id.is_some() {
+            NodeErrorKind::Lagging
+        } else if self.is_refused() {
+            NodeErrorKind::Overloaded
+        } else {
+            NodeErrorKind::QueueFull
+        };
         let left_behind = std::mem::take(&mut self.left_behind).into_iter();
         left_behind.map(|target| (target, self.error(target, Fault::unsent(kind.clone(), None)))).collect()
     }
@@ -389,6 +398,7 @@ impl<Resp> Call<Resp> {
         if !self.reached {
             self.reached = true;
             self.outlives_caller();
+            self.end_ticket(self.with(|entry| entry.answered).flatten(), true);
             self.record_outcome(CallOutcome::Ok);
             if let Some(id) = self.id {
                 for (target, progress) in self.with(Entry::reached).unwrap_or_default() {
@@ -450,7 +460,7 @@ impl<Resp> Call<Resp> {
         (needed, replies): (usize, usize),
         nodes: Vec<NodeError>,
     ) -> QuorumError {
-        self.record_outcome(kind.into());
+        self.record_outcome(if self.is_refused() { CallOutcome::Overloaded } else { kind.into() });
         QuorumError::new(kind, self.method, (needed, replies, self.size()), nodes)
     }
 
@@ -467,7 +477,8 @@ impl<Resp> Call<Resp> {
             Some(ended) => Some(*ended),
             None => self.pool().and_then(|pool| pool.pending().end(id, |entry| entry.ended(goes_on))),
         };
-        let Some(Ended { open, is_staged, is_overrun, .. }) = ended else { return };
+        let Some(Ended { open, is_staged, is_overrun, answered, .. }) = ended else { return };
+        self.end_ticket(answered, self.reached || open.is_empty());
         if is_overrun {
             // Nodes keep replying to an overrun call until they are told to stop.
             return self.targets.iter().for_each(|node| node.channel().cancel(id));
@@ -505,5 +516,6 @@ impl<Resp> Drop for Call<Resp> {
         if self.id.is_some() {
             self.end();
         }
+        self.end_ticket(None, false);
     }
 }

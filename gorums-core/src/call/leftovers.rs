@@ -13,7 +13,7 @@ use smallvec::SmallVec;
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use crate::link::node::Node;
-use crate::link::queue::{Leave, Left, PATIENCE};
+use crate::link::queue::{CHECK, Leave, Left};
 
 /// Resolves when each request is in the queue of its node, or the node has [missed](Self::take_missed) it.
 ///
@@ -31,7 +31,7 @@ pub(super) struct Leftovers {
 
 /// The end of the patience that begins now.
 fn patience(deadline: Option<Instant>) -> Instant {
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + CHECK;
     deadline.map_or(end, |deadline| deadline.min(end))
 }
 

@@ -17,6 +17,10 @@ impl<Resp> Call<Resp> {
     /// Ready when the call has to end, with the reason. Poll it only after the call has [looked](Self::look) for
     /// replies and found none.
     pub(crate) fn poll_overdue(&mut self, cx: &mut Context<'_>) -> Poll<QuorumErrorKind> {
+        // A refused call ends with its pause, which comes first.
+        if self.id.is_none() && self.is_refused() {
+            return Poll::Pending;
+        }
         if let Some(deadline) = self.deadline
             && self.poll_deadline(deadline, cx).is_ready()
         {

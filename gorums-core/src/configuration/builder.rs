@@ -158,11 +158,18 @@ impl ConfigurationBuilder {
     ///
     /// - calls that have their quorum wait until there is room, so callers slow down to the pace of the nodes
     ///   that keep up;
-    /// - a node that does not keep up becomes [`Lagging`](crate::NodeState::Lagging) after 40 ms: calls that do
+    /// - a node that does not keep up becomes [`Lagging`](crate::NodeState::Lagging) after 100 ms and three round trips: calls that do
     ///   not need it continue without it, and it misses their requests;
     /// - one-way messages wait or are dropped, depending on their [`Overflow`](crate::Overflow).
     pub fn queue_limit(mut self, bytes: usize) -> Self {
         self.options.queue_limit = bytes;
+        self
+    }
+
+    /// Sets whether calls are refused as [`Overloaded`](NodeErrorKind::Overloaded) when they arrive faster than the nodes
+    /// answer them; they are by default. Turn this off only if you limit the calls in flight yourself.
+    pub fn admission_control(mut self, enabled: bool) -> Self {
+        self.options.admission_control = enabled;
         self
     }
 

@@ -56,6 +56,7 @@ impl NodeErrorKind {
             | Self::ConnectionLost
             | Self::DeadlineExceeded
             | Self::QueueFull
+            | Self::Overloaded
             | Self::Lagging => ErrorClass::Transient,
             Self::Cancelled
             | Self::Encode
@@ -76,7 +77,12 @@ impl NodeErrorKind {
     pub(crate) fn may_have_run(&self) -> bool {
         match self {
             Self::Status(status) => ambiguity::may_have_run(status),
-            Self::Unavailable | Self::QueueFull | Self::Lagging | Self::Encode | Self::Skipped => false,
+            Self::Unavailable
+            | Self::QueueFull
+            | Self::Overloaded
+            | Self::Lagging
+            | Self::Encode
+            | Self::Skipped => false,
             Self::ConnectionLost
             | Self::DeadlineExceeded
             | Self::Cancelled

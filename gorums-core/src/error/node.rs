@@ -70,6 +70,9 @@ pub enum NodeErrorKind {
     /// The node replied, but a filter or an interceptor of the call left the reply out. This is neither a
     /// success nor a failure.
     Filtered,
+    /// Calls arrive faster than the nodes answer them, so this one was sent to no node. See
+    /// [`admission_control`](crate::ConfigurationBuilder::admission_control).
+    Overloaded,
 }
 
 impl fmt::Display for NodeErrorKind {
@@ -93,6 +96,9 @@ impl fmt::Display for NodeErrorKind {
                 f.write_str("its queue is full: await calls before you send more, or raise `queue_limit`")
             }
             Self::Lagging => f.write_str("the node does not keep up, so the request was never sent"),
+            Self::Overloaded => {
+                f.write_str("overloaded: the call was sent to no node; try again later, or call less often")
+            }
             Self::Encode => f.write_str("the request could not be encoded, never sent"),
             Self::Decode => f.write_str(
                 "its reply could not be decoded (do both ends have the same schema and `max_message_size`?)",
@@ -343,7 +349,9 @@ impl From<NodeError> for Status {
             | NodeErrorKind::Closed
             | NodeErrorKind::Skipped
             | NodeErrorKind::Filtered => Code::Cancelled,
-            NodeErrorKind::QueueFull | NodeErrorKind::Overrun => Code::ResourceExhausted,
+            NodeErrorKind::QueueFull | NodeErrorKind::Overloaded | NodeErrorKind::Overrun => {
+                Code::ResourceExhausted
+            }
             NodeErrorKind::Encode | NodeErrorKind::Decode => Code::Internal,
         };
         ambiguity::of_nested_call(code, format!("{error:#}"), error.is_ambiguous())

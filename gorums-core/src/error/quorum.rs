@@ -183,11 +183,20 @@ impl QuorumError {
     pub fn is_ambiguous(&self) -> bool {
         self.details.replies > 0 || self.details.nodes.iter().any(NodeError::is_ambiguous)
     }
+
+    /// Whether the call was sent to no node, because the nodes are [overloaded](NodeErrorKind::Overloaded).
+    pub fn is_overloaded(&self) -> bool {
+        !self.is_ambiguous()
+            && self.nodes().iter().any(|error| matches!(error.kind(), NodeErrorKind::Overloaded))
+    }
 }
 
 impl fmt::Display for QuorumError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Details { kind, method, needed, replies, size, nodes, reason } = &*self.details;
+        if self.is_overloaded() {
+            return write!(f, "{method}: {}", NodeErrorKind::Overloaded);
+        }
         let what = match kind {
             QuorumErrorKind::Incomplete => "quorum out of reach",
             QuorumErrorKind::DeadlineExceeded => "deadline passed before the quorum was reached",

@@ -126,6 +126,8 @@ pub(crate) struct Entry {
     /// When the caller wants to be woken, unless it has a timer for that.
     deadline: Option<Instant>,
     started: Started,
+    /// When the last reply came.
+    pub(crate) answered: Option<Instant>,
     replies: VecDeque<RawReply>,
     dropped: usize,
     /// Targets at which an earlier sending may have taken effect.
@@ -143,6 +145,7 @@ pub(crate) struct Ended {
     pub(crate) open: OpenTargets,
     /// The targets at which an earlier sending may have taken effect.
     pub(crate) in_doubt: Vec<usize>,
+    pub(crate) answered: Option<Instant>,
     pub(crate) is_staged: bool,
     /// The call failed because its replies were not taken in time.
     pub(crate) is_overrun: bool,
@@ -173,6 +176,7 @@ impl Entry {
             overrun: false,
             deadline: None,
             started: Started::at(Instant::now()),
+            answered: None,
             waker: None,
         }
     }
@@ -184,6 +188,7 @@ impl Entry {
         self.open = self.targets().len() as u32;
         (0..self.open).for_each(|_| self.progress.push(Progress::Queued));
         self.mode = mode;
+        self.answered = None;
         self.started = Started::at(started);
     }
 
@@ -309,7 +314,13 @@ impl Entry {
             self.measure_unanswered(Instant::now());
         }
         let in_doubt = mem::take(&mut self.in_doubt);
-        Ended { open, in_doubt, is_staged: self.is_staged(), is_overrun: self.overrun }
+        Ended {
+            open,
+            in_doubt,
+            answered: self.answered,
+            is_staged: self.is_staged(),
+            is_overrun: self.overrun,
+        }
     }
 
     /// Of a staged call, nothing is missed: it need not reach every node.
@@ -375,6 +386,7 @@ impl Entry {
         {
             node.endpoint.counters.replied_after(now - self.started.of(node.ordinal));
         }
+        self.answered = Some(now);
         match (incoming, &self.mode) {
             (Incoming::Failure(fault), _) => self.settle(target, Err(fault)),
             (Incoming::End, Mode::Streaming { .. }) => self.end(target),

@@ -37,7 +37,7 @@ struct Published {
     counters: [u64; COUNTERS.len()],
 }
 
-const COUNTERS: [&str; 7] = [
+const COUNTERS: [&str; 8] = [
     "gorums_node_requests_offered_total",
     "gorums_node_requests_sent_total",
     "gorums_node_requests_dropped_total",
@@ -45,6 +45,7 @@ const COUNTERS: [&str; 7] = [
     "gorums_node_requests_missed_total",
     "gorums_node_late_replies_total",
     "gorums_node_connections_total",
+    "gorums_node_calls_refused_total",
 ];
 
 /// What is measured of the calls of one method.
@@ -116,6 +117,9 @@ impl Published {
         ] {
             self.gauges.set(name, value);
         }
+        if let Some(window) = stats.window {
+            self.gauges.set("gorums_node_window_bytes", window as f64);
+        }
         if let Some(ping) = stats.ping {
             self.gauges.set("gorums_node_ping_seconds", ping.as_secs_f64());
         }
@@ -130,6 +134,7 @@ impl Published {
             stats.missed,
             stats.late_replies,
             stats.connections,
+            stats.refused,
         ];
         for ((name, before), now) in COUNTERS.into_iter().zip(&mut self.counters).zip(counted) {
             // A request that is sent again was not sent after all: that counter may go back for a while.

@@ -10,6 +10,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::id::Initiator;
+use crate::link::admission::Gates;
 use crate::link::options::CallOptions;
 use crate::link::pending::PendingTable;
 use crate::link::queue;
@@ -23,6 +24,8 @@ pub(crate) struct PoolOptions {
     /// The deadline of calls that do not give one.
     pub(crate) timeout: Duration,
     pub(crate) queue_limit: usize,
+    /// Calls are refused under overload.
+    pub(crate) admission_control: bool,
     pub(crate) backoff: Backoff,
     pub(crate) connect_timeout: Duration,
     /// How long closing waits for what is queued to be written.
@@ -48,6 +51,7 @@ impl Default for PoolOptions {
         Self {
             timeout: Duration::from_secs(5),
             queue_limit: queue::DEFAULT_LIMIT,
+            admission_control: true,
             backoff: Backoff::default(),
             connect_timeout: Duration::from_secs(2),
             drain_timeout: Duration::from_secs(1),
@@ -67,6 +71,7 @@ impl Default for PoolOptions {
 pub(crate) struct Pool {
     pending: PendingTable,
     options: PoolOptions,
+    pub(crate) gates: Gates,
     ordinals: AtomicU32,
     tasks: TaskTracker,
     /// The number of the runtime on which the [clock] runs, or 0.
@@ -88,6 +93,7 @@ impl Pool {
                 .as_ref()
                 .map(|(name, _)| crate::link::metrics::Metrics::new(name.clone())),
             options,
+            gates: Gates::default(),
             ordinals: AtomicU32::new(0),
             tasks: TaskTracker::new(),
             clock: AtomicU64::new(0),

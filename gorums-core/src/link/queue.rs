@@ -16,8 +16,8 @@ use tokio::time::Instant;
 
 use self::backlog::Backlog;
 pub(crate) use self::buffer::Buffer;
+pub(crate) use self::lag::CHECK;
 use self::lag::Lag;
-pub(crate) use self::lag::PATIENCE;
 use self::leaving::Leaver;
 pub(crate) use self::leaving::{Leave, Left, wake_all};
 pub(crate) use self::request::{Awaits, Body, Holder, LARGE, LocalRequest, Outgoing};
@@ -58,6 +58,8 @@ pub(crate) enum Push {
 pub(crate) struct Queue {
     requests: Backlog,
     driver: Option<Waker>,
+    /// When the queue was last empty, unless requests were put back since.
+    filled_at: Option<Instant>,
     /// The driver waits until the peer accepts more data. Another waker tells it, so further requests need not wake it.
     waits_for_room: bool,
     admission: Admission,
@@ -148,6 +150,9 @@ impl Queue {
             self.counts.failed += 1;
             return Push::Refused(kind, source);
         }
+        if self.requests.is_empty() {
+            self.filled_at = Some(now);
+        }
         if !self.fits(request) {
             self.expire(now);
         }
@@ -221,6 +226,13 @@ impl Queue {
         self.requests.bytes()
     }
 
+    /// Whether a request may have waited for over a hundredth of its time, so that the timeout in its message is too long.
+    pub(crate) fn has_stale_timeouts(&self, now: Instant) -> bool {
+        let is_stale =
+            |deadline: Instant| self.filled_at.is_none_or(|since| now - since > (deadline - now) / 100);
+        self.requests.earliest.is_some_and(is_stale)
+    }
+
     /// Takes requests that together have at most `room` bytes. If `any` is set, takes the first one even if it is
     /// longer. Those whose deadlines have passed by `now` have [nobody](Holder::Nobody) as their holder, and are not to be
     /// sent. Returns the bytes of the copied requests. Call [`admit`](Self::admit) afterwards.
@@ -280,6 +292,7 @@ impl Queue {
     /// Puts requests that were sent back in front of all others, in their order.
     pub(crate) fn requeue(&mut self, requests: impl Iterator<Item = Outgoing>) {
         self.has_sent();
+        self.filled_at = None;
         self.counts.sent -= self.requests.requeue(requests, self.waits_for_room) as u64;
     }
 

@@ -2,6 +2,9 @@
 
 use std::sync::Arc;
 
+use tokio::time::Instant;
+
+use crate::link::admission::{GateCache, Gates, Ticket};
 use crate::link::endpoint::Endpoint;
 
 /// One channel that a call uses.
@@ -20,13 +23,27 @@ pub(crate) struct Roster {
     targets: Vec<Target>,
     /// Ordinals and the indices of their targets, sorted by ordinal.
     by_ordinal: Vec<(u32, usize)>,
+    gates: GateCache,
 }
 
 impl Roster {
     pub(crate) fn new(targets: Vec<Target>) -> Arc<Self> {
         let mut by_ordinal: Vec<_> = targets.iter().map(|target| target.ordinal).zip(0..).collect();
         by_ordinal.sort_unstable();
-        Arc::new(Self { targets, by_ordinal })
+        Arc::new(Self { targets, by_ordinal, gates: GateCache::default() })
+    }
+
+    /// Admits or refuses a call on these targets.
+    #[inline]
+    pub(crate) fn admit(
+        &self,
+        gates: &Gates,
+        method: &'static str,
+        now: Instant,
+        deadline: Instant,
+    ) -> Ticket {
+        let ordinals = || self.by_ordinal.iter().map(|(ordinal, _)| *ordinal).collect();
+        self.gates.enter(gates, method, ordinals, now, deadline)
     }
 
     #[inline]

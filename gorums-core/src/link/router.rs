@@ -257,8 +257,8 @@ impl MessageRouter {
     }
 
     /// Messages are about to be [routed](Self::route). To be followed by [`start_requests`](Self::start_requests).
-    pub(crate) fn begin(&self) {
-        if let Some(dispatcher) = &self.dispatcher {
+    pub(crate) fn begin(&mut self) {
+        if let Some(dispatcher) = &mut self.dispatcher {
             dispatcher.begin();
         }
     }

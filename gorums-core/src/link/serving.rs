@@ -73,7 +73,7 @@ impl Content {
 pub(crate) trait Dispatch: Send {
     /// Announces that requests will be [pushed](Self::push). Call [`start`](Self::start) afterwards. Until then, turns
     /// are passed on without a wake-up.
-    fn begin(&self);
+    fn begin(&mut self);
 
     /// Takes a request, and starts it if it is its turn. A handler that finishes at once does so here.
     fn push(&mut self, request: Request, cx: &mut Context<'_>);

@@ -48,6 +48,11 @@ pub struct NodeStats {
     /// The round-trip time of the last keepalive ping, without handlers. Busy connections are not pinged. `None` before
     /// the first answer, and for a node in this process.
     pub ping: Option<Duration>,
+    /// Calls for this node that were refused as [overloaded](NodeErrorKind::Overloaded).
+    pub refused: u64,
+    /// How many bytes the node lets one stream have in flight: the most that it has granted to the stream that grew last.
+    /// `None` before the first request, and without [lean frames](crate::ServerBuilder::lean_frames).
+    pub window: Option<u64>,
 }
 
 /// The live counters behind [`NodeStats`].
@@ -57,6 +62,10 @@ pub(crate) struct Counters {
     missed: StripedCounter,
     late_replies: AtomicU64,
     connections: AtomicU64,
+    refused: AtomicU64,
+    window: AtomicU64,
+    /// The shortest ping of the connection, in nanoseconds.
+    round_trip: AtomicU64,
     /// Nanoseconds, or 0 before the first reply.
     latency: AtomicU64,
     /// Nanoseconds, or 0 before the first answer.
@@ -100,7 +109,21 @@ impl Counters {
         self.missed.increment();
     }
 
+    pub(crate) fn refused(&self) {
+        self.refused.fetch_add(1, Relaxed);
+    }
+
+    pub(crate) fn set_window(&self, bytes: usize) {
+        self.window.store(bytes as u64, Relaxed);
+    }
+
+    /// How far away the node is; zero if that is not known.
+    pub(crate) fn round_trip(&self) -> Duration {
+        duration(&self.round_trip).unwrap_or_default().min(Duration::from_secs(1))
+    }
+
     pub(crate) fn connected(&self) {
+        self.round_trip.store(0, Relaxed);
         self.connections.fetch_add(1, Relaxed);
     }
 
@@ -139,7 +162,11 @@ impl Counters {
 
     /// A ping was answered after this time.
     pub(crate) fn pinged(&self, time: Duration) {
-        self.ping.store(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX).max(1), Relaxed);
+        let nanos = u64::try_from(time.as_nanos()).unwrap_or(u64::MAX).max(1);
+        self.ping.store(nanos, Relaxed);
+        if !(1..=nanos).contains(&self.round_trip.load(Relaxed)) {
+            self.round_trip.store(nanos, Relaxed);
+        }
     }
 
     pub(crate) fn failed(&self, kind: NodeErrorKind) {
@@ -176,6 +203,8 @@ impl Counters {
             connections: self.connections.load(Relaxed),
             latency: self.latency(),
             ping: duration(&self.ping),
+            refused: self.refused.load(Relaxed),
+            window: Some(self.window.load(Relaxed)).filter(|window| *window > 0),
         }
     }
 }

@@ -76,6 +76,7 @@ pub(crate) fn describe() {
         ),
         ("gorums_node_late_replies_total", "Replies that arrived after their call had ended"),
         ("gorums_node_connections_total", "Connections made"),
+        ("gorums_node_calls_refused_total", "Calls refused because of overload"),
         ("gorums_server_requests_total", "Requests that were handled, by method and status code"),
     ] {
         describe_counter!(name, what);
@@ -112,6 +113,11 @@ pub(crate) fn describe() {
         "From the start of a call to the node's reply"
     );
     describe_gauge!("gorums_node_queue_bytes", Unit::Bytes, "Bytes that wait to be sent");
+    describe_gauge!(
+        "gorums_node_window_bytes",
+        Unit::Bytes,
+        "Bytes that the node lets a stream have in flight"
+    );
     describe_gauge!("gorums_node_ping_seconds", Unit::Seconds, "Round-trip time of the last keepalive ping");
     describe_histogram!("gorums_server_handler_duration_seconds", Unit::Seconds, "How long handlers took");
 }

@@ -2,12 +2,13 @@
 
 use std::fmt::Write;
 use std::future::poll_fn;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures_util::future::BoxFuture;
 use http::HeaderMap;
+use tokio::task::yield_now;
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::Status;
@@ -24,6 +25,7 @@ use crate::server::handler::{Handler, Methods, Running};
 use crate::server::replier::Replier;
 use crate::server::services::Services;
 use crate::server::session::Session;
+use crate::server::time_slice::TimeSlice;
 use crate::server::turn_queue::TurnQueue;
 use crate::wire::{self, Message};
 
@@ -42,6 +44,7 @@ pub(crate) struct Dispatcher {
     running: Option<Running>,
     /// The turn of the next request.
     next: u64,
+    slice: TimeSlice,
     /// Nothing starts before all of these are cancelled.
     after: Vec<Pin<Box<WaitForCancellationFutureOwned>>>,
     /// Cancelled when every request of the stream has had its turn.
@@ -70,6 +73,7 @@ impl Dispatcher {
             slot: RequestSlot::default(),
             running: None,
             next: 0,
+            slice: TimeSlice::default(),
             after: Vec::new(),
             passed: CancellationToken::new(),
             is_handing_over: false,
@@ -98,6 +102,7 @@ impl Dispatcher {
     /// Whether the next request may start.
     fn has_turn(&self) -> bool {
         self.session.turn() == self.next
+            && !self.slice.is_spent()
             && self.session.has_room_for_handler()
             && (self.session.is_closed() || self.session.reply_bytes() < MAX_REPLY_BYTES)
     }
@@ -143,7 +148,7 @@ impl Dispatcher {
         let handler = methods.handler(found);
         let (turn, method, call_type) = (self.next, handler.name(), handler.call_type());
         // One-way messages are refused, too, so that their senders count them as missed.
-        if deadline.is_some_and(|deadline| now >= deadline) {
+        if deadline.is_some_and(|deadline| now >= deadline || self.slice.is_past(deadline)) {
             let last = self.last.map(|last| methods.handler(last).name());
             return self.session.reply_status(id, method, self.expired.get_or_insert_with(|| expired(last)));
         }
@@ -159,6 +164,7 @@ impl Dispatcher {
         self.next += 1;
         if self.last.replace(found) != Some(found) {
             self.expired = None;
+            self.slice.distrust();
         }
         if handler.is_concurrent() {
             request.release();
@@ -172,6 +178,7 @@ impl Dispatcher {
             self.session.spawn(id, turn, handling::scope(request.clone(), running));
         }
         self.slot.end(request);
+        self.slice.ran(now);
     }
 }
 
@@ -210,7 +217,8 @@ impl Dispatch for Dispatcher {
         self.session.announced(headers);
     }
 
-    fn begin(&self) {
+    fn begin(&mut self) {
+        self.slice.begin();
         self.session.set_starting(true);
     }
 
@@ -264,6 +272,10 @@ impl Dispatch for Dispatcher {
                     self.is_handing_over = false;
                     self.passed.cancel();
                 }
+                if self.slice.is_spent() && !self.waiting.is_empty() {
+                    // Wakes this task after the runtime has polled its sockets and timers.
+                    let _ = pin!(yield_now()).poll(cx);
+                }
                 return progress;
             }
             self.session.set_starting(true);
@@ -287,6 +299,7 @@ impl Dispatch for Dispatcher {
             self.waiting.drop_behind_last(one_way);
             poll_fn(|cx| {
                 self.session.park(cx.waker());
+                self.slice.begin();
                 self.start(cx);
                 if self.has_passed() { Poll::Ready(()) } else { Poll::Pending }
             })

@@ -73,7 +73,12 @@ impl<H> Connection<H> {
     ) -> Poll<Result<T, TransportError>> {
         self.parts.poll(cx, |part, cx| match part {
             KEEPALIVE => {
-                self.keepalive.as_mut().map_or(Poll::Pending, |alive| alive.poll_dead(cx).map(Err)).into()
+                let Some(keepalive) = &mut self.keepalive else { return Part::Waits };
+                let dead = keepalive.poll_dead(cx);
+                if let Some(ping) = keepalive.last() {
+                    self.socket.pinged(ping);
+                }
+                dead.map(Err).into()
             }
             SOCKET => {
                 self.socket.poll(cx);

@@ -13,7 +13,7 @@ use tonic::{Code, Status};
 use crate::error::StreamStatus;
 use crate::transport::lean::LeanStream;
 use crate::transport::status::{read_error, write_status};
-use crate::transport::{Hop, Traffic, TransportError};
+use crate::transport::{Hop, MAX_FRAME, Traffic, TransportError};
 use crate::wire;
 
 /// The two directions of a node stream.
@@ -25,6 +25,10 @@ pub(crate) struct Duplex {
     hop: Hop,
     /// Room that was asked for and not used.
     asked: usize,
+    max_frame: usize,
+    /// The most credit that the peer has granted.
+    window: usize,
+    has_grown: bool,
     traffic: Traffic,
 }
 
@@ -56,7 +60,17 @@ impl Duplex {
     }
 
     fn new(sink: SendStream<Bytes>, source: Source, lean: LeanStream, hop: Hop) -> Self {
-        Self { sink, source, lean: Some(lean), hop, asked: 0, traffic: Traffic::default() }
+        Self {
+            sink,
+            source,
+            lean: Some(lean),
+            hop,
+            asked: 0,
+            max_frame: MAX_FRAME as usize,
+            window: 0,
+            has_grown: false,
+            traffic: Traffic::default(),
+        }
     }
 
     /// Settles which frames carry the data. To be called when the peer has been heard, before anything is sent.
@@ -77,7 +91,12 @@ impl Duplex {
         wanted: usize,
     ) -> Poll<Result<usize, TransportError>> {
         if let Some(lean) = &self.lean {
-            return lean.poll_room(above, cx).map(|room| Ok(room.min(wanted)));
+            let room;
+            (room, self.max_frame) = ready!(lean.poll_room(above, cx));
+            if room > self.window {
+                (self.window, self.has_grown) = (room, true);
+            }
+            return Poll::Ready(Ok(room.min(wanted)));
         }
         loop {
             self.asked = wanted;
@@ -92,6 +111,16 @@ impl Duplex {
                 None => return Poll::Ready(Err(TransportError::Ended)),
             }
         }
+    }
+
+    /// The longest frame that should be sent now.
+    pub(crate) fn max_frame(&self) -> usize {
+        self.max_frame
+    }
+
+    /// The size of the peer's window, if it has grown since the last call.
+    pub(crate) fn take_grown_window(&mut self) -> Option<usize> {
+        std::mem::take(&mut self.has_grown).then_some(self.window)
     }
 
     /// Asks for no more room than has been used.
@@ -110,7 +139,7 @@ impl Duplex {
         }
     }
 
-    /// Sends bytes for which there is room, at most a [frame](super::MAX_FRAME) of them.
+    /// Sends bytes for which there is room, at most a [frame](Self::max_frame) of them.
     pub(crate) fn send(&mut self, data: Bytes) -> Result<(), TransportError> {
         self.asked = self.asked.saturating_sub(data.len());
         self.traffic.sent += 1;

@@ -10,11 +10,13 @@ pub(super) mod frame;
 mod oracle;
 mod parser;
 mod state;
+mod tuning;
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -44,6 +46,13 @@ impl Socket {
     /// Reads and writes lean frames, if they are in use. `h2` reports the errors.
     pub(super) fn poll(&self, cx: &mut Context<'_>) {
         self.with(|state| state.poll(cx));
+    }
+
+    /// A ping has taken this long.
+    pub(super) fn pinged(&self, time: Duration) {
+        self.with(|state| {
+            state.round_trip = Some(state.round_trip.map_or(time, |shortest| shortest.min(time)));
+        });
     }
 
     /// The lean frames of a stream of HTTP/2. A server calls this for each stream that it accepts, in their order.
@@ -86,8 +95,8 @@ impl LeanStream {
         self.socket.with(|state| state.release(self.id, bytes));
     }
 
-    /// How many bytes the peer takes, if these are more than `above`, and a frame can be sent.
-    pub(super) fn poll_room(&self, above: usize, cx: &mut Context<'_>) -> Poll<usize> {
+    /// How many bytes the peer takes, if these are more than `above`, and a frame can be sent; and the length of a frame.
+    pub(super) fn poll_room(&self, above: usize, cx: &mut Context<'_>) -> Poll<(usize, usize)> {
         self.socket.with(|state| state.poll_room(self.id, above, cx))
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use prost::Message;
-use prost::encoding::encoded_len_varint;
+use prost::encoding::{decode_varint, encoded_len_varint};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 
@@ -266,6 +266,26 @@ fn begin(buf: &mut BytesMut, outline: &Outline<'_>, last: Option<(u8, usize)>) -
     // Not before: so the buffer of a long message grows once, to its exact length.
     buf.reserve(last.map_or(0, |(_, len)| len));
     start
+}
+
+/// Appends the head of a request that [`encode`] has written, with another timeout. Returns where the rest of the request
+/// begins, or `None` if it has no timeout.
+pub(crate) fn restamp(request: &[u8], timeout: Duration, buf: &mut BytesMut) -> Option<usize> {
+    let mut rest = request.get(PREFIX..)?.strip_prefix(&[0x08])?;
+    decode_varint(&mut rest).ok()?;
+    rest = rest.strip_prefix(&[0x12])?;
+    let method = decode_varint(&mut rest).ok()?;
+    rest = rest.get(method as usize..)?;
+    let front = &request[PREFIX..request.len() - rest.len()];
+    let digits = usize::from(*rest.get(17).filter(|digits| **digits <= 9)?);
+    rest = rest.strip_prefix(&timeout_entry(digits))?.get(digits..)?;
+    let timeout = timeout::format(timeout);
+    let timeout = timeout.as_bytes();
+    let len = (request.len() - PREFIX - digits + timeout.len()) as u32;
+    for part in [&[0][..], &len.to_be_bytes(), front, &timeout_entry(timeout.len()), timeout] {
+        buf.extend_from_slice(part);
+    }
+    Some(request.len() - rest.len())
 }
 
 /// The entry of a deadline, up to its digits and their unit, which are so many.

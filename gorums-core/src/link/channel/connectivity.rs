@@ -11,7 +11,7 @@ use crate::error::{NodeErrorKind, Source};
 use crate::link::queue::Queue;
 use crate::link::state::{Connectivity, NodeState};
 
-/// Calls do without a node that lags only as long as they have heard of the others within this time.
+/// Calls do without a node that lags only as long as they have heard of the others within this time and a round trip.
 const JUST_NOW: Duration = Duration::from_millis(50);
 /// When a node was heard is noted once in so many milliseconds.
 const HEARD_EVERY: u64 = 10;
@@ -68,7 +68,8 @@ impl Channel {
     pub(crate) fn keeps_up(&self, now: Instant) -> bool {
         let until =
             self.liveness.created + (Duration::from_millis(self.liveness.heard.load(Relaxed)) + JUST_NOW);
-        self.liveness.state.load(Relaxed) == NodeState::Connected as u8 && (self.is_local() || now <= until)
+        self.liveness.state.load(Relaxed) == NodeState::Connected as u8
+            && (self.is_local() || now <= until || now <= until + self.counters().round_trip())
     }
 
     /// Something has come from the node.

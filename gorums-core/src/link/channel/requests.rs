@@ -85,7 +85,10 @@ impl Channel {
     /// Checks whether the node lags. Called when calls have waited for room.
     pub(crate) fn judge(self: &Arc<Self>) {
         let now = Instant::now();
-        let (lags, admitted) = self.with_queue(|queue| (queue.judge(now), queue.make_room(now)));
+        let (lags, admitted) = self.with_queue(|queue| {
+            queue.excuse(self.counters().round_trip(), now);
+            (queue.judge(now), queue.make_room(now))
+        });
         wake_all(&admitted);
         if let Some(waiting) = lags {
             lagging::begin(self);

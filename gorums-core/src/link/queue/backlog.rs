@@ -34,7 +34,7 @@ pub(super) struct Backlog {
     /// How many requests were taken in so far.
     taken: u64,
     /// No request that waits expires before this.
-    earliest: Option<Instant>,
+    pub(super) earliest: Option<Instant>,
     /// Requests that were withdrawn and still have their place, and the first such place.
     withdrawn: usize,
     first_withdrawn: u64,

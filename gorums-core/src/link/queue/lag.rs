@@ -8,7 +8,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// How long calls that do not need a node wait for room in its queue before the queue checks whether the node keeps up.
-pub(crate) const PATIENCE: Duration = Duration::from_millis(40);
+pub(super) const PATIENCE: Duration = Duration::from_millis(100);
+/// How often waiting calls have the queue check. If a check comes late, this process was paused, and the node is not to blame.
+pub(crate) const CHECK: Duration = Duration::from_millis(20);
 /// The shortest time that a node counts as lagging, so that a node that is always too slow rarely makes calls wait.
 const LEAST: Duration = Duration::from_millis(500);
 
@@ -23,6 +25,8 @@ pub(super) struct Lag {
     lags_since: Option<Instant>,
     /// What the node will have taken once it has taken all that the queue held when it began to lag.
     backlog: u64,
+    /// The time that a far node gets on top of [`PATIENCE`].
+    allowance: Duration,
 }
 
 #[derive(Debug)]
@@ -33,6 +37,7 @@ struct Full {
     /// What calls left to the queue while it filled up from half, and how long that took.
     left: u64,
     filled_in: Duration,
+    checked: Instant,
 }
 
 impl Lag {
@@ -63,17 +68,35 @@ impl Lag {
         self.full.get_or_insert_with(|| {
             let left = self.taken - taken_then + limit as u64 / 2;
             let filled_in = (now - half).max(Duration::from_micros(1));
-            Full { since: now, taken: self.taken, left, filled_in }
+            Full { since: now, taken: self.taken, left, filled_in, checked: now }
         });
+    }
+
+    /// Excuses the node for its distance, and for the time in which this process has not run. Its window takes some round
+    /// trips to grow.
+    pub(super) fn excuse(&mut self, round_trip: Duration, now: Instant) {
+        self.allowance = 3 * round_trip;
+        if let Some(full) = &mut self.full {
+            let pause = (now - std::mem::replace(&mut full.checked, now)).saturating_sub(CHECK + CHECK / 4);
+            full.since += pause;
+        }
     }
 
     /// Whether the node lags from now on. It does if calls have waited long enough, and meanwhile the node has taken
     /// less than half of what they would have left to it, and less than a quarter of what the queue can hold.
     pub(super) fn judge(&mut self, limit: usize, now: Instant) -> bool {
-        let Some(full) = self.full.as_mut().filter(|full| now >= full.since + PATIENCE) else { return false };
+        let Some(full) = self.full.as_mut().filter(|full| now >= full.since + PATIENCE + self.allowance)
+        else {
+            return false;
+        };
         let taken = u128::from(self.taken - full.taken);
         let of_callers = u128::from(full.left) * (now - full.since).as_nanos() / full.filled_in.as_nanos();
-        if taken > 0 && taken >= (of_callers / 2).min(limit as u128 / 4) {
+        if taken > 0
+            && taken
+                >= (of_callers / 2).min(
+                    limit as u128 / 4 * (PATIENCE + self.allowance / 3).as_micros() / PATIENCE.as_micros(),
+                )
+        {
             (full.since, full.taken) = (now, self.taken);
             return false;
         }

@@ -2,6 +2,7 @@
 //! room. When it is full, their calls wait for room, unless the node lags.
 
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use futures_util::task::AtomicWaker;
 use tokio::time::Instant;
@@ -141,6 +142,11 @@ impl Queue {
         }
         self.expire(now);
         self.admit()
+    }
+
+    /// To be called before [`judge`](Self::judge), with the round trip to the node.
+    pub(crate) fn excuse(&mut self, round_trip: Duration, now: Instant) {
+        self.lag.excuse(round_trip, now);
     }
 
     /// Called when a call has waited for room. If the node lags from now on, returns the wakers of all waiting calls,

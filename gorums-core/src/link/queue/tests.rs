@@ -1,6 +1,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::lag::PATIENCE;
 use futures_util::task::AtomicWaker;
 use proptest::prelude::*;
 

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use crate::link::channel::Channel;
 use crate::link::queue::{Body, LARGE, Outgoing, wake_all};
 use crate::link::stream::resend::{self, Resend};
+use crate::wire;
 
 /// The messages that were taken out of the queue of a channel and are not written yet.
 ///
@@ -54,9 +55,13 @@ impl Batch {
     pub(crate) fn fill(&mut self, channel: &Channel, room: usize, reserve: usize) {
         let room = room.saturating_sub(self.len() + reserve);
         let any = self.is_empty() && room > 0;
-        let (mut copied, admitted) =
-            channel.with_queue(|queue| (queue.take(room, any, &mut self.taken, Instant::now), queue.admit()));
-        if !self.taken.is_empty() {
+        let now = Instant::now();
+        let (is_stale, mut copied, admitted) = channel.with_queue(|queue| {
+            (queue.has_stale_timeouts(now), queue.take(room, any, &mut self.taken, || now), queue.admit())
+        });
+        if is_stale {
+            self.add_restamped(channel, &mut copied, now);
+        } else if !self.taken.is_empty() {
             self.add(channel, &mut copied);
         }
         wake_all(&admitted);
@@ -80,6 +85,42 @@ impl Batch {
         taken.clear();
         self.taken = taken;
         self.end(&mut piece, copied, channel);
+    }
+
+    /// The same as [`add`](Self::add), with the time that is left `now` in each message.
+    #[cold]
+    fn add_restamped(&mut self, channel: &Channel, copied: &mut BytesMut, now: Instant) {
+        let mut joined = BytesMut::new();
+        for request in self.taken.drain(..) {
+            let message = match &request.body {
+                Body::Shared(message) => message.clone(),
+                _ => copied.split_to(request.copied_len()).freeze(),
+            };
+            let Some(awaited) = channel.mark_sent(&request, self.epoch) else { continue };
+            // A new timeout may have up to seven more digits, which must not take a message over its limit.
+            let has_room = message.len() + 7
+                <= wire::PREFIX.saturating_add(channel.pool().options().transport.max_message_size);
+            let head = request
+                .deadline
+                .filter(|_| has_room)
+                .and_then(|deadline| wire::restamp(&message, deadline - now, &mut joined));
+            let rest = message.slice(head.unwrap_or(0)..);
+            if message.len() < LARGE {
+                joined.extend_from_slice(&rest);
+            } else {
+                self.pieces
+                    .extend([joined.split().freeze(), rest].into_iter().filter(|piece| !piece.is_empty()));
+            }
+            if awaited && resend::is_repeatable(&request) {
+                let mut request = Outgoing { body: Body::Shared(message), ..request };
+                request.detach();
+                let len = request.len();
+                self.resend.remember(std::iter::once(request), len, channel);
+            }
+        }
+        if !joined.is_empty() {
+            self.push(joined);
+        }
     }
 
     /// Ends a piece, and adds it to those that are to be written.

@@ -14,7 +14,7 @@ use crate::link::router::MessageRouter;
 use crate::link::stream::batch::Batch;
 use crate::link::stream::delay::{Delay, Load, Round};
 use crate::link::stream::driver::{End, Next, Transport};
-use crate::transport::{Duplex, MAX_FRAME, Received, Traffic, TransportError, announces};
+use crate::transport::{Duplex, Received, Traffic, TransportError, announces};
 use crate::wire::{self, Cut, FrameError, Messages};
 
 /// The window that is requested from the stream for one batch, in bytes.
@@ -229,8 +229,11 @@ impl Network {
                     self.batch.fill(&self.channel, room, self.reserve);
                 }
             }
-            if let Some(piece) = self.batch.next(room.min(MAX_FRAME as usize)) {
+            if let Some(piece) = self.batch.next(room.min(self.duplex.max_frame())) {
                 self.duplex.send(piece)?;
+                if let Some(window) = self.duplex.take_grown_window() {
+                    self.channel.counters().set_window(window);
+                }
             }
         }
         Ok(Next::WhenWoken(usize::MAX))

@@ -8,15 +8,18 @@ use std::io::{self, IoSlice};
 use std::mem;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use smallvec::SmallVec;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::Instant;
 use tokio_util::io::poll_read_buf;
 
 use super::Side;
 use super::frame::{CREDIT, DATA, HEAD, HEADERS, Head, PREFACE, SETTING};
 use super::parser::{Frame, Parser};
+use super::tuning::{FrameSize, WindowSize};
 use crate::transport::{BoxedIo, MAX_FRAME, STREAM_WINDOW};
 
 const FRAME: usize = MAX_FRAME as usize;
@@ -27,6 +30,8 @@ const SHORT: usize = 4 << 10;
 const MAX_READS: usize = 4;
 /// With this many unread frames of a stream, further ones are copied: each frame keeps all that was read with it.
 const MAX_UNREAD: usize = 16;
+/// An end that only receives shows this often that it does: the ping of a sender may be stuck behind its data.
+const RECEIPTS: Duration = Duration::from_millis(500);
 
 pub(super) struct State {
     pub(super) io: BoxedIo,
@@ -50,6 +55,11 @@ pub(super) struct State {
     opened: u32,
     /// The highest id in the headers that the client has sent. The data of a stream follows its headers.
     begun: u32,
+    /// The shortest ping.
+    pub(super) round_trip: Option<Duration>,
+    frame: FrameSize,
+    /// The value of `written` at the last read, and since when reads have found it so.
+    silent: (u64, Option<Instant>),
 }
 
 /// The bytes from and for `h2`.
@@ -72,6 +82,7 @@ struct Stream {
     /// How many bytes the peer may send, and how many more it is yet to be told of.
     window: usize,
     released: usize,
+    size: WindowSize,
     /// How many bytes this end may send.
     credit: usize,
     /// The values of [`State::written`] at which its data and its credit for the peer are written.
@@ -100,6 +111,9 @@ impl State {
             streams: BTreeMap::new(),
             opened: 0,
             begun: 0,
+            round_trip: None,
+            frame: FrameSize::default(),
+            silent: (0, None),
         }
     }
 
@@ -142,6 +156,7 @@ impl State {
         match ready!(poll_read_buf(Pin::new(&mut self.io), cx, self.parser.buffer())) {
             Ok(0) => self.end(None),
             Ok(_) => {
+                self.acknowledge();
                 if let Err(what) = self.pass_on() {
                     self.end(Some(io::Error::new(
                         io::ErrorKind::InvalidData,
@@ -152,6 +167,19 @@ impl State {
             Err(error) => self.end(Some(error)),
         }
         Poll::Ready(())
+    }
+
+    /// Sends a credit of nothing if this end has read for a while without writing.
+    fn acknowledge(&mut self) {
+        if self.silent.0 != self.written || !self.output.is_empty() || !self.is_lean() {
+            self.silent = (self.written, None);
+            return;
+        }
+        let now = Instant::now();
+        if now - *self.silent.1.get_or_insert(now) >= RECEIPTS {
+            put_credit(&mut self.output, 0, 0);
+            self.write();
+        }
     }
 
     fn pass_on(&mut self) -> Result<(), &'static str> {
@@ -232,7 +260,7 @@ impl State {
             }
             self.woken.extend(self.http2.writer.take());
             for (&id, stream) in &mut self.streams {
-                stream.grant(id, &mut self.output, self.written);
+                stream.grant(id, &mut self.output, self.written, self.round_trip);
                 self.woken.extend(stream.writer.take());
             }
         }
@@ -266,17 +294,17 @@ impl State {
     pub(super) fn release(&mut self, id: u32, bytes: usize) {
         let Some(stream) = self.streams.get_mut(&id) else { return };
         stream.released += bytes;
-        if stream.grant(id, &mut self.output, self.written) {
+        if stream.grant(id, &mut self.output, self.written, self.round_trip) {
             self.write();
         }
     }
 
-    pub(super) fn poll_room(&mut self, id: u32, above: usize, cx: &mut Context<'_>) -> Poll<usize> {
+    pub(super) fn poll_room(&mut self, id: u32, above: usize, cx: &mut Context<'_>) -> Poll<(usize, usize)> {
         let Some(stream) = self.streams.get_mut(&id) else { return Poll::Pending };
-        let has_turn = self.output.len() < FRAME || stream.sent_at <= self.written;
+        let has_turn = self.output.len() < self.frame.bytes || stream.sent_at <= self.written;
         let is_open = id <= self.begun && !self.has_ended && !self.is_broken;
         if is_open && has_turn && stream.credit > above {
-            Poll::Ready(stream.credit)
+            Poll::Ready((stream.credit, self.frame.bytes))
         } else {
             park(&mut stream.writer, cx)
         }
@@ -286,6 +314,9 @@ impl State {
     pub(super) fn send(&mut self, id: u32, data: &[u8]) {
         let Some(stream) = self.streams.get_mut(&id) else { return };
         stream.credit -= data.len();
+        if data.len() >= self.frame.bytes {
+            self.frame.sent(Instant::now());
+        }
         let head = Head { len: data.len(), kind: DATA, stream: id }.to_bytes();
         let mut taken = 0;
         if data.len() > SHORT && !self.is_broken && self.output.is_empty() && self.io.is_write_vectored() {
@@ -411,17 +442,26 @@ impl Stream {
         self.writer.take()
     }
 
-    /// Tells the peer what was released, once that is half of what it may still send. True if it did.
-    fn grant(&mut self, id: u32, output: &mut BytesMut, written: u64) -> bool {
-        let is_due = self.released > self.window / 2 && self.granted_at <= written;
+    /// Tells the peer what was released, once that is half of what it may still send, or a third of a first window. True if it did.
+    fn grant(&mut self, id: u32, output: &mut BytesMut, written: u64, round_trip: Option<Duration>) -> bool {
+        let is_due = self.released > (self.window / 2).min(WINDOW / 3) && self.granted_at <= written;
         if is_due {
-            output.extend_from_slice(&Head { len: 4, kind: CREDIT, stream: id }.to_bytes());
-            output.extend_from_slice(&(self.released as u32).to_be_bytes());
-            self.window += mem::take(&mut self.released);
+            let credit = self.size.credit(
+                mem::take(&mut self.released),
+                round_trip.unwrap_or_default(),
+                Instant::now(),
+            );
+            put_credit(output, id, credit);
+            self.window += credit;
             self.granted_at = written + output.len() as u64;
         }
         is_due
     }
+}
+
+fn put_credit(output: &mut BytesMut, stream: u32, bytes: usize) {
+    output.extend_from_slice(&Head { len: 4, kind: CREDIT, stream }.to_bytes());
+    output.extend_from_slice(&(bytes as u32).to_be_bytes());
 }
 
 fn park<T>(waker: &mut Option<Waker>, cx: &Context<'_>) -> Poll<T> {

@@ -53,7 +53,7 @@ async fn greeted() -> (Socket, BoxedIo, DuplexStream) {
 
 async fn send(stream: &LeanStream, mut data: &[u8]) {
     while !data.is_empty() {
-        let room = poll_fn(|cx| stream.poll_room(0, cx)).await;
+        let (room, _) = poll_fn(|cx| stream.poll_room(0, cx)).await;
         stream.send(data.split_off(..room.min(FRAME).min(data.len())).unwrap());
     }
 }
@@ -192,7 +192,7 @@ async fn little_is_kept_for_a_peer_that_does_not_read() {
     let (socket, mut http2, mut peer) = greeted().await;
     let (stream, data) = (socket.stream(1), vec![0; FRAME]);
     let frames = |stream: &LeanStream| (0..9).map_while(|_| send(stream, &data).now_or_never()).count();
-    assert_eq!((frames(&stream), frames(&socket.stream(3))), (2, 0));
+    assert_eq!((frames(&stream), frames(&socket.stream(3))), (1, 0));
     let ping = frame(PING, 0, b"12345678");
     assert_eq!((0..9).map_while(|_| http2.write(&ping).now_or_never()).count(), 1);
     // Nor is more read than `h2` takes.

@@ -97,7 +97,10 @@ async fn what_may_be_repeated_is_sent_again_in_order() {
     calls.push(call(3));
     let mut peer = server.accept().await;
     let again = [peer.receive().await, peer.receive().await, peer.receive().await];
-    assert_eq!(again[..2], sent);
+    for (again, sent) in again.iter().zip(sent) {
+        assert!(again.timeout().unwrap() < sent.timeout().unwrap());
+        assert_eq!(*again, gorums_core::wire::Envelope { entry: again.entry.clone(), ..sent });
+    }
     for request in &again {
         let (id, payload) = (request.message_seq_no, request.payload.clone());
         let reply = gorums_core::wire::Envelope {

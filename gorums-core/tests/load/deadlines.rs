@@ -1,0 +1,66 @@
+//! A node is told the time that is left, and starts no handler after it.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+use futures_util::FutureExt;
+use futures_util::future::join_all;
+use gorums_core::testing::{Cluster, Traffic};
+use gorums_core::{Configuration, Methods, Server, Service};
+use tokio::time::{Instant, advance, sleep};
+
+use crate::world::{Log, MS, SECOND, SERIAL, World, call};
+
+#[tokio::test(start_paused = true)]
+async fn a_request_that_waited_or_is_sent_again_has_the_time_that_is_left() {
+    for (len, was_sent) in [(0, false), (0, true), (50_000, false), (1 << 20, false), (1 << 20, true)] {
+        let world = World::new(1);
+        let (nodes, link) = (world.client().await, &world.links[0]);
+        link.set_both(Traffic::Hold);
+        if !was_sent {
+            link.reset();
+            sleep(MS).await;
+        }
+        let replies = call(&nodes, &SERIAL, 0, len).timeout(2 * SECOND).send();
+        sleep(1_500 * MS).await;
+        if was_sent {
+            link.reset();
+        }
+        link.set_both(Traffic::Forward);
+        let left = replies.all().await.unwrap();
+        assert!((400..=500).contains(&left), "{len} {was_sent}: {left}");
+    }
+}
+
+/// Computes for 10 ms without awaiting, and counts the handlers that start too late.
+#[derive(Clone, Default)]
+struct Computes(Arc<AtomicUsize>);
+
+impl Service for Computes {
+    const NAME: &'static str = "load.Node";
+
+    fn register(self, methods: &mut Methods) {
+        methods.two_way(&SERIAL, &self.0, |late, ctx, _| async move {
+            late.fetch_add(usize::from(Some(Instant::now()) >= ctx.deadline()), Relaxed);
+            // Moves the clock at its first poll.
+            advance(10 * MS).now_or_never();
+            Ok(0)
+        });
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn handlers_that_never_await_let_their_replies_out() {
+    let service = Computes::default();
+    let local = Configuration::builder().local_node(1, service.clone()).connect_lazy().unwrap();
+    let late = service.0.clone();
+    let mut cluster = Cluster::in_memory(1, move |_| Server::builder().add_service(service.clone())).await;
+    for nodes in [cluster.configuration(), local] {
+        let log = Log::new();
+        join_all((0..1_000).map(|_| tokio::spawn(log.clone().run(call(&nodes, &SERIAL, 0, 0))))).await;
+        sleep(SECOND).await;
+        eprintln!("of 500 possible: {:?}", log.counts(0..5));
+        assert!(log.counts(0..5)[0] >= 400);
+        assert_eq!(late.load(Relaxed), 0);
+    }
+}

@@ -1,0 +1,7 @@
+//! Useful work at any load and any distance, with default options. Time is virtual, and arrivals are seeded.
+#![allow(missing_docs, unreachable_pub, clippy::unwrap_used, clippy::cast_precision_loss)]
+
+mod deadlines;
+mod distance;
+mod overload;
+mod world;

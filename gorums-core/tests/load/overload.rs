@@ -1,0 +1,136 @@
+//! More calls arrive than the nodes can answer, which is 200 a second.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use futures_util::future::join_all;
+use gorums_core::testing::Traffic;
+use tokio::time::{sleep, timeout};
+
+use crate::world::{Kind, Log, MS, Outcome, PARALLEL, SECOND, SERIAL, SHARED, World, call};
+
+/// Overload for 70 s, and then half the capacity.
+async fn overload(size: usize, clients: u64, (method, millis): (&'static Kind, u32), rate: f64) {
+    let world = World::new(size);
+    let logs = join_all((0..clients).map(async |client| {
+        let (nodes, log) = (world.client().await, Log::new());
+        for (rate, seconds) in [(rate, 70), (100.0, 8)] {
+            log.offer(rate / clients as f64, seconds, (clients > 1).then_some(client), || {
+                call(&nodes, method, millis, 0)
+            })
+            .await;
+        }
+        sleep(5 * SECOND).await;
+        assert_eq!(nodes.nodes()[0].stats().refused, log.counts(0..99)[1] as u64);
+        log
+    }))
+    .await;
+    let sum = |from, to, outcome: usize| logs.iter().map(|log| log.counts(from..to)[outcome]).sum::<usize>();
+    let least = logs.iter().map(|log| log.counts(40..70)[0]).min().unwrap() as f64 * clients as f64 / 6_000.0;
+    let after = logs.iter().flat_map(|log| log.latencies(Outcome::Ok, 75..99)).max().unwrap();
+    let (useful, failed) = (sum(40, 70, 0) / 30, sum(0, 99, 2));
+    let figures = format!("{useful}/s, least share {least:.2}, {failed} failed, {after:?} afterwards");
+    eprintln!("{} at {rate}/s, {clients} clients: {figures}", method.name());
+    assert!(useful >= 180 && least >= 0.5 && after < 150 * MS && sum(75, 99, 1) == 0, "{figures}");
+    assert!(world.handled().into_iter().all(|handled| 100 * handled >= 99 * sum(0, 99, 0)));
+}
+
+macro_rules! overloads {
+    ($($(#[$long:meta])? $name:ident: $size:expr, $clients:expr, $work:expr, $rate:expr;)*) => {$(
+        #[tokio::test(start_paused = true)]
+        $(#[$long])?
+        async fn $name() {
+            overload($size, $clients, $work, $rate).await;
+        }
+    )*};
+}
+
+overloads! {
+    serial_at_260: 3, 1, (&SERIAL, 5), 260.0;
+    #[ignore = "for .ci/soak"] serial_at_600: 3, 1, (&SERIAL, 5), 600.0;
+    #[ignore = "for .ci/soak"] serial_at_2000_on_five_nodes: 5, 1, (&SERIAL, 5), 2_000.0;
+    #[ignore = "for .ci/soak"] shared_at_260: 3, 1, (&SHARED, 20), 260.0;
+    shared_at_600: 3, 1, (&SHARED, 20), 600.0;
+    #[ignore = "for .ci/soak"] eight_clients_at_220: 3, 8, (&SHARED, 20), 220.0;
+    #[ignore = "for .ci/soak"] eight_clients_at_2000: 3, 8, (&SHARED, 20), 2_000.0;
+    #[ignore = "for .ci/soak"] a_hundred_clients_at_220: 3, 100, (&SHARED, 20), 220.0;
+    #[ignore = "for .ci/soak"] a_hundred_clients_at_2000: 3, 100, (&SHARED, 20), 2_000.0;
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "for .ci/soak"]
+async fn a_client_that_comes_later_gets_its_share_and_leaves_the_rest() {
+    let world = World::new(3);
+    let shares = join_all([0, 20].map(async |late| {
+        let (nodes, log) = (world.client().await, Log::new());
+        sleep(late * SECOND).await;
+        log.offer(400.0, 80 - late, Some(late.into()), || call(&nodes, &SHARED, 20, 0)).await;
+        log.counts(50..80)[0] / 30
+    }))
+    .await;
+    assert!(shares.iter().all(|share| *share >= 50) && shares[0] + shares[1] >= 180, "{shares:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_burst_that_fits_its_deadline_waits() {
+    let (nodes, log) = (World::new(3).client().await, Log::new());
+    for (rate, seconds) in [(50.0, 2), (950.0, 1), (1.0, 6), (480.0, 3), (1.0, 6)] {
+        log.offer(rate, seconds, None, || call(&nodes, &SERIAL, 5, 0)).await;
+    }
+    assert_eq!(log.counts(0..99)[1..], [0, 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_handlers_and_a_hung_node_are_no_overload() {
+    let world = World::new(3);
+    let (nodes, log, mut rng) = (world.client().await, Log::new(), fastrand::Rng::with_seed(1));
+    world.links[2].set_both(Traffic::Hold);
+    for (rate, millis) in [
+        (5.0, 0..2),
+        (5.0, 3_000..3_500),
+        (200.0, 3_000..3_500),
+        (2.0, 0..4_000),
+        (200.0, 0..4_000),
+        (200.0, 0..2),
+        (200.0, 2_000..2_001),
+    ] {
+        log.offer(rate, 10, Some(1), || call(&nodes, &PARALLEL, rng.u32(millis.clone()), 0)).await;
+    }
+    assert_eq!(log.counts(0..99)[1..], [0, 0]);
+}
+
+/// The 700 callers fit their deadline, except while the capacity is halved.
+#[tokio::test(start_paused = true)]
+async fn callers_that_retry_at_once_follow_the_capacity() {
+    let world = World::new(3);
+    let (nodes, log) = (world.client().await, Log::new());
+    for _ in 0..700 {
+        let (nodes, log) = (nodes.clone(), log.clone());
+        tokio::spawn(timeout(70 * SECOND, async move {
+            loop {
+                log.clone().run(call(&nodes, &SERIAL, 5, 0)).await;
+            }
+        }));
+    }
+    for (slowdown, seconds) in [(1, 20), (2, 25), (1, 25)] {
+        world.nodes.iter().for_each(|node| node.slowdown.store(slowdown, Relaxed));
+        sleep(seconds * SECOND).await;
+    }
+    let counts @ [before, halved, after] = [0..20, 35..45, 60..70].map(|seconds| log.counts(seconds));
+    assert!(before[1..] == [0, 0] && after[1..] == [0, 0] && after[0] >= 1_800, "{counts:?}");
+    assert!(halved[0] >= 900 && halved[1] <= 70_000, "{counts:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn mixed_costs_and_deadlines_do_not_shut_out_another_method() {
+    let (nodes, mut rng) = (World::new(3).client().await, fastrand::Rng::with_seed(1));
+    let (heavy, light) = (Log::new(), Log::new());
+    let mixed =
+        || call(&nodes, &SHARED, [2, 38][rng.usize(..2)], 0).timeout([1, 2, 5][rng.usize(..3)] * SECOND);
+    tokio::join!(
+        heavy.offer(600.0, 40, Some(1), mixed),
+        light.offer(20.0, 40, None, || call(&nodes, &PARALLEL, 1, 0))
+    );
+    assert!(heavy.counts(20..40)[0] >= 20 * 180, "{:?}", heavy.counts(20..40));
+    assert_eq!(light.counts(0..40)[1], 0);
+    assert_eq!(light.counts(20..40), [400, 0, 0]);
+}

@@ -1,0 +1,182 @@
+//! Nodes with a known capacity, and callers that do not wait for one call before the next.
+
+use std::ops::Range;
+use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use gorums_core::testing::{Faults, Network};
+use gorums_core::{CallType, Configuration, Method, Methods, QuorumCall, QuorumTarget, Server, Service};
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep, sleep_until};
+
+pub const MS: Duration = Duration::from_millis(1);
+pub const SECOND: Duration = Duration::from_secs(1);
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Work {
+    #[prost(uint32, tag = "1")]
+    pub millis: u32,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub data: Bytes,
+}
+
+/// The reply is the time that was left, in milliseconds.
+pub type Kind = Method<Work, u64>;
+/// Keeps its turn.
+pub static SERIAL: Kind = Method::prost("load.Node.Serial", CallType::QuorumCall).idempotent();
+/// Needs one of four workers.
+pub static SHARED: Kind = Method::prost("load.Node.Shared", CallType::QuorumCall);
+/// Only waits.
+pub static PARALLEL: Kind = Method::prost("load.Node.Parallel", CallType::QuorumCall);
+
+pub struct Node {
+    workers: Semaphore,
+    pub slowdown: AtomicU32,
+    pub handled: AtomicUsize,
+}
+
+struct Served(Arc<Node>);
+
+impl Service for Served {
+    const NAME: &'static str = "load.Node";
+
+    fn register(self, methods: &mut Methods) {
+        for (method, releases, workers) in [(&SERIAL, false, 0), (&SHARED, true, 1), (&PARALLEL, true, 0)] {
+            methods.two_way(method, &self.0, move |node, ctx, work| async move {
+                let left = ctx.remaining().unwrap().as_millis() as u64;
+                if releases {
+                    ctx.release();
+                }
+                let _worker = if workers > 0 { Some(node.workers.acquire().await) } else { None };
+                if work.millis > 0 {
+                    sleep(work.millis * node.slowdown.load(Relaxed) * MS).await;
+                }
+                node.handled.fetch_add(1, Relaxed);
+                Ok(left)
+            });
+        }
+    }
+}
+
+pub struct World {
+    network: Network,
+    pub links: Vec<Faults>,
+    pub nodes: Vec<Arc<Node>>,
+}
+
+impl World {
+    pub fn new(size: usize) -> Self {
+        Self::on(Network::new(), size)
+    }
+
+    pub fn on(network: Network, size: usize) -> Self {
+        let mut world = Self { network, links: Vec::new(), nodes: Vec::new() };
+        for index in 0..size {
+            let node = Arc::new(Node { workers: Semaphore::new(4), slowdown: 1.into(), handled: 0.into() });
+            let listener = world.network.listen(index.to_string());
+            world.links.push(listener.faults());
+            tokio::spawn(Server::builder().add_service(Served(node.clone())).serve_with_incoming(listener));
+            world.nodes.push(node);
+        }
+        world
+    }
+
+    pub fn linked(round_trips: [u32; 3], megabits: u64) -> Self {
+        let world = Self::new(3);
+        for (link, millis) in world.links.iter().zip(round_trips) {
+            link.set_link(millis * MS, megabits * 1_000_000);
+        }
+        world
+    }
+
+    pub async fn client(&self) -> Configuration {
+        Configuration::builder()
+            .nodes(0..self.nodes.len())
+            .connector(self.network.clone())
+            .jitter_seed(1)
+            .connect()
+            .await
+            .unwrap()
+    }
+
+    pub fn handled(&self) -> Vec<usize> {
+        self.nodes.iter().map(|node| node.handled.load(Relaxed)).collect()
+    }
+}
+
+pub fn call(nodes: &Configuration, method: &'static Kind, millis: u32, len: usize) -> QuorumCall<Work, u64> {
+    static ZEROS: std::sync::LazyLock<Bytes> = std::sync::LazyLock::new(|| vec![0; 4 << 20].into());
+    QuorumTarget::quorum_call(nodes, method, Work { millis, data: ZEROS.slice(..len) })
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    Ok,
+    Refused,
+    Failed,
+}
+
+/// When each call ended, how, and how long it took.
+#[derive(Clone)]
+pub struct Log {
+    start: Instant,
+    calls: Arc<Mutex<Vec<(Duration, Outcome, Duration)>>>,
+}
+
+impl Log {
+    pub fn new() -> Self {
+        Self { start: Instant::now(), calls: Arc::default() }
+    }
+
+    pub async fn run(self, call: QuorumCall<Work, u64>) {
+        let start = Instant::now();
+        let outcome = match call.majority().await {
+            Ok(_) => Outcome::Ok,
+            Err(error) if error.is_overloaded() => {
+                assert!(
+                    error.is_transient() && !error.is_ambiguous() && error.to_string().contains("overloaded")
+                );
+                Outcome::Refused
+            }
+            Err(_) => Outcome::Failed,
+        };
+        self.calls.lock().unwrap().push((self.start.elapsed(), outcome, start.elapsed()));
+    }
+
+    /// Starts calls for so many seconds, each in a task: at a fixed rate, or with a seed at random times.
+    pub async fn offer(
+        &self,
+        rate: f64,
+        seconds: u32,
+        seed: Option<u64>,
+        mut call: impl FnMut() -> QuorumCall<Work, u64>,
+    ) {
+        let (mut next, mut rng) = (Instant::now(), seed.map(fastrand::Rng::with_seed));
+        let end = next + seconds * SECOND;
+        loop {
+            next += SECOND.mul_f64(rng.as_mut().map_or(1.0, |rng| -(1.0 - rng.f64()).ln()) / rate);
+            sleep_until(next.min(end)).await;
+            if next > end {
+                return;
+            }
+            tokio::spawn(self.clone().run(call()));
+        }
+    }
+
+    /// The sorted latencies of the calls that ended in this way, within these seconds.
+    pub fn latencies(&self, outcome: Outcome, seconds: Range<u64>) -> Vec<Duration> {
+        let calls = self.calls.lock().unwrap();
+        let calls = calls.iter().filter(|call| call.1 == outcome && seconds.contains(&call.0.as_secs()));
+        let mut latencies: Vec<_> = calls.map(|call| call.2).collect();
+        latencies.sort_unstable();
+        latencies
+    }
+
+    /// How many calls succeeded, were refused, and failed within these seconds.
+    pub fn counts(&self, seconds: Range<u64>) -> [usize; 3] {
+        [Outcome::Ok, Outcome::Refused, Outcome::Failed]
+            .map(|outcome| self.latencies(outcome, seconds.clone()).len())
+    }
+}
