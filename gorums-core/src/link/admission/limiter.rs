@@ -235,7 +235,15 @@ impl Limiter {
         // A call with less time than the others needs a margin: one that ends just too late wastes its work.
         let needed =
             if timeout < 0.75 * last.timeout { 1.25 * wait.max(last.latency + last.spread) } else { wait };
-        needed <= timeout || self.in_flight == 0
+        if needed <= timeout || self.in_flight == 0 {
+            return true;
+        }
+        // Such calls stay refused while the queue lasts. The others may still fill their whole deadline.
+        self.begin_limit(now, Some(0.9 * last.rate * last.timeout));
+        if let Some(limit) = &mut self.limit {
+            limit.refused = now;
+        }
+        false
     }
 
     fn begin_limit(&mut self, now: Instant, trial: Option<f64>) {
