@@ -63,6 +63,7 @@ struct Sample {
     in_flight: u32,
     /// Many calls, or most of those before it, were answered first; and about as many wait now.
     was_queued: bool,
+    has_overtaken: bool,
 }
 
 /// The result of a round.
@@ -103,6 +104,8 @@ struct Limit {
     trial: Option<f64>,
     tried: Instant,
     refused: Instant,
+    /// Rises with each sign that there is no queue, and fades.
+    doubt: u32,
     /// When the last dip began, and the base at that time.
     dip: (Instant, f64),
     /// The highest rate, and when the rate was last of that order.
@@ -157,7 +160,7 @@ impl Climb {
 
 impl Limit {
     /// Follows the result of a round. Returns whether the overload is over.
-    fn follow(&mut self, round: &mut Measured) -> bool {
+    fn follow(&mut self, round: &mut Measured, fastest: Sample) -> bool {
         let now = round.at;
         if 4.0 * round.rate > self.peak.0
             || self.peak.0 * round.latency < 16.0
@@ -182,8 +185,14 @@ impl Limit {
         } else {
             round.limit(target).max(0.85 * self.calls)
         };
+        // A call that overtakes most others has met no queue. That ends a limit that began by chance.
+        self.doubt = if fastest.has_overtaken && round.latency > round.target() / 4.0 {
+            self.doubt + 5
+        } else {
+            self.doubt.saturating_sub(1)
+        };
         let is_drained = round.latency < f64::midpoint(round.base, round.target());
-        round.timeouts(self.refused, now) > 1.0 && (self.trial.is_some() || is_drained)
+        self.doubt > 20 || round.timeouts(self.refused, now) > 1.0 && (self.trial.is_some() || is_drained)
     }
 }
 
@@ -233,13 +242,15 @@ impl Limiter {
             return false;
         }
         // A call with less time than the others needs a margin: one that ends just too late wastes its work.
-        let needed =
-            if timeout < 0.75 * last.timeout { 1.25 * wait.max(last.latency + last.spread) } else { wait };
+        let is_short = timeout < 0.75 * last.timeout;
+        let needed = if is_short { 1.25 * wait.max(last.latency + last.spread) } else { wait };
         if needed <= timeout || self.in_flight == 0 {
             return true;
         }
         // Such calls stay refused while the queue lasts. The others may still fill their whole deadline.
-        self.begin_limit(now, Some(0.9 * last.rate * last.timeout));
+        if is_short {
+            self.begin_limit(now, Some(0.9 * last.rate * last.timeout));
+        }
         if let Some(limit) = &mut self.limit {
             limit.refused = now;
         }
@@ -253,6 +264,7 @@ impl Limiter {
                 trial,
                 tried: now,
                 refused: now,
+                doubt: 0,
                 dip: (now, last.base),
                 peak: (last.rate, now),
             });
@@ -307,6 +319,7 @@ impl Limiter {
             latency: (now - start.at).as_secs_f64().max(1e-6),
             in_flight: start.in_flight,
             was_queued,
+            has_overtaken: served <= (start.in_flight / 2).min(8),
         };
         self.advance(now);
         let round = self.round.get_or_insert_with(|| {
@@ -347,7 +360,7 @@ impl Limiter {
             base,
             timeout,
         };
-        self.limit.take_if(|limit| limit.follow(&mut last));
+        self.limit.take_if(|limit| limit.follow(&mut last, fastest));
         self.last = Some(last);
         self.climb.take_if(|climb| {
             latency < climb.top.latency - 2.0 * STEP * timeout || last.timeouts(climb.last_step, now) > 3.0
