@@ -7,7 +7,9 @@
 mod admission;
 mod choice;
 mod correctable;
+mod credit;
 mod description;
+mod feed;
 mod flight;
 mod future;
 mod intercept;
@@ -24,6 +26,7 @@ mod schedule;
 mod stage;
 mod streaming;
 mod terminal;
+mod upload;
 
 pub(crate) use self::choice::Choice;
 pub use self::choice::{Decided, Undecided};
@@ -36,6 +39,7 @@ pub use self::replies::Replies;
 pub use self::rpc::{Rpc, RpcFuture};
 pub use self::stage::Stage;
 pub use self::streaming::StreamingCall;
+pub use self::upload::{QuorumUpload, RequestStream, Upload, UploadItem};
 
 #[cfg(test)]
 mod tests;

@@ -139,3 +139,24 @@ impl<T: Message + Default + Clone + 'static> Codec<T> {
 
 /// The codec of `()`, which has no bytes in any encoding.
 pub(crate) static NOTHING: Codec<()> = Codec::PROST;
+
+/// The payload of the request that opens an upload. It is not valid protobuf, so a node whose method takes a single
+/// request refuses it.
+const OPENING: &[u8] = b"\x07gorums.Upload";
+
+impl Codec<()> {
+    pub(crate) const OPENING: Self = Self {
+        encoding: Encoding::Measured {
+            len: |()| OPENING.len(),
+            encode: |(), buf| buf.extend_from_slice(OPENING),
+        },
+        open: |payload| {
+            let is_opening = payload.into_bytes()? == OPENING;
+            is_opening
+                .then_some(())
+                .ok_or_else(|| MessageError("the method takes a stream of requests".to_owned()))
+        },
+        copy: |()| (),
+        keep: |(), _| Payload::Encoded(Bytes::from_static(OPENING)),
+    };
+}

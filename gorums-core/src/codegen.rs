@@ -2,13 +2,16 @@
 
 pub use tonic::Status;
 
-pub use crate::call::{Multicast, QuorumCall, Rpc, StreamingCall, Undecided, Unicast};
+pub use crate::call::{
+    Multicast, QuorumCall, QuorumUpload, RequestStream, Rpc, StreamingCall, Undecided, Unicast, Upload,
+};
 #[cfg(feature = "postcard")]
 pub use crate::codec::postcard;
 pub use crate::codec::prost;
 pub use crate::configuration::{NodeTarget, QuorumTarget};
-pub use crate::method::{CallType, Method};
+pub use crate::method::{CallType, Method, UploadMethod};
 pub use crate::server::context::ServerContext;
+pub use crate::server::flow::Requests;
 pub use crate::server::handler::{Methods, Service};
 pub use crate::server::replier::Updates;
 #[cfg(feature = "testing")]

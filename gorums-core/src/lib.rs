@@ -40,8 +40,8 @@ pub use tonic::metadata::{MetadataMap, MetadataValue};
 pub use tonic::{Code, Status};
 
 pub use crate::call::{
-    CallInterceptor, Correctable, Decided, Multicast, NodeRequest, QuorumCall, QuorumFuture, Replies, Rpc,
-    RpcFuture, Stage, StreamingCall, Undecided, Unicast,
+    CallInterceptor, Correctable, Decided, Multicast, NodeRequest, QuorumCall, QuorumFuture, QuorumUpload,
+    Replies, RequestStream, Rpc, RpcFuture, Stage, StreamingCall, Undecided, Unicast, Upload, UploadItem,
 };
 pub use crate::codec::MessageError;
 pub use crate::compat::*;
@@ -61,7 +61,7 @@ pub use crate::link::queue::{Overflow, QueueCounts};
 pub use crate::link::redial::Backoff;
 pub use crate::link::state::NodeState;
 pub use crate::link::stats::NodeStats;
-pub use crate::method::{CallType, Method};
+pub use crate::method::{CallType, Method, UploadMethod};
 pub use crate::observe::Propagator;
 pub use crate::quorum::function::{
     Decision, FunctionRule, IntoDecision, NodeReply, QuorumFunction, ReplySet,
@@ -70,6 +70,7 @@ pub use crate::quorum::newest::Versioned;
 pub use crate::quorum::tally::Quorum;
 pub use crate::server::connect::ConnectRequest;
 pub use crate::server::context::{ServerContext, Turn};
+pub use crate::server::flow::Requests;
 #[cfg(feature = "grpc")]
 pub use crate::server::grpc::GrpcPeer;
 #[cfg(feature = "health")]

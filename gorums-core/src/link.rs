@@ -12,6 +12,7 @@ pub(crate) mod dial;
 pub(crate) mod directory;
 pub(crate) mod endpoint;
 pub(crate) mod entry;
+pub(crate) mod flow;
 pub(crate) mod handling;
 pub(crate) mod members;
 #[cfg(feature = "metrics")]

@@ -32,6 +32,10 @@ pub enum CallType {
     QuorumCall,
     /// All nodes of a configuration, any number of replies from each.
     StreamingQuorumCall,
+    /// One node, a stream of requests, one reply.
+    Upload,
+    /// All nodes of a configuration, a stream of requests, one reply from each. A quorum of replies decides.
+    QuorumUpload,
 }
 
 impl CallType {
@@ -139,3 +143,44 @@ impl_debug! {
     Method<Req, Resp>, |method| name = method.name, call_type = method.call_type,
     idempotent = method.idempotent, concurrent = method.concurrent
 }
+
+/// The facts about a method that takes a stream of requests `Req`, and replies once with `Resp`.
+///
+/// Generated code has a constant of this type for each such method.
+pub struct UploadMethod<Req: 'static, Resp: 'static> {
+    /// The call that starts the handler.
+    pub(crate) opening: Method<(), Resp>,
+    pub(crate) request: Codec<Req>,
+}
+
+impl<Req, Resp> UploadMethod<Req, Resp> {
+    /// Describes a method with these codecs.
+    #[doc(hidden)]
+    pub const fn with_codecs(
+        name: &'static str,
+        call_type: CallType,
+        request: Codec<Req>,
+        response: Codec<Resp>,
+    ) -> Self {
+        Self { opening: Method::with_codecs(name, call_type, Codec::OPENING, response), request }
+    }
+
+    /// Lets the next request start as soon as a handler of this method has, and not only when it begins to read.
+    #[must_use]
+    pub const fn concurrent(mut self) -> Self {
+        self.opening.concurrent = true;
+        self
+    }
+
+    /// The full name, as on the wire: `storage.Storage.Restore`.
+    pub const fn name(&self) -> &'static str {
+        self.opening.name
+    }
+
+    /// How the method is called.
+    pub const fn call_type(&self) -> CallType {
+        self.opening.call_type
+    }
+}
+
+impl_debug! { UploadMethod<Req, Resp>, |method| name = method.name(), call_type = method.call_type() }

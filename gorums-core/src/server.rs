@@ -6,6 +6,7 @@ pub(crate) mod connection;
 pub(crate) mod context;
 pub(crate) mod dispatch;
 pub(crate) mod fence;
+pub(crate) mod flow;
 #[cfg(feature = "grpc")]
 pub(crate) mod grpc;
 pub(crate) mod handler;

@@ -171,7 +171,7 @@ pub(crate) async fn connect(
 const USER_AGENT: &str = concat!("gorums-rust/", env!("CARGO_PKG_VERSION"));
 
 /// What this end offers in either direction.
-pub(crate) const OFFERED_FEATURES: &str = "cancel,end,short,window,retire";
+pub(crate) const OFFERED_FEATURES: &str = "cancel,end,short,window,retire,credit";
 
 /// Whether a peer's headers announce a feature.
 pub(crate) fn announces(headers: &HeaderMap, feature: &str) -> bool {

@@ -9,6 +9,7 @@
 mod envelope;
 mod message;
 mod messages;
+pub(crate) mod signal;
 mod timeout;
 
 pub(crate) use self::envelope::{
@@ -33,6 +34,10 @@ pub const FEATURE_CANCEL: &str = "cancel";
 
 /// The feature `end`: the replies of a streaming call end with a message that has the status OK.
 pub const FEATURE_END: &str = "end";
+
+/// The feature `credit`: streaming calls have flow control, each for itself. This end grants credit as it reads their
+/// replies, and its handlers wait for credit.
+pub const FEATURE_CREDIT: &str = "credit";
 
 /// The feature `short`: this end finds the call of a reply by its id alone, so replies need not repeat the method.
 pub const FEATURE_SHORT: &str = "short";
@@ -89,6 +94,9 @@ pub const ORDER_KEY: &str = "gorums-order-key";
 
 /// The method of a cancellation message.
 pub const CANCEL: &str = "gorums.Cancel";
+
+/// How the methods of all control messages begin.
+pub(crate) const CONTROL: &[u8] = b"gorums.";
 
 /// The length of the prefix of a gRPC message.
 pub(crate) const PREFIX: usize = 5;

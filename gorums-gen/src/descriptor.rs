@@ -64,7 +64,7 @@ impl Services {
                 "it takes a stream of requests and has no option of gorums.proto, so it counts as an ordinary \
                  gRPC service"
                     .to_owned(),
-                format!("set `grpc_service` to `{full_name}` if it is one"),
+                format!("set `grpc_service` to `{full_name}` if it is one, or else add `option (gorums.rpc) = true;`"),
             ));
             return;
         }

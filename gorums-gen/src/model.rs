@@ -85,6 +85,10 @@ pub enum CallType {
     QuorumCall,
     /// Every node of a configuration, any number of replies each.
     StreamingQuorumCall,
+    /// One node, a stream of requests, one reply.
+    Upload,
+    /// Every node of a configuration, a stream of requests, one reply each.
+    QuorumUpload,
 }
 
 /// What calls are made on.
@@ -180,21 +184,30 @@ impl CallType {
             Self::Multicast => "multicast",
             Self::QuorumCall => "quorum call",
             Self::StreamingQuorumCall => "streaming quorum call",
+            Self::Upload => "upload",
+            Self::QuorumUpload => "quorum upload",
         }
     }
 
     /// The name with its article: "a quorum call".
     pub fn with_article(self) -> String {
-        let article = if self == Self::Rpc { "an" } else { "a" };
+        let article = if matches!(self, Self::Rpc | Self::Upload) { "an" } else { "a" };
         format!("{article} {}", self.name())
     }
 
     /// What its calls are meant for.
     pub fn target(self) -> Target {
         match self {
-            Self::Rpc | Self::Unicast => Target::Node,
-            Self::Multicast | Self::QuorumCall | Self::StreamingQuorumCall => Target::Configuration,
+            Self::Rpc | Self::Unicast | Self::Upload => Target::Node,
+            Self::Multicast | Self::QuorumCall | Self::StreamingQuorumCall | Self::QuorumUpload => {
+                Target::Configuration
+            }
         }
+    }
+
+    /// Whether the method takes a stream of requests.
+    pub fn is_upload(self) -> bool {
+        matches!(self, Self::Upload | Self::QuorumUpload)
     }
 
     /// Whether nothing comes back.

@@ -135,17 +135,26 @@ impl CallAttribute {
                 Arguments::default()
             }
         };
-        if arguments.stream.is_some() {
+        if arguments.upload.is_some() {
+            if arguments.stream.is_some() {
+                errors.at(
+                    attribute,
+                    "a method cannot have streams in both directions; remove `stream` or `upload`",
+                );
+            }
+            call_type = if call_type == CallType::Rpc { CallType::Upload } else { CallType::QuorumUpload };
+        } else if arguments.stream.is_some() {
             call_type = CallType::StreamingQuorumCall;
         }
         Some(Self { key, call_type, arguments })
     }
 }
 
-/// `(stream, idempotent, concurrent, name = "..")`
+/// `(stream, upload, idempotent, concurrent, name = "..")`
 #[derive(Default)]
 struct Arguments {
     stream: Option<()>,
+    upload: Option<()>,
     idempotent: Option<()>,
     concurrent: Option<()>,
     name: Option<String>,
@@ -164,11 +173,16 @@ impl Arguments {
                     let help = "only a quorum call has a stream of replies: `#[quorumcall(stream)]`";
                     Err(syn::Error::new_spanned(&key, help))
                 }
+                ("upload", Value::None) if call_type.is_one_way() => {
+                    let help = "an upload has a reply: `#[rpc(upload)]` or `#[quorumcall(upload)]`";
+                    Err(syn::Error::new_spanned(&key, help))
+                }
+                ("upload", Value::None) => set_once(&mut arguments.upload, &key, || Ok(())),
                 ("idempotent", Value::None) => set_once(&mut arguments.idempotent, &key, || Ok(())),
                 ("concurrent", Value::None) => set_once(&mut arguments.concurrent, &key, || Ok(())),
                 ("name", Value::Text(name)) => set_once(&mut arguments.name, &key, || wire_name(&name)),
                 _ => {
-                    let help = "use `stream`, `idempotent`, `concurrent` or `name = \"..\"`";
+                    let help = "use `stream`, `upload`, `idempotent`, `concurrent` or `name = \"..\"`";
                     Err(syn::Error::new_spanned(&key, format!("unknown option `{key}`; {help}")))
                 }
             };

@@ -17,6 +17,8 @@ pub(crate) struct Signature {
     pub(crate) context: Type,
     pub(crate) request: Type,
     pub(crate) response: Type,
+    /// `Requests<Request>`
+    pub(crate) requests: Option<Type>,
     /// `Updates<Response>`
     pub(crate) updates: Option<Type>,
     /// What is written behind the arrow.
@@ -46,7 +48,12 @@ impl Signature {
             Some(FnArg::Typed(input)) => context(input, errors),
             _ => missing(syntax, "the context", "ctx: &ServerContext", errors),
         };
+        let mut requests = None;
         let request = match inputs.next() {
+            Some(FnArg::Typed(input)) if call_type.is_upload() => {
+                requests = Some((*input.ty).clone());
+                uploaded(input, codec, errors)
+            }
             Some(FnArg::Typed(input)) => request(input, codec, errors),
             _ => missing(syntax, "the request", "request: ReadRequest", errors),
         };
@@ -75,7 +82,7 @@ impl Signature {
             ReturnType::Default => None,
             ReturnType::Type(_, output) => Some((**output).clone()),
         };
-        Some(Self { call_type, context: context?, request: request?, response, updates, output })
+        Some(Self { call_type, context: context?, request: request?, response, requests, updates, output })
     }
 }
 
@@ -143,6 +150,18 @@ fn context(input: &syn::PatType, errors: &mut Errors) -> Option<Type> {
 fn request(input: &syn::PatType, codec: Codec, errors: &mut Errors) -> Option<Type> {
     check_pattern(input, errors);
     check_message(&input.ty, "request", codec, errors)
+}
+
+/// `requests: Requests<Request>`: the type of the requests.
+fn uploaded(input: &syn::PatType, codec: Codec, errors: &mut Errors) -> Option<Type> {
+    check_pattern(input, errors);
+    let segment = last_segment(&input.ty).filter(|segment| segment.ident == "Requests");
+    let arguments = segment.map(type_arguments).unwrap_or_default();
+    let [request] = arguments.as_slice() else {
+        errors.at(&input.ty, "an upload takes a stream of requests; write `requests: Requests<Chunk>`");
+        return None;
+    };
+    check_message(request, "request", codec, errors)
 }
 
 /// `updates: Updates<Response>`: the type of the replies, and the whole.

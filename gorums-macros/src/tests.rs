@@ -177,6 +177,28 @@ fn what_the_model_finds_is_told_at_once() {
 }
 
 #[test]
+fn mistakes_of_uploads() {
+    let item = quote! {
+        trait Storage {
+            #[rpc(upload)]
+            async fn a(&self, ctx: &ServerContext, req: M) -> Result<M, Status>;
+            #[multicast(upload)]
+            async fn b(&self, ctx: &ServerContext, req: Requests<M>);
+            #[quorumcall(stream, upload)]
+            async fn c(&self, ctx: &ServerContext, req: Requests<M>) -> Result<M, Status>;
+        }
+    };
+    assert_eq!(
+        errors(quote!(), item),
+        [
+            "an upload takes a stream of requests; write `requests: Requests<Chunk>`",
+            "an upload has a reply: `#[rpc(upload)]` or `#[quorumcall(upload)]`",
+            "a method cannot have streams in both directions; remove `stream` or `upload`",
+        ]
+    );
+}
+
+#[test]
 fn a_codec_whose_feature_is_off_says_so() {
     let value = syn::parse_quote!("postcard");
     let error = arguments::codec(&value, false).expect_err("the feature is off");

@@ -30,8 +30,11 @@ pub(crate) fn all(runtime: &TokenStream, signatures: &[Signature]) -> TokenStrea
 }
 
 fn of_signature(runtime: &TokenStream, signature: &Signature) -> Vec<TokenStream> {
-    let Signature { call_type, context, request: _, response, updates, output } = signature;
+    let Signature { call_type, context, request, response, requests, updates, output } = signature;
     let mut checks = vec![is(context, &quote!(&#runtime::codegen::ServerContext))];
+    if let Some(requests) = requests {
+        checks.push(is(requests, &quote!(#runtime::codegen::Requests<#request>)));
+    }
     if let Some(updates) = updates {
         checks.push(is(updates, &quote!(#runtime::codegen::Updates<#response>)));
     }

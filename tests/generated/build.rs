@@ -21,6 +21,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         "forms/explicit.proto",
         "forms/mixed.proto",
         "forms/proto2.proto",
+        "forms/uploads.proto",
     ];
     compile(Path::new("proto"), &own.map(PathBuf::from), &out.join("own"), |builder| {
         builder.mocks_if("all()")

@@ -428,7 +428,11 @@ async fn a_configuration_is_closed() {
 #[tokio::test(start_paused = true)]
 async fn a_caller_reads_too_slowly() {
     let scene = Scene::new().await.connected().await;
-    let mut updates = scene.configuration.listen(text("2000")).no_timeout().send();
+    let all = scene.configuration.listen(text("2000")).no_timeout().send();
+    sleep(SECOND).await;
+    assert_eq!(all.successes().count().await, 6000);
+    let call = scene.configuration.listen(text("2000")).no_timeout();
+    let mut updates = call.mailbox(1024, MailboxOverflow::Fail).send();
     sleep(SECOND).await;
     let mut overrun = 0;
     while let Some(update) = updates.next().await {

@@ -17,13 +17,13 @@ use crate::call::stage::Stage;
 use crate::codec::MessageError;
 use crate::error::{Fault, NodeError, NodeErrorKind};
 use crate::id::MessageId;
-use crate::link::entry::{Entry, MailboxOverflow, Mode};
+use crate::link::entry::{Entry, Mode};
 use crate::link::handling;
 use crate::link::members::Targets;
 use crate::link::node::Node;
-use crate::link::options::{CallOptions, MAILBOX, Timeout};
+use crate::link::options::{CallOptions, Timeout};
 use crate::link::queue::{Awaits, Body};
-use crate::method::Method;
+use crate::method::{CallType, Method};
 use crate::quorum::tally::{Quorum, Tally};
 
 /// A call that was described, but not sent yet.
@@ -99,8 +99,7 @@ impl<Req, Resp> Description<Req, Resp> {
     /// Starts a call with any number of replies from each node.
     pub(crate) fn start_streaming(mut self) -> Call<Resp> {
         let own = self.prepare();
-        let (limit, overflow) = self.options.mailbox.unwrap_or((MAILBOX, MailboxOverflow::Fail));
-        self.start(Mode::Streaming { limit: limit.max(1), overflow }, &own)
+        self.start(Mode::Streaming { mailbox: self.options.mailbox }, &own)
     }
 
     /// Marks a call that is sent now, and awaited later or never. Its requests wait in the queues of the nodes only up
@@ -210,6 +209,8 @@ impl<Req, Resp> Description<Req, Resp> {
         let roster = call.targets.roster();
         if let (Awaits::Reply, true, Some(roster), Some(deadline)) =
             (awaits, pool.options().admission_control, &roster, deadline)
+            // The time that an upload takes tells of its size, not of a queue.
+            && !matches!(self.method.call_type(), CallType::Upload | CallType::QuorumUpload)
             && call.ticket.insert(roster.admit(&pool.gates, call.method, now, deadline)).is_refused()
         {
             call.refuse(deadline - now);

@@ -193,11 +193,6 @@ impl<Resp> Call<Resp> {
         self.deadline.is_some_and(|deadline| Instant::now() >= deadline)
     }
 
-    /// Of the replies that the caller has not taken, keeps only the newest of each node.
-    pub(crate) fn keep_newest(&self) {
-        self.with(Entry::keep_newest);
-    }
-
     /// Takes the call out of the table, so that no further replies arrive. Returns those that have arrived
     /// and were not looked at. Account for them before you ask for the [`unsettled`](Self::unsettled) nodes.
     pub(crate) fn close(&mut self) -> Vec<RawReply> {
@@ -481,7 +476,7 @@ impl<Resp> Call<Resp> {
         self.end_ticket(answered, self.reached || open.is_empty());
         if is_overrun {
             // Nodes keep replying to an overrun call until they are told to stop.
-            return self.targets.iter().for_each(|node| node.channel().cancel(id));
+            self.targets.iter().for_each(|node| node.channel().cancel(id));
         }
         // A staged call need not reach every node.
         let stays = goes_on && !is_staged;

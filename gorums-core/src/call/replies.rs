@@ -211,6 +211,9 @@ impl<Resp> Replies<Resp> {
             }
             match self.call.look(cx.waker()) {
                 Look::Reply(reply) => {
+                    if self.call.is_streaming() {
+                        self.call.read(&reply);
+                    }
                     let node = self.call.node(reply.target);
                     if let Some(reply) = self.call.receive(reply) {
                         return Poll::Ready(Some((node, reply)));

@@ -141,7 +141,12 @@ pub struct RpcFuture<Resp> {
 
 impl<Resp> RpcFuture<Resp> {
     fn new<Req>(description: &mut Description<Req, Resp>) -> Self {
-        Self { replies: Replies::new(description.start_each()), failed: None }
+        Self::of(Replies::new(description.start_each()))
+    }
+
+    #[inline]
+    pub(super) fn of(replies: Replies<Resp>) -> Self {
+        Self { replies, failed: None }
     }
 }
 

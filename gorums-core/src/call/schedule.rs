@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
 
 use crate::call::description::Description;
+use crate::call::feed::Feed;
 use crate::call::flight::Call;
 use crate::call::intercept::Own;
 use crate::call::request::{Template, Timing, fail, offer};
@@ -31,6 +32,8 @@ pub(crate) struct Schedule {
 pub(super) enum Plan {
     Staged(Stages),
     Retried(Retries),
+    /// All nodes were asked, and get a stream of requests.
+    Upload(Feed),
 }
 
 /// The requests for the nodes of a call.
@@ -113,6 +116,10 @@ impl Schedule {
     pub(super) fn take<Resp>(&mut self, call: &Call<Resp>, reply: RawReply) -> Option<RawReply> {
         match &mut self.plan {
             Plan::Staged(_) => Some(reply),
+            Plan::Upload(feed) => {
+                feed.settled(reply.target);
+                Some(reply)
+            }
             Plan::Retried(retries) => retries.take(call, &self.requests, reply),
         }
     }
@@ -122,6 +129,7 @@ impl Schedule {
         match &mut self.plan {
             Plan::Staged(stages) => stages.poll(call, &self.requests, cx),
             Plan::Retried(retries) => retries.poll(call, &self.requests, cx),
+            Plan::Upload(feed) => feed.poll(call.counts.successes, cx),
         }
     }
 
@@ -136,7 +144,7 @@ impl Schedule {
     /// The last answer of a node that is to be asked again.
     pub(super) fn last(&self, target: usize) -> Option<&Fault> {
         match &self.plan {
-            Plan::Staged(_) => None,
+            Plan::Staged(_) | Plan::Upload(_) => None,
             Plan::Retried(retries) => retries.last(target),
         }
     }

@@ -49,9 +49,11 @@ impl<Req, Resp> StreamingCall<Req, Resp> {
         self.describe(|description| description.options.timeout = Some(Timeout::Never))
     }
 
-    /// How many unread replies are kept, and what happens when there are more. By default, 1,024 replies are
-    /// kept, and then the call fails as [overrun](crate::NodeErrorKind::Overrun). A caller that reads slowly
-    /// never delays others.
+    /// Lets the nodes send without waiting for the caller. Sets how many unread replies are kept, and what happens when
+    /// there are more.
+    ///
+    /// By default, a handler waits when it is 4 to 16 MiB ahead of the caller. Nodes of Go and of earlier releases cannot
+    /// wait: the call fails on such a node as [overrun](crate::NodeErrorKind::Overrun) at 16 MiB of unread replies.
     pub fn mailbox(self, replies: usize, overflow: MailboxOverflow) -> Self {
         self.describe(|description| description.options.mailbox = Some((replies, overflow)))
     }

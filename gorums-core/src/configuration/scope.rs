@@ -1,10 +1,13 @@
 //! The traits that generated clients extend.
 
-use crate::call::{Choice, Decided, Multicast, QuorumCall, Rpc, StreamingCall, Undecided, Unicast};
+use crate::call::{
+    Choice, Decided, Multicast, QuorumCall, QuorumUpload, RequestStream, Rpc, StreamingCall, Undecided,
+    Unicast, Upload,
+};
 use crate::configuration::{Configuration, QuorumConfiguration};
 use crate::link::members::Targets;
 use crate::link::node::Node;
-use crate::method::Method;
+use crate::method::{Method, UploadMethod};
 use crate::quorum::tally::Quorum;
 
 /// What the generated traits such as `StorageClient` extend: their methods are those of a [`Configuration`],
@@ -43,6 +46,19 @@ pub trait QuorumTarget<Q = Undecided>: sealed::Sealed {
         request: Req,
     ) -> StreamingCall<Req, Resp> {
         StreamingCall::new(Self::nodes_and_quorum(target).0.targets(), method, request)
+    }
+
+    #[doc(hidden)]
+    fn quorum_upload<Req, Resp, C>(
+        target: &Self,
+        method: &'static UploadMethod<Req, Resp>,
+        requests: impl RequestStream<Req>,
+    ) -> QuorumUpload<Resp, C>
+    where
+        Self::Quorum: Choice<C>,
+    {
+        let (nodes, quorum) = Self::nodes_and_quorum(target);
+        QuorumUpload::new(nodes.targets(), method, requests, quorum.for_call())
     }
 
     #[doc(hidden)]
@@ -90,6 +106,13 @@ pub trait NodeTarget: sealed::Sealed {
 
     #[doc(hidden)]
     fn unicast<Req>(target: &Self, method: &'static Method<Req, ()>, request: Req) -> Unicast<Req>;
+
+    #[doc(hidden)]
+    fn upload<Req, Resp>(
+        target: &Self,
+        method: &'static UploadMethod<Req, Resp>,
+        requests: impl RequestStream<Req>,
+    ) -> Upload<Resp>;
 }
 
 impl NodeTarget for Node {
@@ -107,6 +130,14 @@ impl NodeTarget for Node {
 
     fn unicast<Req>(target: &Self, method: &'static Method<Req, ()>, request: Req) -> Unicast<Req> {
         Unicast::new(Targets::One(target.clone()), method, request)
+    }
+
+    fn upload<Req, Resp>(
+        target: &Self,
+        method: &'static UploadMethod<Req, Resp>,
+        requests: impl RequestStream<Req>,
+    ) -> Upload<Resp> {
+        Upload::new(Targets::One(target.clone()), method, requests)
     }
 }
 

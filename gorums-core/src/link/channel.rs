@@ -23,6 +23,7 @@ pub(crate) use self::closing::{Hold, NEVER};
 use self::drops::DropLog;
 use crate::id::NodeId;
 use crate::link::endpoint::{Endpoint, SharedQueue};
+use crate::link::flow::uploads::Uploads;
 use crate::link::outbox::Outbox;
 use crate::link::pool::Pool;
 use crate::link::queue::Queue;
@@ -46,6 +47,7 @@ pub(crate) struct Channel {
     /// The current stream, and older ones that drain.
     streams: Mutex<SmallVec<[Arc<Outbox>; 2]>>,
     epochs: AtomicU32,
+    uploads: Uploads,
     liveness: Liveness,
     closed_at: OnceLock<Instant>,
     /// How many [`Hold`]s there are.
@@ -105,6 +107,7 @@ impl Channel {
             drop_log: DropLog::default(),
             streams: Mutex::default(),
             epochs: AtomicU32::new(1),
+            uploads: Uploads::default(),
             liveness,
             closed_at: OnceLock::new(),
             holds: AtomicUsize::new(0),
@@ -129,6 +132,10 @@ impl Channel {
 
     pub(crate) fn counters(&self) -> &Counters {
         &self.endpoint.counters
+    }
+
+    pub(crate) fn uploads(&self) -> &Uploads {
+        &self.uploads
     }
 
     pub(crate) fn key(&self) -> u8 {
@@ -171,6 +178,8 @@ impl Channel {
     pub(crate) fn end_stream(&self, outbox: &Outbox) {
         outbox.end();
         self.streams.lock().retain(|other| other.epoch() != outbox.epoch());
+        let is_last = self.streams.lock().is_empty();
+        (0..self.uploads.end_stream(outbox, is_last)).for_each(|_| self.counters().missed());
     }
 
     fn streams(&self) -> impl Iterator<Item = Arc<Outbox>> + use<> {

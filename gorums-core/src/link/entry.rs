@@ -52,11 +52,11 @@ pub(crate) enum Mode {
     /// No replies: a target is settled once the request was handed to its transport. The caller wants to know
     /// when enough are, and else when all are settled: a failure at one target keeps nothing from the others.
     Handover(Tally),
-    /// Any number of replies from each target, of which at most `limit` wait to be taken.
-    Streaming { limit: usize, overflow: MailboxOverflow },
+    /// Any number of replies from each target. Without a mailbox, the nodes wait for the caller.
+    Streaming { mailbox: Option<(usize, MailboxOverflow)> },
 }
 
-/// What happens when the replies of a streaming call arrive faster than the caller reads them.
+/// What happens when the [mailbox](crate::StreamingCall::mailbox) of a streaming call is full.
 ///
 /// ```
 /// # use gorums_core as gorums;
@@ -85,6 +85,8 @@ pub enum MailboxOverflow {
 #[derive(Debug)]
 pub(crate) enum Incoming {
     Reply(Payload),
+    /// One of many replies from this process, and the length that it would have if it were encoded.
+    Update(Payload, usize),
     Failure(Fault),
     /// A streaming call ended well at this target.
     End,
@@ -130,6 +132,8 @@ pub(crate) struct Entry {
     pub(crate) answered: Option<Instant>,
     replies: VecDeque<RawReply>,
     dropped: usize,
+    /// The flow control of a streaming call.
+    windows: Option<Box<streamed::Windows>>,
     /// Targets at which an earlier sending may have taken effect.
     in_doubt: Vec<usize>,
     /// Targets that have certainly not got the request: they miss it if the call succeeds.
@@ -171,6 +175,7 @@ impl Entry {
             replies: VecDeque::new(),
             open: 0,
             dropped: 0,
+            windows: None,
             in_doubt: Vec::new(),
             missed: SmallVec::new(),
             overrun: false,
@@ -223,6 +228,7 @@ impl Entry {
         self.progress.clear();
         self.in_doubt.clear();
         self.missed.clear();
+        self.windows = None;
         (self.dropped, self.overrun, self.deadline) = (0, false, None);
         // Values from this process and the sources of errors may be types of the user.
         while let Some(RawReply { result: Ok(Payload::Encoded(_)), .. }) = self.replies.front() {
@@ -390,10 +396,11 @@ impl Entry {
         match (incoming, &self.mode) {
             (Incoming::Failure(fault), _) => self.settle(target, Err(fault)),
             (Incoming::End, Mode::Streaming { .. }) => self.end(target),
-            (Incoming::Reply(payload), &Mode::Streaming { limit, overflow }) => {
-                self.push_streamed(target, payload, limit, overflow)
+            (Incoming::Reply(payload), Mode::Streaming { .. }) => self.push_streamed(target, payload, 0),
+            (Incoming::Update(payload, len), Mode::Streaming { .. }) => {
+                self.push_streamed(target, payload, len)
             }
-            (Incoming::Reply(payload), _) => self.settle(target, Ok(payload)),
+            (Incoming::Reply(payload) | Incoming::Update(payload, _), _) => self.settle(target, Ok(payload)),
             (Incoming::End, _) => self.settle(target, Ok(Payload::default())),
         }
     }
@@ -433,13 +440,6 @@ impl Entry {
     pub(crate) fn retract(&mut self) {
         if let Mode::Counted(tally) = &mut self.mode {
             tally.retract();
-        }
-    }
-
-    /// From now on only the newest reply of each target is kept.
-    pub(crate) fn keep_newest(&mut self) {
-        if let Mode::Streaming { limit, overflow } = &mut self.mode {
-            (*limit, *overflow) = (1, MailboxOverflow::KeepNewest);
         }
     }
 
@@ -494,45 +494,10 @@ impl Entry {
         let wake = if self.open == 0 { self.waker.take() } else { None };
         Effect { taken: true, wake }
     }
-
-    fn push_streamed(
-        &mut self,
-        target: usize,
-        payload: Payload,
-        limit: usize,
-        overflow: MailboxOverflow,
-    ) -> Effect {
-        let full = self.replies.len() >= limit;
-        let reply = RawReply { target, result: Ok(payload) };
-        match overflow {
-            MailboxOverflow::Fail if full => return self.overrun(),
-            MailboxOverflow::KeepNewest if full => {
-                let older = self.replies.iter().position(|old| old.target == target && old.result.is_ok());
-                if let Some(older) = older {
-                    self.replies.remove(older);
-                    self.dropped += 1;
-                }
-                self.replies.push_back(reply);
-            }
-            _ => self.replies.push_back(reply),
-        }
-        Effect { taken: true, wake: self.waker.take() }
-    }
-
-    fn overrun(&mut self) -> Effect {
-        self.overrun = true;
-        for target in 0..self.progress.len() {
-            if self.progress[target] != Progress::Settled {
-                self.close(target);
-                let result = Err(Fault::sent(NodeErrorKind::Overrun, None));
-                self.replies.push_back(RawReply { target, result });
-            }
-        }
-        Effect { taken: true, wake: self.waker.take() }
-    }
 }
 
 mod staged;
+mod streamed;
 #[cfg(test)]
 mod tests;
 

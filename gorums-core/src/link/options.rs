@@ -25,9 +25,6 @@ pub(crate) enum Timeout {
     Never,
 }
 
-/// How many replies of a streaming call may wait to be read.
-pub(crate) const MAILBOX: usize = 1024;
-
 /// Options of calls: deadline, retries, order, and what happens when a node is down or its queue is full.
 ///
 /// Set them for all calls with [`ConfigurationBuilder::call_options`](crate::ConfigurationBuilder::call_options), or
@@ -137,7 +134,7 @@ impl CallOptions {
     }
 
     /// Sets how many unread replies of a streaming call are kept, and what happens when there are more. By
-    /// default, 1,024 replies are kept, and then the call fails as [`Overrun`](crate::NodeErrorKind::Overrun).
+    /// default, the nodes wait for the caller. See [`StreamingCall::mailbox`](crate::StreamingCall::mailbox).
     #[must_use]
     pub fn mailbox(mut self, replies: usize, overflow: MailboxOverflow) -> Self {
         self.mailbox = Some((replies, overflow));

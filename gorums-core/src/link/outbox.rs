@@ -10,9 +10,11 @@ use bytes::BytesMut;
 use tokio::sync::Notify;
 
 use crate::id::MessageId;
+use crate::link::flow::handlers::Flows;
 use crate::link::queue::Buffer;
 use crate::sync::Mutex;
 use crate::wire;
+use crate::wire::signal::Signal;
 
 #[derive(Default)]
 pub(crate) struct Outbox {
@@ -25,6 +27,11 @@ pub(crate) struct Outbox {
     room: Notify,
     /// The peer wants to be told about requests that are given up.
     supports_cancel: AtomicBool,
+    /// The peer grants credit for streams of replies, and waits for it.
+    supports_credit: AtomicBool,
+    /// An upload can go on over this stream. Written under the lock of the channel's uploads.
+    has_uploads: AtomicBool,
+    flows: Flows,
 }
 
 #[derive(Default)]
@@ -65,6 +72,31 @@ impl Outbox {
     /// Appends a control message.
     pub(crate) fn control(&self, id: MessageId, method: &str) {
         self.push(|buf| wire::encode(buf, &wire::Outline::reply(id.to_wire(), method), 0, |_| {}));
+    }
+
+    pub(crate) fn signal(&self, id: MessageId, signal: &Signal) {
+        self.push(|buf| signal.write(id.to_wire(), buf));
+    }
+
+    pub(crate) fn flows(&self) -> &Flows {
+        &self.flows
+    }
+
+    pub(crate) fn set_has_uploads(&self, has_uploads: bool) {
+        self.has_uploads.store(has_uploads, Relaxed);
+    }
+
+    #[inline]
+    pub(crate) fn has_uploads(&self) -> bool {
+        self.has_uploads.load(Relaxed)
+    }
+
+    pub(crate) fn set_supports_credit(&self) {
+        self.supports_credit.store(true, Relaxed);
+    }
+
+    pub(crate) fn supports_credit(&self) -> bool {
+        self.supports_credit.load(Relaxed)
     }
 
     pub(crate) fn set_supports_cancel(&self) {
@@ -134,6 +166,7 @@ impl Outbox {
     /// Drops the waiting messages, and all later ones.
     pub(crate) fn end(&self) {
         *self.state.lock() = State { has_ended: true, ..State::default() };
+        self.flows.end();
         self.len.store(0, Relaxed);
         self.room.notify_waiters();
     }

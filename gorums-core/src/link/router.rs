@@ -1,5 +1,7 @@
 //! Routes what arrives on a stream: replies to the calls that this end made, requests to its handlers.
 
+mod signals;
+
 use std::mem;
 use std::sync::Arc;
 use std::task::Context;
@@ -36,6 +38,8 @@ pub(crate) struct MessageRouter {
     dropped: Option<usize>,
     /// This end sends no more requests on the stream.
     is_retired: bool,
+    /// The headers of the peer have arrived.
+    is_announced: bool,
     /// The peer understands [`wire::RETIRE`].
     pub(super) peer_can_retire: bool,
     /// Cancelled when the last request of the peer has arrived.
@@ -65,6 +69,7 @@ impl MessageRouter {
             dispatcher,
             dropped: None,
             is_retired: false,
+            is_announced: false,
             peer_can_retire: false,
             peer_retired: CancellationToken::new(),
             go_away: GoAway::default(),
@@ -128,18 +133,7 @@ impl MessageRouter {
         } else if is_too_large {
             let reason = format!("the metadata of the request is larger than the limit of {limit} bytes");
             self.refuse(id, reason, size, now, cx);
-        } else if message.method_bytes() == wire::CANCEL.as_bytes() {
-            self.cancel(id);
-            self.note_unused_bytes(size);
-        } else if message.method_bytes() == wire::RETIRE.as_bytes() {
-            // An end that drops requests must not confirm that it has them all.
-            if self.dropped.is_none() {
-                self.peer_retired.cancel();
-            }
-            self.note_unused_bytes(size);
-        } else if message.method_bytes() == wire::GO_AWAY.as_bytes() {
-            self.go_away.is_received = true;
-            self.go_away.received.cancel();
+        } else if message.method_bytes().starts_with(wire::CONTROL) && self.control(&message) {
             self.note_unused_bytes(size);
         } else if let (Some(dispatcher), None) = (&mut self.dispatcher, self.dropped) {
             dispatcher.receive(&message, now, cx);
@@ -149,8 +143,28 @@ impl MessageRouter {
         Ok(())
     }
 
+    /// False if the message is no control message.
+    #[cold]
+    pub(crate) fn control(&mut self, message: &Message<'_>) -> bool {
+        match message.method() {
+            wire::CANCEL => self.cancel(MessageId::from_wire(message.id())),
+            // An end that drops requests must not confirm that it has them all.
+            wire::RETIRE if self.dropped.is_some() => {}
+            wire::RETIRE => self.peer_retired.cancel(),
+            wire::GO_AWAY => {
+                self.go_away.is_received = true;
+                self.go_away.received.cancel();
+            }
+            _ => return self.signal(message),
+        }
+        true
+    }
+
     /// The caller has given a request up.
-    pub(crate) fn cancel(&mut self, id: MessageId) {
+    fn cancel(&mut self, id: MessageId) {
+        if let Some(flow) = self.outbox.flows().get(id.sequence()) {
+            flow.cancel();
+        }
         if let Some(dispatcher) = &mut self.dispatcher {
             dispatcher.cancel(id);
         }
@@ -174,6 +188,11 @@ impl MessageRouter {
     /// Refuses a request that takes `size` bytes of the window until then.
     #[cold]
     fn refuse(&mut self, id: MessageId, reason: String, size: usize, now: Instant, cx: &mut Context<'_>) {
+        if let Some(flow) = self.outbox.flows().get(id.sequence()) {
+            // An upload must not go on with a gap.
+            flow.fail(Status::data_loss(reason));
+            return self.note_unused_bytes(size);
+        }
         let content = Content::Refused(Box::new(Status::out_of_range(reason)));
         self.request(Request { id, content, size, received: now }, cx);
     }
@@ -233,10 +252,14 @@ impl MessageRouter {
 
     /// The peer has told what it understands.
     pub(crate) fn announced(&mut self, headers: &HeaderMap) {
+        self.is_announced = true;
         self.peer_can_retire = announces(headers, wire::FEATURE_RETIRE);
         if mem::take(&mut self.is_retired) {
             // The peer could not be told before.
             self.retire();
+        }
+        if announces(headers, wire::FEATURE_CREDIT) {
+            self.outbox.set_supports_credit();
         }
         if announces(headers, wire::FEATURE_CANCEL) {
             self.outbox.set_supports_cancel();
@@ -291,6 +314,7 @@ impl MessageRouter {
         self.dispatcher.as_ref().is_none_or(|dispatcher| dispatcher.is_idle())
             && self.outbox.len() == 0
             && (self.is_retired || self.channel.with_queue(|queue| queue.is_empty()))
+            && !self.has_flows()
     }
 
     /// Called when the stream has ended. Returns the dispatcher, which finishes the requests that still matter.

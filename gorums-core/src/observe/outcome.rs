@@ -98,5 +98,7 @@ pub(crate) fn type_label(call_type: CallType) -> &'static str {
         CallType::Multicast => "multicast",
         CallType::QuorumCall => "quorum_call",
         CallType::StreamingQuorumCall => "streaming_quorum_call",
+        CallType::Upload => "upload",
+        CallType::QuorumUpload => "quorum_upload",
     }
 }

@@ -15,8 +15,9 @@ use tonic::Status;
 
 use crate::codec::payload::Payload;
 use crate::codec::{Codec, NOTHING};
-use crate::method::{CallType, Method};
+use crate::method::{CallType, Method, UploadMethod};
 use crate::server::context::ServerContext;
+use crate::server::flow::{Requests, ending_flow};
 use crate::server::interceptor::{AnyInterceptor, Facts, Interceptor, MessageType, intercepted};
 use crate::server::registry::Registry;
 use crate::server::replier::{Replier, Updates};
@@ -187,11 +188,26 @@ impl Methods {
         Fut: Future<Output = Result<Resp, Status>> + Send + 'static,
     {
         let handle = move |service, context, request, _: &Replier| handle(service, context, request);
-        let answer: Answer<Resp, _> = |replier, codec, result| match result {
-            Ok(response) => drop(replier.reply(codec, response)),
-            Err(status) => replier.refuse(&status),
+        self.insert(method, start(method, service, handle, reply_once));
+    }
+
+    /// Adds a method that takes a stream of requests, and sends one reply.
+    pub fn upload<S, Req, Resp, F, Fut>(
+        &mut self,
+        method: &'static UploadMethod<Req, Resp>,
+        service: &Arc<S>,
+        handle: F,
+    ) where
+        S: Send + Sync + 'static,
+        Resp: Send + 'static,
+        F: Fn(Arc<S>, ServerContext, Requests<Req>) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = Result<Resp, Status>> + Send + 'static,
+    {
+        let handle = move |service, context, (), replier: &Replier| {
+            let requests = Requests::new(&method.request, replier.request());
+            ending_flow(replier.request(), handle(service, context, requests))
         };
-        self.insert(method, start(method, service, handle, answer));
+        self.insert(&method.opening, start(&method.opening, service, handle, reply_once));
     }
 
     /// Adds a method that sends no replies.
@@ -220,7 +236,8 @@ impl Methods {
         Fut: Future<Output = Result<(), Status>> + Send + 'static,
     {
         let handle = move |service, context, request, replier: &Replier| {
-            handle(service, context, request, Updates::new(&method.response, replier))
+            let updates = Updates::new(&method.response, replier);
+            ending_flow(replier.request(), handle(service, context, request, updates))
         };
         let answer: Answer<Resp, _> = |replier, _, result| match result {
             Ok(()) => replier.end(),
@@ -284,6 +301,13 @@ impl fmt::Debug for Methods {
 
 /// Answers with what a handler returned.
 type Answer<Resp, Output> = fn(&Replier, &'static Codec<Resp>, Output);
+
+fn reply_once<Resp>(replier: &Replier, codec: &'static Codec<Resp>, result: Result<Resp, Status>) {
+    match result {
+        Ok(response) => drop(replier.reply(codec, response)),
+        Err(status) => replier.refuse(&status),
+    }
+}
 
 /// Decodes the request, and starts its handler.
 fn start<S, Req, Resp, F, Fut>(

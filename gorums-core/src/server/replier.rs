@@ -4,14 +4,18 @@ use std::any::Any;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use tokio::task::coop::consume_budget;
+use tokio::time::Instant;
 use tonic::Status;
 
 use crate::codec::payload::Payload;
 use crate::codec::{Codec, MessageError};
 use crate::id::MessageId;
+use crate::link::entry::Incoming;
 use crate::link::handling::Handled;
 use crate::link::serving::MAX_REPLY_BYTES;
 use crate::server::active::Active;
+use crate::server::flow::FlowHandle;
 use crate::server::interceptor::Outcome;
 use crate::server::session::Session;
 use crate::wire;
@@ -37,6 +41,10 @@ impl Replier {
     /// A replier that bypasses the interceptors.
     pub(crate) fn to_caller(&self) -> Self {
         Self { outcome: None, ..self.clone() }
+    }
+
+    pub(super) fn request(&self) -> &Arc<Active> {
+        &self.request
     }
 
     fn session(&self) -> &Session {
@@ -74,6 +82,22 @@ impl Replier {
             Ok(reply) => self.send(reply.len(), |buf| reply.write(buf)),
             Err(error) => self.refuse_reply(&error),
         }
+    }
+
+    /// Sends one of many replies. Returns its length, or `None` if the caller waits for no more.
+    fn update<Resp>(&self, codec: &'static Codec<Resp>, response: Resp) -> Option<usize> {
+        let sent = if self.session().is_local() {
+            codec.len(&response).map(|len| {
+                let update = Incoming::Update((codec.keep)(response, codec), len);
+                (self.fits(len) && self.session().channel().deliver(self.id(), update, Instant::now()))
+                    .then_some(len)
+            })
+        } else {
+            codec
+                .prepare(&response)
+                .map(|reply| self.send(reply.len(), |buf| reply.write(buf)).then(|| reply.len()))
+        };
+        sent.inspect_err(|error| self.refuse(&self.unencodable(error))).ok()?
     }
 
     /// Sends an error in place of a reply that cannot be encoded. Returns false, as this ends the call.
@@ -212,19 +236,23 @@ impl Replier {
 pub struct Updates<Resp: 'static> {
     codec: &'static Codec<Resp>,
     replier: Replier,
+    /// Absent if the caller grants no credit.
+    flow: Option<FlowHandle>,
 }
 
 impl<Resp> Updates<Resp> {
     pub(crate) fn new(codec: &'static Codec<Resp>, replier: &Replier) -> Self {
-        Self { codec, replier: replier.to_caller() }
+        Self { codec, replier: replier.to_caller(), flow: FlowHandle::of_replies(&replier.request) }
     }
 
-    /// Sends one reply. Waits while 1 MiB of replies on this stream is not written yet.
+    /// Sends one reply. Waits while the caller is too far behind with reading, or the connection with writing. Before it
+    /// waits for the caller, it [releases](crate::ServerContext::release) the turn, so that other calls go on.
     ///
     /// # Errors
     ///
     /// `Cancelled` once the caller waits for no more replies: it has gone, or this reply was too long or could not be
-    /// encoded, which ends the call with an error. The handler should then return.
+    /// encoded, which ends the call with an error. `DeadlineExceeded` if the deadline passes during the wait for the
+    /// caller. The handler should then return.
     ///
     /// # Cancel safety
     ///
@@ -232,10 +260,18 @@ impl<Resp> Updates<Resp> {
     pub async fn send(&mut self, response: Resp) -> Result<(), Status> {
         let (session, request) = (self.replier.session(), &self.replier.request);
         let facts = request.facts();
+        // A handler that never has to wait still gives way to other tasks.
+        consume_budget().await;
+        if let Some(flow) = &self.flow {
+            flow.credit().await.inspect_err(|_| request.cancellation().cancel())?;
+        }
         if session.room_for_reply(MAX_REPLY_BYTES).await
             && !session.is_cancelled(facts.id, facts.turn)
-            && self.replier.reply(self.codec, response)
+            && let Some(len) = self.replier.update(self.codec, response)
         {
+            if let Some(flow) = &self.flow {
+                flow.spend(len);
+            }
             return Ok(());
         }
         // A caller that got an error sends no cancellation, and the handler may wait for one.

@@ -118,6 +118,10 @@ impl Session {
         &self.channel
     }
 
+    pub(crate) fn outbox(&self) -> &Outbox {
+        &self.outbox
+    }
+
     /// Whether the caller is in this process.
     pub(crate) fn is_local(&self) -> bool {
         self.channel.is_local()

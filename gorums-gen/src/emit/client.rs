@@ -59,8 +59,17 @@ fn client_method(service: &Service, method: &Method, target: Target) -> TokenStr
         (CallType::StreamingQuorumCall, _) => {
             (quote!(streaming_call), quote!(StreamingCall<#request, #response>))
         }
+        (CallType::QuorumUpload, Target::Configuration) => {
+            (quote!(quorum_upload), quote!(QuorumUpload<#response, __Quorum>))
+        }
+        (CallType::Upload | CallType::QuorumUpload, _) => (quote!(upload), quote!(Upload<#response>)),
         (CallType::Rpc | CallType::QuorumCall, _) => (quote!(rpc), quote!(Rpc<#request, #response>)),
         (CallType::Unicast | CallType::Multicast, _) => (quote!(unicast), quote!(Unicast<#request>)),
+    };
+    let request = if method.call_type.is_upload() {
+        quote!(impl #runtime::codegen::RequestStream<#request>)
+    } else {
+        request.clone()
     };
     quote! {
         #docs
@@ -93,6 +102,12 @@ fn what_it_does(service: &Service, method: &Method, target: Target) -> String {
         ),
         (CallType::StreamingQuorumCall, Target::Node) => {
             format!(" A streaming call: calls `{name}` on this node, which may reply many times.")
+        }
+        (CallType::QuorumUpload, Target::Configuration) => {
+            format!(" A quorum upload: streams requests to `{name}` on every node.")
+        }
+        (CallType::Upload | CallType::QuorumUpload, _) => {
+            format!(" An upload: streams requests to `{name}` on this node.")
         }
         (CallType::Rpc | CallType::QuorumCall, _) => format!(" An rpc: calls `{name}` on this node."),
         (CallType::Unicast | CallType::Multicast, _) => {

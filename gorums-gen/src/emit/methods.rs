@@ -38,13 +38,16 @@ fn constant(service: &Service, method: &Method) -> TokenStream {
     let reply = if method.call_type.is_one_way() { quote!(()) } else { quote!(#response) };
     let call_type = Ident::new(&format!("{:?}", method.call_type), Span::call_site());
     let codecs = [request, &reply].map(|message| codec(service, message));
-    let idempotent = method.idempotent.then(|| quote!(.idempotent()));
+    let is_upload = method.call_type.is_upload();
+    let facts = if is_upload { quote!(UploadMethod) } else { quote!(Method) };
+    // A stream can be read only once, so an upload is never sent again.
+    let idempotent = (method.idempotent && !is_upload).then(|| quote!(.idempotent()));
     let concurrent = method.concurrent.then(|| quote!(.concurrent()));
     quote! {
         #docs
         #deprecated
-        pub const #ident: #runtime::codegen::Method<#request, #reply> =
-            #runtime::codegen::Method::with_codecs(
+        pub const #ident: #runtime::codegen::#facts<#request, #reply> =
+            #runtime::codegen::#facts::with_codecs(
                 #wire_name,
                 #runtime::codegen::CallType::#call_type,
                 #(#codecs),*

@@ -32,9 +32,10 @@ fn structure(service: &Service, condition: &TokenStream) -> TokenStream {
     let methods = service.methods_ident();
     let new = service.methods.iter().map(|method| {
         let (ident, fake, constant) = (&method.ident, fake(method.call_type), method.const_ident());
-        let request = &method.request;
+        let request = recorded(method);
+        let new = if method.call_type.is_upload() { quote!(of_upload) } else { quote!(with_printer) };
         let printer = quote!(#runtime::codegen::Show::<#request>::NEW.printer());
-        quote!(#ident: #runtime::codegen::#fake::with_printer(&#methods::#constant, #printer))
+        quote!(#ident: #runtime::codegen::#fake::#new(&#methods::#constant, #printer))
     });
     quote! {
         #[cfg(#condition)]
@@ -71,7 +72,8 @@ fn structure(service: &Service, condition: &TokenStream) -> TokenStream {
 
 fn field(service: &Service, method: &Method) -> TokenStream {
     let Service { runtime, .. } = service;
-    let Method { ident, request, response, deprecated, .. } = method;
+    let Method { ident, response, deprecated, .. } = method;
+    let request = recorded(method);
     let docs =
         docs(&[format!(" Fakes `{}`, {}.", service.wire_name(method), method.call_type.with_article())]);
     let fake = fake(method.call_type);
@@ -83,10 +85,18 @@ fn field(service: &Service, method: &Method) -> TokenStream {
     }
 }
 
+/// What the mock records of one call.
+fn recorded(method: &Method) -> TokenStream {
+    let request = &method.request;
+    if method.call_type.is_upload() { quote!(::std::vec::Vec<#request>) } else { request.clone() }
+}
+
 /// What fakes methods of a call type.
 fn fake(call_type: CallType) -> TokenStream {
     match call_type {
-        CallType::Rpc | CallType::QuorumCall => quote!(MockMethod),
+        CallType::Rpc | CallType::QuorumCall | CallType::Upload | CallType::QuorumUpload => {
+            quote!(MockMethod)
+        }
         CallType::Unicast | CallType::Multicast => quote!(MockOneWay),
         CallType::StreamingQuorumCall => quote!(MockStream),
     }
@@ -99,7 +109,8 @@ fn implementation(service: &Service, condition: &TokenStream) -> TokenStream {
     let methods = service.methods.iter().map(|method| {
         let (ident, signature) = (&method.ident, server::signature(service, method));
         let updates = (method.call_type == CallType::StreamingQuorumCall).then(|| quote!(, updates));
-        quote!(#signature { self.#ident.handle(ctx, request #updates) })
+        let handle = if method.call_type.is_upload() { quote!(handle_upload) } else { quote!(handle) };
+        quote!(#signature { self.#ident.#handle(ctx, request #updates) })
     });
     quote! {
         #[cfg(#condition)]

@@ -48,6 +48,11 @@ fn handler(service: &Service, method: &Method) -> TokenStream {
 pub(super) fn signature(service: &Service, method: &Method) -> TokenStream {
     let Service { runtime, .. } = service;
     let Method { ident, request, response, .. } = method;
+    let request = if method.call_type.is_upload() {
+        quote!(#runtime::codegen::Requests<#request>)
+    } else {
+        request.clone()
+    };
     let streaming = method.call_type == CallType::StreamingQuorumCall;
     let updates = streaming.then(|| quote!(, updates: #runtime::codegen::Updates<#response>));
     let output = match method.call_type {
@@ -55,7 +60,7 @@ pub(super) fn signature(service: &Service, method: &Method) -> TokenStream {
         CallType::StreamingQuorumCall => {
             quote!(::core::result::Result<(), #runtime::codegen::Status>)
         }
-        CallType::Rpc | CallType::QuorumCall => {
+        CallType::Rpc | CallType::QuorumCall | CallType::Upload | CallType::QuorumUpload => {
             quote!(::core::result::Result<#response, #runtime::codegen::Status>)
         }
     };
@@ -147,6 +152,7 @@ fn register(service: &Service, method: &Method) -> TokenStream {
         CallType::Unicast | CallType::Multicast => (quote!(one_way), None),
         CallType::StreamingQuorumCall => (quote!(streaming), Some(quote!(, updates))),
         CallType::Rpc | CallType::QuorumCall => (quote!(two_way), None),
+        CallType::Upload | CallType::QuorumUpload => (quote!(upload), None),
     };
     quote! {
         methods.#function(

@@ -19,11 +19,12 @@ pub fn call_type(
             "keep one of these options",
         ));
     }
-    // As in Go: each multicast is one message of a stream, so some write it so.
-    if client_streaming && !chosen.contains(&CallType::Multicast) {
+    if client_streaming && server_streaming && !chosen.contains(&CallType::Multicast) {
+        mistakes.push(("a method cannot have streams in both directions".to_owned(), "remove one `stream`"));
+    } else if client_streaming && chosen.contains(&CallType::Unicast) {
         mistakes.push((
-            "a stream of requests is not supported".to_owned(),
-            "take a single message, and call the method once for each of them",
+            "a unicast cannot take a stream of requests".to_owned(),
+            "use `option (gorums.rpc) = true;` instead, or remove `stream`",
         ));
     }
     let call_type = match chosen.first().copied().unwrap_or(CallType::Rpc) {
@@ -38,6 +39,9 @@ pub fn call_type(
             mistakes.push((format!("{} cannot reply with a stream", other.with_article()), help));
             other
         }
+        CallType::Rpc if client_streaming => CallType::Upload,
+        CallType::QuorumCall if client_streaming => CallType::QuorumUpload,
+        // As in Go: each multicast is one message of a stream, so some write it so.
         other => other,
     };
     (call_type, mistakes)

@@ -36,9 +36,9 @@ fn an_option_that_is_false_is_none() {
 #[test]
 fn client_streaming() {
     assert_eq!(
-        mistake("\n  rpc A(stream M) returns (M) { option (gorums.quorumcall) = true; }"),
-        "test.proto:7:3: test.S.A: a stream of requests is not supported; \
-         take a single message, and call the method once for each of them"
+        mistake("\n  rpc A(stream M) returns (M) { option (gorums.unicast) = true; }"),
+        "test.proto:7:3: test.S.A: a unicast cannot take a stream of requests; \
+         use `option (gorums.rpc) = true;` instead, or remove `stream`"
     );
 }
 
@@ -55,7 +55,7 @@ fn a_multicast_may_be_written_as_a_stream_of_requests() {
     assert_eq!(code[0], code[1]);
     assert!(
         mistake(&plain.replace("multicast", "unicast").replace("A(M)", "A(stream M)"))
-            .contains("not supported")
+            .contains("cannot take a stream")
     );
 }
 
@@ -270,7 +270,7 @@ fn a_service_named_like_the_type_parameter() {
 #[test]
 fn all_mistakes_at_once() {
     let project = Project::with_methods(
-        "rpc Take(stream M) returns (M) { option (gorums.quorumcall) = true; }
+        "rpc Take(stream M) returns (stream M) { option (gorums.quorumcall) = true; }
          rpc B(M) returns (stream M);
          rpc b(M) returns (M) { option (gorums.unicast) = true; option (gorums.rpc) = true; }",
     );

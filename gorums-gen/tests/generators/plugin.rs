@@ -132,7 +132,8 @@ fn what_is_taken_for_an_ordinary_service_is_a_warning() {
         warnings(""),
         [
             "test.proto:2:1: test.Uploads: it takes a stream of requests and has no option of gorums.proto, so it \
-          counts as an ordinary gRPC service; set `grpc_service` to `test.Uploads` if it is one"
+          counts as an ordinary gRPC service; set `grpc_service` to `test.Uploads` if it is one, or else add \
+          `option (gorums.rpc) = true;`"
         ]
     );
     assert_eq!(warnings("grpc_service=test.Uploads"), [""; 0]);

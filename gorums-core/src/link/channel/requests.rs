@@ -13,6 +13,7 @@ use crate::link::entry::Incoming;
 use crate::link::pending::Late;
 use crate::link::queue::{Awaits, Holder, Leave, Left, Outgoing, Push, Queue, wake_all};
 use crate::wire;
+use crate::wire::signal::Signal;
 
 impl Channel {
     /// Offers a request to the queue, without waiting.
@@ -57,9 +58,17 @@ impl Channel {
 
     /// Tells the node that a request which was sent is given up. A stream that has not carried it ignores this.
     pub(crate) fn cancel(&self, id: MessageId) {
+        self.uploads.remove(id);
         self.streams()
             .filter(|stream| stream.supports_cancel())
             .for_each(|stream| stream.control(id, wire::CANCEL));
+    }
+
+    /// Lets the node send more replies to a streaming call. A stream that has not carried the call ignores this.
+    pub(crate) fn grant(&self, id: MessageId, credit: u64) {
+        self.streams()
+            .filter(|stream| stream.supports_credit())
+            .for_each(|stream| stream.signal(id, &Signal::Credit(credit)));
     }
 
     /// Removes the waiting requests whose deadlines have passed.
@@ -73,6 +82,7 @@ impl Channel {
     /// Withdraws a request from its `place` in the queue (0 if unknown). False if it does not wait there any more. If the
     /// driver has just taken it out, it is sent only if it is marked as sent before its call ends.
     pub(crate) fn withdraw(&self, id: MessageId, place: u64) -> bool {
+        self.uploads.remove(id);
         self.queue.lock().withdraw(id, place)
     }
 
@@ -98,6 +108,9 @@ impl Channel {
 
     /// Delivers a reply or failure from the node. False if nobody waits for it.
     pub(crate) fn deliver(&self, id: MessageId, incoming: Incoming, now: Instant) -> bool {
+        if matches!(incoming, Incoming::Failure(_)) {
+            self.uploads.remove(id);
+        }
         let has_expired = matches!(&incoming, Incoming::Failure(fault) if fault.has_expired());
         self.delivered(&self.pool.pending().deliver(id, self.ordinal, || incoming, now), has_expired, now)
     }
@@ -129,6 +142,7 @@ impl Channel {
     /// any more count as missed by the node.
     pub(crate) fn fail_unsent(&self, requests: Vec<Outgoing>, kind: &NodeErrorKind, source: Option<&Source>) {
         for request in requests {
+            self.uploads.remove(request.id);
             let fault = if request.sent_before {
                 Fault::sent(NodeErrorKind::ConnectionLost, source.cloned())
             } else {

@@ -142,7 +142,7 @@ fn a_one_way_call_ends_with_the_hand_over() {
 
 #[test]
 fn a_full_mailbox_fails_the_call_everywhere() {
-    let mut entry = entry(2, |_| Mode::Streaming { limit: 2, overflow: MailboxOverflow::Fail });
+    let mut entry = entry(2, |_| Mode::Streaming { mailbox: Some((2, MailboxOverflow::Fail)) });
     send(&mut entry);
     for _ in 0..3 {
         reply(&mut entry, 0, "update");
@@ -155,7 +155,7 @@ fn a_full_mailbox_fails_the_call_everywhere() {
 
 #[test]
 fn keep_newest_replaces_what_was_not_taken() {
-    let mut entry = entry(2, |_| Mode::Streaming { limit: 1, overflow: MailboxOverflow::KeepNewest });
+    let mut entry = entry(2, |_| Mode::Streaming { mailbox: Some((1, MailboxOverflow::KeepNewest)) });
     send(&mut entry);
     for update in ["1", "2", "3"] {
         reply(&mut entry, 0, update);
@@ -173,7 +173,7 @@ fn keep_newest_replaces_what_was_not_taken() {
 #[test]
 fn a_streaming_call_is_done_when_every_node_has_ended() {
     let caller = Caller::new();
-    let mut entry = entry(2, |_| Mode::Streaming { limit: 8, overflow: MailboxOverflow::Fail });
+    let mut entry = entry(2, |_| Mode::Streaming { mailbox: Some((8, MailboxOverflow::Fail)) });
     send(&mut entry);
     assert!(matches!(entry.look(&caller.waker), Look::Wait));
     wake(entry.deliver(0, Incoming::End, Instant::now()));

@@ -63,7 +63,7 @@ fn a_caller_that_goes_does_not_block_the_reader() {
     for overflow in [MailboxOverflow::Fail, MailboxOverflow::KeepNewest] {
         let table = PendingTable::new(Initiator::Client);
         for _ in 0..200 {
-            let id = register(&table, Mode::Streaming { limit: 1, overflow });
+            let id = register(&table, Mode::Streaming { mailbox: Some((1, overflow)) });
             assert!(table.sent(id, 0, 1));
             let (reads, gone) = (AtomicUsize::new(0), AtomicBool::new(false));
             std::thread::scope(|scope| {

@@ -50,6 +50,11 @@ impl Batch {
         self.pieces.push_back(messages.freeze());
     }
 
+    /// Adds a portion of an upload.
+    pub(crate) fn extend(&mut self, pieces: Vec<Bytes>) {
+        self.pieces.extend(pieces);
+    }
+
     /// Takes requests out of the queue, until the batch has `room` bytes less the `reserve` for replies. Requests whose
     /// deadline has passed or whose call has failed are left out.
     pub(crate) fn fill(&mut self, channel: &Channel, room: usize, reserve: usize) {

@@ -4,9 +4,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::Context;
 
+use bytes::BytesMut;
 use tokio::time::Instant;
 
-use crate::id::MessageId;
 use crate::link::channel::Channel;
 use crate::link::queue::{Body, Outgoing, wake_all};
 use crate::link::router::MessageRouter;
@@ -19,6 +19,7 @@ use crate::wire::{Message, Messages};
 pub(crate) async fn run(channel: Arc<Channel>, handling: Arc<dyn Handling>) {
     let outbox = channel.open_stream();
     outbox.set_supports_cancel();
+    outbox.set_supports_credit();
     let router = MessageRouter::new(channel.clone(), outbox.clone(), Some(handling.dispatcher(outbox, None)));
     let mut driver = Driver::new(Loopback::default(), router);
     let _ = driver.run(channel.pool().aborting().cancelled()).await;
@@ -35,7 +36,7 @@ struct Loopback {
 impl Transport for Loopback {
     fn receive(&mut self, router: &mut MessageRouter, cx: &mut Context<'_>) -> Result<bool, TransportError> {
         let now = Instant::now();
-        let cancellations = router.outbox().take();
+        let control = router.outbox().take();
         let admitted = router.channel().with_queue(|queue| {
             if !router.is_crowded() {
                 queue.take(usize::MAX, true, &mut self.taken, || now);
@@ -50,12 +51,8 @@ impl Transport for Loopback {
                 router.request(Request { id, content: Content::Local(request), size, received: now }, cx);
             }
         }
-        if let Some(cancellations) = cancellations {
-            let mut messages = Messages::new(usize::MAX);
-            messages.add(cancellations.freeze());
-            while let Some(message) = messages.next_message()? {
-                router.cancel(MessageId::from_wire(Message::parse(&message)?.id()));
-            }
+        if control.is_some() || router.outbox().has_uploads() {
+            route_control(router, control)?;
         }
         Ok(false)
     }
@@ -63,7 +60,7 @@ impl Transport for Loopback {
     /// Handlers give their replies to the calls themselves, and the next pass receives what is queued.
     fn send(&mut self, router: &MessageRouter, cx: &mut Context<'_>) -> Result<Next, TransportError> {
         Ok(router.channel().with_queue(|queue| {
-            if queue.is_empty() || router.is_crowded() {
+            if (queue.is_empty() || router.is_crowded()) && !router.outbox().has_uploads() {
                 queue.park(cx.waker());
                 Next::WhenWoken(0)
             } else {
@@ -79,4 +76,19 @@ impl Transport for Loopback {
     fn abandon(&mut self, _: &End) -> Vec<Outgoing> {
         Vec::new()
     }
+}
+
+/// Routes control messages, and a portion of an upload. These are encoded, as for any other node.
+#[cold]
+fn route_control(router: &mut MessageRouter, control: Option<BytesMut>) -> Result<(), TransportError> {
+    let mut messages = Messages::new(usize::MAX);
+    for piece in
+        router.channel().uploads().take(router.outbox()).into_iter().chain(control.map(BytesMut::freeze))
+    {
+        messages.add(piece);
+        while let Some(message) = messages.next_message()? {
+            router.control(&Message::parse(&message)?);
+        }
+    }
+    Ok(())
 }

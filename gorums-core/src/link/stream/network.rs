@@ -188,6 +188,9 @@ impl Network {
                 load.requests = queue.counts().queued as usize;
             });
         }
+        if router.outbox().has_uploads() {
+            return Some(Load { bytes: BATCH, ..load });
+        }
         (load.has_replies || load.requests > 0).then_some(load)
     }
 
@@ -228,6 +231,9 @@ impl Network {
                 if load.requests > 0 {
                     self.batch.fill(&self.channel, room, self.reserve);
                 }
+                if router.outbox().has_uploads() {
+                    self.batch.extend(self.channel.uploads().take(router.outbox()));
+                }
             }
             if let Some(piece) = self.batch.next(room.min(self.duplex.max_frame())) {
                 self.duplex.send(piece)?;
@@ -254,7 +260,10 @@ impl Transport for Network {
             match self.duplex.poll_receive(cx)? {
                 Poll::Pending => return self.write_error.take().map_or(Ok(false), Err),
                 // A peer that dialled still gets the replies to its requests.
-                Poll::Ready(None) if self.ended.output || self.is_accepted() => self.ended.input = true,
+                Poll::Ready(None) if self.ended.output || self.is_accepted() => {
+                    self.ended.input = true;
+                    router.outbox().flows().end();
+                }
                 Poll::Ready(None) => return Err(self.duplex.ending(cx)),
                 Poll::Ready(Some(Received::Headers(headers))) => self.announced(router, &headers),
                 Poll::Ready(Some(Received::Data(data))) => {

@@ -3,11 +3,13 @@
 use std::fmt::Debug;
 use std::sync::Arc;
 
+use futures_util::TryStreamExt;
 use tokio::sync::oneshot;
 use tonic::Status;
 
-use crate::method::Method;
+use crate::method::{Method, UploadMethod};
 use crate::server::context::ServerContext;
+use crate::server::flow::Requests;
 use crate::server::handler::Methods;
 use crate::testing::mock::journal::Journal;
 use crate::testing::mock::script::{Script, recorded};
@@ -59,7 +61,7 @@ use crate::testing::mock::show::{Printer, Show};
 /// # Ok(()) }
 /// ```
 pub struct MockMethod<Req: 'static, Resp: 'static> {
-    method: &'static Method<Req, Resp>,
+    method: &'static dyn Mocked<Req, Resp>,
     script: Arc<Script<Req, Result<Resp, Status>>>,
 }
 
@@ -137,8 +139,59 @@ where
 
     /// Adds the method to those of a server.
     pub fn register(&self, methods: &mut Methods) {
-        methods.two_way(self.method, &Arc::new(self.clone()), |mock, context, request| async move {
+        self.method.register(self, methods);
+    }
+}
+
+/// The mock of an upload takes all of its requests as one `Vec`. It neither records nor answers an upload that breaks.
+impl<Req: Clone + Send + Sync + 'static, Resp: Send + Sync + 'static> MockMethod<Vec<Req>, Resp> {
+    #[doc(hidden)]
+    pub fn of_upload(method: &'static UploadMethod<Req, Resp>, print: Printer<Vec<Req>>) -> Self {
+        Self { method, script: Script::new(method.name(), print) }
+    }
+
+    /// Reads an upload to its end, and [handles](Self::handle) it.
+    pub async fn handle_upload(
+        &self,
+        context: &ServerContext,
+        requests: Requests<Req>,
+    ) -> Result<Resp, Status> {
+        let requests = requests.into_stream().try_collect().await?;
+        self.handle(context, requests).await
+    }
+}
+
+/// A method that a [`MockMethod`] can fake.
+trait Mocked<Req, Resp>: Sync + std::panic::RefUnwindSafe {
+    fn name(&self) -> &'static str;
+
+    fn register(&'static self, mock: &MockMethod<Req, Resp>, methods: &mut Methods);
+}
+
+impl<Req: Clone + Send + Sync + 'static, Resp: Send + Sync + 'static> Mocked<Req, Resp>
+    for Method<Req, Resp>
+{
+    fn name(&self) -> &'static str {
+        self.name()
+    }
+
+    fn register(&'static self, mock: &MockMethod<Req, Resp>, methods: &mut Methods) {
+        methods.two_way(self, &Arc::new(mock.clone()), |mock, context, request| async move {
             mock.handle(&context, request).await
+        });
+    }
+}
+
+impl<Req: Clone + Send + Sync + 'static, Resp: Send + Sync + 'static> Mocked<Vec<Req>, Resp>
+    for UploadMethod<Req, Resp>
+{
+    fn name(&self) -> &'static str {
+        self.name()
+    }
+
+    fn register(&'static self, mock: &MockMethod<Vec<Req>, Resp>, methods: &mut Methods) {
+        methods.upload(self, &Arc::new(mock.clone()), |mock, context, request| async move {
+            mock.handle_upload(&context, request).await
         });
     }
 }

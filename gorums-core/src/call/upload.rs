@@ -1,0 +1,224 @@
+//! Uploads: a stream of requests, and one reply from each node.
+
+use std::error::Error;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures_util::stream::{Stream, StreamExt};
+use tokio::time::Instant;
+
+use crate::call::choice::{Decided, Undecided};
+use crate::call::description::Description;
+use crate::call::feed::{Chunks, Feed, chunks};
+use crate::call::future::{Lazy, QuorumFuture};
+use crate::call::replies::Replies;
+use crate::call::rpc::RpcFuture;
+use crate::call::schedule::{Plan, Schedule};
+use crate::call::terminal::terminals;
+use crate::error::{NodeError, QuorumError};
+use crate::link::entry::Mode;
+use crate::link::members::Targets;
+use crate::link::options::{Timeout, common_options};
+use crate::method::UploadMethod;
+use crate::quorum::function::{FunctionRule, QuorumFunction};
+use crate::quorum::newest::Versioned;
+use crate::quorum::tally::Quorum;
+use crate::quorum::{FirstReply, NewestReply, QuorumRule};
+
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// The requests of an upload: any [`Stream`] of `Req`, or of `Result<Req, E>`.
+///
+/// An error breaks the upload: handlers get an error instead of the end, and the call fails with the status `CANCELLED`.
+pub trait RequestStream<Req>: Stream<Item: UploadItem<Req>> + Send + 'static {}
+
+impl<Req, S: Stream<Item: UploadItem<Req>> + Send + 'static> RequestStream<Req> for S {}
+
+/// An item of a [`RequestStream`].
+pub trait UploadItem<Req> {
+    /// The request, or why the upload cannot go on.
+    fn into_request(item: Self) -> Result<Req, Box<dyn Error + Send + Sync>>;
+}
+
+impl<Req> UploadItem<Req> for Req {
+    fn into_request(item: Self) -> Result<Req, Box<dyn Error + Send + Sync>> {
+        Ok(item)
+    }
+}
+
+impl<Req, E: Into<Box<dyn Error + Send + Sync>>> UploadItem<Req> for Result<Req, E> {
+    fn into_request(item: Self) -> Result<Req, Box<dyn Error + Send + Sync>> {
+        item.map_err(Into::into)
+    }
+}
+
+/// A stream of requests to one node. Await it for the reply.
+///
+/// The stream is read as fast as the handler takes its [`Requests`](crate::Requests). It is never retried or sent again.
+///
+/// # Cancel safety
+///
+/// Dropping it breaks the upload, unless all of it was sent.
+#[must_use = "a call does nothing until it is awaited"]
+pub struct Upload<Resp: 'static> {
+    call: Lazy<Unsent<Resp>, RpcFuture<Resp>>,
+}
+
+impl<Resp> Upload<Resp> {
+    pub(crate) fn new<Req>(
+        targets: Targets,
+        method: &'static UploadMethod<Req, Resp>,
+        requests: impl RequestStream<Req>,
+    ) -> Self {
+        Self { call: Lazy::Described(Unsent::new(targets, method, requests)) }
+    }
+
+    fn describe(mut self, change: impl FnOnce(&mut Description<(), Resp>)) -> Self {
+        if let Lazy::Described(unsent) = &mut self.call {
+            change(&mut unsent.description);
+        }
+        self
+    }
+
+    common_options!();
+
+    /// Lets the upload take as long as it needs.
+    pub fn no_timeout(self) -> Self {
+        self.describe(|description| description.options.timeout = Some(Timeout::Never))
+    }
+}
+
+impl<Resp> Unpin for Upload<Resp> {}
+
+impl<Resp> Future for Upload<Resp> {
+    type Output = Result<Resp, NodeError>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        Pin::new(self.call.started(|unsent| RpcFuture::of(unsent.start(1, PATIENCE)))).poll(cx)
+    }
+}
+
+/// A stream of requests to all nodes of a configuration, each of which replies once.
+///
+/// A terminal such as [`majority`](Self::majority) starts the handlers. The requests flow while you await it, at the pace
+/// of the slowest node that does not [stall](Self::patience). They are never retried or sent again.
+#[must_use = "a call does nothing until a terminal such as `majority()` is awaited"]
+pub struct QuorumUpload<Resp: 'static, Q = Undecided> {
+    unsent: Unsent<Resp>,
+    patience: Option<Duration>,
+    quorum: Q,
+}
+
+impl<Resp, Q> QuorumUpload<Resp, Q> {
+    pub(crate) fn new<Req>(
+        targets: Targets,
+        method: &'static UploadMethod<Req, Resp>,
+        requests: impl RequestStream<Req>,
+        quorum: Q,
+    ) -> Self {
+        Self { unsent: Unsent::new(targets, method, requests), patience: None, quorum }
+    }
+
+    fn describe(mut self, change: impl FnOnce(&mut Description<(), Resp>)) -> Self {
+        change(&mut self.unsent.description);
+        self
+    }
+
+    common_options!();
+
+    /// Lets the upload take as long as it needs.
+    pub fn no_timeout(self) -> Self {
+        self.describe(|description| description.options.timeout = Some(Timeout::Never))
+    }
+
+    /// How long a quorum waits for a node that is 8 MiB behind and takes nothing; 2 s by default. Then the upload breaks
+    /// on that node, and goes on to the others.
+    ///
+    /// With [`replies`](Self::replies), or a rule that does more than count, the size of a quorum is unknown. Such a call
+    /// drops a node only if you set this, and then as soon as any other node has waited that long.
+    pub fn patience(self, patience: Duration) -> Self {
+        Self { patience: Some(patience), ..self }
+    }
+
+    terminals!(());
+
+    /// Waits for successful replies from a majority, or from the quorum of the configuration, and returns the newest.
+    pub fn newest(self) -> QuorumFuture<(), Resp, NewestReply<Resp>>
+    where
+        Resp: Versioned,
+        Q: Copy + Into<Option<Quorum>>,
+    {
+        let quorum = self.quorum.into().unwrap_or(Quorum::Majority);
+        self.decide(NewestReply::new(quorum))
+    }
+
+    /// Waits until a quorum rule has decided: one of the module [`quorum`](crate::quorum), or your own.
+    pub fn decide<R: QuorumRule<Resp>>(self, rule: R) -> QuorumFuture<(), Resp, R> {
+        self.start(rule.counts()).decide(rule)
+    }
+
+    /// The reply or error of each node. The requests flow only while you wait for one.
+    pub fn replies(self) -> Replies<Resp> {
+        self.start(None)
+    }
+
+    fn reach(self, quorum: Quorum) -> QuorumFuture<(), Resp> {
+        self.decide(FirstReply::new(quorum, Vec::new()))
+    }
+
+    fn start(mut self, quorum: Option<Quorum>) -> Replies<Resp> {
+        let quorum = quorum.unwrap_or(if self.patience.is_some() { Quorum::First } else { Quorum::All });
+        let needed = quorum.needed(self.unsent.description.size());
+        self.unsent.start(needed, self.patience.unwrap_or(PATIENCE))
+    }
+}
+
+impl<Resp> IntoFuture for QuorumUpload<Resp, Decided> {
+    type Output = Result<Resp, QuorumError>;
+    type IntoFuture = QuorumFuture<(), Resp>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        let Decided(quorum) = self.quorum;
+        self.reach(quorum)
+    }
+}
+
+struct Unsent<Resp: 'static> {
+    /// The call that opens the upload, and gets its replies.
+    description: Description<(), Resp>,
+    chunks: Option<Chunks>,
+}
+
+impl<Resp> Unsent<Resp> {
+    fn new<Req>(
+        targets: Targets,
+        method: &'static UploadMethod<Req, Resp>,
+        requests: impl RequestStream<Req>,
+    ) -> Self {
+        let requests = requests.map(|item| UploadItem::<Req>::into_request(item).map_err(Into::into));
+        Self {
+            description: Description::new(targets, &method.opening, ()),
+            chunks: Some(chunks(&method.request, requests)),
+        }
+    }
+
+    fn start(&mut self, needed: usize, patience: Duration) -> Replies<Resp> {
+        let own = self.description.prepare();
+        let (requests, now) = (self.description.requests(&own), Instant::now());
+        let mut call = self.description.register(Mode::Each, now, |_| {});
+        if let Some((id, chunks)) = call.id.zip(self.chunks.take()) {
+            call.places.resize(call.size(), 0);
+            for target in 0..call.size() {
+                call.target(target).channel().uploads().open(id, call.deadline);
+                requests.offer(&mut call, id, target, now);
+            }
+            let feed = Feed::new(id, call.targets.iter().cloned().collect(), chunks, needed, patience);
+            call.schedule = Some(Box::new(Schedule { requests, plan: Plan::Upload(feed) }));
+        }
+        Replies::new(call)
+    }
+}
+
+impl_debug! { Upload<Resp> }
+impl_debug! { QuorumUpload<Resp, Q>, |call| description = call.unsent.description }

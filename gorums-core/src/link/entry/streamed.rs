@@ -1,0 +1,108 @@
+//! The unread replies of a streaming call: bounded by a window for each node, or by the mailbox that the caller chose.
+
+use std::collections::VecDeque;
+
+use super::{Effect, Entry, MailboxOverflow, Mode, Progress, RawReply};
+use crate::codec::payload::Payload;
+use crate::error::{Fault, NodeErrorKind};
+use crate::link::flow::{MAX_WINDOW, Window};
+use crate::wire::signal::{REPLY_CREDIT, cost};
+
+#[derive(Debug)]
+pub(super) struct Windows {
+    of_targets: Vec<Window>,
+    /// What each unread reply has cost, in order of arrival.
+    costs: VecDeque<usize>,
+}
+
+impl Entry {
+    pub(crate) fn is_streaming(&self) -> bool {
+        matches!(self.mode, Mode::Streaming { .. })
+    }
+
+    /// From now on only the newest reply of each target is kept. To be followed by a [`grant`](Self::grant) to each.
+    pub(crate) fn keep_newest(&mut self) {
+        if let Mode::Streaming { mailbox } = &mut self.mode {
+            *mailbox = Some((1, MailboxOverflow::KeepNewest));
+        }
+    }
+
+    /// The caller has taken a reply of this target. Returns the credit to grant.
+    pub(crate) fn read(&mut self, target: usize) -> Option<u64> {
+        let Mode::Streaming { mailbox: None } = self.mode else { return None };
+        let windows = self.windows();
+        windows.of_targets[target].read(windows.costs.pop_front()?);
+        self.grant(target)
+    }
+
+    /// The node with this ordinal has run out of credit. Returns the credit to grant.
+    pub(crate) fn blocked(&mut self, ordinal: u32) -> Option<u64> {
+        let target = self.position(ordinal)?;
+        self.windows().of_targets[target].blocked();
+        self.grant(target)
+    }
+
+    /// Takes the credit that is due to a target. A call with a mailbox lets no node wait.
+    pub(crate) fn grant(&mut self, target: usize) -> Option<u64> {
+        let (owes, open) = (self.owes(target), self.open as usize);
+        let window = &mut self.windows.as_mut()?.of_targets[target];
+        let credit = if let Mode::Streaming { mailbox: None } = self.mode {
+            window.grant(open)
+        } else {
+            window.lift()
+        };
+        credit.filter(|_| owes)
+    }
+
+    fn windows(&mut self) -> &mut Windows {
+        let of_targets = || vec![Window::new(REPLY_CREDIT); self.progress.len()];
+        self.windows
+            .get_or_insert_with(|| Box::new(Windows { of_targets: of_targets(), costs: VecDeque::new() }))
+    }
+
+    /// `local_len` is the length that a payload from this process would have if it were encoded.
+    #[inline(never)]
+    pub(super) fn push_streamed(&mut self, target: usize, mut payload: Payload, local_len: usize) -> Effect {
+        match self.mode {
+            Mode::Streaming { mailbox: Some((limit, _)) } if self.replies.len() < limit.max(1) => {}
+            Mode::Streaming { mailbox: Some((_, MailboxOverflow::Fail)) } => {
+                return self.overrun(0..self.progress.len());
+            }
+            Mode::Streaming { mailbox: Some((_, MailboxOverflow::KeepNewest)) } => {
+                let older = self.replies.iter().position(|old| old.target == target && old.result.is_ok());
+                if let Some(older) = older {
+                    self.replies.remove(older);
+                    self.dropped += 1;
+                }
+            }
+            _ => {
+                let Windows { of_targets, costs } = self.windows();
+                let (window, mut len) = (&mut of_targets[target], local_len);
+                // Only a node that ignores credit gets this far.
+                if window.unread() >= MAX_WINDOW {
+                    return self.overrun([target]);
+                }
+                if let Payload::Encoded(bytes) = &mut payload {
+                    window.detach(bytes);
+                    len = bytes.len();
+                }
+                window.arrived(cost(len));
+                costs.push_back(cost(len));
+            }
+        }
+        self.replies.push_back(RawReply { target, result: Ok(payload) });
+        Effect { taken: true, wake: self.waker.take() }
+    }
+
+    fn overrun(&mut self, targets: impl IntoIterator<Item = usize>) -> Effect {
+        self.overrun = true;
+        for target in targets {
+            if self.progress[target] != Progress::Settled {
+                self.close(target);
+                let result = Err(Fault::sent(NodeErrorKind::Overrun, None));
+                self.replies.push_back(RawReply { target, result });
+            }
+        }
+        Effect { taken: true, wake: self.waker.take() }
+    }
+}

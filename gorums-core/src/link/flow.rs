@@ -1,0 +1,110 @@
+//! Flow control for each call, in bytes: the sender of a stream spends [`Credit`], and the receiver's [`Window`] returns
+//! it as the messages are read. So the task that reads a connection never waits for one call. Both types are pure.
+//!
+//! The ends of handlers are in [`handlers`]. Those of callers are in [`uploads`], and in the [entry](super::entry) of a call.
+
+pub(crate) mod handlers;
+pub(crate) mod uploads;
+
+use std::mem;
+
+use bytes::Bytes;
+
+/// No window grows beyond this.
+pub(crate) const MAX_WINDOW: usize = 16 << 20;
+/// The windows of one call, or of the uploads on one stream, grow up to equal shares of this.
+const BUDGET: usize = 24 << 20;
+/// Less credit is not worth a message.
+const MIN_GRANT: usize = 256 << 10;
+/// Shorter payloads are copied if they have to wait.
+const SHORT: usize = 16 << 10;
+
+/// What a sender may still send. The last message may overdraw it, so that one of any length gets through.
+#[derive(Debug, Default)]
+pub(crate) struct Credit {
+    left: i64,
+    /// The receiver was told that the credit is used up.
+    is_reported: bool,
+}
+
+impl Credit {
+    pub(crate) fn add(&mut self, credit: u64) {
+        self.left = self.left.saturating_add_unsigned(credit);
+        self.is_reported = false;
+    }
+
+    pub(crate) fn spend(&mut self, cost: usize) {
+        self.left = self.left.saturating_sub_unsigned(cost as u64);
+    }
+
+    pub(crate) fn is_left(&self) -> bool {
+        self.left > 0
+    }
+
+    /// Whether to tell the receiver that a message waits for credit. True once between two grants.
+    pub(crate) fn report_blocked(&mut self) -> bool {
+        !self.is_left() && !mem::replace(&mut self.is_reported, true)
+    }
+}
+
+/// How far a sender may be ahead of its reader.
+#[derive(Clone, Debug)]
+pub(crate) struct Window {
+    size: usize,
+    unread: usize,
+    /// Credit that is free, and was not granted yet.
+    free: usize,
+    is_blocked: bool,
+}
+
+impl Window {
+    pub(crate) fn new(size: usize) -> Self {
+        Self { size, unread: 0, free: 0, is_blocked: false }
+    }
+
+    pub(crate) fn unread(&self) -> usize {
+        self.unread
+    }
+
+    /// Whether a sender that keeps to its credit can send nothing.
+    pub(crate) fn is_full(&self) -> bool {
+        self.unread >= self.size
+    }
+
+    pub(crate) fn arrived(&mut self, cost: usize) {
+        self.unread += cost;
+    }
+
+    pub(crate) fn read(&mut self, cost: usize) {
+        self.unread -= cost;
+        self.free += cost;
+    }
+
+    /// The sender has run out of credit.
+    pub(crate) fn blocked(&mut self) {
+        self.is_blocked = true;
+    }
+
+    /// Takes the credit to grant now. The window doubles if both ends had to wait, since then it is too small for the
+    /// link. `windows` is how many share the budget.
+    pub(crate) fn grant(&mut self, windows: usize) -> Option<u64> {
+        if self.unread == 0 && mem::take(&mut self.is_blocked) {
+            let more = (BUDGET / windows.max(1)).min(MAX_WINDOW).saturating_sub(self.size).min(self.size);
+            self.size += more;
+            self.free += more;
+        }
+        (self.free >= MIN_GRANT).then(|| mem::take(&mut self.free) as u64)
+    }
+
+    /// Grants a blocked sender unlimited credit, once.
+    pub(crate) fn lift(&mut self) -> Option<u64> {
+        (self.is_blocked && mem::replace(&mut self.size, usize::MAX) != usize::MAX).then_some(u64::MAX)
+    }
+
+    /// Copies a short payload that waits behind others. As a slice, it would keep all data that arrived with it.
+    pub(crate) fn detach(&self, payload: &mut Bytes) {
+        if self.unread > 0 && payload.len() < SHORT {
+            *payload = Bytes::copy_from_slice(payload);
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! The handlers' ends of the flows on one stream: credit for their replies, and the requests of uploads.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::mem;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::sync::Notify;
+use tonic::Status;
+
+use super::{Credit, Window};
+use crate::sync::Mutex;
+use crate::wire::signal::{REPLY_CREDIT, Signal, cost};
+
+/// The first window of an upload.
+pub(crate) const UPLOAD_WINDOW: usize = 1 << 20;
+
+/// The flows of one stream, by the sequence numbers of their calls.
+#[derive(Default)]
+pub(crate) struct Flows(Mutex<Table>);
+
+#[derive(Default)]
+struct Table {
+    flows: BTreeMap<u64, Arc<Flow>>,
+    uploads: usize,
+    has_ended: bool,
+}
+
+/// What one handler shares with the driver of its stream.
+pub(crate) struct Flow {
+    is_upload: bool,
+    pub(crate) state: Mutex<State>,
+    pub(crate) changed: Notify,
+}
+
+pub(crate) struct State {
+    pub(crate) credit: Credit,
+    pub(crate) window: Window,
+    pub(crate) requests: VecDeque<Bytes>,
+    /// Set when nothing more comes from the caller: `Ok` if its upload is complete.
+    pub(crate) end: Option<Result<(), Status>>,
+}
+
+impl Flows {
+    pub(crate) fn open(&self, call: u64, is_upload: bool) -> Arc<Flow> {
+        let mut credit = Credit::default();
+        credit.add(REPLY_CREDIT as u64);
+        let state =
+            State { credit, window: Window::new(UPLOAD_WINDOW), requests: VecDeque::new(), end: None };
+        let flow = Arc::new(Flow { is_upload, state: Mutex::new(state), changed: Notify::new() });
+        let mut table = self.0.lock();
+        let refusal = if table.has_ended {
+            disconnected()
+        } else if table.flows.contains_key(&call) {
+            Status::invalid_argument("another call on this stream has the same id")
+        } else {
+            table.uploads += usize::from(is_upload);
+            table.flows.insert(call, flow.clone());
+            return flow;
+        };
+        drop(table);
+        flow.fail(refusal);
+        flow
+    }
+
+    pub(crate) fn remove(&self, call: u64, flow: &Arc<Flow>) {
+        let mut table = self.0.lock();
+        if table.flows.get(&call).is_some_and(|known| Arc::ptr_eq(known, flow)) {
+            table.uploads -= usize::from(flow.is_upload);
+            table.flows.remove(&call);
+        }
+    }
+
+    pub(crate) fn uploads(&self) -> usize {
+        self.0.lock().uploads
+    }
+
+    pub(crate) fn get(&self, call: u64) -> Option<Arc<Flow>> {
+        self.0.lock().flows.get(&call).cloned()
+    }
+
+    /// Nothing more comes from the peer.
+    pub(crate) fn end(&self) {
+        let table = mem::replace(&mut *self.0.lock(), Table { has_ended: true, ..Table::default() });
+        table.flows.values().for_each(|flow| flow.fail(disconnected()));
+    }
+}
+
+impl Flow {
+    /// Takes a signal of the caller.
+    pub(crate) fn receive(&self, signal: Signal) {
+        let mut state = self.state.lock();
+        match signal {
+            Signal::Credit(credit) => state.credit.add(credit),
+            _ if !self.is_upload || state.end.is_some() => {}
+            Signal::Data(_) if state.window.is_full() => {
+                state.end =
+                    Some(Err(Status::data_loss("the caller sent more requests than it had credit for")));
+            }
+            Signal::Data(mut request) => {
+                state.window.detach(&mut request);
+                state.window.arrived(cost(request.len()));
+                state.requests.push_back(request);
+            }
+            Signal::DataEnd => state.end = Some(Ok(())),
+            Signal::DataAbort => state.end = Some(Err(cancelled())),
+            Signal::DataBlocked => state.window.blocked(),
+            Signal::Blocked | Signal::DataCredit(_) | Signal::DataStop => {}
+        }
+        drop(state);
+        self.changed.notify_one();
+    }
+
+    /// Breaks the flow, unless it has ended.
+    pub(crate) fn fail(&self, status: Status) {
+        self.state.lock().end.get_or_insert(Err(status));
+        self.changed.notify_one();
+    }
+
+    pub(crate) fn cancel(&self) {
+        self.fail(cancelled());
+    }
+}
+
+fn cancelled() -> Status {
+    Status::cancelled("the call ended before its stream was complete")
+}
+
+fn disconnected() -> Status {
+    Status::cancelled("the caller disconnected before its stream was complete")
+}

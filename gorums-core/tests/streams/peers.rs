@@ -1,0 +1,146 @@
+//! Peers that know no credit, or do not keep to it. They spell out the wire format.
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use gorums_core::testing::Network;
+use gorums_core::wire::{self, Envelope, Messages};
+use gorums_core::{BoxedIo, Code, Configuration, NodeErrorKind, Server};
+use h2::{RecvStream, SendStream};
+use prost::Message;
+use tokio::time::{sleep, timeout};
+
+use crate::world::{Blobs, GET, MIB, PUT, SECOND, get, part};
+
+const OPENING: &[u8] = b"\x07gorums.Upload";
+
+struct Peer {
+    output: SendStream<Bytes>,
+    input: RecvStream,
+    messages: Messages,
+}
+
+impl Peer {
+    async fn client(features: &str) -> (Self, Blobs) {
+        let (network, blobs) = (Network::new(), Blobs::default());
+        tokio::spawn(
+            Server::builder().add_service(blobs.clone()).serve_with_incoming(network.listen("node:1")),
+        );
+        let io = gorums_core::Connector::connect(&network, "node:1".into()).await.unwrap();
+        let (mut streams, connection) = h2::client::handshake(io).await.unwrap();
+        tokio::spawn(connection);
+        let request = http::Request::post(format!("http://node{}", wire::NODE_STREAM));
+        let request = request.header("content-type", "application/grpc").header(wire::FEATURES, features);
+        let (response, output) = streams.send_request(request.body(()).unwrap(), false).unwrap();
+        let input = response.await.unwrap().into_body();
+        (Self { output, input, messages: Messages::new(usize::MAX) }, blobs)
+    }
+
+    fn send(&mut self, id: u64, method: &'static str, payload: impl Into<Bytes>) {
+        let message = Envelope {
+            message_seq_no: id,
+            method: method.into(),
+            payload: payload.into(),
+            ..Envelope::default()
+        };
+        let message = message.encode_to_vec();
+        self.output
+            .send_data([&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat().into(), false)
+            .unwrap();
+    }
+
+    /// All messages until there is silence, without probes.
+    async fn receive(&mut self) -> Vec<Envelope> {
+        let mut all = Vec::new();
+        while let Ok(Some(Ok(data))) = timeout(SECOND, self.input.data()).await {
+            self.input.flow_control().release_capacity(data.len()).unwrap();
+            self.messages.add(data);
+            while let Some(message) = self.messages.next_message().unwrap() {
+                all.push(Envelope::from_message(message).unwrap());
+            }
+        }
+        all.retain(|message| message.method != wire::PROBE);
+        all
+    }
+
+    async fn methods(&mut self) -> Vec<String> {
+        self.receive().await.iter().map(|message| message.method_name().to_owned()).collect()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_caller_without_credit_gets_all_replies_and_no_signal() {
+    let (mut peer, _) = Peer::client("").await;
+    peer.send(1, GET.name(), part(10, MIB).encode_to_vec());
+    assert_eq!(peer.methods().await, [GET.name(); 10]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn credit_is_counted_in_bytes_and_cannot_overflow() {
+    let (mut peer, _) = Peer::client("credit,short").await;
+    peer.send(1, GET.name(), part(7, MIB).encode_to_vec());
+    assert_eq!(peer.methods().await, ["", "", "", "", "gorums.Blocked"]);
+    peer.send(1, "gorums.Credit", vec![0x80, 0x80, 0x40]);
+    assert_eq!(peer.methods().await, ["", "gorums.Blocked"]);
+    for method in ["gorums.Credit", "gorums.Data", "gorums.DataEnd", "gorums.DataBlocked", "gorums.DataStop"]
+    {
+        peer.send(1, method, vec![0xff]);
+        peer.send(2, method, vec![0xff]);
+    }
+    for _ in 0..3 {
+        peer.send(1, "gorums.Credit", [&[0xff; 9][..], &[1]].concat());
+    }
+    assert_eq!(peer.methods().await.iter().filter(|method| method.is_empty()).count(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_upload_beyond_its_credit_or_without_an_end_is_broken() {
+    let (mut peer, blobs) = Peer::client("credit").await;
+    blobs.paused.send_replace(true);
+    peer.send(1, PUT.name(), OPENING);
+    assert_eq!(peer.methods().await, ["gorums.DataCredit"]);
+    (0..5).for_each(|number| peer.send(1, "gorums.Data", part(number, MIB).encode_to_vec()));
+    peer.send(1, "gorums.DataEnd", "");
+    sleep(SECOND).await;
+    blobs.paused.send_replace(false);
+    assert_eq!(blobs.ends().await, [Code::DataLoss]);
+
+    peer.send(2, PUT.name(), OPENING);
+    peer.send(2, "gorums.DataEnd", "");
+    assert_eq!(blobs.ends().await, [Code::Ok]);
+    peer.send(3, PUT.name(), OPENING);
+    peer.output.send_data(Bytes::new(), true).unwrap();
+    assert_eq!(blobs.ends().await, [Code::Cancelled]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_without_credit_is_bounded_in_bytes_and_fails_alone() {
+    let (near, far) = tokio::io::duplex(MIB);
+    let near = std::sync::Mutex::new(Some(Box::new(near) as BoxedIo));
+    let connector = move |_: std::sync::Arc<str>| {
+        std::future::ready(near.lock().unwrap().take().ok_or(std::io::Error::other("once")))
+    };
+    let nodes =
+        Configuration::builder().connector(connector).node(1, "old:1").local_node(2, Blobs::default());
+    let mut replies = get(&nodes.connect_lazy().unwrap(), 20, MIB).send();
+
+    let mut connection = h2::server::handshake(far).await.unwrap();
+    let (request, mut respond) = connection.accept().await.unwrap().unwrap();
+    tokio::spawn(async move { drop(connection.accept().await) });
+    let response = http::Response::builder()
+        .header("content-type", "application/grpc")
+        .header(wire::FEATURES, "cancel,end");
+    let output = respond.send_response(response.body(()).unwrap(), false).unwrap();
+    let mut peer = Peer { output, input: request.into_body(), messages: Messages::new(usize::MAX) };
+    let id = peer.receive().await[0].message_seq_no;
+    (0..30).for_each(|number| peer.send(id, GET.name(), part(number, MIB).encode_to_vec()));
+    sleep(SECOND).await;
+
+    let (old, own): (Vec<_>, Vec<_>) =
+        replies.by_ref().collect::<Vec<_>>().await.into_iter().partition(|reply| reply.node == 1);
+    assert!(own.len() == 20 && own.iter().all(|reply| reply.result.is_ok()));
+    assert_eq!(old.len(), 17);
+    assert!(matches!(&old[16].result, Err(error) if matches!(error.kind(), NodeErrorKind::Overrun)));
+    let mut told = peer.methods().await;
+    told.dedup();
+    assert_eq!(told, [wire::CANCEL]);
+}

@@ -1,0 +1,157 @@
+//! A handler waits for the caller that reads its replies.
+
+use futures_util::StreamExt;
+use gorums_core::testing::Traffic;
+use gorums_core::{Code, MailboxOverflow, NodeErrorKind, Replies};
+use tokio::time::{Instant, sleep};
+
+use crate::world::{DIALLED, MIB, Part, REMOTE, SECOND, WAYS, Way, World, cluster, get, ping};
+
+/// How many replies come, in order and without an error.
+async fn read(mut replies: Replies<Part>) -> u64 {
+    let mut count = 0;
+    while let Some(reply) = replies.next().await {
+        assert_eq!(reply.result.unwrap().number, count);
+        count += 1;
+    }
+    count
+}
+
+/// A call for 10 replies, whose handler waits for credit.
+async fn blocked(world: &World) -> Replies<Part> {
+    let before = world.blobs.sent();
+    let replies = get(&world.nodes, 10, MIB).send();
+    sleep(2 * SECOND).await;
+    assert_eq!(world.blobs.sent() - before, 4);
+    replies
+}
+
+async fn assert_lost(replies: Replies<Part>) {
+    let error = replies.into_map().await.pop_first().unwrap().1.map(drop).unwrap_err();
+    assert!(matches!(error.kind(), NodeErrorKind::ConnectionLost), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn many_short_replies_all_arrive() {
+    for &way in WAYS {
+        let world = World::start(way).await;
+        assert_eq!(read(get(&world.nodes, 40_000, 10).send()).await, 40_000);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn nodes_are_never_far_ahead_of_a_slow_reader() {
+    let (cluster, nodes, blobs) = cluster::<3>().await;
+    let mut replies = get(&nodes, 170, MIB).send();
+    for read in 1..=510 {
+        replies.next().await.unwrap().result.unwrap();
+        // A fast start lets the windows grow.
+        if read > 200 {
+            sleep(SECOND / 10).await;
+        }
+        let ahead = blobs.iter().map(crate::world::Blobs::sent).sum::<u64>() - read;
+        assert!(ahead < 32, "{ahead} MiB");
+    }
+    assert!(replies.next().await.is_none());
+    cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_handler_that_waits_delays_no_other_call() {
+    for &way in WAYS {
+        let world = World::start(way).await;
+        let (first, second) = (blocked(&world).await, blocked(&world).await);
+        ping(&world.nodes).await;
+        assert_eq!((read(second).await, read(first).await), (10, 10));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_handler_that_waits_ends_with_its_call() {
+    for &way in WAYS {
+        let world = World::start(way).await;
+        drop(blocked(&world).await);
+        assert_eq!(world.blobs.ends().await, [Code::Cancelled]);
+        let _unread = get(&world.nodes, 10, MIB).timeout(SECOND).send();
+        assert_eq!(world.blobs.ends().await, [Code::DeadlineExceeded]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_mailbox_lets_no_node_wait() {
+    for &way in WAYS {
+        let world = World::start(way).await;
+        let newest = get(&world.nodes, 10, MIB).mailbox(1, MailboxOverflow::KeepNewest).send();
+        let all = get(&world.nodes, 20, MIB).mailbox(20, MailboxOverflow::Fail).send();
+        sleep(10 * SECOND).await;
+        assert_eq!(world.blobs.ends().await, [Code::Ok; 2]);
+        assert_eq!(newest.successes().map(|(_, part)| part.number).collect::<Vec<_>>().await, [9]);
+        assert_eq!(read(all).await, 20);
+        let mut value = blocked(&world).await.correctable(10);
+        assert_eq!(world.blobs.ends().await, [Code::Ok]);
+        assert_eq!(value.done().await.unwrap().number, 9);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_local_stream_gives_way() {
+    let world = World::start(Way::Local).await;
+    let mut replies = get(&world.nodes, 100_000, 0).mailbox(1, MailboxOverflow::KeepNewest).send();
+    assert!(replies.next().await.unwrap().result.unwrap().number < 1000);
+}
+
+#[tokio::test(start_paused = true)]
+async fn credit_reaches_a_retired_stream() {
+    for &way in REMOTE {
+        let world = World::start(way).await;
+        let replies = blocked(&world).await;
+        world.front.go_away();
+        sleep(SECOND).await;
+        ping(&world.nodes).await;
+        assert_eq!(read(replies).await, 10);
+        sleep(2 * SECOND).await;
+        assert_eq!(world.front.connections(), [1, 1]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn both_ends_learn_of_a_broken_connection() {
+    for &way in REMOTE {
+        let world = World::start(way).await;
+        let replies = blocked(&world).await;
+        world.front.cut();
+        assert_lost(replies).await;
+        assert_eq!(world.blobs.ends().await, [Code::Cancelled]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shutdown_waits_only_for_callers_that_read() {
+    for &way in DIALLED {
+        let world = World::start(way).await;
+        let (idle, busy, start) = (blocked(&world).await, blocked(&world).await, Instant::now());
+        assert_eq!(tokio::join!(world.server.shutdown(), read(busy)).1, 10);
+        assert!(start.elapsed() < 2 * SECOND);
+        assert_lost(idle).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_configuration_that_closes_still_grants_credit() {
+    for &way in DIALLED {
+        let world = World::start(way).await;
+        let (replies, start) = (blocked(&world).await, Instant::now());
+        assert_eq!(tokio::join!(world.nodes.close(), read(replies)).1, 10);
+        assert!(start.elapsed() < 2 * SECOND);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_window_grows_on_a_long_link() {
+    let (cluster, nodes, [blobs]) = cluster().await;
+    cluster.faults(1).set_both(Traffic::Delay(SECOND / 10));
+    let mut replies = get(&nodes, 1000, MIB / 4).send();
+    assert_eq!(replies.by_ref().take(200).count().await, 200);
+    sleep(10 * SECOND).await;
+    assert!((32..=64).contains(&(blobs.sent() - 200)), "{}", blobs.sent());
+}

@@ -1,0 +1,234 @@
+//! Streams of requests, to one node and to a quorum.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+
+use futures_util::stream::{self, StreamExt};
+use gorums_core::codegen::prost;
+use gorums_core::testing::{Cluster, Direction, Traffic};
+use gorums_core::{CallType, Code, Method, NodeErrorKind, NodeTarget, QuorumError, Server, UploadMethod};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::world::{
+    Blobs, DIALLED, MIB, PING, PUT, Part, REMOTE, SECOND, WAYS, World, cluster, part, parts, ping, put,
+};
+
+/// An upload of 10 parts, of which the handler has read one.
+async fn paused(world: &World) -> JoinHandle<Result<u64, QuorumError>> {
+    world.blobs.paused.send_replace(true);
+    let taken = Arc::new(AtomicU64::new(0));
+    let count = taken.clone();
+    let upload = tokio::spawn(
+        put(&world.nodes, parts(10, MIB).inspect(move |_| _ = count.fetch_add(1, SeqCst))).all(),
+    );
+    sleep(2 * SECOND).await;
+    assert!((2..=4).contains(&taken.load(SeqCst)), "{taken:?}");
+    upload
+}
+
+async fn resume(world: &World, upload: JoinHandle<Result<u64, QuorumError>>) {
+    sleep(SECOND / 10).await;
+    world.blobs.paused.send_replace(false);
+    assert_eq!(upload.await.unwrap().unwrap(), 10);
+}
+
+#[tokio::test(start_paused = true)]
+async fn uploads_of_any_shape_arrive() {
+    for &way in WAYS {
+        let world = World::start(way).await;
+        for (count, len) in [(0, 0), (1, 0), (10_000, 10), (5, 3 * MIB)] {
+            let one = NodeTarget::upload(&world.nodes.nodes()[0], &PUT, parts(count, len)).no_timeout();
+            let (one, all) = tokio::join!(one, put(&world.nodes, parts(count, len)).all());
+            assert_eq!((one.unwrap(), all.unwrap()), (count, count));
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_handler_holds_up_only_its_own_upload() {
+    for &way in WAYS {
+        let world = World::start(way).await;
+        let upload = paused(&world).await;
+        ping(&world.nodes).await;
+        resume(&world, upload).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_and_uploads_share_a_full_link() {
+    let (cluster, nodes, [_]) = cluster().await;
+    cluster.faults(1).set(Direction::ToServer, Traffic::Limit(10 << 20));
+    tokio::spawn(put(&nodes, parts(u64::MAX, MIB / 16)).all());
+    sleep(3 * SECOND).await;
+    timeout(SECOND, ping(&nodes)).await.unwrap();
+    assert_eq!(put(&nodes, parts(2, MIB)).timeout(3 * SECOND).all().await.unwrap(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_broken_upload_never_looks_complete() {
+    for &way in WAYS {
+        let World { nodes, blobs, .. } = &World::start(way).await;
+        let endless = || parts(3, 10).chain(stream::pending());
+        timeout(SECOND, put(nodes, endless()).all()).await.unwrap_err();
+        assert_eq!(blobs.ends().await, [Code::Cancelled]);
+
+        let _unpolled = put(nodes, endless()).timeout(SECOND).all();
+        assert_eq!(blobs.ends().await, [Code::DeadlineExceeded]);
+
+        for (last, text) in [(Err("a bad disk"), "a bad disk"), (Ok(part(3, 65 * MIB)), "max_message_size")] {
+            let error =
+                put(nodes, parts(3, MIB).map(Ok).chain(stream::iter([last]))).all().await.unwrap_err();
+            assert!(
+                error.nodes()[0].is_ambiguous() && error.nodes()[0].to_string().contains(text),
+                "{error}"
+            );
+            assert_eq!(blobs.ends().await, [Code::Cancelled]);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_that_the_node_skips_breaks_the_upload() {
+    let mut cluster =
+        Cluster::in_memory(1, |_| Server::builder().max_message_size(1000).add_service(Blobs::default()))
+            .await;
+    let nodes = cluster.configuration();
+    let error = put(&nodes, stream::iter([part(0, 10), part(1, 2000)])).all().await.unwrap_err();
+    assert_eq!(error.nodes()[0].status().unwrap().code(), Code::DataLoss);
+    cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn ends_that_disagree_about_a_method_get_errors() {
+    static SINGLE: Method<Part, u64> = Method::prost(PUT.name(), CallType::Rpc);
+    static MANY: UploadMethod<u64, u64> =
+        UploadMethod::with_codecs(PING.name(), CallType::Upload, prost(), prost());
+    static UNKNOWN: UploadMethod<u64, u64> =
+        UploadMethod::with_codecs("test.No", CallType::Upload, prost(), prost());
+    static TEXTS: UploadMethod<String, u64> =
+        UploadMethod::with_codecs(PUT.name(), CallType::Upload, prost(), prost());
+    for &way in WAYS {
+        let world = World::start(way).await;
+        let node = &world.nodes.nodes()[0];
+        for (result, code) in [
+            (NodeTarget::rpc(node, &SINGLE, part(0, 0)).await, Code::InvalidArgument),
+            (NodeTarget::upload(node, &MANY, stream::repeat(1)).await, Code::InvalidArgument),
+            (NodeTarget::upload(node, &UNKNOWN, stream::repeat(1)).await, Code::Unimplemented),
+            (NodeTarget::upload(node, &TEXTS, stream::repeat("x".to_owned())).await, Code::DataLoss),
+        ] {
+            assert_eq!(result.unwrap_err().status().unwrap().code(), code);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_upload_stays_on_its_retired_stream() {
+    for &way in REMOTE {
+        let world = World::start(way).await;
+        let upload = paused(&world).await;
+        world.front.go_away();
+        sleep(SECOND).await;
+        ping(&world.nodes).await;
+        resume(&world, upload).await;
+        sleep(2 * SECOND).await;
+        assert_eq!(world.front.connections(), [1, 1]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_upload_is_not_sent_again() {
+    for &way in REMOTE {
+        let world = World::start(way).await;
+        let upload = paused(&world).await;
+        world.front.cut();
+        assert!(matches!(
+            upload.await.unwrap().unwrap_err().nodes()[0].kind(),
+            NodeErrorKind::ConnectionLost
+        ));
+        world.blobs.paused.send_replace(false);
+        assert_eq!(world.blobs.ends().await, [Code::Cancelled]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_upload_finishes_while_either_end_drains() {
+    for &way in DIALLED {
+        let world = World::start(way).await;
+        let upload = paused(&world).await;
+        tokio::join!(world.server.shutdown(), resume(&world, upload));
+        let world = World::start(way).await;
+        let upload = paused(&world).await;
+        tokio::join!(world.nodes.close(), resume(&world, upload));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_far_node_gets_the_rest_after_the_quorum() {
+    for count in [1, 30] {
+        let (cluster, nodes, blobs) = cluster::<3>().await;
+        cluster.faults(3).set_both(Traffic::Delay(SECOND / 10));
+        assert_eq!(put(&nodes, parts(count, MIB)).majority().await.unwrap(), count);
+        nodes.close().await;
+        assert_eq!(blobs[2].ends().await, [Code::Ok]);
+        cluster.finish().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stalled_node_is_dropped_only_if_a_quorum_is_left() {
+    let (mut cluster, nodes, blobs) = cluster::<3>().await;
+    blobs[2].paused.send_replace(true);
+    let start = Instant::now();
+    assert_eq!(put(&nodes, parts(20, MIB)).majority().await.unwrap(), 20);
+    assert_eq!((start.elapsed().as_secs(), nodes.nodes()[2].stats().missed), (2, 1));
+    let replies = put(&nodes, parts(20, MIB)).patience(SECOND).replies().into_map().await;
+    assert_eq!(replies.values().map(Result::is_ok).collect::<Vec<_>>(), [true, true, false]);
+
+    cluster.stop(1).await;
+    let upload = tokio::spawn(put(&nodes, parts(20, MIB)).majority());
+    sleep(60 * SECOND).await;
+    blobs[2].paused.send_replace(false);
+    assert_eq!(upload.await.unwrap().unwrap(), 20);
+    assert_eq!(blobs[2].ends().await, [Code::Cancelled, Code::Cancelled, Code::Ok]);
+    cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn short_uploads_leave_a_bounded_rest_for_a_hung_node() {
+    let (cluster, nodes, blobs) = cluster::<3>().await;
+    cluster.faults(3).set_both(Traffic::Hold);
+    for _ in 0..40 {
+        timeout(SECOND / 10, put(&nodes, parts(1, MIB)).majority()).await.unwrap().unwrap();
+    }
+    cluster.faults(3).set_both(Traffic::Forward);
+    let whole = blobs[2].ends().await.into_iter().filter(|end| *end == Code::Ok).count();
+    assert_eq!((whole, nodes.nodes()[2].stats().missed), (16, 24));
+    cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_may_reply_early() {
+    let (cluster, nodes, blobs) = cluster::<2>().await;
+    blobs[0].enough.store(2, SeqCst);
+    let replies = put(&nodes, parts(20, MIB)).replies().into_map().await;
+    assert_eq!(replies.into_values().map(Result::unwrap).collect::<Vec<_>>(), [2, 20]);
+    assert_eq!(put(&nodes, parts(u64::MAX, MIB)).first().await.unwrap(), 2);
+    assert_eq!(blobs[1].ends().await, [Code::Ok, Code::Cancelled]);
+    cluster.finish().await;
+}
+
+/// A lost wake-up between threads would end in the deadline.
+#[tokio::test(flavor = "multi_thread", worker_threads = 3)]
+async fn many_streams_at_once_on_threads() {
+    let (_cluster, nodes, _) = cluster::<3>().await;
+    let tasks = [500, 5000, 50_000, MIB].map(|len| {
+        let (nodes, count) = (nodes.clone(), 8 * MIB / len);
+        tokio::spawn(async move {
+            let replies = crate::world::get(&nodes, count as u64, len).send().successes().count();
+            let (replies, stored) = tokio::join!(replies, put(&nodes, parts(count as u64, len)).all());
+            assert_eq!((replies, stored.unwrap()), (3 * count, count as u64));
+        })
+    });
+    futures_util::future::try_join_all(tasks).await.unwrap();
+}

@@ -1,0 +1,44 @@
+//! Streams of requests, from a `.proto` file and from a trait, with their mocks.
+#![allow(clippy::unwrap_used, missing_docs)]
+
+use futures_util::stream::iter;
+use generated::own::uploads::{Chunk, FilesClient, FilesMock, FilesNodeClient};
+use gorums::{Configuration, Requests, ServerContext, Status};
+
+#[gorums::service(codec = "postcard", mock)]
+trait Sums {
+    #[rpc(upload)]
+    async fn total(&self, ctx: &ServerContext, numbers: Requests<u64>) -> Result<u64, Status>;
+
+    #[quorumcall(upload)]
+    async fn pairs(&self, ctx: &ServerContext, pairs: Requests<(u8, bool)>) -> Result<usize, Status>;
+}
+
+#[tokio::test(start_paused = true)]
+async fn uploads_of_a_file() {
+    let chunk = |text: &str| Chunk { data: text.into() };
+    let mocks = FilesMock::nodes(3);
+    for mock in &mocks {
+        mock.put.replies(chunk("stored"));
+        mock.put_all
+            .answers(|chunks| Ok(Chunk { data: chunks.into_iter().flat_map(|chunk| chunk.data).collect() }));
+    }
+    let (nodes, chunks) = (mocks.configuration(), || iter(["a", "b"].map(chunk)));
+    assert_eq!(nodes.put_all(chunks()).all().await.unwrap(), chunk("ab"));
+    assert_eq!(nodes.majority().put_all(chunks()).await.unwrap(), chunk("ab"));
+    let node = &nodes.nodes()[0];
+    assert_eq!(node.put_all(chunks()).await.unwrap(), chunk("ab"));
+    node.put(iter([Ok(chunk("a")), Err("broken")])).await.unwrap_err();
+    assert_eq!(node.put(chunks()).await.unwrap(), chunk("stored"));
+    assert_eq!(mocks[0].put.requests(), [["a", "b"].map(chunk)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn uploads_of_a_trait() {
+    let mock = SumsMock::default();
+    mock.total.answers(|numbers| Ok(numbers.iter().sum()));
+    mock.pairs.answers(|pairs| Ok(pairs.len()));
+    let nodes = Configuration::builder().local_node(1, SumsServer::new(mock)).connect_lazy().unwrap();
+    assert_eq!(nodes.nodes()[0].total(iter(1..=100)).await.unwrap(), 5050);
+    assert_eq!(nodes.pairs(iter([(1, true), (2, false)])).majority().await.unwrap(), 2);
+}
