@@ -3,19 +3,23 @@
 use std::env;
 use std::process::Command;
 
+use tonic_build::manual::{Builder, Method, MethodBuilder, Service};
+
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
     println!("cargo::rustc-env=COMPILER={}", compiler());
 
-    let echo = tonic_build::manual::Method::builder()
-        .name("echo")
-        .route_name("Echo")
-        .input_type("crate::message::Request")
-        .output_type("crate::message::Reply")
-        .codec_path("tonic_prost::ProstCodec")
-        .build();
-    let service = tonic_build::manual::Service::builder().name("Peer").package("bench").method(echo).build();
-    tonic_build::manual::Builder::new().compile(&[service]);
+    let echo = method("Echo", "crate::message::Request", "crate::message::Reply").build();
+    let store = method("Store", "bytes::Bytes", "u64").client_streaming().build();
+    let load = method("Load", "u64", "bytes::Bytes").server_streaming().build();
+    let service = |name| Service::builder().name(name).package("bench");
+    Builder::new()
+        .compile(&[service("Peer").method(echo).build(), service("Bulk").method(store).method(load).build()]);
+}
+
+fn method(name: &str, input: &str, output: &str) -> MethodBuilder {
+    let method = Method::builder().name(name.to_lowercase()).route_name(name);
+    method.input_type(input).output_type(output).codec_path("tonic_prost::ProstCodec")
 }
 
 /// The version of the compiler, as it says.
