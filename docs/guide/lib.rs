@@ -40,7 +40,6 @@ mod pages {
         health: "health.md"
         mocks: "mocks.md"
         testing: "testing.md"
-        testing_systems: "testing-systems.md"
         load: "load.md"
         tuning: "tuning.md"
         protocols: "protocols.md"
