@@ -90,7 +90,7 @@ impl Case {
         let world = World::start(self.role, self.route);
         sleep(SETTLED).await;
         let event = async {
-            sleep(self.moment * PACE - PACE / 2).await;
+            sleep((2 * self.moment - 1) * PACE / 2).await;
             timeout(PROMPTLY, world.suffer(self.event)).await
         };
         let (around, suffered) = tokio::join!(self.calls(&world, 0..CALLS), event);
