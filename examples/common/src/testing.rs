@@ -8,6 +8,7 @@ pub mod namespace;
 mod served;
 #[cfg(target_os = "linux")]
 mod storm;
+pub mod upgrade;
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;

@@ -1,0 +1,181 @@
+//! Clusters whose nodes run the last release or the working tree. `.ci/upgrades` builds the release and runs their tests.
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::SeqCst};
+use std::sync::{Arc, Mutex};
+use std::thread;
+use std::time::Instant;
+
+use super::{MS, Process, SECOND, report};
+use crate::Directory;
+use crate::options::node_list;
+use crate::processes::free_addresses;
+
+/// How many operations each client completes between two steps of an upgrade.
+const OPERATIONS: usize = 20;
+
+/// A version of a program.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Version {
+    /// The release in the directory `GORUMS_RELEASE_BINARIES`.
+    Old,
+    /// The working tree.
+    New,
+}
+
+/// Three nodes as processes, with the ids 1 to 3.
+#[derive(Debug)]
+pub struct Cluster {
+    programs: [PathBuf; 2],
+    addresses: Vec<String>,
+    running: Mutex<[Option<Process>; 3]>,
+    data: Directory,
+}
+
+impl Cluster {
+    /// A cluster of this program of the working tree, and of the release's program with the same name. No node runs yet.
+    pub fn new(program: impl AsRef<Path>) -> Self {
+        let release = std::env::var_os("GORUMS_RELEASE_BINARIES").expect("run this with .ci/upgrades");
+        let new = program.as_ref().to_owned();
+        let addresses = free_addresses(3).unwrap();
+        Self {
+            programs: [Path::new(&release).join(new.file_name().unwrap()), new],
+            data: Directory::new(None, &format!("upgrade-{}", addresses[0].replace(':', "-"))),
+            addresses,
+            running: Mutex::default(),
+        }
+    }
+
+    /// The ids and addresses of the nodes.
+    pub fn nodes(&self) -> impl Iterator<Item = (u32, String)> + use<> {
+        (1..).zip(self.addresses.clone())
+    }
+
+    fn command(&self, version: Version) -> Command {
+        let mut command = Command::new(&self.programs[version as usize]);
+        command.env_clear().args(["--nodes", &node_list(self.nodes())]);
+        command
+    }
+
+    /// Starts a node on its data, and waits until it listens.
+    pub fn start(&self, id: usize, version: Version) {
+        let mut command = self.command(version);
+        command.args(["serve", "--until-stdin-closes", "--id", &id.to_string(), "--data"]);
+        command.arg(self.data.path().join(id.to_string())).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let listening = format!("listening on {}", self.addresses[id - 1]);
+        self.running.lock().unwrap()[id - 1] = Some(Process(command.spawn().unwrap()).wait_for(&listening));
+    }
+
+    /// Stops a node with SIGTERM.
+    pub fn stop(&self, id: usize) {
+        let mut process = self.running.lock().unwrap()[id - 1].take().unwrap();
+        process.signal("-TERM");
+        assert!(process.0.wait().unwrap().success(), "node {id} has failed");
+    }
+
+    /// Kills a node with SIGKILL.
+    pub fn kill(&self, id: usize) {
+        let mut process = self.running.lock().unwrap()[id - 1].take().unwrap();
+        assert_eq!(process.0.try_wait().unwrap(), None, "node {id} has failed");
+        process.kill();
+    }
+
+    /// Runs a client, which has to succeed, and returns its output. `line` has its arguments, with spaces between them.
+    pub fn run(&self, version: Version, line: &str) -> String {
+        let output = self.command(version).args(["--timeout", "30s"]).args(line.split(' ')).output().unwrap();
+        let [out, error] = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text));
+        assert!(output.status.success(), "{version:?} `{line}`: {out}{error}");
+        out.into_owned()
+    }
+
+    /// Like [`run`](Self::run), for an output that begins with a number.
+    pub fn number(&self, version: Version, line: &str) -> u64 {
+        let output = self.run(version, line);
+        let number = output.split_whitespace().next().and_then(|word| word.parse().ok());
+        number.unwrap_or_else(|| panic!("{version:?} `{line}`: {output}"))
+    }
+
+    /// Starts old nodes, and upgrades one at a time; the second one is killed. Then kills and restarts all at once.
+    ///
+    /// Meanwhile each version repeats `operation`, and the command `load`, whose connections outlast the steps. A majority is
+    /// always up, so no call may fail.
+    pub fn upgrade(&self, load: &str, operation: impl Fn(Version) + Sync) {
+        (1..=3).for_each(|id| self.start(id, Version::Old));
+        operation(Version::Old);
+        let (done, operation) = (&[const { AtomicUsize::new(0) }; 2], &operation);
+        thread::scope(|scope| {
+            // The clients end when this is dropped, also by a panic.
+            let upgrading = Arc::new(());
+            let clients = [Version::Old, Version::New].map(|version| {
+                [false, true].map(|is_load| {
+                    let upgrading = Arc::downgrade(&upgrading);
+                    scope.spawn(move || {
+                        while upgrading.strong_count() > 0 {
+                            if is_load {
+                                self.run(version, load);
+                            } else {
+                                operation(version);
+                                done[version as usize].fetch_add(1, SeqCst);
+                            }
+                        }
+                    })
+                })
+            });
+            let serve = || {
+                let goals = done.each_ref().map(|done| done.load(SeqCst) + OPERATIONS);
+                // Clients need time to connect to a restarted node again, before the next one stops.
+                let settled = Instant::now() + 3 * SECOND;
+                while Instant::now() < settled
+                    || done.iter().zip(goals).any(|(done, goal)| done.load(SeqCst) < goal)
+                {
+                    assert!(
+                        !clients.iter().flatten().any(thread::ScopedJoinHandle::is_finished),
+                        "a client has failed"
+                    );
+                    thread::sleep(20 * MS);
+                }
+            };
+            serve();
+            for id in 1..=3 {
+                if id == 2 {
+                    self.kill(id)
+                } else {
+                    self.stop(id)
+                }
+                serve();
+                self.start(id, Version::New);
+                serve();
+            }
+        });
+        (1..=3).for_each(|id| self.kill(id));
+        (1..=3).for_each(|id| self.start(id, Version::New));
+        operation(Version::Old);
+        operation(Version::New);
+        report("operations of the old and the new client", &format!("{done:?}"));
+    }
+
+    /// Upgrades a key-value store. Each version counts up a key that the other one reads, and writes keys that are read at
+    /// the end.
+    pub fn upgrade_store(&self) {
+        let acknowledged = [const { AtomicU64::new(0) }; 2];
+        self.upgrade("bench --clients 2 --keys 100 --duration 12s", |version| {
+            let (own, other) = (version as usize, 1 - version as usize);
+            let next = acknowledged[own].load(SeqCst) + 1;
+            self.run(version, &format!("put key{own}/{next} {next}"));
+            self.run(version, &format!("put count{own} {next}"));
+            acknowledged[own].store(next, SeqCst);
+            let least = acknowledged[other].load(SeqCst);
+            if least > 0 {
+                let read = self.number(version, &format!("get count{other}"));
+                let possible = least..=acknowledged[other].load(SeqCst) + 1;
+                assert!(possible.contains(&read), "{version:?} has read {read}, and not {possible:?}");
+            }
+        });
+        for (writer, reader) in [Version::New, Version::Old].into_iter().enumerate() {
+            for number in 1..=acknowledged[writer].load(SeqCst) {
+                assert_eq!(self.number(reader, &format!("get key{writer}/{number}")), number);
+            }
+        }
+    }
+}

@@ -1,0 +1,9 @@
+//! A rolling upgrade from the last release.
+
+use common::testing::upgrade::Cluster;
+
+#[test]
+#[ignore = "needs the last release: run .ci/upgrades"]
+fn a_rolling_upgrade_loses_no_write() {
+    Cluster::new(env!("CARGO_BIN_EXE_storage")).upgrade_store();
+}

@@ -1,0 +1,19 @@
+//! A rolling upgrade from the last release.
+
+use std::collections::BTreeSet;
+use std::sync::Mutex;
+
+use common::testing::upgrade::Cluster;
+
+#[test]
+#[ignore = "needs the last release: run .ci/upgrades"]
+fn timestamps_grow_throughout_a_rolling_upgrade() {
+    let cluster = Cluster::new(env!("CARGO_BIN_EXE_tso"));
+    let granted = Mutex::new(BTreeSet::new());
+    cluster.upgrade("stress running --clients 2 --duration 12s", |version| {
+        let before = granted.lock().unwrap().last().copied();
+        let timestamp = cluster.number(version, "get");
+        assert!(Some(timestamp) > before, "{timestamp} came after {before:?}");
+        assert!(granted.lock().unwrap().insert(timestamp), "{timestamp} was granted twice");
+    });
+}
