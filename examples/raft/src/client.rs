@@ -1,7 +1,9 @@
 //! A client of the store, which finds the leader, and tries again as long as that may help.
 
 mod attempts;
+mod binding;
 mod directory;
+mod survey;
 mod watch;
 
 use std::fmt;
@@ -9,10 +11,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use gorums::{ConfigError, ConfigurationBuilder, RpcFuture};
+use gorums::{ClusterId, ConfigError, ConfigurationBuilder, RpcFuture};
 use tokio::time::{Instant, timeout_at};
 
 use self::attempts::{Attempts, Kind};
+pub use self::binding::ClusterBinding;
 use self::directory::Directory;
 pub use self::watch::{Watch, WatchedChange};
 use crate::error::Error;
@@ -33,6 +36,8 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// time is over, or trying again does not help. Writes take effect once, however often they were sent: each is a numbered
 /// operation of a session. A client keeps as many sessions as it has writes at once; the leader opens each of them before
 /// its first write, which takes one more call and writes nothing.
+///
+/// Before its first call, the client asks all its nodes for their [cluster](Self::cluster_id), and then stays with it.
 ///
 /// # Cancel safety
 ///
@@ -77,7 +82,7 @@ impl ClientBuilder {
         self
     }
 
-    /// The options of the connections, such as TLS. They are to have no nodes.
+    /// The options of the connections, such as TLS or the id of the cluster. They are to have no nodes.
     pub fn connections(mut self, options: ConfigurationBuilder) -> Self {
         self.options = options;
         self
@@ -91,7 +96,7 @@ impl ClientBuilder {
     pub fn build(self) -> Result<Client, ConfigError> {
         let configuration = self.options.node_map(self.nodes).connect_lazy()?;
         let inner = Inner {
-            directory: Directory::new(configuration, self.seed),
+            directory: Directory::new(configuration, self.seed, self.timeout),
             sessions: Sessions::new(self.seed),
             timeout: self.timeout,
         };
@@ -166,7 +171,17 @@ impl Client {
     ///
     /// Those of the node that was asked, which is another one the next time.
     pub async fn watch(&self, prefix: impl Into<Bytes>) -> Result<Watch, Error> {
+        self.cluster_id().await?;
         Watch::begin(self.inner.directory.one(), prefix.into(), self.inner.timeout).await
+    }
+
+    /// The id of the cluster; `None` if it has none yet.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`ClusterBinding::bind`].
+    pub async fn cluster_id(&self) -> Result<Option<ClusterId>, Error> {
+        self.inner.directory.binding.bind(self.deadline()).await
     }
 
     /// How a node is.

@@ -10,6 +10,7 @@
 
 mod chance;
 mod client;
+mod cluster_id;
 mod compat;
 mod convert;
 pub mod details;
@@ -26,7 +27,7 @@ mod storage;
 pub mod testing;
 mod types;
 
-pub use client::{Client, ClientBuilder, Watch, WatchedChange};
+pub use client::{Client, ClientBuilder, ClusterBinding, Watch, WatchedChange};
 #[doc(hidden)]
 #[allow(deprecated)]
 pub use compat::program;

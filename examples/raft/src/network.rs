@@ -9,11 +9,13 @@
 //! for the link and for the disk of the peer: the engine derives their limits from the heartbeat interval, as if they did not,
 //! which is why they get as long as a chunk of a snapshot. That a peer is gone is noticed by its connection long before.
 
+mod admission;
 mod client;
 mod factory;
 mod inbound;
 mod peers;
 
+pub(crate) use self::admission::Admission;
 pub(crate) use self::factory::Network;
 pub(crate) use self::inbound::{PeerService, in_turn};
-pub(crate) use self::peers::{Connect, Lane, Peers};
+pub(crate) use self::peers::{Connect, Lane, Peers, Release};

@@ -3,6 +3,7 @@
 mod breaker;
 mod budget;
 mod calls;
+mod cluster;
 mod forward;
 mod leadership;
 mod membership;
@@ -18,7 +19,7 @@ use std::future::Future;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use gorums::ServerBuilder;
+use gorums::{ClusterId, NodeId, ServerBuilder};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::storage::RaftLogReader;
 use openraft::{Config, SnapshotPolicy};
@@ -40,10 +41,10 @@ use self::proposals::Proposals;
 use self::reads::ReadRounds;
 pub use self::routines::LeaderContext;
 use crate::error::Error;
-use crate::network::{Connect, Network, PeerService, Peers};
-use crate::node::service::{AdminService, KvService};
+use crate::network::{Admission, Connect, Network, PeerService, Peers};
+use crate::node::service::{AdminService, IdentityService, KvService};
 use crate::options::{Defect, Options};
-use crate::proto::{AdminServer, KvServer, PeerServer};
+use crate::proto::{AdminServer, IdentityServer, KvServer, PeerServer};
 use crate::sessions::Sessions;
 use crate::storage::{Application, Raft, Stage, StateReader, Storage};
 
@@ -66,6 +67,9 @@ struct Inner {
     /// Leadership is to be handed over, and until when that may happen.
     handing_over: Mutex<Option<Instant>>,
     peers: Arc<Peers>,
+    admission: Admission,
+    /// The applied id, for the server.
+    cluster_id: watch::Sender<Option<ClusterId>>,
     leadership: watch::Receiver<Leadership>,
     proposals: Proposals,
     reads: ReadRounds,
@@ -100,10 +104,11 @@ impl Node {
             .open(options.id, Arc::new(application))
             .map_err(|error| Error::Invalid(error.to_string()))?;
         let (reader, stage) = (machine.reader(), machine.stage());
+        let (knowledge, has_new_data) = (machine.knowledge(), machine.has_new_data());
         let is_new = log.read_vote().await?.is_none();
         let votes_from = Instant::now() + if is_new { Duration::ZERO } else { options.election_timeout };
         let connect: Connect = Arc::new(connect);
-        let peers = Arc::new(Peers::new(connect, options.heartbeat_interval));
+        let peers = Arc::new(Peers::new(connect, options.heartbeat_interval, knowledge.clone()));
         let network = Network::new(peers.clone(), &options);
         let starting = Raft::new(options.id, Arc::new(config), network, log, machine);
         let raft = DeterministicRng::<TokioRuntime>::scope(options.seed, starting).await;
@@ -113,6 +118,8 @@ impl Node {
         let inner = Arc::new(Inner {
             calls: Semaphore::new(options.max_calls.max(1)),
             forwarder: Forwarder::new(peers.clone(), leadership.clone()),
+            admission: Admission::new(raft.clone(), peers.clone()),
+            cluster_id: watch::Sender::new(knowledge.borrow().applied),
             proposals: Proposals::default(),
             reads: ReadRounds::default(),
             sessions: Sessions::new(options.seed ^ 1),
@@ -130,6 +137,7 @@ impl Node {
         });
         let node = Self { inner };
         node.spawn_parts(observed);
+        node.on_leadership("cluster id", move |leader| leader.node().clone().assign_cluster_id(has_new_data));
         Ok(node)
     }
 
@@ -144,6 +152,9 @@ impl Node {
         self.spawn(async move { inner.proposals.run(inner.raft.clone()).await });
         self.spawn(membership::forget_former(raft.clone(), self.inner.peers.clone()));
         self.spawn(self.inner.stage.clone().delete_aside());
+        self.spawn(self.clone().publish_cluster_id());
+        self.spawn(self.clone().purge_withheld());
+        self.spawn(self.inner.admission.clone().ask_members(timeout));
     }
 
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
@@ -151,15 +162,21 @@ impl Node {
     }
 
     /// Offers the services of this node: to its peers, to clients, and to administrators. With `certified`, only whoever
-    /// has the certificate of a node is served as a peer.
+    /// has the certificate of a node is served as a peer. The server gets the ids of the node and of its cluster.
     #[must_use]
     pub fn add_services(&self, server: ServerBuilder, certified: bool) -> ServerBuilder {
-        let Inner { raft, stage, votes_from, .. } = &*self.inner;
-        let peer = PeerService::new(raft.clone(), stage.clone(), *votes_from, certified);
+        let Inner { raft, stage, admission, cluster_id, votes_from, .. } = &*self.inner;
+        let server = match NodeId::try_from(self.id()) {
+            Ok(id) => server.node_id(id),
+            Err(_) => server,
+        };
+        let peer = PeerService::new(raft.clone(), stage.clone(), admission.clone(), *votes_from, certified);
         // Calls beyond the limit are to be refused by their name, and not to wait unseen.
         let requests = self.inner.options.max_calls.saturating_add(1024);
         server
+            .cluster_id_from(cluster_id.subscribe())
             .max_concurrent_requests(requests)
+            .add_service(IdentityServer::new(IdentityService(self.clone())))
             .add_service(PeerServer::new(peer))
             .add_service(KvServer::new(KvService::new(self.clone())))
             .add_service(AdminServer::new(AdminService::new(self.clone())))

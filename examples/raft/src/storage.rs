@@ -119,9 +119,10 @@ impl Storage {
         application: Arc<dyn Application>,
     ) -> io::Result<(LogStore, StateMachine)> {
         let (log, state) = format::open(self.log, self.state, node, application.data_format())?;
-        let log = LogStore::open(LogTables::new(log, self.synced), self.inline)?;
         let worker = if self.inline { Worker::inline() } else { Worker::thread("state")? };
-        Ok((log, StateMachine::open(state, worker, application)?))
+        let machine = StateMachine::open(state, worker, application)?;
+        let log = LogStore::open(LogTables::new(log, self.synced), self.inline, machine.knowledge())?;
+        Ok((log, machine))
     }
 }
 

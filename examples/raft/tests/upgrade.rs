@@ -1,9 +1,99 @@
-//! A rolling upgrade from the last release.
+//! Clusters with nodes of the last release and of the working tree.
+#![allow(clippy::unwrap_used)]
+
+use std::time::Instant;
 
 use common::testing::upgrade::Cluster;
+use common::testing::upgrade::Version::{New, Old};
+use common::testing::{MS, SECOND};
+use gorums::ClusterId;
+use raft::Client;
+
+fn cluster() -> Cluster {
+    Cluster::new(env!("CARGO_BIN_EXE_raft"))
+}
+
+/// Asks one node until it has an answer.
+fn eventually<T>(cluster: &Cluster, node: u32, ask: impl AsyncFn(Client) -> Option<T>) -> T {
+    let begun = Instant::now();
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        loop {
+            let client =
+                Client::builder().nodes(cluster.nodes().filter(|(id, _)| *id == node)).build().unwrap();
+            if let Some(answer) = ask(client).await {
+                return answer;
+            }
+            assert!(begun.elapsed() < 60 * SECOND, "node {node} has no answer");
+            tokio::time::sleep(100 * MS).await;
+        }
+    })
+}
+
+fn cluster_id(cluster: &Cluster, node: u32) -> ClusterId {
+    eventually(cluster, node, async |client| client.cluster_id().await.ok()?)
+}
+
+fn lead(cluster: &Cluster, node: u32) {
+    eventually(cluster, node, async |client| {
+        client.transfer(node).await.ok()?;
+        client.status(node).await.ok()?.confirmed.then_some(())
+    });
+}
+
+/// Checks that all nodes have this id, and give a new key the same revision.
+fn assert_agreement(cluster: &Cluster, id: ClusterId, key: &'static str) {
+    let written = cluster.run(Old, &format!("put {key} v"));
+    for node in 1..=3 {
+        assert_eq!(cluster_id(cluster, node), id);
+        let revision = eventually(cluster, node, async |client| {
+            let found = client.get(key, raft::Consistency::Stale).await.ok()?;
+            found.value.map(|_| found.revision)
+        });
+        assert_eq!(format!("ok, revision {revision}\n"), written, "node {node}");
+    }
+}
 
 #[test]
 #[ignore = "needs the last release: run .ci/upgrades"]
 fn a_rolling_upgrade_loses_no_write() {
-    Cluster::new(env!("CARGO_BIN_EXE_raft")).upgrade_store();
+    let cluster = cluster();
+    cluster.upgrade_store();
+    assert_agreement(&cluster, cluster_id(&cluster, 1), "k");
+}
+
+#[test]
+#[ignore = "needs the last release: run .ci/upgrades"]
+fn the_cluster_id_is_assigned_once_while_nodes_are_old_or_down() {
+    let cluster = cluster();
+    (1..=3).for_each(|id| cluster.start(id, Old));
+    cluster.run(New, "put before v");
+    cluster.kill(3);
+    cluster.stop(1);
+    cluster.start(1, New);
+    lead(&cluster, 1);
+    let id = cluster_id(&cluster, 1);
+    // The only node that has understood the id is gone, and an old leader passes it on.
+    cluster.kill(1);
+    cluster.start(3, New);
+    lead(&cluster, 3);
+    assert_eq!(cluster_id(&cluster, 3), id);
+    cluster.start(1, New);
+    assert_agreement(&cluster, id, "mixed");
+    cluster.kill(2);
+    cluster.start(2, New);
+    lead(&cluster, 2);
+    assert_agreement(&cluster, id, "upgraded");
+}
+
+#[test]
+#[ignore = "needs the last release: run .ci/upgrades"]
+fn an_old_node_that_comes_late_to_a_new_cluster_has_the_same_state() {
+    let cluster = cluster();
+    (1..=2).for_each(|id| cluster.start(id, New));
+    let id = cluster_id(&cluster, 1);
+    assert_eq!(cluster.run(New, "put first v"), "ok, revision 1\n");
+    cluster.start(3, Old);
+    assert_agreement(&cluster, id, "follows");
+    lead(&cluster, 3);
+    assert_agreement(&cluster, id, "leads");
 }

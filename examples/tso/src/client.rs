@@ -7,7 +7,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use gorums::{ConfigError, ConfigurationBuilder};
+use gorums::{ClusterId, ConfigError, ConfigurationBuilder};
 use tokio::time::{Instant, timeout_at};
 
 use self::batch::{Batches, Share};
@@ -103,7 +103,7 @@ impl ClientBuilder {
     ///
     /// What is wrong with the nodes.
     pub fn build(self) -> Result<Client, ConfigError> {
-        let route = Arc::new(Route::new(self.options.node_map(self.nodes).connect_lazy()?));
+        let route = Arc::new(Route::new(self.options.node_map(self.nodes).connect_lazy()?, self.timeout));
         let inner = Inner { route, batches: Batches::default(), timeout: self.timeout };
         Ok(Client { inner: Arc::new(inner) })
     }
@@ -142,6 +142,16 @@ impl Client {
         };
         let stamps = stamps.unwrap_or(Err(Error::TimedOut))?;
         Ok(Timestamps { first: stamps.first + u64::from(offset), count, ..stamps })
+    }
+
+    /// The id of the cluster; `None` if it has none yet. The client asks all its nodes before its first call, and then stays
+    /// with that cluster.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Invalid`] if the nodes are of different clusters, or may be. Otherwise, why no node has answered in time.
+    pub async fn cluster_id(&self) -> Result<Option<ClusterId>, Error> {
+        self.inner.route.bind(Instant::now() + self.inner.timeout).await
     }
 
     /// How a node is.

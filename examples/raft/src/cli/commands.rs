@@ -47,7 +47,7 @@ pub(crate) async fn run(client: &Client, command: ClientCommand) -> Result<(), F
             };
         }
         ClientCommand::Watch { prefix, count } => watch(client, prefix, count).await?,
-        ClientCommand::Status => status::print(client).await,
+        ClientCommand::Status => status::print(client).await?,
         ClientCommand::Health => status::health(client).await?,
         ClientCommand::Member(command) => member(client, command).await?,
         ClientCommand::Transfer { node } => {

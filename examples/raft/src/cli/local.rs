@@ -68,7 +68,7 @@ impl Local {
 
     fn connection(&self) -> Connection {
         let (timeout, tls) = (Duration::from_secs(5), TlsOptions::default());
-        Connection { nodes: self.nodes.clone(), timeout, tls }
+        Connection { nodes: self.nodes.clone(), timeout, cluster_id: None, tls }
     }
 
     /// Starts a node, if it is not running.

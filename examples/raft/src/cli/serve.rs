@@ -40,14 +40,15 @@ pub(crate) async fn run(options: Serve, connection: Connection) -> Result<ExitCo
         }
         None => None,
     };
+    // Before it serves: a node without members follows any leader that calls it.
+    if options.join.is_none() {
+        let first = node.initialize(connection.nodes.into_iter().collect()).await;
+        first.map_err(|error| cannot_start(error.to_string()))?;
+    }
     output::result(&format!("listening on {}", bound.local_addr()));
     let serving = tokio::spawn(bound.serve());
     if let Some(listener) = http {
         tokio::spawn(http::serve(listener, raft::pages(&node, Extras::default())));
-    }
-    if options.join.is_none() {
-        let first = node.initialize(connection.nodes.into_iter().collect()).await;
-        first.map_err(|error| cannot_start(error.to_string()))?;
     }
 
     let failure = tokio::select! {

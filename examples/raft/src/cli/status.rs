@@ -8,8 +8,8 @@ use crate::cli::failure::Failure;
 use common::output::{result, table};
 
 /// Prints a line for each node, and one for each peer of the leader.
-pub(crate) async fn print(client: &Client) {
-    let asked = ask(client).await;
+pub(crate) async fn print(client: &Client) -> Result<(), Failure> {
+    let asked = ask(client).await?;
     let mut rows = vec![row([
         "node",
         "address",
@@ -40,7 +40,7 @@ pub(crate) async fn print(client: &Client) {
     let leader = asked.iter().filter_map(|(_, _, status)| status.as_ref().ok());
     let Some(leader) = leader.filter(|status| status.role == "leader").max_by_key(|status| status.term)
     else {
-        return;
+        return Ok(());
     };
     result("");
     result(&format!("as node {}, the leader, sees the others:", leader.node));
@@ -58,11 +58,12 @@ pub(crate) async fn print(client: &Client) {
     ])];
     rows.extend(leader.peers.iter().map(|peer| of_peer(peer, leader.last_index)));
     result(&table(&rows));
+    Ok(())
 }
 
 /// Fails unless one of the nodes leads and is confirmed.
 pub(crate) async fn health(client: &Client) -> Result<(), Failure> {
-    let asked = ask(client).await;
+    let asked = ask(client).await?;
     let leader =
         asked.iter().filter_map(|(_, _, status)| status.as_ref().ok()).find(|status| status.confirmed);
     match leader {
@@ -72,9 +73,17 @@ pub(crate) async fn health(client: &Client) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn ask(client: &Client) -> Vec<(u32, String, Result<NodeStatus, Error>)> {
+/// Fails if the nodes are of different clusters.
+async fn ask(client: &Client) -> Result<Vec<(u32, String, Result<NodeStatus, Error>)>, Failure> {
     let nodes = client.nodes().into_iter();
-    join_all(nodes.map(|(id, address)| async move { (id, address, client.status(id).await) })).await
+    let asked =
+        join_all(nodes.map(|(id, address)| async move { (id, address, client.status(id).await) })).await;
+    if asked.iter().any(|(.., status)| status.is_ok())
+        && let Err(error @ Error::Invalid(_)) = client.cluster_id().await
+    {
+        return Err(Failure::Read(error));
+    }
+    Ok(asked)
 }
 
 fn reason(error: &Error) -> String {

@@ -58,6 +58,11 @@ impl<'d> Attempts<'d> {
         make: impl Fn(&Node, Routing, Duration) -> RpcFuture<T>,
     ) -> Result<T, Error> {
         loop {
+            if let Err(error) = self.directory.binding.bind(self.deadline).await {
+                // A question that went unanswered has changed nothing.
+                let misleads = self.kind != Kind::Read && error.is_ambiguous();
+                return Err(self.verdict(if misleads { Error::Unconfirmed } else { error }));
+            }
             let (node, routing) = self.target();
             let left = self.deadline.saturating_duration_since(Instant::now());
             let time = if self.kind == Kind::Change { left } else { (left / 2).max(LEAST_TIME).min(left) };

@@ -9,6 +9,7 @@ use rand::RngExt;
 use tokio::time::Instant;
 
 use crate::chance::Chance;
+use crate::client::binding::ClusterBinding;
 use crate::proto::LeaderHint;
 
 /// For how long a leader that did not answer is asked through other nodes: they may reach it.
@@ -18,6 +19,7 @@ const DETOUR: Duration = Duration::from_secs(5);
 /// from TLS to none.
 #[derive(Debug)]
 pub(crate) struct Directory {
+    pub(crate) binding: ClusterBinding,
     chance: Chance,
     known: Mutex<Known>,
     next: AtomicUsize,
@@ -34,10 +36,16 @@ struct Known {
 }
 
 impl Directory {
-    pub(crate) fn new(configuration: Configuration, seed: u64) -> Self {
+    pub(crate) fn new(configuration: Configuration, seed: u64, timeout: Duration) -> Self {
+        let binding = ClusterBinding::new(configuration.clone(), timeout);
         let chance = Chance::new(seed ^ 1);
         let next = AtomicUsize::new(chance.rng().random_range(0..configuration.len().max(1)));
-        Self { chance, known: Mutex::new(Known { configuration, leader: None, term: 0, silent: None }), next }
+        Self {
+            binding,
+            chance,
+            known: Mutex::new(Known { configuration, leader: None, term: 0, silent: None }),
+            next,
+        }
     }
 
     fn known(&self) -> MutexGuard<'_, Known> {

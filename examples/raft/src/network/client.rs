@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::stream::{self, FuturesOrdered};
 use futures_util::{Stream, StreamExt};
-use gorums::{ErrorClass, Node, NodeError, NodeErrorKind, RpcFuture};
+use gorums::{ErrorClass, MetadataMap, Node, NodeError, NodeErrorKind, RpcFuture};
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::{RPCOption, RPCTypes, RaftNetworkV2};
@@ -19,7 +19,10 @@ use prost::Message;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
+use crate::cluster_id::Assignment;
 use crate::convert::{self, Malformed, vote_request};
+use crate::network::admission::introduction;
+use crate::network::peers::{Peers, Release};
 use crate::proto::{self, AppendRequest, PeerNodeClient, SnapshotChunk, TransferRequest};
 use crate::storage::{Position, Snapshot, SnapshotData};
 use crate::types::{Id, LogId, Types, Vote};
@@ -38,6 +41,7 @@ type RpcError = RPCError<Types>;
 #[derive(Debug)]
 pub(crate) struct PeerClient {
     pub(crate) target: Id,
+    pub(crate) peers: Arc<Peers>,
     /// Over the lane of the client; `None` if its address is not one.
     pub(crate) node: Option<Node>,
     /// Over the lane for votes.
@@ -82,6 +86,27 @@ impl PeerClient {
         (option.soft_ttl().max(least), option.hard_ttl().max(least))
     }
 
+    /// Keeps an [`Assignment`] without a revision from a peer that may count one for it.
+    fn check_release(&self, request: &AppendRequest) -> Result<(), RpcError> {
+        let uncounted = request.entries.iter().find_map(|entry| {
+            let Some(proto::entry::Payload::Command(command)) = &entry.payload else { return None };
+            Assignment::of_command(command).filter(|assignment| !assignment.takes_revision).and(entry.id)
+        });
+        let Some(entry) = uncounted else { return Ok(()) };
+        match self.peers.release(self.target) {
+            Release::Current => Ok(()),
+            Release::Unknown => Err(Unreachable::from_string("it is not connected").into()),
+            Release::Old => {
+                self.peers.withheld.send_replace(entry.index);
+                Err(Unreachable::from_string("its release needs a snapshot").into())
+            }
+        }
+    }
+
+    fn metadata(&self) -> MetadataMap {
+        introduction(&self.peers.knowledge)
+    }
+
     /// Sends an append now, and gives the way to its answer.
     fn append(
         &self,
@@ -92,9 +117,9 @@ impl PeerClient {
         let least = if request.entries.is_empty() { Duration::ZERO } else { self.append_timeout };
         let (soft, hard) = self.limits(option, least);
         let node = self.node.clone();
-        let sent = required(node.as_ref()).map(|node| {
-            let node = node.clone();
-            let call = move || node.append(request).timeout(soft).send();
+        let sent = self.check_release(&request).and(required(node.as_ref())).map(|node| {
+            let (node, metadata) = (node.clone(), self.metadata());
+            let call = move || node.append(request).metadata(metadata).timeout(soft).send();
             self.bounded(RPCTypes::AppendEntries, hard, call)
         });
         async move {
@@ -114,7 +139,7 @@ impl PeerClient {
         // A peer that was just restarted answers only after an election timeout, which is the hard limit.
         let (_, limit) = self.limits(option, Duration::ZERO);
         let node = required(self.control.as_ref())?;
-        let call = || node.request_vote(request).timeout(limit).send();
+        let call = || node.request_vote(request).metadata(self.metadata()).timeout(limit).send();
         let reply = self.bounded(RPCTypes::Vote, limit, call).await?;
         reply.try_into().map_err(malformed)
     }
@@ -137,7 +162,8 @@ impl PeerClient {
             let (records, next) = chunk.map_err(|error| NetworkError::new(&error))?;
             let meta = next.is_none().then(|| (&snapshot.meta).into());
             let chunk = SnapshotChunk { leader: Some((&vote).into()), transfer, sequence, records, meta };
-            let call = || node.install_snapshot(chunk).timeout(option.soft_ttl()).send();
+            let call =
+                || node.install_snapshot(chunk).metadata(self.metadata()).timeout(option.soft_ttl()).send();
             // One chunk is on its way at a time: what else the peer and the link have to do is done in between.
             let reply = self.bounded(RPCTypes::InstallSnapshot, option.hard_ttl(), call).await?;
             let seen = convert::vote(reply.vote).map_err(malformed)?;
@@ -292,7 +318,12 @@ impl RaftNetworkV2<Types> for PeerClient {
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RpcError> {
         let node = required(self.control.as_ref())?;
-        let call = || node.transfer_leader(TransferRequest::from(&request)).timeout(option.soft_ttl()).send();
+        let call = || {
+            node.transfer_leader(TransferRequest::from(&request))
+                .metadata(self.metadata())
+                .timeout(option.soft_ttl())
+                .send()
+        };
         let reply = self.bounded(RPCTypes::TransferLeader, option.hard_ttl(), call).await?;
         if reply.refusal.is_empty() {
             return Ok(Ok(()));

@@ -39,6 +39,7 @@ impl Network {
     fn client(&self, target: Id, member: &Member, lane: Lane) -> PeerClient {
         PeerClient {
             target,
+            peers: self.peers.clone(),
             node: self.peers.node(target, member, self.shared.unwrap_or(lane)),
             control: self.peers.node(target, member, self.shared.unwrap_or(Lane::Control)),
             append_timeout: self.append_timeout,

@@ -10,8 +10,9 @@ use openraft::errors::RaftError;
 use tokio::time::{Instant, sleep_until};
 
 use crate::convert::{self, Malformed};
+use crate::network::admission::Admission;
 use crate::proto::{
-    AppendReply, AppendRequest, Peer, SnapshotChunk, SnapshotReply, TransferReply, TransferRequest,
+    AppendReply, AppendRequest, Ballot, Peer, SnapshotChunk, SnapshotReply, TransferReply, TransferRequest,
     VoteReply, VoteRequest,
 };
 use crate::storage::{Raft, Snapshot, SnapshotData, Stage};
@@ -22,6 +23,7 @@ use crate::types::Types;
 pub(crate) struct PeerService {
     raft: Raft,
     stage: Stage,
+    admission: Admission,
     /// Before this, the node votes only if the leader itself has asked for the election.
     votes_from: Instant,
     /// Whether peers have to show by their certificates that they are nodes.
@@ -29,17 +31,23 @@ pub(crate) struct PeerService {
 }
 
 impl PeerService {
-    pub(crate) fn new(raft: Raft, stage: Stage, votes_from: Instant, certified: bool) -> Self {
-        Self { raft, stage, votes_from, certified }
+    pub(crate) fn new(
+        raft: Raft,
+        stage: Stage,
+        admission: Admission,
+        votes_from: Instant,
+        certified: bool,
+    ) -> Self {
+        Self { raft, stage, admission, votes_from, certified }
     }
 
-    /// With TLS, whoever has a certificate of the CA may be a client, but only a node may be a peer.
-    fn check(&self, ctx: &ServerContext) -> Result<(), Status> {
+    /// With TLS, whoever has a certificate of the CA may be a client, but only a node may be a peer; and only one of this cluster.
+    fn check(&self, ctx: &ServerContext, sender: Option<Ballot>) -> Result<(), Status> {
         let is_node = || ctx.peer_certificates().is_some_and(|shown| !shown.node_ids().is_empty());
         if self.certified && !is_node() {
             return Err(Status::permission_denied("only nodes may call this: the certificate names none"));
         }
-        Ok(())
+        self.admission.check(ctx, sender.unwrap_or_default().node)
     }
 }
 
@@ -77,14 +85,14 @@ fn disk(error: &io::Error) -> Status {
 
 impl Peer for PeerService {
     async fn append(&self, ctx: &ServerContext, request: AppendRequest) -> Result<AppendReply, Status> {
-        self.check(ctx)?;
+        self.check(ctx, request.leader)?;
         let request = request.try_into().map_err(malformed)?;
         let response = in_turn(ctx, self.raft.append_entries(request)).await;
         response.map(Into::into).map_err(|error| stopped(&error))
     }
 
     async fn request_vote(&self, ctx: &ServerContext, request: VoteRequest) -> Result<VoteReply, Status> {
-        self.check(ctx)?;
+        self.check(ctx, request.candidate)?;
         ctx.release();
         if !request.transfer {
             // If it were refused, the candidate would wait for another election timeout before it asks again.
@@ -101,7 +109,7 @@ impl Peer for PeerService {
         ctx: &ServerContext,
         chunk: SnapshotChunk,
     ) -> Result<SnapshotReply, Status> {
-        self.check(ctx)?;
+        self.check(ctx, chunk.leader)?;
         ctx.release();
         let SnapshotChunk { leader, transfer, sequence, records, meta } = chunk;
         let leader = convert::vote(leader).map_err(malformed)?;
@@ -126,7 +134,7 @@ impl Peer for PeerService {
         ctx: &ServerContext,
         request: TransferRequest,
     ) -> Result<TransferReply, Status> {
-        self.check(ctx)?;
+        self.check(ctx, request.from)?;
         ctx.release();
         let request = request.try_into().map_err(malformed)?;
         let response = self.raft.handle_transfer_leader(request).await;

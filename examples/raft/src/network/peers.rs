@@ -5,8 +5,10 @@ use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use gorums::{Backoff, Configuration, ConfigurationBuilder, Node};
+use gorums::{Backoff, ConfigError, Configuration, ConfigurationBuilder, Node};
+use tokio::sync::watch;
 
+use crate::cluster_id::SharedKnowledge;
 use crate::proto::Member;
 use crate::types::Id;
 
@@ -23,6 +25,15 @@ pub(crate) enum Lane {
     Service,
 }
 
+/// Whether a peer knows of cluster ids.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Release {
+    Current,
+    Old,
+    /// It is not connected.
+    Unknown,
+}
+
 /// How to connect: the options of all connections, such as TLS or the connector of a test.
 pub(crate) type Connect = Arc<dyn Fn(ConfigurationBuilder) -> ConfigurationBuilder + Send + Sync>;
 
@@ -32,6 +43,9 @@ pub(crate) struct Peers {
     links: Mutex<HashMap<Id, Link>>,
     connect: Connect,
     heartbeat_interval: Duration,
+    pub(crate) knowledge: SharedKnowledge,
+    /// The index of the last entry that was kept from a peer of an old release.
+    pub(crate) withheld: watch::Sender<u64>,
 }
 
 struct Link {
@@ -40,8 +54,14 @@ struct Link {
 }
 
 impl Peers {
-    pub(crate) fn new(connect: Connect, heartbeat_interval: Duration) -> Self {
-        Self { links: Mutex::default(), connect, heartbeat_interval }
+    pub(crate) fn new(connect: Connect, heartbeat_interval: Duration, knowledge: SharedKnowledge) -> Self {
+        Self {
+            links: Mutex::default(),
+            connect,
+            heartbeat_interval,
+            knowledge,
+            withheld: watch::Sender::new(0),
+        }
     }
 
     /// The node with this id and address, over a lane. `None` if the address is not one.
@@ -52,12 +72,40 @@ impl Peers {
             return Some(node.with_order_key(lane as u8));
         }
         let configuration = (self.connect)(self.builder().node(id, member.address.clone()));
-        let configuration = configuration.connect_lazy();
+        let configuration = configuration.cluster_id(self.knowledge.borrow().expected()).connect_lazy();
         let configuration =
             configuration.inspect_err(|error| tracing::warn!("node {id} cannot be called: {error}")).ok()?;
         let node = configuration.node(id).map(|node| node.with_order_key(lane as u8));
         links.insert(id, Link { address: member.address.clone(), configuration });
         node
+    }
+
+    /// Makes all connections expect the cluster id that is known now.
+    pub(crate) fn update_cluster_id(&self) {
+        let links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
+        let id = self.knowledge.borrow().expected();
+        for link in links.values().filter(|link| link.configuration.cluster_id() != Some(id)) {
+            link.configuration.set_cluster_id(id);
+        }
+    }
+
+    /// Separate connections to members, which expect no cluster id.
+    pub(crate) fn of_any_cluster<'m>(
+        &self,
+        members: impl Iterator<Item = (&'m Id, &'m Member)>,
+    ) -> Result<Configuration, ConfigError> {
+        (self.connect)(self.builder().node_map(members.map(|(id, member)| (*id, member.address.clone()))))
+            .connect_lazy()
+    }
+
+    pub(crate) fn release(&self, id: Id) -> Release {
+        match self.known(id).filter(Node::is_connected) {
+            Some(node) if node.identity().is_some_and(|identity| identity.node_id().is_some()) => {
+                Release::Current
+            }
+            Some(_) => Release::Old,
+            None => Release::Unknown,
+        }
     }
 
     fn builder(&self) -> ConfigurationBuilder {

@@ -19,7 +19,7 @@ use crate::types::{Id, Types};
 
 impl Node {
     /// Makes the first cluster of these nodes, by their ids and addresses, if the node does not belong to one yet. Every
-    /// node of it may be told so, with the same members.
+    /// node of it may be told so, with the same members. Call it before the node serves: until then, it follows any leader.
     ///
     /// # Errors
     ///
@@ -28,7 +28,14 @@ impl Node {
         let members: BTreeMap<_, _> =
             members.into_iter().map(|(id, address)| (id, Member { address })).collect();
         match self.inner.raft.initialize(members).await {
-            Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
+            Ok(()) => {
+                // Calls of peers are checked against the members in the metrics, which follow a moment later.
+                let wait = self.inner.raft.wait(None);
+                let shown =
+                    wait.metrics(|now| now.membership_config.nodes().next().is_some(), "members").await;
+                shown.map(drop).map_err(|error| Error::Stopped(error.to_string()))
+            }
+            Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
             Err(RaftError::APIError(error)) => Err(Error::Invalid(error.to_string())),
             Err(RaftError::Fatal(fatal)) => Err(Error::Stopped(fatal.to_string())),
         }

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use prost::Message;
 use redb::ReadableTable;
 
+use crate::cluster_id::{self, Assignment};
 use crate::proto::{
     CompareAndSwap, Operation, Outcome, Session, SessionLost, SessionRecord, Written, operation, outcome,
 };
@@ -36,6 +37,9 @@ impl StateTables<'_> {
         operation: Operation,
         changes: &mut Vec<Change>,
     ) -> io::Result<Outcome> {
+        if let Some(assignment) = Assignment::of(&operation) {
+            return self.assign(assignment).map(|()| written(Written::default()));
+        }
         let Some(change) = operation.change else { return Ok(written(Written::default())) };
         let Some(session) = operation.session else { return Ok(written(self.change(change, changes)?)) };
         let record = self.session(session.client)?;
@@ -51,6 +55,16 @@ impl StateTables<'_> {
         let reply = self.change(change, changes)?;
         self.remember(index, session, record.map(|record| record.used), reply.clone())?;
         Ok(written(reply))
+    }
+
+    /// Sets the id of the cluster, unless it has one. Watchers see nothing of it.
+    fn assign(&mut self, assignment: Assignment) -> io::Result<()> {
+        if self.value(&cluster_id::KEY)?.is_some() {
+            return Ok(());
+        }
+        let before = self.revision()?;
+        self.set(Bytes::from_static(&cluster_id::KEY), Some(assignment.value()), &mut Vec::new())?;
+        if assignment.takes_revision { Ok(()) } else { self.set_counter(REVISION, before) }
     }
 
     fn change(&mut self, change: operation::Change, changes: &mut Vec<Change>) -> io::Result<Written> {
@@ -269,6 +283,25 @@ mod tests {
         assert_eq!(machine.execute(None, Delete { key: "k".into() }.into()), done(5));
         let values: Vec<_> = machine.changes.iter().map(|change| change.value.as_deref()).collect();
         assert_eq!(values, [Some(&b"a"[..]), Some(b"b"), None, Some(b"c"), None]);
+    }
+
+    #[test]
+    fn the_first_cluster_id_wins_and_watchers_see_none() {
+        for takes_revision in [false, true] {
+            let mut machine = Machine::new();
+            let swap = |expected, value| {
+                CompareAndSwap { key: Bytes::from_static(&cluster_id::KEY), expected, value }.into()
+            };
+            let values = [1, 2].map(|byte| {
+                Assignment { id: gorums::ClusterId::from_bytes([byte; 16]), takes_revision }.value()
+            });
+            for value in &values {
+                machine.execute(None, swap(None, Some(value.clone())));
+            }
+            let read = machine.execute(None, swap(None, None)).unwrap();
+            assert_eq!((read.found.as_ref(), read.revision), (Some(&values[0]), takes_revision.into()));
+            assert_eq!(machine.changes, []);
+        }
     }
 
     #[test]

@@ -10,6 +10,7 @@ use futures_util::{Stream, TryStreamExt, stream};
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use tokio::sync::{mpsc, oneshot};
 
+use crate::cluster_id::{Assignment, SharedKnowledge};
 use crate::storage::log_tables::LogTables;
 use crate::storage::tail::Tail;
 use crate::types::{Entry, LogId, Types, Vote};
@@ -26,6 +27,7 @@ const READ_AT_ONCE: usize = 1 << 20;
 #[derive(Clone)]
 pub(crate) struct LogStore {
     shared: Arc<Shared>,
+    knowledge: SharedKnowledge,
     /// None: writes take place in the calling task.
     jobs: Option<mpsc::Sender<Job>>,
 }
@@ -41,11 +43,15 @@ enum Job {
 }
 
 impl LogStore {
-    pub(crate) fn open(tables: LogTables, inline: bool) -> io::Result<Self> {
+    pub(crate) fn open(tables: LogTables, inline: bool, knowledge: SharedKnowledge) -> io::Result<Self> {
+        if knowledge.borrow().applied.is_none() {
+            let logged = tables.assignments()?;
+            knowledge.send_modify(|known| known.logged = logged);
+        }
         let (last, purged) = tables.bounds()?;
         let shared = Arc::new(Shared { tail: Mutex::new(Tail::new(last, purged)), tables });
         let jobs = if inline { None } else { Some(start(shared.clone())?) };
-        Ok(Self { shared, jobs })
+        Ok(Self { shared, knowledge, jobs })
     }
 
     async fn submit(&self, job: Job) -> io::Result<()> {
@@ -220,6 +226,11 @@ impl RaftLogStorage<Types> for LogStore {
         I: IntoIterator<Item = Entry> + Send,
         I::IntoIter: Send,
     {
+        let entries = entries.into_iter().inspect(|entry| {
+            if let Some(assignment) = Assignment::of_entry(entry) {
+                self.knowledge.send_modify(|known| known.logged.push((entry.log_id.index(), assignment.id)));
+            }
+        });
         let (number, entries) = self.shared.tail().append(entries);
         self.submit(Job::Append { number, entries, flushed: callback }).await
     }
@@ -227,11 +238,13 @@ impl RaftLogStorage<Types> for LogStore {
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
         self.shared.tail().truncate_after(last);
         let first = last.map_or(0, |id| id.index() + 1);
+        self.knowledge.send_modify(|known| known.logged.retain(|(index, _)| *index < first));
         self.perform(move |tables| tables.truncate(first)).await
     }
 
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
         self.shared.tail().purge(upto);
+        self.knowledge.send_modify(|known| known.logged.retain(|(index, _)| *index > upto.index()));
         self.perform(move |tables| tables.purge(upto)).await
     }
 }

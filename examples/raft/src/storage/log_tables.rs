@@ -3,9 +3,11 @@
 use std::io;
 use std::ops::Range;
 
+use gorums::ClusterId;
 use prost::Message;
 use redb::{Database, Durability, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction};
 
+use crate::cluster_id::Assignment;
 use crate::storage::tail::part;
 use crate::types::{Entry, LogId, Vote};
 use crate::{convert, proto};
@@ -42,6 +44,16 @@ impl LogTables {
             None => None,
         };
         Ok((last.max(purged), purged))
+    }
+
+    /// The cluster ids that entries assign, with their indices. Reads the whole log.
+    pub(crate) fn assignments(&self) -> io::Result<Vec<(u64, ClusterId)>> {
+        let mut found = Vec::new();
+        find(&self.database, |entry| {
+            found.extend(Assignment::of_entry(entry).map(|assignment| (entry.log_id.index(), assignment.id)));
+            None::<()>
+        })?;
+        Ok(found)
     }
 
     /// Appends entries and waits until they are on disk.

@@ -9,6 +9,7 @@ use openraft::RaftSnapshotBuilder;
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use redb::{Database, ReadableDatabase};
 
+use crate::cluster_id::{self, Assignment, Knowledge, SharedKnowledge};
 use crate::proto::command;
 use crate::storage::Snapshot;
 use crate::storage::application::{Application, ApplicationState};
@@ -31,6 +32,7 @@ pub(crate) struct StateMachine {
     stage: Stage,
     feed: Feed,
     origin: Origin,
+    knowledge: SharedKnowledge,
     application: Arc<dyn Application>,
     /// What the state is of; changed by the jobs of the worker alone.
     meta: Arc<Mutex<SnapshotMeta>>,
@@ -49,7 +51,25 @@ impl StateMachine {
         drop(read);
         let (database, meta) = (Arc::new(database), Arc::new(Mutex::new(meta)));
         let stage = Stage::new(database.clone(), worker.clone());
-        Ok(Self { database, worker, stage, feed, origin, application, meta })
+        let knowledge = SharedKnowledge::new(Knowledge::new());
+        let this = Self { database, worker, stage, feed, origin, knowledge, application, meta };
+        this.read_cluster_id()?;
+        Ok(this)
+    }
+
+    fn read_cluster_id(&self) -> io::Result<()> {
+        let id = self.reader().get(&cluster_id::KEY)?.and_then(|(_, value)| cluster_id::decode(&value));
+        self.knowledge.send_modify(|known| known.applied = id);
+        Ok(())
+    }
+
+    pub(crate) fn knowledge(&self) -> SharedKnowledge {
+        self.knowledge.clone()
+    }
+
+    /// Whether the data began with a release that has cluster ids.
+    pub(crate) fn has_new_data(&self) -> bool {
+        self.origin == Origin::Format3
     }
 
     pub(crate) fn reader(&self) -> StateReader {
@@ -73,7 +93,9 @@ impl StateMachine {
         let Some(last) = entries.last().map(|entry| entry.log_id.index()) else { return Ok(Vec::new()) };
         let before = self.meta();
         let first = before.last_log_id.map_or(0, |id| id.index() + 1);
-        let durable = first / SYNCED_EVERY != (last + 1) / SYNCED_EVERY;
+        // A restarted node has to know its cluster before it hears from any leader.
+        let assigns = entries.iter().any(|entry| Assignment::of_entry(entry).is_some());
+        let durable = assigns || first / SYNCED_EVERY != (last + 1) / SYNCED_EVERY;
         let (applied, changes, meta) = state_tables::write(&self.database, durable, |transaction| {
             let mut tables = StateTables::open(transaction, self.origin)?;
             let (mut applied, mut changes, mut meta) =
@@ -106,6 +128,9 @@ impl StateMachine {
             Ok((applied, changes, meta))
         })?;
         self.set_meta(meta);
+        if assigns {
+            self.read_cluster_id()?;
+        }
         let changes = (!changes.is_empty()).then(|| Updated::Changes(changes.into()));
         self.feed.publish(last, changes);
         Ok(applied)
@@ -158,6 +183,7 @@ impl RaftStateMachine<Types> for StateMachine {
             this.stage.install(transfer, &meta)?;
             let applied = meta.last_log_id.map_or(0, |id| id.index());
             this.set_meta(meta);
+            this.read_cluster_id()?;
             this.feed.publish(applied, Some(Updated::Replaced));
             Ok(())
         };

@@ -7,6 +7,7 @@ mod common;
 mod application;
 mod callers;
 mod catching_up;
+mod identity;
 mod lanes;
 mod leadership;
 mod membership;

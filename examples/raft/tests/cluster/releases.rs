@@ -74,6 +74,7 @@ fn put() -> Write {
 async fn data_of_each_release_gives_the_same_answers_and_takes_writes() {
     for folder in recorded("raft") {
         let disks = disks(&folder);
+        let mut id = None;
         for restarts in 0..2 {
             let node = start_checked(&folder, &disks).await;
             let last = node.get(GetRequest { key: "last".into(), ..GetRequest::default() }, None).await;
@@ -81,6 +82,8 @@ async fn data_of_each_release_gives_the_same_answers_and_takes_writes() {
                 node.write(put(), None).await.unwrap().revision,
                 last.unwrap().revision + restarts + 1
             );
+            tokio::time::sleep(crate::common::SECOND).await;
+            assert_eq!(*id.get_or_insert(node.cluster_id().unwrap()), node.cluster_id().unwrap());
             kill(Some(node), &disks).await;
         }
     }

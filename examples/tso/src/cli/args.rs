@@ -39,6 +39,10 @@ pub(crate) struct Connection {
     #[arg(long, global = true, value_parser = duration, value_name = "TIME", default_value = "5s")]
     pub(crate) timeout: Duration,
 
+    /// For clients: use only nodes of the cluster with this id. By default, the nodes have to agree on one.
+    #[arg(long, global = true, value_name = "ID")]
+    pub(crate) cluster_id: Option<gorums::ClusterId>,
+
     #[command(flatten)]
     pub(crate) tls: TlsOptions,
 }
@@ -54,11 +58,18 @@ impl Connection {
         if self.nodes.is_empty() {
             return Err(Failure::Usage("no nodes: set --nodes 1=host:port,.. or TSO_NODES".into()));
         }
-        let mut builder = Client::builder().nodes(self.nodes.clone()).timeout(self.timeout);
-        if let Some(tls) = self.tls()? {
-            builder = builder.connections(tls.connect(gorums::Configuration::builder())?);
+        let mut connections = gorums::Configuration::builder();
+        if let Some(id) = self.cluster_id {
+            connections = connections.cluster_id(id);
         }
-        Ok(builder.build()?)
+        if let Some(tls) = self.tls()? {
+            connections = tls.connect(connections)?;
+        }
+        Ok(Client::builder()
+            .nodes(self.nodes.clone())
+            .timeout(self.timeout)
+            .connections(connections)
+            .build()?)
     }
 }
 

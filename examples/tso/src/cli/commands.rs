@@ -25,7 +25,7 @@ fn line(stamp: Timestamp) -> String {
     format!("{stamp}  {} ms + {}", stamp.physical(), stamp.logical())
 }
 
-/// Prints a line for each node. Fails if none of them serves.
+/// Prints a line for each node. Fails if none of them serves, or if they are of different clusters.
 pub(crate) async fn status(connection: &Connection) -> Result<ExitCode, Failure> {
     let client = connection.client()?;
     let mut serving = false;
@@ -52,6 +52,9 @@ pub(crate) async fn status(connection: &Connection) -> Result<ExitCode, Failure>
             Err(error) => format!("{error:#}"),
         };
         result(&format!("node {id}  {address}  {said}"));
+    }
+    if serving && let Err(error @ tso::Error::Invalid(_)) = client.cluster_id().await {
+        return Err(error.into());
     }
     client.close().await;
     Ok(if serving { ExitCode::SUCCESS } else { ExitCode::FAILURE })

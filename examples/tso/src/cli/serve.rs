@@ -45,6 +45,10 @@ pub(crate) async fn run(options: Serve, connection: Connection) -> Result<ExitCo
         }
         None => None,
     };
+    // Before it serves: a node without members follows any leader that calls it.
+    if options.join.is_none() {
+        node.raft().initialize(connection.nodes.into_iter().collect()).await?;
+    }
     output::result(&format!("listening on {}", bound.local_addr()));
     let serving = tokio::spawn(bound.serve());
     if let Some(listener) = http {
@@ -54,9 +58,6 @@ pub(crate) async fn run(options: Serve, connection: Connection) -> Result<ExitCo
             serving: Box::new(move || matches!(*phase.borrow(), Phase::Serving { .. })),
         };
         tokio::spawn(http::serve(listener, pages(node.raft(), extras)));
-    }
-    if options.join.is_none() {
-        node.raft().initialize(connection.nodes.into_iter().collect()).await?;
     }
 
     let failure = tokio::select! {

@@ -55,6 +55,7 @@ async fn stress(options: &StressOptions, running: Connection) -> Result<ExitCode
     let nodes = Connection {
         nodes: processes.nodes.clone(),
         timeout: CALL_TIMEOUT,
+        cluster_id: None,
         tls: common::TlsOptions::default(),
     };
     let load = Load::start(options, &nodes)?;

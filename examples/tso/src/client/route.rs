@@ -3,7 +3,8 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use gorums::{Configuration, ErrorClass, Node, NodeId};
+use gorums::{ClusterId, Configuration, ErrorClass, Node, NodeId};
+use raft::ClusterBinding;
 use rand::RngExt;
 use tokio::time::{Instant, sleep};
 
@@ -20,6 +21,7 @@ const LEAST_TIME: Duration = Duration::from_millis(500);
 /// The nodes, and who leads, as far as they have said.
 #[derive(Debug)]
 pub(crate) struct Route {
+    binding: ClusterBinding,
     known: Mutex<Known>,
 }
 
@@ -34,16 +36,26 @@ struct Known {
 }
 
 impl Route {
-    pub(crate) fn new(configuration: Configuration) -> Self {
+    pub(crate) fn new(configuration: Configuration, timeout: Duration) -> Self {
+        let binding = ClusterBinding::new(configuration.clone(), timeout);
         // Clients that begin at once do not all ask the same node.
         let next = rand::rng().random_range(0..1024);
-        Self { known: Mutex::new(Known { configuration, leader: None, epoch: 0, next }) }
+        Self { binding, known: Mutex::new(Known { configuration, leader: None, epoch: 0, next }) }
+    }
+
+    pub(crate) async fn bind(&self, deadline: Instant) -> Result<Option<ClusterId>, Error> {
+        self.binding.bind(deadline).await.map_err(|error| match error {
+            raft::Error::Invalid(text) => Error::Invalid(text),
+            raft::Error::Call(error) => Error::Call(error),
+            _ => Error::TimedOut,
+        })
     }
 
     /// Asks for timestamps until some are granted, or no other attempt helps, or the time is over.
     pub(crate) async fn ask(&self, count: u32, deadline: Instant) -> Result<Timestamps, Error> {
         let mut pause = FIRST_PAUSE;
         loop {
+            self.bind(deadline).await?;
             let node = self.target()?;
             let left = deadline.saturating_duration_since(Instant::now());
             let time = (left / 2).max(LEAST_TIME).min(left);

@@ -4,4 +4,5 @@
 mod client;
 mod embedded;
 mod fence;
+mod identity;
 mod releases;

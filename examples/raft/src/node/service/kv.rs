@@ -17,6 +17,7 @@ use crate::storage::Updated;
 
 /// The longest key, in bytes.
 const MAX_KEY: usize = 4 << 10;
+const _: () = assert!(MAX_KEY < crate::cluster_id::KEY.len());
 /// The longest value, in bytes.
 const MAX_VALUE: usize = 1 << 20;
 

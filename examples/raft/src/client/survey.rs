@@ -1,0 +1,121 @@
+//! Which cluster a list of nodes stands for.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use gorums::{ClusterId, Configuration, ErrorClass, Node, NodeError};
+use tokio::time::{Instant, timeout_at};
+
+use crate::cluster_id;
+use crate::error::Error;
+use crate::proto::{Consistency, GetRequest, IdentifyRequest, IdentityNodeClient, KvNodeClient, Member};
+
+/// The result of a survey.
+#[derive(Clone, Debug)]
+pub(super) enum Finding {
+    Cluster(ClusterId),
+    /// No node that answered has an id. With a node of an earlier release among them, this may last.
+    NoId {
+        may_last: bool,
+    },
+    /// Another survey may tell.
+    Undecided(Error),
+    Failed(Error),
+}
+
+struct Answer {
+    node: Node,
+    cluster: Option<ClusterId>,
+    /// `None` from an earlier release.
+    members: Option<HashMap<u32, Member>>,
+}
+
+/// Asks all nodes. Once a majority has answered, the others get `grace`.
+pub(super) async fn survey(nodes: Configuration, timeout: Duration, grace: Duration) -> Finding {
+    let deadline = Instant::now() + timeout;
+    let mut asked: FuturesUnordered<_> = nodes.iter().cloned().map(|node| ask(node, deadline)).collect();
+    let (mut answers, mut failure) = (Vec::new(), None);
+    while 2 * answers.len() <= nodes.len()
+        && let Some(answer) = asked.next().await
+    {
+        match answer {
+            Ok(answer) => answers.push(answer),
+            Err(error) => failure = Some(error),
+        }
+    }
+    let end = Instant::now() + grace;
+    while let Ok(Some(answer)) = timeout_at(end, asked.next()).await {
+        answers.extend(answer);
+    }
+    match failure.filter(|_| answers.is_empty()) {
+        Some(error) if error.class() == ErrorClass::Permanent => Finding::Failed(error.into()),
+        Some(error) => Finding::Undecided(error.into()),
+        None => judge(&nodes, &answers),
+    }
+}
+
+async fn ask(node: Node, deadline: Instant) -> Result<Answer, NodeError> {
+    let left = || deadline.saturating_duration_since(Instant::now());
+    let is_unserved = |error: &NodeError| error.status().is_some() && error.class() == ErrorClass::Permanent;
+    match node.identify_cluster(IdentifyRequest {}).timeout(left()).await {
+        Ok(said) => {
+            return Ok(Answer {
+                node,
+                cluster: cluster_id::decode(&said.cluster),
+                members: Some(said.members),
+            });
+        }
+        Err(error) if is_unserved(&error) => {}
+        Err(error) => return Err(error),
+    }
+    // An earlier release has the id as an ordinary key, if a newer leader has assigned one.
+    let (key, consistency) = (Bytes::from_static(&cluster_id::KEY), Consistency::Stale.into());
+    let value = match node.get(GetRequest { key, consistency, ..GetRequest::default() }).timeout(left()).await
+    {
+        Ok(found) => found.value,
+        Err(error) if is_unserved(&error) => None,
+        Err(error) => return Err(error),
+    };
+    Ok(Answer { node, cluster: value.as_deref().and_then(cluster_id::decode), members: None })
+}
+
+fn judge(nodes: &Configuration, answers: &[Answer]) -> Finding {
+    let name = |node: &Node| format!("node {} ({})", node.id(), node.address());
+    let identified = || answers.iter().filter_map(|answer| Some((answer, answer.cluster?)));
+    let Some((first, id)) = identified().next() else {
+        return Finding::NoId { may_last: answers.iter().any(|answer| answer.members.is_none()) };
+    };
+    let first = format!("{} is of cluster {id}", name(&first.node));
+    if let Some((other, other_id)) = identified().find(|(_, other)| *other != id) {
+        return Finding::Failed(Error::Invalid(format!(
+            "the nodes are of different clusters: {first}, and {} of cluster {other_id}. Correct the list, or name the \
+             cluster (--cluster-id)",
+            name(&other.node)
+        )));
+    }
+    // The nodes that have answered may be the strangers. Then their cluster does not know the rest of the list.
+    let Some(members) = identified().find_map(|(answer, _)| answer.members.as_ref()) else {
+        return Finding::Cluster(id);
+    };
+    let is_stranger = |node: &&Node| {
+        let answer = answers.iter().find(|answer| answer.node == **node);
+        match members.get(&node.id().get()) {
+            _ if answer.is_some_and(|answer| answer.cluster.is_some()) => false,
+            Some(member) => member.address != node.address(),
+            // A silent node may have left the cluster, and one without members may be about to join.
+            None => answer.is_some_and(|answer| !answer.members.as_ref().is_some_and(HashMap::is_empty)),
+        }
+    };
+    let strangers: Vec<_> = nodes.iter().filter(is_stranger).map(name).collect();
+    if 2 * strangers.len() < nodes.len() {
+        return Finding::Cluster(id);
+    }
+    Finding::Undecided(Error::Invalid(format!(
+        "the nodes may be of different clusters: {first}, which does not know {}. Correct the list, or name the cluster \
+         (--cluster-id)",
+        strangers.join(", ")
+    )))
+}

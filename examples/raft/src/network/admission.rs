@@ -1,0 +1,104 @@
+//! Which peers a node listens to before it has the id of its cluster.
+//!
+//! Such a node passes the checks of gorums. If it runs at an address of another cluster, that cluster would take it over. So
+//! it follows a peer with an id only after one of its own members has shown the same id.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use gorums::{ClusterId, MetadataMap, ServerContext, Status};
+use openraft::async_runtime::watch::WatchReceiver;
+use tokio::sync::watch;
+
+use crate::cluster_id::{self, SharedKnowledge};
+use crate::network::peers::Peers;
+use crate::proto::{IdentifyRequest, IdentityNodeClient};
+use crate::storage::Raft;
+use crate::types::Id;
+
+/// The metadata of a call with the id that its sender has applied.
+const CLUSTER: &str = "raft-cluster";
+
+/// The metadata for a call to a peer.
+pub(crate) fn introduction(knowledge: &SharedKnowledge) -> MetadataMap {
+    let mut metadata = MetadataMap::new();
+    if let Some(Ok(id)) = knowledge.borrow().applied.map(|id| id.to_string().parse()) {
+        metadata.insert(CLUSTER, id);
+    }
+    metadata
+}
+
+/// Checks the calls of peers.
+#[derive(Clone, Debug)]
+pub(crate) struct Admission {
+    raft: Raft,
+    peers: Arc<Peers>,
+    /// The cluster of the last peer that was refused.
+    doubted: watch::Sender<Option<ClusterId>>,
+}
+
+impl Admission {
+    pub(crate) fn new(raft: Raft, peers: Arc<Peers>) -> Self {
+        Self { raft, peers, doubted: watch::Sender::new(None) }
+    }
+
+    pub(crate) fn check(&self, ctx: &ServerContext, sender: Id) -> Result<(), Status> {
+        let Some(theirs) = ctx.metadata().get(CLUSTER).and_then(|id| id.to_str().ok()?.parse().ok()) else {
+            return Ok(());
+        };
+        let (expected, is_certain) = {
+            let known = self.peers.knowledge.borrow();
+            (known.expected(), known.applied.or(known.learned).is_some())
+        };
+        if expected == theirs {
+            return Ok(());
+        }
+        if is_certain {
+            return Err(Status::failed_precondition(format!(
+                "this node is of cluster {expected}, not of {theirs}"
+            )));
+        }
+        if self.must_trust(sender) {
+            self.learn(theirs);
+            return Ok(());
+        }
+        self.doubted.send_replace(Some(theirs));
+        Err(Status::failed_precondition(format!(
+            "this node has no cluster id yet, and none of its members has confirmed cluster {theirs}"
+        )))
+    }
+
+    /// Whether there may be no member to ask: the node is joining, or has missed changes of the members.
+    fn must_trust(&self, sender: Id) -> bool {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let knows = |id| metrics.membership_config.membership().get_node(&id).is_some();
+        !knows(metrics.id) || (metrics.last_log_index > Some(0) && !knows(sender))
+    }
+
+    fn learn(&self, id: ClusterId) {
+        self.peers.knowledge.send_modify(|known| _ = known.learned.get_or_insert(id));
+    }
+
+    /// Asks the members whenever a peer was refused, until it is dropped.
+    pub(crate) async fn ask_members(self, timeout: Duration) {
+        let mut doubted = self.doubted.subscribe();
+        while doubted.changed().await.is_ok() {
+            let Some(theirs) = *doubted.borrow_and_update() else { continue };
+            let membership = self.raft.metrics().borrow_watched().membership_config.clone();
+            let Ok(members) = self.peers.of_any_cluster(membership.nodes()) else { continue };
+            let mut answers: FuturesUnordered<_> = members
+                .iter()
+                .map(|node| node.identify_cluster(IdentifyRequest {}).timeout(timeout).send())
+                .collect();
+            while let Some(answer) = answers.next().await {
+                if answer.is_ok_and(|answer| cluster_id::decode(&answer.cluster) == Some(theirs)) {
+                    self.learn(theirs);
+                    break;
+                }
+            }
+        }
+    }
+}
