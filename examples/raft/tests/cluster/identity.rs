@@ -128,7 +128,7 @@ async fn another_node_at_a_reused_address_handles_nothing_and_counts_for_nothing
         world.start(cluster, id, 3).await;
         // Node 2 could rightly be elected with the vote of node 1.
         if cluster == A {
-            world.links.link(3, 1).unwrap().set_both(Traffic::BlackHole);
+            world.links.link(3, 1).unwrap().set_both(Traffic::Hold);
         }
         client.put("lost", "v").await.unwrap_err();
         assert!(!world.node(1).is_confirmed() && !world.has(3, "lost").await);
@@ -204,7 +204,7 @@ async fn a_list_that_mixes_clusters_is_an_error() {
 async fn the_only_answer_decides_only_if_it_fits_the_list() {
     let mut world = World::with(&[A, B]).await;
     world.kill(A, 1).await;
-    world.links.link(0, 2).unwrap().set_both(Traffic::BlackHole);
+    world.links.link(0, 2).unwrap().set_both(Traffic::Hold);
     let error = world.client(&[1, 2, 6]).put("k", "mixed").await.unwrap_err();
     assert!(error.to_string().contains("may be of different clusters"), "{error}");
     assert_eq!(world.client(&A).cluster_id().await.unwrap(), Some(world.id(3)));
