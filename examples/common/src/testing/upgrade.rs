@@ -139,9 +139,9 @@ impl Cluster {
             serve();
             for id in 1..=3 {
                 if id == 2 {
-                    self.kill(id)
+                    self.kill(id);
                 } else {
-                    self.stop(id)
+                    self.stop(id);
                 }
                 serve();
                 self.start(id, Version::New);

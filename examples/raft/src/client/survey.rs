@@ -13,6 +13,8 @@ use crate::cluster_id;
 use crate::error::Error;
 use crate::proto::{Consistency, GetRequest, IdentifyRequest, IdentityNodeClient, KvNodeClient, Member};
 
+const ADVICE: &str = "Correct the list, or name the cluster (--cluster-id)";
+
 /// The result of a survey.
 #[derive(Clone, Debug)]
 pub(super) enum Finding {
@@ -50,6 +52,9 @@ pub(super) async fn survey(nodes: Configuration, timeout: Duration, grace: Durat
     while let Ok(Some(answer)) = timeout_at(end, asked.next()).await {
         answers.extend(answer);
     }
+    if let Some(error) = mixed(&nodes, &answers) {
+        return Finding::Failed(error);
+    }
     match failure.filter(|_| answers.is_empty()) {
         Some(error) if error.class() == ErrorClass::Permanent => Finding::Failed(error.into()),
         Some(error) => Finding::Undecided(error.into()),
@@ -82,20 +87,29 @@ async fn ask(node: Node, deadline: Instant) -> Result<Answer, NodeError> {
     Ok(Answer { node, cluster: value.as_deref().and_then(cluster_id::decode), members: None })
 }
 
+fn name(node: &Node) -> String {
+    format!("node {} ({})", node.id(), node.address())
+}
+
+fn mixed(nodes: &Configuration, answers: &[Answer]) -> Option<Error> {
+    let mut clusters = nodes.iter().filter_map(|node| {
+        let answered = answers.iter().find(|answer| answer.node == *node).and_then(|answer| answer.cluster);
+        // gorums sends nothing to a node whose handshake has shown a second cluster.
+        Some((name(node), answered.or_else(|| node.identity()?.cluster_id())?))
+    });
+    let (first, id) = clusters.next()?;
+    let (other, other_id) = clusters.find(|(_, other)| *other != id)?;
+    Some(Error::Invalid(format!(
+        "the nodes are of different clusters: {first} is of cluster {id}, and {other} of cluster {other_id}. {ADVICE}"
+    )))
+}
+
+/// Decides on answers that name one cluster at most.
 fn judge(nodes: &Configuration, answers: &[Answer]) -> Finding {
-    let name = |node: &Node| format!("node {} ({})", node.id(), node.address());
     let identified = || answers.iter().filter_map(|answer| Some((answer, answer.cluster?)));
     let Some((first, id)) = identified().next() else {
         return Finding::NoId { may_last: answers.iter().any(|answer| answer.members.is_none()) };
     };
-    let first = format!("{} is of cluster {id}", name(&first.node));
-    if let Some((other, other_id)) = identified().find(|(_, other)| *other != id) {
-        return Finding::Failed(Error::Invalid(format!(
-            "the nodes are of different clusters: {first}, and {} of cluster {other_id}. Correct the list, or name the \
-             cluster (--cluster-id)",
-            name(&other.node)
-        )));
-    }
     // The nodes that have answered may be the strangers. Then their cluster does not know the rest of the list.
     let Some(members) = identified().find_map(|(answer, _)| answer.members.as_ref()) else {
         return Finding::Cluster(id);
@@ -114,8 +128,8 @@ fn judge(nodes: &Configuration, answers: &[Answer]) -> Finding {
         return Finding::Cluster(id);
     }
     Finding::Undecided(Error::Invalid(format!(
-        "the nodes may be of different clusters: {first}, which does not know {}. Correct the list, or name the cluster \
-         (--cluster-id)",
+        "the nodes may be of different clusters: {} is of cluster {id}, which does not know {}. {ADVICE}",
+        name(&first.node),
         strangers.join(", ")
     )))
 }

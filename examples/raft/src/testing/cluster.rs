@@ -100,8 +100,9 @@ impl ClusterBuilder {
         }
         for running in cluster.running.values() {
             running.node.initialize(cluster.first.clone()).await.expect("the members are good");
+            // Nodes that begin at the same instant would split the first vote.
+            cluster.leader().await;
         }
-        cluster.leader().await;
         cluster
     }
 }
