@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
-use gorums::{ClusterId, Configuration};
+use gorums::{ClusterId, Configuration, NodeError, Status};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::client::survey::{Finding, survey};
@@ -54,10 +54,12 @@ impl ClusterBinding {
     ///
     /// May be dropped and called again.
     pub async fn bind(&self, deadline: Instant) -> Result<Option<ClusterId>, Error> {
-        let mut last = Error::Unconfirmed;
+        let mut last = None;
         while self.id.get().is_none() {
             let Some(survey) = self.survey() else { break };
-            let Ok(finding) = timeout_at(deadline, survey).await else { return Err(last) };
+            let Ok(finding) = timeout_at(deadline, survey).await else {
+                return Err(last.unwrap_or_else(|| self.silence()));
+            };
             self.unbound().no_id_until = match finding {
                 Finding::NoId { may_last } => {
                     Some(Instant::now() + if may_last { REFRESH } else { Duration::ZERO })
@@ -73,13 +75,21 @@ impl ClusterBinding {
                 }
                 Finding::NoId { .. } => break,
                 Finding::Undecided(error) if Instant::now() + PAUSE < deadline => {
-                    last = error;
+                    last = Some(error);
                     sleep(PAUSE).await;
                 }
                 Finding::Undecided(error) | Finding::Failed(error) => return Err(error),
             }
         }
         Ok(self.id.get().copied())
+    }
+
+    fn silence(&self) -> Error {
+        let status = Status::deadline_exceeded("no reply before the deadline");
+        self.nodes
+            .nodes()
+            .first()
+            .map_or(Error::Unconfirmed, |node| NodeError::from_status(node, status).into())
     }
 
     /// The survey in progress, or a new one; `None` if none is due.
@@ -92,7 +102,7 @@ impl ClusterBinding {
             None => GRACE.min(self.timeout / 4),
         };
         if unbound.survey.as_ref().is_none_or(|survey| survey.peek().is_some()) {
-            unbound.survey = Some(survey(self.nodes.clone(), self.timeout / 2, grace).boxed().shared());
+            unbound.survey = Some(survey(self.nodes.clone(), self.timeout, grace).boxed().shared());
         }
         unbound.survey.clone()
     }

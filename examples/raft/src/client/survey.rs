@@ -35,22 +35,26 @@ struct Answer {
     members: Option<HashMap<u32, Member>>,
 }
 
-/// Asks all nodes. Once a majority has answered, the others get `grace`.
+/// Asks all nodes, for a call that may take `timeout`. After the first answer, the others may use half of that time; after a
+/// majority, only `grace`.
 pub(super) async fn survey(nodes: Configuration, timeout: Duration, grace: Duration) -> Finding {
-    let deadline = Instant::now() + timeout;
+    let (deadline, mut end) = (Instant::now() + timeout, Instant::now() + timeout / 2);
     let mut asked: FuturesUnordered<_> = nodes.iter().cloned().map(|node| ask(node, deadline)).collect();
     let (mut answers, mut failure) = (Vec::new(), None);
-    while 2 * answers.len() <= nodes.len()
-        && let Some(answer) = asked.next().await
-    {
-        match answer {
-            Ok(answer) => answers.push(answer),
-            Err(error) => failure = Some(error),
+    loop {
+        let next = if answers.is_empty() {
+            asked.next().await
+        } else {
+            timeout_at(end, asked.next()).await.ok().flatten()
+        };
+        match next {
+            Some(Ok(answer)) => answers.push(answer),
+            Some(Err(error)) => failure = Some(error),
+            None => break,
         }
-    }
-    let end = Instant::now() + grace;
-    while let Ok(Some(answer)) = timeout_at(end, asked.next()).await {
-        answers.extend(answer);
+        if 2 * answers.len() > nodes.len() {
+            end = end.min(Instant::now() + grace);
+        }
     }
     if let Some(error) = mixed(&nodes, &answers) {
         return Finding::Failed(error);
