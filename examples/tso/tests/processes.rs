@@ -98,7 +98,7 @@ fn mistakes_are_told() {
     for (arguments, code, what) in [
         (&["get"][..], 2, "no nodes: set --nodes"),
         (&["--nodes", "1=a:1", "get", "0"], 1, "a batch has 1 to 65536 timestamps"),
-        (&["--nodes", "1=127.0.0.1:1", "--timeout", "100ms", "get"], 1, "no connection"),
+        (&["--nodes", "1=127.0.0.1:1", "--timeout", "500ms", "get"], 1, "no connection"),
         (&["--nodes", "2=a:1", "serve", "--id", "1", "--data", "/nowhere"], 2, "none of --nodes"),
         (&["--nodes", "1=127.0.0.1:1", "--timeout", "100ms", "status"], 1, ""),
         (&["get", "many"], 2, "many"),
