@@ -41,6 +41,11 @@
 //! If the node that makes the change dies or fails, the view stays as it is, and calls continue. To finish the change,
 //! request it again. To undo it, request the reverse change. Any other change finishes it first.
 //!
+//! # Clusters
+//!
+//! The members agree on a random [id](View::cluster_id) for their cluster. A node of another cluster handles none of their
+//! requests, and its replies and views count for nothing.
+//!
 //! # Who may change the members
 //!
 //! By default, anyone who can call a node. To restrict changes, reject all methods of the service `gorums.Membership`
@@ -51,9 +56,15 @@ mod call;
 mod change;
 mod decree;
 mod driver;
+mod format;
+mod gate;
+mod lineage;
 mod member;
 mod members;
 mod messages;
+mod naming;
+mod pace;
+mod seeds;
 mod storage;
 mod view;
 

@@ -5,14 +5,16 @@ use std::future::poll_fn;
 use std::task::{Context, Poll};
 
 use futures_util::stream::{self, BoxStream, StreamExt, select_all};
-use tokio::time::Instant;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
 
 use crate::call::{QuorumCall, Replies};
 use crate::configuration::{Configuration, QuorumTarget};
-use crate::error::{NodeError, QuorumError, QuorumErrorKind};
+use crate::error::{NodeError, QuorumError, QuorumErrorKind, Reason};
 use crate::id::NodeId;
 use crate::membership::members::{Current, Members};
 use crate::membership::messages::{LEARN, Learned, refused_by};
+use crate::membership::seeds::Offers;
 use crate::membership::view::View;
 use crate::quorum::function::NodeReply;
 use crate::quorum::tally::Quorum;
@@ -150,10 +152,17 @@ where
                 verdict = rule.reply(node, result);
             }
             asked.ask(&current.nodes, &mut self.make);
+            let mut early = Vec::new().into_iter();
+            if current.view.epoch == 0 {
+                early = Box::pin(asked.hear_seeds(self.members, &mut views)).await?.into_iter();
+                if self.members.current().view.epoch > 0 {
+                    continue;
+                }
+            }
             while verdict != Verdict::Decided {
                 let next = tokio::select! {
                     biased;
-                    next = poll_fn(|cx| asked.poll_next(cx)) => next,
+                    next = poll_fn(|cx| early.next().map_or_else(|| asked.poll_next(cx), |reply| Poll::Ready(Some((0, reply))))) => next,
                     // Never an error, because `self.members` outlives the call.
                     _ = views.changed() => break,
                 };
@@ -168,10 +177,14 @@ where
                         verdict = rule.reply(reply.node, reply.result);
                     }
                     None if views.has_changed().unwrap_or(false) => break,
+                    None if asked.unconfirmed().any(|view| self.members.adopt_unchecked(&view)) => break,
                     None => return Err(asked.failed(current.nodes.len(), verdict)),
                 }
             }
             if verdict == Verdict::Decided {
+                if current.view.epoch > 0 && current.view.cluster_id().is_none() {
+                    self.members.look_for_id();
+                }
                 return match rule.output() {
                     Some(output) => Ok((output, asked)),
                     None => Err(asked.failed(current.nodes.len(), verdict)),
@@ -190,7 +203,7 @@ where
         reply: &NodeReply<Resp>,
     ) -> bool {
         let Err(error) = &reply.result else { return false };
-        let known = refused_by(error).filter(|known| self.members.adopt(known).is_ok());
+        let known = refused_by(error).filter(|known| self.members.adopt(known).unwrap_or(false));
         let is_behind = known.is_some_and(|known| known.epoch < current.view.epoch);
         let is_of_older_view = epoch < current.view.epoch && !error.is_ambiguous();
         let was_taught = asked.lessons.iter().any(|(node, _)| *node == reply.node);
@@ -250,6 +263,47 @@ impl<Resp: Clone + 'static> Asked<Resp> {
             order_key: 0,
             deadline: None,
         }
+    }
+
+    /// Waits for the views with which the seeds refuse a first call, and adopts one. Returns their replies.
+    async fn hear_seeds(
+        &mut self,
+        members: &Members,
+        views: &mut watch::Receiver<Current>,
+    ) -> Result<Vec<NodeReply<Resp>>, QuorumError> {
+        let (mut offers, mut replies) = (Offers::default(), Vec::<NodeReply<Resp>>::new());
+        loop {
+            let next = tokio::select! {
+                biased;
+                _ = views.changed() => return Ok(replies),
+                next = poll_fn(|cx| self.poll_next(cx)) => next,
+                () = sleep_until(offers.until.unwrap_or_else(Instant::now)), if offers.until.is_some() => None,
+            };
+            let Some((_, reply)) = next else { break };
+            if let Some(view) = reply.result.as_ref().err().and_then(refused_by) {
+                offers.add(reply.node, view, self.nodes.len(), self.deadline);
+            }
+            // Servers without a `Member` handle the call.
+            let is_handled = reply.result.is_ok() && offers.until.is_none();
+            replies.push(reply);
+            if is_handled {
+                break;
+            }
+        }
+        let adopt =
+            |view: Option<View>| members.adopt(&view.unwrap_or_default()).map_err(|error| error.to_string());
+        let Err(reason) = offers.choose(members.configuration().cluster_id()).and_then(adopt) else {
+            return Ok(replies);
+        };
+        let failures = replies.into_iter().filter_map(|reply| reply.result.err()).collect();
+        let error =
+            QuorumError::new(QuorumErrorKind::Incomplete, self.method, (0, 0, self.nodes.len()), failures);
+        Err(error.because(Some(Reason::Other(reason.into()))))
+    }
+
+    /// The views with which nodes have refused the call, if no node has handled it.
+    fn unconfirmed(&self) -> impl Iterator<Item = View> {
+        self.failures.iter().filter(|_| self.failures.len() == self.nodes.len()).filter_map(refused_by)
     }
 
     fn heard(&mut self, reply: &NodeReply<Resp>) {

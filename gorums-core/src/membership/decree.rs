@@ -1,4 +1,5 @@
-//! Agreement of the members on the next view: one instance of single-decree Paxos for each epoch.
+//! Agreement of the members on the next view: one instance of single-decree Paxos for each epoch, and one for the
+//! [cluster id](super::naming).
 //!
 //! After "Paxos Made Simple" (Lamport, 2001); one instance for each configuration, as in "RAMBO: A Reconfigurable Atomic Memory
 //! Service" (Lynch, Shvartsman, DISC 2002). There is no I/O here.
@@ -38,6 +39,15 @@ pub(super) struct Accepted {
     pub(super) view: Option<View>,
 }
 
+/// A vote on the cluster id. Without an id, it asks for a promise.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub(super) struct Claim {
+    #[prost(message, required, tag = "1")]
+    pub(super) ballot: Ballot,
+    #[prost(bytes = "vec", tag = "2")]
+    pub(super) cluster: Vec<u8>,
+}
+
 /// The persistent state of a member: the newest view that it knows, and its votes on the next one.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub(super) struct Acceptor {
@@ -47,6 +57,11 @@ pub(super) struct Acceptor {
     promised: Ballot,
     #[prost(message, required, tag = "3")]
     accepted: Accepted,
+    /// The votes on the cluster id outlast the epochs.
+    #[prost(message, optional, tag = "4")]
+    pub(super) id_promised: Option<Ballot>,
+    #[prost(message, optional, tag = "5")]
+    pub(super) id_accepted: Option<Claim>,
 }
 
 impl Acceptor {
@@ -54,11 +69,16 @@ impl Acceptor {
         Self { view, ..Self::default() }
     }
 
-    /// Adopts a view if it is newer than its own.
-    pub(super) fn learn(&mut self, view: View) {
+    /// Takes what is new in a view of the same cluster.
+    pub(super) fn learn(&mut self, view: &View) {
+        let Some(view) = self.view.merged(view) else { return };
         if view.epoch > self.view.epoch {
-            *self = Self::new(view);
+            (self.promised, self.accepted) = Default::default();
         }
+        if view.cluster_id().is_some() {
+            (self.id_promised, self.id_accepted) = (None, None);
+        }
+        self.view = view;
     }
 
     /// Returns a new ballot for the proposer on the same node, higher than all ballots that the acceptor has seen. The
@@ -81,6 +101,36 @@ impl Acceptor {
             self.accepted = Accepted { ballot, view };
         }
         Some(self.accepted.clone())
+    }
+
+    /// Like [`ballot`](Self::ballot), for the cluster id. It is above `seen`, and above all ballots of earlier epochs, whose
+    /// members may have left.
+    pub(super) fn id_ballot(&mut self, epoch: u64, proposer: u32, seen: Ballot) -> Option<Ballot> {
+        let round = seen.max(self.id_promised.unwrap_or_default()).round.max(epoch.saturating_mul(1 << 32));
+        let ballot = Ballot { round: round.checked_add(1)?, proposer };
+        self.vote_on_id(epoch, proposer, Claim { ballot, cluster: Vec::new() }).then_some(ballot)
+    }
+
+    /// Returns whether the node `own` has promised or accepted.
+    pub(super) fn vote_on_id(&mut self, epoch: u64, own: u32, claim: Claim) -> bool {
+        let view = &self.view;
+        let is_open = epoch == view.epoch && !view.is_changing() && view.cluster_id().is_none();
+        if !is_open || !view.contains(own) || Some(claim.ballot) < self.id_promised {
+            return false;
+        }
+        self.id_promised = Some(claim.ballot);
+        if !claim.cluster.is_empty() {
+            self.id_accepted = Some(claim);
+        }
+        true
+    }
+
+    /// Keeps an id that an earlier member has accepted, unless it has accepted one in a later ballot.
+    pub(super) fn inherit_id(&mut self, claim: Option<Claim>) {
+        if self.view.cluster_id().is_none() {
+            self.id_accepted =
+                self.id_accepted.take().into_iter().chain(claim).max_by_key(|claim| claim.ballot);
+        }
     }
 }
 

@@ -12,9 +12,10 @@ use crate::link::node::Node;
 use crate::link::options::Retry;
 use crate::membership::change::Change;
 use crate::membership::decree::{Vote, proposal};
+use crate::membership::lineage::Relation;
 use crate::membership::member::{Member, Shared};
 use crate::membership::members::Current;
-use crate::membership::messages::{LEARN, VOTE};
+use crate::membership::messages::{LEARN, VOTE, foreign};
 use crate::membership::view::{Nodes, View, ids};
 use crate::quorum::tally::Quorum;
 use crate::quorum::{disjoint_quorums, gather};
@@ -98,17 +99,21 @@ impl Member {
     /// Finds the newest view, and makes a majority of its members reject requests with older epochs. From then on, no call can
     /// reach a quorum in an older view.
     async fn install(&self) -> Result<Current, Status> {
+        self.members.discover().await?;
         loop {
             let current = self.members.current();
             let view = &*current.view;
             self.learn(view.clone()).await?;
             let call = QuorumTarget::quorum_call(&current.nodes, &LEARN, view.clone());
             // Without a view, the ids of the nodes are only their places in a list.
-            let knows_ids = view.epoch > 0;
+            let (knows_ids, own) = (view.epoch > 0, current.view.clone());
             let call = call.map_reply(move |reply, node| match reply {
                 Ok(learned) if knows_ids && node.id() != learned.id => {
                     let reason = format!("node {} answers at the address of node {}", learned.id, node.id());
                     Err(NodeError::from_status(node, Status::unavailable(reason)))
+                }
+                Ok(learned) if own.relation(&learned.view) != Relation::Same => {
+                    Err(NodeError::from_status(node, foreign(learned.id, &learned.view, own.lineage())))
                 }
                 reply => reply,
             });
@@ -136,7 +141,8 @@ impl Member {
         })
     }
 
-    /// Refuses next members whose quorums do not intersect, and those that join and do not answer. Returns those that join.
+    /// Refuses next members whose quorums do not intersect or are out of reach, and those that join and do not answer.
+    /// Returns those that join.
     async fn check(&self, current: &Current, wanted: &Nodes) -> Result<Configuration, Status> {
         let invalid =
             |reason: String| Status::invalid_argument(format!("these cannot be the members: {reason}"));
@@ -174,7 +180,20 @@ impl Member {
                         known.view.epoch, current.view.epoch
                     )));
                 }
+                if current.view.relation(&known.view) != Relation::Same {
+                    return Err(foreign(known.id, &known.view, current.view.lineage()));
+                }
             }
+        }
+        // If a node that answers joins, it makes up for the one that may leave.
+        if joining.is_empty() {
+            let call = QuorumTarget::quorum_call(&nodes, &LEARN, View::default());
+            call.majority().await.map_err(|error| {
+                Status::failed_precondition(format!(
+                    "all calls would fail, because no majority of nodes {:?} answers: first start, remove or replace those that are down: {error}",
+                    wanted.keys()
+                ))
+            })?;
         }
         Ok(joining)
     }

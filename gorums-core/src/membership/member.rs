@@ -7,26 +7,29 @@ use std::sync::{Arc, Mutex as BlockingMutex, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use prost::Message;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tokio_util::task::TaskTracker;
-use tokio_util::task::task_tracker::TaskTrackerToken;
 use tonic::Status;
 
-use crate::id::AsNodeId;
+use crate::id::{AsNodeId, NodeId};
 use crate::link::handling::Handled;
 use crate::membership::decree::{Accepted, Acceptor, Vote};
+use crate::membership::format;
+use crate::membership::gate::{Caller, Gate, Running};
+use crate::membership::lineage::Relation;
 use crate::membership::members::Members;
-use crate::membership::messages::{CHANGE, EPOCH, LEARN, Learned, TRANSFER, VIEW, VOTE, refusal};
+use crate::membership::messages::{CHANGE, LEARN, Learned, NAME, TRANSFER, VIEW, VOTE, foreign, no_member};
 use crate::membership::storage::Storage;
 use crate::membership::view::{View, ids};
-use crate::method::CallType;
 use crate::quorum::QuorumSystem;
 use crate::server::handler::{Methods, Service};
 use crate::server::interceptor::{Next, ServerCall};
 use crate::server::registry::Registry;
 use crate::sync::Mutex;
+
+/// The time limit of an attempt to agree on the cluster id. A graceful shutdown waits for it.
+const NAMING: Duration = Duration::from_secs(3);
 
 type BoxError = Box<dyn Error + Send + Sync>;
 pub(super) type Shared = Arc<dyn QuorumSystem + Send + Sync>;
@@ -74,6 +77,7 @@ pub struct Member {
     /// Held while the node copies data to the next members.
     pub(super) copies: Semaphore,
     pub(super) transfer: Option<Transfer>,
+    on_lost_storage: Option<Box<dyn Fn() + Send + Sync>>,
     /// Those for reads and those for writes.
     pub(super) quorums: Option<[Shared; 2]>,
 }
@@ -84,19 +88,12 @@ struct Disk {
     storage: Box<dyn Storage>,
 }
 
-/// Decides which requests the node handles.
-struct Gate {
-    view: View,
-    /// The requests in progress: those of the current epoch, and those of older ones.
-    running: TaskTracker,
-    older: Vec<TaskTracker>,
-}
-
 impl Member {
     /// The member with this id, from 1 to 2^20 - 1. It calls the others through `members`.
     ///
     /// If `storage` is empty, the node starts with the view `first`, and stores it. All nodes that start a new system
-    /// together must pass the same view. For a node that joins an existing system, pass [`View::default()`](View): it
+    /// together must pass the same view: with another, a node is of another cluster.
+    /// For a node that joins an existing system, pass [`View::default()`](View): it
     /// learns the view from the others.
     ///
     /// Start a system only once. If one of its first nodes loses its storage and starts with the first view again, it
@@ -105,25 +102,43 @@ impl Member {
     ///
     /// # Errors
     ///
-    /// If the storage cannot be read or written, or if the addresses of the view are not valid.
+    /// If the storage cannot be read or written, has a newer format or the data of another program, or if the
+    /// addresses of the view are not valid.
     pub fn open(
         id: impl AsNodeId,
         members: Members,
         mut storage: impl Storage,
-        first: View,
+        mut first: View,
     ) -> io::Result<Self> {
-        let mut acceptor = Acceptor::new(first);
-        if let Some(state) = storage.load()? {
-            let damaged =
-                |error| io::Error::other(format!("what the membership has stored is damaged: {error}"));
-            acceptor = Acceptor::decode(&*state).map_err(damaged)?;
-        } else if acceptor.view.epoch > 0 {
-            storage.save(&acceptor.encode_to_vec())?;
+        let id = id.number();
+        if first.epoch == 1 && first.lineage().is_anonymous() {
+            first.origin = first.lineage().fingerprint;
         }
-        members.adopt(&acceptor.view).map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
-        let gate = Gate { view: acceptor.view.clone(), running: TaskTracker::new(), older: Vec::new() };
+        let saved = storage.load()?.map(|state| format::decode(&state)).transpose()?;
+        let mut is_new = saved.is_none() && first.epoch > 0;
+        let mut acceptor = saved.unwrap_or_else(|| Acceptor::new(first));
+        // A single founder has nobody to agree with.
+        if acceptor.view.is_lone_founder()
+            && acceptor.view.contains(id)
+            && acceptor.view.cluster_id().is_none()
+        {
+            acceptor.view.cluster = members.new_id();
+            is_new = true;
+        }
+        if !members
+            .bind(&acceptor.view)
+            .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?
+        {
+            let reason =
+                format!("the storage is of {}, and the `Members` of another", acceptor.view.lineage());
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, reason));
+        }
+        if is_new {
+            storage.save(&format::encode(&acceptor))?;
+        }
+        let gate = Gate::new(id, acceptor.view.clone());
         Ok(Self {
-            id: id.number(),
+            id,
             members,
             may_block: storage.may_block(),
             disk: Arc::new(BlockingMutex::new(Disk { acceptor, storage: Box::new(storage) })),
@@ -132,6 +147,7 @@ impl Member {
             asks: Semaphore::new(1),
             copies: Semaphore::new(1),
             transfer: None,
+            on_lost_storage: None,
             quorums: None,
         })
     }
@@ -195,35 +211,33 @@ impl Member {
         self
     }
 
-    /// Accepts a request, or rejects it because of its epoch. Also returns the requests of older epochs that still run.
-    fn admit(
-        self: &Arc<Self>,
-        call: &ServerCall,
-    ) -> Result<Option<(TaskTrackerToken, Vec<TaskTracker>)>, Status> {
-        let has_one_reply = matches!(call.call_type(), CallType::Rpc | CallType::QuorumCall);
-        let is_ours = [LEARN.name(), VOTE.name(), CHANGE.name()].contains(&call.method());
-        let Some(epoch) = call.metadata().get(EPOCH).filter(|_| has_one_reply && !is_ours) else {
-            return Ok(None);
-        };
-        let epoch = epoch.to_str().ok().and_then(|epoch| epoch.parse().ok());
-        let gate = self.gate.lock();
-        let refused = match gate.view.epoch {
-            0 => Status::unavailable("the node is not a member of a system yet"),
-            known if epoch != Some(known) => refusal(&gate.view),
-            _ if !gate.view.contains(self.id) => Status::failed_precondition(self.has_address_of_member()),
-            _ => return Ok(Some((gate.running.token(), gate.older.clone()))),
-        };
-        let is_behind = gate.view.epoch > 0 && epoch > Some(gate.view.epoch);
+    /// Sets what happens if this node has founded a cluster alone, and is called by members of one that it had founded
+    /// before: it has lost its storage, and should stop. It refuses their calls in any case. `notify` must not block for long.
+    #[must_use]
+    pub fn on_lost_storage(mut self, notify: impl Fn() + Send + Sync + 'static) -> Self {
+        self.on_lost_storage = Some(Box::new(notify));
+        self
+    }
+
+    /// Accepts or rejects a request, and starts to find out what the node lacks.
+    fn admit(self: &Arc<Self>, call: &ServerCall) -> Result<Option<Running>, Status> {
+        let caller = Caller::of(call);
+        let mut gate = self.gate.lock();
+        let admitted = gate.admit(&caller);
+        let (is_behind, is_lost) = (gate.is_behind(&caller), gate.has_founded_twice(&caller));
+        let needs_id = caller.epoch.is_some() && !caller.is_internal && gate.try_begin_naming();
         drop(gate);
         if is_behind {
             // Not every caller may teach it the view.
             drop(call.context().detach(Duration::MAX, self.clone().catch_up()));
         }
-        Err(refused)
-    }
-
-    fn has_address_of_member(&self) -> String {
-        format!("node {} is no member, but answers at the address of one", self.id)
+        if needs_id {
+            drop(call.context().detach(NAMING, self.clone().name_cluster()));
+        }
+        if is_lost && let Some(notify) = &self.on_lost_storage {
+            notify();
+        }
+        admitted
     }
 
     /// Asks the other members for the newest view, unless it is asking already.
@@ -253,8 +267,9 @@ impl Member {
             let mut disk = disk.lock().map_err(|_| io::Error::other("it has panicked before"))?;
             let mut acceptor = disk.acceptor.clone();
             let output = change(&mut acceptor);
-            if acceptor != disk.acceptor {
-                disk.storage.save(&acceptor.encode_to_vec())?;
+            let state = format::encode(&acceptor);
+            if state != format::encode(&disk.acceptor) {
+                disk.storage.save(&state)?;
                 disk.acceptor = acceptor;
             }
             Ok(output)
@@ -267,37 +282,35 @@ impl Member {
         updated.map_err(|error| Status::unavailable(format!("the storage of the membership failed: {error}")))
     }
 
-    /// Adopts a view if it is newer. From then on, the node rejects requests with other epochs.
+    /// Adopts what is new in a view of its cluster. From then on, the node rejects requests with other epochs.
     pub(super) async fn learn(&self, view: View) -> Result<(), Status> {
-        let known = self.view().epoch;
-        if view.epoch <= known {
-            return Ok(());
+        let own = self.view();
+        if own.relation(&view) != Relation::Same {
+            return Err(foreign(self.id, &own, view.lineage()));
         }
+        let Some(view) = own.merged(&view) else { return Ok(()) };
         if view.members.is_empty() || view.epoch == u64::MAX {
             return Err(Status::invalid_argument("a view needs members, and an epoch below the maximum"));
         }
-        if known == 0 && view.contains(self.id) {
+        if own.epoch == 0 && view.contains(self.id) {
             let id = self.id;
             let reason = format!(
                 "node {id} was a member before, but its storage is empty: replace it with a node that has a new id"
             );
             return Err(Status::failed_precondition(reason));
         }
-        self.members.adopt(&view).map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let learn = |acceptor: &mut Acceptor| {
-            acceptor.learn(view);
+        if !self.members.adopt(&view).map_err(|error| Status::invalid_argument(error.to_string()))? {
+            // The node waits to join another cluster.
+            return Err(foreign(self.id, &self.members.view(), view.lineage()));
+        }
+        let learn = move |acceptor: &mut Acceptor| {
+            acceptor.learn(&view);
             acceptor.view.clone()
         };
         let view = self.update(learn).await?;
         // Before the new members may call this node.
         self.follow(&view);
-        let mut gate = self.gate.lock();
-        if view.epoch > gate.view.epoch {
-            let older = std::mem::take(&mut gate.running);
-            older.close();
-            gate.older.push(older);
-            gate.view = view;
-        }
+        self.gate.lock().enter(&view);
         Ok(())
     }
 
@@ -305,6 +318,10 @@ impl Member {
     fn follow(&self, view: &View) {
         if let Some(registry) = self.registry.get() {
             registry.follow(view.epoch, ids(&view.nodes()).into_iter());
+            // A lone founder refuses other clusters request by request, so that it notices the loss of its storage.
+            if let Some(cluster) = view.cluster_id().filter(|_| !view.is_lone_founder()) {
+                registry.set_cluster_id(cluster);
+            }
         }
     }
 
@@ -318,14 +335,22 @@ impl Member {
 
     async fn vote(&self, vote: Vote) -> Result<Accepted, Status> {
         let id = self.id;
+        let overtaken = || Status::failed_precondition("another node changes the members at the same time");
+        if let Some(next) = &vote.view {
+            let own = self.update(|acceptor| acceptor.clone()).await?;
+            if own.view.epoch != vote.epoch {
+                return Err(overtaken());
+            }
+            if own.view.members.contains_key(&id) {
+                self.hand_over_id(own, &next.members).await?;
+            }
+        }
         let vote = move |acceptor: &mut Acceptor| {
             let may_vote = acceptor.view.epoch != vote.epoch || acceptor.view.contains(id);
             may_vote.then(|| acceptor.vote(vote))
         };
         let voted = self.update(vote).await?;
-        voted
-            .ok_or_else(|| Status::unavailable(self.has_address_of_member()))?
-            .ok_or_else(|| Status::failed_precondition("another node changes the members at the same time"))
+        voted.ok_or_else(|| Status::unavailable(no_member(id)))?.ok_or_else(overtaken)
     }
 }
 
@@ -351,6 +376,9 @@ impl Service for Member {
         let follower = member.clone();
         methods.on_offer(move |registry| {
             follower.registry.get_or_init(|| registry.clone());
+            if let Some(id) = NodeId::new(follower.id) {
+                registry.set_node_id(id);
+            }
             follower.follow(&follower.view());
         });
         methods.two_way(&VIEW, &member, |member, _, ()| async move { Ok(member.view()) });
@@ -361,7 +389,12 @@ impl Service for Member {
             member.finish(&older).await;
             Ok(Learned { id: member.id, view: member.view() })
         });
-        methods.two_way(&VOTE, &member, |member, _, vote| async move { member.vote(vote).await });
+        methods.two_way(&VOTE, &member, |member, ctx, vote| async move {
+            // The node may call itself meanwhile. Ballots order the votes.
+            ctx.release();
+            member.vote(vote).await
+        });
+        methods.two_way(&NAME, &member, |member, _, name| async move { member.answer_about_id(name).await });
         methods.two_way(&CHANGE, &member, |member, ctx, change| async move {
             ctx.release();
             let change = member.change(change, ctx.request().cancellation());

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures_util::{Stream, stream};
@@ -9,14 +10,19 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::metadata::{MetadataMap, MetadataValue};
 
+use crate::ClusterId;
 use crate::call::QuorumCall;
 use crate::configuration::{Configuration, QuorumTarget, latency};
-use crate::error::{ConfigError, ErrorClass, NodeError, QuorumError, QuorumErrorKind};
+use crate::error::{ConfigError, ErrorClass, NodeError, QuorumError, QuorumErrorKind, Reason};
+use crate::identity::differ;
 use crate::link::options::CallOptions;
 use crate::membership::call::MembersCall;
 use crate::membership::change::Change;
-use crate::membership::messages::{CHANGE, EPOCH, TRANSFER, VIEW};
+use crate::membership::lineage::Relation;
+use crate::membership::messages::{CHANGE, EPOCH, LINEAGE, TRANSFER, VIEW};
+use crate::membership::pace::Pace;
 use crate::membership::view::View;
+use crate::sync::Mutex;
 
 /// A handle for calls to the current members of a system.
 ///
@@ -42,6 +48,16 @@ use crate::membership::view::View;
 #[derive(Clone)]
 pub struct Members {
     current: Arc<watch::Sender<Current>>,
+    shared: Arc<Shared>,
+}
+
+#[derive(Default)]
+struct Shared {
+    /// Whether the seeds were all nodes of their builder. Otherwise, its other nodes may be of other clusters.
+    owns_pool: bool,
+    /// Whether a [`Member`](crate::membership::Member) keeps the view up to date.
+    is_of_member: AtomicBool,
+    asks_for_id: Mutex<Pace>,
 }
 
 /// A view and its nodes.
@@ -54,15 +70,27 @@ pub(super) struct Current {
 
 impl Current {
     fn new(view: View, nodes: &Configuration) -> Self {
-        let mut metadata = MetadataMap::new();
+        let mut metadata = cluster_metadata(&view);
         metadata.insert(EPOCH, MetadataValue::from(view.epoch));
         Self { nodes: nodes.with_options(CallOptions::new().metadata(metadata)), view: Arc::new(view) }
     }
 }
 
+fn cluster_metadata(view: &View) -> MetadataMap {
+    let mut metadata = MetadataMap::new();
+    // Hexadecimal digits are a valid value.
+    if view.epoch > 0
+        && let Ok(lineage) = view.lineage().encode().parse()
+    {
+        metadata.insert(LINEAGE, lineage);
+    }
+    metadata
+}
+
 impl Members {
-    /// Creates a handle from some nodes that know the current members. The first call learns the members from any of these
-    /// nodes.
+    /// Creates a handle from some nodes that know the current members. The first call learns the members from these
+    /// nodes, and fails if they are of different clusters. It waits for silent nodes for up to 100 ms once most have answered,
+    /// and otherwise for up to a second.
     ///
     /// The options of the configuration and of its builder also apply to members that join later.
     ///
@@ -73,7 +101,9 @@ impl Members {
     pub fn new(seeds: Configuration) -> Self {
         seeds.set_naming(crate::link::claims::Naming::Seed);
         let view = View { epoch: 0, ..View::first(seeds.iter().map(|node| (node.id(), node.address()))) };
-        Self { current: Arc::new(watch::Sender::new(Current::new(view, &seeds))) }
+        let owns_pool = seeds.members().directory().is_some_and(|all| all.nodes().len() == seeds.len());
+        let shared = Shared { owns_pool, ..Shared::default() };
+        Self { current: Arc::new(watch::Sender::new(Current::new(view, &seeds))), shared: Arc::new(shared) }
     }
 
     /// The newest view that this handle knows. Its epoch is 0 before the first call.
@@ -90,6 +120,12 @@ impl Members {
     /// node does.
     pub fn configuration(&self) -> Configuration {
         self.current.borrow().nodes.clone()
+    }
+
+    /// Options for a call to one [`Node`](crate::Node), with which only a node of this cluster handles it, even while one of the
+    /// two has no cluster id. Calls on the [configuration](Self::configuration) have them already.
+    pub fn cluster_options(&self) -> CallOptions {
+        CallOptions::new().metadata(cluster_metadata(&self.current.borrow().view))
     }
 
     /// A stream of views: the newest that this handle knows, and then each newer one. A slow reader may miss some, but always
@@ -110,7 +146,35 @@ impl Members {
     ///
     /// Those of [`MembersCall::majority`].
     pub async fn refresh(&self) -> Result<View, QuorumError> {
-        self.call(|nodes| QuorumTarget::quorum_call(nodes, &VIEW, ())).majority().await
+        let call = self.call(|nodes| QuorumTarget::quorum_call(nodes, &VIEW, ()));
+        let view = call.newest(View::cluster_id).await?.value;
+        // Only the id can be new.
+        let _ = self.adopt(&view);
+        Ok(view)
+    }
+
+    /// Learns a first view from the seeds, if they have one. Fails only if they are of different clusters.
+    pub(super) async fn discover(&self) -> Result<(), QuorumError> {
+        let mut views = self.subscribe();
+        tokio::select! {
+            biased;
+            _ = async { views.wait_for(|current| current.view.epoch > 0).await.is_ok() } => Ok(()),
+            asked = self.refresh() => match asked {
+                Err(error) if matches!(error.reason(), Some(Reason::Other(_))) => Err(error),
+                _ => Ok(()),
+            },
+        }
+    }
+
+    /// Asks for the cluster id in the background, now and then: it comes without a new epoch, so no node reports it.
+    pub(super) fn look_for_id(&self) {
+        if !self.shared.is_of_member.load(Relaxed)
+            && self.shared.asks_for_id.lock().try_begin()
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            let members = self.clone();
+            runtime.spawn(async move { members.refresh().await.is_ok() });
+        }
     }
 
     /// Changes the members. Returns the view after the change.
@@ -129,7 +193,10 @@ impl Members {
     /// Dropping the future does not stop a change that has started.
     pub async fn change(&self, change: Change, timeout: Duration) -> Result<View, QuorumError> {
         let start = Instant::now();
-        let nodes = self.configuration().sorted_by(latency);
+        let nodes = self.configuration();
+        // If the time is up, the calls below say so.
+        tokio::time::timeout(timeout, self.discover()).await.unwrap_or(Ok(()))?;
+        let nodes = nodes.with_options(self.cluster_options()).sorted_by(latency);
         let mut errors = Vec::new();
         for node in &nodes {
             let call = QuorumTarget::quorum_call(&nodes.only([node.id()]), &CHANGE, change.clone());
@@ -167,7 +234,7 @@ impl Members {
         metadata.insert(TRANSFER, MetadataValue::from_static("yes"));
         let Current { view, nodes } = self.current();
         let nodes = nodes.with_options(CallOptions::new().metadata(metadata));
-        Self { current: Arc::new(watch::Sender::new(Current { view, nodes })) }
+        Self { current: Arc::new(watch::Sender::new(Current { view, nodes })), shared: self.shared.clone() }
     }
 
     pub(super) fn current(&self) -> Current {
@@ -178,25 +245,62 @@ impl Members {
         self.current.subscribe()
     }
 
-    /// Adopts a view if it is newer.
+    /// Adopts what is new in a view, for example in that of a member in the same process. Returns false, and changes nothing, if
+    /// the view is not of this handle's cluster.
     ///
     /// # Errors
     ///
     /// If the ids or addresses in the view are invalid.
-    pub(super) fn adopt(&self, view: &View) -> Result<(), ConfigError> {
-        let current = self.current();
-        if view.epoch <= current.view.epoch {
-            return Ok(());
-        }
-        let mut other = Current::new(view.clone(), &current.nodes.with_members(&view.nodes())?);
-        self.current.send_if_modified(|current| {
-            let is_newer = view.epoch > current.view.epoch;
-            if is_newer {
-                std::mem::swap(current, &mut other);
+    pub fn adopt(&self, view: &View) -> Result<bool, ConfigError> {
+        self.adopt_if(view, Relation::Same)
+    }
+
+    /// The id for a cluster that has none: that of the builder, if the program has chosen one.
+    pub(super) fn new_id(&self) -> Vec<u8> {
+        self.configuration().cluster_id().unwrap_or_else(ClusterId::random).to_bytes().to_vec()
+    }
+
+    /// Makes this the handle of a member that has this view. Returns false if it is that of another cluster.
+    pub(super) fn bind(&self, view: &View) -> Result<bool, ConfigError> {
+        self.shared.is_of_member.store(true, Relaxed);
+        self.adopt(view)
+    }
+
+    /// Adopts a newer view that cannot be checked, because this caller has its own from before the cluster had an id.
+    pub(super) fn adopt_unchecked(&self, view: &View) -> bool {
+        let own = self.current().view;
+        !self.shared.is_of_member.load(Relaxed)
+            && own.lineage().is_anonymous()
+            && view.epoch > own.epoch
+            && self.adopt_if(view, Relation::Unknown).unwrap_or(false)
+    }
+
+    fn adopt_if(&self, view: &View, relation: Relation) -> Result<bool, ConfigError> {
+        loop {
+            let before = self.current();
+            if before.view.relation(view) != relation || differ(before.nodes.cluster_id(), view.cluster_id())
+            {
+                return Ok(false);
             }
-            is_newer
-        });
-        Ok(())
+            let Some(view) = before.view.merged(view) else { return Ok(true) };
+            let (is_newer, cluster) = (view.epoch > before.view.epoch, view.cluster_id());
+            let nodes = before.nodes.with_members(&view.nodes())?;
+            let (mut after, mut is_adopted) = (Current::new(view, &nodes), false);
+            self.current.send_if_modified(|current| {
+                is_adopted = Arc::ptr_eq(&current.view, &before.view);
+                if is_adopted {
+                    std::mem::swap(current, &mut after);
+                }
+                // An id alone is no change: calls continue.
+                is_adopted && is_newer
+            });
+            if is_adopted {
+                if let Some(cluster) = cluster.filter(|_| self.shared.owns_pool) {
+                    nodes.set_cluster_id(cluster);
+                }
+                return Ok(true);
+            }
+        }
     }
 }
 

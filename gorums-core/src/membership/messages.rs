@@ -4,12 +4,15 @@ use tonic::{Code, Status};
 
 use crate::error::{NodeError, details, with_detail};
 use crate::membership::change::Change;
-use crate::membership::decree::{Accepted, Vote};
+use crate::membership::decree::{Accepted, Ballot, Claim, Vote};
+use crate::membership::lineage::Lineage;
 use crate::membership::view::View;
 use crate::method::{CallType, Method};
 
 /// The metadata entry that has the epoch of the caller.
 pub(super) const EPOCH: &str = "gorums-epoch";
+/// The metadata entry that has the [`Lineage`] of the caller.
+pub(super) const LINEAGE: &str = "gorums-lineage";
 /// The metadata entry of requests before which a node finishes what it handles in older epochs.
 pub(super) const TRANSFER: &str = "gorums-transfer";
 
@@ -25,6 +28,36 @@ pub(super) static VOTE: Method<Vote, Accepted> =
 /// Makes the node change the members, and returns the view after the change.
 pub(super) static CHANGE: Method<Change, View> =
     Method::prost("gorums.Membership.Change", CallType::QuorumCall).idempotent();
+/// One step of the [agreement on the cluster id](super::naming).
+pub(super) static NAME: Method<Name, Named> =
+    Method::prost("gorums.Membership.Name", CallType::QuorumCall).idempotent().concurrent();
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct Name {
+    /// The view of the caller, with the id once it is chosen.
+    #[prost(message, required, tag = "1")]
+    pub(super) view: View,
+    #[prost(message, optional, tag = "2")]
+    pub(super) vote: Option<Claim>,
+    /// What the caller has accepted, for a next member.
+    #[prost(message, optional, tag = "3")]
+    pub(super) inherited: Option<Claim>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct Named {
+    /// The id of the node that answers.
+    #[prost(uint32, tag = "1")]
+    pub(super) id: u32,
+    #[prost(message, required, tag = "2")]
+    pub(super) view: View,
+    #[prost(bool, tag = "3")]
+    pub(super) has_voted: bool,
+    #[prost(message, required, tag = "4")]
+    pub(super) promised: Ballot,
+    #[prost(message, optional, tag = "5")]
+    pub(super) accepted: Option<Claim>,
+}
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct Learned {
@@ -44,7 +77,18 @@ pub(super) fn refusal(view: &View) -> Status {
     with_detail(Code::FailedPrecondition, text, TYPE, view)
 }
 
-/// The view of a node that has rejected a request because of its epoch.
+/// The status of a request from another cluster. The node that was meant counts as down.
+pub(super) fn foreign(id: u32, own: &View, caller: Lineage) -> Status {
+    let text =
+        format!("this is node {id} of {}, but the caller is of {caller}: check the address", own.lineage());
+    with_detail(Code::Unavailable, text, TYPE, own)
+}
+
+pub(super) fn no_member(id: u32) -> String {
+    format!("node {id} is no member, but answers at the address of one")
+}
+
+/// The view of a node that has rejected a request because of its epoch or cluster.
 pub(super) fn refused_by(error: &NodeError) -> Option<View> {
     details(error.status()?, TYPE).next()
 }

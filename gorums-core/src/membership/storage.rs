@@ -5,6 +5,8 @@ use std::io::{self, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use crate::membership::format;
+use crate::membership::view::View;
 use crate::sync::Mutex;
 
 /// Stores the persistent state of a [`Member`](crate::membership::Member): a few hundred bytes, which it saves a few times
@@ -55,6 +57,17 @@ pub trait Storage: Send + 'static {
     /// on another thread, so that a test with a paused clock takes the same course each time.
     fn may_block(&self) -> bool {
         true
+    }
+}
+
+impl View {
+    /// The view in the state that a [`Storage`] has saved, for tools that look at a node that is not running.
+    ///
+    /// # Errors
+    ///
+    /// If the state is damaged, of a newer format, or of another program.
+    pub fn from_saved(state: &[u8]) -> io::Result<Self> {
+        Ok(format::decode(state)?.view)
     }
 }
 

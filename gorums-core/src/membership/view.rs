@@ -1,7 +1,9 @@
 //! Views: the current members and, during a change, the next ones.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
+use crate::ClusterId;
 use crate::id::{AsNodeId, NodeId};
 use crate::quorum::QuorumSystem;
 use crate::quorum::tally::Quorum;
@@ -25,8 +27,10 @@ pub(crate) type Nodes = BTreeMap<u32, String>;
 /// ```
 ///
 /// The default view has epoch 0 and no members. It is the view of a node that has not joined a system yet. A view is a
-/// protobuf message, so you can use it in your own messages.
-#[derive(Clone, PartialEq, Eq, prost::Message)]
+/// protobuf message, so you can use it in your own messages. Views are equal if their epochs and members are: the
+/// [cluster id](Self::cluster_id) can arrive within an epoch.
+#[derive(Clone, prost::Message)]
+#[prost(skip_debug)]
 pub struct View {
     #[prost(uint64, tag = "1")]
     pub(super) epoch: u64,
@@ -35,13 +39,24 @@ pub struct View {
     /// Empty unless a change is under way.
     #[prost(btree_map = "uint32, string", tag = "3")]
     pub(super) next: Nodes,
+    /// Empty until the members have agreed on it.
+    #[prost(bytes = "vec", tag = "4")]
+    pub(super) cluster: Vec<u8>,
+    /// A hash of the first view; 0 if it is not known.
+    #[prost(fixed64, tag = "5")]
+    pub(super) origin: u64,
 }
 
 impl View {
     /// The first view of a new system, with epoch 1. Each member has an id, from 1 to 2^20 - 1, and an address.
     pub fn first<I: AsNodeId, A: ToString>(members: impl IntoIterator<Item = (I, A)>) -> Self {
         let members = members.into_iter().map(|(id, address)| (id.number(), address.to_string()));
-        Self { epoch: 1, members: members.collect(), next: Nodes::new() }
+        Self { epoch: 1, members: members.collect(), ..Self::default() }
+    }
+
+    /// The random id of the cluster. The members agree on it when they get their first calls; until then, it is `None`.
+    pub fn cluster_id(&self) -> Option<ClusterId> {
+        self.cluster.as_slice().try_into().ok().map(ClusterId::from_bytes)
     }
 
     /// The number of the view. Of two views, the one with the higher epoch is the newer.
@@ -101,12 +116,33 @@ impl View {
         if next.keys().eq(self.members.keys()) {
             return self.settled(next);
         }
-        Self { epoch: self.epoch + 1, members: self.members.clone(), next }
+        Self { epoch: self.epoch + 1, next, ..self.clone() }
     }
 
     /// The next view, with these members and no change under way.
     pub(super) fn settled(&self, members: Nodes) -> Self {
-        Self { epoch: self.epoch + 1, members, next: Nodes::new() }
+        Self { epoch: self.epoch + 1, members, next: Nodes::new(), ..self.clone() }
+    }
+
+    /// Whether this is the first view of a cluster that began with one node.
+    pub(super) fn is_lone_founder(&self) -> bool {
+        self.epoch == 1 && self.members.len() == 1
+    }
+}
+
+impl PartialEq for View {
+    fn eq(&self, other: &Self) -> bool {
+        (self.epoch, &self.members, &self.next) == (other.epoch, &other.members, &other.next)
+    }
+}
+
+impl Eq for View {}
+
+/// Leaves the random id out, so that a simulation prints the same each time.
+impl fmt::Debug for View {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { epoch, members, next, .. } = self;
+        f.debug_struct("View").field("epoch", epoch).field("members", members).field("next", next).finish()
     }
 }
 

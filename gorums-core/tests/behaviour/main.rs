@@ -16,6 +16,7 @@ mod vectors;
 mod callbacks;
 mod calls;
 mod client_interceptors;
+mod cluster_ids;
 mod decide;
 mod ends;
 mod errors;

@@ -490,7 +490,7 @@ async fn a_node_does_not_answer_for_the_member_that_had_its_address() {
     members.change(join, SECOND).await.unwrap();
     let call = members.call(|nodes| nodes.quorum_call(&ECHO, text("all")));
     let error = call.decide(|view| gather(view.quorums(Quorum::All))).await.unwrap_err().to_string();
-    assert!(error.contains("node 5 is no member, but answers at the address of one"), "{error}");
+    assert!(error.contains("expected node 2") && error.contains("leads to node 5"), "{error}");
 }
 
 /// Its data is needed, and not that of another node.
@@ -500,7 +500,7 @@ async fn a_member_cannot_move_to_another_node() {
     let members = world.members();
     world.join(4);
     let error = members.change(Change::join(2, address(4)), SECOND).await.unwrap_err().to_string();
-    assert!(error.contains("node 4 answers at the address of node 2"), "{error}");
+    assert!(error.contains("expected node 2") && error.contains("leads to node 4"), "{error}");
     assert_eq!(members.refresh().await.unwrap(), founders());
 }
 
@@ -514,7 +514,10 @@ async fn a_node_of_another_system_cannot_join() {
     let members = world.members();
     let join = world.join(4);
     let error = members.change(join, SECOND).await.unwrap_err().to_string();
-    assert!(error.contains("node 4 knows epoch 3, and the members only 1"), "{error}");
+    assert!(
+        error.contains("expected node 4 of cluster") && error.contains("leads to node 4 of cluster"),
+        "{error}"
+    );
     assert_eq!(members.refresh().await.unwrap(), founders());
 }
 

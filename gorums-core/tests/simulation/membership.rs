@@ -1,5 +1,7 @@
 //! Registers on members that are replaced, crash and are cut off from one another: they stay linearizable, and calls go on.
 
+#[path = "membership/clusters.rs"]
+mod clusters;
 #[path = "membership/history.rs"]
 mod history;
 #[path = "membership/node.rs"]
@@ -32,4 +34,12 @@ fn the_same_seed_changes_the_same_members() {
     let (first, second) = (events(), events());
     let differs = first.iter().zip(&second).find(|(first, second)| first != second);
     assert!(differs.is_none() && first.len() == second.len(), "{differs:#?}");
+}
+
+#[test]
+fn nothing_crosses_between_clusters_that_swap_addresses() {
+    check(40, (5, &["quorum", "no quorum", "change", "mixed list", "both have ids"]), |seed, _| {
+        let (seen, wrong) = clusters::run(seed);
+        (seen, wrong.first().map(|wrong| format!("GORUMS_SEED={seed}: {wrong}\n")))
+    });
 }

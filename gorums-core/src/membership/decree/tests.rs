@@ -37,8 +37,8 @@ fn an_acceptor_keeps_its_promises() {
         assert_eq!(acceptor.vote(Vote { epoch, ballot, view }), expected, "{ballot:?} of epoch {epoch}");
     }
     assert_eq!(acceptor.ballot(7, 1), Some(ballot(4, 1)), "above all that it has promised");
-    acceptor.learn(wanted(2));
-    acceptor.learn(View { epoch: 7, ..wanted(1) });
+    acceptor.learn(&wanted(2));
+    acceptor.learn(&View { epoch: 7, ..wanted(1) });
     assert_eq!(acceptor, Acceptor::new(wanted(2)), "the next decree begins, and no older one comes back");
 }
 
@@ -90,4 +90,23 @@ proptest! {
         }
         prop_assert!(agreed.len() <= 1, "{agreed:?}");
     }
+}
+
+#[test]
+fn an_accepted_id_outlasts_its_epoch_and_gives_way_only_to_later_ballots() {
+    let mut acceptor = acceptor();
+    let claim = |ballot, id| Claim { ballot, cluster: vec![id; 16] };
+    let [first, second] = [(); 2].map(|()| acceptor.id_ballot(7, 1, Ballot::default()).unwrap());
+    assert!(!acceptor.vote_on_id(7, 1, claim(first, 1)), "it has promised");
+    assert!(acceptor.vote_on_id(7, 1, claim(second, 2)));
+    let changing = acceptor.view.towards([(2, "b:1".to_owned())].into());
+    acceptor.learn(&changing);
+    assert_eq!(acceptor.id_ballot(8, 1, second), None, "nothing is accepted after the handover");
+
+    let mut heir = Acceptor::new(changing.settled(changing.next.clone()));
+    for handed in [acceptor.id_accepted, Some(claim(first, 1)), None] {
+        heir.inherit_id(handed);
+    }
+    assert_eq!(heir.id_accepted, Some(claim(second, 2)));
+    assert!(heir.id_ballot(9, 2, Ballot::default()) > Some(second));
 }

@@ -1,0 +1,77 @@
+//! The format of the saved state: a protobuf message that begins with its name and version.
+//!
+//! | version | differences |
+//! |---|---|
+//! | 1 | release 523aeab: an [`Acceptor`], without name and version |
+//! | 2 | adds the cluster id, the votes on it, and the origin; the next save writes it |
+
+use std::io;
+
+use prost::Message;
+
+use crate::membership::decree::Acceptor;
+
+const NAME: &str = "gorums.membership";
+const VERSION: u32 = 2;
+/// The first byte of version 1: the tag of the view.
+const UNNAMED: u8 = 0x0a;
+
+/// Its tags are not those of [`Acceptor`], so that both make one message.
+#[derive(prost::Message)]
+struct Header {
+    #[prost(string, tag = "14")]
+    name: String,
+    #[prost(uint32, tag = "15")]
+    version: u32,
+}
+
+fn header(version: u32) -> Vec<u8> {
+    Header { name: NAME.to_owned(), version }.encode_to_vec()
+}
+
+pub(super) fn encode(acceptor: &Acceptor) -> Vec<u8> {
+    [header(VERSION), acceptor.encode_to_vec()].concat()
+}
+
+pub(super) fn decode(state: &[u8]) -> io::Result<Acceptor> {
+    let refuse = |reason: &str| io::Error::other(format!("what the membership has stored {reason}"));
+    // Protobuf leaves a version of 0 out.
+    let is_named = state.starts_with(&header(0));
+    if is_named
+        && let Some(Ok(Header { version, .. })) = state.get(..header(VERSION).len()).map(Header::decode)
+        && version > VERSION
+    {
+        return Err(refuse(&format!(
+            "has format {version}, and this release reads up to {VERSION}: run a newer release"
+        )));
+    }
+    if !is_named && state.first().is_some_and(|first| *first != UNNAMED) {
+        return Err(refuse("is the data of another program: give the member a storage of its own"));
+    }
+    let acceptor = Acceptor::decode(state).map_err(|error| refuse(&format!("is damaged: {error}")))?;
+    // Protobuf does not notice a cut between two fields.
+    let whole = if is_named { encode(&acceptor) } else { acceptor.encode_to_vec() };
+    if whole.len() > state.len() {
+        return Err(refuse("is damaged: its end is missing"));
+    }
+    Ok(acceptor)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::membership::view::View;
+
+    #[test]
+    fn other_data_is_refused_with_its_cause() {
+        let error = |state: &[u8]| decode(state).unwrap_err().to_string();
+        assert!(error(&[header(3), vec![0xff; 3]].concat()).contains("has format 3"));
+        assert!(error(b"redb\x1a\n").contains("another program"));
+        let acceptor = Acceptor::new(View::first([(1, "a:1")]));
+        let state = encode(&acceptor);
+        assert_eq!(decode(&state).unwrap(), acceptor);
+        for length in (header(0).len()..state.len()).chain([0]) {
+            assert!(error(&state[..length]).contains("damaged"), "{length}");
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! Which requests a member handles: those of its cluster and, for quorum calls, of its epoch.
+
+use tokio_util::task::TaskTracker;
+use tokio_util::task::task_tracker::TaskTrackerToken;
+use tonic::Status;
+
+use crate::membership::lineage::{Lineage, Relation};
+use crate::membership::messages::{CHANGE, EPOCH, LEARN, LINEAGE, NAME, VOTE, foreign, no_member, refusal};
+use crate::membership::pace::Pace;
+use crate::membership::view::View;
+use crate::method::CallType;
+use crate::server::interceptor::ServerCall;
+
+/// A request that counts in an epoch, and the requests of older epochs that still run.
+pub(super) type Running = (TaskTrackerToken, Vec<TaskTracker>);
+
+/// What a request says about the view of its caller.
+pub(super) struct Caller {
+    pub(super) epoch: Option<u64>,
+    lineage: Option<Lineage>,
+    /// Whether the request must be of the node's epoch.
+    pub(super) is_fenced: bool,
+    /// Whether the request is part of a change, or of the agreement on the id.
+    pub(super) is_internal: bool,
+    /// Whether the request has a whole view, which its handler checks.
+    has_view: bool,
+}
+
+impl Caller {
+    pub(super) fn of(call: &ServerCall) -> Self {
+        let entry = |name| call.metadata().get(name).map(|value| value.to_str().unwrap_or_default());
+        let has_one_reply = matches!(call.call_type(), CallType::Rpc | CallType::QuorumCall);
+        let has_view = [LEARN.name(), NAME.name()].contains(&call.method());
+        let is_internal = has_view || [VOTE.name(), CHANGE.name()].contains(&call.method());
+        let epoch = entry(EPOCH);
+        Self {
+            epoch: epoch.and_then(|epoch| epoch.parse().ok()),
+            lineage: entry(LINEAGE).and_then(Lineage::decode),
+            is_fenced: epoch.is_some() && has_one_reply && !is_internal,
+            is_internal,
+            has_view,
+        }
+    }
+}
+
+pub(super) struct Gate {
+    id: u32,
+    pub(super) view: View,
+    lineage: Lineage,
+    /// The requests in progress: those of the current epoch, and those of older ones.
+    running: TaskTracker,
+    pub(super) older: Vec<TaskTracker>,
+    naming: Pace,
+}
+
+impl Gate {
+    pub(super) fn new(id: u32, view: View) -> Self {
+        let (running, older, naming) = Default::default();
+        Self { id, lineage: view.lineage(), view, running, older, naming }
+    }
+
+    /// Takes what is new in a view of the same cluster.
+    pub(super) fn enter(&mut self, view: &View) {
+        let Some(view) = self.view.merged(view) else { return };
+        if view.epoch > self.view.epoch {
+            let older = std::mem::take(&mut self.running);
+            older.close();
+            self.older.push(older);
+        }
+        (self.lineage, self.view) = (view.lineage(), view);
+    }
+
+    pub(super) fn admit(&self, caller: &Caller) -> Result<Option<Running>, Status> {
+        if self.view.epoch == 0 {
+            if caller.is_fenced || caller.lineage.is_some() && !caller.is_internal {
+                return Err(Status::unavailable("the node is not a member of a system yet"));
+            }
+            return Ok(None);
+        }
+        let is_current = caller.epoch == Some(self.view.epoch);
+        if let Some(theirs) = caller.lineage {
+            match self.lineage.relation(theirs) {
+                Relation::Same => {}
+                Relation::Unknown
+                    if caller.has_view || theirs.is_anonymous() && self.lineage.is_anonymous() => {}
+                // The caller can compare both views.
+                Relation::Unknown if caller.is_fenced && !is_current => {}
+                // The caller may have its view from before the cluster had an id.
+                Relation::Unknown
+                    if theirs.is_anonymous()
+                        && self.lineage.origin == 0
+                        && caller.epoch.is_some()
+                        && !is_current => {}
+                Relation::Unknown | Relation::Foreign => return Err(foreign(self.id, &self.view, theirs)),
+            }
+        }
+        if !caller.is_fenced {
+            Ok(None)
+        } else if !is_current {
+            Err(refusal(&self.view))
+        } else if self.view.contains(self.id) {
+            Ok(Some((self.running.token(), self.older.clone())))
+        } else {
+            Err(Status::failed_precondition(no_member(self.id)))
+        }
+    }
+
+    /// Whether the caller may know a newer view of this cluster.
+    pub(super) fn is_behind(&self, caller: &Caller) -> bool {
+        self.view.epoch > 0
+            && caller.is_fenced
+            && caller.epoch > Some(self.view.epoch)
+            && !self.is_foreign(caller)
+    }
+
+    fn is_foreign(&self, caller: &Caller) -> bool {
+        caller.lineage.is_some_and(|theirs| self.lineage.relation(theirs) == Relation::Foreign)
+    }
+
+    /// Whether this node has founded a cluster alone, and the caller's cluster has grown from the same first view.
+    pub(super) fn has_founded_twice(&self, caller: &Caller) -> bool {
+        self.view.is_lone_founder()
+            && caller.epoch > Some(1)
+            && self.is_foreign(caller)
+            && caller.lineage.is_some_and(|theirs| [0, self.lineage.origin].contains(&theirs.origin))
+    }
+
+    /// Whether it is time for another attempt to get a cluster id.
+    pub(super) fn try_begin_naming(&mut self) -> bool {
+        self.lineage.cluster.is_none() && self.view.contains(self.id) && self.naming.try_begin()
+    }
+}

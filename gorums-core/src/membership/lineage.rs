@@ -1,0 +1,163 @@
+//! Which cluster a view or a request belongs to. There is no I/O here.
+//!
+//! The cluster id decides. Until the members have agreed on one, the *origin* does: a hash of the first view. Release 523aeab
+//! knows neither and drops both, so its views are judged by their members.
+
+use std::fmt;
+
+use crate::ClusterId;
+use crate::membership::view::View;
+
+/// Whether two views are of one cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Relation {
+    Same,
+    Foreign,
+    /// Most members differ, and there were enough epochs between the views to replace them.
+    Unknown,
+}
+
+/// What a request says about the view of its caller, besides the epoch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Lineage {
+    /// A hash of the members.
+    pub(super) fingerprint: u64,
+    /// 0 if it is not known.
+    pub(super) origin: u64,
+    pub(super) cluster: Option<ClusterId>,
+}
+
+impl Lineage {
+    /// The value of the metadata entry.
+    pub(super) fn encode(self) -> String {
+        let cluster = self.cluster.map(|cluster| cluster.to_string()).unwrap_or_default();
+        format!("{:x}/{:x}/{cluster}", self.fingerprint, self.origin)
+    }
+
+    /// Ignores further parts, which later releases may add.
+    pub(super) fn decode(text: &str) -> Option<Self> {
+        let mut parts = text.split('/');
+        let mut number = || u64::from_str_radix(parts.next()?, 16).ok();
+        let (fingerprint, origin) = (number()?, number()?);
+        let cluster = parts.next().filter(|id| !id.is_empty()).map(str::parse).transpose().ok()?;
+        Some(Self { fingerprint, origin, cluster })
+    }
+
+    /// Whether there is nothing to check, as in release 523aeab.
+    pub(super) fn is_anonymous(self) -> bool {
+        self.cluster.is_none() && self.origin == 0
+    }
+
+    pub(super) fn relation(self, other: Self) -> Relation {
+        let is_same = match (self.cluster, other.cluster) {
+            (Some(own), Some(other)) => own == other,
+            _ if self.origin != 0 && other.origin != 0 => self.origin == other.origin,
+            _ if self.fingerprint == other.fingerprint => true,
+            _ => return Relation::Unknown,
+        };
+        if is_same { Relation::Same } else { Relation::Foreign }
+    }
+}
+
+impl fmt::Display for Lineage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.cluster {
+            Some(cluster) => write!(f, "cluster {cluster}"),
+            None => write!(f, "a cluster without an id yet (member list {:016x})", self.fingerprint),
+        }
+    }
+}
+
+impl View {
+    pub(super) fn lineage(&self) -> Lineage {
+        // FNV-1a, which is the same in every release.
+        let members = self.members.iter();
+        let bytes = members.flat_map(|(id, at)| id.to_be_bytes().into_iter().chain(at.bytes()).chain([0xff]));
+        let add = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
+        let fingerprint = bytes.fold(0xcbf2_9ce4_8422_2325, add).max(1);
+        Lineage { fingerprint, origin: self.origin, cluster: self.cluster_id() }
+    }
+
+    /// Like [`strict_relation`](Self::strict_relation), but clusters that have not migrated work as they did.
+    pub(super) fn relation(&self, other: &Self) -> Relation {
+        let is_unchecked = self.lineage().is_anonymous() && other.lineage().is_anonymous();
+        if self.epoch == 0 || other.epoch == 0 || is_unchecked {
+            return Relation::Same;
+        }
+        self.strict_relation(other)
+    }
+
+    pub(super) fn strict_relation(&self, other: &Self) -> Relation {
+        let relation = self.lineage().relation(other.lineage());
+        if relation != Relation::Unknown {
+            return relation;
+        }
+        let (older, newer) = if self.epoch <= other.epoch { (self, other) } else { (other, self) };
+        let gone = older.members.iter().filter(|(id, at)| newer.members.get(id) != Some(at)).count();
+        let size = older.members.len();
+        match newer.epoch - older.epoch {
+            // Release 523aeab let founders start with lists that differ.
+            0 if older.epoch == 1 && older.origin == newer.origin && 2 * gone < size => Relation::Same,
+            // An epoch removes or moves at most one member.
+            epochs if epochs == 0 || gone as u64 > epochs => Relation::Foreign,
+            _ if gone <= (size / 2).max(1) => Relation::Same,
+            _ => Relation::Unknown,
+        }
+    }
+
+    /// Adds what another view of the same cluster knows. Returns `None` if that is nothing.
+    pub(super) fn merged(&self, other: &Self) -> Option<Self> {
+        let mut merged = if other.epoch > self.epoch { other } else { self }.clone();
+        let named = if self.cluster_id().is_some() { self } else { other };
+        merged.cluster = named.cluster_id().map(|id| id.to_bytes().to_vec()).unwrap_or_default();
+        merged.origin =
+            if self.origin == 0 && other.epoch >= self.epoch { other.origin } else { self.origin };
+        (merged.epoch > self.epoch || merged.lineage() != self.lineage()).then_some(merged)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Relation::{Foreign, Same, Unknown};
+    use super::*;
+
+    fn view(epoch: u64, addresses: &str, origin: u64, cluster: u8) -> View {
+        let cluster = if cluster == 0 { Vec::new() } else { vec![cluster; 16] };
+        View { epoch, cluster, origin, ..View::first((1_u32..).zip(addresses.chars())) }
+    }
+
+    #[test]
+    fn ids_decide_and_then_origins_and_then_members() {
+        for (one, other, expected) in [
+            (view(1, "abc", 1, 1), view(1, "abc", 1, 2), Foreign),
+            (view(1, "abc", 0, 1), view(9, "def", 0, 1), Same),
+            (view(1, "abc", 1, 0), view(9, "def", 1, 1), Same),
+            (view(1, "abc", 1, 0), view(9, "abc", 2, 1), Foreign),
+            (view(1, "abc", 0, 0), view(1, "abc", 1, 1), Same),
+            (view(1, "abc", 0, 0), view(1, "abx", 0, 1), Same),
+            (view(1, "abc", 0, 0), view(1, "abx", 1, 1), Foreign),
+            (view(1, "abc", 0, 0), view(1, "dec", 0, 1), Foreign),
+            (view(1, "abc", 0, 1), view(3, "abd", 0, 0), Same),
+            (view(1, "abc", 0, 1), view(3, "defc", 0, 0), Foreign),
+            (view(1, "abc", 0, 0), view(9, "dec", 0, 1), Unknown),
+            (view(1, "abc", 0, 0), view(9, "def", 0, 0), Same),
+        ] {
+            assert_eq!([one.relation(&other), other.relation(&one)], [expected; 2], "{one:?} {other:?}");
+        }
+    }
+
+    #[test]
+    fn a_view_that_has_passed_an_old_node_gets_its_id_back() {
+        let merged = view(1, "abc", 7, 1).merged(&view(3, "abd", 0, 0)).unwrap();
+        assert_eq!((merged.epoch, merged.lineage()), (3, view(3, "abd", 7, 1).lineage()));
+        assert_eq!(merged.merged(&view(3, "abd", 0, 0)), None);
+    }
+
+    #[test]
+    fn the_metadata_entry_is_fixed() {
+        let lineage = view(1, "abc", 0x2a, 1).lineage();
+        assert_eq!(lineage.encode(), "21ad21007437bb54/2a/01010101010101010101010101010101");
+        assert_eq!(Lineage::decode(&(lineage.encode() + "/later")), Some(lineage));
+        assert_eq!(["", "1", "1/x/", "1/1/1"].map(Lineage::decode), [None; 4]);
+    }
+}

@@ -1,0 +1,55 @@
+//! How a caller that knows no view yet chooses one: the first answer may come from a node of another cluster.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::ClusterId;
+use crate::id::NodeId;
+use crate::membership::lineage::Relation;
+use crate::membership::view::View;
+
+/// How long a caller waits for silent seeds once most seeds agree, and while they do not.
+const WITH_MAJORITY: Duration = Duration::from_millis(100);
+const WITHOUT_MAJORITY: Duration = Duration::from_secs(1);
+
+/// The views that the seeds have sent.
+#[derive(Default)]
+pub(super) struct Offers {
+    views: Vec<(NodeId, View)>,
+    /// When to stop waiting for the other seeds.
+    pub(super) until: Option<Instant>,
+}
+
+impl Offers {
+    /// Adds the view of one of so many `seeds`. Most of the time before the `deadline` is left for the call itself.
+    pub(super) fn add(&mut self, node: NodeId, view: View, seeds: usize, deadline: Option<Instant>) {
+        self.views.push((node, view));
+        let now = Instant::now();
+        let left = deadline.map_or(Duration::MAX, |deadline| deadline.saturating_duration_since(now));
+        let has_majority = 2 * self.views.len() > seeds;
+        let until =
+            now + if has_majority { WITH_MAJORITY.min(left / 8) } else { WITHOUT_MAJORITY.min(left / 2) };
+        self.until = Some(self.until.map_or(until, |earlier| earlier.min(until)));
+    }
+
+    /// The newest view of those that most seeds support. Fails if the seeds are of different clusters, and the caller has not
+    /// said which one is `expected`.
+    pub(super) fn choose(mut self, expected: Option<ClusterId>) -> Result<Option<View>, String> {
+        self.views.sort_by_key(|(node, _)| *node);
+        if expected.is_some() && self.views.iter().any(|(_, view)| view.cluster_id() == expected) {
+            self.views.retain(|(_, view)| view.cluster_id() == expected);
+        }
+        let views = || self.views.iter().map(|(_, view)| view);
+        let count = |view: &View, relation| views().filter(|other| view.relation(other) == relation).count();
+        if views().any(|view| count(view, Relation::Foreign) > 0) {
+            let nodes = self.views.iter().map(|(node, view)| format!("node {node} is of {}", view.lineage()));
+            let nodes = nodes.collect::<Vec<_>>().join(", ");
+            return Err(format!(
+                "the list of nodes mixes clusters: {nodes}; list the nodes of one cluster only"
+            ));
+        }
+        let rank = |view: &&View| (count(view, Relation::Same), view.epoch, view.cluster_id().is_some());
+        Ok(views().max_by_key(rank).cloned())
+    }
+}

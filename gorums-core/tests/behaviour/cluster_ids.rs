@@ -1,0 +1,141 @@
+//! How members get the id of their cluster, also from the saved views of earlier releases.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::{FutureExt, StreamExt};
+use gorums_core::membership::{Change, Member, Members, Memory, Storage, View};
+use gorums_core::testing::{Network, Traffic};
+use gorums_core::{ClusterId, Configuration, Next, Server, ServerCall, ServerHandle, Status};
+use tokio::time::{Instant, sleep};
+
+const SECOND: Duration = Duration::from_secs(1);
+/// Each file has what a release has saved: epoch 3, with these members.
+const SAVED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/saved_views");
+const MEMBERS: [u32; 3] = [1, 2, 4];
+
+fn address(id: u32) -> String {
+    format!("127.0.0.1:2470{id}")
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Release {
+    /// It does not know the method for the id.
+    Old,
+    New,
+}
+
+#[derive(Default)]
+struct World {
+    network: Network,
+    disks: BTreeMap<u32, Memory>,
+    servers: BTreeMap<u32, ServerHandle>,
+}
+
+impl World {
+    fn saved_by(release: &str) -> Self {
+        let (mut world, state) = (Self::default(), std::fs::read(format!("{SAVED}/{release}")).unwrap());
+        for id in MEMBERS {
+            world.disks.entry(id).or_default().save(&state).unwrap();
+        }
+        world
+    }
+
+    fn members(&self) -> Members {
+        let seeds =
+            Configuration::builder().nodes(MEMBERS.map(address)).connector(self.network.from("caller:1"));
+        Members::new(seeds.connect_lazy().unwrap())
+    }
+
+    async fn start(&mut self, ids: &[u32], release: Release) {
+        for &id in ids {
+            if let Some(server) = self.servers.remove(&id) {
+                server.abort().await;
+            }
+            let disk = self.disks.entry(id).or_default().clone();
+            let member = Member::open(id, self.members(), disk, View::default()).unwrap();
+            let server = Server::builder().interceptor(move |call: ServerCall, next: Next| async move {
+                if release == Release::Old && call.method() == "gorums.Membership.Name" {
+                    return Err(Status::unimplemented("no such method"));
+                }
+                next.run(call).await
+            });
+            let server = server.add_service(member).with_incoming(self.network.listen(address(id)));
+            self.servers.insert(id, server.handle());
+            tokio::spawn(server.serve());
+        }
+        sleep(9 * SECOND).await;
+    }
+
+    /// Makes a call, and returns the ids that the first members have saved after it.
+    async fn ids(&self) -> [Option<ClusterId>; 3] {
+        self.members().refresh().await.unwrap();
+        sleep(9 * SECOND).await;
+        MEMBERS.map(|id| {
+            View::from_saved(&self.disks[&id].clone().load().unwrap().unwrap()).unwrap().cluster_id()
+        })
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_saved_view_of_each_release_opens() {
+    for file in std::fs::read_dir(SAVED).unwrap() {
+        let mut world = World::saved_by(file.unwrap().file_name().to_str().unwrap());
+        world.start(&MEMBERS, Release::New).await;
+        let view = world.members().change(Change::leave(2), SECOND).await.unwrap();
+        assert_eq!(view.epoch(), 5);
+        assert!(
+            view.members().map(|(id, at)| (id.get(), at.to_owned())).eq([1, 4].map(|id| (id, address(id))))
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_upgraded_majority_agrees_on_an_id_within_its_epoch() {
+    let mut world = World::saved_by("523aeab");
+    world.start(&[1], Release::Old).await;
+    world.start(&[2], Release::New).await;
+    let early = world.members();
+    let view = early.refresh().await.unwrap();
+    let mut changes = early.changes().skip(1);
+    assert_eq!((world.ids().await, changes.next().now_or_never()), ([None; 3], None));
+
+    world.start(&[1], Release::New).await;
+    let [id, second, down] = world.ids().await;
+    assert!(id.is_some() && second == id && down.is_none());
+    world.servers[&1].abort().await;
+    world.start(&[2, 4], Release::New).await;
+    assert_eq!(world.ids().await, [id; 3]);
+    assert_eq!((early.refresh().await.unwrap(), early.view().cluster_id()), (view, id));
+    assert_eq!(changes.next().now_or_never(), None);
+
+    let mut other = World::saved_by("523aeab");
+    other.start(&MEMBERS, Release::New).await;
+    assert!(other.ids().await.iter().all(|other| other.is_some() && *other != id));
+}
+
+/// Otherwise, nodes 4 and 5 could choose another id after their upgrade.
+#[tokio::test(start_paused = true)]
+async fn no_change_leaves_a_majority_that_cannot_store_the_id() {
+    let mut world = World::saved_by("523aeab");
+    world.start(&[1, 2], Release::New).await;
+    world.start(&[4, 5], Release::Old).await;
+    let [id, ..] = world.ids().await;
+    let replace = Change::replace(1, 5, address(5));
+    let error = world.members().change(replace.clone(), 9 * SECOND).await.unwrap_err();
+    assert!(error.to_string().contains("start or upgrade them"), "{error}");
+    world.start(&[5], Release::New).await;
+    assert_eq!(world.members().change(replace, 9 * SECOND).await.unwrap().cluster_id(), id);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_hung_seed_delays_only_the_first_call_and_only_briefly() {
+    let mut world = World::saved_by("523aeab");
+    world.start(&MEMBERS, Release::New).await;
+    world.network.between("caller:1", &address(2)).set_both(Traffic::Hold);
+    let (members, begun) = (world.members(), Instant::now());
+    for _ in 0..9 {
+        members.refresh().await.unwrap();
+    }
+    assert!(begun.elapsed() < SECOND / 5, "{:?}", begun.elapsed());
+}

@@ -1,0 +1,248 @@
+//! Two clusters whose nodes swap, share and reuse addresses, from their founding on: no reply counts for another node, and
+//! no request or view crosses to the other cluster.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::stream::select_all;
+use gorums_core::membership::{Change, Member, Members, Memory, Storage, View};
+use gorums_core::quorum::gather;
+use gorums_core::testing::{Network, Traffic};
+use gorums_core::{Backoff, CallType, Configuration, Method, Methods, Quorum, Server, ServerHandle, Service};
+use prost::Message;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use tokio::time::sleep;
+
+use crate::Seen;
+use crate::common::{OnConfiguration, OnNode};
+
+const MS: Duration = Duration::from_millis(1);
+const ADDRESSES: u32 = 6;
+const STEPS: usize = 14;
+
+/// Takes the cluster of the caller, and returns the id of the node.
+static WHO: Method<u32, u32> = Method::prost("Clusters.Who", CallType::QuorumCall).idempotent();
+
+type Wrong = Arc<Mutex<Vec<String>>>;
+
+struct Who {
+    cluster: u32,
+    id: u32,
+    wrong: Wrong,
+}
+
+impl Service for Who {
+    const NAME: &'static str = "Clusters";
+
+    fn register(self, methods: &mut Methods) {
+        methods.two_way(&WHO, &Arc::new(self), |this, _, caller| async move {
+            if caller != this.cluster {
+                this.wrong
+                    .lock()
+                    .unwrap()
+                    .push(format!("node {} handled a request of cluster {caller}", this.id));
+            }
+            Ok(this.id)
+        });
+    }
+}
+
+struct Host {
+    cluster: u32,
+    id: u32,
+    first: View,
+    disk: Memory,
+    /// Empty while it is down.
+    places: BTreeSet<u32>,
+    server: Option<ServerHandle>,
+}
+
+impl Host {
+    fn saved(&self) -> View {
+        self.disk.clone().load().unwrap().map(|state| View::from_saved(&state).unwrap()).unwrap_or_default()
+    }
+}
+
+#[derive(Default)]
+struct World {
+    seed: u64,
+    network: Network,
+    hosts: Vec<Host>,
+    wrong: Wrong,
+    seen: Seen,
+}
+
+fn address(place: u32) -> String {
+    format!("place{place}:1")
+}
+
+pub fn run(seed: u64) -> (Seen, Vec<String>) {
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
+    let mut world = World { seed, ..World::default() };
+    runtime.block_on(world.play());
+    let wrong = world.wrong.lock().unwrap().clone();
+    (world.seen, wrong)
+}
+
+impl World {
+    async fn play(&mut self) {
+        let mut rng = StdRng::seed_from_u64(self.seed);
+        // Cluster 0 may have the state of release 523aeab. Only its addresses tell it from the other, so no member moves then.
+        let is_upgraded = self.seed.is_multiple_of(4);
+        // Cluster 1 may be founded at the very addresses of cluster 0, once that has its id.
+        let is_successor = self.seed % 4 == 1;
+        let homes = [
+            [0, 1, 2],
+            if is_successor { [0, 1, 2] } else { [3, if self.seed % 4 == 2 { 1 } else { 4 }, 2] },
+        ];
+        let mut clients = Vec::new();
+        for (cluster, home) in (0..).zip(homes) {
+            let first = View::first((1_u32..).zip(home.map(address)));
+            for (id, place) in (1..).zip(home) {
+                let mut disk = Memory::default();
+                if is_upgraded && cluster == 0 {
+                    let no_votes = b"\x12\0\x1a\x02\x0a\0";
+                    disk.save(&[&b"\x0a"[..], &first.encode_length_delimited_to_vec(), no_votes].concat())
+                        .unwrap();
+                }
+                self.hosts.push(Host {
+                    cluster,
+                    id,
+                    first: first.clone(),
+                    disk,
+                    places: [].into(),
+                    server: None,
+                });
+                self.start(self.hosts.len() - 1, [place].into()).await;
+            }
+            let client = self.members(home);
+            if is_successor {
+                client.refresh().await.unwrap();
+                sleep(300 * MS).await;
+            }
+            assert!(client.adopt(&self.hosts.last().unwrap().saved()).unwrap());
+            clients.push(client);
+        }
+        // It waits to join cluster 1.
+        self.hosts.push(Host {
+            cluster: 1,
+            id: 4,
+            first: View::default(),
+            disk: Memory::default(),
+            places: [].into(),
+            server: None,
+        });
+
+        for _ in 0..STEPS {
+            let host = rng.random_range(0..self.hosts.len());
+            let Host { cluster, id, .. } = self.hosts[host];
+            let (client, home) = (&clients[cluster as usize], homes[cluster as usize]);
+            let [one, other] = [(); 2].map(|()| rng.random_range(0..ADDRESSES));
+            match rng.random_range(0..8) {
+                0 => self.start(host, [one].into()).await,
+                1 => self.start(host, [one, other].into()).await,
+                2..5 => self.start(host, [*home.get(id as usize - 1).unwrap_or(&5)].into()).await,
+                5 if !is_upgraded => {
+                    self.start(host, [one].into()).await;
+                    if client.change(Change::join(id, address(one)), 300 * MS).await.is_ok() {
+                        self.note("change");
+                    }
+                }
+                6 => self.call_as_new_client(home).await,
+                _ => sleep(rng.random_range(0..150) * MS).await,
+            }
+            self.call(cluster, client).await;
+        }
+        let ids = |cluster| -> BTreeSet<_> {
+            self.hosts
+                .iter()
+                .filter(|host| host.cluster == cluster)
+                .filter_map(|host| host.saved().cluster_id())
+                .collect()
+        };
+        let [first, second] = [0, 1].map(ids);
+        self.expect(
+            first.len() <= 1 && second.len() <= 1 && first.is_disjoint(&second),
+            "each cluster has one id of its own",
+        );
+        if first.len() + second.len() == 2 {
+            self.note("both have ids");
+        }
+    }
+
+    fn note(&mut self, what: &'static str) {
+        *self.seen.entry(what).or_default() += 1;
+    }
+
+    fn expect(&self, holds: bool, what: &str) {
+        self.wrong.lock().unwrap().extend((!holds).then(|| format!("it is not so that {what}")));
+    }
+
+    fn members(&self, places: impl IntoIterator<Item = u32>) -> Members {
+        let seeds =
+            Configuration::builder().nodes(places.into_iter().map(address)).connector(self.network.clone());
+        let seeds = seeds.backoff(Backoff { initial: 50 * MS, max: 200 * MS }).jitter_seed(self.seed);
+        Members::new(seeds.timeout(900 * MS).connect_lazy().unwrap())
+    }
+
+    /// Restarts a node at these addresses, and stops those that had them.
+    async fn start(&mut self, index: usize, places: BTreeSet<u32>) {
+        for (other, host) in self.hosts.iter_mut().enumerate() {
+            if (other == index || !host.places.is_disjoint(&places))
+                && let Some(server) = host.server.take()
+            {
+                host.places.clear();
+                server.abort().await;
+            }
+        }
+        let members = self.members(places.clone());
+        let host = &mut self.hosts[index];
+        let member = Member::open(host.id, members, host.disk.clone(), host.first.clone()).unwrap();
+        let listeners = places.iter().map(|place| {
+            let listener = self.network.listen(address(*place));
+            listener.faults().set_both(Traffic::Delay(MS * ((self.seed as u32 / 4 + place) % 3)));
+            listener
+        });
+        let who = Who { cluster: host.cluster, id: host.id, wrong: self.wrong.clone() };
+        let server =
+            Server::builder().add_service(who).add_service(member).with_incoming(select_all(listeners));
+        (host.places, host.server) = (places, Some(server.handle()));
+        tokio::spawn(server.serve());
+    }
+
+    async fn call(&mut self, cluster: u32, client: &Members) {
+        let call = client.call(|nodes| nodes.quorum_call(&WHO, cluster));
+        match call.decide(|view| gather(view.quorums(Quorum::Majority))).await {
+            Ok(replies) => {
+                self.expect(
+                    replies.iter().all(|(node, id)| node == id),
+                    "each reply counts for its own node",
+                );
+                self.note("quorum");
+            }
+            Err(_) => self.note("no quorum"),
+        }
+        if let Some(node) = client.configuration().node(3)
+            && let Ok(id) = node.rpc(&WHO, cluster).options(client.cluster_options()).await
+        {
+            self.expect(id == 3, "the node that was called answers");
+        }
+    }
+
+    async fn call_as_new_client(&mut self, list: [u32; 3]) {
+        let listed = self
+            .hosts
+            .iter()
+            .filter(|host| host.saved().epoch() > 0 && !host.places.is_disjoint(&list.into()));
+        let is_mixed = listed.map(|host| host.cluster).collect::<BTreeSet<_>>().len() == 2;
+        let result = self.members(list).refresh().await;
+        let is_refused = result.as_ref().is_err_and(|error| error.to_string().contains("mixes clusters"));
+        self.expect(is_refused == is_mixed, &format!("exactly the mixed lists are refused: {result:?}"));
+        if is_mixed {
+            self.note("mixed list");
+        }
+    }
+}
