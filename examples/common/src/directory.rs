@@ -1,5 +1,6 @@
 //! The directory for the data of local nodes.
 
+use std::hash::{BuildHasher, RandomState};
 use std::path::{Path, PathBuf};
 
 use crate::output::notice;
@@ -12,11 +13,22 @@ pub struct Directory {
 }
 
 impl Directory {
-    /// The directory `kept`, or else a temporary one, whose name starts with that of the program.
+    /// The directory `kept`, or else a new temporary one, whose name starts with that of the program.
     pub fn new(kept: Option<PathBuf>, program: &str) -> Self {
         let is_temporary = kept.is_none();
-        let temporary = || std::env::temp_dir().join(format!("{program}-{}", std::process::id()));
+        let temporary = || match tempfile::TempDir::with_prefix(format!("{program}-")) {
+            Ok(directory) => directory.keep(),
+            // The first node creates this with its parents, or reports why it cannot.
+            Err(_) => {
+                std::env::temp_dir().join(format!("{program}-{:x}", RandomState::new().hash_one(program)))
+            }
+        };
         Self { path: kept.unwrap_or_else(temporary), is_temporary }
+    }
+
+    /// Whether it is deleted at the end.
+    pub fn is_temporary(&self) -> bool {
+        self.is_temporary
     }
 
     /// The path of the directory.
@@ -33,5 +45,20 @@ impl Drop for Directory {
         {
             notice(&format!("cannot delete {}: {error}", self.path.display()));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_temporary_directory_inherits_nothing_and_leaves_nothing() {
+        let first = Directory::new(None, "test");
+        let data = first.path().join("data");
+        std::fs::create_dir_all(&data).unwrap();
+        assert!(!Directory::new(None, "test").path().join("data").exists());
+        drop(first);
+        assert!(!data.exists());
     }
 }

@@ -1,5 +1,8 @@
 //! Options of a program, from its command line, the environment, and a file.
 
+use std::any::TypeId;
+use std::env;
+use std::ffi::OsString;
 use std::fmt::Display;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -7,6 +10,8 @@ use std::time::Duration;
 use clap::error::ErrorKind;
 use clap::{Arg, Command, Parser, value_parser};
 use toml::de::{DeTable, DeValue};
+
+const BYTE_ORDER_MARK: char = '\u{feff}';
 
 /// Parses the options of this process. If they are invalid, prints a message and exits with code 2.
 ///
@@ -19,6 +24,8 @@ use toml::de::{DeTable, DeValue};
 /// [serve]
 /// id = 1
 /// ```
+///
+/// In the file, a path may begin with `~`. Everywhere, commas, spaces or newlines separate the nodes of `--nodes`.
 pub fn parse<T: Parser>(prefix: &str) -> T {
     let command = with_environment(T::command(), prefix).arg(
         Arg::new("config")
@@ -30,19 +37,22 @@ pub fn parse<T: Parser>(prefix: &str) -> T {
             .value_parser(value_parser!(PathBuf))
             .help("Read options from this TOML file; the command line and the environment override it"),
     );
+    let line = tidy_line(&command, env::args_os());
+    let nodes = env::var(format!("{prefix}_NODES")).ok();
+    let command = with_nodes(command, nodes.as_deref());
     // Ignore errors, because required options may be in the file.
-    let matches = command.clone().ignore_errors(true).get_matches();
+    let matches = command.clone().ignore_errors(true).get_matches_from(&line);
     let command = match matches.get_one::<PathBuf>("config") {
         None => command,
         Some(path) => {
             let text = std::fs::read_to_string(path).map_err(|error| error.to_string());
             match text.and_then(|text| with_text(command.clone(), &text)) {
-                Ok(command) => command,
+                Ok(command) => with_nodes(command, nodes.as_deref()),
                 Err(reason) => fail(command, format!("{}: {reason}", path.display())),
             }
         }
     };
-    T::from_arg_matches(&command.get_matches()).unwrap_or_else(|error| error.exit())
+    T::from_arg_matches(&command.get_matches_from(line)).unwrap_or_else(|error| error.exit())
 }
 
 fn fail(mut command: Command, message: String) -> ! {
@@ -60,8 +70,63 @@ fn with_environment(command: Command, prefix: &str) -> Command {
     command.mut_subcommands(|command| with_environment(command, prefix))
 }
 
+fn is_node_list(arg: &Arg) -> bool {
+    arg.get_long() == Some("nodes")
+}
+
+/// Puts exactly one comma between the nodes of a list, where clap splits it.
+fn tidy_nodes(list: &str) -> String {
+    let list = list.split('=').map(str::trim).collect::<Vec<_>>().join("=");
+    let nodes = list.split(|c: char| c == ',' || c == BYTE_ORDER_MARK || c.is_whitespace());
+    nodes.filter(|node| !node.is_empty()).collect::<Vec<_>>().join(",")
+}
+
+/// Tidies the lists of nodes on a command line.
+fn tidy_line(command: &Command, line: impl Iterator<Item = OsString>) -> Vec<OsString> {
+    let mut flags = Vec::new();
+    for arg in command.get_arguments().filter(|arg| is_node_list(arg)) {
+        let names = arg.get_all_aliases().into_iter().flatten().chain(arg.get_long());
+        flags.extend(
+            names.map(|name| format!("--{name}")).chain(arg.get_short().map(|name| format!("-{name}"))),
+        );
+    }
+    let (mut line, mut is_list) = (line.collect::<Vec<_>>(), false);
+    for word in line.iter_mut().take_while(|word| *word != "--") {
+        let text = word.to_str().unwrap_or_default();
+        let has_flag = flags.iter().any(|flag| text.split('=').next() == Some(flag));
+        let follows_flag = std::mem::replace(&mut is_list, has_flag && !text.contains('='));
+        if has_flag || follows_flag {
+            *word = tidy_nodes(text).into();
+        }
+    }
+    line
+}
+
+/// Uses a tidy form of the nodes in the environment.
+fn with_nodes(command: Command, nodes: Option<&str>) -> Command {
+    command.mut_args(|arg| match nodes {
+        Some(nodes) if is_node_list(&arg) => {
+            arg.env(None).default_value(tidy_nodes(nodes)).hide_default_value(true)
+        }
+        _ => arg,
+    })
+}
+
+/// Expands `~` at the start of a path, as a shell does.
+fn expand_home(path: &str) -> Result<OsString, String> {
+    let Some(rest) = path.strip_prefix("~/").or((path == "~").then_some("")) else { return Ok(path.into()) };
+    // Earlier releases made a directory with the name `~`, which has the data.
+    if PathBuf::from(path).exists() {
+        return Ok(path.into());
+    }
+    let home = env::home_dir()
+        .ok_or_else(|| format!("there is no home directory for `{path}`: write the whole path"))?;
+    Ok(home.join(rest).into())
+}
+
 fn with_text(command: Command, text: &str) -> Result<Command, String> {
-    let table = DeTable::parse(text).map_err(|error| error.to_string())?;
+    let table =
+        DeTable::parse(text.trim_start_matches(BYTE_ORDER_MARK)).map_err(|error| error.to_string())?;
     with_table(command, table.get_ref())
 }
 
@@ -73,17 +138,36 @@ fn with_table(mut command: Command, table: &DeTable<'_>) -> Result<Command, Stri
             let Some(subcommand) = command.find_subcommand(name) else {
                 return Err(format!("there is no command `{name}`"));
             };
+            let shared = command.get_arguments().filter(|arg| arg.is_global_set()).filter_map(Arg::get_long);
+            let shared: Vec<_> = shared.collect();
+            let is_own = |option: &str| subcommand.get_arguments().any(|arg| arg.get_long() == Some(option));
+            let mut options = table.keys().map(|key| &**key.get_ref());
+            if let Some(option) = options.find(|option| shared.contains(option) && !is_own(option)) {
+                return Err(format!(
+                    "`{option}` is an option of all commands: move it from `[{name}]` to the top of the file"
+                ));
+            }
             let subcommand = with_table(subcommand.clone(), table)?;
             command = command.mut_subcommand(name, |_| subcommand);
         } else {
-            let Some(arg) = command.get_arguments().find(|arg| arg.get_long() == Some(name)) else {
-                return Err(format!("there is no option `{name}`"));
+            let is_it = |arg: &Arg| arg.get_long() == Some(name);
+            // The hidden flags of a program are deprecated ones, which were never in files.
+            let is_allowed = |arg: &Arg| !(arg.is_hide_set() && command.has_subcommands());
+            let Some(arg) = command.get_arguments().find(|arg| is_it(arg) && is_allowed(arg)) else {
+                let owner = command.get_subcommands().find(|command| command.get_arguments().any(is_it));
+                let advice = owner.map(|owner| format!(" here: move it under `[{}]`", owner.get_name()));
+                return Err(format!("there is no option `{name}`{}", advice.unwrap_or_default()));
+            };
+            let (id, text) = (arg.get_id().clone(), text_of(value.get_ref()));
+            let default = if arg.get_value_parser().type_id() == TypeId::of::<PathBuf>() {
+                expand_home(&text)?
+            } else {
+                if is_node_list(arg) { tidy_nodes(&text) } else { text }.into()
             };
             if matches!(value.get_ref(), DeValue::Array(values) if values.is_empty()) {
                 continue;
             }
-            let (id, value) = (arg.get_id().clone(), text_of(value.get_ref()));
-            command = command.mut_arg(id.as_str(), |arg| arg.default_value(value).required(false));
+            command = command.mut_arg(id.as_str(), |arg| arg.default_value(default).required(false));
         }
     }
     Ok(command)
@@ -217,6 +301,8 @@ mod tests {
             ("timeout = 'soon'\n[serve]\nid = 1", "`soon` is not"),
             ("nodes = ['a:1']\n[serve]\nid = 1", "id=host:port"),
             ("timeout", "TOML"),
+            ("[serve]\ntimeout = '1s'", "move it from `[serve]` to the top"),
+            ("id = 1", "move it under `[serve]`"),
         ] {
             let error = parse(text, &["serve"]).unwrap_err();
             assert!(error.contains(what), "{text}: {error}");

@@ -2,7 +2,9 @@
 //!
 //! Unlike `println!`, these functions do not panic when stdout is closed, as in `storage status | head -0`.
 
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
+
+use comfy_table::{ContentArrangement, Table, presets};
 
 /// Writes a line to stdout. Returns false if stdout is closed.
 pub fn result(line: &str) -> bool {
@@ -16,20 +18,30 @@ pub fn notice(line: &str) {
     let _ = writeln!(io::stderr(), "{line}");
 }
 
-/// Formats rows as lines with aligned columns.
+/// The number of columns of the terminal; 80 if it is not known.
+pub fn width() -> u16 {
+    terminal_size::terminal_size().map_or(80, |(width, _)| width.0.max(1))
+}
+
+/// Formats rows as lines with aligned columns. On a narrow terminal, the columns move closer, and then long cells wrap.
 pub fn table<R: AsRef<[String]>>(rows: &[R]) -> String {
-    let mut widths = Vec::new();
-    for row in rows {
-        widths.resize(widths.len().max(row.as_ref().len()), 0);
-        for (width, cell) in widths.iter_mut().zip(row.as_ref()) {
-            *width = (*width).max(cell.chars().count());
-        }
+    table_within(rows, io::stdout().is_terminal().then(width))
+}
+
+fn table_within<R: AsRef<[String]>>(rows: &[R], width: Option<u16>) -> String {
+    let mut table = Table::new();
+    table.load_preset(presets::NOTHING).add_rows(rows.iter().map(AsRef::as_ref));
+    let needed: usize = table.column_max_content_widths().iter().map(|width| usize::from(*width) + 2).sum();
+    let mut gap = 2;
+    if let Some(width) = width.filter(|width| needed > usize::from(*width) + 2) {
+        gap = 1;
+        // The gap after the last column is trimmed.
+        table.set_content_arrangement(ContentArrangement::Dynamic).set_width(width.saturating_add(gap));
     }
-    let line = |row: &R| {
-        let cells = row.as_ref().iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}"));
-        cells.collect::<Vec<_>>().join("  ").trim_end().to_owned()
-    };
-    rows.iter().map(line).collect::<Vec<_>>().join("\n")
+    for column in table.column_iter_mut() {
+        column.set_padding((0, gap));
+    }
+    table.trim_fmt()
 }
 
 #[cfg(test)]
@@ -42,5 +54,13 @@ mod tests {
         let rows = rows.map(|row| row.into_iter().map(str::to_owned).collect::<Vec<_>>());
         assert_eq!(table(&rows), "node   state\n1      é\n12345         more");
         assert_eq!(table::<Vec<_>>(&[]), "");
+    }
+
+    #[test]
+    fn a_table_fits_the_terminal() {
+        let rows = [["1", "no connection", "7"].map(str::to_owned)];
+        assert_eq!(table_within(&rows, Some(19)), "1  no connection  7");
+        assert_eq!(table_within(&rows, Some(17)), "1 no connection 7");
+        assert_eq!(table_within(&rows, Some(14)), "1 no         7\n  connection");
     }
 }
