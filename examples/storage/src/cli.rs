@@ -1,8 +1,10 @@
 //! The program.
 
 mod args;
+mod backup;
 mod client;
 mod cluster;
+mod compat;
 mod demo;
 mod failure;
 mod interceptors;
@@ -35,10 +37,14 @@ fn run(mut args: Args) -> Result<ExitCode, Failure> {
     let runtime = Runtime::new()?;
     let command = args.command.take();
     // A node also logs what it does; the other commands log only warnings and errors.
-    let is_node = matches!(command, Some(Command::Serve(_)));
+    let is_node = matches!(command, Some(Command::Serve(_))) || args.compat.listen.is_some();
     let usual = if is_node { 3 } else { 2 };
     let logs = Logs::start(log_level(usual, args.verbose, args.quiet));
     match command {
+        None if args.compat.are_used() => runtime.block_on(compat::run(&args)),
+        Some(_) if args.compat.are_used() => Err(Failure::usage(
+            "--listen and --cluster do not go before a command: write `serve --listen` or `cluster --nodes`",
+        )),
         None => client::run(&runtime, args, &logs),
         // Without this, the node would keep its data only in memory.
         Some(Command::Serve(Serve { data: None, .. }) | Command::Cluster(Cluster { data: None, .. }))
@@ -50,8 +56,13 @@ fn run(mut args: Args) -> Result<ExitCode, Failure> {
             runtime.block_on(serve::run(options, args.connection, &args.interceptors))
         }
         Some(Command::Cluster(options)) => runtime.block_on(cluster::run(options, &args)),
+        Some(Command::Backup { file, from: None }) => runtime.block_on(backup::save(&args.connection, &file)),
+        Some(Command::Backup { file, from: Some(directory) }) => backup::save_directory(&directory, &file),
+        Some(Command::Restore { file }) => runtime.block_on(backup::restore(&args.connection, &file)),
         Some(Command::Bench(options)) => runtime.block_on(client::bench(options, &args.connection)),
         Some(Command::Top { every }) => runtime.block_on(client::top(&args.connection, every)),
-        Some(Command::Store(command)) => runtime.block_on(client::operation(&args.connection, command)),
+        Some(Command::Store(command)) => {
+            runtime.block_on(client::operation(&args.connection, command, args.json))
+        }
     }
 }

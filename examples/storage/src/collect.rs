@@ -29,8 +29,8 @@ use tokio::time::sleep;
 
 use crate::proto::{CollectReply, CollectRequest, Entry, RegistersClient};
 use crate::replica::Replica;
-use crate::replica::repair::after;
-use crate::tables::{self, DELETED, PAGE};
+use crate::room::{PAGE, after};
+use crate::tables::{self, DELETED};
 
 /// How much a round keeps in memory, in bytes: about 300,000 short keys. The next round continues with the others.
 const ROOM: usize = 32 << 20;

@@ -4,7 +4,6 @@
 //! writes cost little more than one. Each writer waits until its own write is on disk.
 
 use std::fmt;
-use std::fs;
 use std::io;
 use std::panic::{self, AssertUnwindSafe};
 use std::path::{Path, PathBuf};
@@ -13,6 +12,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::thread::{self, JoinHandle};
 
 use common::database;
+use common::format::{self, Found, Unchecked};
+use gorums::membership::View;
 use gorums::{NodeId, Status};
 use redb::backends::InMemoryBackend;
 use redb::{
@@ -65,18 +66,24 @@ impl Disk {
     ///
     /// # Errors
     ///
-    /// The directory cannot be used, belongs to another node, or is in use by another process, or the data is corrupted.
+    /// The directory cannot be used, belongs to another node or program, or is in use by another process, or the data is
+    /// corrupted or of a newer format.
     pub fn open(directory: impl AsRef<Path>, node: NodeId) -> Result<Self, DiskError> {
         let directory = directory.as_ref();
         let path = directory.join(FILE);
         let failed = |reason: String| DiskError { path: path.clone(), reason };
-        fs::create_dir_all(directory).map_err(|error| failed(error.to_string()))?;
-        let database = database::open(&path).map_err(|error| failed(reason(error)))?;
-        database::check_room(directory).map_err(|error| failed(error.to_string()))?;
-        let owner = tables::create(&database, node.get()).map_err(|error| failed(error.to_string()))?;
-        if owner != u64::from(node.get()) {
-            return Err(failed(format!("this is the data of node {owner}, not of node {node}")));
+        format::prepare_directory(directory, &[FILE])
+            .map_err(|error| DiskError { path: directory.to_owned(), reason: error.to_string() })?;
+        let file = Unchecked::open(&path).map_err(|error| failed(reason(error)))?;
+        if file.check(&tables::FORMAT).map_err(|error| failed(error.to_string()))? != Found::Empty {
+            let owner = read(file.database(), |disk| tables::number(disk, tables::NODE));
+            let owner = owner.map_err(|error| failed(error.to_string()))?;
+            if owner != u64::from(node.get()) {
+                return Err(failed(format!("this is the data of node {owner}, not of node {node}")));
+            }
         }
+        let database = accept(file, node).map_err(|error| failed(error.to_string()))?;
+        database::check_room(directory).map_err(|error| failed(error.to_string()))?;
         let shared = Shared::new(database);
         let (jobs, queue) = mpsc::channel(QUEUE);
         let thread = thread::Builder::new().name("disk".to_owned()).spawn({
@@ -107,8 +114,8 @@ impl Disk {
     /// The storage does not contain a database, or is corrupted.
     pub fn on(disk: impl StorageBackend, node: NodeId) -> Result<Self, DiskError> {
         let failed = |reason| DiskError { path: "disk".into(), reason };
-        let database = database::on(disk).map_err(|error| failed(reason(error)))?;
-        tables::create(&database, node.get()).map_err(|error| failed(error.to_string()))?;
+        let file = Unchecked::on(disk).map_err(|error| failed(reason(error)))?;
+        let database = accept(file, node).map_err(|error| failed(error.to_string()))?;
         Ok(Self { inner: Arc::new(Inner { shared: Shared::new(database), thread: None }) })
     }
 
@@ -138,8 +145,7 @@ impl Disk {
         &self,
         work: impl FnOnce(&ReadTransaction) -> Result<T, redb::Error>,
     ) -> Result<T, Status> {
-        let transaction = self.inner.shared.database.begin_read().map_err(redb::Error::from);
-        transaction.and_then(|transaction| work(&transaction)).map_err(|error| {
+        read(&self.inner.shared.database, work).map_err(|error| {
             self.inner.shared.fail(error.to_string());
             self.inner.shared.status()
         })
@@ -177,6 +183,51 @@ impl Disk {
     pub(crate) fn fail(&self, reason: String) {
         self.inner.shared.fail(reason);
     }
+}
+
+fn accept(file: Unchecked, node: NodeId) -> Result<Database, format::Error> {
+    file.accept(&tables::FORMAT, |disk, found| match found {
+        Found::Empty => tables::create(disk, node.get()),
+        Found::Unmarked | Found::Version(_) => Ok(()),
+    })
+}
+
+fn read<T>(
+    database: &Database,
+    work: impl FnOnce(&ReadTransaction) -> Result<T, redb::Error>,
+) -> Result<T, redb::Error> {
+    work(&database.begin_read()?)
+}
+
+/// Reads the data of a member that is not running, and changes nothing.
+pub(crate) fn read_stopped<T>(
+    directory: &Path,
+    work: impl FnOnce(&ReadTransaction) -> Result<T, redb::Error>,
+) -> Result<T, DiskError> {
+    let path = directory.join(FILE);
+    let open = || -> Result<T, Box<dyn std::error::Error>> {
+        if path.metadata()?.len() == 0 {
+            return Err("it is empty".into());
+        }
+        let file = Unchecked::open(&path).map_err(|error| match error {
+            DatabaseError::DatabaseAlreadyOpen => "its node is running: stop it first".to_owned(),
+            error => format!("{error}: use the directory of another node"),
+        })?;
+        file.check(&tables::FORMAT)?;
+        let disk = file.database().begin_read()?;
+        let state: Option<Vec<u8>> = tables::message(&disk, tables::MEMBERSHIP)?;
+        let view = state.map(|state| View::from_saved(&state)).transpose()?.unwrap_or_default();
+        let own = tables::number(&disk, tables::NODE)?;
+        if tables::number(&disk, tables::READY)? == 0
+            || !view.members().any(|(id, _)| u64::from(id.get()) == own)
+        {
+            tracing::warn!(
+                "node {own} had left the store or not finished joining it: any number of keys may be missing"
+            );
+        }
+        Ok(work(&disk)?)
+    };
+    open().map_err(|error| DiskError { path: path.clone(), reason: error.to_string() })
 }
 
 fn job<T: Send + 'static>(
@@ -264,7 +315,9 @@ fn reason(error: DatabaseError) -> String {
     match error {
         DatabaseError::DatabaseAlreadyOpen => "another process uses it".to_owned(),
         DatabaseError::Storage(StorageError::Corrupted(what)) => damaged(&what),
-        DatabaseError::Storage(StorageError::Io(error)) if error.kind() == io::ErrorKind::InvalidData => {
+        DatabaseError::Storage(StorageError::Io(error))
+            if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof) =>
+        {
             damaged(&error.to_string())
         }
         error => error.to_string(),

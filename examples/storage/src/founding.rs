@@ -2,7 +2,8 @@
 //!
 //! A node with an empty disk may belong to a new store, or it may have lost writes that it acknowledged. The command line is the
 //! same in both cases. So each new disk gets a random number. The founders ask each other for these numbers, and take part
-//! once they know all of them. If the other nodes know a different number for a node, the node has lost its disk.
+//! once they know all of them. If the other nodes know a different number for a node, the node has lost its disk. A node
+//! with another list of founders counts for nothing: one of the lists is wrong, or it belongs to another store.
 //!
 //! A node that joins later stores the members before it becomes one of them. If it is a member and has stored none, it has lost
 //! its disk, too.
@@ -14,14 +15,16 @@
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
+use common::options::node_list;
+use futures_util::future::join_all;
 use gorums::membership::{Storage, View};
 use gorums::{Configuration, Status};
 use tokio::time::sleep;
 
-use crate::disk::lost_disk;
-use crate::proto::{Founder, Founders, RegistersClient};
+use crate::disk::{Disk, lost_disk};
+use crate::proto::{Founder, Founders, NodeStatus, RegistersClient, RegistersNodeClient};
 use crate::replica::Replica;
-use crate::tables::{self, FOUNDERS, READY};
+use crate::tables::{self, ALONE, FOUNDERS, MEMBERSHIP, READY};
 
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -54,23 +57,38 @@ impl Founders {
         self.nodes.iter().filter(|node| node.disk == 0).map(|node| node.id).collect()
     }
 
-    /// Adds the disks that the others know. Fails with a reason if this node must not take part.
+    /// Whether the node `id` has one address in both lists.
+    fn agrees_on(&self, other: &Self, id: u32) -> bool {
+        self.nodes.iter().any(|own| {
+            own.id == id && other.nodes.iter().any(|node| (node.id, &node.address) == (id, &own.address))
+        })
+    }
+
+    /// Adds the disks that other founders with the same list know. Fails with a reason if this node must not take part.
     fn learn(&mut self, own: u32, others: &[Self]) -> Result<(), String> {
-        if let Some(other) = others.iter().find(|other| other.ids() != self.ids()) {
-            let (theirs, ours) = (other.ids(), self.ids());
-            return Err(format!(
-                "the store was started by nodes {theirs:?}, not {ours:?}: to join it, start a node that is not in --nodes, \
-                 and then run `storage join`"
-            ));
-        }
         let disk = |founders: &Self, id| {
             founders.nodes.iter().find(|node| node.id == id).map_or(0, |node| node.disk)
         };
-        // A node that knows all disks has taken part, so its numbers are correct.
-        if let Some(other) = others.iter().find(|other| other.missing().is_empty()) {
+        // A store that has started with most of the other nodes is the one that was meant.
+        let is_meant = |other: &&Self| {
+            let shared = self.ids().into_iter().filter(|id| self.agrees_on(other, *id)).count();
+            other.missing().is_empty() && 2 * shared > self.nodes.len().min(other.nodes.len())
+        };
+        if let Some(other) = others.iter().find(is_meant) {
+            if !other.ids().contains(&own) {
+                let (theirs, ours) = (other.ids(), self.ids());
+                return Err(format!(
+                    "the store was started by nodes {theirs:?}, not {ours:?}: to join it, start this node with --listen and \
+                     without itself in --nodes, and then run `storage join`"
+                ));
+            }
             if disk(other, own) != disk(self, own) {
                 return Err(lost_disk(own));
             }
+        }
+        let others: Vec<_> = others.iter().filter(|other| other.view() == self.view()).collect();
+        // A node that knows all disks has taken part, so its numbers are correct.
+        if let Some(other) = others.iter().find(|other| other.missing().is_empty()) {
             self.clone_from(other);
         }
         for node in self.nodes.iter_mut().filter(|node| node.disk == 0) {
@@ -78,6 +96,32 @@ impl Founders {
         }
         Ok(())
     }
+}
+
+/// Returns the founders on the disk. Until the store has started, those of `first` replace them, so that a wrong list does not
+/// stick.
+pub(crate) fn choose_founders(disk: &Disk, own: u32, first: &View) -> Result<Founders, Status> {
+    let mut founders = Founders::of(first, own);
+    if let Some(known) = disk.read(|disk| tables::message::<Founders>(disk, FOUNDERS))? {
+        let has_view = disk.read(|disk| tables::message::<Vec<u8>>(disk, MEMBERSHIP))?.is_some();
+        let has_begun = known.missing().is_empty() && (has_view || !known.nodes.is_empty());
+        if has_begun || founders.nodes.is_empty() || known.view() == founders.view() {
+            return Ok(known);
+        }
+        // Others may know the number of this disk already.
+        for before in known.nodes.iter().filter(|node| node.id == own) {
+            founders.nodes.iter_mut().filter(|node| node.id == own).for_each(|node| node.disk = before.disk);
+        }
+    }
+    // A single founder need not wait for others.
+    let is_alone = !founders.nodes.is_empty() && founders.missing().is_empty();
+    disk.write_now(move |disk| {
+        tables::set_message(disk, FOUNDERS, &founders)?;
+        tables::remove_message(disk, MEMBERSHIP)?;
+        tables::set(disk, ALONE, is_alone.into())?;
+        tables::set(disk, READY, is_alone.into())?;
+        Ok(founders)
+    })
 }
 
 /// Makes a node fail that joined later and has lost its disk.
@@ -91,18 +135,30 @@ pub(crate) fn check_disk(replica: &mut Replica) {
 pub(crate) async fn found(replica: Replica, nodes: Configuration) -> Result<(), Status> {
     let own = replica.id().get();
     let alone: Founders = replica.disk().read(|disk| tables::message(disk, FOUNDERS))?.unwrap_or_default();
-    let mut missing = Vec::new();
+    let (mut missing, mut strangers) = (Vec::new(), Vec::new());
     while !alone.missing().is_empty() {
-        let answers = nodes.without([own]).founding(()).send().into_map().await;
+        // One call for each node, because they may be of different stores.
+        let peers = nodes.without([own]);
+        let answers = join_all(peers.iter().map(async |node| node.founding(()).await)).await;
         let (mut founders, asked) = (alone.clone(), answers.len());
         let (joined, others): (Vec<_>, Vec<_>) =
-            answers.into_values().flatten().partition(|other| other.nodes.is_empty());
+            answers.into_iter().flatten().partition(|other| other.nodes.is_empty());
         let mut learned = founders.learn(own, &others);
         // The others have joined a store that this node began alone.
-        if asked > 0 && joined.len() == asked && replica.is_listed(2) {
-            learned = Err(lost_disk(own));
+        if asked > 0 && joined.len() == asked {
+            let misses_it =
+                |status: NodeStatus| status.ready && status.peers.iter().any(|peer| peer.node == own);
+            if peers.report(()).send().into_map().await.into_values().flatten().any(misses_it) {
+                learned = Err(lost_disk(own));
+            }
         }
         if let Err(reason) = learned {
+            // The node has stored nothing else, and may be started again to join.
+            let forget = |disk: &redb::WriteTransaction| {
+                tables::remove_message(disk, FOUNDERS)?;
+                tables::remove_message(disk, MEMBERSHIP)
+            };
+            replica.disk().write(forget).await?;
             replica.disk().fail(reason);
             return Ok(());
         }
@@ -114,6 +170,15 @@ pub(crate) async fn found(replica: Replica, nodes: Configuration) -> Result<(), 
             replica.disk().write(save).await?;
             replica.set_ready(true);
             return Ok(());
+        }
+        for other in others.iter().map(Founders::view).filter(|other| *other != alone.view()) {
+            if !strangers.contains(&other) {
+                let (theirs, ours) = (node_list(other.members()), node_list(alone.view().members()));
+                tracing::warn!(
+                    "node {own}: another node was started with {theirs}, not {ours}: restart the one whose --nodes is wrong"
+                );
+                strangers.push(other);
+            }
         }
         if founders.missing() != missing {
             missing = founders.missing();
@@ -144,7 +209,7 @@ mod tests {
         assert_eq!(late, all);
         let lost = Founders::of(&first, 2).learn(2, from_ref(&all)).unwrap_err();
         assert!(lost.contains("node 2 has lost its disk"), "{lost}");
-        let other = View::first([(1, "a:1"), (4, "d:1")]);
+        let other = View::first([(1, "a:1"), (2, "b:1"), (4, "d:1")]);
         assert!(Founders::of(&other, 4).learn(4, &[all]).is_err());
     }
 }

@@ -1,6 +1,7 @@
 //! The store as an ordinary gRPC service, for clients in other languages.
 
 use gorums::{Code, NodeErrorKind, Status};
+use tonic::metadata::MetadataValue;
 use tonic::{Request, Response};
 
 use crate::proto::key_value_server::KeyValue;
@@ -40,6 +41,10 @@ impl From<Error> for Status {
         });
         let rejected = codes.find(|code| matches!(code, Code::InvalidArgument | Code::OutOfRange));
         let otherwise = if error.is_ambiguous() { Code::Unknown } else { Code::Unavailable };
-        Self::new(rejected.unwrap_or(otherwise), error.to_string())
+        let mut status = Self::new(rejected.unwrap_or(otherwise), error.to_string());
+        if !error.is_ambiguous() {
+            status.metadata_mut().insert("storage-unchanged", MetadataValue::from_static("true"));
+        }
+        status
     }
 }

@@ -5,6 +5,7 @@
 //!
 //! The README explains how to run it, and what it guarantees.
 
+pub mod backup;
 mod collect;
 mod disk;
 mod founding;
@@ -16,7 +17,9 @@ pub mod proto {
     //! What `build.rs` generated from `proto/registers.proto`.
     gorums::include_proto!("storage");
 }
+mod relocation;
 mod replica;
+mod room;
 mod store;
 mod tables;
 

@@ -11,11 +11,11 @@ use tokio::time::sleep;
 
 use crate::collect::collect;
 use crate::disk::{Disk, lost_disk};
-use crate::founding::{check_disk, found};
-use crate::proto::{Founders, NodeStatus, RegistersServer};
+use crate::founding::{check_disk, choose_founders, found};
+use crate::proto::{NodeStatus, RegistersServer};
 use crate::replica::Replica;
 use crate::replica::repair::{keep_up, reports, send_hints, transfer};
-use crate::tables::{self, ALONE, FOUNDERS, READY};
+use crate::tables::{self, ALONE, READY};
 
 /// How often a node asks all others for the newest view, in case one of them has missed a change.
 const REFRESH: Duration = Duration::from_secs(10);
@@ -69,7 +69,7 @@ impl Node {
     /// Starts a node on its disk, and returns the services for its server.
     ///
     /// The members of `founders` start a new store together, once all of them are up at the same time. With
-    /// `View::default()`, the node waits until a change makes it a member. If the disk has been used before, the node ignores
+    /// `View::default()`, the node waits until a change makes it a member. Once the store has started, the node ignores
     /// `founders`, and uses those on the disk. It learns the current members from `nodes`.
     ///
     /// # Errors
@@ -86,31 +86,20 @@ impl Node {
         founders: &View,
         options: Options,
     ) -> Result<(Self, impl Service + use<>), Status> {
-        let known: Option<Founders> = disk.read(|disk| tables::message(disk, FOUNDERS))?;
-        let founders = if let Some(founders) = known {
-            founders
-        } else {
-            let founders = Founders::of(founders, id.get());
-            // A single founder need not wait for others.
-            let is_alone = !founders.nodes.is_empty() && founders.missing().is_empty();
-            let saved = founders.clone();
-            disk.write_now(move |disk| {
-                tables::set_message(disk, FOUNDERS, &saved)?;
-                tables::set(disk, ALONE, is_alone.into())?;
-                tables::set(disk, READY, is_alone.into())
-            })?;
-            founders
-        };
+        let founders = choose_founders(&disk, id.get(), founders)?;
         let members = Members::new(nodes.clone());
         let replica = Replica::new(id, disk, members.clone(), options.repair_rate)?;
         let member = Member::open(id, members, replica.clone(), founders.view());
         let member = member.map_err(|error| Status::internal(error.to_string()))?.transfer(transfer);
+        let lost = replica.clone();
+        let member = member.on_lost_storage(move || drop(lost.fail_as_lost()));
+        replica.set_open();
         let disk = replica.disk();
         if replica.members().view().epoch() > 1 {
             // An older version may have changed the members. It does not clear this.
             disk.write_now(|disk| tables::set(disk, ALONE, 0))?;
         } else if disk.read(|disk| Ok(tables::number(disk, ALONE)? > tables::number(disk, READY)?))? {
-            // The node has found this out before: see `Replica::save`.
+            // The node has found this out before: see `Replica::fail_as_lost`.
             return Err(Status::internal(lost_disk(id.get())));
         }
 
@@ -124,7 +113,10 @@ impl Node {
                 // This also teaches the nodes that have missed a change. If it fails, the next attempt may succeed.
                 let _ = reports(checked.members(), Quorum::All).await;
                 check_disk(&mut checked);
-                sleep(REFRESH).await;
+                // These calls also make the members agree on a cluster id.
+                let view = checked.members().view();
+                sleep(if view.epoch() > 0 && view.cluster_id().is_none() { REFRESH / 20 } else { REFRESH })
+                    .await;
             }
         });
         Ok((Self { replica: replica.clone(), tasks }, Services { replica, member }))
@@ -140,6 +132,11 @@ impl Node {
         let _ = self.replica.ready().wait_for(|ready| *ready).await;
         let mut views = self.replica.members().changes();
         while views.next().await.is_some_and(|_| !self.replica.is_member()) {}
+    }
+
+    /// The members, as this node knows them.
+    pub fn members(&self) -> &Members {
+        self.replica.members()
     }
 
     /// Waits until the node has failed, and returns the reason.

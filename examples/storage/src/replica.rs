@@ -3,7 +3,7 @@
 pub(crate) mod repair;
 
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -21,7 +21,8 @@ use crate::proto::{
     CatchUpRequest, CollectReply, CollectRequest, Comparison, DigestReply, Entry, Founders, Held,
     HintRequest, NewerRequest, NodeStatus, Part, PeerStatus, Range, ReadRequest, Registers, WriteRequest,
 };
-use crate::tables::{self, ALONE, DELETED, FOUNDERS, GENERATION, MEMBERSHIP, PAGE, READY, missed_by};
+use crate::room::Room;
+use crate::tables::{self, ALONE, DELETED, FOUNDERS, GENERATION, MEMBERSHIP, READY, missed_by};
 
 /// The maximum lengths of keys and values, in bytes. A page with such entries fits into a message.
 pub(crate) const MAX_KEY: usize = 1 << 10;
@@ -43,6 +44,8 @@ struct Inner {
     members: Members,
     /// Whether the node answers clients. A joining node does so as soon as it starts to copy.
     ready: watch::Sender<bool>,
+    /// Whether the membership has been opened. What it saves before is no vote.
+    is_open: AtomicBool,
     /// Notifies when there are new hints.
     hints: watch::Sender<()>,
     /// The number of bytes per second that each repair may read or copy.
@@ -64,6 +67,7 @@ impl Replica {
             disk,
             members,
             ready: watch::Sender::new(ready),
+            is_open: AtomicBool::new(false),
             hints: watch::Sender::new(()),
             repair_rate: repair_rate.max(1),
             turn: Semaphore::new(1),
@@ -96,6 +100,43 @@ impl Replica {
         self.inner.ready.send_replace(is_ready);
     }
 
+    pub(crate) fn set_open(&self) {
+        self.inner.is_open.store(true, Relaxed);
+    }
+
+    /// Stops a lone founder that has lost its disk. `READY` is cleared on disk, so that it does not serve its empty copy after
+    /// a restart either.
+    pub(crate) fn fail_as_lost(&self) -> String {
+        // If this fails, so has the disk.
+        let _ = self.disk().write_now(|disk| tables::set(disk, READY, 0));
+        self.set_ready(false);
+        let reason = lost_disk(self.id().get());
+        self.disk().fail(reason.clone());
+        reason
+    }
+
+    /// Stops a member that is two generations behind another node. Each generation begins only after all members have stored the
+    /// one before, so its directory is an old copy, with keys whose deletion the others may have forgotten.
+    async fn check_generation(&self, seen: u64) -> Result<(), Status> {
+        if !self.is_member()
+            || seen.saturating_sub(self.disk().read(|disk| tables::number(disk, GENERATION))?) < 2
+        {
+            return Ok(());
+        }
+        // It may have been removed while it was away.
+        self.members().refresh().await?;
+        if !self.is_member() {
+            return Ok(());
+        }
+        let reason = format!(
+            "the directory of node {0} is an old copy, which would bring deleted keys back: start a node with a new id and an \
+             empty directory, and replace node {0} with `storage replace`",
+            self.id()
+        );
+        self.disk().fail(reason.clone());
+        Err(Status::failed_precondition(reason))
+    }
+
     /// Whether the node is ready and, as far as it knows, a member.
     pub(crate) fn is_member(&self) -> bool {
         *self.inner.ready.borrow() && self.is_listed(1)
@@ -120,6 +161,7 @@ impl Replica {
 
     /// Stores newer entries from another node, and adopts its generation if it is higher.
     pub(crate) async fn copy(&self, part: Part) -> Result<(), Status> {
+        self.check_generation(part.generation).await?;
         self.inner.copied.fetch_add(part.entries.len() as u64, Relaxed);
         let copied = self.inner.disk.write(move |disk| {
             tables::raise(disk, GENERATION, part.generation)?;
@@ -181,9 +223,9 @@ impl Storage for Replica {
     fn save(&mut self, state: &[u8]) -> io::Result<()> {
         let founders: Option<Founders> =
             self.disk().read(|disk| tables::message(disk, FOUNDERS)).map_err(io_error)?;
-        // What is saved first is the view of the founders.
-        let is_first = self.load()?.is_none();
-        if !is_first && founders.is_some_and(|founders| !founders.missing().is_empty()) {
+        // What is saved first is the view of the founders, or the cluster id of a lone founder.
+        let is_first = !self.inner.is_open.load(Relaxed);
+        if !is_first && founders.is_none_or(|founders| !founders.missing().is_empty()) {
             // The node may have lost its disk, and with it earlier promises.
             return Err(io::Error::other("the other founders of the store are not known yet"));
         }
@@ -192,13 +234,8 @@ impl Storage for Replica {
         let is_out = !self.is_in(&self.members().view());
         let began_alone = self.disk().read(|disk| tables::number(disk, ALONE)).map_err(io_error)? > 0;
         if began_alone && self.is_listed(2) {
-            // A lone founder that has never voted can be a member beside others only if it has lost its disk. `READY` is cleared
-            // on disk, so that it does not serve its empty copy after a restart either.
-            self.disk().write_now(|disk| tables::set(disk, READY, 0)).map_err(io_error)?;
-            self.set_ready(false);
-            let reason = lost_disk(self.id().get());
-            self.disk().fail(reason.clone());
-            return Err(io::Error::other(reason));
+            // A lone founder that has never voted can be a member beside others only if it has lost its disk.
+            return Err(io::Error::other(self.fail_as_lost()));
         }
         let state = state.to_vec();
         let saved = self.disk().write_now(move |disk| {
@@ -264,13 +301,13 @@ impl Registers for Replica {
     async fn digest(&self, ctx: &ServerContext, range: Range) -> Result<DigestReply, Status> {
         self.take_part(ctx).await?;
         self.inner.disk.read(|disk| {
-            let (mut hash, mut entries) = (EMPTY, 0);
-            // With more than `PAGE` entries, this node has more than the caller, and the hashes differ anyway.
-            tables::visit(disk, &range, |key, version, _| {
+            let (mut hash, mut room) = (EMPTY, Room::default());
+            let has_more = tables::visit(disk, &range, |key, version, value| {
                 hash = add_entry(hash, key, version);
-                entries += 1;
-                entries <= PAGE
+                room.take(key, value)
             })?;
+            // More than a page never counts as equal.
+            let hash = if has_more { !hash } else { hash };
             let (keys, _) = tables::count(disk, DELETED)?;
             Ok(DigestReply { hash, keys, generation: tables::number(disk, GENERATION)? })
         })
@@ -312,6 +349,7 @@ impl Registers for Replica {
 
     async fn collect(&self, ctx: &ServerContext, request: CollectRequest) -> Result<CollectReply, Status> {
         self.take_part(ctx).await?;
+        self.check_generation(request.generation).await?;
         self.inner.disk.write(move |disk| tables::collect(disk, &request)).await
     }
 

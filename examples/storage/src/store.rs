@@ -21,6 +21,7 @@ use tokio_util::task::TaskTracker;
 use crate::proto::{
     Entry, Held, HintRequest, Range, ReadRequest, RegistersClient, RegistersNodeClient, Version, WriteRequest,
 };
+use crate::room::{Room, after};
 
 /// How long a store that closes waits for nodes that have not stored a write yet. Then they count as having missed it, and get a
 /// hint. If they do store the write, the hint does no harm. Read repair waits equally long.
@@ -192,7 +193,13 @@ impl Store {
     pub async fn scan(&self, prefix: impl AsRef<[u8]>, start: impl Into<Bytes>) -> Result<Page, Error> {
         let (prefix, start) = (prefix.as_ref(), start.into());
         let start = if *start < *prefix { Bytes::copy_from_slice(prefix) } else { start };
-        let range = Range { start, end: end_of(prefix) };
+        let (entries, next) = self.list(Range { start, end: end_of(prefix) }).await?;
+        let entries = entries.into_iter().filter_map(|entry| Some((entry.key, entry.value?)));
+        Ok(Page { entries: entries.collect(), next })
+    }
+
+    /// Returns the first entries of a range, including deleted ones, and the start of the next page.
+    pub(crate) async fn list(&self, range: Range) -> Result<(Vec<Entry>, Option<Bytes>), Error> {
         let call = self.members.call(|nodes| nodes.list(range.clone()));
         let rule = |view: &View| {
             gather(view.quorums(self.read_quorum)).map({
@@ -222,15 +229,29 @@ impl Store {
                 }
             }
         }
+        // Together, the parts may be too large for a message.
+        let (found, mut room) = (newest.len(), Room::default());
+        newest.retain(|key, (entry, _)| room.take(key, entry.value.as_deref()));
+        let has_more = known.is_some() || newest.len() < found;
         let is_safe = |holders: &[NodeId]| quorums.is_quorum(&[], &|node| holders.contains(&node));
         let unsafe_ones = newest.values().filter(|(_, holders)| !is_safe(holders));
         let unsafe_ones: Vec<_> = unsafe_ones.map(|(entry, _)| entry.clone()).collect();
         if !unsafe_ones.is_empty() {
             self.write(unsafe_ones, generation, self.after_read()).await.map_err(Error::Read)?;
         }
-        let entries = newest.into_values().filter_map(|(entry, _)| Some((entry.key, entry.value?)));
-        let next = known.map(|last| [&*last, &[0]].concat().into());
-        Ok(Page { entries: entries.collect(), next })
+        let entries: Vec<_> = newest.into_values().map(|(entry, _)| entry).collect();
+        let next = has_more.then(|| after(&entries));
+        Ok((entries, next))
+    }
+
+    /// Writes keys of which none has a version above `newest`.
+    pub(crate) async fn put_page(&self, page: &[(Bytes, Bytes)], newest: Version) -> Result<(), Error> {
+        // Any key tells the generation of the nodes.
+        let (held, _) = self.newest(Bytes::new(), true, Quorum::Majority, Quorum::Majority).await?;
+        let generation = held.value.generation;
+        let version = Some(self.version_after(newest, generation));
+        let entries = page.iter().cloned().map(|(key, value)| Entry { key, version, value: Some(value) });
+        self.write(entries.collect(), generation, self.after_write()).await.map_err(Error::Write)
     }
 
     /// Finishes repairs, or hands them over to nodes, for at most a second. Then closes the connections.
@@ -288,12 +309,18 @@ impl Store {
 
     /// Writes a new version of a key.
     async fn change(&self, key: Bytes, value: Option<Bytes>, before: &Held) -> Result<(), Error> {
-        let Version { generation, number, .. } = before.version.unwrap_or_default();
-        let writer = self.next_write.fetch_add(1, Relaxed);
-        let generation = generation.max(before.generation);
-        let version = Version { generation, number: number.saturating_add(1), writer };
+        let version = self.version_after(before.version.unwrap_or_default(), before.generation);
         let entry = Entry { key, version: Some(version), value };
         self.write(vec![entry], before.generation, self.after_write()).await.map_err(Error::Write)
+    }
+
+    fn version_after(&self, before: Version, generation: u64) -> Version {
+        let writer = self.next_write.fetch_add(1, Relaxed);
+        Version {
+            generation: generation.max(before.generation),
+            number: before.number.saturating_add(1),
+            writer,
+        }
     }
 
     /// Writes entries until the `holders` have them. Then leaves hints for the nodes that have missed them.
@@ -316,7 +343,9 @@ impl Store {
             let nodes = all.node_ids().filter(|node| !holders.contains(node)).map(NodeId::get).collect();
             let hint = HintRequest { nodes, entries: missed };
             for holder in holders.iter().filter_map(|node| all.node(*node)) {
-                if hint.nodes.is_empty() || holder.hint(hint.clone()).await.is_ok() {
+                if hint.nodes.is_empty()
+                    || holder.hint(hint.clone()).options(members.cluster_options()).await.is_ok()
+                {
                     return;
                 }
             }

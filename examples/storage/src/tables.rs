@@ -4,18 +4,19 @@ use std::collections::HashMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
+use common::format::Format;
 use prost::Message;
 use redb::{
-    Database, ReadTransaction, ReadableTable, ReadableTableMetadata, TableDefinition, TableError,
-    TableHandle, WriteTransaction,
+    ReadTransaction, ReadableTable, ReadableTableMetadata, TableDefinition, TableError, TableHandle,
+    WriteTransaction,
 };
 
 use crate::proto::{CollectReply, CollectRequest, Entry, Held, Part, Range, Version};
+use crate::room::Room;
 
-/// The maximum number of entries that are read or sent at once. Clients wait for transactions with this many entries.
-pub(crate) const PAGE: usize = 256;
-/// The maximum size of these entries. A single entry may be longer.
-const PAGE_BYTES: usize = 1 << 20;
+/// Version 1, of release 523aeab, has the same tables, and no mark. Version 2 has the cluster id in [`MEMBERSHIP`].
+pub(crate) const FORMAT: Format<'static> =
+    Format { name: "storage", version: 2, tables: &["entries", "numbers", "messages", DELETED] };
 
 /// The version of a key, and its value unless it was deleted.
 type Row<'a> = (u64, u64, u64, Option<&'a [u8]>);
@@ -26,7 +27,7 @@ const MESSAGES: TableDefinition<&str, &[u8]> = TableDefinition::new("messages");
 /// The list of deleted keys that are not yet forgotten.
 pub(crate) const DELETED: &str = "deleted";
 /// The node that the data belongs to.
-const NODE: &str = "node";
+pub(crate) const NODE: &str = "node";
 /// 1 once the node is ready.
 pub(crate) const READY: &str = "ready";
 /// 1 on the only founder of a store, until the first change of the members.
@@ -47,22 +48,12 @@ const MISSED_BY: &str = "missed by ";
 type List<'a> = TableDefinition<'a, &'static [u8], ()>;
 type Result<T> = std::result::Result<T, redb::Error>;
 
-/// Creates the tables if the database is new. Returns the node that the database belongs to.
-pub(crate) fn create(database: &Database, node: u32) -> Result<u64> {
-    let transaction = database.begin_write()?;
+/// Creates the tables of a new database.
+pub(crate) fn create(transaction: &WriteTransaction, node: u32) -> Result<()> {
     transaction.open_table(ENTRIES)?;
     transaction.open_table(MESSAGES)?;
     transaction.open_table(List::new(DELETED))?;
-    let owner = {
-        let mut numbers = transaction.open_table(NUMBERS)?;
-        let owner = numbers.get(NODE)?.map(|owner| owner.value());
-        if owner.is_none() {
-            numbers.insert(NODE, u64::from(node))?;
-        }
-        owner.unwrap_or(node.into())
-    };
-    transaction.commit()?;
-    Ok(owner)
+    set(transaction, NODE, node.into())
 }
 
 /// One of the numbers; 0 if it was never set.
@@ -98,6 +89,11 @@ pub(crate) fn set_message(transaction: &WriteTransaction, name: &str, message: &
     Ok(())
 }
 
+pub(crate) fn remove_message(transaction: &WriteTransaction, name: &str) -> Result<()> {
+    transaction.open_table(MESSAGES)?.remove(name)?;
+    Ok(())
+}
+
 /// Removes all entries.
 pub(crate) fn clear(transaction: &WriteTransaction) -> Result<()> {
     transaction.delete_table(ENTRIES)?;
@@ -122,7 +118,7 @@ pub(crate) fn get(transaction: &ReadTransaction, key: &[u8], with_value: bool) -
     Ok(Held { version, value, generation: number(transaction, GENERATION)? })
 }
 
-/// Calls `look` for the entries of a range, in order, until it returns false. Returns whether there are more.
+/// Calls `look` for the entries of a range, in order, until it returns false. Returns whether there may be more.
 pub(crate) fn visit(
     transaction: &ReadTransaction,
     range: &Range,
@@ -150,11 +146,11 @@ pub(crate) fn newer(transaction: &ReadTransaction, range: &Range, known: &[Entry
         if known.get(key).is_some_and(|known| *known >= Some(version)) {
             return true;
         }
-        let fits = room.take(key.len() + value.map_or(0, <[u8]>::len));
+        let fits = room.take(key, value);
         if fits {
             entries.push(entry(key, version, value));
         }
-        fits
+        fits && !room.is_full()
     })?;
     Ok(Part { entries, more, generation: number(transaction, GENERATION)? })
 }
@@ -171,7 +167,7 @@ pub(crate) fn listed(transaction: &ReadTransaction, list: &str, start: &[u8]) ->
     let table = transaction.open_table(ENTRIES)?;
     for row in keys.range(start..)? {
         let entry = lookup(&table, row?.0.value(), true)?;
-        if !room.take(entry.key.len() + entry.value.as_ref().map_or(0, Bytes::len)) {
+        if !room.take(&entry.key, entry.value.as_deref()) {
             return Ok(Part { entries, more: true, generation });
         }
         entries.push(entry);
@@ -263,20 +259,4 @@ fn lookup(
 fn entry(key: &[u8], version: Version, value: Option<&[u8]>) -> Entry {
     let value = value.map(Bytes::copy_from_slice);
     Entry { key: Bytes::copy_from_slice(key), version: Some(version), value }
-}
-
-/// Counts the entries and bytes of a page.
-#[derive(Default)]
-struct Room {
-    entries: usize,
-    bytes: usize,
-}
-
-impl Room {
-    /// Adds an entry of this length. Returns whether it still fits. The first one always does.
-    fn take(&mut self, bytes: usize) -> bool {
-        self.entries += 1;
-        self.bytes += bytes;
-        self.entries == 1 || (self.entries <= PAGE && self.bytes <= PAGE_BYTES)
-    }
 }

@@ -12,6 +12,7 @@ use gorums::{Configuration, Quorum};
 use storage::Store;
 use tracing::level_filters::LevelFilter;
 
+use crate::cli::compat;
 use crate::cli::failure::Failure;
 use crate::cli::interceptors::Interceptor;
 
@@ -27,6 +28,13 @@ pub(crate) struct Args {
 
     #[command(flatten)]
     pub(crate) prompt: Prompt,
+
+    #[command(flatten)]
+    pub(crate) compat: compat::Flags,
+
+    /// Print the results of `get`, `scan` and `status` as JSON, one object on each line.
+    #[arg(long, global = true)]
+    pub(crate) json: bool,
 
     /// Interceptors to add to each node, outermost first.
     #[arg(long, global = true, value_name = "INTERCEPTORS", value_delimiter = ',')]
@@ -92,6 +100,15 @@ pub(crate) enum Command {
     Serve(Serve),
     /// Start a process for each node in --nodes, or else for --size nodes on free ports, and stop them on Ctrl-C.
     Cluster(Cluster),
+    /// Write all keys to a file, while the store is in use.
+    Backup {
+        file: PathBuf,
+        /// Read the directory of one stopped node instead, if the majority is lost; writes that it has missed are missing.
+        #[arg(long, value_name = "DIRECTORY")]
+        from: Option<PathBuf>,
+    },
+    /// Fill a new store from a backup. If it is interrupted, run it again.
+    Restore { file: PathBuf },
     /// Measure the throughput and latency of reads and writes.
     Bench(Load),
     /// Show the status of the nodes, and keep it up to date.
@@ -141,6 +158,12 @@ pub(crate) enum StoreCommand {
     },
 }
 
+impl StoreCommand {
+    pub(crate) fn changes_store(&self) -> bool {
+        !matches!(self, Self::Get { .. } | Self::Scan { .. } | Self::Status)
+    }
+}
+
 /// A node that joins the members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct NewNode {
@@ -172,6 +195,10 @@ pub(crate) struct Serve {
     #[arg(long, value_name = "MIB", default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..4096))]
     pub(crate) repair_rate: u32,
 
+    /// If all members have other addresses in --nodes than in --data, continue as a separate store at those addresses.
+    #[arg(long)]
+    pub(crate) relocate: bool,
+
     /// Stop when stdin closes, so that a node of `cluster` does not outlive it.
     #[arg(long, hide = true)]
     pub(crate) until_stdin_closes: bool,
@@ -200,7 +227,13 @@ impl Connection {
         if members.is_empty() {
             return Err(Failure::Usage("no nodes: set --nodes 1=host:port,... or STORAGE_NODES".to_owned()));
         }
-        let builder = Configuration::builder().timeout(self.timeout).node_map(members);
+        let builder = Configuration::builder().timeout(self.timeout);
+        // Without ids, the numbers are only places in the list, and any node may answer.
+        let builder = if self.nodes.iter().all(|(id, _)| id.is_none()) && members == self.members() {
+            builder.nodes(members.into_iter().map(|(_, address)| address))
+        } else {
+            builder.node_map(members)
+        };
         // Only calls that a hung node does not answer are left when a command ends, and the others have hints for it.
         let builder = builder.drain_timeout(Duration::from_millis(100));
         Ok(match self.tls.tls().map_err(Failure::usage)? {
@@ -281,8 +314,9 @@ Exit codes:
   0  success
   1  failure; no data in the store has changed, except by `bench`
   2  invalid command line or configuration file
-  3  a write or a change of the members failed, but may still take effect
+  3  a write, a restore or a change of the members failed, but may still take effect
   4  the key has no value
+  5  a command of a script failed, and others have changed the store
 
 Colours and aligned tables appear only on a terminal. NO_COLOR turns the colours off.";
 

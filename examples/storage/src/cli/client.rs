@@ -33,7 +33,7 @@ use crate::cli::output;
 
 /// Runs commands until there are no more.
 pub(crate) fn run(runtime: &Runtime, args: Args, logs: &Logs) -> Result<ExitCode, Failure> {
-    let Args { connection, prompt, interceptors, .. } = args;
+    let Args { connection, prompt, interceptors, json, .. } = args;
     let is_local = connection.nodes.is_empty();
     if is_local && connection.tls.tls().map_err(Failure::usage)?.is_some() {
         return Err(Failure::usage("--tls-ca requires --nodes: servers in this process need no TLS"));
@@ -52,7 +52,7 @@ pub(crate) fn run(runtime: &Runtime, args: Args, logs: &Logs) -> Result<ExitCode
         connection
             .configuration(local.as_ref().map_or_else(|| connection.members(), LocalCluster::members))?
     };
-    let runner = Runner::new(nodes, &connection, local, logs.clone());
+    let runner = Runner::new(nodes, &connection, local, logs.clone(), json);
     let mut session = Session::new(runner);
 
     let mut code = None;
@@ -73,6 +73,7 @@ pub(crate) fn run(runtime: &Runtime, args: Args, logs: &Logs) -> Result<ExitCode
 
 async fn greet(runner: &mut Runner, is_local: bool) {
     runner.dial().await;
+    runner.learn_members();
     if is_local {
         output::result("These nodes of a store run in this process:\n");
     }
@@ -83,12 +84,16 @@ async fn greet(runner: &mut Runner, is_local: bool) {
 }
 
 /// Runs one operation of the store.
-pub(crate) async fn operation(connection: &Connection, command: StoreCommand) -> Result<ExitCode, Failure> {
+pub(crate) async fn operation(
+    connection: &Connection,
+    command: StoreCommand,
+    json: bool,
+) -> Result<ExitCode, Failure> {
     let store = connection.store()?;
-    let code = match run::store(&store, command).await {
+    let code = match run::store(&store, command, json).await {
         Ok(()) => output::exit_code(),
         Err(failure) => {
-            output::notice(&format!("error: {}", render::failure(&failure)));
+            output::notice(&format!("error: {}", render::failure(&failure, &store.members().view())));
             failure.exit_code()
         }
     };

@@ -14,10 +14,18 @@ use crate::cli::args::{Args, Cluster, Connection};
 use crate::cli::failure::Failure;
 use crate::cli::output;
 
+/// The words of the output, which scripts read.
+pub(crate) struct Wording {
+    pub(crate) noun: &'static str,
+    pub(crate) ended: &'static str,
+    pub(crate) invitation: &'static str,
+    /// The options of a client.
+    pub(crate) connect: String,
+}
+
 /// Starts the nodes, and stops them when the process is asked to stop.
 pub(crate) async fn run(options: Cluster, args: &Args) -> Result<ExitCode, Failure> {
-    let connection = &args.connection;
-    let mut members = connection.members();
+    let mut members = args.connection.members();
     if members.is_empty() {
         if options.data.is_some() {
             return Err(Failure::usage(
@@ -26,18 +34,33 @@ pub(crate) async fn run(options: Cluster, args: &Args) -> Result<ExitCode, Failu
         }
         members = (1..).zip(free_addresses(options.size.into())?).collect();
     }
-    // Finds invalid addresses before any node starts.
-    drop(connection.configuration(members.clone())?);
-    let mut requested = pin!(terminate::requested()?);
     let data = Directory::new(options.data, "storage");
+    let connect = format!("--nodes {}", node_list(members.iter().cloned()));
+    let wording = Wording { noun: "node", ended: "exited", invitation: "Connect", connect };
+    let arguments = |id, _: &str| [vec!["serve".into()], processes::arguments(id, &members, &data)].concat();
+    supervise(args, members.clone(), wording, arguments).await
+}
+
+/// Runs this program for each member, with the `arguments` for its id and address.
+pub(crate) async fn supervise(
+    args: &Args,
+    members: Vec<(u32, String)>,
+    wording: Wording,
+    arguments: impl Fn(u32, &str) -> Vec<OsString>,
+) -> Result<ExitCode, Failure> {
+    let Wording { noun, ended, .. } = wording;
+    // Finds invalid addresses before any node starts.
+    drop(args.connection.configuration(members.clone())?);
+    let mut requested = pin!(terminate::requested()?);
 
     let mut starting = JoinSet::new();
-    for (id, address) in members.clone() {
-        let mut arguments = processes::arguments(id, &members, &data);
+    for (id, address) in members {
+        let mut arguments = arguments(id, &address);
         arguments.extend(shared_arguments(args));
         starting.spawn(async move {
-            let started = Process::start(arguments, true).await;
-            let process = started.map_err(|reason| Failure::Spawn { address: address.clone(), reason })?;
+            let started = Process::start_command(arguments, true).await;
+            let process =
+                started.map_err(|reason| Failure::Spawn { noun, address: address.clone(), reason })?;
             Ok::<_, Failure>((id, address, process))
         });
     }
@@ -55,7 +78,7 @@ pub(crate) async fn run(options: Cluster, args: &Args) -> Result<ExitCode, Failu
         }
     }
     nodes.sort_by_key(|(id, ..)| *id);
-    announce(&nodes);
+    announce(&nodes, &wording);
 
     let mut running = JoinSet::new();
     let (stop, stopped) = tokio::sync::watch::channel(());
@@ -63,7 +86,7 @@ pub(crate) async fn run(options: Cluster, args: &Args) -> Result<ExitCode, Failu
         let mut stopped = stopped.clone();
         running.spawn(async move {
             tokio::select! {
-                status = process.ended() => output::notice(&format!("the node at {address} has exited: {status}")),
+                status = process.ended() => output::notice(&format!("the {noun} at {address} has {ended}: {status}")),
                 _ = stopped.changed() => process.stop().await,
             }
         });
@@ -72,7 +95,7 @@ pub(crate) async fn run(options: Cluster, args: &Args) -> Result<ExitCode, Failu
         () = requested => {}
         () = async { while running.join_next().await.is_some() {} } => return Err(Failure::NoneLeft),
     }
-    output::notice("stopping the nodes");
+    output::notice(&format!("stopping the {noun}s"));
     drop(stop);
     running.join_all().await;
     Ok(ExitCode::SUCCESS)
@@ -82,7 +105,7 @@ pub(crate) async fn run(options: Cluster, args: &Args) -> Result<ExitCode, Failu
 fn shared_arguments(args: &Args) -> Vec<OsString> {
     let Connection { timeout, tls, .. } = &args.connection;
     let timeout = format!("{}ms", timeout.as_millis());
-    let mut arguments = vec!["--timeout".into(), timeout];
+    let mut arguments = vec!["--until-stdin-closes".into(), "--timeout".into(), timeout];
     let interceptors = args.interceptors.iter().filter_map(ValueEnum::to_possible_value);
     arguments.extend(interceptors.flat_map(|name| ["--interceptors".to_owned(), name.get_name().to_owned()]));
     arguments.extend((0..args.verbose).map(|_| "--verbose".to_owned()));
@@ -91,14 +114,14 @@ fn shared_arguments(args: &Args) -> Vec<OsString> {
     arguments.into_iter().map(OsString::from).chain(tls).collect()
 }
 
-fn announce(nodes: &[(u32, String, Process)]) {
-    output::result(&format!("{} nodes are up:", nodes.len()));
+fn announce(nodes: &[(u32, String, Process)], wording: &Wording) {
+    let Wording { noun, invitation, connect, .. } = wording;
+    output::result(&format!("{} {noun}s are up:", nodes.len()));
     for (id, address, process) in nodes {
         let pid = process.id().map_or_else(|| "gone".to_owned(), |pid| pid.to_string());
         output::result(&format!("  node {id}  {address}  pid {pid}"));
     }
     let program = std::env::args().next().unwrap_or_else(|| env!("CARGO_PKG_NAME").to_owned());
-    let members = node_list(nodes.iter().map(|(id, address, _)| (id, address)));
-    output::result(&format!("Connect to them with:\n  {program} --nodes {members}"));
+    output::result(&format!("{invitation} to them with:\n  {program} {connect}"));
     output::result("Ctrl-C stops them.");
 }

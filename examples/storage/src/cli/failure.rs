@@ -6,6 +6,7 @@ use std::process::ExitCode;
 
 use gorums::{ConfigError, ServerError, SystemError, TlsError};
 use storage::DiskError;
+use storage::backup::BackupError;
 
 /// An error that ends the program.
 #[derive(Debug, thiserror::Error)]
@@ -25,6 +26,8 @@ pub(crate) enum Failure {
     /// The addresses of the nodes in this process cannot be read or saved.
     #[error("{}: {reason}", .path.display())]
     Addresses { path: PathBuf, reason: String },
+    #[error("{}: {error}", .path.display())]
+    Backup { path: PathBuf, error: BackupError },
     /// The node in this process has failed.
     #[error("the node has stopped: {0}")]
     Stopped(String),
@@ -34,8 +37,8 @@ pub(crate) enum Failure {
     Listen { address: String, error: io::Error },
     #[error("cannot read from the terminal: {0}")]
     Prompt(#[from] rustyline::error::ReadlineError),
-    #[error("the node at {address} did not start: {reason}")]
-    Spawn { address: String, reason: String },
+    #[error("the {noun} at {address} did not start: {reason}")]
+    Spawn { noun: &'static str, address: String, reason: String },
     #[error("all nodes have exited")]
     NoneLeft,
 }
@@ -49,6 +52,7 @@ impl Failure {
     pub(crate) fn exit_code(&self) -> ExitCode {
         match self {
             Self::Usage(_) | Self::Nodes(_) => ExitCode::from(2),
+            Self::Backup { error: BackupError::Unfinished(_), .. } => ExitCode::from(3),
             _ => ExitCode::FAILURE,
         }
     }

@@ -109,6 +109,11 @@ impl LocalCluster {
         Ok(address)
     }
 
+    /// Whether the data is deleted at the end.
+    pub(crate) fn is_temporary(&self) -> bool {
+        self.data.is_temporary()
+    }
+
     /// The ids and addresses of the nodes.
     pub(crate) fn members(&self) -> Vec<(u32, String)> {
         let systems = self.members.iter().map(|member| &member.system);

@@ -1,42 +1,61 @@
 //! The metrics of a node.
 
-use std::fmt::Write;
-
-use storage::proto::{NodeStatus, PeerStatus};
-
-type OfPeer = fn(&PeerStatus) -> u64;
+use prometheus_client::encoding::text;
+use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
+use prometheus_client::registry::Registry;
+use storage::proto::NodeStatus;
 
 /// Formats the metrics as `OpenMetrics` text.
 pub(crate) fn text(status: &NodeStatus) -> String {
+    let mut registry = Registry::with_prefix("storage");
     let comparing = status.comparison.map_or(0, |comparison| u64::from(comparison.node));
-    let mut text = String::new();
-    for (name, kind, help, value) in [
-        ("ready", "gauge", "1 if the node is a member and ready", u64::from(status.ready)),
-        ("epoch", "gauge", "The version of the member list that the node knows", status.epoch),
-        ("keys", "gauge", "Keys, including deleted ones that are not yet garbage-collected", status.keys),
-        ("deleted_keys", "gauge", "Deleted keys that are not yet garbage-collected", status.deleted),
-        ("comparing_with", "gauge", "The node that this one compares its keys with, or 0", comparing),
-        ("reads", "counter", "Reads of keys and of pages", status.reads),
-        ("writes", "counter", "Entries received in writes", status.writes),
-        ("syncs", "counter", "Commits to the disk, each with one or more writes", status.syncs),
-        ("copied", "counter", "Entries copied from other nodes", status.copied),
+    for (name, help, value) in [
+        ("ready", "1 if the node is a member and ready", u64::from(status.ready)),
+        ("epoch", "The version of the member list that the node knows", status.epoch),
+        ("keys", "Keys, including deleted ones that are not yet garbage-collected", status.keys),
+        ("deleted_keys", "Deleted keys that are not yet garbage-collected", status.deleted),
+        ("comparing_with", "The node that this one compares its keys with, or 0", comparing),
     ] {
-        let total = if kind == "counter" { "_total" } else { "" };
-        // Writing to a string cannot fail.
-        let _ = writeln!(
-            text,
-            "# TYPE storage_{name} {kind}\n# HELP storage_{name} {help}\nstorage_{name}{total} {value}"
+        registry.register(name, help, ConstGauge::new(value.cast_signed()));
+    }
+    for (name, help, value) in [
+        ("reads", "Reads of keys and of pages", status.reads),
+        ("writes", "Entries received in writes", status.writes),
+        ("syncs", "Commits to the disk, each with one or more writes", status.syncs),
+        ("copied", "Entries copied from other nodes", status.copied),
+    ] {
+        registry.register(name, help, ConstCounter::new(value));
+    }
+    let [connected, hints]: [Family<[(&str, u32); 1], Gauge>; 2] = Default::default();
+    for peer in &status.peers {
+        connected.get_or_create(&[("peer", peer.node)]).set(peer.connected.into());
+        hints.get_or_create(&[("peer", peer.node)]).set(peer.hints.cast_signed());
+    }
+    registry.register("peer_connected", "1 if the peer is connected", connected);
+    registry.register("peer_hints", "Keys that the peer has missed and this node will send to it", hints);
+    let mut text = String::new();
+    // Writing to a string cannot fail.
+    let _ = text::encode(&mut text, &registry);
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use storage::proto::PeerStatus;
+
+    use super::*;
+
+    #[test]
+    fn the_names_are_those_of_the_releases() {
+        let peers = vec![PeerStatus { node: 2, connected: true, hints: 7 }];
+        let text = text(&NodeStatus { keys: 3, syncs: 4, peers, ..NodeStatus::default() });
+        let samples: Vec<_> = text.lines().filter_map(|line| line.strip_prefix("storage_")).collect();
+        assert_eq!(
+            samples.join(", "),
+            "ready 0, epoch 0, keys 3, deleted_keys 0, comparing_with 0, reads_total 0, writes_total 0, syncs_total 4, \
+             copied_total 0, peer_connected{peer=\"2\"} 1, peer_hints{peer=\"2\"} 7"
         );
     }
-    let of_peers: [(_, _, OfPeer); 2] = [
-        ("peer_connected", "1 if the peer is connected", |peer| u64::from(peer.connected)),
-        ("peer_hints", "Keys that the peer has missed and this node will send to it", |peer| peer.hints),
-    ];
-    for (name, help, value) in of_peers {
-        let _ = writeln!(text, "# TYPE storage_{name} gauge\n# HELP storage_{name} {help}");
-        for peer in &status.peers {
-            let _ = writeln!(text, "storage_{name}{{peer=\"{}\"}} {}", peer.node, value(peer));
-        }
-    }
-    text + "# EOF\n"
 }

@@ -2,9 +2,12 @@
 //!
 //! Unlike `println!`, these functions do not panic when stdout is closed, as in `storage -e nodes | head -0`.
 
+use std::cell::Cell;
 use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::sync::OnceLock;
-use std::time::Duration;
+use std::time::{Duration, Instant};
+
+use gorums::NodeId;
 
 /// Why a result could not be written.
 static FAILURE: OnceLock<ErrorKind> = OnceLock::new();
@@ -64,9 +67,15 @@ pub(crate) fn is_terminal() -> bool {
     io::stdout().is_terminal()
 }
 
+/// Why a progress bar stalls.
+pub(crate) fn waiting_for(nodes: impl Iterator<Item = NodeId>) -> String {
+    format!("waiting: no answer from nodes {:?}", nodes.map(NodeId::get).collect::<Vec<_>>())
+}
+
 /// Progress on stderr: on a terminal, a bar that disappears when this is dropped; elsewhere, lines.
 pub(crate) struct ProgressBar {
     is_drawn: bool,
+    shown: Cell<Instant>,
 }
 
 /// Erases the line of the cursor.
@@ -74,7 +83,7 @@ const ERASE: &str = "\r\x1b[K";
 
 impl ProgressBar {
     pub(crate) fn new() -> Self {
-        Self { is_drawn: io::stderr().is_terminal() }
+        Self { is_drawn: io::stderr().is_terminal(), shown: Cell::new(Instant::now()) }
     }
 
     /// How often to show the progress.
@@ -82,9 +91,17 @@ impl ProgressBar {
         Duration::from_millis(if self.is_drawn { 250 } else { 5_000 })
     }
 
+    /// Whether the interval has passed.
+    pub(crate) fn is_due(&self) -> bool {
+        self.shown.get().elapsed() >= self.interval()
+    }
+
     pub(crate) fn show(&self, percent: u64, text: &str) {
+        self.shown.set(Instant::now());
         if self.is_drawn {
-            let _ = write!(io::stderr(), "{ERASE}[{:25}] {text}", "=".repeat(percent as usize / 4));
+            let line = format!("[{:25}] {text}", "=".repeat(percent.min(100) as usize / 4));
+            // A line that wraps cannot be erased.
+            let _ = write!(io::stderr(), "{ERASE}{line:.0$}", usize::from(common::output::width()) - 1);
         } else {
             notice(text);
         }

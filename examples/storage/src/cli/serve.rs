@@ -1,15 +1,17 @@
 //! Runs one node in this process.
 
 use std::future::pending;
+use std::net::SocketAddr;
 use std::process::ExitCode;
 
 use common::http::{self, Pages};
+use common::options::node_list;
 use common::{descriptors, terminate};
 use futures_util::StreamExt;
 use gorums::membership::View;
 use gorums::{Configuration, NodeId, Server, Status, System};
 use storage::proto::key_value_server::KeyValueServer;
-use storage::{Disk, Options};
+use storage::{Disk, Options, Store};
 
 use crate::cli::args::{Connection, Serve};
 use crate::cli::failure::Failure;
@@ -40,12 +42,17 @@ pub(crate) async fn run(
     let listener = listen(listen_on).await?;
     let address = listener.local_addr()?;
     let known_as = own.clone().filter(|own| !own.ends_with(":0")).unwrap_or_else(|| address.to_string());
+    if own.is_none() {
+        // A new node may have the address of the dead member that it replaces.
+        members.retain(|(_, other)| *other != known_as && other != listen_on);
+    }
     members.push((options.id, known_as));
     // A node that is not in --nodes joins an existing store.
     let founders = if own.is_some() { View::first(members.clone()) } else { View::default() };
 
     // For clients in other languages. It connects when the first of them calls.
     let store = connection.store_on(connection.configuration(members.clone())?);
+    check_addresses(&disk, id, address, &founders, options.relocate)?;
     let server = Server::builder().max_connections(descriptors::max_connections());
     let server = server.add_grpc_service(KeyValueServer::new(store.clone()));
     let mut server = interceptors::add(server, interceptors);
@@ -66,6 +73,7 @@ pub(crate) async fn run(
         () = requested => None,
         () = terminate::stdin_closed(), if options.until_stdin_closes => None,
         () = report_peers(&member.system) => None,
+        () = follow(&store, &member) => None,
         () = http => None,
         reason = member.node.failed() => Some(Failure::Stopped(reason)),
     };
@@ -75,6 +83,43 @@ pub(crate) async fn run(
     store.close().await;
     stopped?;
     failure.map_or(Ok(ExitCode::SUCCESS), Err)
+}
+
+/// Refuses a directory whose members are all elsewhere, or makes it that of a separate store.
+fn check_addresses(
+    disk: &Disk,
+    id: NodeId,
+    listen: SocketAddr,
+    nodes: &View,
+    relocate: bool,
+) -> Result<(), Failure> {
+    let failed = |status: Status| Failure::Stopped(status.message().to_owned());
+    let Some(saved) = disk.displaced(id, listen, nodes).map_err(failed)? else { return Ok(()) };
+    let before = node_list(saved.members());
+    // A store of one node has nobody to disagree with.
+    let is_alone = saved.members().count() == 1 && !saved.is_changing();
+    if !relocate && !is_alone {
+        return Err(Failure::Stopped(format!(
+            "this directory belongs to the store at {before}, and --nodes has none of these. If it is a copy, or all nodes have \
+             moved, start each node with --relocate: they become a separate store. If only this node has moved, list the \
+             others in --nodes, and then run `storage join {id}=<its address>`"
+        )));
+    }
+    disk.relocate(nodes).map_err(failed)?;
+    tracing::warn!(
+        "node {id}: the data of {before} now belongs to a separate store at {}",
+        node_list(nodes.members())
+    );
+    Ok(())
+}
+
+/// Keeps the client for gRPC calls with the store of this node, whoever answers at the addresses in --nodes.
+async fn follow(store: &Store, member: &Member) {
+    let mut views = member.node.members().changes();
+    while let Some(view) = views.next().await {
+        // The node has checked the addresses.
+        let _ = store.members().adopt(&view);
+    }
 }
 
 /// Serves health and metrics, if there is an address for them.
@@ -106,7 +151,7 @@ async fn http(address: Option<&str>, member: &Member) -> Result<impl Future<Outp
 }
 
 /// Logs which nodes are connected, whenever that changes.
-async fn report_peers(system: &System) {
+pub(crate) async fn report_peers(system: &System) {
     let (size, mut changes) = (system.configuration().len(), system.peer_changes());
     while let Some(peers) = changes.next().await {
         if size > 1 {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use futures_util::StreamExt;
 use gorums::membership::{Members, View};
 use gorums::quorum::{QuorumSystem, Quorums, Successes, gather};
@@ -15,7 +15,8 @@ use crate::proto::{
     RegistersNodeClient, WriteRequest,
 };
 use crate::replica::Replica;
-use crate::tables::{self, PAGE, missed_by};
+use crate::room::{Room, after};
+use crate::tables::{self, missed_by};
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
@@ -182,30 +183,38 @@ impl Drop for Shown<'_> {
 async fn compare_all(replica: &Replica, peer: &Node) -> Result<usize, Error> {
     let (mut range, mut done, mut copied) = (Range::default(), 0, 0);
     loop {
-        let (mut known, mut hash) = (Vec::new(), EMPTY);
+        let (mut known, mut hash, mut room) = (Vec::new(), EMPTY, Room::default());
         let has_more = replica.disk().read(|disk| {
-            tables::visit(disk, &range, |key, version, _| {
-                if known.len() == PAGE {
+            tables::visit(disk, &range, |key, version, value| {
+                if !room.take(key, value) {
                     return false;
                 }
                 hash = add_entry(hash, key, version);
                 known.push(Entry { key: Bytes::copy_from_slice(key), version: Some(version), value: None });
-                true
+                !room.is_full()
             })
         })?;
         range.end = if has_more { after(&known) } else { Bytes::new() };
         let mut bytes: usize = known.iter().map(|entry| entry.key.len() + size_of::<Entry>()).sum();
         let mut compared = known.len();
-        let digest = peer.digest(range.clone()).await?;
-        if digest.hash != hash {
-            let newer = peer.newer(NewerRequest { range: Some(range.clone()), known }).await?;
+        let options = || replica.members().cluster_options();
+        // With nothing to compare, the node asks only for the peer's numbers, so that the peer does not read the values twice.
+        let nothing = Range { start: Bytes::from_static(&[0]), end: Bytes::from_static(&[0]) };
+        let digest =
+            peer.digest(if known.is_empty() { nothing } else { range.clone() }).options(options()).await?;
+        replica.check_generation(digest.generation).await?;
+        if known.is_empty() || digest.hash != hash {
+            let newer =
+                peer.newer(NewerRequest { range: Some(range.clone()), known }).options(options()).await?;
             if newer.more {
                 range.end = after(&newer.entries);
             }
             bytes += size(&newer.entries);
             compared = compared.max(newer.entries.len());
             copied += newer.entries.len();
-            replica.copy(newer).await?;
+            if !newer.entries.is_empty() {
+                replica.copy(newer).await?;
+            }
         }
         if range.end.is_empty() {
             replica.copy(Part { generation: digest.generation, ..Part::default() }).await?;
@@ -227,14 +236,6 @@ fn size(copied: &[Entry]) -> usize {
 /// Limits the rate of repairs, so that clients do not notice them.
 async fn pause(replica: &Replica, bytes: usize) {
     sleep(Duration::from_secs(bytes as u64) / replica.inner.repair_rate).await;
-}
-
-/// The first possible key after these entries; the empty key if there are none.
-pub(crate) fn after(entries: &[Entry]) -> Bytes {
-    let Some(last) = entries.last() else { return Bytes::new() };
-    let mut key = BytesMut::from(&*last.key);
-    key.put_u8(0);
-    key.freeze()
 }
 
 /// Waits until no other member has hints for this node. Otherwise, a comparison would copy the same entries a second time.

@@ -181,6 +181,18 @@ impl Cluster {
         Self { data, addresses: free_addresses(3) }
     }
 
+    /// Runs the program with these nodes.
+    pub fn run(&self, arguments: &[&str]) -> Run {
+        run(&[&["--nodes", &self.addresses.join(","), "--timeout", "20s"], arguments].concat())
+    }
+
+    /// Returns the output of a run that has to succeed.
+    pub fn ok(&self, arguments: &[&str]) -> String {
+        let run = self.run(arguments);
+        assert_eq!(run.code, Some(0), "{arguments:?}: {run:?}");
+        run.out
+    }
+
     /// Starts a node in a shell that first sets limits.
     pub fn start(&self, id: usize, limits: &str) -> Server {
         let (data, id) = (self.data.join(id.to_string()), id.to_string());

@@ -47,3 +47,14 @@ async fn a_key_or_value_that_is_too_long_is_not_worth_another_attempt() {
         world.start_node(3);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn only_a_put_that_changed_nothing_says_so() {
+    let mut world = World::start(3, Options::default()).await;
+    for (node, expected) in [(3, (Code::Unknown, false)), (2, (Code::Unavailable, true))] {
+        world.kill(node).await;
+        let store = world.client(node).write_quorum(gorums::Quorum::All);
+        let status = KeyValue::put(&store, Request::new(PutRequest::default())).await.unwrap_err();
+        assert_eq!((status.code(), status.metadata().contains_key("storage-unchanged")), expected);
+    }
+}

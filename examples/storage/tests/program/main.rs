@@ -6,17 +6,21 @@
 mod common;
 
 mod absence;
+mod backups;
 mod clocks;
 mod grpc;
 mod history;
 mod interceptors;
 mod kills;
+mod large;
+mod mistakes;
 mod operations;
 #[cfg(target_os = "linux")]
 mod partitions;
 mod power;
 mod processes;
 mod quorums;
+mod releases;
 mod repairs;
 mod script;
 mod simulation;

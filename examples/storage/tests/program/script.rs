@@ -144,7 +144,7 @@ fn every_command_takes_bad_arguments_without_a_panic() {
             .map(|arguments| format!("{name} {arguments}"));
         let options: Vec<&str> = lines.iter().flat_map(|line| ["-e", line.as_str()]).collect();
         let run = run(&options);
-        assert!(matches!(run.code, Some(0 | 1 | 4)) && !run.err.contains("panicked"), "{name}: {run:?}");
+        assert!(matches!(run.code, Some(0 | 1 | 4 | 5)) && !run.err.contains("panicked"), "{name}: {run:?}");
     }
 }
 
@@ -181,7 +181,7 @@ fn members_change_at_the_prompt() {
     let said: Vec<_> = run.out.lines().map(|line| line.split("=127").next().unwrap()).collect();
     assert_eq!(said[..3], ["OK", "the members are 2", "v"], "{run:?}");
     assert!(run.out.contains("the members are 3=") && run.out.ends_with("k was not found\n"), "{run:?}");
-    assert!(run.code == Some(1) && run.err.contains("node 1 is not a member"), "{run:?}");
+    assert!(run.code == Some(5) && run.err.contains("node 1 is not a member"), "{run:?}");
 }
 
 #[test]

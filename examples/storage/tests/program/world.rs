@@ -184,6 +184,15 @@ impl World {
         started.err().unwrap().message().to_owned()
     }
 
+    pub fn copy_disk(&self, node: u32) -> Power {
+        Power::with_bytes(self.nodes[&node].disk.bytes())
+    }
+
+    /// Replaces the disk of a node that is not running.
+    pub fn set_disk(&mut self, node: u32, disk: Power) {
+        self.nodes.get_mut(&node).unwrap().disk = disk;
+    }
+
     /// Erases the disk of a node that is not running.
     pub fn lose_disk(&mut self, node: u32) {
         self.nodes.remove(&node);

@@ -3,9 +3,9 @@
 use crate::cli::client::grammar::{COMMANDS, Grammar, Slot};
 use crate::cli::client::parser::{Line, Open, Word};
 
-/// Completes the last word of a line, for nodes with these ids. Returns the byte offset of that word, and the
+/// Completes the last word of a line, for nodes with these ids and a store with these members. Returns the byte offset of that word, and the
 /// candidates.
-pub(crate) fn complete(line: &str, ids: &[u32]) -> (usize, Vec<String>) {
+pub(crate) fn complete(line: &str, ids: &[u32], members: &[u32]) -> (usize, Vec<String>) {
     let cut = Line::cut(line);
     let mut words = cut.commands.into_iter().next_back().unwrap_or_default();
     let goes_on = !words.is_empty() && (cut.open.is_some() || !line.ends_with(char::is_whitespace));
@@ -15,13 +15,13 @@ pub(crate) fn complete(line: &str, ids: &[u32]) -> (usize, Vec<String>) {
     if matches!(cut.open, Some(Open::Quote(_) | Open::Escape)) {
         return (start, Vec::new());
     }
-    let mut candidates = candidates(&words, ids);
+    let mut candidates = candidates(&words, ids, members);
     candidates.retain(|candidate| candidate.starts_with(&text));
     (start, candidates)
 }
 
 /// The words that can follow these words.
-fn candidates(words: &[Word], ids: &[u32]) -> Vec<String> {
+fn candidates(words: &[Word], ids: &[u32], members: &[u32]) -> Vec<String> {
     let names = || COMMANDS.iter().map(|command| command.name.to_owned()).collect();
     let Some((command, mut words)) = words.split_first() else { return names() };
     let mut slots = Grammar::find(&command.text).map_or(&[][..], |grammar| grammar.slots);
@@ -29,7 +29,8 @@ fn candidates(words: &[Word], ids: &[u32]) -> Vec<String> {
         let Some((&slot, other_slots)) = slots.split_first() else { return Vec::new() };
         let Some((word, other_words)) = words.split_first() else {
             return match slot {
-                Slot::Node | Slot::Nodes | Slot::Member => ids.iter().map(ToString::to_string).collect(),
+                Slot::Member => members.iter().map(ToString::to_string).collect(),
+                Slot::Node | Slot::Nodes => ids.iter().map(ToString::to_string).collect(),
                 Slot::Operation(operations) => {
                     operations.iter().map(|operation| operation.name.to_owned()).collect()
                 }
@@ -64,6 +65,7 @@ mod tests {
             ("qc n", 3, &["nread", "nwrite"]),
             ("qc read ", 8, &[]),
             ("rpc ", 4, &["1", "2", "3"]),
+            ("leave ", 6, &["2", "5"]),
             ("rpc 1 ", 6, &["read", "write"]),
             ("rpc 1 w", 6, &["write"]),
             ("cfg 0,2 cr", 8, &["cread"]),
@@ -76,7 +78,7 @@ mod tests {
             ("foo ", 4, &[]),
             ("qc write 'r", 9, &[]),
         ] {
-            let (found_start, found) = complete(line, &[1, 2, 3]);
+            let (found_start, found) = complete(line, &[1, 2, 3], &[2, 5]);
             assert_eq!(
                 (found_start, found.iter().map(String::as_str).collect::<Vec<_>>()),
                 (start, expected.to_vec())
@@ -92,7 +94,7 @@ mod tests {
     proptest! {
         #[test]
         fn nothing_panics(line in "(qc|rpc|cfg|help|;|'| |0|read|é|.){0,8}", ids in proptest::collection::vec(0..9_u32, 0..4)) {
-            let (start, _) = complete(&line, &ids);
+            let (start, _) = complete(&line, &ids, &ids);
             prop_assert!(line.is_char_boundary(start));
         }
     }

@@ -3,7 +3,8 @@
 use std::io;
 use std::path::Path;
 
-use gorums::{Configuration, NodeId};
+use gorums::NodeId;
+use gorums::membership::Members;
 use rustyline::completion::{Completer, Pair};
 use rustyline::error::ReadlineError;
 use rustyline::highlight::Highlighter;
@@ -27,7 +28,7 @@ pub(crate) fn run(
     logs: &Logs,
     history: Option<&Path>,
 ) -> Result<(), Failure> {
-    let mut editor = editor(session.runner.configuration()).map_err(Failure::Prompt)?;
+    let mut editor = editor().map_err(Failure::Prompt)?;
     if let Some(path) = history {
         load(&mut editor, path);
     }
@@ -46,6 +47,9 @@ pub(crate) fn run(
 
 fn read(runtime: &Runtime, session: &mut Session, editor: &mut PromptEditor) -> Result<(), Failure> {
     loop {
+        // The last command may have started a node.
+        let ids = session.runner.configuration().node_ids().map(NodeId::get).collect();
+        editor.set_helper(Some(PromptHelper { ids, members: session.runner.store().members().clone() }));
         let line = match editor.readline("> ") {
             Ok(line) => line,
             Err(ReadlineError::Eof) => return Ok(()),
@@ -74,15 +78,13 @@ async fn interrupted() {
 
 type PromptEditor = Editor<PromptHelper, DefaultHistory>;
 
-fn editor(nodes: &Configuration) -> rustyline::Result<PromptEditor> {
+fn editor() -> rustyline::Result<PromptEditor> {
     let config = Config::builder()
         .completion_type(CompletionType::List)
         .history_ignore_space(true)
         .history_ignore_dups(true)?
         .build();
-    let mut editor = Editor::with_config(config)?;
-    editor.set_helper(Some(PromptHelper { ids: nodes.node_ids().map(NodeId::get).collect() }));
-    Ok(editor)
+    Editor::with_config(config)
 }
 
 fn load(editor: &mut PromptEditor, path: &Path) {
@@ -96,13 +98,15 @@ fn load(editor: &mut PromptEditor, path: &Path) {
 /// Completes commands at the prompt.
 struct PromptHelper {
     ids: Vec<u32>,
+    members: Members,
 }
 
 impl Completer for PromptHelper {
     type Candidate = Pair;
 
     fn complete(&self, line: &str, at: usize, _: &Context<'_>) -> rustyline::Result<(usize, Vec<Pair>)> {
-        let (start, words) = complete(&line[..at], &self.ids);
+        let members: Vec<_> = self.members.configuration().node_ids().map(NodeId::get).collect();
+        let (start, words) = complete(&line[..at], &self.ids, &members);
         let pair = |word: String| Pair { replacement: word.clone() + " ", display: word };
         Ok((start, words.into_iter().map(pair).collect()))
     }

@@ -4,6 +4,9 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use anstyle::{AnsiColor, Style};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use gorums::membership::View;
+use gorums::quorum::Reason;
 use gorums::{Configuration, Node, NodeError, NodeErrorKind, QuorumError, QuorumErrorKind};
 
 use crate::cli::client::run::CallFailure;
@@ -33,6 +36,15 @@ pub(crate) fn bytes(bytes: &[u8]) -> Cow<'_, [u8]> {
         return Cow::Borrowed(bytes);
     }
     Cow::Owned(printable(&String::from_utf8_lossy(bytes)).into_owned().into_bytes())
+}
+
+/// A key and its value as a JSON object. Bytes that are not UTF-8 go into `key_base64` or `value_base64`.
+pub(crate) fn json(key: &[u8], value: &[u8]) -> Vec<u8> {
+    let fields = [("key", key), ("value", value)].map(|(name, bytes)| match str::from_utf8(bytes) {
+        Ok(text) => (name.to_owned(), text.to_owned()),
+        Err(_) => (format!("{name}_base64"), BASE64_STANDARD.encode(bytes)),
+    });
+    serde_json::Value::from_iter(fields).to_string().into_bytes()
 }
 
 /// A table of the nodes and their connections.
@@ -90,9 +102,9 @@ pub(crate) fn in_short(kind: &NodeErrorKind) -> String {
 }
 
 /// Formats an error: a summary, and a line for each node that failed.
-pub(crate) fn failure(failure: &CallFailure) -> String {
+pub(crate) fn failure(failure: &CallFailure, view: &View) -> String {
     match failure {
-        CallFailure::Quorum(error) => quorum_error(error),
+        CallFailure::Quorum(error) => quorum_error(error, &View::default()),
         CallFailure::Node(error) => node_error(error),
         CallFailure::Outdated { key, newer: None } => {
             format!("{} was not updated: the node has a value with a newer timestamp", printable(key))
@@ -107,10 +119,11 @@ pub(crate) fn failure(failure: &CallFailure) -> String {
         }
         CallFailure::Store(error) => {
             let note = if error.is_ambiguous() { "\n  the change may still take effect" } else { "" };
-            quorum_error(error.cause()) + note
+            quorum_error(error.cause(), view) + note
         }
         CallFailure::NoValue(key) => format!("{} was not found", printable(key)),
         CallFailure::NoStatus => "no node has answered".to_owned(),
+        CallFailure::Change(error) if is_mixed(error) => quorum_error(error, view),
         CallFailure::Change(error) => {
             let lines = error.nodes().iter().map(node_error);
             lines.fold("changing the members failed".to_owned(), |text, line| text + "\n  " + &line)
@@ -123,12 +136,28 @@ pub(crate) fn failure(failure: &CallFailure) -> String {
     }
 }
 
-fn quorum_error(error: &QuorumError) -> String {
+/// Whether a call on the members has failed because --nodes leads to no single store.
+pub(crate) fn is_mixed(error: &QuorumError) -> bool {
+    matches!(error.reason(), Some(Reason::Other(_)))
+}
+
+fn quorum_error(error: &QuorumError, view: &View) -> String {
+    if let Some(Reason::Other(reason)) = error.reason() {
+        return printable(reason).into_owned();
+    }
     let (replies, size) = (error.replies(), error.size());
     let needed = if error.needed() > 0 { error.needed() } else { majority(size) };
     let in_time = if is_late(error) { " in time" } else { "" };
     let outcome = match error.kind() {
         QuorumErrorKind::SendFailure => format!("sent to {replies} of {size} nodes, not to all"),
+        _ if view.is_changing() => format!(
+            "no quorum{in_time}: the members are changing, so a quorum of nodes {:?} and one of nodes {:?} are needed",
+            view.members().map(|(id, _)| id.get()).collect::<Vec<_>>(),
+            view.next_members().map(|(id, _)| id.get()).collect::<Vec<_>>()
+        ),
+        _ if replies >= needed && view.epoch() > 0 => format!(
+            "no quorum{in_time}: {replies} of {size} nodes answered, too few for --read-quorum or --write-quorum"
+        ),
         _ => format!("no quorum{in_time}: {replies} of {size} nodes answered, {needed} are needed"),
     };
     let lines = error.nodes().iter().map(node_error);

@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use common::options::node_list;
-use gorums::membership::Change;
+use gorums::membership::{Change, View};
 use gorums::{Configuration, Node, NodeError, NodeId, QuorumError, Versioned};
 use storage::Store;
 use tokio::time::timeout;
@@ -90,6 +90,7 @@ pub(crate) struct Runner {
     local: Option<LocalCluster>,
     logs: Logs,
     dialled: bool,
+    json: bool,
 }
 
 impl Runner {
@@ -98,13 +99,34 @@ impl Runner {
         connection: &Connection,
         local: Option<LocalCluster>,
         logs: Logs,
+        json: bool,
     ) -> Self {
         let store = connection.store_on(nodes.clone());
-        Self { store, nodes, timeout: connection.timeout, local, logs, dialled: false }
+        Self { store, nodes, timeout: connection.timeout, local, logs, dialled: false, json }
     }
 
     pub(crate) fn configuration(&self) -> &Configuration {
         &self.nodes
+    }
+
+    /// The members of the store, as far as they are known.
+    pub(crate) fn view(&self) -> View {
+        self.store.members().view()
+    }
+
+    pub(crate) fn store(&self) -> &Store {
+        &self.store
+    }
+
+    /// Asks for the members in the background, for completion.
+    pub(crate) fn learn_members(&self) {
+        let members = self.store.members().clone();
+        tokio::spawn(async move { members.refresh().await.is_ok() });
+    }
+
+    /// Whether the data is deleted at the end.
+    pub(crate) fn is_temporary(&self) -> bool {
+        self.local.as_ref().is_some_and(LocalCluster::is_temporary)
     }
 
     /// Closes the connections, and stops the nodes in this process.
@@ -133,7 +155,7 @@ impl Runner {
                 if let StoreCommand::Join { node: new } | StoreCommand::Replace { new, .. } = &mut command {
                     self.start(new).await.map_err(CallFailure::Start)?;
                 }
-                store(&self.store, command).await?;
+                store(&self.store, command, self.json).await?;
             }
             Command::Rpc { node, operation } => {
                 if let Some(node) = self.configuration().node(node) {
@@ -177,13 +199,14 @@ impl Runner {
 }
 
 /// Runs an operation of the store.
-pub(crate) async fn store(store: &Store, command: StoreCommand) -> Result<(), CallFailure> {
+pub(crate) async fn store(store: &Store, command: StoreCommand, json: bool) -> Result<(), CallFailure> {
     match command {
         StoreCommand::Put { key, value } => {
             store.put(key, value).await?;
             output::done("OK");
         }
         StoreCommand::Get { key } => match store.get(key.clone()).await? {
+            Some(value) if json => output::data(&render::json(key.as_bytes(), &value)),
             Some(value) => output::data(&render::bytes(&value)),
             None => return Err(CallFailure::NoValue(key)),
         },
@@ -196,14 +219,18 @@ pub(crate) async fn store(store: &Store, command: StoreCommand) -> Result<(), Ca
             while let Some(from) = start.take().filter(|_| !output::has_failed()) {
                 let page = store.scan(&prefix, from).await?;
                 for (key, value) in &page.entries {
-                    output::data(&[&render::bytes(key), &b" = "[..], &render::bytes(value)].concat());
+                    let plain = || [&render::bytes(key), &b" = "[..], &render::bytes(value)].concat();
+                    output::data(&if json { render::json(key, value) } else { plain() });
                 }
                 start = page.next;
             }
         }
         StoreCommand::Status => {
             let status = status::Status::ask(store).await;
-            output::result(&status.table(None));
+            if let Some(error) = status.mixed {
+                return Err(CallFailure::Quorum(error));
+            }
+            output::result(&if json { status.json() } else { status.table(None) });
             if status.told().next().is_none() {
                 return Err(CallFailure::NoStatus);
             }

@@ -33,6 +33,8 @@ pub(crate) fn run_stdin(runtime: &Runtime, session: &mut Session) {
             session.fail(source, &String::from_utf8_lossy(bytes.trim_ascii()), "this is not UTF-8");
             continue;
         };
+        // Some editors begin a file with a byte order mark, and files may have been joined.
+        let line = line.trim_start_matches('\u{feff}');
         if run_line(runtime, session, line, source) == Next::Exit {
             return;
         }

@@ -27,16 +27,17 @@ pub(crate) enum Source {
 pub(crate) struct Session {
     pub(crate) runner: Runner,
     code: u8,
+    has_changed_store: bool,
 }
 
 impl Session {
     pub(crate) fn new(runner: Runner) -> Self {
-        Self { runner, code: 0 }
+        Self { runner, code: 0, has_changed_store: false }
     }
 
-    /// The exit code of the last command that failed; 0 if none did. After a change that may still take effect, it stays 3.
+    /// The exit code of the worst failure; 0 if there was none. The codes are listed in `args.rs`.
     pub(crate) fn exit_code(&self) -> ExitCode {
-        ExitCode::from(self.code)
+        ExitCode::from(if self.code == 1 && self.has_changed_store { 5 } else { self.code })
     }
 
     /// Runs the commands of a line. If one fails, the next one still runs. When `interrupted` resolves, the rest of the
@@ -64,15 +65,17 @@ impl Session {
                     continue;
                 }
             };
+            let changes_store = matches!(&command, Command::Store(command) if command.changes_store());
             let result = tokio::select! {
                 result = self.runner.run(command) => result,
                 () = interrupted() => Err(CallFailure::Interrupted),
             };
             match result {
+                Ok(Next::Continue) if changes_store => self.note_change(source),
                 Ok(Next::Continue) => {}
                 Ok(Next::Exit) => return Next::Exit,
                 Err(failure) => {
-                    self.fail(source, &words.join(" "), &render::failure(&failure));
+                    report(source, &words.join(" "), &render::failure(&failure, &self.runner.view()));
                     self.set_code(failure.exit_code());
                     if matches!(failure, CallFailure::Interrupted) {
                         return Next::Continue;
@@ -90,19 +93,31 @@ impl Session {
     /// Reports an error in a command.
     pub(crate) fn fail(&mut self, source: Source, command: &str, reason: &str) {
         self.set_code(1);
-        let command = command.escape_debug();
-        let whence = match source {
-            Source::Prompt => String::new(),
-            Source::Option => format!("`{command}`: "),
-            Source::Script(number) => format!("line {number}: `{command}`: "),
-        };
-        output::notice(&format!("{ERROR}error:{ERROR:#} {whence}{reason}"));
+        report(source, command, reason);
+    }
+
+    fn note_change(&mut self, source: Source) {
+        let is_first = !std::mem::replace(&mut self.has_changed_store, true);
+        if is_first && self.runner.is_temporary() && !matches!(source, Source::Prompt) {
+            output::notice(
+                "note: this store is temporary, and is deleted at the end: set --nodes, STORAGE_NODES or --data",
+            );
+        }
     }
 
     fn set_code(&mut self, code: u8) {
-        // The other codes say that no data has changed.
-        if self.code != 3 {
-            self.code = code;
-        }
+        // A missing value hides no failure, and no failure hides a change that may still take effect.
+        let severity = |code: &u8| [0, 4, 1, 3].iter().position(|known| known == code);
+        self.code = std::cmp::max_by_key(self.code, code, severity);
     }
+}
+
+fn report(source: Source, command: &str, reason: &str) {
+    let command = command.escape_debug();
+    let whence = match source {
+        Source::Prompt => String::new(),
+        Source::Option => format!("`{command}`: "),
+        Source::Script(number) => format!("line {number}: `{command}`: "),
+    };
+    output::notice(&format!("{ERROR}error:{ERROR:#} {whence}{reason}"));
 }

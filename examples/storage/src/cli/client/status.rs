@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use gorums::membership::View;
-use gorums::{Node, NodeError, NodeId};
+use gorums::{Node, NodeError, NodeId, QuorumError};
+use serde_json::json;
 use storage::Store;
 use storage::proto::{Comparison, NodeStatus, RegistersNodeClient};
 use tokio::time::{Instant, interval, sleep};
@@ -24,17 +25,22 @@ pub(crate) struct Status {
     nodes: Vec<Node>,
     replies: BTreeMap<NodeId, Result<NodeStatus, NodeError>>,
     at: Instant,
+    /// The error if --nodes has nodes of several stores. Then no node is asked.
+    pub(crate) mixed: Option<QuorumError>,
 }
 
 impl Status {
     pub(crate) async fn ask(store: &Store) -> Self {
         // Without a majority, this shows the last known members.
-        let _ = store.members().refresh().await;
+        let mixed = store.members().refresh().await.err().filter(render::is_mixed);
         let nodes = store.members().configuration().nodes().to_vec();
         // Ask each node separately, because a call to one node works even if the node knows other members.
-        let replies = nodes.iter().map(async |node| (node.id(), node.report(()).await));
+        let replies = nodes
+            .iter()
+            .filter(|_| mixed.is_none())
+            .map(async |node| (node.id(), node.report(()).options(store.members().cluster_options()).await));
         let replies = join_all(replies).await.into_iter().collect();
-        Self { view: store.members().view(), nodes, replies, at: Instant::now() }
+        Self { view: store.members().view(), nodes, replies, at: Instant::now(), mixed }
     }
 
     /// The state of a node, also during a change of the members.
@@ -60,14 +66,39 @@ impl Status {
         render::table(&HEADINGS, self.nodes.iter().map(|node| self.row(node, before)).collect())
     }
 
-    fn row(&self, node: &Node, before: Option<&Self>) -> Vec<String> {
-        let id = node.id();
-        let lag: u64 = self
-            .told()
+    /// The same as one JSON object, with the cluster id and the whole errors.
+    pub(crate) fn json(&self) -> String {
+        let node = |node: &Node| {
+            let (id, address, lag) = (node.id().get(), node.address(), self.lag(node.id()));
+            Some(match self.replies.get(&node.id())? {
+                Ok(status) => json!({
+                    "node": id, "address": address, "state": self.state(status), "epoch": status.epoch,
+                    "latency_seconds": node.latency().map(|latency| latency.as_secs_f64()),
+                    "keys": status.keys.saturating_sub(status.deleted), "lag": lag,
+                    "hints": status.peers.iter().map(|peer| peer.hints).sum::<u64>(),
+                    "reads": status.reads, "writes": status.writes,
+                    "repair": status.comparison.map(|with| json!({ "node": with.node, "percent": percent(with) })),
+                }),
+                Err(error) => json!({
+                    "node": id, "address": address, "state": "down", "lag": lag, "error": format!("{error:#}"),
+                }),
+            })
+        };
+        let nodes: Vec<_> = self.nodes.iter().filter_map(node).collect();
+        let cluster = self.view.cluster_id().map(|id| id.to_string());
+        json!({ "cluster": cluster, "epoch": self.view.epoch(), "nodes": nodes }).to_string()
+    }
+
+    fn lag(&self, id: NodeId) -> u64 {
+        self.told()
             .flat_map(|status| &status.peers)
             .filter(|peer| id == peer.node)
             .map(|peer| peer.hints)
-            .sum();
+            .sum()
+    }
+
+    fn row(&self, node: &Node, before: Option<&Self>) -> Vec<String> {
+        let (id, lag) = (node.id(), self.lag(node.id()));
         let unknown = || "-".to_owned();
         let mut row = vec![id.to_string(), node.address().to_owned()];
         match self.replies.get(&id) {
@@ -115,16 +146,24 @@ fn progress(comparison: Comparison) -> String {
     format!("{} % of node {}", percent(comparison), comparison.node)
 }
 
-/// Shows the progress of the node that has most left to copy.
+/// Shows the progress of the node that has most left to copy, or else what the change waits for.
 pub(crate) async fn tell_progress(store: &Store) -> Infallible {
-    let bar = output::ProgressBar::new();
+    let (bar, mut done) = (output::ProgressBar::new(), 0);
     loop {
         sleep(bar.interval()).await;
         let all = Status::ask(store).await;
         let copying = all.told().filter_map(|status| Some((status.node, status.comparison?)));
-        if let Some((node, comparison)) = copying.min_by_key(|(_, comparison)| percent(*comparison)) {
-            bar.show(percent(comparison), &format!("node {node} has copied {}", progress(comparison)));
-        }
+        let silent: Vec<_> =
+            all.replies.iter().filter(|(_, reply)| reply.is_err()).map(|(id, _)| *id).collect();
+        let text = match copying.min_by_key(|(_, comparison)| percent(*comparison)) {
+            Some((node, comparison)) => {
+                done = percent(comparison);
+                format!("node {node} has copied {}", progress(comparison))
+            }
+            None if silent.is_empty() => "waiting for the members to agree".to_owned(),
+            None => output::waiting_for(silent.into_iter()),
+        };
+        bar.show(done, &text);
     }
 }
 
@@ -138,6 +177,9 @@ pub(crate) async fn top(store: &Store, every: Duration) {
         // On a terminal, each table replaces the previous one.
         let clear = if output::is_terminal() { "\x1b[H\x1b[2J" } else { "" };
         output::result(&format!("{clear}{}", now.table(Some(&before))));
+        if let Some(reason) = now.mixed.as_ref().and_then(QuorumError::reason) {
+            output::notice(&format!("error: {reason}"));
+        }
         before = now;
     }
 }
@@ -150,8 +192,13 @@ mod tests {
     #[tokio::test]
     async fn a_rate_needs_an_earlier_report() {
         let nodes = Configuration::builder().nodes(["127.0.0.1:1"]).connect_lazy().unwrap().nodes().to_vec();
-        let status =
-            |replies| Status { view: View::default(), nodes: nodes.clone(), replies, at: Instant::now() };
+        let status = |replies| Status {
+            view: View::default(),
+            nodes: nodes.clone(),
+            replies,
+            at: Instant::now(),
+            mixed: None,
+        };
         let report = NodeStatus { reads: 1_000_000, ..NodeStatus::default() };
         let (missed, now) = (status(BTreeMap::new()), status([(nodes[0].id(), Ok(report))].into()));
         let reads = |before| now.row(&nodes[0], before)[8].clone();

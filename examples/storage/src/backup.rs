@@ -1,0 +1,197 @@
+//! Backups of a store. They go page by page, so memory does not grow with the data.
+//!
+//! These functions block on their file: in a server, run them on a thread of their own.
+
+mod file;
+
+use std::fs::File;
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use bytes::Bytes;
+use gorums::Quorum;
+use tokio::time::sleep;
+
+use self::file::{Reader, Writer};
+use crate::disk::{DiskError, read_stopped};
+use crate::proto::{Range, Version};
+use crate::room::Room;
+use crate::store::{Error, Store};
+use crate::tables;
+
+/// How often a page is tried, and the pause in between.
+const ATTEMPTS: u32 = 5;
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// An amount of data.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Size {
+    /// The number of keys.
+    pub keys: u64,
+    /// The length of all keys and values.
+    pub bytes: u64,
+}
+
+impl Size {
+    fn add(&mut self, key: &[u8], value: &[u8]) {
+        self.keys += 1;
+        self.bytes += (key.len() + value.len()) as u64;
+    }
+}
+
+/// How far a backup or a restore is.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub enum Progress<'a> {
+    /// So much of the file was checked.
+    Checked(Size),
+    /// So much was copied, of so many keys if that is known.
+    Copied(Size, Option<u64>),
+    /// A call has failed, and is made again.
+    Stalled(&'a Error),
+}
+
+/// Why a backup or a restore failed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum BackupError {
+    /// The file cannot be read or written.
+    #[error(transparent)]
+    File(#[from] io::Error),
+    /// Something else than a backup has the name of the new one.
+    #[error("this exists and is not a backup: choose another name")]
+    WouldOverwrite,
+    /// The file is of another kind.
+    #[error("this is not a file that `storage backup` wrote")]
+    NoBackup,
+    /// A later release wrote the file, in this format.
+    #[error("the backup has format {0}: restore it with a newer release")]
+    Newer(u32),
+    /// The file was cut or altered.
+    #[error("the backup is damaged, because {0}: use another copy")]
+    Damaged(&'static str),
+    /// The store has this key, and the backup has no or another value for it.
+    #[error("the store has other data, such as the key \"{}\": restore into a new store", .0.escape_ascii())]
+    NotEmpty(Bytes),
+    /// The directory of a node cannot be read.
+    #[error(transparent)]
+    Disk(#[from] DiskError),
+    /// Too few nodes have answered.
+    #[error("{:#}", .0.cause())]
+    Store(#[from] Error),
+    /// A restore has failed after it had begun to write.
+    #[error("the store may have a part of the backup: run the restore again to finish it: {0}")]
+    Unfinished(Box<Self>),
+}
+
+/// Writes all keys of a running store to a file. It has every write that was acknowledged before the call; like a
+/// [scan](Store::scan), it is not a snapshot. An earlier backup of that name stays until the new one is whole.
+pub async fn save(store: &Store, path: &Path, report: impl Fn(Progress<'_>)) -> Result<Size, BackupError> {
+    let store = store.clone().read_quorum(Quorum::Majority);
+    let (mut file, mut next) = (Writer::create(path)?, Some(Bytes::new()));
+    while let Some(start) = next {
+        let page = persist(&report, || store.scan("", start.clone())).await?;
+        page.entries.iter().try_for_each(|(key, value)| file.add(key, value))?;
+        report(Progress::Copied(file.size, None));
+        next = page.next;
+    }
+    Ok(file.finish()?)
+}
+
+/// Writes the keys in the directory of one stopped node to a file, and leaves the directory as it is. The file lacks the
+/// writes and deletions that this node has missed, and may have writes that failed.
+pub fn save_directory(
+    directory: &Path,
+    path: &Path,
+    report: impl Fn(Progress<'_>),
+) -> Result<Size, BackupError> {
+    let (mut file, mut written) = (Writer::create(path)?, Ok(()));
+    read_stopped(directory, |disk| {
+        let (keys, deleted) = tables::count(disk, tables::DELETED)?;
+        tables::visit(disk, &Range::default(), |key, _, value| {
+            written = value.map_or(Ok(()), |value| file.add(key, value));
+            report(Progress::Copied(file.size, Some(keys.saturating_sub(deleted))));
+            written.is_ok()
+        })
+    })?;
+    written?;
+    Ok(file.finish()?)
+}
+
+/// Fills a new store from a file. Before it writes, it checks the whole file, and that the store has nothing but keys and values
+/// of the file. So an interrupted restore can be run again. Other clients must not write meanwhile.
+pub async fn restore(store: &Store, path: &Path, report: impl Fn(Progress<'_>)) -> Result<Size, BackupError> {
+    let (store, file) = (store.clone().read_quorum(Quorum::Majority), File::open(path)?);
+    let mut reader = Reader::new(&file)?;
+    while reader.next()?.is_some() {
+        report(Progress::Checked(reader.size));
+    }
+    let newest = check_store(&store, Reader::new(&file)?, &report).await?;
+    let filled = fill(&store, Reader::new(&file)?, reader.size.keys, newest, &report).await;
+    filled.map_err(|error| BackupError::Unfinished(error.into()))?;
+    Ok(reader.size)
+}
+
+/// Refuses a store with other data. Returns its newest version, including those of deleted keys.
+async fn check_store(
+    store: &Store,
+    mut file: Reader<'_>,
+    report: &impl Fn(Progress<'_>),
+) -> Result<Version, BackupError> {
+    let (mut newest, mut next) = (None, Some(Bytes::new()));
+    while let Some(start) = next {
+        let entries;
+        (entries, next) =
+            persist(report, || store.list(Range { start: start.clone(), end: Bytes::new() })).await?;
+        for entry in entries {
+            newest = newest.max(entry.version);
+            let Some(stored) = entry.value else { continue };
+            loop {
+                match file.next()? {
+                    Some((key, _)) if key < entry.key => {}
+                    Some((key, value)) if key == entry.key && value == stored => break,
+                    _ => return Err(BackupError::NotEmpty(entry.key)),
+                }
+            }
+        }
+        report(Progress::Checked(file.size));
+    }
+    Ok(newest.unwrap_or_default())
+}
+
+async fn fill(
+    store: &Store,
+    mut file: Reader<'_>,
+    keys: u64,
+    newest: Version,
+    report: &impl Fn(Progress<'_>),
+) -> Result<(), BackupError> {
+    let mut next = file.next()?;
+    while next.is_some() {
+        let (mut page, mut room) = (Vec::new(), Room::default());
+        while let Some(entry) = next.take_if(|(key, value)| room.take(key, Some(value))) {
+            page.push(entry);
+            next = file.next()?;
+        }
+        persist(report, || store.put_page(&page, newest)).await?;
+        report(Progress::Copied(file.size, Some(keys)));
+    }
+    Ok(())
+}
+
+/// Repeats a call that fails, so that a short outage does not end a long copy.
+async fn persist<T, F: Future<Output = Result<T, Error>>>(
+    report: &impl Fn(Progress<'_>),
+    call: impl Fn() -> F,
+) -> Result<T, Error> {
+    for _ in 1..ATTEMPTS {
+        match call().await {
+            Err(error) => report(Progress::Stalled(&error)),
+            done => return done,
+        }
+        sleep(PAUSE).await;
+    }
+    call().await
+}

@@ -1,0 +1,145 @@
+//! The format of a backup, version 1. Numbers are 32 bits, big-endian.
+//!
+//! | part | bytes |
+//! |---|---|
+//! | header | `gorums storage backup\n`, the version |
+//! | each key, ascending | the length of the key, the key, the length of the value, the value |
+//! | end | `0xffffffff`, the SHA-256 of all bytes before it |
+
+use std::fs::File;
+use std::io::{self, BufReader, BufWriter, Read, Seek, Write};
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
+use tempfile::NamedTempFile;
+
+use crate::backup::{BackupError, Size};
+use crate::replica::{MAX_KEY, MAX_VALUE};
+
+const NAME: &[u8] = b"gorums storage backup\n";
+const VERSION: u32 = 1;
+const END: u32 = u32::MAX;
+
+/// Writes a backup. The file gets its name only once it is whole and on disk.
+pub(super) struct Writer {
+    file: BufWriter<NamedTempFile>,
+    path: PathBuf,
+    hash: Context,
+    pub(super) size: Size,
+}
+
+impl Writer {
+    pub(super) fn create(path: &Path) -> Result<Self, BackupError> {
+        let path = path.canonicalize().or_else(|_| std::path::absolute(path))?;
+        if path.exists() && !may_replace(&path)? {
+            return Err(BackupError::WouldOverwrite);
+        }
+        let file =
+            tempfile::Builder::new().prefix("backup-").suffix(".partial").tempfile_in(folder(&path))?;
+        let mut this =
+            Self { file: BufWriter::new(file), path, hash: Context::new(&SHA256), size: Size::default() };
+        this.write(NAME)?;
+        this.write(&VERSION.to_be_bytes())?;
+        Ok(this)
+    }
+
+    fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.hash.update(bytes);
+        self.file.write_all(bytes)
+    }
+
+    pub(super) fn add(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
+        self.size.add(key, value);
+        for bytes in [key, value] {
+            self.write(&(bytes.len() as u32).to_be_bytes())?;
+            self.write(bytes)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn finish(mut self) -> io::Result<Size> {
+        self.write(&END.to_be_bytes())?;
+        self.file.write_all(self.hash.finish().as_ref())?;
+        let file = self.file.into_inner()?;
+        file.as_file().sync_all()?;
+        file.persist(&self.path)?;
+        #[cfg(unix)]
+        File::open(folder(&self.path))?.sync_all()?;
+        Ok(self.size)
+    }
+}
+
+fn folder(path: &Path) -> &Path {
+    path.parent().unwrap_or(path)
+}
+
+/// Whether this is an empty file or a backup.
+fn may_replace(path: &Path) -> io::Result<bool> {
+    let mut start = Vec::new();
+    if path.is_file() {
+        File::open(path)?.take(NAME.len() as u64).read_to_end(&mut start)?;
+    }
+    Ok(path.is_file() && NAME.starts_with(&start))
+}
+
+/// Reads a backup from its start.
+pub(super) struct Reader<'a> {
+    file: BufReader<&'a File>,
+    hash: Context,
+    pub(super) size: Size,
+}
+
+impl<'a> Reader<'a> {
+    pub(super) fn new(mut file: &'a File) -> Result<Self, BackupError> {
+        file.rewind()?;
+        let mut this =
+            Self { file: BufReader::new(file), hash: Context::new(&SHA256), size: Size::default() };
+        for expected in NAME {
+            if *this.read(1)? != [*expected] {
+                return Err(BackupError::NoBackup);
+            }
+        }
+        match this.number()? {
+            0 => Err(BackupError::Damaged("its version is 0")),
+            VERSION => Ok(this),
+            newer => Err(BackupError::Newer(newer)),
+        }
+    }
+
+    /// The next key and its value; `None` at the end, if the checksum is right.
+    pub(super) fn next(&mut self) -> Result<Option<(Bytes, Bytes)>, BackupError> {
+        let length = self.number()?;
+        if length == END {
+            if *self.hash.clone().finish().as_ref() != *self.read(SHA256_OUTPUT_LEN)? {
+                return Err(BackupError::Damaged("its checksum is wrong"));
+            }
+            let has_ended = self.file.read(&mut [0])? == 0;
+            return has_ended.then_some(None).ok_or(BackupError::Damaged("there are bytes after its end"));
+        }
+        let within = |length: u32, limit| {
+            Some(length as usize)
+                .filter(|length| *length <= limit)
+                .ok_or(BackupError::Damaged("a length is too large"))
+        };
+        let key = self.read(within(length, MAX_KEY)?)?;
+        let length = self.number()?;
+        let value = self.read(within(length, MAX_VALUE)?)?;
+        self.size.add(&key, &value);
+        Ok(Some((key, value)))
+    }
+
+    fn number(&mut self) -> Result<u32, BackupError> {
+        Ok(bytes::Buf::get_u32(&mut self.read(4)?))
+    }
+
+    fn read(&mut self, length: usize) -> Result<Bytes, BackupError> {
+        let mut bytes = vec![0; length];
+        self.file.read_exact(&mut bytes).map_err(|error| match error.kind() {
+            io::ErrorKind::UnexpectedEof => BackupError::Damaged("its end is missing"),
+            _ => error.into(),
+        })?;
+        self.hash.update(&bytes);
+        Ok(bytes.into())
+    }
+}

@@ -1,0 +1,71 @@
+//! The commands `backup` and `restore`.
+
+use std::cell::Cell;
+use std::path::Path;
+use std::process::ExitCode;
+
+use common::terminate;
+use storage::backup::{self, BackupError, Progress, Size};
+use storage::proto::RegistersClient;
+
+use crate::cli::args::Connection;
+use crate::cli::failure::Failure;
+use crate::cli::output::{self, ProgressBar};
+
+pub(crate) async fn save(connection: &Connection, file: &Path) -> Result<ExitCode, Failure> {
+    let (store, interrupted) = (connection.store()?, terminate::requested()?);
+    // If this fails, so does the backup, with the reason.
+    let status = store.members().call(|nodes| nodes.report(())).majority().await.unwrap_or_default();
+    let saved = tokio::select! {
+        saved = backup::save(&store, file, bar(status.keys.saturating_sub(status.deleted))) => saved,
+        // This deletes the partial file.
+        () = interrupted => Err(BackupError::File(std::io::ErrorKind::Interrupted.into())),
+    };
+    store.close().await;
+    finish("saved", file, saved)
+}
+
+pub(crate) fn save_directory(directory: &Path, file: &Path) -> Result<ExitCode, Failure> {
+    let code = finish("saved", file, backup::save_directory(directory, file, bar(0)))?;
+    output::notice(
+        "warning: this is one node's copy. Acknowledged writes and deletions are missing if this node was down, cut off or \
+         behind, and writes that failed may be there.",
+    );
+    Ok(code)
+}
+
+pub(crate) async fn restore(connection: &Connection, file: &Path) -> Result<ExitCode, Failure> {
+    let store = connection.store()?;
+    let restored = backup::restore(&store, file, bar(0)).await;
+    store.close().await;
+    finish("restored", file, restored)
+}
+
+fn finish(verb: &str, file: &Path, result: Result<Size, BackupError>) -> Result<ExitCode, Failure> {
+    let size = result.map_err(|error| match error {
+        BackupError::Disk(error) => Failure::Disk(error),
+        error => Failure::Backup { path: file.to_owned(), error },
+    })?;
+    output::done(&format!("{verb} {} keys, {} bytes", size.keys, size.bytes));
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Shows the progress of a copy of about so many keys.
+fn bar(estimate: u64) -> impl Fn(Progress<'_>) {
+    let (bar, percent) = (ProgressBar::new(), Cell::new(0));
+    move |progress| {
+        let amount = |size: Size| format!("{} keys, {} MiB", size.keys, size.bytes >> 20);
+        let text = match progress {
+            Progress::Stalled(error) => {
+                output::waiting_for(error.cause().nodes().iter().map(gorums::NodeError::node))
+            }
+            Progress::Checked(size) if bar.is_due() => format!("checked {}", amount(size)),
+            Progress::Copied(size, keys) if bar.is_due() => {
+                percent.set(size.keys * 100 / keys.unwrap_or(estimate).max(1));
+                format!("copied {}", amount(size))
+            }
+            _ => return,
+        };
+        bar.show(percent.get(), &text);
+    }
+}

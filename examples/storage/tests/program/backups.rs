@@ -1,0 +1,125 @@
+//! Backups, and restores into new stores.
+
+use std::cell::Cell;
+use std::fs;
+
+use ::common::testing::fixtures::contents;
+use bytes::Bytes;
+use storage::backup::{BackupError, Progress, restore, save};
+use storage::{Options, Store};
+use tempfile::tempdir;
+use tokio::sync::Notify;
+
+use crate::common::{Cluster, Server, on, run};
+use crate::world::World;
+
+const FORMAT_1: &[u8] = include_bytes!("../releases/backup-1");
+
+pub async fn all(store: &Store) -> Vec<(Bytes, Bytes)> {
+    let (mut entries, mut next) = (Vec::new(), Some(Bytes::new()));
+    while let Some(start) = next {
+        let page = store.scan("", start).await.unwrap();
+        entries.extend(page.entries);
+        next = page.next;
+    }
+    entries
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backup_under_load_survives_a_restore_that_is_interrupted() {
+    let (directory, mut world) = (tempdir().unwrap(), World::start(3, Options::default()).await);
+    let (file, store) = (directory.path().join("backup"), world.client(1));
+    let entry = |key: u16| {
+        (key.to_be_bytes().to_vec().into(), vec![key as u8; if key == 280 { 2 << 20 } else { 9 }].into())
+    };
+    let expected: Vec<(Bytes, Bytes)> = (0..300).map(entry).collect();
+    world.kill(3).await;
+    for (key, value) in expected.clone() {
+        store.put(key, value).await.unwrap();
+    }
+    store.put("deleted", "x").await.unwrap();
+    store.delete("deleted").await.unwrap();
+    world.kill(1).await;
+    world.start_node(3);
+    let (store, writes) = (world.client(2), Cell::new(0));
+    let load = async {
+        loop {
+            store.put(format!("load {}", writes.replace(writes.get() + 1)), "x").await.unwrap();
+        }
+    };
+    tokio::select! {
+        saved = save(&store, &file, |_| {}) => assert!(saved.unwrap().keys >= 300 && writes.get() > 1),
+        () = load => {}
+    }
+
+    let world = World::start(2, Options::default()).await;
+    let (store, has_begun) = (world.client(1), Notify::new());
+    // The deletion has a higher version than a first write.
+    store.put(expected[0].0.clone(), "a trial").await.unwrap();
+    assert!(matches!(restore(&store, &file, |_| {}).await, Err(BackupError::NotEmpty(_))));
+    store.delete(expected[0].0.clone()).await.unwrap();
+    let report = |progress: Progress<'_>| {
+        if matches!(progress, Progress::Copied(..)) {
+            has_begun.notify_one();
+        }
+    };
+    tokio::select! {
+        restored = restore(&store, &file, report) => panic!("{restored:?}"),
+        () = has_begun.notified() => assert!((1..300).contains(&all(&store).await.len())),
+    }
+    restore(&world.client(2), &file, |_| {}).await.unwrap();
+    assert!(all(&store).await.into_iter().filter(|(key, _)| !key.starts_with(b"load")).eq(expected));
+}
+
+#[tokio::test(start_paused = true)]
+async fn format_1_is_read_and_written_and_any_damage_is_refused_before_a_write() {
+    let (directory, world) = (tempdir().unwrap(), World::start(1, Options::default()).await);
+    let (file, store) = (directory.path().join("backup"), world.client(1));
+    for place in 0..FORMAT_1.len() {
+        let mut altered = FORMAT_1.to_vec();
+        altered[place] ^= 2;
+        for bytes in [&altered, &FORMAT_1[..place], &[FORMAT_1, &FORMAT_1[place..]].concat()] {
+            fs::write(&file, bytes).unwrap();
+            let error = restore(&store, &file, |_| {}).await.unwrap_err();
+            assert!(
+                matches!(error, BackupError::Damaged(_) | BackupError::NoBackup | BackupError::Newer(_)),
+                "{error}"
+            );
+        }
+    }
+    assert_eq!(world.status(1).writes, 0);
+    fs::write(&file, FORMAT_1).unwrap();
+    restore(&store, &file, |_| {}).await.unwrap();
+    let expected: [(&[u8], &[u8]); 2] = [(b"", b"\xff\0\n"), (b"k\xff", b"")];
+    assert_eq!(all(&store).await, expected.map(|(key, value)| (key.into(), value.into())));
+    fs::write(&file, "a thesis").unwrap();
+    assert!(matches!(save(&store, &file, |_| {}).await, Err(BackupError::WouldOverwrite)));
+    fs::remove_file(&file).unwrap();
+    save(&store, &file, |_| {}).await.unwrap();
+    store.close().await;
+    save(&store, &file, |_| {}).await.unwrap_err();
+    assert_eq!(
+        contents(&directory),
+        [(file, FORMAT_1.to_vec())].into(),
+        "a failed backup leaves the last one"
+    );
+}
+
+#[test]
+fn the_commands_save_a_store_or_one_stopped_node() {
+    let cluster = Cluster::new("backup");
+    let servers = [1, 2, 3].map(|id| cluster.start(id, "true"));
+    let [online, offline, node] =
+        ["online", "offline", "2"].map(|name| cluster.data.join(name).display().to_string());
+    cluster.ok(&["--write-quorum", "all", "-e", "put a 1; put b 2; delete b"]);
+    assert_eq!(cluster.ok(&["backup", &online]), "saved 1 keys, 2 bytes\n");
+    assert!(run(&["backup", &offline, "--from", &node]).err.contains("stop it first"));
+    drop(servers);
+    let before = contents(&node);
+    let saved = run(&["backup", &offline, "--from", &node]);
+    assert!(saved.code == Some(0) && saved.err.contains("missing") && contents(&node) == before, "{saved:?}");
+    assert_eq!(fs::read(&online).unwrap(), fs::read(&offline).unwrap());
+    let new = Server::alone();
+    assert_eq!(run(&["--nodes", &new.address, "restore", &online]).out, "restored 1 keys, 2 bytes\n");
+    assert_eq!(on(&[&new.address], "scan").out, "a = 1\n");
+}

@@ -1,0 +1,74 @@
+//! Pages are bounded in bytes, so that large values cost no more than their size.
+
+use storage::Options;
+use storage::proto::{Entry, RegistersClient, Version, WriteRequest};
+use tokio::time::sleep;
+
+use crate::backups::all;
+use crate::world::{SECOND, World};
+
+#[tokio::test(start_paused = true)]
+async fn a_scan_writes_back_more_than_fits_into_a_message() {
+    scan_one_value_on_each(2, 2 << 20).await;
+    // Each of these leaves room in the page of its node.
+    scan_one_value_on_each(5, 1_000_000).await;
+}
+
+async fn scan_one_value_on_each(nodes: u32, length: usize) {
+    let world = World::start(nodes, Options::default()).await;
+    let store = world.client(1).read_quorum(gorums::Quorum::All);
+    // By now, the nodes have compared themselves for the first time.
+    sleep(9 * SECOND).await;
+    store.members().refresh().await.unwrap();
+    for node in 1..=nodes {
+        let (version, value) = (Some(Version::default()), Some(vec![7; length].into()));
+        let request = WriteRequest {
+            entries: vec![Entry { key: node.to_string().into(), version, value }],
+            generation: 0,
+        };
+        store.members().configuration().only([node]).write(request).all().await.unwrap();
+    }
+    assert_eq!(
+        all(&store).await.iter().map(|(_, value)| value.len()).collect::<Vec<_>>(),
+        vec![length; nodes as usize]
+    );
+}
+
+/// The values are more than the cache of a node holds.
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_join_does_not_read_the_values_again_and_again() {
+    use crate::common::{Server, store};
+
+    const VALUES: usize = 24;
+    let data = tempfile::tempdir().unwrap();
+    let start = |id: &str, nodes: &str| {
+        let data = data.path().join(id);
+        Server::start(&[
+            "--id",
+            id,
+            "--nodes",
+            nodes,
+            "--listen",
+            "127.0.0.1:0",
+            "--data",
+            data.to_str().unwrap(),
+            "-q",
+            "-t",
+            "60s",
+        ])
+    };
+    let member = start("1", "127.0.0.1:0");
+    let store = store(std::slice::from_ref(&member.address));
+    for key in 0..VALUES {
+        store.put(key.to_string(), vec![7; 2 << 20]).await.unwrap();
+    }
+    let read = || -> usize {
+        let counters = std::fs::read_to_string(format!("/proc/{}/io", member.process.child.id())).unwrap();
+        counters.split_whitespace().nth(1).unwrap().parse().unwrap()
+    };
+    let (new, before) = (start("2", &member.address), read());
+    store.members().change(gorums::membership::Change::join(2, &new.address), 600 * SECOND).await.unwrap();
+    let read = read() - before;
+    assert!(read <= 4 * VALUES * (2 << 20), "{} MiB", read >> 20);
+}

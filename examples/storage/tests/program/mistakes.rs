@@ -1,0 +1,194 @@
+//! Mistakes of operators do no harm, and the advice in their errors works.
+
+use std::fs;
+
+use ::common::testing::fixtures::contents;
+use gorums::membership::Change;
+use storage::Options;
+use tokio::time::{sleep, timeout};
+
+use crate::common::{Cluster, Run, Server, free_addresses, program, run, script, store};
+use crate::world::{SECOND, World, address};
+
+fn start(cluster: &Cluster) -> [Server; 3] {
+    let servers = [1, 2, 3].map(|id| cluster.start(id, "true"));
+    cluster.ok(&["--read-quorum", "all", "scan"]);
+    servers
+}
+
+fn refused(run: &Run, reason: &str) {
+    assert!(run.code == Some(1) && run.err.contains(reason), "{run:?}");
+}
+
+#[test]
+fn a_node_of_another_store_at_a_members_address_counts_for_nothing() {
+    let ours = Cluster::new("ours");
+    let [first, second, third] = start(&ours);
+    ours.ok(&["put", "owner", "we"]);
+    let mut theirs = Cluster::new("theirs");
+    drop(third);
+    theirs.addresses[2].clone_from(&ours.addresses[2]);
+    let _theirs = start(&theirs);
+    // Their versions and their epoch are higher.
+    theirs.ok(&["-e", "put owner they; put owner they; leave 1"]);
+    for command in [&["get", "owner"][..], &["put", "a", "b"], &["leave", "2"], &["status"]] {
+        refused(&run(&[&["--nodes", &ours.addresses[1..].join(",")], command].concat()), "mixes clusters");
+    }
+    drop(first);
+    let on_ours = |command| run(&["--nodes", &second.address, "-t", "20s", "-e", command]);
+    let id = |status: &str| {
+        serde_json::from_str::<serde_json::Value>(status).unwrap()["cluster"].as_str().unwrap().to_owned()
+    };
+    refused(&on_ours("get owner"), &id(&theirs.ok(&["status", "--json"])));
+    let _first = ours.start(1, "true");
+    assert_eq!(on_ours("put secret ours; scan").out, "OK\nowner = we\nsecret = ours\n");
+    assert_eq!(theirs.ok(&["--read-quorum", "all", "scan"]), "owner = they\n");
+}
+
+#[test]
+fn copies_at_other_addresses_become_a_separate_store() {
+    let original = Cluster::new("original");
+    let servers = start(&original);
+    original.ok(&["put", "k", "real"]);
+    let copy = Cluster::new("copy");
+    drop(servers);
+    for id in ["1", "2", "3"] {
+        fs::create_dir_all(copy.data.join(id)).unwrap();
+        for (file, bytes) in contents(original.data.join(id)) {
+            fs::write(copy.data.join(id).join(file.file_name().unwrap()), bytes).unwrap();
+        }
+    }
+    let _servers = start(&original);
+    refused(
+        &copy.run(&["serve", "--id", "1", "--data", copy.data.join("1").to_str().unwrap()]),
+        "--relocate",
+    );
+    for before in ["real", "drill"] {
+        let _copies = [1, 2, 3].map(|id| copy.start(id, "export STORAGE_RELOCATE=true"));
+        assert_eq!(copy.ok(&["-e", "get k; put k drill"]), format!("{before}\nOK\n"));
+    }
+    assert_eq!(original.ok(&["get", "k"]), "real\n");
+}
+
+#[test]
+fn one_node_moves_with_its_directory() {
+    let mut cluster = Cluster::new("moves");
+    let [_first, _second, third] = start(&cluster);
+    cluster.addresses[2] = free_addresses(1).remove(0);
+    drop(third);
+    let third = cluster.start(3, "true");
+    cluster.ok(&["join", &format!("3={}", third.address)]);
+    cluster.ok(&["--write-quorum", "all", "put", "k", "v"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_old_copy_of_a_directory_brings_no_deleted_key_back() {
+    let mut world = World::start(3, Options::default()).await;
+    let store = world.client(1);
+    store.put("gone", "x").await.unwrap();
+    sleep(SECOND).await;
+    let old = world.copy_disk(3);
+    store.delete("gone").await.unwrap();
+    sleep(100 * SECOND).await;
+    world.kill(3).await;
+    world.set_disk(3, old);
+    world.start_node(3);
+    let reason = timeout(9 * SECOND, world.node(3).failed()).await.unwrap();
+    assert!(reason.contains("old copy") && reason.contains("storage replace"), "{reason}");
+    world.kill(3).await;
+    world.start_node(4);
+    store.members().change(Change::replace(3, 4, address(4)), 60 * SECOND).await.unwrap();
+    assert_eq!([1, 2, 4].map(|node| world.status(node).keys), [0; 3]);
+}
+
+#[test]
+fn a_member_cannot_leave_before_the_dead_one_is_replaced_at_its_address() {
+    let cluster = Cluster::new("needed");
+    let [_first, _second, third] = start(&cluster);
+    drop(third);
+    refused(&cluster.run(&["leave", "2"]), "replace those that are down");
+    refused(&cluster.run(&["--read-quorum", "all", "scan"]), "too few for --read-quorum");
+    cluster.ok(&["put", "k", "v"]);
+    let new = Server::start(&[
+        "--id",
+        "4",
+        "--listen",
+        &cluster.addresses[2],
+        "--nodes",
+        &cluster.addresses.join(","),
+        "-q",
+    ]);
+    cluster.ok(&["replace", "3", &format!("4={}", new.address)]);
+    cluster.ok(&["leave", "2"]);
+    assert_eq!(cluster.ok(&["get", "k"]), "v\n");
+}
+
+#[test]
+fn a_wrong_first_list_does_not_stick() {
+    let cluster = Cluster::new("typo");
+    let [second, _third] = [2, 3].map(|id| cluster.start(id, "true"));
+    let mut wrong = Cluster { data: cluster.data.clone(), addresses: cluster.addresses.clone() };
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    wrong.addresses[2] = silent.local_addr().unwrap().to_string();
+    wrong.start(1, "true").process.wait_for_log("restart the one whose --nodes is wrong");
+    let first = cluster.start(1, "true");
+    cluster.ok(&["--read-quorum", "all", "scan"]);
+
+    // A new node that takes itself for a founder.
+    let (address, data) = (free_addresses(1).remove(0), cluster.data.join("4"));
+    let options = ["--id", "4", "--listen", &address, "--data", data.to_str().unwrap(), "-q"];
+    refused(
+        &cluster.run(&[&["--nodes", &address, "serve"], &options[..]].concat()),
+        "without itself in --nodes",
+    );
+    let _fourth = Server::start(&[&options[..], &["--nodes", &cluster.addresses.join(",")]].concat());
+    cluster.ok(&["join", &format!("4={address}")]);
+    drop(second);
+    assert_eq!(run(&["--nodes", &first.address, "-t", "20s", "put", "k", "v"]).out, "OK\n");
+}
+
+#[test]
+fn the_exit_code_of_a_script_hides_nothing() {
+    for (lines, code, has_written) in [
+        ("\u{feff}put a 1\n", 0, true),
+        ("put a 1\nbogus\n", 5, true),
+        ("bogus\nput a 1\nget b\n", 5, true),
+        ("put a two words\nget a\n", 1, false),
+    ] {
+        let run = script(lines.as_bytes());
+        assert_eq!(
+            (run.code, run.err.contains("is temporary")),
+            (Some(code), has_written),
+            "{lines}: {run:?}"
+        );
+    }
+}
+
+#[test]
+fn lists_and_paths_work_as_people_type_them() {
+    let (home, addresses) = (tempfile::tempdir().unwrap(), free_addresses(2));
+    let (file, list) = (home.path().join("options"), format!(" 1 = {}\n 2={}, ", addresses[0], addresses[1]));
+    fs::write(&file, format!("\u{feff}nodes = {list:?}\n[serve]\ndata = '~/data'")).unwrap();
+    let _first = Server::limited(
+        &["--id", "1", "--config", file.to_str().unwrap()],
+        &format!("export HOME='{}'", home.path().display()),
+    );
+    assert!(home.path().join("data/storage.redb").exists());
+    let _second = Server::start(&["--id", "2", "--nodes", &list]);
+    assert_eq!(run(&[&format!("--connect={list}"), "-t", "20s", "put", "--", "--nodes", "a b"]).out, "OK\n");
+    let scan = program().env("STORAGE_NODES", addresses.join(" ")).args(["scan", "-t", "20s"]).output();
+    assert_eq!(Run::from(scan.unwrap()).out, "--nodes = a b\n");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn json_keeps_any_bytes() {
+    let server = Server::alone();
+    let store = store(std::slice::from_ref(&server.address));
+    store.put("a\"\n", "é").await.unwrap();
+    store.put("b", &b"\xff"[..]).await.unwrap();
+    let out = run(&["--nodes", &server.address, "--json", "-e", "scan; get b; status"]).out;
+    let lines: Vec<_> = out.lines().collect();
+    let binary = r#"{"key":"b","value_base64":"/w=="}"#;
+    assert_eq!(lines[..3], [r#"{"key":"a\"\n","value":"é"}"#, binary, binary]);
+    assert_eq!(serde_json::from_str::<serde_json::Value>(lines[3]).unwrap()["nodes"][0]["keys"], 2);
+}
