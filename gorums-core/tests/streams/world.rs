@@ -166,8 +166,8 @@ impl World {
         tokio::spawn(bound.serve());
         let front =
             Front::new(if way == Way::Proxied { Route::Pooling } else { Route::Direct }, &network, "node:1");
-        let dialled = front.clone();
-        let builder = Configuration::builder().connector(move |_: Arc<str>| dialled.clone().connect());
+        let route = front.clone();
+        let builder = Configuration::builder().connector(move |_: Arc<str>| route.clone().connect());
         let builder = match way {
             Way::Local => builder.local_node(1, blobs.clone()),
             Way::Back => builder.nodes(["front:1"]).serve_callbacks(blobs.clone()),
