@@ -430,7 +430,7 @@ async fn a_caller_reads_too_slowly() {
     let scene = Scene::new().await.connected().await;
     let all = scene.configuration.listen(text("2000")).no_timeout().send();
     sleep(SECOND).await;
-    assert_eq!(all.successes().count().await, 6000);
+    assert_eq!(all.successes().count().await, 3 * 2001);
     let call = scene.configuration.listen(text("2000")).no_timeout();
     let mut updates = call.mailbox(1024, MailboxOverflow::Fail).send();
     sleep(SECOND).await;

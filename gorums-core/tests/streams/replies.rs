@@ -141,7 +141,11 @@ async fn a_configuration_that_closes_still_grants_credit() {
     for &way in DIALLED {
         let world = World::start(way).await;
         let (replies, start) = (blocked(&world).await, Instant::now());
-        assert_eq!(tokio::join!(world.nodes.close(), read(replies)).1, 10);
+        let later = async {
+            sleep(SECOND / 10).await;
+            read(replies).await
+        };
+        assert_eq!(tokio::join!(world.nodes.close(), later).1, 10);
         assert!(start.elapsed() < 2 * SECOND);
     }
 }
