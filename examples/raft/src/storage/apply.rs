@@ -223,7 +223,8 @@ mod tests {
     impl Machine {
         fn new() -> Self {
             let database = Database::builder().create_with_backend(InMemoryBackend::new()).unwrap();
-            Self { database, index: 0, opened: HashMap::new(), changes: Vec::new() }
+            // Entries 0 and 1 have the members, and begin the first term.
+            Self { database, index: 1, opened: HashMap::new(), changes: Vec::new() }
         }
 
         fn execute(&mut self, session: Option<(u64, u64)>, change: operation::Change) -> Option<Written> {
