@@ -151,7 +151,7 @@ impl<Resp> Call<Resp> {
                     }
                 }
                 Look::Wait => {
-                    if !self.is_late() {
+                    if self.id.is_some() && !self.is_late() {
                         // A node that fails at once wakes the call.
                         schedule.poll(self, &mut Context::from_waker(waker));
                     }

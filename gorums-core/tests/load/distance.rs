@@ -81,3 +81,17 @@ async fn a_link_that_makes_progress_is_alive() {
     call(&nodes, &SERIAL, 0, 448_000).timeout(120 * SECOND).all().await.unwrap();
     assert_eq!((world.handled()[0], nodes.nodes()[0].stats().connections), (1, 1));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_with_a_backlog_is_replaced_without_loss() {
+    let nodes = World::linked([20; 3], 2).client().await;
+    let send = || call(&nodes, &SERIAL, 1_000, 3 << 20).timeout(120 * SECOND).send();
+    let sent = [(); 3].map(|()| send());
+    sleep(SECOND).await;
+    // Retires the streams, as a GOAWAY does.
+    nodes.set_cluster_id(gorums_core::ClusterId::random());
+    for replies in sent {
+        replies.all().await.unwrap();
+    }
+    assert_eq!(nodes.nodes()[0].stats().connections, 2);
+}

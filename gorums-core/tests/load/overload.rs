@@ -4,9 +4,10 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use futures_util::future::join_all;
 use gorums_core::testing::Traffic;
+use gorums_core::{NodeErrorKind, NodeTarget, Retry, Stage};
 use tokio::time::{sleep, timeout};
 
-use crate::world::{Kind, Log, MS, Outcome, PARALLEL, SECOND, SERIAL, SHARED, World, call};
+use crate::world::{Kind, Log, MS, Outcome, PARALLEL, SECOND, SERIAL, SHARED, Work, World, call};
 
 /// Overload for 70 s, and then half the capacity.
 async fn overload(size: usize, clients: u64, (method, millis): (&'static Kind, u32), rate: f64) {
@@ -133,4 +134,18 @@ async fn mixed_costs_and_deadlines_do_not_shut_out_another_method() {
     assert!(heavy.counts(20..40)[0] >= 20 * 180, "{:?}", heavy.counts(20..40));
     assert_eq!(light.counts(0..40)[1], 0);
     assert_eq!(light.counts(20..40), [400, 0, 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn stages_retries_and_failovers_are_refused_like_other_calls() {
+    let (nodes, log) = (World::new(3).client().await, Log::new());
+    log.offer(2_000.0, 2, None, || call(&nodes, &SERIAL, 5, 0)).await;
+    let plain = || call(&nodes, &SERIAL, 5, 0);
+    for call in [plain().staged(Stage::after(MS)), plain().retry(Retry::up_to(3))] {
+        assert!(call.majority().await.unwrap_err().is_overloaded());
+    }
+    assert!(plain().send().all().await.unwrap_err().is_overloaded());
+    let error =
+        NodeTarget::rpc(&nodes.nodes()[0], &SERIAL, Work::default()).failover(&nodes).await.unwrap_err();
+    assert!(matches!(error.kind(), NodeErrorKind::Overloaded) && !error.is_ambiguous());
 }

@@ -6,6 +6,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use tokio::sync::SetOnce;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -32,7 +33,7 @@ pub(super) struct Shared {
     /// Why the connection was given up.
     pub(super) failure: OnceLock<Source>,
     /// Lasts as long as any of the streams.
-    pub(super) claim: OnceLock<Claim>,
+    pub(super) claim: SetOnce<Claim>,
 }
 
 pub(super) struct Connection {

@@ -98,13 +98,23 @@ impl Opener {
         let mut duplex = self.request(&mut streams, asked)?;
         let headers = accepted(&mut duplex, Some(&mut connection), limit).await;
         let headers = headers.map_err(|error| connection.explain(error))?;
-        let (shared, server) = (connection.shared.clone(), headers.as_ref().and_then(ServerIdentity::read));
+        let shared = connection.shared.clone();
         let is_proven = certificates.as_ref().is_some_and(|shown| shown.node_ids() == [channel.id()]);
-        if let Some(claim) = self.remote.claims.claim(channel, server, is_proven)? {
-            shared.claim.get_or_init(|| claim);
-        }
+        let (remote, holder) = (self.remote.clone(), shared.clone());
+        let check = move |headers: &HeaderMap| {
+            if let Some(claim) =
+                remote.claims.claim(&remote.main, ServerIdentity::read(headers), is_proven)?
+            {
+                let _ = holder.claim.set(claim);
+            }
+            Ok(())
+        };
+        check(headers.as_ref().unwrap_or(&HeaderMap::new()))?;
         self.remote.route.send_replace(Route::Up(streams, shared.clone()));
-        Ok(self.start(duplex, headers, certificates, shared, Role::Main(connection, asked)))
+        let mut stream = self.start(duplex, headers, certificates, shared, Role::Main(connection, asked));
+        // What looks like a Go node may be a proxy. Then the server is checked before its first reply counts.
+        stream.driver.transport().check_late_headers(Box::new(check));
+        Ok(stream)
     }
 
     async fn ride(&mut self) -> Result<Box<Dialled>, TransportError> {

@@ -1,7 +1,8 @@
 //! A dialled stream, from its acceptance to its end.
 //!
-//! On GOAWAY from the next hop or the node, a stream *retires*: it takes no more requests, and tells the node so. When the node has confirmed that, the
-//! next stream starts, and the node runs its requests behind those of this one. This one drains meanwhile.
+//! On GOAWAY from the next hop or the node, a stream *retires*: it takes no more requests, and tells the node so.
+//! When the node has confirmed that, the next stream starts, and the node runs its requests behind those of this one.
+//! This one drains meanwhile.
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -15,6 +16,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::identity::NodeName;
 use crate::link::dial::connection::{Connection, Shared};
+use crate::link::entry::Entry;
 use crate::link::serving::Handling;
 use crate::link::stream::driver::{Driver, End};
 use crate::link::stream::network::Network;
@@ -44,8 +46,8 @@ impl Dialled {
         let (shared, channel) = (self.shared.clone(), self.driver.channel().clone());
         let asked = if let Role::Main(_, asked) = self.role { Some(asked) } else { None };
         let outdated = async {
-            match shared.claim.get().zip(asked) {
-                Some((claim, asked)) => claim.outdated(&channel, asked).await,
+            match asked {
+                Some(asked) => shared.claim.wait().await.outdated(&channel, asked).await,
                 None => pending().await,
             }
         };
@@ -59,13 +61,21 @@ impl Dialled {
         let limit = self.driver.channel().pool().options().connect_timeout;
         let confirmed = self.driver.peer_retired();
         self.driver.retire();
-        // A node that cannot confirm has read all requests once it ends the stream.
-        let waited = if self.driver.peer_can_retire() {
-            timeout(limit, self.run(confirmed.cancelled())).await
+        if self.driver.peer_can_retire() {
+            // The confirmation may wait behind a backlog. Only a node that shuts down sends none.
+            let goes_away = self.driver.peer_goes_away();
+            self.run(confirmed.run_until_cancelled(async {
+                goes_away.cancelled().await;
+                sleep(limit).await;
+            }))
+            .await?;
         } else {
-            timeout(limit, async { Err(self.finish().await) }).await
-        };
-        waited.unwrap_or(Ok(()))?;
+            // Any other node shows by its replies, and by the end of the stream, that it has read the requests.
+            self.wait_for_calls(|entry| !entry.is_streaming()).await?;
+            if let Ok(end) = timeout(limit, self.finish()).await {
+                return Err(end);
+            }
+        }
         self.driver.hand_over();
         Ok(())
     }
@@ -81,20 +91,29 @@ impl Dialled {
 
     /// Closes the stream once no call waits for it. A Go server drops the replies of a stream that is closed earlier.
     async fn finish(&mut self) -> End {
-        let (channel, epoch) = (self.driver.channel().clone(), self.driver.epoch());
-        let answered = async {
-            let mut pause = FIRST_LOOK;
-            while channel.pool().pending().any(|entry| entry.was_sent_on(channel.ordinal(), epoch)) {
-                sleep(pause).await;
-                pause = (2 * pause).min(LAST_LOOK);
-            }
-        };
-        if let Err(end) = self.run(answered).await {
+        if let Err(end) = self.wait_for_calls(|_| true).await {
             return end;
         }
         self.driver.transport().finish();
         let Err(end) = self.run(pending::<Infallible>()).await;
         end
+    }
+
+    /// Runs the stream until no call of this kind waits for a reply on it.
+    async fn wait_for_calls(&mut self, kind: fn(&Entry) -> bool) -> Result<(), End> {
+        let (channel, epoch) = (self.driver.channel().clone(), self.driver.epoch());
+        let answered = async {
+            let mut pause = FIRST_LOOK;
+            while channel
+                .pool()
+                .pending()
+                .any(|entry| kind(entry) && entry.was_sent_on(channel.ordinal(), epoch))
+            {
+                sleep(pause).await;
+                pause = (2 * pause).min(LAST_LOOK);
+            }
+        };
+        self.run(answered).await
     }
 
     async fn run<T>(&mut self, until: impl Future<Output = T>) -> Result<T, End> {

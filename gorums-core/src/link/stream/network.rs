@@ -39,9 +39,12 @@ pub(crate) struct Network {
     delay: Delay,
     is_finishing: bool,
     ended: Ended,
+    check: Option<Check>,
     /// Reported after all that has arrived was read: replies, and the status with which the peer ended the stream.
     write_error: Option<TransportError>,
 }
+
+type Check = Box<dyn FnOnce(&HeaderMap) -> Result<(), TransportError> + Send>;
 
 /// Which directions of the stream have ended.
 #[derive(Default)]
@@ -65,6 +68,7 @@ impl Network {
             is_finishing: false,
             ended: Ended::default(),
             write_error: None,
+            check: None,
         }
     }
 
@@ -76,6 +80,11 @@ impl Network {
         {
             self.reserve = REPLY_RESERVE;
         }
+    }
+
+    /// Has headers that are yet to come pass this check.
+    pub(crate) fn check_late_headers(&mut self, check: Check) {
+        self.check = Some(check);
     }
 
     /// Closes the stream when it is idle, although its channel stays open.
@@ -265,7 +274,10 @@ impl Transport for Network {
                     router.outbox().flows().end();
                 }
                 Poll::Ready(None) => return Err(self.duplex.ending(cx)),
-                Poll::Ready(Some(Received::Headers(headers))) => self.announced(router, &headers),
+                Poll::Ready(Some(Received::Headers(headers))) => {
+                    self.check.take().map_or(Ok(()), |check| check(&headers))?;
+                    self.announced(router, &headers);
+                }
                 Poll::Ready(Some(Received::Data(data))) => {
                     self.held += data.len();
                     self.messages.add(data);
