@@ -34,7 +34,7 @@ impl<Resp> Call<Resp> {
     }
 
     /// Reports the end of the call. Its last reply came at `answered`, and `is_complete` says that it needed no more.
-    #[inline]
+    #[inline(always)]
     pub(super) fn end_ticket(&mut self, answered: Option<Instant>, is_complete: bool) {
         let (Some(ticket), Some(deadline)) = (self.ticket.take(), self.deadline) else { return };
         let has_succeeded = is_complete && self.counts.successes > 0;

@@ -111,6 +111,7 @@ impl Timing {
 }
 
 /// Offers a request to one node. Returns its place in the queue.
+#[inline(always)]
 pub(super) fn offer(node: &Node, request: &mut Outgoing, now: Instant) -> Result<u64, Fault> {
     let limit = node.channel().pool().options().transport.max_message_size;
     match too_long(request.len() - wire::PREFIX, limit) {
@@ -124,6 +125,7 @@ pub(super) fn fail(node: &Node, id: MessageId, fault: Fault) {
     node.channel().pool().pending().fail(id, node.channel().ordinal(), fault);
 }
 
+#[inline(always)]
 fn too_long(len: usize, limit: usize) -> Option<Fault> {
     (len > limit).then(|| {
         let reason = format!(

@@ -40,7 +40,7 @@ pub(crate) struct GateCache(OnceLock<Box<(&'static str, Gate, GateCache)>>);
 
 impl GateCache {
     /// Decides on a call that starts `now`.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn enter(
         &self,
         gates: &Gates,
@@ -81,7 +81,7 @@ impl Ticket {
     }
 
     /// `decided` is the time of the reply that decided the call, or its deadline; `None` if the call says nothing about load.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn end(self, decided: Option<Instant>, deadline: Instant) {
         self.gate.lock().leave(self.start.as_ref(), decided, deadline);
     }

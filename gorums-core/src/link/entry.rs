@@ -191,10 +191,15 @@ impl Entry {
     pub(crate) fn begin(&mut self, roster: Option<Arc<Roster>>, mode: Mode, started: Instant) {
         self.roster = roster;
         self.open = self.targets().len() as u32;
-        (0..self.open).for_each(|_| self.progress.push(Progress::Queued));
+        if self.targets().len() <= self.progress.inline_size() && !self.progress.spilled() {
+            self.progress = SmallVec::from_buf_and_len([Progress::Queued; 4], self.open as usize);
+        } else {
+            self.progress.resize(self.open as usize, Progress::Queued);
+        }
         self.mode = mode;
         self.answered = None;
         self.started = Started::at(started);
+        self.started.is_timed = !self.is_streaming();
     }
 
     /// The call is made without this target.
@@ -391,7 +396,7 @@ impl Entry {
             return Effect::default();
         }
         if matches!(incoming, Incoming::Reply(_))
-            && !matches!(self.mode, Mode::Streaming { .. })
+            && self.started.is_timed
             && let Some(node) = self.target(target)
         {
             node.endpoint.counters.replied_after(now - self.started.of(node.ordinal));

@@ -23,11 +23,15 @@ const MAX_SLOTS: u32 = (1 << SLOT_BITS) - 1;
 const NO_SLOT: u64 = MAX_SLOTS as u64;
 /// A model is explored the faster the fewer slots there are.
 const FIRST_SEGMENT: u32 = if cfg!(gorums_model) { 1 } else { 64 };
+/// With more calls in flight than this, one in so many is timed: that is enough for an average.
+const FEW_CALLS: usize = 8;
 const SEGMENTS: usize = 15;
 
 #[derive(Debug)]
 pub(crate) struct PendingTable {
     initiator: Initiator,
+    /// No histogram needs the latency of every reply.
+    samples_latency: bool,
     segments: [OnceLock<Segment>; SEGMENTS],
     free: CachePadded<Mutex<FreeList>>,
     one_way: CachePadded<AtomicU64>,
@@ -64,10 +68,16 @@ impl PendingTable {
     pub(crate) fn new(initiator: Initiator) -> Self {
         Self {
             initiator,
+            samples_latency: true,
             segments: std::array::from_fn(|_| OnceLock::new()),
             free: CachePadded::default(),
             one_way: CachePadded(AtomicU64::new(1)),
         }
+    }
+
+    #[cfg(feature = "metrics")]
+    pub(crate) fn timing_all(self) -> Self {
+        Self { samples_latency: false, ..self }
     }
 
     pub(crate) fn initiator(&self) -> Initiator {
@@ -82,9 +92,18 @@ impl PendingTable {
     /// Registers a call, which `begin` puts into its entry; `None` when there are a million calls in flight.
     #[inline]
     pub(crate) fn register(&self, begin: impl FnOnce(&mut Entry)) -> Option<MessageId> {
-        let index = self.free.lock().take()?;
+        let (index, open) = {
+            let mut free = self.free.lock();
+            (free.take()?, free.open())
+        };
         let mut slot = self.slot(index).lock();
         begin(&mut slot.entry);
+        if self.samples_latency
+            && open > FEW_CALLS
+            && !(slot.generation + u64::from(index)).is_multiple_of(FEW_CALLS as u64)
+        {
+            slot.entry.skip_timing();
+        }
         slot.is_open = true;
         Some(MessageId::new(self.initiator, slot.generation << SLOT_BITS | u64::from(index)))
     }

@@ -85,8 +85,11 @@ pub(crate) struct Pool {
 
 impl Pool {
     pub(crate) fn new(initiator: Initiator, options: PoolOptions) -> Arc<Self> {
+        let pending = PendingTable::new(initiator);
+        #[cfg(feature = "metrics")]
+        let pending = if options.metrics.is_some() { pending.timing_all() } else { pending };
         Arc::new(Self {
-            pending: PendingTable::new(initiator),
+            pending,
             #[cfg(feature = "metrics")]
             metrics: options
                 .metrics

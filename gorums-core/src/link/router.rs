@@ -228,7 +228,7 @@ impl MessageRouter {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn reply(&self, id: MessageId, message: &Message<'_>, now: Instant) {
         match message.status() {
             // The answer to a probe.

@@ -112,9 +112,14 @@ impl<'a> Message<'a> {
     }
 
     /// The status of an error reply, or of the end of a streaming call.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn status(&self) -> Option<RpcStatus> {
-        if self.has_status { Envelope::decode(self.to_bytes()).ok()?.status } else { None }
+        if self.has_status { self.decode_status() } else { None }
+    }
+
+    #[cold]
+    fn decode_status(&self) -> Option<RpcStatus> {
+        Envelope::decode(self.to_bytes()).ok()?.status
     }
 
     /// The request or the reply, encoded.

@@ -2,7 +2,7 @@
 
 use tokio::time::Instant;
 
-use super::{Entry, Mode, Progress};
+use super::{Entry, Progress};
 
 /// When a call started.
 #[derive(Clone, Debug)]
@@ -11,12 +11,14 @@ pub(crate) struct Started {
     /// The ordinals of the nodes that were asked later, and when that was done last.
     later: Vec<(u32, Instant)>,
     is_staged: bool,
+    /// The replies count for the latencies of their nodes.
+    pub(super) is_timed: bool,
 }
 
 impl Started {
     #[inline]
     pub(super) fn at(at: Instant) -> Self {
-        Self { at, later: Vec::new(), is_staged: false }
+        Self { at, later: Vec::new(), is_staged: false, is_timed: true }
     }
 
     /// When the node with this ordinal was asked.
@@ -69,7 +71,12 @@ impl Entry {
     #[inline]
     pub(crate) fn take_started(&mut self) -> Option<Started> {
         let started = Started { later: std::mem::take(&mut self.started.later), ..self.started };
-        (!matches!(self.mode, Mode::Streaming { .. })).then_some(started)
+        started.is_timed.then_some(started)
+    }
+
+    /// Leaves the call out of the latencies, unless it is staged: stages are chosen by them.
+    pub(crate) fn skip_timing(&mut self) {
+        self.started.is_timed &= self.started.is_staged;
     }
 
     pub(crate) fn is_staged(&self) -> bool {
