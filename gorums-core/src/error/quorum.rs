@@ -237,6 +237,7 @@ impl From<QuorumError> for Status {
             _ => None,
         });
         let code = match (error.kind(), codes.next()) {
+            _ if error.is_overloaded() => Code::ResourceExhausted,
             (QuorumErrorKind::DeadlineExceeded, _) => Code::DeadlineExceeded,
             (QuorumErrorKind::Cancelled, _) => Code::Cancelled,
             (_, Some(first)) if codes.all(|code| code == first) => first,
@@ -257,6 +258,13 @@ mod tests {
 
     fn node(id: u32, kind: NodeErrorKind) -> NodeError {
         Fault::sent(kind, None).at(NodeId::new(id).unwrap(), format!("host{id}:1").into())
+    }
+
+    #[test]
+    fn a_handler_passes_overload_on() {
+        let nodes = vec![node(1, NodeErrorKind::Overloaded), node(2, NodeErrorKind::Overloaded)];
+        let error = QuorumError::new(QuorumErrorKind::Incomplete, "p.S.M", (2, 0, 2), nodes);
+        assert_eq!(Status::from(error).code(), Code::ResourceExhausted);
     }
 
     #[test]

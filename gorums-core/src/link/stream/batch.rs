@@ -11,6 +11,9 @@ use crate::link::queue::{Body, LARGE, Outgoing, wake_all};
 use crate::link::stream::resend::{self, Resend};
 use crate::wire;
 
+/// How many more digits the timeout of a request may have when it is written than when it was queued.
+pub(crate) const RESTAMP_GROWTH: usize = 7;
+
 /// The messages that were taken out of the queue of a channel and are not written yet.
 ///
 /// Most of a batch is one piece: the same buffer into which callers copied their requests.
@@ -102,8 +105,8 @@ impl Batch {
                 _ => copied.split_to(request.copied_len()).freeze(),
             };
             let Some(awaited) = channel.mark_sent(&request, self.epoch) else { continue };
-            // A new timeout may have up to seven more digits, which must not take a message over its limit.
-            let has_room = message.len() + 7
+            // A new timeout must not take a message over its limit.
+            let has_room = message.len() + RESTAMP_GROWTH
                 <= wire::PREFIX.saturating_add(channel.pool().options().transport.max_message_size);
             let head = request
                 .deadline

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use crate::link::channel::Channel;
 use crate::link::queue::Outgoing;
 use crate::link::router::MessageRouter;
-use crate::link::stream::batch::Batch;
+use crate::link::stream::batch::{Batch, RESTAMP_GROWTH};
 use crate::link::stream::delay::{Delay, Load, Round};
 use crate::link::stream::driver::{End, Next, Transport};
 use crate::transport::{Duplex, Received, Traffic, TransportError, announces};
@@ -217,7 +217,8 @@ impl Network {
                 return Ok(Next::WhenWoken(0));
             };
             let leave = if self.batch.is_empty() && !load.has_replies { self.reserve } else { 0 };
-            let Poll::Ready(room) = self.duplex.poll_room(cx, leave, load.bytes.min(BATCH) + leave)? else {
+            let wanted = (load.bytes + load.requests * RESTAMP_GROWTH).min(BATCH) + leave;
+            let Poll::Ready(room) = self.duplex.poll_room(cx, leave, wanted)? else {
                 if !router.is_retired() {
                     self.channel.with_queue(|queue| queue.park_for_room(cx.waker()));
                 }
