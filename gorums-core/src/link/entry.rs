@@ -254,10 +254,6 @@ impl Entry {
         self.roster.as_ref().map_or(&[], |roster| roster.targets())
     }
 
-    pub(crate) fn is_streaming(&self) -> bool {
-        matches!(self.mode, Mode::Streaming { .. })
-    }
-
     /// Whether the call waits for a reply on stream `epoch` of the channel with this ordinal.
     pub(crate) fn was_sent_on(&self, ordinal: u32, epoch: u32) -> bool {
         self.position(ordinal).is_some_and(|target| self.progress(target) == Progress::Sent(epoch))
