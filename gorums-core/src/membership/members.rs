@@ -60,6 +60,9 @@ struct Shared {
     asks_for_id: Mutex<Pace>,
 }
 
+// No code of the user runs under the lock.
+impl std::panic::RefUnwindSafe for Shared {}
+
 /// A view and its nodes.
 #[derive(Clone)]
 pub(super) struct Current {

@@ -86,11 +86,11 @@ async fn a_link_that_makes_progress_is_alive() {
 async fn a_stream_with_a_backlog_is_replaced_without_loss() {
     let nodes = World::linked([20; 3], 2).client().await;
     let send = || call(&nodes, &SERIAL, 1_000, 3 << 20).timeout(120 * SECOND).send();
-    let sent = [(); 3].map(|()| send());
+    let backlog = [(); 3].map(|()| send());
     sleep(SECOND).await;
     // Retires the streams, as a GOAWAY does.
     nodes.set_cluster_id(gorums_core::ClusterId::random());
-    for replies in sent {
+    for replies in backlog {
         replies.all().await.unwrap();
     }
     assert_eq!(nodes.nodes()[0].stats().connections, 2);
