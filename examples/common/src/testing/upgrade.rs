@@ -124,8 +124,8 @@ impl Cluster {
             });
             let serve = || {
                 let goals = done.each_ref().map(|done| done.load(SeqCst) + OPERATIONS);
-                // Clients need time to connect to a restarted node again, before the next one stops.
-                let settled = Instant::now() + 3 * SECOND;
+                // A client may pause this long before it dials a restarted node again.
+                let settled = Instant::now() + gorums::Backoff::default().max + SECOND;
                 while Instant::now() < settled
                     || done.iter().zip(goals).any(|(done, goal)| done.load(SeqCst) < goal)
                 {
