@@ -1,6 +1,6 @@
 //! Each node behind its own real proxy, which is reloaded under load: no call fails, and all are linearizable.
 #![cfg(target_os = "linux")]
-#![allow(unreachable_pub, clippy::unwrap_used)]
+#![allow(unreachable_pub, clippy::unwrap_used, reason = "helpers of tests")]
 
 mod common;
 #[path = "program/history.rs"]

@@ -38,6 +38,10 @@ pub fn run(test: &str, inside: impl Future<Output = ()>) {
             tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         return runtime.block_on(inside);
     }
+    // With a wrong name, no test would run, and that would count as a success.
+    let mut list = Command::new(std::env::current_exe().unwrap());
+    let listed = list.args(["--list", "--exact", test]).output().unwrap().stdout;
+    assert!(listed.starts_with(test.as_bytes()), "there is no test {test}");
     let probe = format!(
         "nsenter --version && {UNSHARE} sh -c 'ip link add name bridge type bridge && ip link add type veth && \
          echo \"*filter\n-A INPUT -s 10.77.0.1 -j DROP\nCOMMIT\" | iptables-restore'"
@@ -52,7 +56,9 @@ pub fn run(test: &str, inside: impl Future<Output = ()>) {
             let mut words = UNSHARE.split(' ');
             let mut command = Command::new(words.next().unwrap());
             command.args(words).arg(std::env::current_exe().unwrap());
-            command.args(["--exact", test, "--nocapture", "--test-threads=1"]).env(INSIDE, "1");
+            command
+                .args(["--exact", test, "--include-ignored", "--nocapture", "--test-threads=1"])
+                .env(INSIDE, "1");
             assert!(command.status().unwrap().success(), "it failed in its namespace");
         }
     }

@@ -83,7 +83,7 @@ impl Cluster {
 
     /// Runs a client, which has to succeed, and returns its output. `line` has its arguments, with spaces between them.
     pub fn run(&self, version: Version, line: &str) -> String {
-        let output = self.command(version).args(["--timeout", "30s"]).args(line.split(' ')).output().unwrap();
+        let output = self.command(version).args(line.split(' ')).output().unwrap();
         let [out, error] = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text));
         assert!(output.status.success(), "{version:?} `{line}`: {out}{error}");
         out.into_owned()

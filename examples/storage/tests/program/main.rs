@@ -5,7 +5,6 @@
 #[path = "../common/mod.rs"]
 mod common;
 
-mod absence;
 mod backups;
 mod clocks;
 mod grpc;
@@ -15,8 +14,6 @@ mod kills;
 mod large;
 mod mistakes;
 mod operations;
-#[cfg(target_os = "linux")]
-mod partitions;
 mod power;
 mod processes;
 mod quorums;
@@ -24,5 +21,6 @@ mod releases;
 mod repairs;
 mod script;
 mod simulation;
+mod sustained;
 mod tls;
 mod world;

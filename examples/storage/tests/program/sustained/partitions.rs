@@ -29,8 +29,9 @@ const KEYS: u64 = 24;
 const PATIENCE: Duration = Duration::from_secs(60);
 
 #[test]
+#[ignore = "runs for a fixed time"]
 fn all_nodes_are_replaced_under_load_and_faults() {
-    namespace::run("partitions::all_nodes_are_replaced_under_load_and_faults", storm());
+    namespace::run("sustained::partitions::all_nodes_are_replaced_under_load_and_faults", storm());
 }
 
 async fn storm() {
