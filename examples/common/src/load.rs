@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::value_parser;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, interval_at};
+use tokio::time::{Instant, interval_at, sleep_until};
 
 use crate::options::duration;
 use crate::output::{notice, result};
@@ -34,6 +34,9 @@ pub struct Load {
     /// The number of concurrent calls.
     #[arg(long, default_value_t = 64, value_parser = value_parser!(u16).range(1..))]
     clients: u16,
+    /// Start this many calls per second, whether or not earlier ones have finished, instead of --clients at a time.
+    #[arg(long, value_parser = value_parser!(u32).range(1..))]
+    rate: Option<u32>,
     /// The percentage of reads.
     #[arg(long, default_value_t = 50, value_parser = value_parser!(u8).range(0..=100))]
     reads: u8,
@@ -46,7 +49,7 @@ pub struct Load {
 }
 
 impl Load {
-    /// Reads and writes evenly distributed keys in concurrent tasks; each run uses the same keys. Prints the progress to stderr
+    /// Reads and writes evenly distributed keys in concurrent tasks; each run uses the same keys. Prints the successes to stderr
     /// each second, and then the rate and latency of reads and writes to stdout.
     ///
     /// Returns the exit code of the program: a failure if a call failed, or the results could not be written.
@@ -60,25 +63,24 @@ impl Load {
         P: Future<Output = Result<(), E>> + Send,
         E: Display,
     {
-        let Self { duration, clients, reads, size, keys } = *self;
+        let Self { duration, clients, rate, reads, size, keys } = *self;
         let value = Bytes::from(vec![b'x'; size]);
         let (begun, done) = (Instant::now(), Arc::new(AtomicU64::new(0)));
-        let mut running = JoinSet::new();
-        for client in 0..u64::from(clients) {
+        // With a rate, each caller makes one call, whose latency counts from when it was due.
+        let caller = |mut count: u64, mut called: Instant| {
             let (get, put, value, done) = (get.clone(), put.clone(), value.clone(), done.clone());
-            running.spawn(async move {
-                let (mut seen, mut count) = (Seen::default(), client * 7_919);
-                while begun.elapsed() < duration {
+            async move {
+                let mut seen = Seen::default();
+                loop {
                     count += 1;
                     let number = count.wrapping_mul(0x9e37_79b9_7f4a_7c15);
                     let key = format!("bench/{}", (number >> 32) % u64::from(keys));
-                    let called = Instant::now();
                     let (kind, outcome) = if number % 100 < u64::from(reads) {
                         ("reads", get(key).await)
                     } else {
                         ("writes", put(key, value.clone()).await)
                     };
-                    done.fetch_add(1, Relaxed);
+                    done.fetch_add(outcome.is_ok().into(), Relaxed);
                     match outcome {
                         Ok(()) => seen.times.entry(kind).or_default().push(micros(called)),
                         Err(error) => {
@@ -86,22 +88,37 @@ impl Load {
                             seen.last_error = Some(format!("{error:#}"));
                         }
                     }
+                    called = Instant::now();
+                    if rate.is_some() || called - begun >= duration {
+                        return seen;
+                    }
                 }
-                seen
-            });
-        }
+            }
+        };
+        let due = |caller: u64| match rate {
+            Some(rate) => Some(Duration::from_secs(caller) / rate).filter(|after| *after < duration),
+            None => (caller < clients.into()).then_some(Duration::ZERO),
+        };
+        let (mut running, mut started) = (JoinSet::new(), 0);
         let (mut seen, mut last, mut progress) = (Seen::default(), 0, interval_at(begun + SECOND, SECOND));
-        loop {
+        while due(started).is_some() || !running.is_empty() {
             tokio::select! {
-                ended = running.join_next() => match ended {
-                    Some(Ok(more)) => seen.add(more),
-                    Some(Err(error)) => notice(&format!("a caller has stopped: {error}")),
-                    None => break,
-                },
+                biased;
                 _ = progress.tick() => {
                     let now = done.load(Relaxed);
                     notice(&format!("{:>3.0} s  {:>8} calls/s", begun.elapsed().as_secs_f64(), now - last));
                     last = now;
+                }
+                Some(ended) = running.join_next() => match ended {
+                    Ok(more) => seen.add(more),
+                    Err(error) => notice(&format!("a caller has stopped: {error}")),
+                },
+                () = sleep_until(begun + due(started).unwrap_or_default()), if due(started).is_some() => {
+                    let now = begun.elapsed();
+                    while let Some(after) = due(started).filter(|after| *after <= now) {
+                        running.spawn(caller(started * 7_919, begun + after));
+                        started += 1;
+                    }
                 }
             }
         }
@@ -146,5 +163,28 @@ impl Seen {
             notice(&format!("the last failure: {error}"));
         }
         if self.failed == 0 && is_written { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn with_a_rate_calls_do_not_wait_for_earlier_ones() {
+        for (rate, expected) in [(None, 2 * 3), (Some(50), 50 * 3)] {
+            let load = Load { duration: 3 * SECOND, clients: 2, rate, reads: 50, size: 1, keys: 1 };
+            let (begun, calls) = (Instant::now(), Arc::new(AtomicU64::new(0)));
+            let counted = calls.clone();
+            let call = move |_| {
+                counted.fetch_add(1, Relaxed);
+                async {
+                    tokio::time::sleep(SECOND).await;
+                    Ok::<_, String>(())
+                }
+            };
+            load.run(call.clone(), move |key, _| call(key)).await;
+            assert_eq!((calls.load(Relaxed), begun.elapsed().as_secs()), (expected, 3));
+        }
     }
 }

@@ -1,0 +1,82 @@
+#!/usr/bin/env bash
+# Measures three nodes with default options, on Linux, with their data in $TMPDIR. $STORAGE names another build.
+#
+#     measure.sh overload [SECONDS [READS]]   calls at twice the peak rate, READS % of them reads; fails under 0.8 of the peak
+#     measure.sh copies MIB VALUE_BYTES       a restore, a backup and a join of so much data
+set -euo pipefail
+if [ -z "${STORAGE:-}" ]; then
+    cd "$(dirname "$0")/../.."
+    cargo build --release --locked -p storage
+    STORAGE=${CARGO_TARGET_DIR:-target}/release/storage
+fi
+data=$(mktemp -d) nodes=()
+trap 'jobs -p | xargs -r kill; wait; rm -r "$data"' EXIT
+address() { echo "127.0.0.1:$((${PORT:-7400} + $1))"; }
+STORAGE_NODES=1=$(address 1),2=$(address 2),3=$(address 3)
+export STORAGE_NODES
+
+start() { # id
+    "$STORAGE" serve -q --id "$1" --listen "$(address "$1")" --data "$data/$1" >"$data/$1.out" &
+    nodes+=($!)
+    until [ -s "$data/$1.out" ]; do kill -0 $!; sleep 0.1; done
+}
+
+# Prints the successes per second. The report goes to stderr.
+bench() { # options
+    { "$STORAGE" bench "$@" || true; } | awk '{ print | "cat >&2" } $2 ~ /\/s$/ { sum += $2 } END { print sum + 0 }'
+}
+
+overload() {
+    local seconds=${1:-120} reads=${2:-50} peak=0 rate
+    for clients in 64 256 1024 4096; do
+        rate=$(bench --reads "$reads" --clients $clients --duration 5s 2>/dev/null)
+        echo "$clients at a time: $rate/s"
+        peak=$((rate > peak ? rate : peak))
+    done
+    rate=$(bench --reads "$reads" --rate $((2 * peak)) --duration "$seconds")
+    echo "$((2 * peak))/s started for $seconds s: $rate/s succeeded, $((100 * rate / peak)) % of the peak"
+    ((10 * rate >= 8 * peak))
+}
+
+of_nodes() { for node in "${nodes[@]}"; do cat "/proc/$node/$1"; done; }
+cpu_ms() { of_nodes stat | awk -v hz="$(getconf CLK_TCK)" '{ sum += $14 + $15 } END { printf "%d", sum * 1000 / hz }'; }
+read_mib() { of_nodes io | awk '/^rchar/ { sum += $2 } END { printf "%d", sum / 2^20 }'; }
+
+# CPU time and reads are those of all nodes together; memory is the peak of the largest one.
+step() { # a command of the program
+    local cpu read
+    cpu=$(cpu_ms) read=$(read_mib)
+    for node in "${nodes[@]}"; do echo 5 >"/proc/$node/clear_refs"; done
+    command time -o "$data/time" -f '%e %U %S %M' "$STORAGE" "$@" >&2
+    awk -v step="$1" -v cpu=$(($(cpu_ms) - cpu)) -v read=$(($(read_mib) - read)) \
+        -v memory="$(of_nodes status | awk '/^VmHWM/ { print $2 }' | sort -n | tail -1)" '{
+        printf "%-7s %6.1f s; client: %5.1f s of CPU, %3d MiB; nodes: %5.1f s of CPU, %3d MiB, read %d MiB\n",
+            step, $1, $2 + $3, $4 / 1024, cpu / 1000, memory / 1024, read }' "$data/time"
+}
+
+copies() {
+    # The fastest way to fill a store is a backup: see src/backup/file.rs.
+    perl -MDigest::SHA -e '
+        my ($keys, $length, $hash) = (@ARGV, Digest::SHA->new(256));
+        sub out { print @_; $hash->add(@_) }
+        out "gorums storage backup\n", pack "N", 1;
+        out pack "(N/a*)2", sprintf("%010d", $_), "x" x $length for 1 .. $keys;
+        out pack "N", 0xffffffff;
+        print $hash->digest' $((($1 << 20) / $2)) "$2" >"$data/in"
+    step restore "$data/in"
+    step backup "$data/out"
+    cmp "$data/in" "$data/out"
+    rm "$data/in" "$data/out"
+    start 4
+    step join "4=$(address 4)"
+    "$STORAGE" status >&2
+    du -m "$data"/? >&2
+}
+
+case ${1:-}:$# in
+overload:[123] | copies:3) ;;
+*) echo "usage: $0 overload [SECONDS [READS]] | copies MIB VALUE_BYTES" >&2; exit 2 ;;
+esac
+for id in 1 2 3; do start $id; done
+"$STORAGE" --timeout 20s --read-quorum all scan
+"$@"
