@@ -1,12 +1,12 @@
 //! The API of release f4fab93 that has moved since.
-#![allow(deprecated)]
+#![allow(deprecated, reason = "old items name each other")]
 
 use crate::options::Defect;
 
 impl Defect {
     #[doc(hidden)]
     #[deprecated(note = "use `Defect::OneOrder`")]
-    #[allow(non_upper_case_globals)]
+    #[allow(non_upper_case_globals, reason = "it was a variant")]
     pub const SharedConnection: Self = Self::OneOrder;
 }
 

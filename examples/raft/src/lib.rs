@@ -29,7 +29,7 @@ mod types;
 
 pub use client::{Client, ClientBuilder, ClusterBinding, Watch, WatchedChange};
 #[doc(hidden)]
-#[allow(deprecated)]
+#[allow(deprecated, reason = "only its users are to be warned")]
 pub use compat::program;
 pub use convert::Malformed;
 pub use error::Error;

@@ -1,6 +1,7 @@
 //! Each node behind its own real proxy, which is reloaded under load: what clients see is linearizable, and writes go on.
 #![cfg(target_os = "linux")]
-#![allow(dead_code, missing_docs, unreachable_pub, clippy::unwrap_used)]
+#![allow(dead_code, unreachable_pub, reason = "other tests share its modules")]
+#![allow(clippy::unwrap_used, reason = "a test fails by a panic")]
 
 #[path = "simulation/history.rs"]
 mod history;

@@ -1,5 +1,5 @@
 //! Clusters with nodes of the last release and of the working tree.
-#![allow(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used, reason = "a test fails by a panic")]
 
 use std::time::Instant;
 

@@ -14,11 +14,6 @@ use tokio::task::block_in_place;
 use tokio::time::sleep;
 use tso::Client;
 
-#[test]
-fn timestamps_of_a_partitioned_cluster_are_in_order() {
-    namespace::run("timestamps_of_a_partitioned_cluster_are_in_order", storm());
-}
-
 async fn storm() {
     let mut hosts =
         Hosts::start(concat!(env!("CARGO_TARGET_TMPDIR"), "/partitions"), 5, env!("CARGO_BIN_EXE_tso"), &[]);
@@ -64,5 +59,15 @@ async fn ask(client: Client, served: Served) {
             served.note();
         }
         sleep(20 * MS).await;
+    }
+}
+
+mod sustained {
+    use super::*;
+
+    #[test]
+    #[ignore = "runs for a fixed time"]
+    fn timestamps_of_a_partitioned_cluster_are_in_order() {
+        namespace::run("sustained::timestamps_of_a_partitioned_cluster_are_in_order", storm());
     }
 }

@@ -26,40 +26,6 @@ fn stress(arguments: &[&str]) {
     eprintln!("{}: {}", arguments[0], out.lines().next().unwrap());
 }
 
-/// An election timeout is drawn from 300 to 600 ms; two of them and the fence. The short form runs beside other tests.
-#[test]
-fn killing_the_leader_again_and_again_harms_no_timestamp() {
-    let (duration, gap) = length(("8s", "5s"), ("60s", "1500ms"));
-    stress(&["killer-loop", "--duration", duration, "--clients", "32", "--batch", "4", "--max-gap", gap]);
-}
-
-#[test]
-fn neither_faults_nor_clocks_nor_pauses_harm_a_timestamp() {
-    for (seed, scenario) in ["steady", "burst", "fence-faults", "clock-jumps", "partition"].iter().enumerate()
-    {
-        for round in 0..length(1, 4) {
-            let seed = (10 * round + seed).to_string();
-            stress(&[scenario, "--duration", length("5s", "20s"), "--seed", &seed]);
-        }
-    }
-}
-
-#[test]
-fn a_violation_is_found() {
-    let done = run(&["stress", "inject-violation", "--duration", "6s"]);
-    let err = text(&done.stderr);
-    assert_eq!(done.status.code(), Some(1), "{}{err}", text(&done.stdout));
-    assert!(err.contains("a timestamp is wrong: "), "{err}");
-}
-
-#[test]
-fn a_cluster_in_one_command() {
-    let done = run(&["local", "--duration", "6s", "--kill-every", "2s"]);
-    let out = text(&done.stdout);
-    assert_eq!(done.status.code(), Some(0), "{out}{}", text(&done.stderr));
-    assert!(out.contains("the leader") && out.contains(" of term 2") | out.contains(" of term 3"), "{out}");
-}
-
 /// A cluster of one, which is called and stopped, loses its log, and is not to start again.
 #[test]
 fn a_node_that_has_lost_its_log_refuses_to_start() {
@@ -113,5 +79,51 @@ fn mistakes_are_told() {
         let done = run(arguments);
         let err = text(&done.stderr);
         assert!(done.status.code() == Some(code) && err.contains(what), "{arguments:?}: {done:?}");
+    }
+}
+
+mod sustained {
+    use super::*;
+
+    /// An election timeout is drawn from 300 to 600 ms; two of them and the fence. The short form runs beside other tests.
+    #[test]
+    #[ignore = "runs for a fixed time"]
+    fn killing_the_leader_again_and_again_harms_no_timestamp() {
+        let (duration, gap) = length(("8s", "5s"), ("60s", "1500ms"));
+        stress(&["killer-loop", "--duration", duration, "--clients", "32", "--batch", "4", "--max-gap", gap]);
+    }
+
+    #[test]
+    #[ignore = "runs for a fixed time"]
+    fn neither_faults_nor_clocks_nor_pauses_harm_a_timestamp() {
+        for (seed, scenario) in
+            ["steady", "burst", "fence-faults", "clock-jumps", "partition"].iter().enumerate()
+        {
+            for round in 0..length(1, 4) {
+                let seed = (10 * round + seed).to_string();
+                stress(&[scenario, "--duration", length("5s", "20s"), "--seed", &seed]);
+            }
+        }
+    }
+
+    #[test]
+    #[ignore = "runs for a fixed time"]
+    fn a_violation_is_found() {
+        let done = run(&["stress", "inject-violation", "--duration", "6s"]);
+        let err = text(&done.stderr);
+        assert_eq!(done.status.code(), Some(1), "{}{err}", text(&done.stdout));
+        assert!(err.contains("a timestamp is wrong: "), "{err}");
+    }
+
+    #[test]
+    #[ignore = "runs for a fixed time"]
+    fn a_cluster_in_one_command() {
+        let done = run(&["local", "--duration", "6s", "--kill-every", "2s"]);
+        let out = text(&done.stdout);
+        assert_eq!(done.status.code(), Some(0), "{out}{}", text(&done.stderr));
+        assert!(
+            out.contains("the leader") && out.contains(" of term 2") | out.contains(" of term 3"),
+            "{out}"
+        );
     }
 }

@@ -199,56 +199,65 @@ async fn a_follower_that_was_away_catches_up() {
     cluster.finish().await;
 }
 
-/// Each node is restarted, the leader by handing over first. Nothing fails.
-#[tokio::test(start_paused = true)]
-async fn a_rolling_restart_under_load_is_not_noticed() {
-    let mut cluster = Cluster::builder(3).start().await;
-    let client = cluster.client();
-    let writers = ["a", "b", "c", "d"].map(|key| Writer::start(cluster.client(), key));
-    for id in 1..=3 {
-        sleep(SECOND).await;
-        if cluster.leader().await == id {
-            let next = id % 3 + 1;
-            client.transfer(next).await.unwrap();
-            let mut leadership = cluster.node(next).leadership();
-            timeout(10 * SECOND, leadership.wait_for(raft::Leadership::is_leading)).await.unwrap().unwrap();
-        }
-        cluster.stop(id).await;
-        sleep(SECOND).await;
-        cluster.start(id).await;
-        cluster.caught_up(id).await;
-    }
-    for writer in writers {
-        let (written, errors) = writer.finish(&client).await;
-        assert!(written > 100 && errors.is_empty(), "{written} writes, and {errors:?}");
-    }
-    cluster.finish().await;
-}
+mod sustained {
+    use super::*;
 
-/// Each node is killed and started again, again and again. Whatever fails says whether it may have happened.
-#[tokio::test(start_paused = true)]
-async fn kills_in_turn_fail_nothing_that_is_not_told() {
-    let mut cluster = Cluster::builder(3).start().await;
-    let client = cluster.client();
-    let writers = ["a", "b", "c", "d"].map(|key| Writer::start(cluster.client(), key));
-    for round in 0..length(4, 12) {
-        sleep(3 * SECOND).await;
-        let id = if round % 2 == 0 { cluster.leader().await } else { cluster.follower().await };
-        cluster.kill(id).await;
-        sleep(2 * SECOND).await;
-        cluster.start(id).await;
+    /// Each node is restarted, the leader by handing over first. Nothing fails.
+    #[tokio::test(start_paused = true)]
+    #[ignore = "runs for a fixed time"]
+    async fn a_rolling_restart_under_load_is_not_noticed() {
+        let mut cluster = Cluster::builder(3).start().await;
+        let client = cluster.client();
+        let writers = ["a", "b", "c", "d"].map(|key| Writer::start(cluster.client(), key));
+        for id in 1..=3 {
+            sleep(SECOND).await;
+            if cluster.leader().await == id {
+                let next = id % 3 + 1;
+                client.transfer(next).await.unwrap();
+                let mut leadership = cluster.node(next).leadership();
+                timeout(10 * SECOND, leadership.wait_for(raft::Leadership::is_leading))
+                    .await
+                    .unwrap()
+                    .unwrap();
+            }
+            cluster.stop(id).await;
+            sleep(SECOND).await;
+            cluster.start(id).await;
+            cluster.caught_up(id).await;
+        }
+        for writer in writers {
+            let (written, errors) = writer.finish(&client).await;
+            assert!(written > 100 && errors.is_empty(), "{written} writes, and {errors:?}");
+        }
+        cluster.finish().await;
     }
-    let mut failed = 0;
-    for writer in writers {
-        let (written, errors) = writer.finish(&client).await;
-        assert!(written > 100, "{written}");
-        failed += errors.len();
-        assert!(
-            errors.iter().all(|error| !matches!(error, Error::Stopped(_) | Error::Invalid(_))),
-            "{errors:?}"
-        );
+
+    /// Each node is killed and started again, again and again. Whatever fails says whether it may have happened.
+    #[tokio::test(start_paused = true)]
+    #[ignore = "runs for a fixed time"]
+    async fn kills_in_turn_fail_nothing_that_is_not_told() {
+        let mut cluster = Cluster::builder(3).start().await;
+        let client = cluster.client();
+        let writers = ["a", "b", "c", "d"].map(|key| Writer::start(cluster.client(), key));
+        for round in 0..length(4, 12) {
+            sleep(3 * SECOND).await;
+            let id = if round % 2 == 0 { cluster.leader().await } else { cluster.follower().await };
+            cluster.kill(id).await;
+            sleep(2 * SECOND).await;
+            cluster.start(id).await;
+        }
+        let mut failed = 0;
+        for writer in writers {
+            let (written, errors) = writer.finish(&client).await;
+            assert!(written > 100, "{written}");
+            failed += errors.len();
+            assert!(
+                errors.iter().all(|error| !matches!(error, Error::Stopped(_) | Error::Invalid(_))),
+                "{errors:?}"
+            );
+        }
+        // Each call has 5 s, and a new leader is there sooner.
+        assert_eq!(failed, 0);
+        cluster.finish().await;
     }
-    // Each call has 5 s, and a new leader is there sooner.
-    assert_eq!(failed, 0);
-    cluster.finish().await;
 }

@@ -84,16 +84,6 @@ fn total(acknowledged: &[Arc<AtomicU64>], round: u64) -> u64 {
     acknowledged.iter().map(|last| (last.load(Relaxed) + 1).saturating_sub(first)).sum()
 }
 
-#[tokio::test(start_paused = true)]
-async fn no_acknowledged_write_is_lost() {
-    let rounds = length(10, 200);
-    let last = fail(rounds, 7, None).await.unwrap();
-    report(
-        "power failures",
-        &format!("{rounds}, nothing lost; {last} writes were acknowledged before the last one"),
-    );
-}
-
 /// The red proof: without waiting for the disk, writes are lost, and that is noticed.
 #[tokio::test(start_paused = true)]
 async fn a_log_that_is_not_synced_is_caught() {
@@ -117,4 +107,19 @@ async fn what_only_the_followers_have_on_disk_survives_the_leader() {
     }
     assert_eq!(number(&cluster.client(), 1).await.unwrap(), 2);
     cluster.finish().await;
+}
+
+mod sustained {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    #[ignore = "runs for a fixed time"]
+    async fn no_acknowledged_write_is_lost() {
+        let rounds = length(10, 200);
+        let last = fail(rounds, 7, None).await.unwrap();
+        report(
+            "power failures",
+            &format!("{rounds}, nothing lost; {last} writes were acknowledged before the last one"),
+        );
+    }
 }

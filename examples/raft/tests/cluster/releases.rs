@@ -167,7 +167,7 @@ async fn a_client_that_opens_no_session_writes_once_after_sessions_were_forgotte
 }
 
 #[tokio::test]
-#[allow(deprecated)]
+#[allow(deprecated, reason = "it tests the old names")]
 async fn a_program_of_the_first_release_still_works() {
     use raft::program::{Tls, http, output, parse, terminate};
 

@@ -11,7 +11,9 @@ mod common;
 mod history;
 mod load;
 
-mod black_hole;
-mod kills;
-mod packets;
-mod partitions;
+mod sustained {
+    mod black_hole;
+    mod kills;
+    mod packets;
+    mod partitions;
+}

@@ -69,42 +69,6 @@ fn bytes_that_were_altered_are_not_served() {
     assert!(run.err.contains("state.redb is damaged"), "{run:?}");
 }
 
-/// More than the node has in memory, so that it reads the disk again.
-#[test]
-fn a_node_that_reads_altered_bytes_stops() {
-    let mut cluster = Processes::start("rot", 1, 0, |_| Vec::new());
-    cluster.leader();
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    runtime.block_on(async {
-        let client = Client::builder().nodes([(1, cluster.addresses[0].clone())]).build().unwrap();
-        let value = vec![b'x'; 1 << 20];
-        for number in 0..90 {
-            client.put(format!("k{number}"), value.clone()).await.unwrap();
-        }
-        client.compact().await.unwrap();
-        while client.status(1).await.unwrap().snapshot < 90 {
-            tokio::time::sleep(20 * MS).await;
-        }
-        let path = cluster.directory(1).join("state.redb");
-        let bytes = std::fs::read(&path).unwrap();
-        let file = std::fs::File::options().write(true).open(&path).unwrap();
-        for place in (100..bytes.len()).step_by(64 << 10).filter(|place| bytes[*place] == b'x') {
-            file.write_all_at(b"y", place as u64).unwrap();
-        }
-        let mut served = 0;
-        for number in 0..90 {
-            match client.get(format!("k{number}"), Consistency::Linearizable).await {
-                Ok(found) => assert!(found.value.unwrap() == value, "k{number} was altered"),
-                Err(_) => break,
-            }
-            served += 1;
-        }
-        assert!(served < 90, "all was in memory");
-    });
-    let status = cluster.running[0].as_mut().unwrap().0.wait().unwrap();
-    assert_eq!(status.code(), Some(1));
-}
-
 /// A node that starts on a full disk would be elected, and fail at its first write.
 #[test]
 #[cfg(target_os = "linux")]
@@ -116,22 +80,6 @@ fn a_node_does_not_start_on_a_full_disk() {
     let run = refused(&cluster, 1);
     assert!(run.err.contains("No space left on device"), "{run:?}");
     cluster.spawn(1);
-}
-
-#[test]
-fn a_disk_that_fails_ends_the_node_with_code_1() {
-    let mut cluster = Processes::start("fails", 1, 0, |_| Vec::new());
-    cluster.leader();
-    cluster.stop(1);
-    // Files of 20 MiB at most, in units of 512 bytes.
-    let command = limited(&cluster.serve(1), "trap '' XFSZ; ulimit -f 40960");
-    cluster.spawn_with(1, command);
-    cluster.leader();
-    let value = "x".repeat(100_000);
-    let failed = (0..1_000).map(|key| cluster.run(&["put", &key.to_string(), &value, "--timeout", "1s"]));
-    assert!(failed.into_iter().any(|run| run.code != Some(0)), "the limit is not reached");
-    let status = cluster.running[0].as_mut().unwrap().0.wait().unwrap();
-    assert_eq!(status.code(), Some(1));
 }
 
 /// More clients than the process may have files stay connected.
@@ -159,33 +107,92 @@ fn health_answers_when_clients_would_use_all_files_up() {
     assert_eq!(code, 200);
 }
 
-/// Values of the longest kind, with the settings and on the disks of real nodes.
-#[test]
-fn a_follower_that_was_away_catches_up_on_large_values() {
-    let mut cluster = Processes::start("large", 3, 0, |_| Vec::new());
-    let leader = cluster.leader();
-    let away = leader % 3 + 1;
-    cluster.stop(away);
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    let count = length(80, 1_000);
-    let (wrote, caught_up) = runtime.block_on(async {
-        let nodes = (1..).zip(cluster.addresses.iter().cloned());
-        let client = Client::builder().nodes(nodes).timeout(PATIENCE).build().unwrap();
-        let begun = Instant::now();
-        for number in 0..count {
-            client.put(format!("k{number}"), vec![b'x'; 1 << 20]).await.unwrap();
-        }
-        let wrote = begun.elapsed();
-        let committed = client.status(leader as u32).await.unwrap().committed;
-        cluster.spawn(away);
-        let back = Instant::now();
-        // Its first connection may still be that to the process before.
-        while client.status(away as u32).await.map_or(true, |status| status.applied < committed) {
-            tokio::time::sleep(20 * MS).await;
-        }
-        (wrote, back.elapsed())
-    });
-    report("large values", &format!("{count} MiB written in {wrote:?}, caught up on in {caught_up:?}"));
-    // It takes less, but the other tests do not take turns.
-    assert!(caught_up < 2 * wrote + SECOND, "{caught_up:?} to catch up on what was written in {wrote:?}");
+mod sustained {
+    use super::*;
+
+    /// More than the node has in memory, so that it reads the disk again.
+    #[test]
+    #[ignore = "runs for a fixed time"]
+    fn a_node_that_reads_altered_bytes_stops() {
+        let mut cluster = Processes::start("rot", 1, 0, |_| Vec::new());
+        cluster.leader();
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        runtime.block_on(async {
+            let client = Client::builder().nodes([(1, cluster.addresses[0].clone())]).build().unwrap();
+            let value = vec![b'x'; 1 << 20];
+            for number in 0..90 {
+                client.put(format!("k{number}"), value.clone()).await.unwrap();
+            }
+            client.compact().await.unwrap();
+            while client.status(1).await.unwrap().snapshot < 90 {
+                tokio::time::sleep(20 * MS).await;
+            }
+            let path = cluster.directory(1).join("state.redb");
+            let bytes = std::fs::read(&path).unwrap();
+            let file = std::fs::File::options().write(true).open(&path).unwrap();
+            for place in (100..bytes.len()).step_by(64 << 10).filter(|place| bytes[*place] == b'x') {
+                file.write_all_at(b"y", place as u64).unwrap();
+            }
+            let mut served = 0;
+            for number in 0..90 {
+                match client.get(format!("k{number}"), Consistency::Linearizable).await {
+                    Ok(found) => assert!(found.value.unwrap() == value, "k{number} was altered"),
+                    Err(_) => break,
+                }
+                served += 1;
+            }
+            assert!(served < 90, "all was in memory");
+        });
+        let status = cluster.running[0].as_mut().unwrap().0.wait().unwrap();
+        assert_eq!(status.code(), Some(1));
+    }
+
+    #[test]
+    #[ignore = "runs for a fixed time"]
+    fn a_disk_that_fails_ends_the_node_with_code_1() {
+        let mut cluster = Processes::start("fails", 1, 0, |_| Vec::new());
+        cluster.leader();
+        cluster.stop(1);
+        // Files of 20 MiB at most, in units of 512 bytes.
+        let command = limited(&cluster.serve(1), "trap '' XFSZ; ulimit -f 40960");
+        cluster.spawn_with(1, command);
+        cluster.leader();
+        let value = "x".repeat(100_000);
+        let failed = (0..1_000).map(|key| cluster.run(&["put", &key.to_string(), &value, "--timeout", "1s"]));
+        assert!(failed.into_iter().any(|run| run.code != Some(0)), "the limit is not reached");
+        let status = cluster.running[0].as_mut().unwrap().0.wait().unwrap();
+        assert_eq!(status.code(), Some(1));
+    }
+
+    /// Values of the longest kind, with the settings and on the disks of real nodes.
+    #[test]
+    #[ignore = "runs for a fixed time"]
+    fn a_follower_that_was_away_catches_up_on_large_values() {
+        let mut cluster = Processes::start("large", 3, 0, |_| Vec::new());
+        let leader = cluster.leader();
+        let away = leader % 3 + 1;
+        cluster.stop(away);
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        let count = length(80, 1_000);
+        let (wrote, caught_up) = runtime.block_on(async {
+            let nodes = (1..).zip(cluster.addresses.iter().cloned());
+            let client = Client::builder().nodes(nodes).timeout(PATIENCE).build().unwrap();
+            let begun = Instant::now();
+            for number in 0..count {
+                client.put(format!("k{number}"), vec![b'x'; 1 << 20]).await.unwrap();
+            }
+            let wrote = begun.elapsed();
+            let committed = client.status(leader as u32).await.unwrap().committed;
+            cluster.spawn(away);
+            let back = Instant::now();
+            // Its first connection may still be that to the process before.
+            while client.status(away as u32).await.map_or(true, |status| status.applied < committed) {
+                tokio::time::sleep(20 * MS).await;
+            }
+            (wrote, back.elapsed())
+        });
+        report("large values", &format!("{count} MiB written in {wrote:?}, caught up on in {caught_up:?}"));
+        // It takes less, but the other tests do not take turns.
+        assert!(caught_up < 2 * wrote + SECOND, "{caught_up:?} to catch up on what was written in {wrote:?}");
+    }
 }

@@ -13,8 +13,12 @@ use raft::Client;
 use tokio::task::{JoinSet, block_in_place};
 
 #[test]
+#[ignore = "runs for a fixed time"]
 fn what_clients_see_of_a_partitioned_cluster_is_linearizable() {
-    namespace::run("partitions::what_clients_see_of_a_partitioned_cluster_is_linearizable", storm());
+    namespace::run(
+        "sustained::partitions::what_clients_see_of_a_partitioned_cluster_is_linearizable",
+        storm(),
+    );
 }
 
 async fn storm() {

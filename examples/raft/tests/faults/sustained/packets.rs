@@ -13,8 +13,9 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 #[test]
+#[ignore = "runs for a fixed time"]
 fn a_peer_whose_packets_are_dropped_disturbs_nobody() {
-    namespace::run("packets::a_peer_whose_packets_are_dropped_disturbs_nobody", black_hole());
+    namespace::run("sustained::packets::a_peer_whose_packets_are_dropped_disturbs_nobody", black_hole());
 }
 
 /// The status of the confirmed leader.
