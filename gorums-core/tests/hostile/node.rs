@@ -64,8 +64,12 @@ impl Conversation {
     /// The next message; `None` when the client has given the stream up.
     pub(crate) async fn next(&mut self) -> Option<Envelope> {
         loop {
-            if let Some(message) = self.messages.next_message().unwrap() {
-                return Some(Envelope::from_message(message).unwrap());
+            while let Some(message) = self.messages.next_message().unwrap() {
+                let message = Envelope::from_message(message).unwrap();
+                // The client sends one if the answer to its ping overtakes the headers.
+                if message.method != gorums_core::wire::PROBE {
+                    return Some(message);
+                }
             }
             let data = within("a message", self.body.data()).await?.ok()?;
             self.body.flow_control().release_capacity(data.len()).unwrap();

@@ -115,15 +115,17 @@ fn start_server() -> SocketAddr {
         runtime.block_on(async {
             let listener = tokio::net::TcpListener::from_std(listener).unwrap();
             let (io, _) = listener.accept().await.unwrap();
-            let mut connection = h2::server::handshake(io).await.unwrap();
+            // With the settings of a Go node, so that the first message is the request, and never a probe.
+            let mut connection = h2::server::Builder::new().max_frame_size(16_384).handshake(io).await.unwrap();
             let (request, mut respond) = connection.accept().await.unwrap().unwrap();
             // Drives the connection until the client closes it.
             let driving = tokio::spawn(async move { while let Some(Ok(_)) = connection.accept().await {} });
             let (mut body, mut messages) = (request.into_body(), Messages::new(1 << 20));
             let mut response = http::Response::new(());
             response.headers_mut().insert("content-type", "application/grpc".parse().unwrap());
-            let mut sink = respond.send_response(response, false).unwrap();
             let call = receive(&mut body, &mut messages).await;
+            assert_eq!(call.method, WATCH.name());
+            let mut sink = respond.send_response(response, false).unwrap();
             for number in 1..=REPLIES {
                 send(&mut sink, framed(call.message_seq_no, WATCH.name(), &item(1, number))).await;
             }
