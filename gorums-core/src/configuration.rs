@@ -2,6 +2,7 @@
 
 mod algebra;
 mod builder;
+mod each;
 mod ext;
 mod failover;
 mod order;

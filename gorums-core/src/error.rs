@@ -19,7 +19,9 @@ use std::error::Error;
 use std::fmt;
 use std::iter::successors;
 
-pub(crate) use self::ambiguity::{details, never_started, of_nested_call, unfinished, with_detail};
+pub(crate) use self::ambiguity::{
+    details, never_sent, never_started, of_nested_call, unfinished, with_detail,
+};
 pub use self::class::ErrorClass;
 pub use self::config::{ConfigError, ServerError};
 pub(crate) use self::node::{Fault, Source, StreamStatus};

@@ -40,8 +40,9 @@ pub use tonic::metadata::{MetadataMap, MetadataValue};
 pub use tonic::{Code, Status};
 
 pub use crate::call::{
-    CallInterceptor, Correctable, Decided, Multicast, NodeRequest, QuorumCall, QuorumFuture, QuorumUpload,
-    Replies, RequestStream, Rpc, RpcFuture, Stage, StreamingCall, Undecided, Unicast, Upload, UploadItem,
+    CallInterceptor, Clients, Correctable, Decided, Each, EachFuture, Multicast, NodeRequest, QuorumCall,
+    QuorumFuture, QuorumUpload, Replies, RequestStream, Rpc, RpcFuture, Stage, Stragglers, StreamingCall,
+    Undecided, Unicast, Upload, UploadItem,
 };
 pub use crate::codec::MessageError;
 pub use crate::compat::*;

@@ -13,7 +13,7 @@ use crate::call::intercept::{CallInterceptor, Chain, Own, ReplyChain};
 use crate::call::observed::{Observed, inject_context};
 use crate::call::request::{Template, Timing, fail, offer};
 use crate::call::schedule::{Plan, Schedule};
-use crate::call::stage::Stage;
+use crate::call::stage::{Stage, WouldDecide};
 use crate::codec::MessageError;
 use crate::error::{Fault, NodeError, NodeErrorKind};
 use crate::id::MessageId;
@@ -71,16 +71,21 @@ impl<Req, Resp> Description<Req, Resp> {
     /// Starts a call with one reply from each node, and reports each of them.
     #[inline]
     pub(crate) fn start_each(&mut self) -> Call<Resp> {
-        self.start_deciding(None, false)
+        self.start_deciding(None, false, &|_, _| None)
     }
 
     /// Starts a call with one reply from each node. `quorum` is set if the rule only counts successes, and `once` if
     /// the caller wants to be woken only for the decision. With both, no reply is reported before the call is decided.
-    pub(crate) fn start_deciding(&mut self, quorum: Option<Quorum>, once: bool) -> Call<Resp> {
+    pub(crate) fn start_deciding(
+        &mut self,
+        quorum: Option<Quorum>,
+        once: bool,
+        rule: WouldDecide<'_>,
+    ) -> Call<Resp> {
         let own = self.prepare();
         if let Some(stage) = self.stage.take() {
             let requests = self.requests(&own);
-            return self.start_staged(*stage, quorum, requests);
+            return self.start_staged(*stage, (quorum, rule), requests);
         }
         if let Some(retries) = self.retries() {
             let schedule = Schedule { requests: self.requests(&own), plan: Plan::Retried(retries) };

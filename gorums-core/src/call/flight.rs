@@ -129,53 +129,19 @@ impl<Resp> Call<Resp> {
         }
     }
 
-    /// Whether the call tries another node after this error.
-    pub(crate) fn fails_over(&self, error: &NodeError) -> bool {
-        self.schedule.as_ref().is_some_and(|schedule| schedule.fails_over(error))
-    }
-
     /// The next reply, if one has arrived.
     #[inline(always)]
     pub(crate) fn look(&mut self, waker: &Waker) -> Look {
         if self.schedule.is_some() { self.look_on_schedule(waker) } else { self.look_for_replies(waker) }
     }
 
-    #[cold]
-    fn look_on_schedule(&mut self, waker: &Waker) -> Look {
-        let Some(mut schedule) = self.schedule.take() else { return Look::Done };
-        let look = loop {
-            match self.look_for_replies(waker) {
-                Look::Reply(reply) => {
-                    if let Some(reply) = schedule.take(self, reply) {
-                        break Look::Reply(reply);
-                    }
-                }
-                Look::Wait => {
-                    if self.id.is_some() && !self.is_late() {
-                        // A node that fails at once wakes the call.
-                        schedule.poll(self, &mut Context::from_waker(waker));
-                    }
-                    break Look::Wait;
-                }
-                Look::Done => break Look::Done,
-            }
-        };
-        self.schedule = Some(schedule);
-        look
-    }
-
     #[inline(always)]
-    fn look_for_replies(&mut self, waker: &Waker) -> Look {
+    pub(super) fn look_for_replies(&mut self, waker: &Waker) -> Look {
         let (Some(id), Some(pool)) = (self.id, self.pool()) else { return self.look_refused(waker) };
         match pool.pending().look(id, waker) {
             Look::Wait if self.fail_if_own_turn_is_held() => pool.pending().look(id, waker),
             look => look,
         }
-    }
-
-    /// Prepares to offer the request to a target from which it was held back. `None` if the request was not held back.
-    pub(super) fn reopened(&self, target: usize, now: Instant) -> Option<MessageId> {
-        self.id.filter(|_| self.with(|entry| entry.offered(target, now)) == Some(true))
     }
 
     /// Changes the entry of the call in the table; `None` if it is gone.
@@ -240,7 +206,7 @@ impl<Resp> Call<Resp> {
         }
     }
 
-    fn place(&self, target: usize) -> u64 {
+    pub(super) fn place(&self, target: usize) -> u64 {
         self.places.get(target).copied().unwrap_or(0)
     }
 
@@ -265,7 +231,9 @@ impl<Resp> Call<Resp> {
     ) -> Option<Result<Resp, NodeError>> {
         let is_last = !self.is_streaming();
         let reply = match &mut self.interceptors {
-            Some(chain) => chain.receive(self.targets.get(target), reply, is_last)?,
+            Some(chain) => chain
+                .receive(self.targets.get(target), reply, is_last)
+                .filter(|reply| reply.as_ref().err().is_none_or(|error| !self.asks_again(target, error)))?,
             None => reply,
         };
         self.counts.add(target, reply.is_ok(), is_last);

@@ -129,7 +129,9 @@ impl<Req, Resp, R: QuorumRule<Resp>> QuorumFuture<Req, Resp, R> {
         let Some(rule) = &mut self.rule else { return Poll::Pending };
         let start = |description: &mut Description<Req, Resp>| {
             // During a grace period, every reply has to be reported.
-            Replies::new(description.start_deciding(rule.counts(), self.grace.is_zero()))
+            Replies::new(description.start_deciding(rule.counts(), self.grace.is_zero(), &|nodes, has| {
+                rule.would_decide(nodes, has)
+            }))
         };
         let replies = self.call.started(start);
         if self.verdict.is_none() {
@@ -153,6 +155,7 @@ impl<Req, Resp, R: QuorumRule<Resp>> QuorumFuture<Req, Resp, R> {
             };
             if let Err(error) = &reply {
                 error.clone().replace_in(&mut self.errors);
+                replies.call_mut().replace(&self.errors, &|nodes, has| rule.would_decide(nodes, has));
             }
             let verdict = rule.reply(node, reply);
             if self.verdict == Some(Verdict::Undecided) {

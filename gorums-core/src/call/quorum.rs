@@ -129,9 +129,9 @@ impl<Req, Resp, Q> QuorumCall<Req, Resp, Q> {
     /// The call needs the same quorum as one without stages, counted over all nodes of the configuration. It
     /// fails for the same reasons, with an error that names every node.
     ///
-    /// - The first [`Stage`] asks as many of the fastest nodes as the quorum needs. While enough of them
+    /// - The first [`Stage`] asks a minimal quorum of the fastest nodes. While enough of them
     ///   answer in time, the other nodes never see the request, and no connection is made to them.
-    /// - When a node fails, the next fastest is asked at once. When all nodes that were asked have answered and
+    /// - When a node fails, the fastest that can replace it are asked at once. When all nodes that were asked have answered and
     ///   a quorum function still needs more, the rest are asked at once.
     /// - After the delay, all others are asked. They have only the remaining time until the deadline of the
     ///   call.
@@ -153,6 +153,8 @@ impl<Req, Resp, Q> QuorumCall<Req, Resp, Q> {
     }
 
     /// Sends the request now. You can read the replies, or use a terminal on them, later.
+    ///
+    /// If you stop reading at a quorum, call [`Replies::detach`]: dropping the replies cancels the call on the slower nodes.
     ///
     /// Calls that one task sends reach each node in the order in which the task sent them.
     ///

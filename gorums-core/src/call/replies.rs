@@ -48,6 +48,7 @@ use crate::quorum::{FirstReply, NewestReply, QuorumRule};
 ///
 /// You can drop the future of `next`, and call `next` again. Dropping the stream cancels the call on the nodes
 /// that have not answered: unsent requests are withdrawn, and nodes that support cancellation are notified.
+/// **After a write, [`detach`](Self::detach) it instead**, or slow nodes miss the write unnoticed.
 #[must_use = "dropping the replies cancels the call"]
 pub struct Replies<Resp> {
     call: Call<Resp>,
@@ -84,6 +85,18 @@ impl<Resp> Replies<Resp> {
         poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
     }
 
+    /// Ends the call as a success, as a terminal does at its quorum: the nodes that have not answered still get the request,
+    /// or count it as [missed](crate::NodeStats::missed). It waits only while the queue of a slower node is full.
+    ///
+    /// A streaming call is cancelled. To check each reply with async code, see also [`each`](crate::ConfigurationExt::each).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future may cancel the call on nodes that have not answered.
+    pub async fn detach(mut self) {
+        poll_fn(|cx| self.call.poll_reached(cx)).await;
+    }
+
     /// Only the successful replies, in order of arrival.
     pub fn successes(self) -> impl Stream<Item = (NodeId, Resp)> + Unpin {
         self.filter_map(|reply| ready(reply.result.ok().map(|value| (reply.node, value))))
@@ -104,11 +117,11 @@ impl<Resp> Replies<Resp> {
     pub async fn first_n(mut self, count: usize) -> Vec<(NodeId, Resp)> {
         let mut successes = Vec::with_capacity(count.min(self.size()));
         while successes.len() < count {
-            // Not `next`, which records how the call ended: that is up to `poll_reached` below.
+            // Not `next`, which records how the call ended: that is up to `detach` below.
             let Some(reply) = poll_fn(|cx| self.poll_reply(cx)).await else { return successes };
             successes.extend(reply.result.ok().map(|value| (reply.node, value)));
         }
-        poll_fn(|cx| self.call.poll_reached(cx)).await;
+        self.detach().await;
         successes
     }
 

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use tokio::time::Instant;
-use tonic::Status;
+use tonic::Code;
 use tonic::metadata::MetadataMap;
 
 use crate::codec::payload::Payload;
-use crate::error::{Fault, NodeErrorKind};
+use crate::error::{Fault, NodeErrorKind, never_sent};
 use crate::id::MessageId;
 use crate::link::node::Node;
 use crate::link::options::CallOptions;
@@ -131,6 +131,6 @@ fn too_long(len: usize, limit: usize) -> Option<Fault> {
         let reason = format!(
             "a request of {len} bytes is longer than the limit of {limit}: raise `max_message_size` on both ends"
         );
-        Fault::unsent(NodeErrorKind::Status(Status::out_of_range(reason)), None)
+        Fault::unsent(NodeErrorKind::Status(never_sent(Code::OutOfRange, reason)), None)
     })
 }

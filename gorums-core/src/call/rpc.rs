@@ -7,14 +7,14 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use tonic::Status;
+use tonic::Code;
 
 use crate::call::description::Description;
 use crate::call::future::Lazy;
 use crate::call::intercept::call_interceptors;
 use crate::call::replies::Replies;
 use crate::call::stage::{Stage, order};
-use crate::error::NodeError;
+use crate::error::{NodeError, never_sent};
 use crate::link::members::{Members, Targets};
 use crate::link::node::Node;
 use crate::link::options::{common_options, single_reply_options};
@@ -94,8 +94,9 @@ impl<Req, Resp> Rpc<Req, Resp> {
         {
             let reason = "the failover nodes do not share their connections with this node: use the \
                           configuration that this node is from, or one that was derived from it";
-            let refuse =
-                move |_, node: &Node| Err(NodeError::from_status(node, Status::invalid_argument(reason)));
+            let refuse = move |_, node: &Node| {
+                Err(NodeError::from_status(node, never_sent(Code::InvalidArgument, reason.into())))
+            };
             return self.map_request(|_, _| None).map_reply(refuse);
         }
         self.describe(|description| {

@@ -3,7 +3,7 @@
 //!
 //! The request is held back from such a node, and offered to its queue when its time has come.
 
-use std::task::Context;
+use std::task::{Context, Waker};
 
 use bytes::{Bytes, BytesMut};
 use tokio::time::Instant;
@@ -15,11 +15,11 @@ use crate::call::flight::Call;
 use crate::call::intercept::Own;
 use crate::call::request::{Template, Timing, fail, offer};
 use crate::call::retry::Retries;
-use crate::call::stage::Stages;
+use crate::call::stage::{Stages, WouldDecide};
 use crate::codec::payload::Payload;
 use crate::error::{ErrorClass, Fault, NodeError, NodeErrorKind};
 use crate::id::MessageId;
-use crate::link::entry::RawReply;
+use crate::link::entry::{Look, RawReply};
 use crate::link::queue::Awaits;
 
 /// The part of a call that asks nodes later. It is polled when the call looks for replies.
@@ -136,8 +136,9 @@ impl Schedule {
     /// Whether the call tries another node after this error.
     pub(super) fn fails_over(&self, error: &NodeError) -> bool {
         let is_failover = matches!(&self.plan, Plan::Staged(stages) if stages.is_failover());
-        // Other nodes would say the same.
-        let is_answer = error.status().is_some_and(|status| ErrorClass::of(status) == ErrorClass::Permanent);
+        // Other nodes would say the same, unless this one lacks the method, as in a rolling upgrade.
+        let is_answer = error.status().is_some_and(|status| ErrorClass::of(status) == ErrorClass::Permanent)
+            && !error.fault().is_unhandled();
         is_failover && !is_answer && (self.requests.template.idempotent || !error.is_ambiguous())
     }
 
@@ -146,6 +147,64 @@ impl Schedule {
         match &self.plan {
             Plan::Staged(_) | Plan::Upload(_) => None,
             Plan::Retried(retries) => retries.last(target),
+        }
+    }
+}
+
+impl<Resp> Call<Resp> {
+    #[cold]
+    pub(super) fn look_on_schedule(&mut self, waker: &Waker) -> Look {
+        let Some(mut schedule) = self.schedule.take() else { return Look::Done };
+        let look = loop {
+            match self.look_for_replies(waker) {
+                Look::Reply(reply) => {
+                    if let Some(reply) = schedule.take(self, reply) {
+                        break Look::Reply(reply);
+                    }
+                }
+                Look::Wait => {
+                    if self.id.is_some() && !self.is_late() {
+                        // A node that fails at once wakes the call.
+                        schedule.poll(self, &mut Context::from_waker(waker));
+                    }
+                    break Look::Wait;
+                }
+                Look::Done => break Look::Done,
+            }
+        };
+        self.schedule = Some(schedule);
+        look
+    }
+
+    /// Prepares to offer the request to a target from which it was held back. `None` if the request was not held back.
+    pub(super) fn reopened(&self, target: usize, now: Instant) -> Option<MessageId> {
+        self.id.filter(|_| self.with(|entry| entry.offered(target, now)) == Some(true))
+    }
+
+    /// Whether the call tries another node after this error.
+    pub(crate) fn fails_over(&self, error: &NodeError) -> bool {
+        self.schedule.as_ref().is_some_and(|schedule| schedule.fails_over(error))
+    }
+
+    /// Whether a node is asked again after an error that has come out of the interceptors.
+    #[cold]
+    pub(super) fn asks_again(&mut self, target: usize, error: &NodeError) -> bool {
+        let Some(mut schedule) = self.schedule.take() else { return false };
+        let again = match &mut schedule.plan {
+            Plan::Retried(retries) if !error.was_left_out() => {
+                retries.again(self, &schedule.requests, target, error)
+            }
+            _ => false,
+        };
+        self.schedule = Some(schedule);
+        again
+    }
+
+    /// Has a staged call replace the nodes that have failed.
+    #[cold]
+    pub(super) fn replace(&mut self, failed: &[NodeError], rule: WouldDecide<'_>) {
+        if let Some(Schedule { plan: Plan::Staged(stages), .. }) = self.schedule.as_deref_mut() {
+            self.targets.with_ids(|ids| stages.selection.fit(ids, failed, rule));
         }
     }
 }

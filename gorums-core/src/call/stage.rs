@@ -4,6 +4,8 @@
 //! on the speculative retry of Apache Cassandra. Sending reads to the nearest quorum first is from Garage's
 //! `rpc_helper`.
 
+mod selection;
+
 use std::future::Future;
 use std::ops::RangeInclusive;
 use std::pin::Pin;
@@ -13,13 +15,17 @@ use std::time::Duration;
 use smallvec::SmallVec;
 use tokio::time::{Instant, Sleep, sleep};
 
+use self::selection::Order;
+pub(super) use self::selection::{Selection, WouldDecide};
 use crate::call::description::Description;
 use crate::call::flight::Call;
 use crate::call::schedule::{Plan, Requests, Schedule};
 use crate::error::NodeErrorKind;
+use crate::id::NodeId;
 use crate::link::entry::Mode;
 use crate::link::node::Node;
 use crate::link::state::NodeState;
+use crate::link::stats::Counters;
 use crate::quorum::tally::Quorum;
 
 /// Which nodes a [staged](crate::QuorumCall::staged) call asks first, and when it asks the others.
@@ -39,8 +45,8 @@ use crate::quorum::tally::Quorum;
 /// # Ok(()) }
 /// ```
 ///
-/// The first stage is a quorum of the nodes that answer fastest, by [`Node::latency`](crate::Node::latency).
-/// Nodes are asked in this order:
+/// The first stage is a minimal quorum of the call's rule: it has no node that the rule can do without. Unless you choose
+/// the [order](Self::in_order), nodes are preferred by [`Node::latency`](crate::Node::latency):
 ///
 /// 1. nodes that were never measured, so that each is measured once it has been tried
 /// 2. measured nodes, the fastest first
@@ -55,6 +61,7 @@ use crate::quorum::tally::Quorum;
 pub struct Stage {
     delay: Delay,
     size: Option<usize>,
+    in_order: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,7 +76,7 @@ enum Delay {
 impl Stage {
     /// Asks the other nodes after `delay`.
     pub fn after(delay: Duration) -> Self {
-        Self { delay: Delay::After(delay), size: None }
+        Self { delay: Delay::After(delay), size: None, in_order: false }
     }
 
     /// Asks the other nodes after three times the highest latency of the first stage, but at least 1 ms and
@@ -86,12 +93,12 @@ impl Stage {
     /// lower bound is above the upper one, the upper one applies.
     pub fn adaptive_within(multiple: u32, bounds: RangeInclusive<Duration>) -> Self {
         let (least, most) = bounds.into_inner();
-        Self { delay: Delay::Latency(multiple, least, most), size: None }
+        Self { delay: Delay::Latency(multiple, least, most), size: None, in_order: false }
     }
 
     /// Asks one node after the other, in their order, until one answers.
     pub(super) fn failover() -> Self {
-        Self { delay: Delay::Failover, size: Some(1) }
+        Self { delay: Delay::Failover, size: Some(1), in_order: true }
     }
 
     /// Asks this number of nodes in the first stage. The default is the size of the quorum, which is also the
@@ -102,6 +109,38 @@ impl Stage {
     #[must_use]
     pub fn size(self, nodes: usize) -> Self {
         Self { size: Some(nodes), ..self }
+    }
+
+    /// Prefers nodes in the order of the configuration, which [`sorted_by`](crate::Configuration::sorted_by) sets, and not by
+    /// latency. Nodes that are known to be unreachable or lagging still come last.
+    #[must_use]
+    pub fn in_order(self) -> Self {
+        Self { in_order: true, ..self }
+    }
+
+    /// The first stage among the nodes that have a request, and the delay before the others are asked.
+    pub(super) fn select(
+        self,
+        ids: &[NodeId],
+        standings: &[Standing],
+        has_request: impl Fn(usize) -> bool,
+        (quorum, rule): (Option<Quorum>, WouldDecide<'_>),
+    ) -> (Selection, Duration) {
+        let mut order: Order = (0..ids.len()).filter(|target| has_request(*target)).collect();
+        match (self.delay, self.in_order) {
+            (Delay::Failover, _) => {}
+            (_, true) => order.sort_by_key(|target| standings[*target].is_unusable),
+            (_, false) => order.sort_by_key(|target| standings[*target]),
+        }
+        let width = self.width(quorum, ids.len());
+        let mut selection = Selection::new(order, ids.len(), width, self.size.unwrap_or(0).min(ids.len()));
+        selection.is_counted = quorum.is_some();
+        selection.fit(ids, &[], rule);
+        let delay = self.delay(selection.stages().0.iter().map(|target| standings[*target].latency));
+        if delay.is_zero() {
+            selection.widen(usize::MAX);
+        }
+        (selection, delay)
     }
 
     /// How many of `size` nodes are asked first, by a call that needs this quorum, if it says so.
@@ -123,63 +162,67 @@ impl Stage {
     }
 }
 
+/// What is known of a node. The least is asked first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Standing {
+    is_unusable: bool,
+    has_only_failed: bool,
+    latency: Option<Duration>,
+}
+
+impl Standing {
+    pub(super) fn of(node: &Node) -> Self {
+        Self::new(matches!(node.state(), NodeState::Idle | NodeState::Connected), node.counters())
+    }
+
+    pub(super) fn new(is_usable: bool, counters: &Counters) -> Self {
+        // A node that was down has not shown yet how it performs when it is up.
+        let has_failed =
+            || counters.last_error().is_some_and(|error| !matches!(error, NodeErrorKind::Unavailable));
+        let latency = counters.latency();
+        Self { is_unusable: !is_usable, has_only_failed: latency.is_none() && has_failed(), latency }
+    }
+}
+
 /// The indices of nodes in the order in which a staged call asks them.
-pub(crate) fn order(nodes: &[Node]) -> SmallVec<[usize; 8]> {
-    let key = |node: &Node| {
-        let usable = matches!(node.state(), NodeState::Idle | NodeState::Connected);
-        (!usable, node.latency().is_none() && has_failed(node), node.latency().unwrap_or_default())
-    };
-    let mut order: SmallVec<[_; 8]> = nodes.iter().map(key).enumerate().collect();
-    order.sort_unstable_by_key(|&(index, key)| (key, index));
-    order.into_iter().map(|(index, _)| index).collect()
+pub(crate) fn order(nodes: &[Node]) -> Order {
+    let mut order: Order = (0..nodes.len()).collect();
+    order.sort_by_cached_key(|index| Standing::of(&nodes[*index]));
+    order
 }
 
-/// Whether a call has failed at a node that was up. A node that was down has not shown yet how it performs
-/// when it is up.
-fn has_failed(node: &Node) -> bool {
-    node.last_error().is_some_and(|error| !matches!(error, NodeErrorKind::Unavailable))
-}
-
-/// The nodes in the order in which they are asked.
+/// The stages of a call over gorums' own links.
 pub(super) struct Stages {
-    order: SmallVec<[usize; 8]>,
-    /// How many of them are asked, if none fails.
-    width: usize,
-    /// How many of them were asked.
-    asked: usize,
-    /// How many nodes get no request, and fail at once.
-    skipped: usize,
+    pub(super) selection: Selection,
     /// When the delay ends, all nodes are asked. In a failover, only the next one is asked, with a new delay.
     delay: Pin<Box<Sleep>>,
     is_failover: bool,
 }
 
 impl<Req, Resp> Description<Req, Resp> {
-    /// Starts a call that asks only its first stage: as many nodes as `quorum` needs, if a quorum decides.
+    /// Starts a call that asks only its first stage.
     pub(super) fn start_staged(
         &mut self,
         stage: Stage,
-        quorum: Option<Quorum>,
+        rule: (Option<Quorum>, WouldDecide<'_>),
         requests: Requests,
     ) -> Call<Resp> {
-        let (nodes, size) = (self.targets.nodes(), self.size());
-        let is_failover = stage.delay == Delay::Failover;
-        let order = if is_failover { (0..size).collect() } else { order(nodes) };
-        let (order, skipped): (SmallVec<[_; 8]>, SmallVec<[_; 8]>) =
-            order.into_iter().partition(|target| requests.has(*target));
-        let width = stage.width(quorum, size).min(order.len());
-        let delay = stage.delay(order[..width].iter().map(|&target| nodes[target].latency()));
-        let width = if delay.is_zero() { order.len() } else { width };
+        let standings: SmallVec<[_; 8]> = self.targets.iter().map(Standing::of).collect();
+        let (selection, delay) =
+            self.targets.with_ids(|ids| stage.select(ids, &standings, |target| requests.has(target), rule));
         let now = Instant::now();
-        let mut call = self.register(Mode::Each, now, |entry| entry.hold(&order[width..]));
-        call.places = SmallVec::from_elem(0, size);
-        if let Some(id) = call.id {
-            skipped.iter().for_each(|target| requests.offer(&mut call, id, *target, now));
-        }
+        let mut call = self.register(Mode::Each, now, |entry| entry.hold(selection.stages().1));
+        call.places = SmallVec::from_elem(0, call.size());
         let left = call.deadline.map_or(Duration::MAX, |deadline| deadline.saturating_duration_since(now));
         let delay = Box::pin(sleep(delay.min(left / 2)));
-        let mut stages = Stages { order, width, asked: 0, skipped: skipped.len(), delay, is_failover };
-        stages.ask(&mut call, &requests, width);
+        let mut stages = Stages { selection, delay, is_failover: stage.delay == Delay::Failover };
+        if let Some(id) = call.id {
+            let skipped = (0..call.size()).filter(|target| !requests.has(*target));
+            for target in skipped.chain(stages.selection.take_due((0, 0)).iter().copied()) {
+                requests.offer(&mut call, id, target, now);
+            }
+            stages.asked(&call, &requests, now);
+        }
         call.schedule = Some(Box::new(Schedule { requests, plan: Plan::Staged(stages) }));
         call
     }
@@ -188,39 +231,26 @@ impl<Req, Resp> Description<Req, Resp> {
 impl Stages {
     /// Asks as many nodes as have to be asked by now.
     pub(super) fn poll<Resp>(&mut self, call: &mut Call<Resp>, requests: &Requests, cx: &mut Context<'_>) {
-        while self.asked < self.order.len() {
+        while self.selection.unasked() > 0 {
             if self.delay.as_mut().poll(cx).is_ready() {
-                self.width = if self.is_failover { self.width + 1 } else { self.order.len() };
+                self.selection.widen(if self.is_failover { 1 } else { usize::MAX });
             }
-            let due = self.due(call.counts());
-            if due <= self.asked {
+            let due = self.selection.take_due(call.counts());
+            if due.is_empty() {
                 return;
             }
-            self.ask(call, requests, due);
-        }
-    }
-
-    /// How many nodes have to be asked by now, even if the delay has not ended.
-    fn due(&self, (successes, failures): (usize, usize)) -> usize {
-        if successes >= self.width {
-            // A quorum function needs more successes than expected.
-            return self.order.len();
-        }
-        self.width + failures.saturating_sub(self.skipped)
-    }
-
-    /// Asks the first `count` nodes, except those that were asked before.
-    fn ask<Resp>(&mut self, call: &mut Call<Resp>, requests: &Requests, count: usize) {
-        let (from, to) = (self.asked, count.min(self.order.len()));
-        let Some(id) = call.id.filter(|_| from < to) else { return };
-        self.asked = to;
-        let now = Instant::now();
-        for &target in &self.order[from..to] {
-            // The request was never held back from the nodes of the first stage.
-            if from == 0 || call.reopened(target, now).is_some() {
-                requests.offer(call, id, target, now);
+            let now = Instant::now();
+            for &target in due {
+                if let Some(id) = call.reopened(target, now) {
+                    requests.offer(call, id, target, now);
+                }
             }
+            self.asked(call, requests, now);
         }
+    }
+
+    /// Starts the delay of a failover anew.
+    fn asked<Resp>(&mut self, call: &Call<Resp>, requests: &Requests, now: Instant) {
         if self.is_failover {
             let patience = self.patience(call, requests, now);
             self.delay.as_mut().set(sleep(patience));
@@ -230,7 +260,7 @@ impl Stages {
     /// How long a failover waits for a node before it also asks the next one: the node's share of the remaining time.
     /// If a request is not idempotent, no other node gets it while this node may still handle it.
     fn patience<Resp>(&self, call: &Call<Resp>, requests: &Requests, now: Instant) -> Duration {
-        let to_come = (self.order.len() - self.asked) as u32;
+        let to_come = self.selection.unasked() as u32;
         match call.deadline.filter(|_| requests.template.idempotent) {
             Some(deadline) => deadline.saturating_duration_since(now) / (to_come + 1),
             None => Duration::MAX,

@@ -8,7 +8,6 @@ use crate::call::intercept::call_interceptors;
 use crate::call::replies::Replies;
 use crate::link::entry::MailboxOverflow;
 use crate::link::members::Targets;
-use crate::link::options::Timeout;
 use crate::link::options::common_options;
 use crate::method::Method;
 
@@ -43,11 +42,6 @@ impl<Req, Resp> StreamingCall<Req, Resp> {
 
     common_options!();
     call_interceptors!(Resp);
-
-    /// Lets the call last until you drop it, the nodes end it, or their connections break.
-    pub fn no_timeout(self) -> Self {
-        self.describe(|description| description.options.timeout = Some(Timeout::Never))
-    }
 
     /// Lets the nodes send without waiting for the caller. Sets how many unread replies are kept, and what happens when
     /// there are more.

@@ -19,7 +19,7 @@ use crate::call::terminal::terminals;
 use crate::error::{NodeError, QuorumError};
 use crate::link::entry::Mode;
 use crate::link::members::Targets;
-use crate::link::options::{Timeout, common_options};
+use crate::link::options::common_options;
 use crate::method::UploadMethod;
 use crate::quorum::function::{FunctionRule, QuorumFunction};
 use crate::quorum::newest::Versioned;
@@ -82,11 +82,6 @@ impl<Resp> Upload<Resp> {
     }
 
     common_options!();
-
-    /// Lets the upload take as long as it needs.
-    pub fn no_timeout(self) -> Self {
-        self.describe(|description| description.options.timeout = Some(Timeout::Never))
-    }
 }
 
 impl<Resp> Unpin for Upload<Resp> {}
@@ -126,11 +121,6 @@ impl<Resp, Q> QuorumUpload<Resp, Q> {
     }
 
     common_options!();
-
-    /// Lets the upload take as long as it needs.
-    pub fn no_timeout(self) -> Self {
-        self.describe(|description| description.options.timeout = Some(Timeout::Never))
-    }
 
     /// How long a quorum waits for a node that is 8 MiB behind and takes nothing; 2 s by default. Then the upload breaks
     /// on that node, and goes on to the others.

@@ -151,6 +151,8 @@ impl Configuration {
     ///
     /// Nodes with equal keys keep their order. The key of each node is computed once, so the order is correct
     /// even if latencies change meanwhile.
+    ///
+    /// Staged calls follow this order with [`Stage::in_order`](crate::Stage::in_order).
     #[must_use]
     pub fn sorted_by<K: Ord>(&self, key: impl FnMut(&Node) -> K) -> Self {
         let mut nodes = self.nodes().to_vec();

@@ -19,7 +19,8 @@ impl<Req, Resp> Rpc<Req, Resp> {
     ///
     /// A reply counts as an answer. So does a status of the class [`Permanent`](crate::ErrorClass::Permanent), such as
     /// `NOT_FOUND`, because other nodes would return it, too. After every other failure, the call asks the next node at
-    /// once. So if followers return `FAILED_PRECONDITION`, the call finds the leader.
+    /// once. So if followers return `FAILED_PRECONDITION`, the call finds the leader. It also passes a node that lacks the
+    /// method (`UNIMPLEMENTED`), as in a rolling upgrade.
     ///
     /// **A request that may have taken effect** is only sent to another node if its method is declared
     /// idempotent:

@@ -15,6 +15,7 @@ use crate::wire::{Any, RpcStatus};
 const TYPE: &str = "type.googleapis.com/google.rpc.ErrorInfo";
 const MAY_HAVE_RUN: &str = "MAY_HAVE_TAKEN_EFFECT";
 const NEVER_STARTED: &str = "NEVER_STARTED";
+const NEVER_SENT: &str = "NEVER_SENT";
 const DOMAIN: &str = "gorums";
 
 /// `google.rpc.ErrorInfo`, without its metadata.
@@ -42,6 +43,15 @@ pub(crate) fn never_started(text: String) -> Status {
 /// Whether a request was not handled because its deadline had passed.
 pub(super) fn has_expired(status: &Status) -> bool {
     status.code() == Code::DeadlineExceeded && reason(status).is_some_and(|reason| reason == NEVER_STARTED)
+}
+
+/// The status of a request that the caller itself refuses to send.
+pub(crate) fn never_sent(code: Code, text: String) -> Status {
+    with_reason(code, text, NEVER_SENT)
+}
+
+pub(super) fn is_unsent(status: &Status) -> bool {
+    reason(status).is_some_and(|reason| reason == NEVER_SENT)
 }
 
 /// The status of work that has failed, but may have taken effect or still do so.

@@ -52,6 +52,7 @@ impl NodeErrorKind {
     pub fn class(&self) -> ErrorClass {
         match self {
             Self::Status(status) => ErrorClass::of(status),
+            Self::Function(class) => *class,
             Self::Unavailable
             | Self::ConnectionLost
             | Self::DeadlineExceeded
@@ -89,6 +90,7 @@ impl NodeErrorKind {
             | Self::Decode
             | Self::Overrun
             | Self::Closed
+            | Self::Function(_)
             | Self::Filtered => true,
         }
     }

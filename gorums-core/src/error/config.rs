@@ -84,6 +84,9 @@ pub enum ConfigError {
         "the configuration has no nodes with the ids {0:?}: correct the ids, or add the nodes with `extend`"
     )]
     UnknownNodes(Vec<u32>),
+    /// [`Clients::new`](crate::Clients::new) was given no client.
+    #[error("a quorum needs at least one client: pass pairs of an id and a client to `Clients::new`")]
+    NoClients,
 }
 
 fn list(errors: &[NodeError]) -> String {

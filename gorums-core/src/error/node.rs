@@ -73,11 +73,17 @@ pub enum NodeErrorKind {
     /// Calls arrive faster than the nodes answer them, so this one was sent to no node. See
     /// [`admission_control`](crate::ConfigurationBuilder::admission_control).
     Overloaded,
+    /// The function of [`each`](crate::Each) returned an error of this class. [`NodeError::find_source`] has the error.
+    Function(ErrorClass),
 }
 
 impl fmt::Display for NodeErrorKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Function(_) => f.write_str("the function failed"),
+            Self::Status(status) if ambiguity::is_unsent(status) => {
+                write!(f, "refused at the caller: {}", status.message())
+            }
             Self::Status(status) if status.message().is_empty() => {
                 write!(f, "the node answered {:?}", status.code())
             }
@@ -144,14 +150,16 @@ impl Fault {
         Self { kind, source, sent: true, answered: false, earlier: false }
     }
 
-    /// Whether the node has refused the request because its deadline had passed.
-    pub(crate) fn has_expired(&self) -> bool {
-        matches!(&self.kind, NodeErrorKind::Status(status) if ambiguity::has_expired(status))
+    /// Whether the node has refused the request because its deadline had passed, or because it lacks the method.
+    pub(crate) fn is_unhandled(&self) -> bool {
+        let NodeErrorKind::Status(status) = &self.kind else { return false };
+        ambiguity::has_expired(status)
+            || status.code() == Code::Unimplemented && !ambiguity::may_have_run(status)
     }
 
     /// Whether the node has certainly not handled the request, nor any earlier one of the call.
     pub(crate) fn is_missed(&self) -> bool {
-        !self.earlier && (!self.sent || self.has_expired())
+        !self.earlier && (!self.sent || self.is_unhandled())
     }
 
     /// Whether the request may have taken effect.
@@ -247,6 +255,10 @@ impl NodeError {
         matches!(self.fault.kind, NodeErrorKind::Skipped | NodeErrorKind::Filtered)
     }
 
+    pub(crate) fn fault(&self) -> &Fault {
+        &self.fault
+    }
+
     /// The id of the node.
     pub fn node(&self) -> NodeId {
         self.node
@@ -263,10 +275,11 @@ impl NodeError {
     }
 
     /// The status, if the call failed with one. Usually, the node answered with it;
-    /// [`NodeErrorKind::Status`] lists the exceptions.
+    /// [`NodeErrorKind::Status`] lists the exceptions. For a failed function, it is the status among its sources.
     pub fn status(&self) -> Option<&Status> {
         match &self.fault.kind {
             NodeErrorKind::Status(status) => Some(status),
+            NodeErrorKind::Function(_) => self.find_source().or_else(|| self.find_source::<Self>()?.status()),
             _ => None,
         }
     }
@@ -275,6 +288,12 @@ impl NodeError {
     /// a [connect hook](crate::ServerBuilder::on_connect).
     pub fn stream_status(&self) -> Option<&Status> {
         self.fault.source.as_ref()?.downcast_ref::<StreamStatus>().map(|ended| &ended.status)
+    }
+
+    /// The first of the [sources](Error::source) that has this type, such as the error of the function of
+    /// [`each`](crate::Each).
+    pub fn find_source<E: Error + 'static>(&self) -> Option<&E> {
+        std::iter::successors(self.source(), |&error| error.source()).find_map(|error| error.downcast_ref())
     }
 
     /// What to do after this error.
@@ -341,6 +360,12 @@ impl From<NodeError> for Status {
     fn from(error: NodeError) -> Self {
         let code = match &error.fault.kind {
             NodeErrorKind::Status(status) => status.code(),
+            NodeErrorKind::Function(class) => match (error.status(), class) {
+                (Some(status), _) => status.code(),
+                (None, ErrorClass::Transient) => Code::Unavailable,
+                (None, ErrorClass::SteppedDown) => Code::FailedPrecondition,
+                (None, ErrorClass::Permanent) => Code::Unknown,
+            },
             NodeErrorKind::Unavailable | NodeErrorKind::ConnectionLost | NodeErrorKind::Lagging => {
                 Code::Unavailable
             }

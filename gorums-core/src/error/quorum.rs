@@ -232,10 +232,7 @@ impl From<QuorumError> for Status {
     /// If the request may have taken effect on any node, the status says so, and the error of the handler's
     /// caller [is ambiguous](NodeError::is_ambiguous), whatever its code.
     fn from(error: QuorumError) -> Self {
-        let mut codes = error.nodes().iter().filter_map(|error| match error.kind() {
-            NodeErrorKind::Status(status) => Some(status.code()),
-            _ => None,
-        });
+        let mut codes = error.nodes().iter().filter_map(|error| error.status().map(Status::code));
         let code = match (error.kind(), codes.next()) {
             _ if error.is_overloaded() => Code::ResourceExhausted,
             (QuorumErrorKind::DeadlineExceeded, _) => Code::DeadlineExceeded,

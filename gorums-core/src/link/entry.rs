@@ -56,31 +56,6 @@ pub(crate) enum Mode {
     Streaming { mailbox: Option<(usize, MailboxOverflow)> },
 }
 
-/// What happens when the [mailbox](crate::StreamingCall::mailbox) of a streaming call is full.
-///
-/// ```
-/// # use gorums_core as gorums;
-/// # trait Register { fn follow(&self, _: ()) -> gorums::StreamingCall<(), u64>; }
-/// # async fn run(nodes: impl Register) {
-/// use gorums::MailboxOverflow;
-///
-/// // If this caller is slow, it sees only the newest value of each node.
-/// let mut values = nodes.follow(()).mailbox(1, MailboxOverflow::KeepNewest).send();
-/// while let Some(value) = values.next().await {
-///     println!("{value:?}");
-/// }
-/// # }
-/// ```
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum MailboxOverflow {
-    /// The call fails with [`NodeErrorKind::Overrun`] on every node, so that nothing is lost unnoticed.
-    Fail,
-    /// A newer reply replaces an older one of the same node. The newest reply of each node is always kept, even
-    /// beyond the limit.
-    KeepNewest,
-}
-
 /// What came from a target.
 #[derive(Debug)]
 pub(crate) enum Incoming {
@@ -138,6 +113,8 @@ pub(crate) struct Entry {
     in_doubt: Vec<usize>,
     /// Targets that have certainly not got the request: they miss it if the call succeeds.
     missed: SmallVec<[usize; 2]>,
+    /// Targets at which an attempt was cancelled.
+    cancelled: Vec<usize>,
 }
 
 /// Targets that have not come to an end, and how far a call has come with them.
@@ -178,6 +155,7 @@ impl Entry {
             windows: None,
             in_doubt: Vec::new(),
             missed: SmallVec::new(),
+            cancelled: Vec::new(),
             overrun: false,
             deadline: None,
             started: Started::at(Instant::now()),
@@ -233,6 +211,7 @@ impl Entry {
         self.progress.clear();
         self.in_doubt.clear();
         self.missed.clear();
+        self.cancelled.clear();
         self.windows = None;
         (self.dropped, self.overrun, self.deadline) = (0, false, None);
         // Values from this process and the sources of errors may be types of the user.
@@ -399,6 +378,7 @@ impl Entry {
         }
         self.answered = Some(now);
         match (incoming, &self.mode) {
+            (Incoming::Failure(fault), _) if self.is_echo(target, &fault) => Effect::default(),
             (Incoming::Failure(fault), _) => self.settle(target, Err(fault)),
             (Incoming::End, Mode::Streaming { .. }) => self.end(target),
             (Incoming::Reply(payload), Mode::Streaming { .. }) => self.push_streamed(target, payload, 0),
@@ -507,3 +487,4 @@ mod streamed;
 mod tests;
 
 pub(crate) use self::staged::Started;
+pub use self::streamed::MailboxOverflow;

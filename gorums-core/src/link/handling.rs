@@ -8,6 +8,7 @@ use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
@@ -167,4 +168,48 @@ pub(crate) fn turn_held(channel: &Arc<Channel>) -> Option<Source> {
         let own = Arc::ptr_eq(current.channel(), channel) && current.holds_turn();
         own.then(|| Arc::new(TurnHeld { method: current.method() }) as Source)
     })
+}
+
+/// Makes work that may outlive the current handler. Its calls keep the handler's trace, but do not end with its caller.
+pub(crate) fn detached<T: 'static>(make: impl FnOnce() -> BoxFuture<'static, T>) -> BoxFuture<'static, T> {
+    let Some(request) = current(|current| Some(Arc::new(Detached(current.clone())))) else { return make() };
+    let work = within(&request, make);
+    Box::pin(scope(request, work))
+}
+
+struct Detached(Arc<dyn Handled>);
+
+impl Handled for Detached {
+    fn method(&self) -> &'static str {
+        self.0.method()
+    }
+
+    fn is_one_way(&self) -> bool {
+        self.0.is_one_way()
+    }
+
+    fn deadline(&self) -> Option<Instant> {
+        self.0.deadline()
+    }
+
+    fn cancellation(&self) -> CancellationToken {
+        CancellationToken::new()
+    }
+
+    fn metadata(&self) -> Option<MetadataMap> {
+        self.0.metadata()
+    }
+
+    fn channel(&self) -> &Arc<Channel> {
+        self.0.channel()
+    }
+
+    // The handler may return without this work, and then passes its turn on.
+    fn holds_turn(&self) -> bool {
+        false
+    }
+
+    fn calls_begin(&self) {}
+
+    fn calls_end(&self) {}
 }

@@ -21,7 +21,6 @@ use crate::link::queue::Overflow;
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Timeout {
     After(Duration),
-    /// Only streaming calls may opt out.
     Never,
 }
 
@@ -73,6 +72,13 @@ impl CallOptions {
     #[must_use]
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = Some(Timeout::After(timeout));
+        self
+    }
+
+    /// Lets calls wait without a deadline. Such calls are never refused as overloaded, so limit their number yourself.
+    #[must_use]
+    pub fn no_timeout(mut self) -> Self {
+        self.timeout = Some(Timeout::Never);
         self
     }
 
@@ -180,6 +186,14 @@ macro_rules! common_options {
         pub fn timeout(self, timeout: ::std::time::Duration) -> Self {
             let timeout = crate::link::options::Timeout::After(timeout);
             self.describe(|description| description.options.timeout = Some(timeout))
+        }
+
+        /// Lets the call last until it ends by itself, or you drop it. See
+        /// [`CallOptions::no_timeout`](crate::CallOptions::no_timeout).
+        pub fn no_timeout(self) -> Self {
+            self.describe(|description| {
+                description.options.timeout = Some(crate::link::options::Timeout::Never)
+            })
         }
 
         /// Metadata for the handlers, in addition to that of the configuration. Keys and values are ASCII; a

@@ -181,6 +181,11 @@ impl PendingTable {
         self.change(id, ordinal, |entry, target| entry.fail(target, fault))
     }
 
+    /// Gives up the current attempt at a node. True if its request was sent.
+    pub(crate) fn time_out(&self, id: MessageId, ordinal: u32) -> bool {
+        self.change(id, ordinal, Entry::time_out)
+    }
+
     /// Fails the calls whose request was handed to connection `epoch` of a node.
     pub(crate) fn fail_sent(&self, ordinal: u32, epoch: u32, fault: &Fault) {
         let used = self.free.lock().unused;

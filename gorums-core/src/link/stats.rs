@@ -37,6 +37,9 @@ pub struct NodeStats {
     ///
     /// Staged calls and failovers do not count, because they need not reach every node. Neither do requests that were
     /// already sent when a connection broke, because the node may have handled them.
+    ///
+    /// A request counts if the node lacks its method, and a call of [`each`](crate::ConfigurationExt::each) if its function
+    /// did not succeed for the node.
     pub missed: u64,
     /// Replies that arrived after their call had ended, or that belong to no call.
     pub late_replies: u64,
@@ -60,6 +63,9 @@ pub struct NodeStats {
 pub(crate) struct Counters {
     /// Requests that the node has not got, of calls that have succeeded.
     missed: StripedCounter,
+    /// How many functions of [`Each`](crate::Each) run on after their call, and whether one found no room.
+    pub(crate) stragglers: AtomicUsize,
+    pub(crate) drops_stragglers: AtomicBool,
     late_replies: AtomicU64,
     connections: AtomicU64,
     refused: AtomicU64,
@@ -107,6 +113,10 @@ impl Counters {
     /// A call has succeeded without the node, which has certainly not got its request.
     pub(crate) fn missed(&self) {
         self.missed.increment();
+    }
+
+    pub(crate) fn missed_so_far(&self) -> u64 {
+        self.missed.sum()
     }
 
     pub(crate) fn refused(&self) {

@@ -73,7 +73,7 @@ impl From<QuorumErrorKind> for CallOutcome {
 impl From<&NodeErrorKind> for CallOutcome {
     fn from(kind: &NodeErrorKind) -> Self {
         match kind {
-            NodeErrorKind::Status(_) => Self::Status,
+            NodeErrorKind::Status(_) | NodeErrorKind::Function(_) => Self::Status,
             NodeErrorKind::Unavailable => Self::Unavailable,
             NodeErrorKind::ConnectionLost => Self::ConnectionLost,
             NodeErrorKind::DeadlineExceeded => Self::DeadlineExceeded,

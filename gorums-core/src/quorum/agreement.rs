@@ -112,6 +112,10 @@ impl<S: QuorumSystem, F: Fn(&Resp) -> K, K: PartialEq, Resp> QuorumRule<Resp> fo
     fn output(mut self) -> Option<Self::Output> {
         self.winner.map(|winner| self.candidates.swap_remove(winner))
     }
+
+    fn would_decide(&self, nodes: &[NodeId], has: &dyn Fn(NodeId) -> bool) -> Option<bool> {
+        Some(self.system.is_quorum(nodes, has))
+    }
 }
 
 impl_debug! { Agreement<S, F, K, Resp>, |rule| votes = rule.votes, verdict = rule.verdict }

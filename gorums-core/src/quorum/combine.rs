@@ -38,6 +38,10 @@ impl<Resp, R: QuorumRule<Resp>, T, F: FnOnce(R::Output) -> T> QuorumRule<Resp> f
     fn counts(&self) -> Option<Quorum> {
         self.rule.counts()
     }
+
+    fn would_decide(&self, nodes: &[NodeId], has: &dyn Fn(NodeId) -> bool) -> Option<bool> {
+        self.rule.would_decide(nodes, has)
+    }
 }
 
 impl<R: fmt::Debug, F> fmt::Debug for Map<R, F> {
@@ -88,6 +92,10 @@ impl<Resp: Clone, A: QuorumRule<Resp>, B: QuorumRule<Resp>> QuorumRule<Resp> for
 
     fn output(self) -> Option<Self::Output> {
         self.first.output().zip(self.second.output())
+    }
+
+    fn would_decide(&self, nodes: &[NodeId], has: &dyn Fn(NodeId) -> bool) -> Option<bool> {
+        Some(self.first.would_decide(nodes, has)? & self.second.would_decide(nodes, has)?)
     }
 }
 
@@ -165,5 +173,9 @@ impl<Resp: Clone, A: QuorumRule<Resp>, B: QuorumRule<Resp>> QuorumRule<Resp> for
         } else {
             self.first.output().map(OneOf::First)
         }
+    }
+
+    fn would_decide(&self, nodes: &[NodeId], has: &dyn Fn(NodeId) -> bool) -> Option<bool> {
+        self.first.would_decide(nodes, has).max(self.second.would_decide(nodes, has))
     }
 }

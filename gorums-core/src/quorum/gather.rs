@@ -113,4 +113,8 @@ impl<S: QuorumSystem, Resp> QuorumRule<Resp> for Gather<S, Resp> {
     fn counts(&self) -> Option<Quorum> {
         self.system.counts()
     }
+
+    fn would_decide(&self, nodes: &[NodeId], has: &dyn Fn(NodeId) -> bool) -> Option<bool> {
+        Some(self.system.is_quorum(nodes, has))
+    }
 }

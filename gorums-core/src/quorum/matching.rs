@@ -110,6 +110,10 @@ impl<F: Fn(&Resp) -> K, K: PartialEq, Resp> QuorumRule<Resp> for Matching<F, K, 
     fn output(mut self) -> Option<Self::Output> {
         self.decided.map(|group| self.groups.swap_remove(group).1)
     }
+
+    fn would_decide(&self, nodes: &[NodeId], has: &dyn Fn(NodeId) -> bool) -> Option<bool> {
+        Some(nodes.iter().filter(|node| has(**node)).count() >= self.needed)
+    }
 }
 
 impl_debug! { Matching<F, K, Resp>, |rule| needed = rule.needed, verdict = rule.verdict }

@@ -182,6 +182,10 @@ where
     fn counts(&self) -> Option<Quorum> {
         self.gather.counts()
     }
+
+    fn would_decide(&self, nodes: &[NodeId], has: &dyn Fn(NodeId) -> bool) -> Option<bool> {
+        self.gather.would_decide(nodes, has)
+    }
 }
 
 impl<R: fmt::Debug, W: fmt::Debug, F, Resp> fmt::Debug for NewestRule<R, W, F, Resp> {

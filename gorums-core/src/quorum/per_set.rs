@@ -14,6 +14,7 @@ pub struct PerSet<R> {
 
 #[derive(Clone, Debug)]
 struct Set<R> {
+    members: Vec<NodeId>,
     outstanding: BTreeSet<NodeId>,
     rule: R,
     verdict: Verdict,
@@ -24,10 +25,9 @@ struct Set<R> {
 /// The output has a result for each set, in their order. **Check each of them:** the call succeeds even if all sets
 /// fail. A node that is in a set but not in the call counts as failed, so that it does not shrink the quorum.
 pub fn per_set<N: IntoIterator<Item = NodeId>, R>(sets: impl IntoIterator<Item = (N, R)>) -> PerSet<R> {
-    let set = |(nodes, rule): (N, R)| Set {
-        outstanding: nodes.into_iter().collect(),
-        rule,
-        verdict: Verdict::Undecided,
+    let set = |(nodes, rule): (N, R)| {
+        let outstanding = BTreeSet::from_iter(nodes);
+        Set { members: outstanding.iter().copied().collect(), outstanding, rule, verdict: Verdict::Undecided }
     };
     PerSet { sets: sets.into_iter().map(set).collect() }
 }
@@ -45,9 +45,8 @@ impl<Resp: Clone, R: QuorumRule<Resp>> QuorumRule<Resp> for PerSet<R> {
     fn begin(&mut self, nodes: &[NodeId]) -> Verdict {
         let mut absent = BTreeSet::new();
         for set in &mut self.sets {
-            let members: Vec<_> = set.outstanding.iter().copied().collect();
-            set.verdict = set.rule.begin(&members);
-            absent.extend(members.into_iter().filter(|node| !nodes.contains(node)));
+            set.verdict = set.rule.begin(&set.members);
+            absent.extend(set.members.iter().copied().filter(|node| !nodes.contains(node)));
         }
         for node in absent {
             self.reply(
@@ -73,5 +72,10 @@ impl<Resp: Clone, R: QuorumRule<Resp>> QuorumRule<Resp> for PerSet<R> {
             _ => set.rule.output().ok_or(Reason::TooFewLeft),
         };
         (self.verdict() == Verdict::Decided).then(|| self.sets.into_iter().map(result).collect())
+    }
+
+    fn would_decide(&self, _: &[NodeId], has: &dyn Fn(NodeId) -> bool) -> Option<bool> {
+        let mut open = self.sets.iter().filter(|set| set.verdict == Verdict::Undecided);
+        open.try_fold(true, |all, set| Some(all & set.rule.would_decide(&set.members, has)?))
     }
 }

@@ -4,6 +4,7 @@ use crate::error::NodeError;
 pub use crate::error::Reason;
 use crate::id::NodeId;
 use crate::quorum::combine::{And, Map, Or};
+use crate::quorum::system::QuorumSystem;
 use crate::quorum::tally::Quorum;
 
 /// What a rule says about the replies so far. Every verdict except `Undecided` is final.
@@ -76,6 +77,12 @@ pub trait QuorumRule<Resp> {
     /// decided, which costs less.
     fn counts(&self) -> Option<Quorum> {
         None
+    }
+
+    /// Whether successful, equal replies of those `nodes` for which `has` is true would decide the call; `None` if the rule
+    /// cannot tell. [Stages](crate::Stage) choose their nodes by it. It may be called before `begin`.
+    fn would_decide(&self, nodes: &[NodeId], has: &dyn Fn(NodeId) -> bool) -> Option<bool> {
+        self.counts().map(|quorum| quorum.is_quorum(nodes, has))
     }
 
     /// Changes the output of the rule.

@@ -133,7 +133,8 @@ impl TurnQueue {
 
     fn position(&mut self, id: MessageId) -> Option<usize> {
         if self.index.is_none() && self.requests.len() <= MAX_SCANNED {
-            return self.requests.iter().position(|request| request.id == id);
+            // The attempts of a call share their id, and all but the last were cancelled.
+            return self.requests.iter().rposition(|request| request.id == id);
         }
         let (left, requests) = (self.left, &self.requests);
         let index =

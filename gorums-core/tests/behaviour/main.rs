@@ -13,11 +13,13 @@
 mod common;
 mod vectors;
 
+mod attempts;
 mod callbacks;
 mod calls;
 mod client_interceptors;
 mod cluster_ids;
 mod decide;
+mod each;
 mod ends;
 mod errors;
 mod extend;
@@ -34,6 +36,7 @@ mod lagging;
 mod lean;
 mod local;
 mod membership;
+mod minimal_stages;
 mod mocks;
 mod nested;
 mod node_state;

@@ -4,4 +4,5 @@
 mod deadlines;
 mod distance;
 mod overload;
+mod slow_node;
 mod world;

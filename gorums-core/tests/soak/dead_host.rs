@@ -39,7 +39,8 @@ async fn serve() {
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORT)).await.unwrap();
     tokio::spawn(async move {
         let (io, _) = listener.accept().await.unwrap();
-        let mut connection = h2::server::Builder::new().max_frame_size(16_384).handshake::<_, bytes::Bytes>(io).await.unwrap();
+        let mut connection =
+            h2::server::Builder::new().max_frame_size(16_384).handshake::<_, bytes::Bytes>(io).await.unwrap();
         let mut streams = Vec::new();
         while let Some(Ok(stream)) = connection.accept().await {
             streams.push(stream);

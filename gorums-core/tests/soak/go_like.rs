@@ -116,7 +116,8 @@ fn start_server() -> SocketAddr {
             let listener = tokio::net::TcpListener::from_std(listener).unwrap();
             let (io, _) = listener.accept().await.unwrap();
             // With the settings of a Go node, so that the first message is the request, and never a probe.
-            let mut connection = h2::server::Builder::new().max_frame_size(16_384).handshake(io).await.unwrap();
+            let mut connection =
+                h2::server::Builder::new().max_frame_size(16_384).handshake(io).await.unwrap();
             let (request, mut respond) = connection.accept().await.unwrap().unwrap();
             // Drives the connection until the client closes it.
             let driving = tokio::spawn(async move { while let Some(Ok(_)) = connection.accept().await {} });

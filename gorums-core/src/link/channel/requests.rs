@@ -111,8 +111,8 @@ impl Channel {
         if matches!(incoming, Incoming::Failure(_)) {
             self.uploads.remove(id);
         }
-        let has_expired = matches!(&incoming, Incoming::Failure(fault) if fault.has_expired());
-        self.delivered(&self.pool.pending().deliver(id, self.ordinal, || incoming, now), has_expired, now)
+        let is_unhandled = matches!(&incoming, Incoming::Failure(fault) if fault.is_unhandled());
+        self.delivered(&self.pool.pending().deliver(id, self.ordinal, || incoming, now), is_unhandled, now)
     }
 
     /// The same for a reply, which is only taken out of the received data if a call waits for it.
@@ -126,10 +126,10 @@ impl Channel {
     }
 
     #[inline(always)]
-    fn delivered(&self, delivered: &Result<(), Late>, has_expired: bool, now: Instant) -> bool {
+    fn delivered(&self, delivered: &Result<(), Late>, is_unhandled: bool, now: Instant) -> bool {
         if let Err(Late { asked }) = delivered {
             self.counters().late_reply();
-            if has_expired {
+            if is_unhandled {
                 self.counters().missed();
             } else if let Some(asked) = asked {
                 self.counters().replied_after(now - *asked);

@@ -1,8 +1,10 @@
 //! Calls that are not offered to all of their targets at once.
 
 use tokio::time::Instant;
+use tonic::Code;
 
-use super::{Entry, Progress};
+use super::{Effect, Entry, Progress};
+use crate::error::{Fault, NodeErrorKind};
 
 /// When a call started.
 #[derive(Clone, Debug)]
@@ -67,6 +69,23 @@ impl Entry {
         }
     }
 
+    /// Gives up the current attempt at a target. The effect is taken if its request was sent, and has to be cancelled.
+    pub(crate) fn time_out(&mut self, target: usize) -> Effect {
+        let sent = matches!(self.progress(target), Progress::Sent(_));
+        if sent && !self.cancelled.contains(&target) {
+            self.cancelled.push(target);
+        }
+        let fault = Fault { sent, ..Fault::unsent(NodeErrorKind::DeadlineExceeded, None) };
+        Effect { taken: sent, ..self.fail(target, fault) }
+    }
+
+    /// Whether a failure may be the echo of an attempt that was given up. All attempts have the same id.
+    #[cold]
+    pub(super) fn is_echo(&self, target: usize, fault: &Fault) -> bool {
+        self.cancelled.contains(&target)
+            && matches!(&fault.kind, NodeErrorKind::Status(status) if status.code() == Code::Cancelled)
+    }
+
     /// When a call that ends had started, if its replies tell of the latency: those of a streaming call do not.
     #[inline]
     pub(crate) fn take_started(&mut self) -> Option<Started> {
@@ -105,7 +124,6 @@ mod tests {
     use crate::codec::payload::Payload;
 
     use super::*;
-    use crate::error::{Fault, NodeErrorKind};
     use crate::link::entry::{Incoming, Mode};
     use crate::link::members::Targets;
     use crate::link::node::Node;

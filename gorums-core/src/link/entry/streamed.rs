@@ -2,11 +2,36 @@
 
 use std::collections::VecDeque;
 
-use super::{Effect, Entry, MailboxOverflow, Mode, Progress, RawReply};
+use super::{Effect, Entry, Mode, Progress, RawReply};
 use crate::codec::payload::Payload;
 use crate::error::{Fault, NodeErrorKind};
 use crate::link::flow::{MAX_WINDOW, Window};
 use crate::wire::signal::{REPLY_CREDIT, cost};
+
+/// What happens when the [mailbox](crate::StreamingCall::mailbox) of a streaming call is full.
+///
+/// ```
+/// # use gorums_core as gorums;
+/// # trait Register { fn follow(&self, _: ()) -> gorums::StreamingCall<(), u64>; }
+/// # async fn run(nodes: impl Register) {
+/// use gorums::MailboxOverflow;
+///
+/// // If this caller is slow, it sees only the newest value of each node.
+/// let mut values = nodes.follow(()).mailbox(1, MailboxOverflow::KeepNewest).send();
+/// while let Some(value) = values.next().await {
+///     println!("{value:?}");
+/// }
+/// # }
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum MailboxOverflow {
+    /// The call fails with [`NodeErrorKind::Overrun`] on every node, so that nothing is lost unnoticed.
+    Fail,
+    /// A newer reply replaces an older one of the same node. The newest reply of each node is always kept, even
+    /// beyond the limit.
+    KeepNewest,
+}
 
 #[derive(Debug)]
 pub(super) struct Windows {

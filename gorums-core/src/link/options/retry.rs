@@ -2,13 +2,16 @@
 
 use std::time::Duration;
 
+use tokio::time::Instant;
+
 use crate::error::NodeError;
 use crate::link::redial::Backoff;
 
 /// Which nodes a call asks again after a failure, how often, and when.
 ///
 /// A node is asked again if its error is [transient](NodeError::is_transient) and a retry is safe: the request
-/// cannot have taken effect, or its method is idempotent. Nodes that have replied are not asked again.
+/// cannot have taken effect, or its method is idempotent. A node that has replied is asked again only if
+/// [`map_reply`](crate::QuorumCall::map_reply) turns its reply into a transient error, and the method is idempotent.
 ///
 /// A failure that can still be retried does not count against the quorum. The call ends at its deadline, even
 /// if there are attempts left. Its error then has the last failure of each node. If any attempt may have taken
@@ -40,9 +43,10 @@ use crate::link::redial::Backoff;
 /// ```
 #[derive(Clone, Copy, Debug)]
 pub struct Retry {
-    pub(crate) attempts: u32,
+    attempts: u32,
+    attempt_timeout: Option<Duration>,
     backoff: Backoff,
-    pub(crate) filter: Option<fn(&NodeError) -> bool>,
+    filter: Option<fn(&NodeError) -> bool>,
 }
 
 /// The shortest wait.
@@ -55,7 +59,7 @@ impl Retry {
     /// and the longest up to 1 s.
     pub fn up_to(attempts: u32) -> Self {
         let backoff = Backoff { initial: Duration::from_millis(20), max: Duration::from_secs(1) };
-        Self { attempts, backoff, filter: None }
+        Self { attempts, attempt_timeout: None, backoff, filter: None }
     }
 
     /// Asks each node again until the deadline of the call. Use it where nodes restart or elect a leader, which
@@ -76,6 +80,30 @@ impl Retry {
     pub fn only(mut self, filter: fn(&NodeError) -> bool) -> Self {
         self.filter = Some(filter);
         self
+    }
+
+    /// Cancels an attempt that has no reply after this time. By default, an attempt has until the deadline of the call.
+    ///
+    /// The attempt fails as [`DeadlineExceeded`](crate::NodeErrorKind::DeadlineExceeded). If its request was sent, it may
+    /// have taken effect, so only an idempotent method gets another attempt. The node is told the deadline of the call.
+    #[must_use]
+    pub fn attempt_timeout(mut self, timeout: Duration) -> Self {
+        self.attempt_timeout = Some(timeout);
+        self
+    }
+
+    pub(crate) fn has_effect(&self) -> bool {
+        self.attempts > 1 || self.attempt_timeout.is_some()
+    }
+
+    /// When an attempt that starts `now` is given up.
+    pub(crate) fn attempt_deadline(&self, now: Instant) -> Option<Instant> {
+        now.checked_add(self.attempt_timeout?)
+    }
+
+    /// Whether another attempt is wanted after so many, of which the last had this error.
+    pub(crate) fn follows(&self, error: &NodeError, attempts: u32) -> bool {
+        attempts < self.attempts && error.is_transient() && self.filter.is_none_or(|picks| picks(error))
     }
 
     /// How long to wait for a node that has failed `failures` times.

@@ -1,0 +1,167 @@
+//! A quorum over any async function: it runs once for each node, and a rule decides on its results.
+
+mod clients;
+mod future;
+mod peer;
+mod run;
+
+use std::error::Error;
+use std::iter::successors;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use tonic::Status;
+
+pub use self::clients::Clients;
+pub use self::future::{EachFuture, Stragglers};
+pub(crate) use self::peer::Peer;
+use self::run::{Options, Run};
+use crate::call::stage::Stage;
+use crate::error::{ErrorClass, Fault, NodeError, NodeErrorKind, QuorumError, Source};
+use crate::link::options::Retry;
+use crate::quorum::function::{FunctionRule, QuorumFunction};
+use crate::quorum::newest::Versioned;
+use crate::quorum::tally::Quorum;
+use crate::quorum::{FirstReply, NewestReply, QuorumRule};
+
+/// Starts the function for the node with this index.
+type Function<'a, T, E> = Box<dyn FnMut(usize) -> BoxFuture<'static, Result<T, E>> + Send + 'a>;
+
+/// A quorum call that runs an async function for each node. [`ConfigurationExt::each`](crate::ConfigurationExt::each)
+/// and [`Clients::each`] make it.
+///
+/// Nothing runs before a terminal such as [`majority`](Self::majority) is awaited. The functions then run concurrently, in
+/// the caller's task. When the call succeeds, those that have not finished, the *stragglers*, go on in tasks of their own
+/// until the deadline. When it fails or is dropped, they are dropped.
+///
+/// The function may fail with any error type. [`NodeError::find_source`] returns the error. It always counts as
+/// [ambiguous](NodeError::is_ambiguous), because an earlier step of the function may have taken effect.
+#[must_use = "a call does nothing until a terminal such as `majority()` is awaited"]
+pub struct Each<'a, T, E> {
+    peers: Vec<Peer>,
+    function: Function<'a, T, E>,
+    classify: Option<fn(&E) -> ErrorClass>,
+    options: Options,
+}
+
+impl<'a, T, E> Each<'a, T, E> {
+    pub(crate) fn new(peers: Vec<Peer>, timeout: Option<Duration>, function: Function<'a, T, E>) -> Self {
+        let options = Options { timeout, retry: None, stage: None, max_stragglers: 1024 };
+        Self { peers, function, classify: None, options }
+    }
+
+    /// Ends the call and its stragglers after this time. The default is the timeout of the configuration, and 5 s for
+    /// [`Clients`]. Calls that the function makes keep their own timeouts.
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.options.timeout = Some(timeout);
+        self
+    }
+
+    /// Lets the call and its stragglers take as long as they need.
+    pub fn no_timeout(mut self) -> Self {
+        self.options.timeout = None;
+        self
+    }
+
+    /// Runs the function again for a node after a transient error. **This declares that the function is safe to repeat.**
+    ///
+    /// Retries end when the call succeeds, unless you keep reading its [stragglers](EachFuture::with_stragglers).
+    pub fn retry(mut self, retry: Retry) -> Self {
+        self.options.retry = Some(retry);
+        self
+    }
+
+    /// Runs the function for a quorum first, and for other nodes only if these fail or are slow. As with
+    /// [`QuorumCall::staged`](crate::QuorumCall::staged), there are no retries. Stragglers are dropped.
+    pub fn staged(mut self, stage: Stage) -> Self {
+        self.options.stage = Some(stage);
+        self
+    }
+
+    /// Says which errors of the function are transient.
+    ///
+    /// By default, an error has the class of the first [`NodeError`], [`QuorumError`] or [`Status`] among itself and its
+    /// sources. Any other error is permanent.
+    pub fn classify(mut self, classify: fn(&E) -> ErrorClass) -> Self {
+        self.classify = Some(classify);
+        self
+    }
+
+    /// Limits how many stragglers of all calls run for one node; 1,024 by default. Lower it if each holds much memory.
+    ///
+    /// At the limit, a call waits for its straggler for 100 ms, or as long as the quorum took. Then it drops the straggler,
+    /// and the node has [missed](crate::NodeStats::missed) the call. Later calls do not wait, until the node has caught up.
+    pub fn max_stragglers(mut self, limit: usize) -> Self {
+        self.options.max_stragglers = limit;
+        self
+    }
+}
+
+impl<'a, T: 'static, E: Into<Box<dyn Error + Send + Sync>> + 'static> Each<'a, T, E> {
+    /// Waits until a [rule](crate::quorum) has decided, and returns its output.
+    pub fn decide<R: QuorumRule<T>>(self, rule: R) -> EachFuture<'a, T, R> {
+        let Self { peers, mut function, classify, options } = self;
+        let function: Function<'a, T, Fault> = Box::new(move |target| {
+            let running = function(target);
+            let failed =
+                move |error: E| fault(classify.map(|class| class(&error)), Source::from(error.into()));
+            Box::pin(async move { running.await.map_err(failed) })
+        });
+        EachFuture::new(Run::new(peers, function, options), rule)
+    }
+
+    /// Waits for the first success.
+    pub fn first(self) -> EachFuture<'a, T> {
+        self.reach(Quorum::First)
+    }
+
+    /// Waits for successes of more than half of the nodes, and returns the first of them.
+    pub fn majority(self) -> EachFuture<'a, T> {
+        self.reach(Quorum::Majority)
+    }
+
+    /// Waits for successes of all nodes, and returns the first of them.
+    pub fn all(self) -> EachFuture<'a, T> {
+        self.reach(Quorum::All)
+    }
+
+    /// Waits for successes of so many nodes, and returns the first of them.
+    pub fn threshold(self, nodes: usize) -> EachFuture<'a, T> {
+        self.reach(Quorum::Threshold(nodes))
+    }
+
+    /// Waits for successes of more than half of the nodes, and returns the newest of them.
+    pub fn newest(self) -> EachFuture<'a, T, NewestReply<T>>
+    where
+        T: Versioned,
+    {
+        self.decide(NewestReply::new(Quorum::Majority))
+    }
+
+    /// Waits until a quorum function has decided. It is called after each result, with all results so far.
+    pub fn quorum<F: QuorumFunction<T>>(self, function: F) -> EachFuture<'a, T, FunctionRule<T, F>> {
+        self.decide(FunctionRule::new(function))
+    }
+
+    fn reach(self, quorum: Quorum) -> EachFuture<'a, T> {
+        self.decide(FirstReply::new(quorum, Vec::new()))
+    }
+}
+
+/// The fault of a function that has returned an error.
+fn fault(class: Option<ErrorClass>, error: Source) -> Fault {
+    let class_of = |error: &(dyn Error + 'static)| {
+        let node = error.downcast_ref().map(NodeError::class);
+        node.or(error.downcast_ref().map(QuorumError::class))
+            .or(error.downcast_ref::<Status>().map(ErrorClass::of))
+    };
+    let mut chain = successors(Some(&*error as &(dyn Error + 'static)), |&error| error.source());
+    let class = class.or_else(|| chain.find_map(class_of)).unwrap_or(ErrorClass::Permanent);
+    Fault::sent(NodeErrorKind::Function(class), Some(error))
+}
+
+impl<T, E> std::fmt::Debug for Each<'_, T, E> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Each").field(&self.options).finish()
+    }
+}

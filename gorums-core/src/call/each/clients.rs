@@ -1,0 +1,107 @@
+//! Clients of any kind, as the nodes of quorum calls.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::call::each::{Each, Peer};
+use crate::error::ConfigError;
+use crate::id::{AsNodeId, NodeId};
+
+/// Your own clients, such as those of tonic, as the nodes of quorum calls.
+///
+/// ```
+/// # use gorums_core as gorums;
+/// # #[derive(Clone)] struct StoreClient;
+/// # impl StoreClient { async fn put(&mut self, _: u64) -> Result<(), gorums::Status> { Ok(()) } }
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let (a, b, c) = (StoreClient, StoreClient, StoreClient);
+/// let replicas = gorums::Clients::new([(1, a), (2, b), (3, c)])?;
+/// replicas.each(|mut client| async move { client.put(7).await }).majority().await?;
+/// # Ok(()) }
+/// ```
+///
+/// Make it once and keep it: it counts the stragglers of each client, and measures latencies for stages. Clones share both.
+pub struct Clients<C> {
+    clients: Arc<[(Peer, C)]>,
+}
+
+impl<C> Clients<C> {
+    /// Takes each client with its node id. Rules and errors know the clients by these ids.
+    ///
+    /// # Errors
+    ///
+    /// If there is no client, or an id is 0 or given twice.
+    pub fn new<I: AsNodeId>(clients: impl IntoIterator<Item = (I, C)>) -> Result<Self, ConfigError> {
+        let mut seen = BTreeMap::new();
+        let named = clients.into_iter().enumerate().map(|(index, (id, client))| {
+            let name = format!("the client at index {index}");
+            let id = NodeId::new(id.number()).ok_or_else(|| ConfigError::ZeroId { address: name.clone() })?;
+            match seen.insert(id, name.clone()) {
+                Some(first) => Err(ConfigError::DuplicateId { id, first, second: name }),
+                None => Ok((Peer::Client(id, Arc::default()), client)),
+            }
+        });
+        let clients: Arc<[_]> = named.collect::<Result<_, _>>()?;
+        if clients.is_empty() { Err(ConfigError::NoClients) } else { Ok(Self { clients }) }
+    }
+
+    /// Describes a quorum call that runs `function` with a clone of each client.
+    pub fn each<'a, T, E, F>(&self, mut function: impl FnMut(C) -> F + Send + 'a) -> Each<'a, T, E>
+    where
+        C: Clone + Send + Sync + 'a,
+        F: Future<Output = Result<T, E>> + Send + 'static,
+    {
+        let clients = self.clients.clone();
+        let peers = clients.iter().map(|(peer, _)| peer.clone()).collect();
+        let timeout = Some(Duration::from_secs(5));
+        Each::new(peers, timeout, Box::new(move |target| Box::pin(function(clients[target].1.clone()))))
+    }
+
+    /// The clients with these ids, in this order, such as the replicas of a shard. They share their counts with `self`.
+    ///
+    /// # Errors
+    ///
+    /// If an id is unknown.
+    pub fn select<I: AsNodeId>(&self, ids: impl IntoIterator<Item = I>) -> Result<Self, ConfigError>
+    where
+        C: Clone,
+    {
+        let (mut selected, mut unknown) = (Vec::new(), Vec::new());
+        for id in ids.into_iter().map(|id| id.number()) {
+            match find(&self.clients, id) {
+                Some(client) if find(&selected, id).is_none() => selected.push(client.clone()),
+                Some(_) => {}
+                None => unknown.push(id),
+            }
+        }
+        if unknown.is_empty() {
+            Ok(Self { clients: selected.into() })
+        } else {
+            Err(ConfigError::UnknownNodes(unknown))
+        }
+    }
+
+    /// The ids, in the order of the clients.
+    pub fn node_ids(&self) -> impl Iterator<Item = NodeId> {
+        self.clients.iter().map(|(peer, _)| peer.id())
+    }
+
+    /// How many calls have succeeded although their function did not for this client. Staged calls do not count.
+    /// `None` if the id is unknown.
+    pub fn missed(&self, id: impl AsNodeId) -> Option<u64> {
+        find(&self.clients, id.number()).map(|(peer, _)| peer.counters().missed_so_far())
+    }
+}
+
+fn find<C>(clients: &[(Peer, C)], id: u32) -> Option<&(Peer, C)> {
+    clients.iter().find(|(peer, _)| peer.id().get() == id)
+}
+
+impl<C> Clone for Clients<C> {
+    fn clone(&self) -> Self {
+        Self { clients: self.clients.clone() }
+    }
+}
+
+impl_debug! { Clients<C>, |clients| ids = clients.node_ids().collect::<Vec<_>>() }

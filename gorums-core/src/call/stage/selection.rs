@@ -1,0 +1,130 @@
+//! Which nodes of a staged call have to be asked by now. Pure: no clock, no I/O.
+
+use std::collections::BTreeSet;
+
+use smallvec::SmallVec;
+
+use crate::error::NodeError;
+use crate::id::NodeId;
+
+/// Indices of the nodes of a call.
+pub(in crate::call) type Order = SmallVec<[usize; 8]>;
+
+/// [`QuorumRule::would_decide`](crate::quorum::QuorumRule::would_decide) of the rule of a call.
+pub(crate) type WouldDecide<'a> = &'a dyn Fn(&[NodeId], &dyn Fn(NodeId) -> bool) -> Option<bool>;
+
+pub(in crate::call) struct Selection {
+    /// The nodes that were asked, and then those to ask next.
+    order: Order,
+    /// The order in which the nodes are preferred.
+    preferred: Order,
+    asked: usize,
+    /// How many nodes have to be asked, beside those that have failed.
+    width: usize,
+    /// The width that the user has asked for.
+    least: usize,
+    /// How many nodes are not in the order. They get no request, and fail at once.
+    skipped: usize,
+    /// The rule only counts, so the next node can replace any that fails.
+    pub(super) is_counted: bool,
+}
+
+impl Selection {
+    pub(super) fn new(order: Order, size: usize, width: usize, least: usize) -> Self {
+        Self {
+            skipped: size - order.len(),
+            preferred: order.clone(),
+            order,
+            asked: 0,
+            width,
+            least,
+            is_counted: false,
+        }
+    }
+
+    /// Selects the most preferred nodes that complete a quorum, without any that the quorum does not need. Changes nothing
+    /// if the rule names no quorum among the nodes that are left.
+    pub(in crate::call) fn fit(&mut self, ids: &[NodeId], failed: &[NodeError], rule: WouldDecide<'_>) {
+        if self.is_counted || self.unasked() == 0 {
+            return;
+        }
+        let mut quorum: BTreeSet<_> = self.order.iter().map(|target| ids[*target]).collect();
+        for error in failed {
+            quorum.remove(&error.node());
+        }
+        let decides = |quorum: &BTreeSet<NodeId>| rule(ids, &|node| quorum.contains(&node)) == Some(true);
+        if !decides(&quorum) {
+            return;
+        }
+        self.order.truncate(self.asked);
+        let mut rest: Order =
+            self.preferred.iter().copied().filter(|target| !self.order.contains(target)).collect();
+        for node in rest.iter().rev().map(|target| ids[*target]) {
+            if quorum.remove(&node) && !decides(&quorum) {
+                quorum.insert(node);
+            }
+        }
+        rest.sort_by_key(|target| !quorum.contains(&ids[*target]));
+        self.order.extend(rest);
+        self.width = quorum.len().max(self.least);
+    }
+
+    /// The nodes of the first stage, and the others.
+    pub(in crate::call) fn stages(&self) -> (&[usize], &[usize]) {
+        self.order.split_at(self.width.min(self.order.len()))
+    }
+
+    pub(in crate::call) fn unasked(&self) -> usize {
+        self.order.len() - self.asked
+    }
+
+    /// Makes up to so many more nodes due.
+    pub(in crate::call) fn widen(&mut self, nodes: usize) {
+        self.width = self.width.saturating_add(nodes).min(self.order.len());
+    }
+
+    /// The nodes to ask now, after so many successes and failures.
+    pub(in crate::call) fn take_due(&mut self, (successes, failures): (usize, usize)) -> &[usize] {
+        let due = if successes >= self.width {
+            // The rule needs more successes than expected.
+            self.order.len()
+        } else {
+            self.width + failures.saturating_sub(self.skipped)
+        };
+        let from = self.asked;
+        self.asked = due.clamp(from, self.order.len());
+        &self.order[from..self.asked]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::error::{Fault, NodeErrorKind};
+
+    /// Sets of nodes are bit masks, and a lower bit is preferred. So the best quorum is the least number.
+    #[test]
+    fn selects_the_quorum_that_brute_force_finds_also_after_failures() {
+        for seed in 0..2_000 {
+            let mut rng = fastrand::Rng::with_seed(seed);
+            let size = rng.usize(1..=8);
+            let ids: Vec<_> = (1..=size as u32).filter_map(NodeId::new).collect();
+            let quorums: Vec<u32> = (0..rng.usize(1..12)).map(|_| rng.u32(1..1 << size)).collect();
+            let is_quorum = |set: u32| quorums.iter().any(|quorum| quorum & !set == 0);
+            let rule: WouldDecide<'_> =
+                &|ids, has| Some(is_quorum((0..size).map(|bit| u32::from(has(ids[bit])) << bit).sum()));
+            let mut selection = Selection::new((0..size).collect(), size, size, 0);
+            let (mut asked, mut alive, mut failed) = (0, 0, Vec::new());
+            while let Some(best) = (0..1 << size).find(|more| more & asked == 0 && is_quorum(alive | more)) {
+                selection.fit(&ids, &failed, rule);
+                let due: u32 = selection.take_due((0, failed.len())).iter().map(|bit| 1 << bit).sum();
+                assert_eq!(due, best, "seed {seed}");
+                (asked, alive) = (asked | due, alive | due);
+                let bit =
+                    rng.choice((0..size).filter(|bit| alive >> bit & 1 == 1).collect::<Vec<_>>()).unwrap();
+                alive ^= 1 << bit;
+                failed.push(Fault::unsent(NodeErrorKind::Unavailable, None).at(ids[bit], "".into()));
+            }
+        }
+    }
+}

@@ -1,0 +1,40 @@
+//! Quorum calls that run a function for each node of a configuration.
+
+use crate::call::{Each, Peer};
+use crate::configuration::ConfigurationExt;
+use crate::link::node::Node;
+use crate::link::options::Timeout;
+
+impl ConfigurationExt {
+    /// Describes a quorum call that runs an async function for each node: several steps, or a call and a check of its reply.
+    ///
+    /// ```
+    /// # use gorums_core as gorums;
+    /// # async fn prepare(_: &gorums::Node) -> Result<u64, gorums::NodeError> { Ok(1) }
+    /// # async fn commit(_: &gorums::Node, _: u64) -> Result<(), gorums::NodeError> { Ok(()) }
+    /// # async fn run(nodes: gorums::Configuration) -> Result<(), gorums::QuorumError> {
+    /// let both_steps = nodes.each(|node| async move {
+    ///     let ticket = prepare(&node).await?;
+    ///     commit(&node, ticket).await
+    /// });
+    /// both_steps.majority().await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// Of [`with_options`](crate::Configuration::with_options), the timeout and the order key apply.
+    pub fn each<'a, T, E, F>(&self, mut function: impl FnMut(Node) -> F + Send + 'a) -> Each<'a, T, E>
+    where
+        F: Future<Output = Result<T, E>> + Send + 'static,
+    {
+        let options = self.members.call_options();
+        let timeout = match options.and_then(|options| options.timeout) {
+            None => Some(self.members.pool().options().timeout),
+            Some(Timeout::After(timeout)) => Some(timeout),
+            Some(Timeout::Never) => None,
+        };
+        let key = options.and_then(|options| options.order_key);
+        let members = key.map_or_else(|| self.members.clone(), |key| self.members.ordered_by(key));
+        let peers = members.nodes().iter().cloned().map(Peer::Node).collect();
+        Each::new(peers, timeout, Box::new(move |target| Box::pin(function(members.nodes()[target].clone()))))
+    }
+}

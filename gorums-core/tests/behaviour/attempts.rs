@@ -1,0 +1,109 @@
+//! What reliable broadcast needs of retries, and nodes that lack a method.
+
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
+
+use gorums_core::testing::{Cluster, Traffic};
+use gorums_core::{CallOptions, Configuration, NodeError, NodeErrorKind, Retry, Server, Status};
+use tokio::time::{Instant, sleep};
+
+use crate::common::*;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+fn asked(node: &Test) -> usize {
+    node.seen.texts.lock().unwrap().len()
+}
+
+/// On the far link, the handler's answer to a cancellation arrives during the next attempt.
+#[tokio::test(start_paused = true)]
+async fn an_attempt_that_hangs_is_cancelled_and_repeated_where_that_is_safe() {
+    for (method, attempts) in [(&SAFE, 3), (&ECHO, 1)] {
+        let ((mut cluster, far), local) = (faulty(Transport::Memory, 1).await, Test::new(1));
+        cluster.faults(1).set_link(SECOND / 10, 1 << 30);
+        let own = Configuration::builder().local_node(1, local.clone()).connect_lazy().unwrap();
+        for (nodes, service) in [(cluster.configuration(), &far[0]), (own, &local)] {
+            let start = Instant::now();
+            let call = nodes.nodes()[0].rpc(method, text("hang"));
+            let error = call.retry(Retry::up_to(3).attempt_timeout(SECOND)).await.unwrap_err();
+            assert!(
+                matches!(error.kind(), NodeErrorKind::DeadlineExceeded) && error.is_ambiguous(),
+                "{error}"
+            );
+            assert_eq!(start.elapsed().as_secs(), attempts);
+            sleep(SECOND).await;
+            assert_eq!((asked(service) as u64, service.seen.cancelled.load(SeqCst)), (attempts, attempts));
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn attempts_that_wait_behind_a_busy_handler_are_all_withdrawn() {
+    let (mut cluster, services) = faulty(Transport::Memory, 1).await;
+    let node = cluster.configuration().nodes()[0].clone();
+    let _busy = node.rpc(&ECHO, text("sleep:4500")).send();
+    let _between = node.rpc(&ECHO, text("x")).send();
+    node.rpc(&SAFE, text("x")).retry(Retry::until_deadline().attempt_timeout(SECOND)).await.unwrap();
+    assert_eq!(asked(&services[0]), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_broadcast_without_a_timeout_reaches_a_node_once_after_an_hour() {
+    let (mut cluster, services) = faulty(Transport::Memory, 3).await;
+    cluster.faults(3).set_both(Traffic::Hold);
+    let retry = Retry::until_deadline().attempt_timeout(SECOND);
+    let nodes = cluster.configuration().with_options(CallOptions::new().no_timeout().retry(retry));
+    let (_, rest) = nodes.quorum_call(&ECHO, text("x")).majority().with_stragglers().await.unwrap();
+    let rest = tokio::spawn(rest.into_map());
+    let message =
+        tokio::spawn(nodes.multicast(&NOTE, text("x")).wait_for_ready(true).no_timeout().all().into_future());
+    sleep(3_600 * SECOND).await;
+    assert!(!rest.is_finished() && nodes.nodes()[2].stats().queue.queued <= 2);
+    cluster.faults(3).set_both(Traffic::Forward);
+    message.await.unwrap().unwrap();
+    sleep(5 * SECOND).await;
+    assert_eq!(services.iter().map(asked).collect::<Vec<_>>(), [2; 3]);
+    assert_eq!(*services[2].seen.last_remaining.lock().unwrap(), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rejected_reply_is_asked_for_again_where_that_is_safe() {
+    let (transient, permanent) = (Status::unavailable("not yet"), Status::data_loss("forged"));
+    for (method, request, rejection, attempts) in [
+        (&SAFE, "x", &transient, 3),
+        (&SAFE, "x", &permanent, 1),
+        (&ECHO, "x", &transient, 1),
+        (&ECHO, "fail", &transient, 3),
+        (&ECHO, "panic", &transient, 1),
+    ] {
+        let (mut cluster, services) = faulty(Transport::Memory, 1).await;
+        let (mut seen, rejection) = (0, rejection.clone());
+        let call = cluster.configuration().quorum_call(method, text(request)).map_reply(move |_, node| {
+            seen += 1;
+            if seen < 3 { Err(NodeError::from_status(node, rejection.clone())) } else { Ok(text("good")) }
+        });
+        let result = call.retry(Retry::up_to(3)).all().await;
+        assert_eq!((result.is_ok(), asked(&services[0])), (attempts == 3, attempts), "{request}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_lacks_the_method_is_passed_and_misses_messages() {
+    let server = |id| if id == 1 { Server::builder() } else { Server::builder().add_service(Test::new(2)) };
+    let mut cluster = Cluster::in_memory(2, server).await;
+    let nodes = cluster.configuration();
+    assert_eq!(nodes.nodes()[0].rpc(&ECHO, text("x")).failover(&nodes).await.unwrap().number, 2);
+    nodes.multicast(&NOTE, text("x")).all().await.unwrap();
+    nodes.multicast(&NOTE, text("x")).send().unwrap();
+    nodes.nodes()[0].unicast(&NOTE, text("x")).await.unwrap();
+    sleep(SECOND).await;
+    assert_eq!(nodes.iter().map(|node| node.stats().missed).collect::<Vec<_>>(), [3, 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_that_is_too_long_is_no_answer_of_the_node() {
+    let (mut cluster, _) = faulty(Transport::Memory, 1).await;
+    let error = cluster.configuration().nodes()[0].rpc(&ECHO, text(&"x".repeat(5 << 20))).await.unwrap_err();
+    assert!(error.kind().to_string().starts_with("refused at the caller: a request of"), "{error}");
+    assert_eq!((error.status().unwrap().code(), error.is_ambiguous()), (tonic::Code::OutOfRange, false));
+}

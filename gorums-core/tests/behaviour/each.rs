@@ -1,0 +1,181 @@
+//! Quorums over async functions.
+
+use std::future::{pending, ready};
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use gorums_core::quorum::{majority, matching};
+use gorums_core::testing::Cluster;
+use gorums_core::{
+    CallOptions, Clients, Code, ConfigError, Configuration, ErrorClass, Methods, NodeErrorKind,
+    QuorumErrorKind, Retry, Server, Service, Stage, Status,
+};
+use tokio::time::{Instant, sleep};
+
+use crate::common::*;
+
+const MS: Duration = Duration::from_millis(1);
+const NEVER: u32 = u32::MAX;
+
+/// Clients that are the milliseconds they take.
+fn clients(millis: [u32; 3]) -> Clients<u32> {
+    Clients::new((1..).zip(millis)).unwrap()
+}
+
+async fn answer(millis: u32) -> Result<u32, Status> {
+    sleep(millis * MS).await;
+    Ok(millis)
+}
+
+/// The count of `alive` tells how many run.
+async fn counted(millis: u32, _alive: Arc<()>) -> Result<u32, Status> {
+    answer(millis).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn terminals_and_grace_wait_no_longer_than_they_need() {
+    let (clients, start) = (clients([30, 10, 20]), Instant::now());
+    assert_eq!(tokio::spawn(clients.each(answer).majority()).await.unwrap().unwrap(), 10);
+    assert_eq!(start.elapsed(), 20 * MS);
+    for (grace, timeout, replies, took) in [(5, 99, 2, 25), (50, 99, 3, 30), (50, 22, 2, 22)] {
+        let start = Instant::now();
+        let call = clients.each(answer).timeout(timeout * MS).decide(majority()).grace(grace * MS);
+        assert_eq!((call.await.unwrap().len(), start.elapsed()), (replies, took * MS));
+    }
+    assert_eq!(clients.missed(1), Some(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_that_fails_names_every_node_and_leaves_nothing_running() {
+    let (clients, alive, start) = (clients([1, 2, NEVER]), Arc::new(()), Instant::now());
+    let call = || clients.each(|millis| counted(millis, alive.clone()));
+    let error = call().decide(matching(3)).await.unwrap_err();
+    assert!(error.reason().is_some() && start.elapsed() == 2 * MS, "{error}");
+    assert!(matches!(error.nodes()[0].kind(), NodeErrorKind::Cancelled));
+    let error = call().all().await.unwrap_err();
+    assert_eq!((error.kind(), error.replies(), error.needed()), (QuorumErrorKind::DeadlineExceeded, 2, 3));
+    assert!(!call().threshold(4).await.unwrap_err().is_ambiguous(), "nothing has run");
+    tokio::time::timeout(60_000 * MS, call().no_timeout().all()).await.unwrap_err();
+    assert_eq!((Arc::strong_count(&alive), clients.missed(3)), (1, Some(0)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn errors_keep_their_type_and_their_class_decides_on_retries() {
+    let (one, retry) = (clients([0; 3]).select([2, 2]).unwrap(), Retry::up_to(3));
+    for (is_classified, expected) in [(false, 1), (true, 3)] {
+        let mut attempts = 0;
+        let call = one.each(|_| {
+            attempts += 1;
+            ready(Err::<(), _>(io::Error::from(io::ErrorKind::TimedOut)))
+        });
+        let call = if is_classified { call.classify(|_| ErrorClass::Transient) } else { call };
+        let error = call.retry(retry).all().await.unwrap_err();
+        assert_eq!(error.nodes()[0].find_source::<io::Error>().unwrap().kind(), io::ErrorKind::TimedOut);
+        assert_eq!((attempts, error.is_transient(), error.is_ambiguous()), (expected, is_classified, true));
+    }
+    let call = one.each(|_| ready(Err::<(), _>(Status::aborted("busy"))));
+    let error = call.retry(Retry::until_deadline()).all().await.unwrap_err();
+    assert_eq!(error.kind(), QuorumErrorKind::DeadlineExceeded);
+    assert_eq!(error.nodes()[0].status().unwrap().code(), Code::Aborted);
+}
+
+#[tokio::test(start_paused = true)]
+async fn stragglers_are_retried_while_they_are_read() {
+    let (clients, start) = (clients([1, 1, NEVER]), Instant::now());
+    let call = clients.each(|millis| answer(if start.elapsed() > 60_000 * MS { 7 } else { millis }));
+    let call = call.no_timeout().retry(Retry::until_deadline().attempt_timeout(100 * MS));
+    let (_, mut rest) = call.majority().with_stragglers().await.unwrap();
+    assert_eq!(rest.next().await.unwrap().result.unwrap(), 7);
+    assert!(rest.next().await.is_none());
+    drop(rest);
+    assert_eq!(clients.missed(3), Some(0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_hung_client_has_bounded_stragglers_and_pauses_calls_once() {
+    let (clients, alive, start) = (clients([1, 1, NEVER]), Arc::new(()), Instant::now());
+    for _ in 0..3_000 {
+        clients.each(|millis| counted(millis, alive.clone())).majority().await.unwrap();
+    }
+    assert_eq!((Arc::strong_count(&alive) - 1, start.elapsed()), (1_024, 3_100 * MS));
+    sleep(5_000 * MS).await;
+    assert_eq!((Arc::strong_count(&alive), clients.missed(3)), (1, Some(3_000)));
+    // It has recovered, and misses nothing of a burst beyond the limit.
+    try_join_all((0..3_000).map(|_| clients.each(|millis| answer(millis.min(50))).majority())).await.unwrap();
+    sleep(100 * MS).await;
+    assert_eq!(clients.missed(3), Some(3_000));
+}
+
+#[tokio::test(start_paused = true)]
+async fn stages_learn_which_clients_are_fast() {
+    let clients = clients([NEVER, 2, 1]);
+    for expected in [&[NEVER, 2, 1][..], &[1, 2]] {
+        let mut asked = Vec::new();
+        let call = clients.each(|millis| {
+            asked.push(millis);
+            answer(millis)
+        });
+        call.staged(Stage::after(10 * MS)).majority().await.unwrap();
+        assert_eq!(asked, expected);
+    }
+}
+
+#[test]
+fn wrong_ids_are_refused() {
+    assert!(matches!(Clients::new([(1, ()), (1, ())]), Err(ConfigError::DuplicateId { .. })));
+    assert!(matches!(Clients::new([(0, ())]), Err(ConfigError::ZeroId { .. })));
+    assert!(matches!(Clients::new([(1, ()); 0]), Err(ConfigError::NoClients)));
+    assert!(matches!(clients([0; 3]).select([1, 13]), Err(ConfigError::UnknownNodes(ids)) if ids == [13]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_order_key_and_timeout_of_the_configuration_apply() {
+    let (mut cluster, _) = faulty(Transport::Memory, 1).await;
+    let nodes = cluster.configuration();
+    let _hung = nodes.quorum_call(&ECHO, text("hang")).send();
+    let nodes = nodes.with_options(CallOptions::new().order_key(1).timeout(70 * MS));
+    let error = nodes.each(|node| node.rpc(&ECHO, text("fail"))).all().await.unwrap_err();
+    assert_eq!(error.class(), ErrorClass::SteppedDown);
+    assert_eq!(Status::from(error).code(), Code::FailedPrecondition);
+    let start = Instant::now();
+    nodes.each(|_| pending::<Result<(), Status>>()).all().await.unwrap_err();
+    assert_eq!(start.elapsed(), 70 * MS);
+}
+
+/// Makes two steps at each node, of which the first takes 100 ms times its id.
+struct Coordinator(Configuration);
+
+impl Service for Coordinator {
+    const NAME: &'static str = "test.Test";
+
+    fn register(self, methods: &mut Methods) {
+        methods.two_way(&ECHO, &Arc::new(self.0), |nodes, _ctx, _| async move {
+            let steps = nodes.each(|node| async move {
+                node.rpc(&ECHO, text(&format!("sleep:{}00", node.id()))).await?;
+                node.rpc(&ECHO, text("second")).await
+            });
+            Ok(steps.majority().await?)
+        });
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn in_a_handler_it_ends_with_the_caller_unless_it_has_succeeded() {
+    for (leaves_after, steps) in [(50, 1), (250, 2)] {
+        let (mut cluster, services) = faulty(Transport::Memory, 3).await;
+        let nodes = cluster.configuration();
+        let mut front =
+            Cluster::in_memory(1, move |_| Server::builder().add_service(Coordinator(nodes.clone()))).await;
+        let caller = front.configuration();
+        let _call = caller.quorum_call(&ECHO, text("")).send();
+        sleep(leaves_after * MS).await;
+        caller.abort().await;
+        sleep(1_000 * MS).await;
+        assert_eq!(
+            services.iter().map(|node| node.seen.texts.lock().unwrap().len()).collect::<Vec<_>>(),
+            [steps; 3]
+        );
+    }
+}
