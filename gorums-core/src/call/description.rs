@@ -42,7 +42,7 @@ pub(crate) struct Description<Req: 'static, Resp: 'static> {
 }
 
 impl<Req, Resp> Description<Req, Resp> {
-    #[inline]
+    #[inline(always)]
     pub(crate) fn new(targets: Targets, method: &'static Method<Req, Resp>, request: Req) -> Self {
         let mut options = targets.call_options().cloned().unwrap_or_default();
         if matches!(&targets, Targets::One(node) if node.order_key().is_some()) {
@@ -83,14 +83,9 @@ impl<Req, Resp> Description<Req, Resp> {
         rule: WouldDecide<'_>,
     ) -> Call<Resp> {
         let own = self.prepare();
-        if let Some(stage) = self.stage.take() {
-            let requests = self.requests(&own);
-            return self.start_staged(*stage, (quorum, rule), requests);
-        }
-        if let Some(retries) = self.retries() {
-            let schedule = Schedule { requests: self.requests(&own), plan: Plan::Retried(retries) };
-            let mut call = self.start(Mode::Each, &own);
-            call.schedule = Some(Box::new(schedule));
+        if (self.stage.is_some() || self.options.retry.is_some())
+            && let Some(call) = self.start_scheduled(&own, (quorum, rule))
+        {
             return call;
         }
         let takes_replies = self.interceptors.as_ref().is_some_and(|chain| chain.takes_replies());
@@ -99,6 +94,23 @@ impl<Req, Resp> Description<Req, Resp> {
             None => Mode::Each,
         };
         self.start(mode, &own)
+    }
+
+    /// Starts a call with stages or retries. `None` if it needs neither.
+    #[inline(never)]
+    fn start_scheduled(
+        &mut self,
+        own: &[Own<Req>],
+        rule: (Option<Quorum>, WouldDecide<'_>),
+    ) -> Option<Call<Resp>> {
+        if let Some(stage) = self.stage.take() {
+            let requests = self.requests(own);
+            return Some(self.start_staged(*stage, rule, requests));
+        }
+        let schedule = Schedule { plan: Plan::Retried(self.retries()?), requests: self.requests(own) };
+        let mut call = self.start(Mode::Each, own);
+        call.schedule = Some(Box::new(schedule));
+        Some(call)
     }
 
     /// Starts a call with any number of replies from each node.
@@ -129,6 +141,7 @@ impl<Req, Resp> Description<Req, Resp> {
     }
 
     /// Starts the call, once it was [prepared](Self::prepare).
+    #[inline]
     pub(super) fn start(&mut self, mode: Mode, own: &[Own<Req>]) -> Call<Resp> {
         let now = Instant::now();
         let left_behind = match &mode {

@@ -241,7 +241,7 @@ impl<Resp> Call<Resp> {
     }
 
     /// The reply of one node, decoded.
-    #[inline]
+    #[inline(always)]
     fn decode(&self, reply: RawReply) -> Result<Resp, NodeError> {
         let fault = match reply.result {
             Ok(payload) => match (self.open)(payload) {
@@ -345,7 +345,7 @@ impl<Resp> Call<Resp> {
 
     /// Ends a call that has succeeded. Its requests still go to the other nodes. Ready when the queues of slower nodes
     /// have room for the requests that still wait, or when these nodes lag.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn poll_reached(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if !self.reached {
             self.reached = true;

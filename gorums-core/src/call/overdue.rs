@@ -16,6 +16,7 @@ use crate::link::queue::Awaits;
 impl<Resp> Call<Resp> {
     /// Ready when the call has to end, with the reason. Poll it only after the call has [looked](Self::look) for
     /// replies and found none.
+    #[inline]
     pub(crate) fn poll_overdue(&mut self, cx: &mut Context<'_>) -> Poll<QuorumErrorKind> {
         // A refused call ends with its pause, which comes first.
         if self.id.is_none() && self.is_refused() {
@@ -32,6 +33,7 @@ impl<Resp> Call<Resp> {
         }
     }
 
+    #[inline]
     fn poll_deadline(&mut self, deadline: Instant, cx: &mut Context<'_>) -> Poll<()> {
         // Most calls end long before their deadline, and never need a timer.
         if self.timer.is_none() && self.pool().is_some_and(|pool| pool.wakes_before(deadline)) {

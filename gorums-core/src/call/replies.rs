@@ -205,7 +205,7 @@ impl<Resp> Replies<Resp> {
 
     /// The next reply or error of a node, including those that interceptors have
     /// [left out](NodeError::was_left_out).
-    #[inline]
+    #[inline(always)]
     pub(crate) fn poll_received(
         &mut self,
         cx: &mut Context<'_>,

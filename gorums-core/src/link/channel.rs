@@ -201,7 +201,7 @@ impl Channel {
         Poll::Pending
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn with_queue<T>(&self, access: impl FnOnce(&mut Queue) -> T) -> T {
         access(&mut self.queue.lock())
     }

@@ -165,7 +165,7 @@ impl Entry {
     }
 
     /// Begins a call, in the memory of the one before it.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn begin(&mut self, roster: Option<Arc<Roster>>, mode: Mode, started: Instant) {
         self.roster = roster;
         self.open = self.targets().len() as u32;
@@ -206,7 +206,7 @@ impl Entry {
     }
 
     /// Ends the call. Gives what is to be dropped with no lock held.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn clear(&mut self) -> impl Sized + use<> {
         self.progress.clear();
         self.in_doubt.clear();
@@ -282,7 +282,7 @@ impl Entry {
     }
 
     /// The targets that have not come to an end, and how far the call has come with them.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn open_targets(&self) -> OpenTargets {
         let mut open = OpenTargets::new();
         for (target, &progress) in self.progress.iter().enumerate() {
@@ -294,7 +294,7 @@ impl Entry {
     }
 
     /// What is left of the call. If it has `succeeded`, what its targets have missed is counted.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn ended(&mut self, succeeded: bool) -> Ended {
         if succeeded && !self.missed.is_empty() {
             self.count_missed();

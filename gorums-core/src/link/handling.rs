@@ -112,7 +112,7 @@ pub(crate) struct Inherited {
 
 /// What a call inherits from the current handler, if there is one. The call ends with the caller of the handler only if
 /// both the call and that caller wait for replies.
-#[inline]
+#[inline(always)]
 pub(crate) fn inherit(for_replies: bool) -> Option<Inherited> {
     current(|current| {
         let ends_with_caller = for_replies && !current.is_one_way();

@@ -54,10 +54,12 @@ impl Members {
         &self.pool
     }
 
+    #[inline]
     pub(crate) fn nodes(&self) -> &[Node] {
         &self.nodes
     }
 
+    #[inline]
     pub(crate) fn ids(&self) -> &[NodeId] {
         &self.ids
     }

@@ -96,6 +96,7 @@ impl Node {
         Self { handle }
     }
 
+    #[inline]
     pub(crate) fn channel(&self) -> &Arc<Channel> {
         &self.handle.channel
     }

@@ -90,7 +90,7 @@ impl PendingTable {
     }
 
     /// Registers a call, which `begin` puts into its entry; `None` when there are a million calls in flight.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn register(&self, begin: impl FnOnce(&mut Entry)) -> Option<MessageId> {
         let (index, open) = {
             let mut free = self.free.lock();
@@ -115,6 +115,7 @@ impl PendingTable {
     }
 
     /// Ends a call: its entry is gone when this returns, after `last` has looked at it.
+    #[inline(always)]
     pub(crate) fn end<T>(&self, id: MessageId, last: impl FnOnce(&mut Entry) -> T) -> Option<T> {
         let mut slot = self.lock(id)?;
         let result = last(&mut slot.entry);
@@ -132,7 +133,12 @@ impl PendingTable {
     /// Marks a request as handed to a connection. False if nobody waits for it any more at this node.
     #[inline(always)]
     pub(crate) fn sent(&self, id: MessageId, ordinal: u32, epoch: u32) -> bool {
-        self.change(id, ordinal, |entry, target| entry.sent(target, epoch))
+        self.change(
+            id,
+            ordinal,
+            #[inline(always)]
+            |entry, target| entry.sent(target, epoch),
+        )
     }
 
     /// Marks a request that was handed to the connection with number `epoch` as waiting for a connection again, and whether it

@@ -10,6 +10,7 @@ mod request;
 
 use std::collections::VecDeque;
 use std::task::Waker;
+use std::time::Duration;
 
 use bytes::BytesMut;
 use tokio::time::Instant;
@@ -228,6 +229,10 @@ impl Queue {
 
     /// Whether a request may have waited for over a hundredth of its time, so that the timeout in its message is too long.
     pub(crate) fn has_stale_timeouts(&self, now: Instant) -> bool {
+        // Far less than timers can tell apart.
+        if self.filled_at.is_some_and(|since| now <= since + Duration::from_micros(100)) {
+            return false;
+        }
         let is_stale =
             |deadline: Instant| self.filled_at.is_none_or(|since| now - since > (deadline - now) / 100);
         self.requests.earliest.is_some_and(is_stale)

@@ -34,7 +34,7 @@ impl Roster {
     }
 
     /// Admits or refuses a call on these targets.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn admit(
         &self,
         gates: &Gates,

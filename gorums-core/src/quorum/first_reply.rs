@@ -44,6 +44,7 @@ impl<Resp> FirstReply<Resp> {
 impl<Resp> QuorumRule<Resp> for FirstReply<Resp> {
     type Output = Resp;
 
+    #[inline(always)]
     fn begin(&mut self, nodes: &[NodeId]) -> Verdict {
         self.tally = Tally::new(self.quorum, nodes.len());
         self.left = SmallVec::from_slice(nodes);
@@ -55,7 +56,7 @@ impl<Resp> QuorumRule<Resp> for FirstReply<Resp> {
         self.verdict()
     }
 
-    #[inline]
+    #[inline(always)]
     fn reply(&mut self, node: NodeId, reply: Result<Resp, NodeError>) -> Verdict {
         if self.takes(node) {
             self.tally.count(reply.is_ok());
@@ -66,6 +67,7 @@ impl<Resp> QuorumRule<Resp> for FirstReply<Resp> {
         self.verdict()
     }
 
+    #[inline(always)]
     fn output(self) -> Option<Resp> {
         self.first.filter(|_| self.tally.outcome() == Outcome::Reached)
     }

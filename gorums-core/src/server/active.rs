@@ -57,10 +57,12 @@ impl Metadata {
 }
 
 impl Active {
+    #[inline]
     pub(crate) fn session(&self) -> &Arc<Session> {
         &self.session
     }
 
+    #[inline]
     pub(crate) fn facts(&self) -> &Facts {
         &self.facts
     }

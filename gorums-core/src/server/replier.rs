@@ -47,14 +47,17 @@ impl Replier {
         &self.request
     }
 
+    #[inline]
     fn session(&self) -> &Session {
         self.request.session()
     }
 
+    #[inline]
     fn id(&self) -> MessageId {
         self.request.facts().id
     }
 
+    #[inline]
     fn method(&self) -> &'static str {
         self.request.facts().method
     }

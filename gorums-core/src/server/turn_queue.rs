@@ -67,7 +67,9 @@ impl TurnQueue {
             self.owned = self.owned.saturating_sub(1);
             let cancelled = matches!(request.content, Content::Cancelled);
             self.cancelled -= usize::from(cancelled);
-            if let Some(index) = &mut self.index {
+            if let Some(index) = &mut self.index
+                && index.get(&request.id) == Some(&(self.left - 1))
+            {
                 index.remove(&request.id);
             }
             if self.requests.is_empty() {

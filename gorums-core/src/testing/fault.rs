@@ -251,7 +251,7 @@ impl Pump {
                         self.free_at = Instant::now() + SECOND * written as u32 / rate;
                     }
                 }
-                () = sleep_until(self.takes_at), if is_full => {}
+                () = async { sleep_until(self.takes_at).await }, if is_full => {}
                 read = from.read_buf(&mut buffer), if reads => {
                     let ended = read? == 0;
                     self.take(way, traffic, buffer.split().freeze(), ended);

@@ -186,7 +186,7 @@ pub(crate) struct Outline<'a> {
 }
 
 impl<'a> Outline<'a> {
-    #[inline]
+    #[inline(always)]
     pub(crate) fn request(
         id: u64,
         method: &'a str,

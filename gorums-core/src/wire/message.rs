@@ -47,6 +47,7 @@ pub(crate) struct Message<'a> {
 
 impl<'a> Message<'a> {
     /// Finds the parts of the message behind a prefix.
+    #[inline]
     pub(crate) fn parse(bytes: &'a Bytes) -> Result<Self, DecodeError> {
         let mut message = Self::unread(bytes, bytes);
         message.read().map(|()| message)

@@ -186,6 +186,7 @@ impl Messages {
     }
 
     /// The length, with prefix, of the message that `data` begins with.
+    #[inline]
     fn message_len(&self, data: &[u8]) -> Result<Option<usize>, FrameError> {
         let Some((&[compressed, a, b, c, d], _)) = data.split_first_chunk::<PREFIX>() else {
             return Ok(None);

@@ -23,7 +23,7 @@ impl Text {
 
 /// Whole seconds as such: most timeouts are, and so are short. Else microseconds if they fit, else milliseconds, else seconds;
 /// rounded up, so that no time is never meant.
-#[inline]
+#[inline(always)]
 pub(crate) fn format(timeout: Duration) -> Text {
     let (secs, nanos) = (timeout.as_secs(), u64::from(timeout.subsec_nanos()));
     let micros = secs.saturating_mul(1_000_000).saturating_add(nanos.div_ceil(1_000));

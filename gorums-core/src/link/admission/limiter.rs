@@ -198,7 +198,7 @@ impl Limit {
 
 impl Limiter {
     /// Admits a call, or refuses it. Either way, [`leave`](Self::leave) follows.
-    #[inline]
+    #[inline(always)]
     pub(super) fn enter(&mut self, now: Instant, deadline: Instant) -> Option<Start> {
         self.advance(now);
         let is_loaded = self.limit.is_some() || self.climb.as_ref().is_some_and(Climb::shows_queue);
@@ -272,7 +272,7 @@ impl Limiter {
     }
 
     /// Ends a call. It has no `start` if it was refused.
-    #[inline]
+    #[inline(always)]
     pub(super) fn leave(&mut self, start: Option<&Start>, decided: Option<Instant>, deadline: Instant) {
         let Some(start) = start else { return self.paused -= 1 };
         self.in_flight -= 1;

@@ -19,7 +19,8 @@ impl Channel {
     /// Offers a request to the queue, without waiting.
     #[inline(always)]
     pub(crate) fn offer(self: &Arc<Self>, request: &mut Outgoing, now: Instant) -> Result<(), Fault> {
-        match self.with_queue(|queue| queue.push(request, now)) {
+        let pushed = self.queue.lock().push(request, now);
+        match pushed {
             Push::Queued(waker) => wake(waker),
             Push::Dropped(dropped, waker) => {
                 wake(waker);

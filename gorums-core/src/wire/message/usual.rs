@@ -36,13 +36,26 @@ pub(super) fn read(message: &mut Message<'_>) -> Option<()> {
 /// A varint, and what is behind it.
 #[inline(always)]
 fn number(bytes: &[u8]) -> Option<(u64, &[u8])> {
+    if let [number @ ..0x80, rest @ ..] = bytes {
+        return Some((u64::from(*number), rest));
+    }
+    // With ten bytes at hand, the loop needs no checks of the length.
+    let (number, len) = match bytes.first_chunk::<10>() {
+        Some(longest) => varint(longest),
+        None => varint(bytes),
+    }?;
+    Some((number, bytes.get(len..)?))
+}
+
+/// A varint, and its length.
+#[inline(always)]
+fn varint(bytes: &[u8]) -> Option<(u64, usize)> {
     let mut number = 0;
-    for index in 0..10 {
-        let byte = *bytes.get(index)?;
+    for (index, &byte) in bytes.iter().enumerate() {
         number |= u64::from(byte & 0x7f) << (7 * index);
         if byte < 0x80 {
             // Only one bit is left for the tenth byte.
-            return (index < 9 || byte < 2).then_some((number, &bytes[index + 1..]));
+            return (index < 9 || byte < 2).then_some((number, index + 1));
         }
     }
     None
