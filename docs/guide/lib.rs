@@ -26,6 +26,8 @@ mod pages {
         which_call: "which-call.md"
         calls: "calls.md"
         quorums: "quorums.md"
+        each: "each.md"
+        recipes: "recipes.md"
         call_options: "call-options.md"
         ordering: "ordering.md"
         replication: "replication.md"
