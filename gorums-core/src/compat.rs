@@ -1,7 +1,7 @@
 //! The names of earlier releases, forwarded to today's API. Nothing else in this crate uses them.
 //!
 //! The programs in `tests/frozen` test them.
-#![allow(deprecated)]
+#![allow(deprecated, reason = "the forwards name one another")]
 
 use std::error::Error;
 use std::io;

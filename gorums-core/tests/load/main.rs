@@ -1,5 +1,11 @@
 //! Useful work at any load and any distance, with default options. Time is virtual, and arrivals are seeded.
-#![allow(missing_docs, unreachable_pub, clippy::unwrap_used, clippy::cast_precision_loss)]
+#![allow(
+    missing_docs,
+    unreachable_pub,
+    clippy::unwrap_used,
+    clippy::cast_precision_loss,
+    reason = "only tests use this"
+)]
 
 mod deadlines;
 mod distance;

@@ -1,7 +1,7 @@
 //! Today's client and server talk with each release, as recorded in `recorded/<release>/`.
 //!
 //! To add a release, run this at its commit: `GORUMS_RELEASE=<release> cargo test --test releases -- --ignored`.
-#![allow(clippy::unwrap_used, missing_docs, unreachable_pub)]
+#![allow(clippy::unwrap_used, missing_docs, unreachable_pub, reason = "only tests use this")]
 
 mod meaning;
 mod recording;

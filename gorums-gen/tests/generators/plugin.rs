@@ -140,6 +140,18 @@ fn what_is_taken_for_an_ordinary_service_is_a_warning() {
 }
 
 #[test]
+fn streams_of_requests_become_uploads() {
+    let source = "syntax = \"proto3\"; package test; import \"gorums.proto\"; message M {} service Files {
+        rpc One(stream M) returns (M) { option (gorums.rpc) = true; }
+        rpc Many(stream M) returns (M) { option (gorums.quorumcall) = true; } }";
+    let request = Request::new(&[("test.proto", source)], &["test.proto"], "");
+    let code = request.files().remove(0).1;
+    for part in ["codegen::Upload<M>", "codegen::QuorumUpload<M, ", "codegen::Requests<M>"] {
+        assert!(code.contains(part), "{part} is not in {code}");
+    }
+}
+
+#[test]
 fn mocks_can_be_had() {
     assert!(!storage("").files()[0].1.contains("Mock"));
     let files = storage("mocks=true").files();

@@ -2,7 +2,7 @@
 //!
 //! A proxy that is not installed is skipped, unless `PROXIES_REQUIRED` names it.
 #![cfg(target_os = "linux")]
-#![allow(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used, reason = "only tests use this")]
 
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};

@@ -1,6 +1,6 @@
 //! Clients and members reach their nodes through each real proxy.
 #![cfg(target_os = "linux")]
-#![allow(clippy::unwrap_used, missing_docs)]
+#![allow(clippy::unwrap_used, missing_docs, reason = "only tests use this")]
 
 use std::time::Duration;
 

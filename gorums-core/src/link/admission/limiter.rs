@@ -79,6 +79,8 @@ struct Measured {
     was_queued: bool,
     /// Calls have been answered at a rate that takes many in flight.
     was_busy: bool,
+    /// The rate is far above that of the round before, as on a new connection. It does not show the capacity yet.
+    is_speeding_up: bool,
     /// The lowest latency so far.
     base: f64,
     timeout: f64,
@@ -221,6 +223,9 @@ impl Limiter {
             (self.limit, self.climb) = (None, None);
             return true;
         };
+        if self.limit.is_none() && last.is_speeding_up && last.latency < last.timeout / 2.0 {
+            return true;
+        }
         let in_flight = f64::from(self.in_flight);
         let wait = in_flight / last.rate;
         if wait > last.timeout.max(timeout) {
@@ -352,6 +357,8 @@ impl Limiter {
         let was_busy = rate * base >= 16.0 || self.last.is_some_and(|last| last.was_busy);
         let mut last = Measured {
             was_busy,
+            // With few calls in flight, the rate varies as much by chance.
+            is_speeding_up: self.in_flight >= 64 && self.last.is_some_and(|last| rate > 1.25 * last.rate),
             at: now,
             rate,
             latency,

@@ -16,6 +16,11 @@ struct Calls(Vec<(usize, f64, Option<f64>)>);
 
 impl Calls {
     fn of(seed: u64, workers: usize, cost: &Range<f64>, clients: &[Rates]) -> Self {
+        Self::joining(seed, &vec![0.0; workers], cost, clients)
+    }
+
+    /// With workers that begin at these seconds.
+    fn joining(seed: u64, workers: &[f64], cost: &Range<f64>, clients: &[Rates]) -> Self {
         let (mut rng, zero) = (fastrand::Rng::with_seed(seed), Instant::now());
         let at = |seconds| zero + Duration::from_secs_f64(seconds);
         let mut calls = Vec::new();
@@ -30,7 +35,7 @@ impl Calls {
         }
         calls.sort_by(|first, second| first.1.total_cmp(&second.1));
         let mut limiters: Vec<_> = clients.iter().map(|_| Limiter::default()).collect();
-        let mut free = BinaryHeap::from(vec![Reverse(zero); workers]);
+        let mut free: BinaryHeap<_> = workers.iter().map(|begin| Reverse(at(*begin))).collect();
         let mut ends = BTreeMap::<_, (usize, Option<Start>, Instant)>::new();
         for (number, (client, time, latency)) in calls.iter_mut().enumerate() {
             let (now, deadline) = (at(*time), at(*time + TIMEOUT));
@@ -133,5 +138,16 @@ fn without_a_queue_nothing_is_refused() {
         // Where a third of the 33,000 calls expire anyway, chance looks like a queue for a moment.
         let allowed = if cost.end > TIMEOUT { 33.0 } else { 0.0 };
         (refused <= allowed, [refused, allowed, 0.0])
+    });
+}
+
+/// In the slow start of TCP, the window grows by a factor with each round trip.
+#[test]
+fn a_link_that_is_still_speeding_up_is_no_overload() {
+    check([(0.15, 2.0), (0.15, 1.5), (0.3, 2.0), (0.08, 1.5)], |seed, &(round_trip, factor)| {
+        let window: Vec<_> = (1..=270).map(|calls| f64::from(calls).log(factor) * round_trip).collect();
+        let rates = vec![(0.0, 0.8 * 270.0 / round_trip), (15.0, 0.0)];
+        let worst = Calls::joining(seed, &window, &(round_trip..round_trip), &[rates]).worst(0.0);
+        (worst < TIMEOUT, [worst, 0.0, 0.0])
     });
 }
