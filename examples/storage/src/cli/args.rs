@@ -125,11 +125,22 @@ pub(crate) enum Command {
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub(crate) enum StoreCommand {
     /// Set the value of a key.
-    Put { key: String, value: String },
+    Put {
+        /// A key.
+        key: String,
+        /// A value.
+        value: String,
+    },
     /// Print the value of a key; the exit code is 4 if it has none.
-    Get { key: String },
+    Get {
+        /// A key.
+        key: String,
+    },
     /// Remove a key.
-    Delete { key: String },
+    Delete {
+        /// A key.
+        key: String,
+    },
     /// Print the keys that start with a prefix, and their values.
     Scan {
         #[arg(default_value = "")]
@@ -139,21 +150,23 @@ pub(crate) enum StoreCommand {
     Status,
     /// Add a running node to the members, after it has copied all keys.
     Join {
-        /// Its id, which no node has had before, and its address, as `4=host:port`.
-        #[arg(value_parser = new_node)]
+        /// An id that no node has had before, and an address, as `4=host:port`.
+        #[arg(value_name = "NEW NODE", value_parser = new_node)]
         node: NewNode,
     },
     /// Remove a member.
     Leave {
         /// The id of the member.
+        #[arg(value_name = "MEMBER", value_parser = id)]
         node: u32,
     },
     /// Replace a member, even one that is down, with a running node.
     Replace {
         /// The id of the member.
+        #[arg(value_name = "MEMBER", value_parser = id)]
         old: u32,
         /// The id and address of the new node, as `4=host:port`.
-        #[arg(value_parser = new_node)]
+        #[arg(value_name = "NEW NODE", value_parser = new_node)]
         new: NewNode,
     },
 }
@@ -191,7 +204,7 @@ pub(crate) struct Serve {
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) http: Option<String>,
 
-    /// Limit each repair of this or another node to this many MiB per second; a copied key counts as at least 8 KiB.
+    /// Limit each repair of this or another node to this many MiB per second; a run of copied keys counts as at least 8 KiB.
     #[arg(long, value_name = "MIB", default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..4096))]
     pub(crate) repair_rate: u32,
 
@@ -271,8 +284,12 @@ fn node(text: &str) -> Result<(Option<u32>, String), String> {
     common::options::node(text).map(|(id, address)| (Some(id), address))
 }
 
+pub(crate) fn id(text: &str) -> Result<u32, String> {
+    text.parse().map_err(|_| format!("`{text}` is not the id of a node"))
+}
+
 /// `id=host:port`, or `id`.
-pub(crate) fn new_node(text: &str) -> Result<NewNode, String> {
+fn new_node(text: &str) -> Result<NewNode, String> {
     if text.contains('=') {
         return common::options::node(text).map(|(id, address)| NewNode { id, address: Some(address) });
     }

@@ -12,7 +12,6 @@ mod run;
 mod script;
 mod session;
 mod status;
-mod words;
 
 use std::env;
 use std::io::{self, IsTerminal};

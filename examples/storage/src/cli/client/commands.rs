@@ -1,108 +1,161 @@
 //! Parses the words of a command. A command that parses can be run.
 
+use clap::{Arg, ArgAction, Args, FromArgMatches, Subcommand};
+
 use crate::cli::args::StoreCommand;
-use crate::cli::client::grammar::{COMMANDS, Grammar, QUORUM_OPERATIONS};
-use crate::cli::client::parse_error::ParseError;
-use crate::cli::client::words::Words;
+use crate::cli::client::grammar::{Position, kind};
+use crate::cli::client::parse_error;
+use crate::cli::client::parser::{choice_of_nodes, node_id};
 
 /// A command of the prompt. The node ids in it exist.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub(crate) enum Command {
+    #[command(flatten)]
     Store(StoreCommand),
+    /// Call one node.
     Rpc {
+        /// The id of a node.
         node: u32,
+        #[command(subcommand)]
         operation: RpcOperation,
     },
-    QuorumCall {
-        /// At least one, ascending.
-        nodes: Vec<u32>,
+    /// Call all nodes, and wait for a majority.
+    #[command(subcommand, name = "qc", alias = "quorumcall")]
+    QuorumCall(QuorumOperation),
+    /// Like `qc`, on some of the nodes: `1:3` for nodes 1 to 3, `1,3` for nodes 1 and 3.
+    #[command(name = "cfg")]
+    Subset {
+        /// Some nodes, as `1:3` or `1,3`.
+        #[arg(value_parser = |text: &str| choice_of_nodes(text, &[]))]
+        nodes: Ids,
+        #[command(subcommand)]
         operation: QuorumOperation,
     },
+    /// Write to one node, without waiting for a reply.
+    #[command(name = "ucast", alias = "unicast")]
     Unicast {
+        /// The id of a node.
         node: u32,
+        #[command(flatten)]
         write: Write,
     },
+    /// Write to all nodes, without waiting for replies.
+    #[command(name = "mcast", alias = "multicast")]
     Multicast(Write),
+    /// List the nodes and the state of their connections.
     Nodes,
+    /// Show or hide the reads and writes of `rpc`, `qc` and the like that the nodes handle.
     Log {
+        /// `on` or `off`.
+        #[arg(value_name = "on|off", action = ArgAction::Set, value_parser = on_or_off)]
         on: bool,
     },
-    /// The help for the command with this name, or for all.
-    Help(Option<&'static str>),
+    /// List all commands, or explain one.
+    Help { command: Option<String> },
+    /// Leave the prompt, like Ctrl-D.
+    #[command(alias = "quit")]
     Exit,
 }
 
+/// At least one, ascending. By the name `Vec`, clap would expect a word for each.
+type Ids = Vec<u32>;
+
 /// A call to one node.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub(crate) enum RpcOperation {
-    Read(String),
+    /// Print the value that the node has.
+    Read(Read),
+    /// Write the value, with the current time.
     Write(Write),
 }
 
 /// A call to many nodes.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub(crate) enum QuorumOperation {
-    Read(String),
+    /// Wait for a majority, and print the newest value.
+    Read(Read),
+    /// Write the value to a majority.
     Write(Write),
-    CorrectableRead(String),
-    NestedRead(String),
+    /// Correctable read: print the newest value so far after each reply, up to a majority.
+    #[command(name = "cread")]
+    CorrectableRead(Read),
+    /// Nested read: each node reads from a majority of the nodes that it knows.
+    #[command(name = "nread")]
+    NestedRead(Read),
+    /// Nested write: each node multicasts the value to the nodes that it knows.
+    #[command(name = "nwrite")]
     NestedWrite(Write),
 }
 
-/// What to write.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Write {
+/// What to read.
+#[derive(Clone, Debug, PartialEq, Eq, Args)]
+pub(crate) struct Read {
+    /// A key.
     pub(crate) key: String,
+}
+
+/// What to write.
+#[derive(Clone, Debug, PartialEq, Eq, Args)]
+pub(crate) struct Write {
+    /// A key.
+    pub(crate) key: String,
+    /// A value.
     pub(crate) value: String,
 }
 
 impl Command {
-    /// Parses the words of one command, for nodes with these ids. Returns `None` if there are no words.
-    pub(crate) fn parse(words: &[String], ids: &[u32]) -> Result<Option<Self>, ParseError> {
-        let Some((name, rest)) = words.split_first() else { return Ok(None) };
-        let Some(grammar) = Grammar::find(name) else {
-            return Err(unknown_command(name));
-        };
-        let mut words = Words::new(grammar, rest, ids);
-        let command = match grammar.name {
-            "rpc" => Self::Rpc { node: words.node()?, operation: words.rpc_operation()? },
-            "qc" => Self::QuorumCall { nodes: ids.to_vec(), operation: words.quorum_operation()? },
-            "cfg" => Self::QuorumCall { nodes: words.nodes()?, operation: words.quorum_operation()? },
-            "ucast" => Self::Unicast { node: words.node()?, write: words.write()? },
-            "mcast" => Self::Multicast(words.write()?),
-            "put" | "get" | "delete" | "scan" | "status" | "join" | "leave" | "replace" => {
-                Self::Store(words.operation_of_store()?)
+    /// All commands, for nodes with these ids.
+    pub(crate) fn grammar(ids: &[u32]) -> clap::Command {
+        let with_ids = |argument: Arg| {
+            let (argument, ids) = (argument.allow_hyphen_values(true), ids.to_vec());
+            match kind(&argument) {
+                "NODE" => argument.value_parser(move |text: &str| node_id(text, &ids)),
+                "NODES" => argument.value_parser(move |text: &str| choice_of_nodes(text, &ids)),
+                _ => argument,
             }
-            "nodes" => Self::Nodes,
-            "log" => Self::Log { on: words.on_or_off()? },
-            "help" => Self::Help(words.topic()?),
-            _ => Self::Exit,
         };
-        words.end()?;
-        Ok(Some(command))
+        let prompt =
+            clap::Command::new("").no_binary_name(true).disable_help_flag(true).disable_help_subcommand(true);
+        Self::augment_subcommands(prompt).mut_subcommands(|command| command.mut_args(with_ids))
+    }
+
+    /// Parses the words of one command, for nodes with these ids. Returns `None` if there are no words.
+    pub(crate) fn parse(words: &[String], ids: &[u32]) -> Result<Option<Self>, String> {
+        let Some(name) = words.first() else { return Ok(None) };
+        let grammar = Self::grammar(ids);
+        let position =
+            Position::new(&grammar, words).ok_or_else(|| parse_error::unknown_command(&grammar, name))?;
+        // There are no options: `-1`, `--help` and `--` are keys and values like any other.
+        let mut escaped: Vec<_> = words.iter().map(String::as_str).collect();
+        escaped.insert(words.len() - position.arguments.len(), "--");
+        match grammar.clone().try_get_matches_from(escaped).and_then(|found| Self::from_arg_matches(&found)) {
+            Ok(Self::Help { command: Some(name) }) if grammar.find_subcommand(&name).is_none() => {
+                Err(parse_error::unknown_command(&grammar, &name))
+            }
+            Ok(command) => Ok(Some(command)),
+            Err(error) => Err(parse_error::explain(&error, &position)),
+        }
     }
 }
 
-/// The error for a name that is not a command.
-pub(crate) fn unknown_command(name: &str) -> ParseError {
-    if let Some(operation) = QUORUM_OPERATIONS.iter().find(|operation| operation.name == name) {
-        let usage = operation.usage();
-        return ParseError::new(format!("`{name}` is an operation: specify the nodes, as in `qc {usage}`"));
+fn on_or_off(word: &str) -> Result<bool, String> {
+    match word {
+        "on" | "off" => Ok(word == "on"),
+        _ => Err(format!("`{word}` is neither `on` nor `off`")),
     }
-    let names = COMMANDS.iter().flat_map(|command| [Some(command.name), command.alias]);
-    ParseError::unknown("command", name, names.flatten()).with_hint("`help` lists all commands")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::cli::args::NewNode;
+    use crate::cli::client::grammar::names;
     use crate::cli::client::parser::Line;
     use proptest::prelude::*;
 
     fn parse(line: &str) -> Result<Option<Command>, String> {
         let words: Vec<_> = Line::cut(line).commands[0].iter().map(|word| word.text.clone()).collect();
-        Command::parse(&words, &[1, 2, 3, 4]).map_err(|error| error.to_string())
+        Command::parse(&words, &[1, 2, 3, 4])
     }
 
     fn write(key: &str, value: &str) -> Write {
@@ -112,20 +165,21 @@ mod tests {
     #[test]
     fn every_command() {
         use QuorumOperation as Op;
-        let qc = |nodes: &[u32], operation| Command::QuorumCall { nodes: nodes.to_vec(), operation };
+        let cfg = |nodes: &[u32], operation| Command::Subset { nodes: nodes.to_vec(), operation };
+        let read = |key: &str| Read { key: key.into() };
         for (line, expected) in [
-            ("rpc 1 read foo", Command::Rpc { node: 1, operation: RpcOperation::Read("foo".into()) }),
+            ("rpc 1 read foo", Command::Rpc { node: 1, operation: RpcOperation::Read(read("foo")) }),
             ("rpc 3 write k v", Command::Rpc { node: 3, operation: RpcOperation::Write(write("k", "v")) }),
             ("ucast 1 k v", Command::Unicast { node: 1, write: write("k", "v") }),
             ("unicast 1 k v", Command::Unicast { node: 1, write: write("k", "v") }),
             ("mcast k 'v w'", Command::Multicast(write("k", "v w"))),
             ("multicast k ''", Command::Multicast(write("k", ""))),
-            ("qc read foo", qc(&[1, 2, 3, 4], Op::Read("foo".into()))),
-            ("quorumcall cread foo", qc(&[1, 2, 3, 4], Op::CorrectableRead("foo".into()))),
-            ("qc nread foo", qc(&[1, 2, 3, 4], Op::NestedRead("foo".into()))),
-            ("qc nwrite k v", qc(&[1, 2, 3, 4], Op::NestedWrite(write("k", "v")))),
-            ("cfg 1:2 write k v", qc(&[1, 2], Op::Write(write("k", "v")))),
-            ("cfg 3,1 read k", qc(&[1, 3], Op::Read("k".into()))),
+            ("qc read foo", Command::QuorumCall(Op::Read(read("foo")))),
+            ("quorumcall cread foo", Command::QuorumCall(Op::CorrectableRead(read("foo")))),
+            ("qc nread foo", Command::QuorumCall(Op::NestedRead(read("foo")))),
+            ("qc nwrite k v", Command::QuorumCall(Op::NestedWrite(write("k", "v")))),
+            ("cfg 1:2 write k v", cfg(&[1, 2], Op::Write(write("k", "v")))),
+            ("cfg 3,1 read k", cfg(&[1, 3], Op::Read(read("k")))),
             ("put k v", Command::Store(StoreCommand::Put { key: "k".into(), value: "v".into() })),
             ("get k", Command::Store(StoreCommand::Get { key: "k".into() })),
             ("delete k", Command::Store(StoreCommand::Delete { key: "k".into() })),
@@ -142,14 +196,30 @@ mod tests {
             ),
             ("nodes", Command::Nodes),
             ("log on", Command::Log { on: true }),
-            ("help", Command::Help(None)),
-            ("help quorumcall", Command::Help(Some("qc"))),
+            ("help", Command::Help { command: None }),
+            ("help quorumcall", Command::Help { command: Some("quorumcall".into()) }),
             ("quit", Command::Exit),
             ("exit", Command::Exit),
         ] {
             assert_eq!(parse(line), Ok(Some(expected)), "{line}");
         }
         assert_eq!(parse(""), Ok(None));
+    }
+
+    #[test]
+    fn any_word_can_be_a_key_or_a_value() {
+        for word in ["-1", "-", "--", "-h", "--help", "--a=b", "help", "read", "a,b"] {
+            let operation = RpcOperation::Write(write(word, word));
+            for (command, expected) in [
+                ("put", Command::Store(StoreCommand::Put { key: word.into(), value: word.into() })),
+                ("ucast 1", Command::Unicast { node: 1, write: write(word, word) }),
+                ("rpc 1 write", Command::Rpc { node: 1, operation }),
+            ] {
+                assert_eq!(parse(&format!("{command} {word} {word}")), Ok(Some(expected)));
+                parse(&format!("{command} {word} k v")).unwrap_err();
+            }
+            parse(&format!("rpc {word} read k")).unwrap_err();
+        }
     }
 
     #[test]
@@ -199,10 +269,10 @@ mod tests {
 
         #[test]
         fn nor_behind_a_command_there_is(
-            command in 0..COMMANDS.len(),
+            command in proptest::sample::select(names(&Command::grammar(&[])).map(str::to_owned).collect::<Vec<_>>()),
             rest in proptest::collection::vec("read|write|[0-3]|[0-3]:[0-4]|k", 0..6),
         ) {
-            let words: Vec<_> = std::iter::once(COMMANDS[command].name.to_owned()).chain(rest).collect();
+            let words: Vec<_> = std::iter::once(command).chain(rest).collect();
             let _ = Command::parse(&words, &[1, 2, 3, 4]);
         }
     }

@@ -1,6 +1,7 @@
 //! Completion with the Tab key.
 
-use crate::cli::client::grammar::{COMMANDS, Grammar, Slot};
+use crate::cli::client::commands::Command;
+use crate::cli::client::grammar::{Position, kind, names};
 use crate::cli::client::parser::{Line, Open, Word};
 
 /// Completes the last word of a line, for nodes with these ids and a store with these members. Returns the byte offset of that word, and the
@@ -22,33 +23,20 @@ pub(crate) fn complete(line: &str, ids: &[u32], members: &[u32]) -> (usize, Vec<
 
 /// The words that can follow these words.
 fn candidates(words: &[Word], ids: &[u32], members: &[u32]) -> Vec<String> {
-    let names = || COMMANDS.iter().map(|command| command.name.to_owned()).collect();
-    let Some((command, mut words)) = words.split_first() else { return names() };
-    let mut slots = Grammar::find(&command.text).map_or(&[][..], |grammar| grammar.slots);
-    loop {
-        let Some((&slot, other_slots)) = slots.split_first() else { return Vec::new() };
-        let Some((word, other_words)) = words.split_first() else {
-            return match slot {
-                Slot::Member => members.iter().map(ToString::to_string).collect(),
-                Slot::Node | Slot::Nodes => ids.iter().map(ToString::to_string).collect(),
-                Slot::Operation(operations) => {
-                    operations.iter().map(|operation| operation.name.to_owned()).collect()
-                }
-                Slot::OnOff => vec!["on".to_owned(), "off".to_owned()],
-                Slot::Topic => names(),
-                Slot::Key | Slot::Value | Slot::Prefix | Slot::NewNode => Vec::new(),
-            };
-        };
-        slots = match slot {
-            Slot::Operation(operations) => behind(operations, &word.text),
-            _ => other_slots,
-        };
-        words = other_words;
+    let (grammar, words) =
+        (Command::grammar(ids), words.iter().map(|word| word.text.clone()).collect::<Vec<_>>());
+    let names = |command| names(command).map(str::to_owned).collect();
+    let Some(position) = Position::new(&grammar, &words) else {
+        return if words.is_empty() { names(&grammar) } else { Vec::new() };
+    };
+    match position.next_argument().map(kind) {
+        Some("MEMBER") => members.iter().map(ToString::to_string).collect(),
+        Some("NODE" | "NODES") => ids.iter().map(ToString::to_string).collect(),
+        Some("on|off") => vec!["on".to_owned(), "off".to_owned()],
+        Some("COMMAND") => names(&grammar),
+        None if position.stray_word().is_none() => names(position.innermost()),
+        _ => Vec::new(),
     }
-}
-
-fn behind(operations: &'static [Grammar], name: &str) -> &'static [Slot] {
-    operations.iter().find(|operation| operation.name == name).map_or(&[], |operation| operation.slots)
 }
 
 #[cfg(test)]

@@ -1,150 +1,57 @@
-//! The commands and their arguments, in one table that parsing, completion and help share.
+//! Where words lead in clap's tree of commands. Parsing, completion and help share this.
 
-/// A command, or an operation of a command, as a user types it.
-#[derive(Debug)]
-pub(crate) struct Grammar {
-    pub(crate) name: &'static str,
-    pub(crate) alias: Option<&'static str>,
-    pub(crate) slots: &'static [Slot],
-    pub(crate) about: &'static str,
+use clap::{Arg, Command};
+
+/// The end of some words, of which the first is a command.
+pub(crate) struct Position<'a> {
+    pub(crate) command: &'a Command,
+    pub(crate) operation: Option<&'a Command>,
+    /// The words after the name of the operation, or else of the command.
+    pub(crate) arguments: &'a [String],
 }
 
-/// One argument of a command.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Slot {
-    /// The id of a node.
-    Node,
-    /// A selection of nodes.
-    Nodes,
-    Key,
-    Value,
-    /// The prefix of keys, which is optional.
-    Prefix,
-    /// The id of a member of the store.
-    Member,
-    /// The id and address of a node that joins.
-    NewNode,
-    /// One of these operations, followed by its own slots.
-    Operation(&'static [Grammar]),
-    OnOff,
-    /// The name of a command, which is optional.
-    Topic,
-}
-
-impl Grammar {
-    pub(crate) fn find(name: &str) -> Option<&'static Self> {
-        COMMANDS.iter().find(|command| command.name == name || command.alias == Some(name))
+impl<'a> Position<'a> {
+    pub(crate) fn new(grammar: &'a Command, words: &'a [String]) -> Option<Self> {
+        let (name, rest) = words.split_first()?;
+        let command = grammar.find_subcommand(name)?;
+        let place = command.get_positionals().count();
+        let operation = rest.get(place).and_then(|name| command.find_subcommand(name));
+        Some(Self { command, operation, arguments: &rest[operation.map_or(0, |_| place + 1)..] })
     }
 
-    /// As `rpc <node> <operation>`.
-    pub(crate) fn usage(&self) -> String {
-        self.slots.iter().fold(self.name.to_owned(), |usage, slot| usage + " " + slot.placeholder())
+    /// The operation, or else the command.
+    pub(crate) fn innermost(&self) -> &'a Command {
+        self.operation.unwrap_or(self.command)
+    }
+
+    pub(crate) fn next_argument(&self) -> Option<&'a Arg> {
+        self.innermost().get_positionals().nth(self.arguments.len())
+    }
+
+    /// The first word that is neither an argument nor an operation.
+    pub(crate) fn stray_word(&self) -> Option<&'a String> {
+        self.arguments.get(self.innermost().get_positionals().count())
     }
 }
 
-impl Slot {
-    /// As a placeholder in a usage line.
-    pub(crate) fn placeholder(self) -> &'static str {
-        match self {
-            Self::Node => "<node>",
-            Self::Nodes => "<nodes>",
-            Self::Key => "<key>",
-            Self::Value => "<value>",
-            Self::Prefix => "[prefix]",
-            Self::Member => "<member>",
-            Self::NewNode => "<new node>",
-            Self::Operation(_) => "<operation>",
-            Self::OnOff => "on|off",
-            Self::Topic => "[command]",
-        }
-    }
+/// The names of the commands of the grammar, or of the operations of a command.
+pub(crate) fn names(command: &Command) -> impl Iterator<Item = &str> {
+    command.get_subcommands().map(Command::get_name)
 }
 
-const fn command(
-    name: &'static str,
-    alias: Option<&'static str>,
-    slots: &'static [Slot],
-    about: &'static str,
-) -> Grammar {
-    Grammar { name, alias, slots, about }
+/// What an argument is, as `NODE`.
+pub(crate) fn kind(argument: &Arg) -> &str {
+    argument.get_value_names().and_then(<[_]>::first).map_or("", |name| name)
 }
 
-/// The operations on one node.
-const RPC_OPERATIONS: &[Grammar] = &[
-    command("read", None, &[Slot::Key], "prints the value that the node has"),
-    command("write", None, &[Slot::Key, Slot::Value], "writes the value, with the current time"),
-];
-
-/// The operations on several nodes.
-pub(crate) const QUORUM_OPERATIONS: &[Grammar] = &[
-    command("read", None, &[Slot::Key], "waits for a majority, and prints the newest value"),
-    command("write", None, &[Slot::Key, Slot::Value], "writes the value to a majority"),
-    command(
-        "cread",
-        None,
-        &[Slot::Key],
-        "correctable read: prints the newest value so far after each reply, up to a majority",
-    ),
-    command(
-        "nread",
-        None,
-        &[Slot::Key],
-        "nested read: each node reads from a majority of the nodes that it knows",
-    ),
-    command(
-        "nwrite",
-        None,
-        &[Slot::Key, Slot::Value],
-        "nested write: each node multicasts the value to the nodes that it knows",
-    ),
-];
-
-pub(crate) const COMMANDS: &[Grammar] = &[
-    command("put", None, &[Slot::Key, Slot::Value], "Sets the value of a key in the store."),
-    command("get", None, &[Slot::Key], "Prints the value of a key."),
-    command("delete", None, &[Slot::Key], "Removes a key from the store."),
-    command("scan", None, &[Slot::Prefix], "Prints the keys that start with the prefix, and their values."),
-    command("status", None, &[], "Prints the status of each node of the store."),
-    command(
-        "join",
-        None,
-        &[Slot::NewNode],
-        "Adds a member: a running node, as `5=host:port`, or a new one in this process, as `5`.",
-    ),
-    command("leave", None, &[Slot::Member], "Removes a member."),
-    command("replace", None, &[Slot::Member, Slot::NewNode], "Replaces a member with another node."),
-    command("rpc", None, &[Slot::Node, Slot::Operation(RPC_OPERATIONS)], "Calls one node."),
-    command(
-        "qc",
-        Some("quorumcall"),
-        &[Slot::Operation(QUORUM_OPERATIONS)],
-        "Calls all nodes, and waits for a majority.",
-    ),
-    command(
-        "cfg",
-        None,
-        &[Slot::Nodes, Slot::Operation(QUORUM_OPERATIONS)],
-        "Like `qc`, on some of the nodes: `1:3` for nodes 1 to 3, `1,3` for nodes 1 and 3.",
-    ),
-    command(
-        "ucast",
-        Some("unicast"),
-        &[Slot::Node, Slot::Key, Slot::Value],
-        "Writes to one node, without waiting for a reply.",
-    ),
-    command(
-        "mcast",
-        Some("multicast"),
-        &[Slot::Key, Slot::Value],
-        "Writes to all nodes, without waiting for replies.",
-    ),
-    command("nodes", None, &[], "Lists the nodes and the state of their connections."),
-    command(
-        "log",
-        None,
-        &[Slot::OnOff],
-        "Shows or hides the reads and writes of `rpc`, `qc` and the like that the nodes handle.",
-    ),
-    command("help", None, &[Slot::Topic], "Lists all commands, or explains one."),
-    command("exit", Some("quit"), &[], "Leaves the prompt, like Ctrl-D."),
-];
+/// As `rpc <node> <operation>`, or as `rpc <node> read <key>` with an operation.
+pub(crate) fn usage(command: &Command, operation: Option<&Command>) -> String {
+    let arguments = command.get_positionals().map(|argument| match kind(argument).to_lowercase() {
+        choices if choices.contains('|') => choices,
+        name if argument.is_required_set() => format!("<{name}>"),
+        name => format!("[{name}]"),
+    });
+    let operation = operation.map_or("<operation>".to_owned(), |operation| usage(operation, None));
+    let words = arguments.chain(command.has_subcommands().then_some(operation));
+    words.fold(command.get_name().to_owned(), |usage, word| usage + " " + &word)
+}

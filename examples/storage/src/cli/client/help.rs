@@ -1,48 +1,31 @@
 //! What `help` prints.
 
-use std::fmt::Write;
-use std::slice::from_ref;
-
-use crate::cli::client::grammar::{COMMANDS, Grammar, QUORUM_OPERATIONS, Slot};
+use crate::cli::client::commands::Command;
+use crate::cli::client::grammar::usage;
 use crate::cli::client::render::{NAME, TITLE};
 
 /// The help for one command, or for all.
 pub(crate) fn help(topic: Option<&str>) -> String {
-    match topic.and_then(Grammar::find) {
-        Some(grammar) => about(grammar),
-        None => overview(),
+    let (grammar, mut lines) = (Command::grammar(&[]), Vec::new());
+    if let Some(command) = topic.and_then(|name| grammar.find_subcommand(name)) {
+        lines.push(entry(command));
+        lines.extend(command.get_all_aliases().map(|alias| format!("  Also: {NAME}{alias}{NAME:#}")));
+        lines.extend(command.has_subcommands().then(|| format!("\n{TITLE}Operations{TITLE:#}")));
+        lines.extend(command.get_subcommands().map(entry));
+    } else {
+        lines.push(format!("{TITLE}Commands{TITLE:#}"));
+        lines.extend(grammar.get_subcommands().map(entry));
+        lines.push(format!("\n{TITLE}Operations{TITLE:#} (rpc has only the first two)"));
+        lines.extend(
+            grammar.find_subcommand("qc").into_iter().flat_map(clap::Command::get_subcommands).map(entry),
+        );
+        lines.push(NOTES.to_owned());
     }
+    lines.join("\n")
 }
 
-fn overview() -> String {
-    let mut text = format!("{TITLE}Commands{TITLE:#}\n");
-    entries(&mut text, COMMANDS);
-    let _ = write!(text, "\n{TITLE}Operations{TITLE:#} (rpc has only the first two)\n");
-    entries(&mut text, QUORUM_OPERATIONS);
-    text.push_str(NOTES);
-    text
-}
-
-fn about(grammar: &Grammar) -> String {
-    let mut text = String::new();
-    entries(&mut text, from_ref(grammar));
-    if let Some(alias) = grammar.alias {
-        let _ = writeln!(text, "  Also: {NAME}{alias}{NAME:#}");
-    }
-    for slot in grammar.slots {
-        if let Slot::Operation(list) = slot {
-            let _ = write!(text, "\n{TITLE}Operations{TITLE:#}\n");
-            entries(&mut text, list);
-        }
-    }
-    text.truncate(text.trim_end().len());
-    text
-}
-
-fn entries(text: &mut String, list: &[Grammar]) {
-    for grammar in list {
-        let _ = writeln!(text, "  {NAME}{:<26}{NAME:#}  {}", grammar.usage(), grammar.about);
-    }
+fn entry(command: &clap::Command) -> String {
+    format!("  {NAME}{:<27}{NAME:#}  {}", usage(command, None), command.get_about().unwrap_or_default())
 }
 
 const NOTES: &str = "
@@ -53,6 +36,7 @@ Put words with spaces in 'single' or \"double\" quotes. A backslash escapes the 
 
 Examples
   put color 'dark blue'           sets a key, if more than half of the nodes are up
+  join 5                          starts node 5 in this process, and adds it; `join 5=host:port` adds a running one
   rpc 1 write foo bar             writes to node 1 only
   qc read foo                     finds the value if node 1 is in the majority that answers first
   cfg 2:3 write foo 'bar baz'     writes to nodes 2 and 3";
@@ -64,12 +48,10 @@ mod tests {
     #[test]
     fn names_every_command_and_operation() {
         let all = help(None);
-        for command in COMMANDS {
-            assert!(all.contains(&command.usage()));
-            assert!(help(Some(command.name)).contains(command.about));
-        }
-        for operation in QUORUM_OPERATIONS {
-            assert!(all.contains(operation.about));
+        for command in Command::grammar(&[]).get_subcommands() {
+            assert!(all.contains(&usage(command, None)));
+            assert!(help(Some(command.get_name())).contains(&command.get_about().unwrap().to_string()));
+            assert!(command.get_subcommands().all(|operation| all.contains(&usage(operation, None))));
         }
     }
 }

@@ -1,54 +1,54 @@
 //! Errors in commands, with a hint and the usage.
 
-use std::fmt;
+use std::error::Error;
 
-/// An error in a command.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ParseError {
-    message: String,
-    hint: Option<String>,
-    usage: Option<String>,
+use clap::Command;
+
+use crate::cli::client::grammar::{Position, names, usage};
+
+/// Puts an error of clap into the terms of the prompt, which has no options.
+pub(crate) fn explain(error: &clap::Error, position: &Position<'_>) -> String {
+    if let Some(invalid) = error.source() {
+        return format!("{invalid}\nusage: {}", usage(position.command, None));
+    }
+    let command = position.innermost();
+    let (name, operations) = (command.get_name(), names(command).collect::<Vec<_>>().join(", "));
+    let message = match (position.stray_word(), position.next_argument()) {
+        (Some(word), _) if command.has_subcommands() => {
+            unknown("operation", word, names(command), &format!("there are {operations}"))
+        }
+        (Some(word), _) => {
+            format!(
+                "`{}` is one word too many; put quotes around words that belong together",
+                word.escape_debug()
+            )
+        }
+        (_, Some(missing)) => {
+            format!("`{name}` needs {}", missing.get_help().unwrap_or_default()).to_lowercase()
+        }
+        _ if command.has_subcommands() => format!("`{name}` needs an operation, one of {operations}"),
+        _ => error.kind().to_string(),
+    };
+    format!("{message}\nusage: {}", usage(position.command, position.operation))
 }
 
-impl ParseError {
-    pub(crate) fn new(message: String) -> Self {
-        Self { message, hint: None, usage: None }
+/// The error for a name that is not a command.
+pub(crate) fn unknown_command(grammar: &Command, name: &str) -> String {
+    if let Some(operation) = grammar.find_subcommand("qc").and_then(|qc| qc.find_subcommand(name)) {
+        return format!("`{name}` is an operation: specify the nodes, as in `qc {}`", usage(operation, None));
     }
-
-    /// An unknown name. Suggests a similar known one.
-    pub(crate) fn unknown(what: &str, name: &str, known: impl Iterator<Item = &'static str>) -> Self {
-        let message = format!("there is no {what} `{}`", name.escape_debug());
-        let hint = closest(name, known).map(|known| format!("did you mean `{known}`?"));
-        Self { message, hint, usage: None }
-    }
-
-    /// Adds a hint, unless there already is one.
-    pub(crate) fn with_hint(mut self, hint: &str) -> Self {
-        self.hint.get_or_insert_with(|| hint.to_owned());
-        self
-    }
-
-    pub(crate) fn with_usage(mut self, usage: String) -> Self {
-        self.usage = Some(usage);
-        self
-    }
+    let aliases = grammar.get_subcommands().flat_map(Command::get_all_aliases);
+    unknown("command", name, names(grammar).chain(aliases), "`help` lists all commands")
 }
 
-impl fmt::Display for ParseError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.message)?;
-        if let Some(hint) = &self.hint {
-            write!(f, "; {hint}")?;
-        }
-        match &self.usage {
-            Some(usage) => write!(f, "\nusage: {usage}"),
-            None => Ok(()),
-        }
-    }
+/// Suggests a similar name, or else gives the hint.
+fn unknown<'a>(what: &str, name: &str, known: impl Iterator<Item = &'a str>, hint: &str) -> String {
+    let hint = closest(name, known).map_or(hint.to_owned(), |known| format!("did you mean `{known}`?"));
+    format!("there is no {what} `{}`; {hint}", name.escape_debug())
 }
 
 /// The known name that is most similar to `name`.
-fn closest(name: &str, known: impl Iterator<Item = &'static str>) -> Option<&'static str> {
+fn closest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let limit = if name.chars().count() <= 3 { 1 } else { 2 };
     // The start of a very long word is enough to rule out all known names.
     let name: String = name.chars().take(32).collect();

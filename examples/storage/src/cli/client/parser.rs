@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use crate::cli::args;
+
 /// A line, split into commands and words.
 #[derive(Debug, Default)]
 pub(crate) struct Line {
@@ -104,7 +106,7 @@ impl Cutter {
 /// `a,b,c` selects exactly these.
 pub(crate) fn choice_of_nodes(text: &str, ids: &[u32]) -> Result<Vec<u32>, String> {
     if let Some((first, last)) = text.split_once(':') {
-        let bound = |text: &str, default| if text.is_empty() { Ok(default) } else { number(text) };
+        let bound = |text: &str, default| if text.is_empty() { Ok(default) } else { args::id(text) };
         let chosen = bound(first, 0)?..=bound(last, u32::MAX)?;
         let chosen: Vec<_> = ids.iter().copied().filter(|id| chosen.contains(id)).collect();
         return if chosen.is_empty() {
@@ -123,16 +125,12 @@ pub(crate) fn choice_of_nodes(text: &str, ids: &[u32]) -> Result<Vec<u32>, Strin
 
 /// One of these ids.
 pub(crate) fn node_id(text: &str, ids: &[u32]) -> Result<u32, String> {
-    let id = number(text)?;
+    let id = args::id(text)?;
     if ids.contains(&id) {
         return Ok(id);
     }
     let ids: Vec<_> = ids.iter().map(ToString::to_string).collect();
     Err(format!("there is no node {id}, only {}", ids.join(", ")))
-}
-
-fn number(text: &str) -> Result<u32, String> {
-    text.parse().map_err(|_| format!("`{text}` is not the id of a node"))
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use storage::Store;
 use tokio::time::timeout;
 
 use crate::cli::args::{Connection, NewNode, StoreCommand};
-use crate::cli::client::commands::{Command, QuorumOperation, RpcOperation, Write};
+use crate::cli::client::commands::{Command, QuorumOperation, Read, RpcOperation, Write};
 use crate::cli::client::{help, render, status};
 use crate::cli::demo::proto::{ReadRequest, ReadResponse, StorageClient, StorageNodeClient, WriteRequest};
 use crate::cli::demo::quorum::{Taken, WriteOutcome, majority};
@@ -162,7 +162,8 @@ impl Runner {
                     rpc(node, operation).await?;
                 }
             }
-            Command::QuorumCall { nodes, operation } => {
+            Command::QuorumCall(operation) => quorum_call(self.configuration(), operation).await?,
+            Command::Subset { nodes, operation } => {
                 quorum_call(&self.configuration().only(nodes), operation).await?;
             }
             Command::Unicast { node, write } => {
@@ -181,7 +182,7 @@ impl Runner {
             }
             Command::Log { on } if self.local.is_some() => self.logs.set(on),
             Command::Log { .. } => return Err(CallFailure::ServersElsewhere),
-            Command::Help(topic) => output::result(&help::help(topic)),
+            Command::Help { command } => output::result(&help::help(command.as_deref())),
             Command::Exit => return Ok(Next::Exit),
         }
         Ok(Next::Continue)
@@ -261,7 +262,7 @@ async fn change(store: &Store, change: Change) -> Result<(), CallFailure> {
 /// Calls one node.
 async fn rpc(node: &Node, operation: RpcOperation) -> Result<(), CallFailure> {
     match operation {
-        RpcOperation::Read(key) => {
+        RpcOperation::Read(Read { key }) => {
             let reply = node.read_rpc(ReadRequest { key: key.clone() }).await?;
             output::result(&render::reply(&key, &reply));
         }
@@ -278,15 +279,15 @@ async fn rpc(node: &Node, operation: RpcOperation) -> Result<(), CallFailure> {
 
 async fn quorum_call(nodes: &Configuration, operation: QuorumOperation) -> Result<(), CallFailure> {
     match operation {
-        QuorumOperation::Read(key) => {
+        QuorumOperation::Read(Read { key }) => {
             let newest = nodes.read_qc(ReadRequest { key: key.clone() }).newest().await?;
             output::result(&render::reply(&key, &newest));
         }
-        QuorumOperation::NestedRead(key) => {
+        QuorumOperation::NestedRead(Read { key }) => {
             let newest = nodes.read_nested_qc(ReadRequest { key: key.clone() }).newest().await?;
             output::result(&render::reply(&key, &newest));
         }
-        QuorumOperation::CorrectableRead(key) => correctable_read(nodes, key).await?,
+        QuorumOperation::CorrectableRead(Read { key }) => correctable_read(nodes, key).await?,
         QuorumOperation::Write(write) => {
             let key = write.key.clone();
             let outcome = nodes.write_qc(write.into_request()).quorum(Taken).await?;

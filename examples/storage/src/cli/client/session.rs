@@ -61,7 +61,7 @@ impl Session {
                 Ok(Some(command)) => command,
                 Ok(None) => continue,
                 Err(error) => {
-                    self.fail(source, &words.join(" "), &error.to_string());
+                    self.fail(source, &words.join(" "), &error);
                     continue;
                 }
             };
