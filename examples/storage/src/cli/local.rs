@@ -1,7 +1,7 @@
 //! Nodes in this process.
 
-use std::fs;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use common::Directory;
 use common::options::{node, node_list};
@@ -73,7 +73,8 @@ impl LocalCluster {
 
     fn save(&self, nodes: &[(u32, String)]) -> Result<(), Failure> {
         let (path, mut file) = self.addresses();
-        let saved = fs::create_dir_all(self.data.path());
+        // This syncs a new directory into its parent.
+        let saved = common::format::prepare_directory(&self.data.path().join("1"), &["storage.redb"]);
         let saved = saved.and_then(|()| file.save(node_list(nodes.iter().cloned()).as_bytes()));
         saved.map_err(|error| Failure::Addresses { path, reason: error.to_string() })
     }
@@ -84,7 +85,9 @@ impl LocalCluster {
     }
 
     fn options(&self, system: SystemBuilder) -> SystemBuilder {
-        let configuration = Configuration::builder().timeout(self.connection.timeout);
+        // The nodes stop together, so none needs to wait with calls for the others.
+        let configuration =
+            Configuration::builder().timeout(self.connection.timeout).drain_timeout(Duration::ZERO);
         system.server(interceptors::add(Server::builder(), &self.interceptors)).configuration(configuration)
     }
 
