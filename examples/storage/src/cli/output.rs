@@ -99,9 +99,7 @@ impl ProgressBar {
     pub(crate) fn show(&self, percent: u64, text: &str) {
         self.shown.set(Instant::now());
         if self.is_drawn {
-            let line = format!("[{:25}] {text}", "=".repeat(percent.min(100) as usize / 4));
-            // A line that wraps cannot be erased.
-            let _ = write!(io::stderr(), "{ERASE}{line:.0$}", usize::from(common::output::width()) - 1);
+            let _ = write!(io::stderr(), "{ERASE}{}", bar(percent, text, common::output::width().into()));
         } else {
             notice(text);
         }
@@ -113,5 +111,25 @@ impl Drop for ProgressBar {
         if self.is_drawn {
             let _ = write!(io::stderr(), "{ERASE}");
         }
+    }
+}
+
+/// Stays short of the last column, because a line that wraps cannot be erased. The bar gives way to the text.
+fn bar(percent: u64, text: &str, columns: usize) -> String {
+    let length = columns.saturating_sub(text.len() + 4).min(25);
+    let line = format!("[{:length$}] {text}", "=".repeat(percent.min(100) as usize * length / 100));
+    line.chars().take(columns - 1).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bar_fits_the_terminal_and_keeps_its_reason() {
+        assert_eq!(bar(40, "copied", 80), "[==========               ] copied");
+        let reason = waiting_for((1001..=1005).filter_map(NodeId::new));
+        assert!(bar(40, &reason, 80).ends_with("no answer from nodes [1001, 1002, 1003, 1004, 1005]"));
+        assert!((1..=120).all(|columns| bar(999, &reason, columns).len() < columns));
     }
 }

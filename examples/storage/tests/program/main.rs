@@ -10,6 +10,7 @@ mod clocks;
 mod grpc;
 mod history;
 mod interceptors;
+mod interruptions;
 mod kills;
 mod large;
 mod mistakes;

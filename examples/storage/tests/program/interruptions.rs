@@ -1,0 +1,138 @@
+//! Restores and changes of the members that stop halfway: what the program says, and how they go on.
+
+use std::fs;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+
+use futures_util::future::try_join_all;
+use gorums::membership::View;
+use gorums::{Next, ServerCall, Status, System};
+use storage::{Disk, Node, Options};
+use tokio::sync::Notify;
+
+use crate::backups::all;
+use crate::common::{Cluster, Process, Server, store};
+
+/// A node in this process, which refuses a method after some calls.
+struct Gated {
+    system: System,
+    node: Node,
+    calls_left: Arc<AtomicUsize>,
+    refused: Arc<Notify>,
+}
+
+impl Gated {
+    /// Starts the node with the last of the addresses.
+    async fn start(addresses: &[String], founders: &View, method: &'static str, calls: usize) -> Self {
+        let (calls_left, refused) = (Arc::new(AtomicUsize::new(calls)), Arc::new(Notify::new()));
+        let (left, signal) = (calls_left.clone(), refused.clone());
+        let gate = move |call: ServerCall, next: Next| {
+            let passes = call.method() != method
+                || left.fetch_update(SeqCst, SeqCst, |left| left.checked_sub(1)).is_ok();
+            if !passes {
+                signal.notify_one();
+            }
+            async move { if passes { next.run(call).await } else { Err(Status::unavailable("not now")) } }
+        };
+        let listener = tokio::net::TcpListener::bind(addresses.last().unwrap()).await.unwrap();
+        let system =
+            System::builder().own(addresses.len() as u32).node_map((1_u32..).zip(addresses.to_vec()));
+        let bound =
+            system.server(gorums::Server::builder().interceptor(gate)).with_listener(listener).unwrap();
+        let (disk, nodes) = (Disk::in_memory(bound.id()).unwrap(), bound.configuration().clone());
+        let (node, services) = Node::start(bound.id(), disk, nodes, founders, Options::default()).unwrap();
+        Self { system: bound.add_service(services).serve(), node, calls_left, refused }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_that_stalls_says_why_and_can_be_killed_and_run_again() {
+    let (old, directory) = (Cluster::new("destroyed"), tempfile::tempdir().unwrap());
+    let file = directory.path().join("backup").display().to_string();
+    let (servers, client) = ([1, 2, 3].map(|id| old.start(id, "true")), store(&old.addresses));
+    let expected: Vec<_> = (0..600).map(|key| (format!("k{key:03}"), key.to_string())).collect();
+    for some in expected.chunks(50) {
+        try_join_all(some.iter().cloned().map(|(key, value)| client.put(key, value))).await.unwrap();
+    }
+    let load = Process::start(&[
+        "--nodes",
+        &old.addresses.join(","),
+        "bench",
+        "--clients",
+        "4",
+        "--duration",
+        "600s",
+    ]);
+    while client.scan("bench/", "").await.unwrap().entries.is_empty() {}
+    old.ok(&["backup", &file]);
+    let mut new = Cluster::new("restored");
+    new.addresses.pop();
+    drop((load, servers));
+    fs::remove_dir_all(old.data).unwrap();
+
+    // The second page reaches only node 1.
+    let founders = View::first((1_u32..).zip(&new.addresses));
+    let second = Gated::start(&new.addresses, &founders, "storage.Registers.Write", 1).await;
+    let _first = new.start(1, "true");
+    let mut restore = Process::start(&["--nodes", &new.addresses.join(","), "-t", "20s", "restore", &file]);
+    restore.wait_for_log("waiting: no answer from nodes [2]");
+    restore.kill();
+    assert!((1..600).contains(&second.node.reporter()().unwrap().keys));
+    second.calls_left.store(usize::MAX, SeqCst);
+    new.ok(&["restore", &file]);
+    let found = all(&store(&new.addresses)).await.into_iter().filter(|(key, _)| key.starts_with(b"k"));
+    assert!(found.eq(expected.into_iter().map(|(key, value)| (key.into(), value.into()))));
+}
+
+/// Three members, and the command that adds node 4, which has died before it could copy.
+async fn stalled_join(cluster: &Cluster) -> ([Server; 3], Process) {
+    let servers = [1, 2, 3].map(|id| cluster.start(id, "true"));
+    cluster.ok(&["--write-quorum", "all", "put", "k", "v"]);
+    let addresses = [cluster.addresses.clone(), crate::common::free_addresses(1)].concat();
+    let new = Gated::start(&addresses, &View::default(), "storage.Registers.CatchUp", 0).await;
+    let join = Process::start(&[
+        "--nodes",
+        &cluster.addresses.join(","),
+        "-t",
+        "20s",
+        "join",
+        &format!("4={}", addresses[3]),
+    ]);
+    new.refused.notified().await;
+    new.node.stop().await;
+    new.system.stop().await.unwrap();
+    (servers, join)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_error_during_a_change_names_both_quorums_and_the_change_can_be_undone() {
+    let cluster = Cluster::new("joint");
+    let ([_first, _second, third], join) = stalled_join(&cluster).await;
+    drop((join, third));
+    let file = cluster.data.join("backup").display().to_string();
+    let both = "no quorum: the members are changing, so a quorum of nodes [1, 2, 3] and one of nodes [1, 2, 3, 4] are needed";
+    let of_library = "2 of 4 nodes had succeeded; there is no quorum without nodes 3, 4";
+    for (command, expected) in
+        [(["get", "k"], both), (["-e", "put k w"], both), (["backup", &file], of_library)]
+    {
+        let run = cluster.run(&command);
+        assert!(
+            run.code == Some(1) && run.err.contains(expected) && run.err.contains("\n  node 4 ("),
+            "{run:?}"
+        );
+    }
+    let _third = cluster.start(3, "true");
+    cluster.ok(&["leave", "4"]);
+    assert_eq!(cluster.ok(&["--read-quorum", "all", "get", "k"]), "v\n");
+}
+
+mod sustained {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "runs for a fixed time"]
+    async fn a_join_that_stalls_says_why() {
+        let (_servers, mut join) = stalled_join(&Cluster::new("stalled")).await;
+        join.wait_for_log("waiting: no answer from nodes [4]");
+    }
+}
