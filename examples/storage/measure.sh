@@ -35,6 +35,7 @@ overload() {
     done
     rate=$(bench --reads "$reads" --rate $((2 * peak)) --duration "$seconds")
     echo "$((2 * peak))/s started for $seconds s: $rate/s succeeded, $((100 * rate / peak)) % of the peak"
+    ((2 * rate < 3 * peak)) || { echo "that was not the peak: repeat it on an idle machine" >&2; exit 2; }
     ((10 * rate >= 8 * peak))
 }
 

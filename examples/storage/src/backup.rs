@@ -111,9 +111,11 @@ pub fn save_directory(
     read_stopped(directory, |disk| {
         let (keys, deleted) = tables::count(disk, tables::DELETED)?;
         tables::visit(disk, &Range::default(), |key, _, value| {
-            written = value.map_or(Ok(()), |value| file.add(key, value));
+            if let Some(value) = value {
+                written = file.add(key, &value.read()?);
+            }
             report(Progress::Copied(file.size, Some(keys.saturating_sub(deleted))));
-            written.is_ok()
+            Ok(written.is_ok())
         })
     })?;
     written?;
@@ -171,7 +173,7 @@ async fn fill(
     let mut next = file.next()?;
     while next.is_some() {
         let (mut page, mut room) = (Vec::new(), Room::default());
-        while let Some(entry) = next.take_if(|(key, value)| room.take(key, Some(value))) {
+        while let Some(entry) = next.take_if(|(key, value)| room.take(key, Some(value.len()))) {
             page.push(entry);
             next = file.next()?;
         }

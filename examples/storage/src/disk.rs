@@ -22,7 +22,7 @@ use redb::{
 };
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::tables;
+use crate::tables::{self, migration};
 
 /// The maximum number of queued writes. Further ones wait for a free place.
 const QUEUE: usize = 1024;
@@ -186,10 +186,12 @@ impl Disk {
 }
 
 fn accept(file: Unchecked, node: NodeId) -> Result<Database, format::Error> {
-    file.accept(&tables::FORMAT, |disk, found| match found {
+    let database = file.accept(&tables::FORMAT, |disk, found| match found {
         Found::Empty => tables::create(disk, node.get()),
-        Found::Unmarked | Found::Version(_) => Ok(()),
-    })
+        Found::Unmarked | Found::Version(_) => migration::begin(disk),
+    })?;
+    migration::finish(&database)?;
+    Ok(database)
 }
 
 fn read<T>(
@@ -213,7 +215,12 @@ pub(crate) fn read_stopped<T>(
             DatabaseError::DatabaseAlreadyOpen => "its node is running: stop it first".to_owned(),
             error => format!("{error}: use the directory of another node"),
         })?;
-        file.check(&tables::FORMAT)?;
+        if file.check(&tables::FORMAT)? == Found::Unmarked {
+            // This stays in memory.
+            let disk = file.database().begin_write()?;
+            migration::begin(&disk)?;
+            disk.commit()?;
+        }
         let disk = file.database().begin_read()?;
         let state: Option<Vec<u8>> = tables::message(&disk, tables::MEMBERSHIP)?;
         let view = state.map(|state| View::from_saved(&state)).transpose()?.unwrap_or_default();

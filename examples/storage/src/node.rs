@@ -23,8 +23,8 @@ const REFRESH: Duration = Duration::from_secs(10);
 /// Options for the repairs of a node.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// The number of bytes per second that each repair may read or copy; 16 MiB by default. A copied entry counts as at least
-    /// 8 KiB.
+    /// The number of bytes per second that each repair may read or copy; 16 MiB by default. A copied entry, or a run of
+    /// neighbouring ones, counts as at least 8 KiB.
     pub repair_rate: u32,
     /// How often the store forgets deleted keys, if all nodes are up; 30 s by default. Writes that take longer may fail.
     pub forget_every: Duration,

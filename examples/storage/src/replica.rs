@@ -22,7 +22,7 @@ use crate::proto::{
     HintRequest, NewerRequest, NodeStatus, Part, PeerStatus, Range, ReadRequest, Registers, WriteRequest,
 };
 use crate::room::Room;
-use crate::tables::{self, ALONE, DELETED, FOUNDERS, GENERATION, MEMBERSHIP, READY, missed_by};
+use crate::tables::{self, ALONE, DELETED, FOUNDERS, GENERATION, MEMBERSHIP, READY, Value, missed_by};
 
 /// The maximum lengths of keys and values, in bytes. A page with such entries fits into a message.
 pub(crate) const MAX_KEY: usize = 1 << 10;
@@ -304,7 +304,7 @@ impl Registers for Replica {
             let (mut hash, mut room) = (EMPTY, Room::default());
             let has_more = tables::visit(disk, &range, |key, version, value| {
                 hash = add_entry(hash, key, version);
-                room.take(key, value)
+                Ok(room.take(key, value.map(Value::length)))
             })?;
             // More than a page never counts as equal.
             let hash = if has_more { !hash } else { hash };

@@ -17,16 +17,11 @@ pub(crate) struct Room {
 }
 
 impl Room {
-    /// Adds an entry. Returns whether it still fits. The first one always does.
-    pub(crate) fn take(&mut self, key: &[u8], value: Option<&[u8]>) -> bool {
+    /// Adds an entry with a value of this length. Returns whether it still fits. The first one always does.
+    pub(crate) fn take(&mut self, key: &[u8], length: Option<usize>) -> bool {
         self.entries += 1;
-        self.bytes += key.len() + value.map_or(0, <[u8]>::len);
+        self.bytes += key.len() + length.unwrap_or(0);
         self.entries == 1 || (self.entries <= PAGE && self.bytes <= PAGE_BYTES)
-    }
-
-    /// Whether the bytes are used up. Then it is a waste to look at the next entry: that reads its value from the disk.
-    pub(crate) fn is_full(&self) -> bool {
-        self.bytes >= PAGE_BYTES
     }
 }
 

@@ -231,7 +231,7 @@ impl Store {
         }
         // Together, the parts may be too large for a message.
         let (found, mut room) = (newest.len(), Room::default());
-        newest.retain(|key, (entry, _)| room.take(key, entry.value.as_deref()));
+        newest.retain(|key, (entry, _)| room.take(key, entry.value.as_ref().map(Bytes::len)));
         let has_more = known.is_some() || newest.len() < found;
         let is_safe = |holders: &[NodeId]| quorums.is_quorum(&[], &|node| holders.contains(&node));
         let unsafe_ones = newest.values().filter(|(_, holders)| !is_safe(holders));

@@ -1,5 +1,8 @@
 //! The tables in the file of a node: entries, lists of keys, numbers and messages.
 
+pub(crate) mod migration;
+mod values;
+
 use std::collections::HashMap;
 use std::ops::Bound;
 
@@ -11,18 +14,19 @@ use redb::{
     WriteTransaction,
 };
 
+pub(crate) use self::values::Value;
 use crate::proto::{CollectReply, CollectRequest, Entry, Held, Part, Range, Version};
 use crate::room::Room;
 
-/// Version 1, of release 523aeab, has the same tables, and no mark. Version 2 has the cluster id in [`MEMBERSHIP`].
+/// Version 1, of release 523aeab, has no mark. Version 2 has the cluster id in [`MEMBERSHIP`], and large [`values`] apart.
 pub(crate) const FORMAT: Format<'static> =
     Format { name: "storage", version: 2, tables: &["entries", "numbers", "messages", DELETED] };
 
-/// The version of a key, and its value unless it was deleted.
+/// The version of a key, and its value unless it was deleted. An empty value may stand for a [large one](values).
 type Row<'a> = (u64, u64, u64, Option<&'a [u8]>);
 const ENTRIES: TableDefinition<&[u8], Row<'static>> = TableDefinition::new("entries");
 const NUMBERS: TableDefinition<&str, u64> = TableDefinition::new("numbers");
-const MESSAGES: TableDefinition<&str, &[u8]> = TableDefinition::new("messages");
+const MESSAGES: TableDefinition<&[u8], &[u8]> = TableDefinition::new("messages");
 
 /// The list of deleted keys that are not yet forgotten.
 pub(crate) const DELETED: &str = "deleted";
@@ -50,9 +54,8 @@ type Result<T> = std::result::Result<T, redb::Error>;
 
 /// Creates the tables of a new database.
 pub(crate) fn create(transaction: &WriteTransaction, node: u32) -> Result<()> {
-    transaction.open_table(ENTRIES)?;
+    clear(transaction)?;
     transaction.open_table(MESSAGES)?;
-    transaction.open_table(List::new(DELETED))?;
     set(transaction, NODE, node.into())
 }
 
@@ -79,18 +82,18 @@ pub(crate) fn set(transaction: &WriteTransaction, name: &str, to: u64) -> Result
 
 /// One of the messages, if it was set.
 pub(crate) fn message<M: Message + Default>(transaction: &ReadTransaction, name: &str) -> Result<Option<M>> {
-    let bytes = transaction.open_table(MESSAGES)?.get(name)?;
+    let bytes = transaction.open_table(MESSAGES)?.get(name.as_bytes())?;
     let message = bytes.map(|bytes| M::decode(bytes.value())).transpose();
     message.map_err(|error| redb::Error::Corrupted(format!("{name}: {error}")))
 }
 
 pub(crate) fn set_message(transaction: &WriteTransaction, name: &str, message: &impl Message) -> Result<()> {
-    transaction.open_table(MESSAGES)?.insert(name, &*message.encode_to_vec())?;
+    transaction.open_table(MESSAGES)?.insert(name.as_bytes(), &*message.encode_to_vec())?;
     Ok(())
 }
 
 pub(crate) fn remove_message(transaction: &WriteTransaction, name: &str) -> Result<()> {
-    transaction.open_table(MESSAGES)?.remove(name)?;
+    transaction.open_table(MESSAGES)?.remove(name.as_bytes())?;
     Ok(())
 }
 
@@ -100,7 +103,7 @@ pub(crate) fn clear(transaction: &WriteTransaction) -> Result<()> {
     transaction.delete_table(List::new(DELETED))?;
     transaction.open_table(ENTRIES)?;
     transaction.open_table(List::new(DELETED))?;
-    Ok(())
+    values::clear(transaction)
 }
 
 /// The number of entries, and the number of keys in a list.
@@ -114,7 +117,7 @@ pub(crate) fn count(transaction: &ReadTransaction, list: &str) -> Result<(u64, u
 
 /// The version and value of a key, with the generation of the node.
 pub(crate) fn get(transaction: &ReadTransaction, key: &[u8], with_value: bool) -> Result<Held> {
-    let Entry { version, value, .. } = lookup(&transaction.open_table(ENTRIES)?, key, with_value)?;
+    let Entry { version, value, .. } = lookup(transaction, key, with_value)?;
     Ok(Held { version, value, generation: number(transaction, GENERATION)? })
 }
 
@@ -122,7 +125,7 @@ pub(crate) fn get(transaction: &ReadTransaction, key: &[u8], with_value: bool) -
 pub(crate) fn visit(
     transaction: &ReadTransaction,
     range: &Range,
-    mut look: impl FnMut(&[u8], Version, Option<&[u8]>) -> bool,
+    mut look: impl FnMut(&[u8], Version, Option<Value<'_>>) -> Result<bool>,
 ) -> Result<bool> {
     let end = if range.end.is_empty() { Bound::Unbounded } else { Bound::Excluded(&*range.end) };
     if matches!(end, Bound::Excluded(end) if end <= &*range.start) {
@@ -131,7 +134,8 @@ pub(crate) fn visit(
     for row in transaction.open_table(ENTRIES)?.range::<&[u8]>((Bound::Included(&*range.start), end))? {
         let (key, row) = row?;
         let (generation, number, writer, value) = row.value();
-        if !look(key.value(), Version { generation, number, writer }, value) {
+        let value = value.map(|inline| Value::new(transaction, key.value(), inline)).transpose()?;
+        if !look(key.value(), Version { generation, number, writer }, value)? {
             return Ok(true);
         }
     }
@@ -144,13 +148,13 @@ pub(crate) fn newer(transaction: &ReadTransaction, range: &Range, known: &[Entry
     let (mut entries, mut room) = (Vec::new(), Room::default());
     let more = visit(transaction, range, |key, version, value| {
         if known.get(key).is_some_and(|known| *known >= Some(version)) {
-            return true;
+            return Ok(true);
         }
-        let fits = room.take(key, value);
+        let fits = room.take(key, value.map(Value::length));
         if fits {
-            entries.push(entry(key, version, value));
+            entries.push(entry(key, version, value)?);
         }
-        fits && !room.is_full()
+        Ok(fits)
     })?;
     Ok(Part { entries, more, generation: number(transaction, GENERATION)? })
 }
@@ -164,10 +168,9 @@ pub(crate) fn listed(transaction: &ReadTransaction, list: &str, start: &[u8]) ->
         Err(TableError::TableDoesNotExist(_)) => return Ok(Part { entries, more: false, generation }),
         keys => keys?,
     };
-    let table = transaction.open_table(ENTRIES)?;
     for row in keys.range(start..)? {
-        let entry = lookup(&table, row?.0.value(), true)?;
-        if !room.take(&entry.key, entry.value.as_deref()) {
+        let entry = lookup(transaction, row?.0.value(), true)?;
+        if !room.take(&entry.key, entry.value.as_ref().map(Bytes::len)) {
             return Ok(Part { entries, more: true, generation });
         }
         entries.push(entry);
@@ -185,11 +188,19 @@ pub(crate) fn put(transaction: &WriteTransaction, entries: &[Entry], generation:
         (transaction.open_table(ENTRIES)?, transaction.open_table(List::new(DELETED))?);
     for entry in entries {
         let Some(version) = entry.version else { continue };
-        if lookup(&table, &entry.key, false)?.version >= entry.version {
-            continue;
-        }
         let Version { generation, number, writer } = version;
-        table.insert(&*entry.key, (generation, number, writer, entry.value.as_deref()))?;
+        if let Some(row) = table.get(&*entry.key)? {
+            let (generation, number, writer, inline) = row.value();
+            if (Version { generation, number, writer }) >= version {
+                continue;
+            }
+            if matches!(inline, Some([])) {
+                values::remove(transaction, &entry.key)?;
+            }
+        }
+        let inline =
+            entry.value.as_ref().map(|value| values::insert(transaction, &entry.key, value)).transpose()?;
+        table.insert(&*entry.key, (generation, number, writer, inline))?;
         match entry.value {
             Some(_) => deleted.remove(&*entry.key)?,
             None => deleted.insert(&*entry.key, ())?,
@@ -208,7 +219,7 @@ pub(crate) fn add(transaction: &WriteTransaction, list: &str, entries: &[Entry])
 pub(crate) fn remove(transaction: &WriteTransaction, list: &str, entries: &[Entry]) -> Result<()> {
     let (table, mut keys) = (transaction.open_table(ENTRIES)?, transaction.open_table(List::new(list))?);
     for entry in entries {
-        if lookup(&table, &entry.key, false)?.version == entry.version {
+        if version(&table, &entry.key)? == entry.version {
             keys.remove(&*entry.key)?;
         }
     }
@@ -234,7 +245,7 @@ pub(crate) fn collect(transaction: &WriteTransaction, request: &CollectRequest) 
         (transaction.open_table(ENTRIES)?, transaction.open_table(List::new(DELETED))?);
     let mut missing = Vec::new();
     for (place, entry) in (0..).zip(&request.deleted) {
-        if lookup(&table, &entry.key, false)?.version != entry.version {
+        if version(&table, &entry.key)? != entry.version {
             missing.push(place);
         } else if request.forget {
             table.remove(&*entry.key)?;
@@ -244,19 +255,24 @@ pub(crate) fn collect(transaction: &WriteTransaction, request: &CollectRequest) 
     Ok(CollectReply { generation, missing })
 }
 
-fn lookup(
-    table: &impl ReadableTable<&'static [u8], Row<'static>>,
-    key: &[u8],
-    with_value: bool,
-) -> Result<Entry> {
-    let row = table.get(key)?;
-    let Some((generation, number, writer, value)) = row.as_ref().map(redb::AccessGuard::value) else {
-        return Ok(Entry { key: Bytes::copy_from_slice(key), ..Entry::default() });
-    };
-    Ok(entry(key, Version { generation, number, writer }, value.filter(|_| with_value)))
+fn version(table: &impl ReadableTable<&'static [u8], Row<'static>>, key: &[u8]) -> Result<Option<Version>> {
+    Ok(table.get(key)?.map(|row| {
+        let (generation, number, writer, _) = row.value();
+        Version { generation, number, writer }
+    }))
 }
 
-fn entry(key: &[u8], version: Version, value: Option<&[u8]>) -> Entry {
-    let value = value.map(Bytes::copy_from_slice);
-    Entry { key: Bytes::copy_from_slice(key), version: Some(version), value }
+fn lookup(transaction: &ReadTransaction, key: &[u8], with_value: bool) -> Result<Entry> {
+    let row = transaction.open_table(ENTRIES)?.get(key)?;
+    let Some((generation, number, writer, inline)) = row.as_ref().map(redb::AccessGuard::value) else {
+        return Ok(Entry { key: Bytes::copy_from_slice(key), ..Entry::default() });
+    };
+    let value =
+        inline.filter(|_| with_value).map(|inline| Value::new(transaction, key, inline)).transpose()?;
+    entry(key, Version { generation, number, writer }, value)
+}
+
+fn entry(key: &[u8], version: Version, value: Option<Value<'_>>) -> Result<Entry> {
+    let value = value.map(Value::read).transpose()?;
+    Ok(Entry { key: Bytes::copy_from_slice(key), version: Some(version), value })
 }

@@ -16,7 +16,7 @@ use crate::proto::{
 };
 use crate::replica::Replica;
 use crate::room::{Room, after};
-use crate::tables::{self, missed_by};
+use crate::tables::{self, Value, missed_by};
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
@@ -26,8 +26,8 @@ const PAUSE: Duration = Duration::from_secs(1);
 const LONG: Duration = Duration::from_secs(60);
 /// Regular comparisons find missed writes without a hint.
 const COMPARE_EVERY: Duration = Duration::from_secs(60 * 60);
-/// The least number of bytes that a copied entry counts as. Each is in a page of the disk on either side.
-const ENTRY_BYTES: usize = 2 * 4096;
+/// The least number of bytes that a run of neighbouring entries counts as: a page of the disk on either side.
+const RUN_BYTES: usize = 2 * 4096;
 /// If a copy fails so often in a row, the change fails.
 const ATTEMPTS: u32 = 20;
 /// The time limit for a node to copy all keys.
@@ -51,7 +51,7 @@ pub(crate) async fn send_hints(replica: Replica, peer: Node) -> Result<(), Statu
         match replica.members().configuration().only([peer.id()]).write(request).all().await {
             Ok(()) => {
                 let list = list.clone();
-                let bytes = size(&sent);
+                let bytes = sent.chunks(1).map(size).sum();
                 replica.disk().write(move |disk| tables::remove(disk, &list, &sent)).await?;
                 pause(&replica, bytes).await;
             }
@@ -186,12 +186,12 @@ async fn compare_all(replica: &Replica, peer: &Node) -> Result<usize, Error> {
         let (mut known, mut hash, mut room) = (Vec::new(), EMPTY, Room::default());
         let has_more = replica.disk().read(|disk| {
             tables::visit(disk, &range, |key, version, value| {
-                if !room.take(key, value) {
-                    return false;
+                if !room.take(key, value.map(Value::length)) {
+                    return Ok(false);
                 }
                 hash = add_entry(hash, key, version);
                 known.push(Entry { key: Bytes::copy_from_slice(key), version: Some(version), value: None });
-                !room.is_full()
+                Ok(true)
             })
         })?;
         range.end = if has_more { after(&known) } else { Bytes::new() };
@@ -204,12 +204,15 @@ async fn compare_all(replica: &Replica, peer: &Node) -> Result<usize, Error> {
             peer.digest(if known.is_empty() { nothing } else { range.clone() }).options(options()).await?;
         replica.check_generation(digest.generation).await?;
         if known.is_empty() || digest.hash != hash {
-            let newer =
-                peer.newer(NewerRequest { range: Some(range.clone()), known }).options(options()).await?;
+            let newer = peer
+                .newer(NewerRequest { range: Some(range.clone()), known: known.clone() })
+                .options(options())
+                .await?;
             if newer.more {
                 range.end = after(&newer.entries);
             }
-            bytes += size(&newer.entries);
+            let gap = |entry: &Entry| known.partition_point(|known| known.key < entry.key);
+            bytes += newer.entries.chunk_by(|one, next| gap(one) == gap(next)).map(size).sum::<usize>();
             compared = compared.max(newer.entries.len());
             copied += newer.entries.len();
             if !newer.entries.is_empty() {
@@ -228,9 +231,11 @@ async fn compare_all(replica: &Replica, peer: &Node) -> Result<usize, Error> {
     }
 }
 
-/// The number of bytes that copied entries count as.
-fn size(copied: &[Entry]) -> usize {
-    copied.iter().map(|entry| entry.value.as_ref().map_or(0, Bytes::len).max(ENTRY_BYTES)).sum()
+/// The number of bytes that a run of copied entries counts as.
+fn size(run: &[Entry]) -> usize {
+    let size =
+        |entry: &Entry| size_of::<Entry>() + entry.key.len() + entry.value.as_ref().map_or(0, Bytes::len);
+    run.iter().map(size).sum::<usize>().max(RUN_BYTES)
 }
 
 /// Limits the rate of repairs, so that clients do not notice them.

@@ -38,37 +38,31 @@ async fn scan_one_value_on_each(nodes: u32, length: usize) {
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_join_does_not_read_the_values_again_and_again() {
-    use crate::common::{Server, store};
+    use crate::common::{Cluster, Server, store};
 
-    const VALUES: usize = 24;
-    let data = tempfile::tempdir().unwrap();
-    let start = |id: &str, nodes: &str| {
-        let data = data.path().join(id);
-        Server::start(&[
-            "--id",
-            id,
-            "--nodes",
-            nodes,
-            "--listen",
-            "127.0.0.1:0",
-            "--data",
-            data.to_str().unwrap(),
-            "-q",
-            "-t",
-            "60s",
-        ])
-    };
-    let member = start("1", "127.0.0.1:0");
-    let store = store(std::slice::from_ref(&member.address));
+    const VALUES: usize = 40;
+    let cluster = Cluster::new("large");
+    let start = |id| cluster.start(id, "export STORAGE_TIMEOUT=60s STORAGE_REPAIR_RATE=1000");
+    let mut nodes = Vec::from([1, 2, 3].map(start));
+    let store = store(&cluster.addresses).write_quorum(gorums::Quorum::All);
     for key in 0..VALUES {
         store.put(key.to_string(), vec![7; 2 << 20]).await.unwrap();
     }
-    let read = || -> usize {
-        let counters = std::fs::read_to_string(format!("/proc/{}/io", member.process.child.id())).unwrap();
+    let read = |node: &Server| -> usize {
+        let counters = std::fs::read_to_string(format!("/proc/{}/io", node.process.child.id())).unwrap();
         counters.split_whitespace().nth(1).unwrap().parse().unwrap()
     };
-    let (new, before) = (start("2", &member.address), read());
-    store.members().change(gorums::membership::Change::join(2, &new.address), 600 * SECOND).await.unwrap();
-    let read = read() - before;
-    assert!(read <= 4 * VALUES * (2 << 20), "{} MiB", read >> 20);
+    nodes.push(
+        cluster.start(4, "export STORAGE_TIMEOUT=60s STORAGE_REPAIR_RATE=1000 STORAGE_LISTEN=127.0.0.1:0"),
+    );
+    let before: usize = nodes.iter().map(read).sum();
+    store
+        .members()
+        .change(gorums::membership::Change::join(4, &nodes[3].address), 600 * SECOND)
+        .await
+        .unwrap();
+    let read = nodes.iter().map(read).sum::<usize>() - before;
+    assert!(read <= 2 * VALUES * (2 << 20), "{} MiB", read >> 20);
+    drop(nodes);
+    std::fs::remove_dir_all(cluster.data).unwrap();
 }

@@ -67,6 +67,17 @@ async fn the_data_of_each_release_opens_whole_and_gets_one_cluster_id() {
 }
 
 #[test]
+fn a_backup_reads_the_directory_of_each_release_and_leaves_it_as_it_is() {
+    for fixture in folders(RELEASES).iter().flat_map(folders) {
+        let (data, out) = (tempdir().unwrap(), tempdir().unwrap());
+        unpack(fixture.join("1"), &data);
+        let before = contents(&data);
+        let saved = storage::backup::save_directory(data.path(), &out.path().join("backup"), |_| {}).unwrap();
+        assert!(saved.keys == 4 && contents(&data) == before, "{fixture:?}: {saved:?}");
+    }
+}
+
+#[test]
 fn other_data_is_refused_untouched() {
     fn mark(disk: &WriteTransaction, name: &str, version: u32) {
         disk.open_table(TableDefinition::<&str, u32>::new("format")).unwrap().insert(name, version).unwrap();

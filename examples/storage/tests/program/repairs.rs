@@ -94,13 +94,13 @@ async fn a_node_that_was_away_for_long_compares_itself() {
 
 #[tokio::test(start_paused = true)]
 async fn comparisons_keep_to_their_rate_and_show_how_far_they_are() {
-    let world = World::start(3, Options { repair_rate: 400_000, ..Options::default() }).await;
+    let world = World::start(3, Options { repair_rate: 10_000, ..Options::default() }).await;
     let store = world.client(1);
     world.isolate(3, Traffic::Hold);
     write_without_hints(&store, 10_000).await;
     sleep(90 * SECOND).await;
     world.isolate(3, Traffic::Forward);
-    // 10,000 entries, which count as 8 KiB each.
+    // 10,000 entries, which are neighbours, and count as about 100 bytes each.
     sleep(6 * SECOND).await;
     let comparison = world.status(3).comparison.unwrap();
     assert!((1..10_000).contains(&comparison.done) && comparison.total == 10_000, "{comparison:?}");
@@ -252,7 +252,7 @@ async fn a_node_that_began_alone_may_have_run_an_older_version() {
 /// Otherwise, the node would have to finish its old copy first, which takes 24 s.
 #[tokio::test(start_paused = true)]
 async fn a_node_can_join_again_right_after_its_change_was_undone() {
-    let mut world = World::start(3, Options { repair_rate: 1 << 20, ..Options::default() }).await;
+    let mut world = World::start(3, Options { repair_rate: 13_250, ..Options::default() }).await;
     let store = world.client(1);
     write_without_hints(&store, 3_000).await;
     world.start_node(4);
@@ -349,7 +349,7 @@ async fn many_deleted_keys_are_forgotten_in_one_round() {
 #[tokio::test(start_paused = true)]
 async fn a_node_that_joins_meanwhile_does_not_bring_a_deleted_key_back() {
     // The copy pauses for 32 s after the first 256 keys.
-    let mut world = World::start(3, Options { repair_rate: 1 << 16, ..Options::default() }).await;
+    let mut world = World::start(3, Options { repair_rate: 848, ..Options::default() }).await;
     let store = world.client(1);
     put_many(&store, 0..300).await;
     store.put("z", "old").await.unwrap();

@@ -1,0 +1,129 @@
+//! Large values, which are stored apart from their versions.
+//!
+//! redb reads whole pages, and rounds their size up to a power of two. In its row, a value of 2 MiB would take 4 MiB, and be read
+//! for each look at its version or at the next key. So the row has an empty value, and the bytes are in pieces that fill pages.
+
+use bytes::Bytes;
+use redb::{ReadTransaction, TableDefinition, WriteTransaction};
+
+use super::Result;
+
+/// Longer values are stored apart.
+pub(super) const INLINE: usize = 4000;
+/// With the longest key, this fits into a page of 64 KiB.
+const PIECE: usize = 62 << 10;
+
+const LENGTHS: TableDefinition<&[u8], u32> = TableDefinition::new("lengths");
+/// By key and offset.
+const PIECES: TableDefinition<(&[u8], u32), &[u8]> = TableDefinition::new("pieces");
+
+/// A value that has not been read yet.
+#[derive(Clone, Copy)]
+pub(crate) struct Value<'a> {
+    transaction: &'a ReadTransaction,
+    key: &'a [u8],
+    inline: &'a [u8],
+    length: usize,
+}
+
+impl<'a> Value<'a> {
+    /// The value of a key whose row has `inline`.
+    pub(super) fn new(transaction: &'a ReadTransaction, key: &'a [u8], inline: &'a [u8]) -> Result<Self> {
+        let length = match inline {
+            [] => transaction.open_table(LENGTHS)?.get(key)?.map_or(0, |length| length.value() as usize),
+            _ => inline.len(),
+        };
+        Ok(Self { transaction, key, inline, length })
+    }
+
+    pub(crate) fn length(self) -> usize {
+        self.length
+    }
+
+    pub(crate) fn read(self) -> Result<Bytes> {
+        if self.inline.len() == self.length {
+            return Ok(Bytes::copy_from_slice(self.inline));
+        }
+        let (pieces, mut value) = (self.transaction.open_table(PIECES)?, Vec::with_capacity(self.length));
+        for offset in (0..self.length as u32).step_by(PIECE) {
+            let missing =
+                || redb::Error::Corrupted(format!("a piece of \"{}\" is missing", self.key.escape_ascii()));
+            value.extend_from_slice(pieces.get((self.key, offset))?.ok_or_else(missing)?.value());
+        }
+        Ok(value.into())
+    }
+}
+
+/// Stores a value if it is large. Returns what belongs into its row. An earlier one must have been [removed](remove).
+pub(super) fn insert<'a>(transaction: &WriteTransaction, key: &[u8], value: &'a [u8]) -> Result<&'a [u8]> {
+    if value.len() <= INLINE {
+        return Ok(value);
+    }
+    transaction.open_table(LENGTHS)?.insert(key, value.len() as u32)?;
+    let mut pieces = transaction.open_table(PIECES)?;
+    for (offset, piece) in (0..).step_by(PIECE).zip(value.chunks(PIECE)) {
+        pieces.insert((key, offset), piece)?;
+    }
+    Ok(&[])
+}
+
+/// Removes the large value of a key, if it has one.
+pub(super) fn remove(transaction: &WriteTransaction, key: &[u8]) -> Result<()> {
+    let length = transaction.open_table(LENGTHS)?.remove(key)?.map_or(0, |length| length.value());
+    let mut pieces = transaction.open_table(PIECES)?;
+    for offset in (0..length).step_by(PIECE) {
+        pieces.remove((key, offset))?;
+    }
+    Ok(())
+}
+
+/// Creates the tables, or empties them.
+pub(super) fn clear(transaction: &WriteTransaction) -> Result<()> {
+    transaction.delete_table(LENGTHS)?;
+    transaction.delete_table(PIECES)?;
+    transaction.open_table(LENGTHS)?;
+    transaction.open_table(PIECES)?;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use gorums::NodeId;
+    use redb::ReadableTableMetadata;
+
+    use super::*;
+    use crate::proto::{Entry, Version};
+    use crate::{Disk, tables};
+
+    #[test]
+    fn any_value_replaces_any_other_and_leaves_no_piece() {
+        let disk = Disk::in_memory(NodeId::new(1).unwrap()).unwrap();
+        let kinds = [
+            (None, 0),
+            (Some(0), 0),
+            (Some(INLINE), 0),
+            (Some(INLINE + 1), 1),
+            (Some(PIECE), 1),
+            (Some(2 * PIECE + 1), 3),
+        ];
+        let pairs = kinds.into_iter().flat_map(|first| kinds.map(|second| [first, second]));
+        let pieces = || disk.read(|disk| Ok(disk.open_table(PIECES)?.len()?)).unwrap();
+        for (number, (length, expected)) in (1..).zip(pairs.flatten()) {
+            let value = length.map(|length| (number..).take(length).map(|byte| (byte % 251) as u8).collect());
+            let entry = |number, value| Entry {
+                key: "k".into(),
+                version: Some(Version { number, ..Version::default() }),
+                value,
+            };
+            let entries = [entry(number, value.clone()), entry(0, Some(vec![0; PIECE].into()))];
+            disk.write_now(move |disk| tables::put(disk, &entries, 0)).unwrap();
+            assert!(
+                disk.read(|disk| tables::get(disk, b"k", true)).unwrap().value == value,
+                "write {number}"
+            );
+            assert_eq!(pieces(), expected);
+        }
+        disk.write_now(tables::clear).unwrap();
+        assert_eq!(pieces(), 0);
+    }
+}
