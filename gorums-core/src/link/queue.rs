@@ -328,10 +328,9 @@ impl Queue {
 
     /// Refuses requests that do not want to wait, from now on. Returns the waiting ones of this kind.
     pub(crate) fn go_down(&mut self, source: Option<Source>) -> Vec<Outgoing> {
-        if self.is_closed() {
-            return Vec::new();
+        if !self.is_closed() {
+            self.admission = Admission::Down(source);
         }
-        self.admission = Admission::Down(source);
         self.lag.end();
         self.fail(|request| !request.wait_for_ready)
     }

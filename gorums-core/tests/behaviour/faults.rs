@@ -138,3 +138,13 @@ async fn an_abort_ends_calls_at_once() {
     assert!(start.elapsed() < 2 * SECOND, "{:?}", start.elapsed());
     cluster.finish().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn closing_does_not_wait_for_a_node_that_is_down() {
+    let (mut cluster, _) = faulty(Transport::Memory, 3).await;
+    cluster.stop(3).await;
+    let (configuration, start) = (cluster.configuration(), Instant::now());
+    configuration.quorum_call(&ECHO, text("x")).majority().await.unwrap();
+    configuration.close().await;
+    assert!(start.elapsed() < SECOND / 2, "{:?}", start.elapsed());
+}

@@ -95,3 +95,12 @@ async fn a_stream_with_a_backlog_is_replaced_without_loss() {
     }
     assert_eq!(nodes.nodes()[0].stats().connections, 2);
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_identity_of_a_node_comes_with_the_first_round_trip() {
+    let (world, start) = (World::linked([100; 3], 1_000), tokio::time::Instant::now());
+    let nodes = world.client().await;
+    assert!(nodes.iter().all(|node| node.identity().is_some()));
+    call(&nodes, &SERIAL, 0, 0).all().await.unwrap();
+    assert_eq!(start.elapsed().as_millis() / 100, 2);
+}
