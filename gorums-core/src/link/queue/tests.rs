@@ -296,9 +296,20 @@ fn a_closed_queue_takes_nothing_and_keeps_what_waits() {
         Push::Refused(NodeErrorKind::Closed, _)
     ));
     queue.go_up();
-    queue.go_down(None);
     assert!(queue.is_closed());
     assert_eq!(ids(&mut queue), [1]);
+}
+
+#[test]
+fn a_closed_queue_of_a_node_that_is_down_keeps_only_what_wants_to_wait() {
+    let mut queue = Queue::new(DEFAULT_LIMIT);
+    queue.push(&mut request(1, 1), Instant::now());
+    queue.push(&mut Outgoing { wait_for_ready: true, ..request(2, 1) }, Instant::now());
+    queue.close(None);
+    let failed = queue.go_down(None);
+    assert_eq!(failed.iter().map(|request| request.id.sequence()).collect::<Vec<_>>(), [1]);
+    assert!(queue.is_closed());
+    assert_eq!(ids(&mut queue), [2]);
 }
 
 /// A driver that waits for the peer to take more is not woken for each further request, but for anything else.
