@@ -40,6 +40,7 @@ mod pages {
         proxies: "proxies.md"
         observability: "observability.md"
         health: "health.md"
+        mount: "mount.md"
         mocks: "mocks.md"
         testing: "testing.md"
         load: "load.md"

@@ -80,6 +80,8 @@ pub use crate::server::handler::{Methods, Service};
 pub use crate::server::interceptor::{Interceptor, Next, Reply, ServerCall};
 #[cfg(feature = "metrics")]
 pub use crate::server::metrics::MeasureHandlers;
+#[cfg(feature = "mount")]
+pub use crate::server::mount::MountedServer;
 pub use crate::server::replier::Updates;
 pub use crate::server::trace::TraceHandlers;
 pub use crate::server::{

@@ -26,6 +26,8 @@ mod identity;
 mod listen;
 #[cfg(feature = "metrics")]
 pub(crate) mod metrics;
+#[cfg(feature = "mount")]
+pub(crate) mod mount;
 mod opening;
 mod refusals;
 mod stream;
@@ -56,7 +58,8 @@ pub(crate) struct ServerOptions {
     pub(crate) handshake_timeout: Duration,
     pub(crate) idle_timeout: Duration,
     pub(crate) drain_timeout: Duration,
-    pub(crate) max_streams: u32,
+    /// See [`Shared::max_streams`].
+    max_streams: Option<u32>,
     pub(crate) max_connections: usize,
 }
 
@@ -80,7 +83,16 @@ pub(crate) struct Shared {
     pub(crate) metrics: Option<(String, Duration)>,
 }
 
+/// The streams of a connection by default: one for each order key, or as many as gRPC clients expect.
+const NODE_STREAMS: u32 = 16;
+const GRPC_STREAMS: u32 = 1024;
+
 impl Shared {
+    /// How many streams a connection may have.
+    pub(crate) fn max_streams(&self) -> u32 {
+        self.options.max_streams.unwrap_or(if self.has_grpc_services() { GRPC_STREAMS } else { NODE_STREAMS })
+    }
+
     /// Whether the server also offers ordinary gRPC services.
     #[cfg_attr(
         not(feature = "grpc"),

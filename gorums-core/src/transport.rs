@@ -8,6 +8,8 @@
 //! reasons.
 
 mod activity;
+#[cfg(feature = "mount")]
+mod body;
 mod certificates;
 mod connection;
 mod connector;
@@ -17,6 +19,7 @@ mod hop;
 mod keepalive;
 mod lean;
 mod security;
+mod sink;
 mod status;
 #[cfg(feature = "tls")]
 pub(crate) mod tls;
@@ -171,7 +174,14 @@ pub(crate) async fn connect(
 const USER_AGENT: &str = concat!("gorums-rust/", env!("CARGO_PKG_VERSION"));
 
 /// What this end offers in either direction.
-pub(crate) const OFFERED_FEATURES: &str = "cancel,end,short,window,retire,credit";
+const OFFERED_FEATURES: &str = "cancel,end,short,window,retire,credit";
+
+/// What a server offers to the client behind this hop. Clients of earlier releases take `window` for the size of their own
+/// hop's window, and send no request through a smaller one.
+pub(crate) fn offered_features(hop: &Hop) -> HeaderValue {
+    let is_direct = hop.has_full_window();
+    HeaderValue::from_static(if is_direct { OFFERED_FEATURES } else { "cancel,end,short,retire,credit" })
+}
 
 /// Whether a peer's headers announce a feature.
 pub(crate) fn announces(headers: &HeaderMap, feature: &str) -> bool {

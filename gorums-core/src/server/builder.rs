@@ -55,7 +55,7 @@ pub struct ServerBuilder {
     membership: Membership,
     node_id: Option<NodeId>,
     cluster_id: watch::Receiver<Option<ClusterId>>,
-    security: ServerSecurity,
+    pub(super) security: ServerSecurity,
     hooks: Hooks,
     #[cfg(feature = "metrics")]
     metrics: Option<(String, Duration)>,
@@ -72,7 +72,7 @@ impl ServerBuilder {
                 handshake_timeout: Duration::from_secs(5),
                 idle_timeout: Duration::from_secs(5),
                 drain_timeout: Duration::from_secs(1),
-                max_streams: 16,
+                max_streams: None,
                 max_connections: 16_384,
             },
             membership: Membership::default(),
@@ -203,12 +203,12 @@ impl ServerBuilder {
         self
     }
 
-    /// Sets how many streams one connection may have at the same time; 16 by default. A gorums client uses one
-    /// for each [order key](crate::CallOptions::order_key). Each call of an ordinary gRPC service (feature
-    /// `grpc`) uses one, too.
+    /// Sets how many streams one connection may have at the same time. A gorums client uses one for each
+    /// [order key](crate::CallOptions::order_key), and each call of an ordinary gRPC service (feature `grpc`) uses one.
+    /// The default is 16, or 1,024 if the server has such services.
     #[must_use]
     pub fn max_streams(mut self, streams: u32) -> Self {
-        self.options.max_streams = streams;
+        self.options.max_streams = Some(streams);
         self
     }
 

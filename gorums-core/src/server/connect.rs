@@ -41,6 +41,8 @@ pub struct ConnectRequest {
     pub(crate) certificates: Option<PeerCertificates>,
     #[cfg(feature = "grpc")]
     pub(crate) grpc_path: Option<Arc<str>>,
+    #[cfg(feature = "mount")]
+    pub(crate) extensions: http::Extensions,
 }
 
 impl ConnectRequest {
@@ -76,6 +78,13 @@ impl ConnectRequest {
     #[cfg(feature = "grpc")]
     pub fn grpc_path(&self) -> Option<&str> {
         self.grpc_path.as_deref()
+    }
+
+    /// What the layers of the host have added to the request for the stream. Empty unless the server is
+    /// [mounted](crate::ServerBuilder::mount).
+    #[cfg(feature = "mount")]
+    pub fn extensions(&self) -> &http::Extensions {
+        &self.extensions
     }
 }
 

@@ -6,10 +6,12 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::FusedFuture;
-use http::request::Parts as Head;
-use http::{Method, Response, StatusCode};
+use h2::server::SendResponse;
+use h2::{Reason, RecvStream};
+use http::HeaderMap;
 use tokio::time::sleep;
 use tokio_util::task::TaskTracker;
 
@@ -18,10 +20,10 @@ use crate::server::Shared;
 #[cfg(feature = "grpc")]
 use crate::server::grpc::{self, GrpcPeer};
 use crate::server::handshake::{self, Accepted, Refused};
-use crate::server::opening::{Opening, Origin};
+use crate::server::opening::{self, Opening, Origin, Refusal};
+use crate::server::stream::NodeStream;
 use crate::server::tasks::Counted;
-use crate::transport::{BoxedIo, Hop, Opened, TransportError, grpc_response, write_status};
-use crate::wire;
+use crate::transport::{BoxedIo, Duplex, LeanStream, Opened, TransportError};
 
 /// The parts of the task of a connection, in order.
 const STOPPING: usize = 0;
@@ -53,7 +55,7 @@ async fn run(
     address: Option<SocketAddr>,
 ) -> Result<(), TransportError> {
     let Accepted { mut connection, certificates } = accepted;
-    let origin = Origin { address, certificates, hop: connection.hop.clone(), first: Arc::default() };
+    let origin = Origin { address, certificates, hop: connection.hop.clone(), ..Origin::default() };
     let streams = TaskTracker::new();
     streams.close();
     let limit = server.options.idle_timeout;
@@ -107,8 +109,8 @@ fn accept_stream(
 ) {
     let (head, body) = request.into_parts();
     #[cfg(feature = "grpc")]
-    if head.method == Method::POST
-        && is_grpc(&head)
+    if head.method == http::Method::POST
+        && opening::is_grpc(&head)
         && let Some(route) = server.grpc.route(head.uri.path())
     {
         let Origin { address, certificates, .. } = origin.clone();
@@ -117,47 +119,44 @@ fn accept_stream(
         server.tasks.spawn(Counted::GrpcCall, Box::pin(streams.track_future(call)));
         return;
     }
-    if let Some(response) = refusal(&head, &origin.hop) {
+    if let Some(response) = opening::misdirected(&head, &origin.hop) {
         // Fails if the client has reset the stream. This does not affect the other streams of the connection.
         let _ = respond.send_response(response, true);
         return;
     }
-    let opening = Box::new(Opening { headers: head.headers, body, respond, lean, origin: origin.clone() });
+    // Boxed, so that its memory is free again when it is done.
+    let opening = Box::pin(open(server.clone(), head.headers, (body, respond, lean), origin.clone()));
     let shared = server.clone();
     let stream = async move {
-        // Boxed, so that its memory is free again when it is done.
-        let admitted = Box::pin(opening.admit(&shared)).await;
-        if let Some(stream) = admitted {
+        if let Some(stream) = opening.await {
             stream.run(&shared).await;
         }
     };
     server.tasks.spawn(Counted::Stream, Box::pin(streams.track_future(stream)));
 }
 
-/// Simple clients leave out the content type.
-fn is_grpc(head: &Head) -> bool {
-    head.headers
-        .get(http::header::CONTENT_TYPE)
-        .map_or(head.method == Method::POST, |kind| kind.as_bytes().starts_with(b"application/grpc"))
-}
-
-/// The answer to a request that is not for a node stream.
-fn refusal(head: &Head, hop: &Hop) -> Option<Response<()>> {
-    let (mut response, path) = (grpc_response(), head.uri.path());
-    if path == wire::NODE_STREAM && head.method != Method::POST {
-        *response.status_mut() = StatusCode::METHOD_NOT_ALLOWED;
-    } else if !is_grpc(head) {
-        // Other clients would take the status 200 of a gRPC error for success.
-        *response.status_mut() = StatusCode::UNSUPPORTED_MEDIA_TYPE;
-    } else if path != wire::NODE_STREAM {
-        // The answer must not reveal which services exist, because no connect hook was asked.
-        let status = tonic::Status::unimplemented(format!(
-            "no gRPC service for {path} here; methods of gorums services are called over the stream {}",
-            wire::NODE_STREAM
-        ));
-        write_status(&status, hop, response.headers_mut());
-    } else {
-        return None;
+/// Answers the request for a node stream. `None` if the stream was refused or is gone.
+async fn open(
+    server: Arc<Shared>,
+    headers: HeaderMap,
+    (body, mut respond, lean): (RecvStream, SendResponse<Bytes>, LeanStream),
+    origin: Origin,
+) -> Option<NodeStream> {
+    let admitted = tokio::select! {
+        biased;
+        admitted = opening::admit(&server, headers, &origin) => admitted,
+        _ = poll_fn(|cx| respond.poll_reset(cx)) => return None,
+    };
+    match admitted {
+        Ok(Opening { admitted, peer, response }) => {
+            let sink = respond.send_response(response, false).ok()?;
+            return Some(admitted.start(&server, peer, Duplex::accepted(sink, body, lean, origin.hop)));
+        }
+        // Fails if the client has reset the stream.
+        Err(Refusal::Status(status)) => {
+            drop(respond.send_response(opening::refused(&status, &origin.hop), true));
+        }
+        Err(Refusal::Outdated) => respond.send_reset(Reason::REFUSED_STREAM),
     }
-    Some(response)
+    None
 }

@@ -159,6 +159,13 @@ impl ServerContext {
         &self.session().peer().metadata
     }
 
+    /// What the layers of the host added to the request for the sender's stream, such as the user that they have
+    /// authenticated. Empty unless the server is [mounted](crate::ServerBuilder::mount).
+    #[cfg(feature = "mount")]
+    pub fn connection_extensions(&self) -> &http::Extensions {
+        &self.session().peer().extensions
+    }
+
     /// The full name of the method, such as `storage.Storage.ReadQC`.
     pub fn method(&self) -> &'static str {
         self.request.facts().method

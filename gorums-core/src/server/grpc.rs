@@ -75,6 +75,14 @@ pub(crate) struct GrpcServices {
 
 impl GrpcServices {
     pub(super) fn is_empty(&self) -> bool {
+        #[cfg(feature = "health")]
+        if self.health.is_some() {
+            return false;
+        }
+        #[cfg(feature = "reflection")]
+        if self.descriptors.is_some() {
+            return false;
+        }
         self.table.is_empty()
     }
 

@@ -47,7 +47,7 @@ pub(super) async fn accept(server: &Shared, io: BoxedIo) -> Result<Accepted, Ref
         }
     };
     let options = server.pool.options().transport;
-    let accepting = transport::accept(io, activity.clone(), server.options.max_streams, &options);
+    let accepting = transport::accept(io, activity.clone(), server.max_streams(), &options);
     let connection = timeout(limit.saturating_sub(start.elapsed()), accepting)
         .await
         .map_err(late)

@@ -53,6 +53,11 @@ impl Incoming {
     pub fn new(io: impl Io, address: Option<SocketAddr>) -> Self {
         Self { io: Box::new(io), address }
     }
+
+    /// The byte stream, for a server of another kind.
+    pub fn into_io(self) -> BoxedIo {
+        self.io
+    }
 }
 
 impl_debug! { Incoming, |incoming| address = incoming.address }
@@ -290,7 +295,7 @@ impl_debug! { BoundServer<S> }
 /// ```
 #[derive(Clone)]
 pub struct ServerHandle {
-    shared: Arc<Shared>,
+    pub(super) shared: Arc<Shared>,
 }
 
 impl ServerHandle {

@@ -1,14 +1,11 @@
 //! Admits or refuses a node stream, by what the stream itself carries: a proxy may put the streams of many clients on one
 //! connection, and those of one client on many.
 
-use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use h2::server::SendResponse;
-use h2::{Reason, RecvStream};
-use http::{HeaderMap, HeaderValue, Response};
+use http::request::Parts as Head;
+use http::{HeaderMap, HeaderValue, Method, Response, StatusCode};
 use tokio::sync::SetOnce;
 use tokio::time::timeout;
 use tonic::Status;
@@ -18,80 +15,108 @@ use crate::identity::NodeName;
 use crate::server::connect::ConnectRequest;
 use crate::server::registry::{Caller, Claim};
 use crate::server::session::Peer;
-use crate::server::stream::{Admitted, NodeStream};
+use crate::server::stream::Admitted;
 use crate::server::{Shared, identity};
-use crate::transport::{
-    Duplex, Hop, LeanStream, OFFERED_FEATURES, PeerCertificates, grpc_response, write_status,
-};
+use crate::transport::{Hop, PeerCertificates, grpc_response, offered_features, write_status};
 use crate::wire;
 
 /// The other end of a connection: a client, or a proxy.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(super) struct Origin {
     pub(super) address: Option<SocketAddr>,
     pub(super) certificates: Option<PeerCertificates>,
     pub(super) hop: Hop,
     /// Who opened the first stream, if no proxy is in between. Older clients do not name their main stream.
     pub(super) first: Arc<SetOnce<Caller>>,
+    /// What the layers of a host have added to the request.
+    #[cfg(feature = "mount")]
+    pub(super) extensions: http::Extensions,
 }
 
-/// A node stream that a client wants to open.
+/// A node stream that was admitted, and the head of the response that says so.
 pub(super) struct Opening {
-    pub(super) headers: HeaderMap,
-    pub(super) body: RecvStream,
-    pub(super) respond: SendResponse<Bytes>,
-    pub(super) lean: LeanStream,
-    pub(super) origin: Origin,
+    pub(super) admitted: Admitted,
+    pub(super) peer: Peer,
+    pub(super) response: Response<()>,
 }
 
-impl Opening {
-    /// Returns the stream; `None` if it was refused or is gone.
-    pub(super) async fn admit(mut self, server: &Shared) -> Option<NodeStream> {
-        let decision = tokio::select! {
-            biased;
-            decision = decide(server, &self.headers, &self.origin) => decision,
-            _ = poll_fn(|cx| self.respond.poll_reset(cx)) => return None,
-        };
-        // With a status, the features tell the client that none of its requests was handled.
-        let mut response = grpc_response();
-        response.headers_mut().insert(wire::FEATURES, HeaderValue::from_static(OFFERED_FEATURES));
-        match decision {
-            Ok((claim, main)) => self.open(server, claim, main, response),
-            Err(status) => {
-                let reason = format!("{:?}: {}", status.code(), wire::shorten(status.message(), 1 << 10));
-                server.refusals.log(self.origin.address, reason);
-                write_status(&status, &self.origin.hop, response.headers_mut());
-                // Fails if the client has reset the stream.
-                let _ = self.respond.send_response(response, true);
-                None
-            }
-        }
-    }
+/// Why a stream is not served.
+pub(super) enum Refusal {
+    Status(Status),
+    /// The client has opened a newer stream.
+    Outdated,
+}
 
-    fn open(
-        mut self,
-        server: &Shared,
-        claim: Claim,
-        main: Option<Caller>,
-        mut response: Response<()>,
-    ) -> Option<NodeStream> {
-        let Some(fence) = server.fences.enter(&self.headers) else {
-            self.respond.send_reset(Reason::REFUSED_STREAM);
-            return None;
-        };
-        let Origin { address, certificates, hop, first } = self.origin;
-        // Before the response, after which the client may open further streams.
-        let admitted = Admitted::new(server, fence, claim, main, address);
-        if hop.is_rust_node() {
-            let _ = first.set(admitted.caller().clone());
-        }
-        response.headers_mut().insert(wire::ACCEPTED, HeaderValue::from(1));
-        server.registry.identity().write(response.headers_mut());
-        let sink = self.respond.send_response(response, false).ok()?;
-        let (metadata, node) = (MetadataMap::from_headers(self.headers), admitted.caller().node.clone());
-        let peer = Peer { address, metadata, certificates, node };
-        Some(admitted.start(server, peer, Duplex::accepted(sink, self.body, self.lean, hop)))
+/// Admits a stream that has these headers.
+///
+/// # Cancel safety
+///
+/// The server keeps nothing of a stream until this returns.
+pub(super) async fn admit(server: &Shared, headers: HeaderMap, origin: &Origin) -> Result<Opening, Refusal> {
+    let (claim, main) = decide(server, &headers, origin).await.map_err(|status| {
+        let reason = format!("{:?}: {}", status.code(), wire::shorten(status.message(), 1 << 10));
+        server.refusals.log(origin.address, reason);
+        Refusal::Status(status)
+    })?;
+    let fence = server.fences.enter(&headers).ok_or(Refusal::Outdated)?;
+    // Before the response, after which the client may open further streams.
+    let admitted = Admitted::new(server, fence, claim, main, origin.address);
+    if origin.hop.is_rust_node() {
+        let _ = origin.first.set(admitted.caller().clone());
     }
+    let mut response = response(&origin.hop);
+    response.headers_mut().insert(wire::ACCEPTED, HeaderValue::from(1));
+    server.registry.identity().write(response.headers_mut());
+    let peer = Peer {
+        address: origin.address,
+        metadata: MetadataMap::from_headers(headers),
+        certificates: origin.certificates.clone(),
+        node: admitted.caller().node.clone(),
+        #[cfg(feature = "mount")]
+        extensions: origin.extensions.clone(),
+    };
+    Ok(Opening { admitted, peer, response })
+}
+
+/// The whole response to a stream that is refused. Its features tell the client that none of its requests was handled.
+pub(super) fn refused(status: &Status, hop: &Hop) -> Response<()> {
+    let mut response = response(hop);
+    write_status(status, hop, response.headers_mut());
+    response
+}
+
+fn response(hop: &Hop) -> Response<()> {
+    let mut response = grpc_response();
+    response.headers_mut().insert(wire::FEATURES, offered_features(hop));
+    response
+}
+
+/// The answer to a request that is not for a node stream.
+pub(super) fn misdirected(head: &Head, hop: &Hop) -> Option<Response<()>> {
+    let (mut response, path) = (grpc_response(), head.uri.path());
+    if path == wire::NODE_STREAM && head.method != Method::POST {
+        *response.status_mut() = StatusCode::METHOD_NOT_ALLOWED;
+    } else if !is_grpc(head) {
+        // Other clients would take the status 200 of a gRPC error for success.
+        *response.status_mut() = StatusCode::UNSUPPORTED_MEDIA_TYPE;
+    } else if path != wire::NODE_STREAM {
+        // The answer must not reveal which services exist, because no connect hook was asked.
+        let status = tonic::Status::unimplemented(format!(
+            "no gRPC service for {path} here; methods of gorums services are called over the stream {}",
+            wire::NODE_STREAM
+        ));
+        write_status(&status, hop, response.headers_mut());
+    } else {
+        return None;
+    }
+    Some(response)
+}
+
+/// Simple clients leave out the content type.
+pub(super) fn is_grpc(head: &Head) -> bool {
+    head.headers
+        .get(http::header::CONTENT_TYPE)
+        .map_or(head.method == Method::POST, |kind| kind.as_bytes().starts_with(b"application/grpc"))
 }
 
 /// Returns who the client is, and its main stream if this one is for another order key.
@@ -111,6 +136,8 @@ async fn decide(
             certificates: origin.certificates.clone(),
             #[cfg(feature = "grpc")]
             grpc_path: None,
+            #[cfg(feature = "mount")]
+            extensions: origin.extensions.clone(),
         };
         server.hooks.ask(request, server.options.handshake_timeout).await?;
     }

@@ -37,6 +37,8 @@ pub(crate) struct Peer {
     pub(crate) certificates: Option<PeerCertificates>,
     /// It can be called.
     pub(crate) node: Option<Node>,
+    #[cfg(feature = "mount")]
+    pub(crate) extensions: http::Extensions,
 }
 
 /// Handlers that wait for calls of their own do not count as running. Including them, there may be this many times the

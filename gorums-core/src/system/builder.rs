@@ -149,6 +149,20 @@ impl SystemBuilder {
         self.assemble(incoming, None)
     }
 
+    /// Lets another HTTP server accept the streams of this member, as [`ServerBuilder::mount`] does. Add the second value to
+    /// that server. Calls wait until the first one [serves](BoundSystem::serve), and the [`System`] decides when it stops.
+    ///
+    /// # Errors
+    ///
+    /// If something is wrong with the members or options, and those of [`ServerBuilder::mount`].
+    #[cfg(feature = "mount")]
+    pub fn mount(self) -> Result<(BoundSystem, crate::MountedServer), SystemError> {
+        self.server.check_mount()?;
+        let bound = self.with_incoming(futures_util::stream::pending::<io::Result<Incoming>>())?;
+        let mounted = crate::MountedServer::new(bound.server().clone(), None);
+        Ok((bound, mounted))
+    }
+
     /// The address of this member in the list.
     fn own_address(&self) -> Result<&str, SystemError> {
         let own = self.own.ok_or(SystemError::NoOwnId)?;

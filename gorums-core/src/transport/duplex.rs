@@ -11,14 +11,17 @@ use http::HeaderMap;
 use tonic::{Code, Status};
 
 use crate::error::StreamStatus;
+#[cfg(feature = "mount")]
+use crate::transport::body::{self, ResponseBody};
 use crate::transport::lean::LeanStream;
+use crate::transport::sink::Sink;
 use crate::transport::status::{read_error, write_status};
 use crate::transport::{Hop, MAX_FRAME, Traffic, TransportError};
 use crate::wire;
 
 /// The two directions of a node stream.
 pub(crate) struct Duplex {
-    sink: SendStream<Bytes>,
+    sink: Sink,
     source: Source,
     /// Absent once it is known that the peer does not use lean frames.
     lean: Option<LeanStream>,
@@ -36,6 +39,8 @@ enum Source {
     /// A Go server sends its headers only together with its first message.
     AwaitsHeaders(ResponseFuture),
     Open(RecvStream),
+    #[cfg(feature = "mount")]
+    Body(body::Reader),
 }
 
 /// What comes from the peer.
@@ -52,18 +57,26 @@ impl Duplex {
         lean: LeanStream,
         hop: Hop,
     ) -> Self {
-        Self::new(sink, Source::AwaitsHeaders(response), lean, hop)
+        Self::new(Sink::Http2(sink), Source::AwaitsHeaders(response), Some(lean), hop)
     }
 
     pub(crate) fn accepted(sink: SendStream<Bytes>, source: RecvStream, lean: LeanStream, hop: Hop) -> Self {
-        Self::new(sink, Source::Open(source), lean, hop)
+        Self::new(Sink::Http2(sink), Source::Open(source), Some(lean), hop)
     }
 
-    fn new(sink: SendStream<Bytes>, source: Source, lean: LeanStream, hop: Hop) -> Self {
+    /// A stream that another HTTP server has accepted, and the body of its response.
+    #[cfg(feature = "mount")]
+    pub(crate) fn mounted(request: tonic::body::Body) -> (Self, ResponseBody) {
+        let (writer, response) = body::pipe();
+        let source = Source::Body(body::Reader::new(request));
+        (Self::new(Sink::Body(writer), source, None, Hop::default()), response)
+    }
+
+    fn new(sink: Sink, source: Source, lean: Option<LeanStream>, hop: Hop) -> Self {
         Self {
             sink,
             source,
-            lean: Some(lean),
+            lean,
             hop,
             asked: 0,
             max_frame: MAX_FRAME as usize,
@@ -98,19 +111,8 @@ impl Duplex {
             }
             return Poll::Ready(Ok(room.min(wanted)));
         }
-        loop {
-            self.asked = wanted;
-            self.sink.reserve_capacity(wanted);
-            let room = self.sink.capacity();
-            if room > above {
-                return Poll::Ready(Ok(room));
-            }
-            match ready!(self.sink.poll_capacity(cx)) {
-                Some(Ok(_)) => {}
-                Some(Err(error)) => return Poll::Ready(Err(error.into())),
-                None => return Poll::Ready(Err(TransportError::Ended)),
-            }
-        }
+        self.asked = wanted;
+        self.sink.poll_room(cx, above, wanted)
     }
 
     /// The longest frame that should be sent now.
@@ -126,17 +128,13 @@ impl Duplex {
     /// Asks for no more room than has been used.
     pub(crate) fn give_room_back(&mut self) {
         if std::mem::take(&mut self.asked) > 0 {
-            self.sink.reserve_capacity(0);
+            self.sink.give_room_back();
         }
     }
 
     /// An error once the stream was reset or its connection has ended.
     pub(crate) fn poll_gone(&mut self, cx: &mut Context<'_>) -> Result<(), TransportError> {
-        match self.sink.poll_reset(cx) {
-            Poll::Pending => Ok(()),
-            Poll::Ready(Ok(_)) => Err(TransportError::Ended),
-            Poll::Ready(Err(error)) => Err(error.into()),
-        }
+        self.sink.poll_gone(cx)
     }
 
     /// Sends bytes for which there is room, at most a [frame](Self::max_frame) of them.
@@ -145,27 +143,26 @@ impl Duplex {
         self.traffic.sent += 1;
         match &self.lean {
             Some(lean) => lean.send(&data),
-            None => self.sink.send_data(data, false)?,
+            None => self.sink.send(data)?,
         }
         Ok(())
     }
 
     /// Sends the end of this direction: what was sent before still arrives.
     pub(crate) fn finish(&mut self) {
-        // The stream may be gone already; then there is nothing to finish.
-        let _ = self.sink.send_data(Bytes::new(), true);
+        self.sink.finish(None);
     }
 
     /// Sends the end of this direction as a gRPC server does, with a status.
     pub(crate) fn finish_with_status(&mut self, status: &Status) {
         let mut trailers = HeaderMap::new();
         write_status(status, &self.hop, &mut trailers);
-        let _ = self.sink.send_trailers(trailers);
+        self.sink.finish(Some(trailers));
     }
 
     /// Gives the stream up.
     pub(crate) fn reset(&mut self) {
-        self.sink.send_reset(Reason::CANCEL);
+        self.sink.reset();
     }
 
     pub(crate) fn hop(&self) -> &Hop {
@@ -233,16 +230,27 @@ impl Duplex {
                 self.traffic.received += u64::from(data.is_some());
                 Poll::Ready(Ok(data.map(Received::Data)))
             }
+            #[cfg(feature = "mount")]
+            Source::Body(reader) => {
+                let data = reader.poll_data(cx);
+                if data.is_pending() {
+                    // A reader that has paused would not notice the end.
+                    self.sink.poll_gone(cx)?;
+                }
+                data.map_ok(|data| data.map(Received::Data))
+            }
         }
     }
 
     /// The peer may send this many bytes more.
     pub(crate) fn release(&mut self, bytes: usize) {
-        if let Some(lean) = &self.lean {
-            lean.release(bytes);
-        } else if let Source::Open(body) = &mut self.source {
+        match (&self.lean, &mut self.source) {
+            (Some(lean), _) => lean.release(bytes),
             // Fails only if more is released than was received, which the driver's count excludes.
-            let _ = body.flow_control().release_capacity(bytes);
+            (None, Source::Open(body)) => drop(body.flow_control().release_capacity(bytes)),
+            #[cfg(feature = "mount")]
+            (None, Source::Body(reader)) => reader.release(bytes),
+            (None, Source::AwaitsHeaders(_)) => {}
         }
     }
 }

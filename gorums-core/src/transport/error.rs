@@ -30,6 +30,9 @@ pub(crate) enum TransportError {
     Tls(#[from] super::tls::TlsError),
     #[error(transparent)]
     Http2(#[from] h2::Error),
+    #[cfg(feature = "mount")]
+    #[error("the server in which this one is mounted has ended the stream: {0}")]
+    Host(String),
     /// The connection of the stream was given up.
     #[error("{0}")]
     Connection(Source),

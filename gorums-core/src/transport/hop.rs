@@ -15,6 +15,7 @@ use crate::transport::{BoxedIo, STREAM_WINDOW};
 const MAX_CONCURRENT_STREAMS: u16 = 3;
 const INITIAL_WINDOW_SIZE: u16 = 4;
 const MAX_FRAME_SIZE: u16 = 5;
+const MAX_HEADER_LIST_SIZE: u16 = 6;
 /// No more settings than these are read.
 const MAX_LEN: usize = 16 * SETTING.len();
 
@@ -41,8 +42,12 @@ impl Hop {
     }
 
     /// Whether it is a Go node itself: grpc-go states the default frame size, and unlike proxies, it does not limit streams.
+    /// Neither does tonic, but it always states a window and a limit for headers.
     pub(crate) fn is_go_node(&self) -> bool {
-        self.setting(MAX_FRAME_SIZE) == Some(16_384) && self.setting(MAX_CONCURRENT_STREAMS).is_none()
+        let states = |id| self.setting(id).is_some();
+        self.setting(MAX_FRAME_SIZE) == Some(16_384)
+            && !states(MAX_CONCURRENT_STREAMS)
+            && !(states(INITIAL_WINDOW_SIZE) && states(MAX_HEADER_LIST_SIZE))
     }
 
     /// Whether it grants each stream the window that Rust nodes do.

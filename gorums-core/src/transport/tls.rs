@@ -37,7 +37,7 @@ fn provider() -> Arc<CryptoProvider> {
 }
 
 /// What a verified chain, the peer's own certificate first, says about the peer.
-fn shown(chain: &[CertificateDer<'_>]) -> PeerCertificates {
+pub(crate) fn shown(chain: &[CertificateDer<'_>]) -> PeerCertificates {
     let leaf = chain.first().and_then(|leaf| webpki::EndEntityCert::try_from(leaf).ok());
     let dns_names = leaf.iter().flat_map(|leaf| leaf.valid_dns_names()).map(str::to_owned).collect();
     let uris = leaf.iter().flat_map(|leaf| leaf.valid_uri_names()).map(str::to_owned).collect();

@@ -38,6 +38,7 @@ mod local;
 mod membership;
 mod minimal_stages;
 mod mocks;
+mod mounted;
 mod nested;
 mod node_state;
 mod observability;

@@ -7,6 +7,6 @@ mod identity;
 mod limits;
 mod material;
 mod members;
-mod pki;
+pub(crate) mod pki;
 mod reload;
 mod scene;

@@ -7,15 +7,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use futures_util::FutureExt;
-use gorums_core::testing::{Network, Traffic};
-use gorums_core::{BoxedIo, Connector, wire};
+use futures_util::{FutureExt, TryStreamExt};
+use gorums_core::testing::{Listener, Network, Traffic};
+use gorums_core::{BoxedIo, Connector, ServerBuilder, ServerHandle, wire};
 use h2::client::SendRequest;
 use h2::server::SendResponse;
 use h2::{Reason, RecvStream, SendStream};
 use http::{Request, Response};
-use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, duplex, split};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, copy_bidirectional, duplex, split};
 use tokio::sync::{Mutex, watch};
+use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 /// Between the front and the server, in each direction.
@@ -33,10 +34,32 @@ pub enum Route {
     Pooling,
     /// Each stream has its own connection to the server. Those of the order key 0 come late.
     Splitting,
+    /// One connection from end to end, to a server of tonic in which the node is mounted.
+    Mounted,
 }
 
 impl Route {
-    pub const ALL: [Self; 3] = [Self::Direct, Self::Pooling, Self::Splitting];
+    pub const ALL: [Self; 4] = [Self::Direct, Self::Pooling, Self::Splitting, Self::Mounted];
+
+    /// Starts a server. The task ends when it has shut down.
+    pub fn serve(self, server: ServerBuilder, listener: Listener) -> (ServerHandle, JoinHandle<()>) {
+        if self != Self::Mounted {
+            let server = server.with_incoming(listener);
+            return (server.handle(), tokio::spawn(server.serve().map(Result::unwrap)));
+        }
+        let mounted = server.mount().unwrap();
+        let handle = mounted.handle();
+        // tonic takes only byte streams that it knows.
+        let connections = listener.map_ok(|connection| {
+            let (near, mut far) = duplex(64 << 10);
+            tokio::spawn(async move { copy_bidirectional(&mut connection.into_io(), &mut far).await });
+            near
+        });
+        let watcher = handle.clone();
+        let shuts_down = async move { drop(watcher.wait_for_clients(|_| false).await) };
+        let host = tonic::transport::Server::builder().add_service(mounted);
+        (handle, tokio::spawn(host.serve_with_incoming_shutdown(connections, shuts_down).map(Result::unwrap)))
+    }
 }
 
 /// What diallers connect to instead of a server.
@@ -82,7 +105,7 @@ impl Front {
         let (mut cut, mut go_away) = (self.cut.subscribe(), self.go_away.subscribe());
         let go_away = async move { drop(go_away.changed().await) };
         let serve = match self.route {
-            Route::Direct => relay(Box::new(far), self.dial().await?, go_away).boxed(),
+            Route::Direct | Route::Mounted => relay(Box::new(far), self.dial().await?, go_away).boxed(),
             Route::Pooling | Route::Splitting => self.proxy(Box::new(far), go_away).boxed(),
         };
         tokio::spawn(async move {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use gorums_core::testing::Network;
 use gorums_core::{Configuration, MetadataMap, Server, ServerHandle, System};
+use tokio::task::JoinHandle;
 
 use crate::route::{Front, Route};
 use crate::service::{Journal, Tags};
@@ -46,7 +47,7 @@ pub enum Event {
 }
 
 enum Process {
-    Server(ServerHandle),
+    Server(ServerHandle, JoinHandle<()>),
     Client(Configuration),
     Member(Box<System>),
 }
@@ -54,6 +55,7 @@ enum Process {
 pub struct World {
     pub journal: Arc<Journal>,
     role: Role,
+    route: Route,
     network: Network,
     fronts: BTreeMap<String, Arc<Front>>,
     processes: RefCell<BTreeMap<u32, Process>>,
@@ -65,7 +67,8 @@ impl World {
         let fronts = SERVERS
             .map(|id| (format!("front:{id}"), Front::new(route, &network, &format!("node:{id}"))))
             .into();
-        let world = Self { journal: Arc::default(), role, network, fronts, processes: RefCell::default() };
+        let world =
+            Self { journal: Arc::default(), role, route, network, fronts, processes: RefCell::default() };
         SERVERS.into_iter().chain(DIALLERS).for_each(|id| world.start_process(id));
         world
     }
@@ -82,10 +85,8 @@ impl World {
         let dialler = Configuration::builder().connector(connector).metadata(metadata).jitter_seed(id.into());
         let process = if SERVERS.contains(&id) {
             let server = Server::builder().membership(id, SERVERS.into_iter().chain(DIALLERS)).unwrap();
-            let server = server.add_service(service).with_incoming(listener);
-            let handle = server.handle();
-            tokio::spawn(server.serve());
-            Process::Server(handle)
+            let (handle, serving) = self.route.serve(server.add_service(service), listener);
+            Process::Server(handle, serving)
         } else if matches!(self.role, Role::Member | Role::BackToMember) {
             let system = System::builder().own(id).node_map(servers).node(id, address).configuration(dialler);
             Process::Member(Box::new(system.with_incoming(listener).unwrap().add_service(service).serve()))
@@ -104,8 +105,8 @@ impl World {
         let callers = if self.role.calls_back() { SERVERS } else { DIALLERS };
         callers.map(|id| {
             let nodes = match &self.processes.borrow()[&id] {
-                Process::Server(server) if self.role == Role::BackToClient => server.clients(),
-                Process::Server(server) => server.peers(),
+                Process::Server(server, _) if self.role == Role::BackToClient => server.clients(),
+                Process::Server(server, _) => server.peers(),
                 Process::Client(nodes) => nodes.clone(),
                 Process::Member(system) => system.configuration().clone(),
             };
@@ -124,7 +125,10 @@ impl World {
     async fn restart(&self, id: u32) {
         let process = self.processes.borrow_mut().remove(&id).unwrap();
         match process {
-            Process::Server(server) => server.shutdown().await,
+            Process::Server(server, serving) => {
+                server.shutdown().await;
+                serving.await.unwrap();
+            }
             Process::Client(nodes) => nodes.close().await,
             Process::Member(system) => system.stop().await.unwrap(),
         }

@@ -133,13 +133,15 @@ pub enum Way {
     OrderKey,
     Intercepted,
     Proxied,
+    Mounted,
     Back,
     Local,
 }
 
-pub const DIALLED: &[Way] = WAYS.split_at(4).0;
-pub const REMOTE: &[Way] = WAYS.split_at(5).0;
-pub const WAYS: &[Way] = &[Way::Plain, Way::OrderKey, Way::Intercepted, Way::Proxied, Way::Back, Way::Local];
+pub const DIALLED: &[Way] = WAYS.split_at(5).0;
+pub const REMOTE: &[Way] = WAYS.split_at(6).0;
+pub const WAYS: &[Way] =
+    &[Way::Plain, Way::OrderKey, Way::Intercepted, Way::Proxied, Way::Mounted, Way::Back, Way::Local];
 
 /// One node.
 pub struct World {
@@ -161,11 +163,13 @@ impl World {
                 next.run(call).await
             });
         }
-        let bound = server.with_incoming(network.listen("node:1"));
-        let server = bound.handle();
-        tokio::spawn(bound.serve());
-        let front =
-            Front::new(if way == Way::Proxied { Route::Pooling } else { Route::Direct }, &network, "node:1");
+        let route = match way {
+            Way::Proxied => Route::Pooling,
+            Way::Mounted => Route::Mounted,
+            _ => Route::Direct,
+        };
+        let (server, _) = route.serve(server, network.listen("node:1"));
+        let front = Front::new(route, &network, "node:1");
         let route = front.clone();
         let builder = Configuration::builder().connector(move |_: Arc<str>| route.clone().connect());
         let builder = match way {

@@ -78,6 +78,8 @@ async fn admit(server: &Shared, head: &Parts, peer: &GrpcPeer) -> Result<(), Sta
         claim,
         certificates: peer.certificates.clone(),
         grpc_path: Some(head.uri.path().into()),
+        #[cfg(feature = "mount")]
+        extensions: http::Extensions::new(),
     };
     server.hooks.ask(request, server.options.handshake_timeout).await
 }

@@ -138,3 +138,16 @@ async fn more_calls_than_streams() {
     drop(channel);
     scene.finish().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn by_default_a_connection_has_room_for_a_thousand_calls() {
+    let scene = Scene::new(|builder| builder);
+    let channel = scene.channel();
+    let calls = (0..1000).map(|_| unary(channel.clone(), UNARY, text("hang")));
+    let hanging = tokio::spawn(futures_util::future::join_all(calls));
+    scene.eventually("all calls run", |stats, _| stats.grpc_calls == 1000).await;
+    assert_eq!(unary(channel.clone(), UNARY, text("x")).await.unwrap(), text("x"));
+    hanging.abort();
+    drop(channel);
+    scene.finish().await;
+}

@@ -1,0 +1,90 @@
+//! The direction of a node stream that this end writes.
+
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use h2::{Reason, SendStream};
+use http::HeaderMap;
+
+use crate::transport::TransportError;
+
+pub(super) enum Sink {
+    Http2(SendStream<Bytes>),
+    /// The response of a server that is mounted in another one.
+    #[cfg(feature = "mount")]
+    Body(super::body::Writer),
+}
+
+impl Sink {
+    /// How many bytes can be sent now, if there are more than `above`. Asks for room for up to `wanted`.
+    pub(super) fn poll_room(
+        &mut self,
+        cx: &mut Context<'_>,
+        above: usize,
+        wanted: usize,
+    ) -> Poll<Result<usize, TransportError>> {
+        match self {
+            Self::Http2(sink) => loop {
+                sink.reserve_capacity(wanted);
+                let room = sink.capacity();
+                if room > above {
+                    return Poll::Ready(Ok(room));
+                }
+                ready!(sink.poll_capacity(cx)).ok_or(TransportError::Ended)??;
+            },
+            // Requests leave no part of this room to replies, so `above` is 0.
+            #[cfg(feature = "mount")]
+            Self::Body(writer) => match writer.room(cx)? {
+                0 => Poll::Pending,
+                room => Poll::Ready(Ok(room)),
+            },
+        }
+    }
+
+    pub(super) fn give_room_back(&mut self) {
+        match self {
+            Self::Http2(sink) => sink.reserve_capacity(0),
+            #[cfg(feature = "mount")]
+            Self::Body(_) => {}
+        }
+    }
+
+    /// An error once the stream was reset or its connection has ended.
+    pub(super) fn poll_gone(&mut self, cx: &mut Context<'_>) -> Result<(), TransportError> {
+        match self {
+            Self::Http2(sink) => match sink.poll_reset(cx)? {
+                Poll::Pending => Ok(()),
+                Poll::Ready(_) => Err(TransportError::Ended),
+            },
+            #[cfg(feature = "mount")]
+            Self::Body(writer) => writer.room(cx).map(drop),
+        }
+    }
+
+    pub(super) fn send(&mut self, data: Bytes) -> Result<(), TransportError> {
+        match self {
+            Self::Http2(sink) => sink.send_data(data, false)?,
+            #[cfg(feature = "mount")]
+            Self::Body(writer) => writer.send(data),
+        }
+        Ok(())
+    }
+
+    /// Ends this direction, unless the stream is gone already. What was sent before still arrives.
+    pub(super) fn finish(&mut self, trailers: Option<HeaderMap>) {
+        match (self, trailers) {
+            (Self::Http2(sink), Some(trailers)) => drop(sink.send_trailers(trailers)),
+            (Self::Http2(sink), None) => drop(sink.send_data(Bytes::new(), true)),
+            #[cfg(feature = "mount")]
+            (Self::Body(writer), trailers) => writer.finish(trailers),
+        }
+    }
+
+    pub(super) fn reset(&mut self) {
+        match self {
+            Self::Http2(sink) => sink.send_reset(Reason::CANCEL),
+            #[cfg(feature = "mount")]
+            Self::Body(writer) => writer.reset(),
+        }
+    }
+}
