@@ -5,4 +5,5 @@ mod delay;
 pub(crate) mod driver;
 pub(crate) mod loopback;
 pub(crate) mod network;
+mod precedence;
 mod resend;

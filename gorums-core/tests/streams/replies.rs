@@ -159,3 +159,23 @@ async fn the_window_grows_on_a_long_link() {
     sleep(10 * SECOND).await;
     assert!((32..=64).contains(&(blobs.sent() - 200)), "{}", blobs.sent());
 }
+
+#[tokio::test(start_paused = true)]
+async fn replies_that_fill_a_link_let_calls_back_through() {
+    for (streams, round_trip) in [(1, 20), (4, 300)] {
+        let (mut cluster, ..) = cluster::<1>().await;
+        cluster.faults(1).set_link(round_trip * SECOND / 1_000, 100_000_000);
+        let nodes =
+            cluster.configure(|builder| builder.serve_callbacks(crate::world::Blobs::default())).unwrap();
+        let readers: Vec<_> = (0..streams)
+            .map(|_| tokio::spawn(read(get(&nodes, 10_000, 64 << 10).no_timeout().send())))
+            .collect();
+        for _ in 0..3 {
+            sleep(2 * SECOND).await;
+            let start = Instant::now();
+            ping(&cluster.server(1).unwrap().clients()).await;
+            assert!(start.elapsed() < SECOND, "{streams} streams: {:?}", start.elapsed());
+        }
+        readers.iter().for_each(tokio::task::JoinHandle::abort);
+    }
+}

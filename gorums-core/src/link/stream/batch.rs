@@ -58,14 +58,12 @@ impl Batch {
         self.pieces.extend(pieces);
     }
 
-    /// Takes requests out of the queue, until the batch has `room` bytes less the `reserve` for replies. Requests whose
-    /// deadline has passed or whose call has failed are left out.
-    pub(crate) fn fill(&mut self, channel: &Channel, room: usize, reserve: usize) {
-        let room = room.saturating_sub(self.len() + reserve);
-        let any = self.is_empty() && room > 0;
+    /// Takes up to `room` bytes of requests out of the queue, and at least one request. Those whose deadline has passed or
+    /// whose call has failed are left out.
+    pub(crate) fn fill(&mut self, channel: &Channel, room: usize) {
         let now = Instant::now();
         let (is_stale, mut copied, admitted) = channel.with_queue(|queue| {
-            (queue.has_stale_timeouts(now), queue.take(room, any, &mut self.taken, || now), queue.admit())
+            (queue.has_stale_timeouts(now), queue.take(room, true, &mut self.taken, || now), queue.admit())
         });
         if is_stale {
             self.add_restamped(channel, &mut copied, now);
@@ -259,7 +257,7 @@ mod tests {
             now = Instant::now();
         }
         let mut batch = Batch::new(1);
-        batch.fill(channel, 1 << 20, 0);
+        batch.fill(channel, 1 << 20);
         assert_eq!(batch.len(), expected.len());
         let mut written = Vec::new();
         while let Some(piece) = batch.next(100_000) {
@@ -285,7 +283,7 @@ mod tests {
             for mut request in [Outgoing { may_resend: true, ..call }, bulk] {
                 assert!(channel.offer(&mut request, now).is_ok());
             }
-            batch.fill(channel, 1 << 20, 0);
+            batch.fill(channel, 1 << 20);
             written.extend(std::iter::from_fn(|| batch.next(usize::MAX)));
         }
         let kept = written.iter().filter(|piece| !piece.is_unique()).count();

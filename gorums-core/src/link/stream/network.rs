@@ -14,6 +14,7 @@ use crate::link::router::MessageRouter;
 use crate::link::stream::batch::{Batch, RESTAMP_GROWTH};
 use crate::link::stream::delay::{Delay, Load, Round};
 use crate::link::stream::driver::{End, Next, Transport};
+use crate::link::stream::precedence::Precedence;
 use crate::transport::{Duplex, Received, Traffic, TransportError, announces};
 use crate::wire::{self, Cut, FrameError, Messages};
 
@@ -36,6 +37,7 @@ pub(crate) struct Network {
     batch: Batch,
     /// Bytes of the window that requests leave to replies.
     reserve: usize,
+    precedence: Precedence,
     delay: Delay,
     is_finishing: bool,
     ended: Ended,
@@ -64,6 +66,7 @@ impl Network {
             held: 0,
             batch: Batch::new(router.outbox().epoch()),
             reserve: 0,
+            precedence: Precedence::default(),
             delay: Delay::default(),
             is_finishing: false,
             ended: Ended::default(),
@@ -95,6 +98,11 @@ impl Network {
     /// What has happened on the stream so far.
     pub(crate) fn traffic(&self) -> Traffic {
         self.duplex.traffic()
+    }
+
+    /// Whether the connection is known to lead to the node itself.
+    pub(crate) fn is_direct(&self) -> bool {
+        self.duplex.hop().is_rust_node()
     }
 
     /// Ready when the stream was reset or its connection has ended. Nothing is read for that.
@@ -216,8 +224,10 @@ impl Network {
                 self.duplex.give_room_back();
                 return Ok(Next::WhenWoken(0));
             };
-            let leave = if self.batch.is_empty() && !load.has_replies { self.reserve } else { 0 };
-            let wanted = (load.bytes + load.requests * RESTAMP_GROWTH).min(BATCH) + leave;
+            let replies_pass = load.has_replies && !(load.requests > 0 && self.precedence.poll_paused(cx));
+            let leave = if self.batch.is_empty() && !replies_pass { self.reserve } else { 0 };
+            let wanted = (load.bytes + load.requests * RESTAMP_GROWTH).min(BATCH)
+                + if load.requests > 0 { self.reserve } else { leave };
             let Poll::Ready(room) = self.duplex.poll_room(cx, leave, wanted)? else {
                 if !router.is_retired() {
                     self.channel.with_queue(|queue| queue.park_for_room(cx.waker()));
@@ -238,8 +248,11 @@ impl Network {
                 if let Some(replies) = router.outbox().take() {
                     self.batch.push(replies);
                 }
-                if load.requests > 0 {
-                    self.batch.fill(&self.channel, room, self.reserve);
+                if load.requests > 0 && room > self.reserve {
+                    self.batch.fill(&self.channel, room - self.reserve);
+                    self.precedence = Precedence::default();
+                } else if load.requests > 0 {
+                    self.precedence.record_passed(self.batch.len());
                 }
                 if router.outbox().has_uploads() {
                     self.batch.extend(self.channel.uploads().take(router.outbox()));
