@@ -38,6 +38,8 @@ pub(crate) enum TransportError {
     Connection(Source),
     #[error("no node accepted the stream within {0:?}; if there is a proxy, is the node behind it up?")]
     NotAccepted(Duration),
+    #[error("the proxy has asked for a new connection, and the node behind it was silent for {0:?}")]
+    NotRetired(Duration),
     #[error(transparent)]
     WrongServer(#[from] WrongServer),
     #[error("the server has no node stream (HTTP status {0}); {hint}", hint = hint(*.0))]

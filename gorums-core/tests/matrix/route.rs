@@ -66,7 +66,7 @@ impl Route {
 pub struct Front {
     route: Route,
     network: Network,
-    server: Arc<str>,
+    server: std::sync::Mutex<Arc<str>>,
     pooled: Mutex<Option<SendRequest<Bytes>>>,
     /// Each connection listens to these, until it has ended or has had the signal.
     cut: watch::Sender<()>,
@@ -80,7 +80,7 @@ impl Front {
         Arc::new(Self {
             route,
             network: network.clone(),
-            server: server.into(),
+            server: std::sync::Mutex::new(server.into()),
             pooled: Mutex::default(),
             cut,
             go_away,
@@ -93,6 +93,12 @@ impl Front {
 
     pub fn go_away(&self) {
         self.go_away.send_replace(());
+    }
+
+    /// Makes new connections lead to another server, as a proxy does that is reloaded with another backend.
+    pub fn redirect(&self, server: &str) {
+        *self.server.lock().unwrap() = server.into();
+        self.go_away();
     }
 
     /// How many connections of diallers are open, and how many of these have had no GOAWAY.
@@ -119,7 +125,8 @@ impl Front {
     }
 
     async fn dial(&self) -> std::io::Result<BoxedIo> {
-        self.network.from("front:0").connect(self.server.clone()).await
+        let server = self.server.lock().unwrap().clone();
+        self.network.from("front:0").connect(server).await
     }
 
     async fn proxy(self: Arc<Self>, dialler: BoxedIo, go_away: impl Future<Output = ()>) -> Fallible {

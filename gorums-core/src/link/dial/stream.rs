@@ -6,6 +6,7 @@
 
 use std::convert::Infallible;
 use std::future::pending;
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
@@ -64,7 +65,7 @@ impl Dialled {
         if self.driver.peer_can_retire() {
             // The confirmation may wait behind a backlog. Only a node that shuts down sends none.
             let goes_away = self.driver.peer_goes_away();
-            self.run(confirmed.run_until_cancelled(async {
+            self.run_while_alive(confirmed.run_until_cancelled(async {
                 goes_away.cancelled().await;
                 sleep(limit).await;
             }))
@@ -78,6 +79,24 @@ impl Dialled {
         }
         self.driver.hand_over();
         Ok(())
+    }
+
+    /// Runs the stream until `until` resolves. A proxy answers the pings for a node that hangs, so behind one, the stream is
+    /// lost if nothing moves on it for as long as the keepalive would take.
+    async fn run_while_alive<T>(&mut self, until: impl Future<Output = T>) -> Result<T, End> {
+        let options = self.driver.channel().pool().options().transport;
+        let limit = options.keepalive_interval.saturating_add(options.keepalive_timeout);
+        let mut until = pin!(until);
+        loop {
+            let before = self.driver.transport().traffic();
+            if let Ok(value) = self.run(timeout(limit, &mut until)).await? {
+                return Ok(value);
+            }
+            let network = self.driver.transport();
+            if network.traffic() == before && !network.is_direct() {
+                return Err(End::Lost(TransportError::NotRetired(limit)));
+            }
+        }
     }
 
     /// Runs a retired stream to its end. It stays open until the next stream was `tried`, so that the node knows this client

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 const MIN_TIME: Duration = Duration::from_secs(310);
 
 /// What has happened on the stream of a connection.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Traffic {
     /// The peer has announced that it is one of ours.
     pub(crate) announced: bool,
