@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures_util::StreamExt;
 use futures_util::future::join_all;
-use gorums_core::{Configuration, NodeError, NodeId, NodeTarget, QuorumTarget, Replies};
+use futures_util::{StreamExt, stream};
+use gorums_core::{Configuration, MetadataMap, NodeError, NodeId, NodeTarget, QuorumTarget, Replies};
 
-use crate::service::{ASK, IDEMPOTENT, NESTED, TELL, Tag, UPDATES, WATCH};
+use crate::service::{ASK, IDEMPOTENT, NESTED, TELL, Tag, UPDATES, UPLOAD, WATCH};
 
 /// Servers number the clients that have no id from here up.
 const FIRST_CLIENT: u32 = 1 << 20;
@@ -21,6 +21,7 @@ pub enum Call {
     Multicast,
     Quorum,
     Streaming,
+    Upload,
 }
 
 /// What a caller was told about a request to all its nodes.
@@ -34,7 +35,7 @@ pub struct Outcome {
 type Results = Vec<(NodeId, Result<Tag, NodeError>)>;
 
 impl Call {
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::Rpc,
         Self::Idempotent,
         Self::Nested,
@@ -42,6 +43,7 @@ impl Call {
         Self::Multicast,
         Self::Quorum,
         Self::Streaming,
+        Self::Upload,
     ];
 
     pub fn is_one_way(self) -> bool {
@@ -79,6 +81,14 @@ impl Call {
                 all(QuorumTarget::streaming_call(&nodes, &WATCH, request).order_key(key).send()).await,
                 UPDATES,
             )?,
+            Self::Upload => {
+                let parts = stream::iter([request; UPDATES as usize]);
+                let mut metadata = MetadataMap::new();
+                metadata.insert("caller", caller.into());
+                metadata.insert("number", number.into());
+                let upload = QuorumTarget::quorum_upload(&nodes, &UPLOAD, parts).metadata(metadata);
+                check(all(upload.order_key(key).replies()).await, 1)?
+            }
             Self::Unicast => {
                 let sent = nodes
                     .iter()

@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use gorums_core::{CallType, Method, Methods, NodeId, NodeTarget, ServerContext, Service, Status};
+use gorums_core::codegen::prost;
+use gorums_core::{
+    CallType, Method, Methods, NodeId, NodeTarget, ServerContext, Service, Status, UploadMethod,
+};
 use tokio::time::sleep;
 
 use crate::PACE;
@@ -28,6 +31,8 @@ pub const IDEMPOTENT: Method<Tag, Tag> = Method::prost("matrix.Tags.Again", Call
 pub const NESTED: Method<Tag, Tag> = Method::prost("matrix.Tags.Nested", CallType::Rpc);
 pub const TELL: Method<Tag, ()> = Method::prost("matrix.Tags.Tell", CallType::Multicast);
 pub const WATCH: Method<Tag, Tag> = Method::prost("matrix.Tags.Watch", CallType::StreamingQuorumCall);
+pub static UPLOAD: UploadMethod<Tag, Tag> =
+    UploadMethod::with_codecs("matrix.Tags.Upload", CallType::QuorumUpload, prost(), prost());
 const NAME: Method<Tag, Tag> = Method::prost("matrix.Tags.Name", CallType::Rpc);
 
 pub const UPDATES: u32 = 2;
@@ -121,6 +126,19 @@ impl Service for Tags {
                 sleep(WORK).await;
             }
             Ok(())
+        });
+        methods.upload(&UPLOAD, &tags, |tags, ctx, mut parts| async move {
+            // Reading releases the turn, so the metadata names the request.
+            let field = |name| ctx.metadata().get(name).unwrap().to_str().unwrap().parse().unwrap();
+            let request = Tag { caller: field("caller"), number: field("number"), ..Tag::default() };
+            let (reply, mut read) = (tags.handle(&ctx, request).await, Vec::new());
+            while let Some(part) = parts.message().await? {
+                read.push(part);
+            }
+            if read != [request; UPDATES as usize] {
+                tags.fault(format!("the upload {request:?} had the parts {read:?}"));
+            }
+            Ok(reply)
         });
         methods.two_way(&NESTED, &tags, |tags, ctx, request| async move {
             let reply = tags.handle(&ctx, request).await;
