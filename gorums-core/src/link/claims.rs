@@ -30,6 +30,13 @@ pub(crate) enum Naming {
     Member,
 }
 
+impl Naming {
+    /// Whether the user has listed the node, in order to call it.
+    fn is_listed(self) -> bool {
+        matches!(self, Self::Position | Self::Given)
+    }
+}
+
 #[derive(Default)]
 pub(crate) struct Claims {
     state: Mutex<State>,
@@ -130,9 +137,10 @@ impl Claims {
         if verdict.is_ok() {
             state.nodes.entry(ordinal).and_modify(|node| node.begin_use(server));
         }
-        let is_mixed = state.of_other_cluster(server).is_some();
+        let concerns_others = state.of_other_cluster(server).is_some()
+            || state.is_member(channel) && state.alias(channel, server, Naming::is_listed).is_some();
         drop(state);
-        if is_mixed {
+        if concerns_others {
             self.review.send_replace(());
         }
         verdict.map(|()| Some(Claim { claims: self.clone(), ordinal, server }))
@@ -148,6 +156,21 @@ impl State {
 
     fn is_member(&self, channel: &Channel) -> bool {
         self.nodes.get(&channel.ordinal()).is_some_and(|node| node.naming == Naming::Member)
+    }
+
+    /// A node of this kind that leads to the same server as `channel`, under another id and address.
+    fn alias(
+        &self,
+        channel: &Channel,
+        server: ServerIdentity,
+        kind: fn(Naming) -> bool,
+    ) -> Option<Arc<Endpoint>> {
+        let is_same = |node: &&Record| node.seen.is_some_and(|seen| seen.instance == server.instance);
+        let nodes = self.nodes.values().filter(|node| kind(node.naming)).filter(is_same);
+        let own = channel.endpoint();
+        nodes
+            .filter_map(|node| node.endpoint.upgrade())
+            .find(|other| other.id != own.id && other.address != own.address)
     }
 
     /// A node that leads to another cluster than that of `server`, unless the right cluster is known.
@@ -166,6 +189,12 @@ impl State {
     fn check_name(&self, channel: &Channel, server: ServerIdentity) -> Result<(), WrongServer> {
         let is_member = self.is_member(channel);
         NodeName { node: is_member.then(|| channel.id()), cluster: self.cluster }.check(server)?;
+        // The member keeps its server, whichever of the two has connected first.
+        if self.nodes.get(&channel.ordinal()).is_some_and(|node| node.naming.is_listed())
+            && let Some(member) = self.alias(channel, server, |naming| naming == Naming::Member)
+        {
+            return Err(conflict(server, &member, server));
+        }
         let Some((endpoint, other)) = self.of_other_cluster(server).filter(|_| !is_member) else {
             return Ok(());
         };

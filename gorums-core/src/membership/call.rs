@@ -292,7 +292,7 @@ impl<Resp: Clone + 'static> Asked<Resp> {
         }
         let adopt =
             |view: Option<View>| members.adopt(&view.unwrap_or_default()).map_err(|error| error.to_string());
-        let Err(reason) = offers.choose(members.configuration().cluster_id()).and_then(adopt) else {
+        let Err(reason) = offers.choose(&members.configuration()).and_then(adopt) else {
             return Ok(replies);
         };
         let failures = replies.into_iter().filter_map(|reply| reply.result.err()).collect();

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::ClusterId;
+use crate::configuration::Configuration;
 use crate::id::NodeId;
+use crate::link::node::Node;
 use crate::membership::lineage::Relation;
 use crate::membership::view::View;
 
@@ -33,9 +34,10 @@ impl Offers {
         self.until = Some(self.until.map_or(until, |earlier| earlier.min(until)));
     }
 
-    /// The newest view of those that most seeds support. Fails if the seeds are of different clusters, and the caller has not
-    /// said which one is `expected`.
-    pub(super) fn choose(mut self, expected: Option<ClusterId>) -> Result<Option<View>, String> {
+    /// The newest view of those that most seeds support. Fails if the seeds are, or may be, of different clusters, and the
+    /// caller has not said which one it expects.
+    pub(super) fn choose(mut self, seeds: &Configuration) -> Result<Option<View>, String> {
+        let expected = seeds.cluster_id();
         self.views.sort_by_key(|(node, _)| *node);
         if expected.is_some() && self.views.iter().any(|(_, view)| view.cluster_id() == expected) {
             self.views.retain(|(_, view)| view.cluster_id() == expected);
@@ -50,6 +52,31 @@ impl Offers {
             ));
         }
         let rank = |view: &&View| (count(view, Relation::Same), view.epoch, view.cluster_id().is_some());
-        Ok(views().max_by_key(rank).cloned())
+        let Some(view) = views().max_by_key(rank) else { return Ok(None) };
+        if expected.is_none() || view.cluster_id() != expected {
+            self.check_silent(view, seeds)?;
+        }
+        Ok(Some(view.clone()))
+    }
+
+    /// Fails if the view has half of the seeds elsewhere, and they are silent: those that have answered may be the strangers.
+    /// A seed whose id is not in the view may just have left.
+    fn check_silent(&self, view: &View, seeds: &Configuration) -> Result<(), String> {
+        let members = view.nodes();
+        let is_elsewhere = |seed: &&Node| {
+            self.views.iter().all(|(node, _)| *node != seed.id())
+                && members.contains_key(&seed.id().get())
+                && members.values().all(|address| address != seed.address())
+        };
+        let elsewhere: Vec<_> = seeds.iter().filter(is_elsewhere).map(Node::address).collect();
+        if 2 * elsewhere.len() < seeds.len() {
+            return Ok(());
+        }
+        Err(format!(
+            "the nodes may be of different clusters: those that answer are of {}, which has no member at {}; if that \
+             is the right cluster, list its members at their own addresses",
+            view.lineage(),
+            elsewhere.join(", ")
+        ))
     }
 }

@@ -139,3 +139,38 @@ async fn a_hung_seed_delays_only_the_first_call_and_only_briefly() {
     }
     assert!(begun.elapsed() < SECOND / 5, "{:?}", begun.elapsed());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_lone_answer_does_not_choose_the_cluster_for_a_list_that_it_contradicts() {
+    let mut world = World::saved_by("523aeab");
+    world.start(&MEMBERS, Release::New).await;
+    let list = |nodes: [(u32, String); 3]| {
+        let seeds = Configuration::builder().node_map(nodes).connector(world.network.clone());
+        Members::new(seeds.connect_lazy().unwrap())
+    };
+    let of_another_cluster = list([(1, "down:1".into()), (2, "down:2".into()), (4, address(4))]);
+    let error = of_another_cluster.refresh().await.unwrap_err().to_string();
+    assert!(error.contains("may be of different clusters") && error.contains("down:1, down:2"), "{error}");
+    assert_eq!(of_another_cluster.view().epoch(), 0);
+
+    let of_former_members = list([(3, "down:3".into()), (5, "down:5".into()), (4, address(4))]);
+    of_former_members.refresh().await.unwrap();
+    assert_eq!(of_former_members.view().epoch(), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn another_address_of_a_member_gets_no_second_vote() {
+    let mut world = World::saved_by("523aeab");
+    world.start(&MEMBERS, Release::New).await;
+    let network = world.network.clone();
+    let connector = move |to: std::sync::Arc<str>| {
+        gorums_core::Connector::connect(&network, if &*to == "alias:1" { address(1).into() } else { to })
+    };
+    let seeds = Configuration::builder().nodes(MEMBERS.map(address)).connector(connector);
+    let members = Members::new(seeds.connect_lazy().unwrap());
+    members.refresh().await.unwrap();
+    let extended = members.configuration().extend([(9, "alias:1")]).unwrap();
+    let error = extended.wait_connected().await.unwrap_err();
+    assert!(format!("{error:#}").contains("two addresses lead to the same server"), "{error:#}");
+    members.configuration().wait_connected().await.unwrap();
+}

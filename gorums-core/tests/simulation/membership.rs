@@ -38,7 +38,8 @@ fn the_same_seed_changes_the_same_members() {
 
 #[test]
 fn nothing_crosses_between_clusters_that_swap_addresses() {
-    check(40, (5, &["quorum", "no quorum", "change", "mixed list", "both have ids"]), |seed, _| {
+    let fates = ["quorum", "no quorum", "change", "mixed list", "both have ids", "replies without a view"];
+    check(40, (5, &fates), |seed, _| {
         let (seen, wrong) = clusters::run(seed);
         (seen, wrong.first().map(|wrong| format!("GORUMS_SEED={seed}: {wrong}\n")))
     });

@@ -9,7 +9,10 @@ use futures_util::stream::select_all;
 use gorums_core::membership::{Change, Member, Members, Memory, Storage, View};
 use gorums_core::quorum::gather;
 use gorums_core::testing::{Network, Traffic};
-use gorums_core::{Backoff, CallType, Configuration, Method, Methods, Quorum, Server, ServerHandle, Service};
+use gorums_core::{
+    Backoff, CallType, Configuration, ConfigurationBuilder, Method, Methods, Quorum, Server, ServerHandle,
+    Service,
+};
 use prost::Message;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -22,7 +25,10 @@ const MS: Duration = Duration::from_millis(1);
 const ADDRESSES: u32 = 6;
 const STEPS: usize = 14;
 
-/// Takes the cluster of the caller, and returns the id of the node.
+/// Stands for the cluster of a caller that has none.
+const ANY: u32 = u32::MAX;
+
+/// Takes the cluster of the caller, and returns the id of the node. For `ANY`, it adds ten times its cluster.
 static WHO: Method<u32, u32> = Method::prost("Clusters.Who", CallType::QuorumCall).idempotent();
 
 type Wrong = Arc<Mutex<Vec<String>>>;
@@ -38,6 +44,9 @@ impl Service for Who {
 
     fn register(self, methods: &mut Methods) {
         methods.two_way(&WHO, &Arc::new(self), |this, _, caller| async move {
+            if caller == ANY {
+                return Ok(10 * this.cluster + this.id);
+            }
             if caller != this.cluster {
                 this.wrong
                     .lock()
@@ -136,6 +145,7 @@ impl World {
             server: None,
         });
 
+        let anonymous = self.builder().nodes((0..ADDRESSES).map(address)).connect_lazy().unwrap();
         for _ in 0..STEPS {
             let host = rng.random_range(0..self.hosts.len());
             let Host { cluster, id, .. } = self.hosts[host];
@@ -155,6 +165,8 @@ impl World {
                 _ => sleep(rng.random_range(0..150) * MS).await,
             }
             self.call(cluster, client).await;
+            self.call_without_view(&anonymous).await;
+            self.call_by_name(cluster, home).await;
         }
         let ids = |cluster| -> BTreeSet<_> {
             self.hosts
@@ -181,11 +193,13 @@ impl World {
         self.wrong.lock().unwrap().extend((!holds).then(|| format!("it is not so that {what}")));
     }
 
+    fn builder(&self) -> ConfigurationBuilder {
+        let builder = Configuration::builder().connector(self.network.clone()).timeout(900 * MS);
+        builder.backoff(Backoff { initial: 50 * MS, max: 200 * MS }).jitter_seed(self.seed)
+    }
+
     fn members(&self, places: impl IntoIterator<Item = u32>) -> Members {
-        let seeds =
-            Configuration::builder().nodes(places.into_iter().map(address)).connector(self.network.clone());
-        let seeds = seeds.backoff(Backoff { initial: 50 * MS, max: 200 * MS }).jitter_seed(self.seed);
-        Members::new(seeds.timeout(900 * MS).connect_lazy().unwrap())
+        Members::new(self.builder().nodes(places.into_iter().map(address)).connect_lazy().unwrap())
     }
 
     /// Restarts a node at these addresses, and stops those that had them.
@@ -229,6 +243,35 @@ impl World {
             && let Ok(id) = node.rpc(&WHO, cluster).options(client.cluster_options()).await
         {
             self.expect(id == 3, "the node that was called answers");
+        }
+    }
+
+    /// Only the checks of streams guard this client, which knows nothing but addresses.
+    async fn call_without_view(&mut self, nodes: &Configuration) {
+        let replies = nodes.quorum_call(&WHO, ANY).timeout(50 * MS).send().into_map().await;
+        let hosts: Vec<_> = replies.into_values().flatten().collect();
+        self.expect(BTreeSet::from_iter(&hosts).len() == hosts.len(), "no server replies twice");
+        if hosts.len() > 1 {
+            self.note("replies without a view");
+        }
+    }
+
+    /// The same for a new client that knows the ids of its cluster and its nodes.
+    async fn call_by_name(&mut self, cluster: u32, home: [u32; 3]) {
+        let named: Vec<_> = self
+            .hosts
+            .iter()
+            .filter_map(|host| Some((10 * host.cluster + host.id, host.saved().cluster_id()?)))
+            .collect();
+        let Some((_, id)) = named.iter().find(|(host, _)| host / 10 == cluster) else { return };
+        // Servers learn the id that was just saved.
+        sleep(MS).await;
+        let nodes = self.builder().node_map((1_u32..).zip(home.map(address))).cluster_id(*id);
+        let call = nodes.connect_lazy().unwrap().quorum_call(&WHO, ANY).timeout(50 * MS);
+        for (node, host) in call.send().into_map().await {
+            let Ok(host) = host else { continue };
+            let is_foreign = named.iter().any(|(other, _)| *other == host && host / 10 != cluster);
+            self.expect(node == host % 10 && !is_foreign, "the node that was named answers");
         }
     }
 
