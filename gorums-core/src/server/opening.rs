@@ -4,6 +4,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use http::header::CONTENT_TYPE;
 use http::request::Parts as Head;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode};
 use tokio::sync::SetOnce;
@@ -96,7 +97,7 @@ pub(super) fn misdirected(head: &Head, hop: &Hop) -> Option<Response<()>> {
     let (mut response, path) = (grpc_response(), head.uri.path());
     if path == wire::NODE_STREAM && head.method != Method::POST {
         *response.status_mut() = StatusCode::METHOD_NOT_ALLOWED;
-    } else if !is_grpc(head) {
+    } else if !is_grpc(head) || path != wire::NODE_STREAM && !head.headers.contains_key(CONTENT_TYPE) {
         // Other clients would take the status 200 of a gRPC error for success.
         *response.status_mut() = StatusCode::UNSUPPORTED_MEDIA_TYPE;
     } else if path != wire::NODE_STREAM {
@@ -114,9 +115,8 @@ pub(super) fn misdirected(head: &Head, hop: &Hop) -> Option<Response<()>> {
 
 /// Simple clients leave out the content type.
 pub(super) fn is_grpc(head: &Head) -> bool {
-    head.headers
-        .get(http::header::CONTENT_TYPE)
-        .map_or(head.method == Method::POST, |kind| kind.as_bytes().starts_with(b"application/grpc"))
+    let Some(kind) = head.headers.get(CONTENT_TYPE) else { return head.method == Method::POST };
+    matches!(kind.as_bytes().strip_prefix(b"application/grpc"), Some([] | [b'+' | b';', ..]))
 }
 
 /// Returns who the client is, and its main stream if this one is for another order key.

@@ -118,7 +118,8 @@ async fn a_request_that_is_not_grpc_gets_415() {
     tokio::spawn(connection);
     let json =
         Request::post("http://node/stream.Gorums/NodeStream").header("content-type", "application/json");
-    for request in [Request::get("http://node/ready"), json] {
+    let web = Request::post("http://node/a.B/C").header("content-type", "application/grpc-web");
+    for request in [Request::get("http://node/ready"), Request::post("http://node/ready"), json, web] {
         let (response, _) = client.send_request(request.body(()).unwrap(), true).unwrap();
         assert_eq!(response.await.unwrap().status(), 415);
     }
