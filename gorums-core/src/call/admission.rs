@@ -37,8 +37,16 @@ impl<Resp> Call<Resp> {
     #[inline(always)]
     pub(super) fn end_ticket(&mut self, answered: Option<Instant>, is_complete: bool) {
         let (Some(ticket), Some(deadline)) = (self.ticket.take(), self.deadline) else { return };
-        let has_succeeded = is_complete && self.counts.successes > 0;
-        let has_expired = !has_succeeded && Instant::now() + CLOCKS_DIFFER >= deadline;
-        ticket.end(if has_expired { Some(deadline) } else { answered }, deadline);
+        if is_complete && self.counts.successes > 0 {
+            return ticket.end(answered, deadline);
+        }
+        let now = Instant::now();
+        if now + CLOCKS_DIFFER >= deadline {
+            ticket.end(Some(deadline), deadline);
+        } else if !is_complete && self.counts() == (0, 0) {
+            ticket.abandon(now, deadline);
+        } else {
+            ticket.end(answered, deadline);
+        }
     }
 }

@@ -162,7 +162,12 @@ impl<Req, Resp, R: QuorumRule<Resp>> QuorumFuture<Req, Resp, R> {
                 self.verdict = Some(verdict);
             }
         }
-        if self.verdict == Some(Verdict::Decided) && reached(replies.call_mut(), cx).is_pending() {
+        // A rule may take errors for a result, but a call that was refused has none.
+        let is_refused = !self.errors.is_empty() && replies.call().is_refused();
+        if self.verdict == Some(Verdict::Decided)
+            && !is_refused
+            && reached(replies.call_mut(), cx).is_pending()
+        {
             return Poll::Pending;
         }
         let reason = match self.verdict.take() {
@@ -171,7 +176,7 @@ impl<Req, Resp, R: QuorumRule<Resp>> QuorumFuture<Req, Resp, R> {
         };
         let Some(rule) = self.rule.take() else { return Poll::Pending };
         let needed = rule.counts().map_or(0, |quorum| quorum.needed(replies.size()));
-        match rule.output().filter(|_| reason.is_none()) {
+        match rule.output().filter(|_| reason.is_none() && !is_refused) {
             Some(value) => Poll::Ready(Ok(value)),
             None => Poll::Ready(Err(failed(replies, needed, mem::take(&mut self.errors)).because(reason))),
         }

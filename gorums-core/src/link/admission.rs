@@ -85,4 +85,13 @@ impl Ticket {
     pub(crate) fn end(self, decided: Option<Instant>, deadline: Instant) {
         self.gate.lock().leave(self.start.as_ref(), decided, deadline);
     }
+
+    /// Ends a call that was dropped before it had an answer.
+    #[cold]
+    pub(crate) fn abandon(self, now: Instant, deadline: Instant) {
+        match &self.start {
+            Some(start) => self.gate.lock().abandon(start, now),
+            None => self.end(None, deadline),
+        }
+    }
 }

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use futures_util::future::join_all;
+use gorums_core::quorum::{majority, per_set};
 use gorums_core::testing::Traffic;
 use gorums_core::{NodeErrorKind, NodeTarget, Retry, Stage};
 use tokio::time::{sleep, timeout};
@@ -32,7 +33,12 @@ async fn overload(size: usize, clients: u64, (method, millis): (&'static Kind, u
     let figures = format!("{useful}/s, least share {least:.2}, {failed} failed, {after:?} afterwards");
     eprintln!("{} at {rate}/s, {clients} clients: {figures}", method.name());
     assert!(useful >= 180 && least >= 0.5 && after < 150 * MS && sum(75, 99, 1) == 0, "{figures}");
-    assert!(world.handled().into_iter().all(|handled| 100 * handled >= 99 * sum(0, 99, 0)));
+    assert_eq!(sum(75, 99, 2), 0);
+    // No node has got a refused call.
+    let admitted = sum(0, 99, 0) + failed;
+    assert!(
+        world.handled().into_iter().all(|handled| 100 * handled >= 99 * sum(0, 99, 0) && handled <= admitted)
+    );
 }
 
 macro_rules! overloads {
@@ -53,6 +59,8 @@ overloads! {
     shared_at_600: 3, 1, (&SHARED, 20), 600.0;
     #[ignore = "for .ci/soak"] eight_clients_at_220: 3, 8, (&SHARED, 20), 220.0;
     #[ignore = "for .ci/soak"] eight_clients_at_2000: 3, 8, (&SHARED, 20), 2_000.0;
+    #[ignore = "for .ci/soak"] eight_serial_clients_on_five_nodes: 5, 8, (&SERIAL, 5), 600.0;
+    #[ignore = "for .ci/soak"] a_hundred_serial_clients: 3, 100, (&SERIAL, 5), 600.0;
     #[ignore = "for .ci/soak"] a_hundred_clients_at_220: 3, 100, (&SHARED, 20), 220.0;
     #[ignore = "for .ci/soak"] a_hundred_clients_at_2000: 3, 100, (&SHARED, 20), 2_000.0;
 }
@@ -144,8 +152,33 @@ async fn stages_retries_and_failovers_are_refused_like_other_calls() {
     for call in [plain().staged(Stage::after(MS)), plain().retry(Retry::up_to(3))] {
         assert!(call.majority().await.unwrap_err().is_overloaded());
     }
+    let sets = per_set([(nodes.node_ids(), majority())]);
+    assert!(plain().decide(sets).await.unwrap_err().is_overloaded());
     assert!(plain().send().all().await.unwrap_err().is_overloaded());
     let error =
         NodeTarget::rpc(&nodes.nodes()[0], &SERIAL, Work::default()).failover(&nodes).await.unwrap_err();
     assert!(matches!(error.kind(), NodeErrorKind::Overloaded) && !error.is_ambiguous());
+}
+
+/// As under `tokio::time::timeout`, or in a handler of another framework whose client goes away.
+#[tokio::test(start_paused = true)]
+async fn callers_that_give_up_before_the_deadline_still_get_useful_work() {
+    for (rate, patience) in [(260.0, SECOND), (600.0, SECOND), (600.0, 2 * SECOND)] {
+        let (nodes, log) = (World::new(3).client().await, Log::new().giving_up_after(patience));
+        log.offer(rate, 20, None, || call(&nodes, &SERIAL, 5, 0)).await;
+        assert!(log.counts(10..20)[0] >= 10 * 180, "{rate}/s, {patience:?}: {:?}", log.counts(10..20));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_that_are_cancelled_together_do_not_end_a_burst() {
+    let (nodes, log) = (World::new(3).client().await, Log::new());
+    let cancelled = async {
+        sleep(SECOND).await;
+        let calls = join_all((0..50).map(|_| call(&nodes, &SERIAL, 5, 0).majority()));
+        timeout(1_200 * MS, calls).await.unwrap_err();
+    };
+    tokio::join!(log.offer(480.0, 3, None, || call(&nodes, &SERIAL, 5, 0)), cancelled);
+    sleep(5 * SECOND).await;
+    assert_eq!(log.counts(0..99)[1..], [0, 0]);
 }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use gorums_core::testing::{Faults, Network};
 use gorums_core::{CallType, Configuration, Method, Methods, QuorumCall, QuorumTarget, Server, Service};
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 pub const MS: Duration = Duration::from_millis(1);
 pub const SECOND: Duration = Duration::from_secs(1);
@@ -122,25 +122,31 @@ pub enum Outcome {
 #[derive(Clone)]
 pub struct Log {
     start: Instant,
+    patience: Duration,
     calls: Arc<Mutex<Vec<(Duration, Outcome, Duration)>>>,
 }
 
 impl Log {
     pub fn new() -> Self {
-        Self { start: Instant::now(), calls: Arc::default() }
+        Self { start: Instant::now(), patience: Duration::MAX, calls: Arc::default() }
+    }
+
+    /// Drops each call after this time.
+    pub fn giving_up_after(self, patience: Duration) -> Self {
+        Self { patience, ..self }
     }
 
     pub async fn run(self, call: QuorumCall<Work, u64>) {
         let start = Instant::now();
-        let outcome = match call.majority().await {
-            Ok(_) => Outcome::Ok,
-            Err(error) if error.is_overloaded() => {
+        let outcome = match timeout(self.patience, call.majority()).await {
+            Ok(Ok(_)) => Outcome::Ok,
+            Ok(Err(error)) if error.is_overloaded() => {
                 assert!(
                     error.is_transient() && !error.is_ambiguous() && error.to_string().contains("overloaded")
                 );
                 Outcome::Refused
             }
-            Err(_) => Outcome::Failed,
+            Ok(Err(_)) | Err(_) => Outcome::Failed,
         };
         self.calls.lock().unwrap().push((self.start.elapsed(), outcome, start.elapsed()));
     }

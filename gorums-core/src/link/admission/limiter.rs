@@ -31,6 +31,8 @@ pub(super) struct Limiter {
     paused: u32,
     /// Calls that have expired since the last answer.
     expiries: u32,
+    /// When the first of them was given up by its caller.
+    abandoned_since: Option<Instant>,
     round: Option<Round>,
     last: Option<Measured>,
     climb: Option<Climb>,
@@ -112,6 +114,8 @@ struct Limit {
     dip: (Instant, f64),
     /// The highest rate, and when the rate was last of that order.
     peak: (f64, Instant),
+    /// After how long callers give up, if that is before their deadlines. It takes the place of longer timeouts.
+    patience: f64,
 }
 
 impl Measured {
@@ -204,12 +208,17 @@ impl Limiter {
     pub(super) fn enter(&mut self, now: Instant, deadline: Instant) -> Option<Start> {
         self.advance(now);
         let is_loaded = self.limit.is_some() || self.climb.as_ref().is_some_and(Climb::shows_queue);
-        if is_loaded && !self.admits(now, (deadline - now).as_secs_f64()) {
+        if is_loaded && !self.admits(now, self.effective(deadline - now)) {
             self.paused += 1;
             return None;
         }
         self.in_flight += 1;
         Some(Start { at: now, in_flight: self.in_flight, answered: self.answered })
+    }
+
+    /// How many seconds a call with this timeout really has.
+    fn effective(&self, timeout: Duration) -> f64 {
+        timeout.as_secs_f64().min(self.limit.as_ref().map_or(f64::INFINITY, |limit| limit.patience))
     }
 
     #[cold]
@@ -272,6 +281,7 @@ impl Limiter {
                 doubt: 0,
                 dip: (now, last.base),
                 peak: (last.rate, now),
+                patience: f64::INFINITY,
             });
         }
     }
@@ -290,7 +300,32 @@ impl Limiter {
             round.calls >= SAMPLED && !self.answered.is_multiple_of(SAMPLED) && now < round.ends
         };
         if !self.round.as_ref().is_some_and(is_skipped) {
-            self.measure(start, now, deadline - start.at);
+            self.measure(start, now, self.effective(deadline - start.at));
+        }
+    }
+
+    /// Ends a call that its caller has dropped without an answer. If that happens to one call after the other, behind a queue
+    /// that has grown, the callers have a timeout of their own. Then these calls count as expired.
+    #[cold]
+    pub(super) fn abandon(&mut self, start: &Start, now: Instant) {
+        self.in_flight -= 1;
+        self.advance(now);
+        let age = (now - start.at).as_secs_f64();
+        let has_queue =
+            self.limit.is_some() || self.climb.as_ref().is_some_and(|climb| climb.loaded_steps > 0);
+        let Some(last) = self.last.as_mut().filter(|last| has_queue && age > last.latency) else { return };
+        let since = self.abandoned_since.filter(|_| self.expiries > 0).unwrap_or(now);
+        self.abandoned_since = Some(since);
+        // Calls that are cancelled together are no streak.
+        if self.expiries < STREAK || (now - since).as_secs_f64() * last.rate < f64::from(STREAK) {
+            self.expiries = self.expiries.saturating_add(1);
+            return;
+        }
+        last.timeout = last.timeout.min(age);
+        self.begin_limit(now, None);
+        self.expired(start, now);
+        if let Some(limit) = &mut self.limit {
+            limit.patience = age;
         }
     }
 
@@ -316,7 +351,7 @@ impl Limiter {
     }
 
     #[inline(never)]
-    fn measure(&mut self, start: &Start, now: Instant, timeout: Duration) {
+    fn measure(&mut self, start: &Start, now: Instant, timeout: f64) {
         let served = self.answered.wrapping_sub(start.answered);
         let most = start.in_flight - start.in_flight / 4;
         let was_queued = self.in_flight + 1 >= most && served >= most.min(64);
@@ -328,13 +363,13 @@ impl Limiter {
         };
         self.advance(now);
         let round = self.round.get_or_insert_with(|| {
-            let ends = now + (timeout / ROUNDS).min(Duration::from_secs(1));
+            let ends = now + Duration::from_secs_f64((timeout / f64::from(ROUNDS)).min(1.0));
             Round { ends, calls: 0, latencies: 0.0, served: 0.0, timeout: 0.0, fastest: sample }
         });
         round.calls += 1;
         round.latencies += sample.latency;
         round.served += f64::from(served);
-        round.timeout = round.timeout.max(timeout.as_secs_f64());
+        round.timeout = round.timeout.max(timeout);
         if sample.latency < round.fastest.latency {
             round.fastest = sample;
         }

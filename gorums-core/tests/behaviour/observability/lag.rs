@@ -11,12 +11,47 @@ use crate::common::{ECHO, OnConfiguration, Transport, faulty, text};
 
 #[tokio::test(start_paused = true)]
 async fn states_metrics_and_the_log_show_a_node_that_lags() {
+    lag_shows(0).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn lag_on_another_order_key_shows_too() {
+    lag_shows(1).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn metrics_show_refused_calls_and_the_window() {
+    let recorder = DebuggingRecorder::new();
+    let _recording = metrics::set_default_local_recorder(&recorder);
+    let (mut cluster, _) = faulty(Transport::Memory, 1).await;
+    let nodes = cluster.configure(|builder| builder.metrics("replicas", SECOND)).unwrap();
+    let mut calls = Vec::new();
+    for _ in 0..3_000 {
+        calls.push(tokio::spawn(nodes.quorum_call(&ECHO, text("sleep:5")).all()));
+        tokio::time::sleep(SECOND / 1_000).await;
+    }
+    let results = futures_util::future::join_all(calls).await.into_iter().map(Result::unwrap);
+    let refused = results
+        .filter(|result| result.as_ref().is_err_and(gorums_core::QuorumError::is_overloaded))
+        .count() as u32;
+    tokio::time::sleep(2 * SECOND).await;
+    let found = read(&recorder.snapshotter());
+    let value = |part| found.iter().find(|(key, _)| key.contains(part)).map(|(_, value)| *value);
+    assert!(refused > 0);
+    assert_eq!(
+        [value("gorums_node_calls_refused_total"), value("quorum_call,outcome=overloaded")],
+        [Some(refused.into()); 2]
+    );
+    assert_eq!(value("gorums_node_window_bytes"), Some((4 << 20).into()));
+}
+
+async fn lag_shows(key: u8) {
     let recorder = DebuggingRecorder::new();
     let _recording = metrics::set_default_local_recorder(&recorder);
     let (log, _logging) = Log::start();
     let (mut cluster, _) = faulty(Transport::Memory, 3).await;
     let configuration = cluster.configure(|builder| builder.metrics("replicas", SECOND)).unwrap();
-    let write = || configuration.quorum_call(&ECHO, text(&"x".repeat(1 << 20)));
+    let write = || configuration.quorum_call(&ECHO, text(&"x".repeat(1 << 20))).order_key(key);
     write().all().await.unwrap();
     let node = configuration.node(3).unwrap();
     let mut states = node.states();
