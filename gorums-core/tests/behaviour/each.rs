@@ -109,6 +109,18 @@ async fn a_hung_client_has_bounded_stragglers_and_pauses_calls_once() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_client_recovers_although_one_of_its_stragglers_never_ends() {
+    let clients = clients([1, 1, NEVER]);
+    clients.each(answer).no_timeout().majority().await.unwrap();
+    try_join_all((0..1_100).map(|_| clients.each(answer).majority())).await.unwrap();
+    sleep(5_000 * MS).await;
+    assert_eq!(clients.missed(3), Some(1_100));
+    try_join_all((0..3_000).map(|_| clients.each(|millis| answer(millis.min(20))).majority())).await.unwrap();
+    sleep(100 * MS).await;
+    assert_eq!(clients.missed(3), Some(1_100));
+}
+
+#[tokio::test(start_paused = true)]
 async fn stages_learn_which_clients_are_fast() {
     let clients = clients([NEVER, 2, 1]);
     for expected in [&[NEVER, 2, 1][..], &[1, 2]] {

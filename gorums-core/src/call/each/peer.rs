@@ -54,7 +54,7 @@ impl Peer {
         }
     }
 
-    /// Whether a straggler was dropped, and others still run.
+    /// Whether a straggler was dropped, and over half of the allowed ones have run ever since.
     pub(super) fn lags(&self) -> bool {
         self.counters().drops_stragglers.load(Relaxed)
     }
@@ -66,17 +66,24 @@ impl Peer {
     /// Takes the room for one more straggler, if fewer than `limit` run.
     pub(super) fn reserve(&self, limit: usize) -> Option<Permit> {
         let more = |running| (running < limit).then_some(running + 1);
-        self.counters().stragglers.fetch_update(Relaxed, Relaxed, more).ok().map(|_| Permit(self.clone()))
+        self.counters()
+            .stragglers
+            .fetch_update(Relaxed, Relaxed, more)
+            .ok()
+            .map(|_| Permit { peer: self.clone(), limit })
     }
 }
 
 /// The room of one straggler.
-pub(super) struct Permit(Peer);
+pub(super) struct Permit {
+    peer: Peer,
+    limit: usize,
+}
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        let counters = self.0.counters();
-        if counters.stragglers.fetch_sub(1, Relaxed) == 1 {
+        let counters = self.peer.counters();
+        if counters.stragglers.fetch_sub(1, Relaxed) - 1 <= self.limit / 2 {
             counters.drops_stragglers.store(false, Relaxed);
         }
     }
