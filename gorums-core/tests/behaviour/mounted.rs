@@ -95,11 +95,13 @@ async fn members_are_known_by_the_certificates_that_the_host_has_verified() {
         assert_eq!(told, r#"Some(127.0.0.1) Some("gorums://node/1") None"#);
     }
 
-    let stranger = || Configuration::builder().node(2, addresses[1]).tls(ca.client_named(&["app"]));
+    let stranger = Configuration::builder().node(2, addresses[1]).tls(ca.client_named(&["app"]));
     let call = async |nodes: Configuration| within("a stranger", nodes.quorum_call(&WHO, ()).all()).await;
-    let error = call(stranger().connect_lazy().unwrap()).await.unwrap_err();
+    let error = call(stranger.connect_lazy().unwrap()).await.unwrap_err();
     assert!(format!("{error:#}").contains("for members of the system only"), "{error:#}");
-    let error = call(stranger().local_node(1, Who).connect_lazy().unwrap()).await.unwrap_err();
+    let dialler = Configuration::builder().tls(ca.client_named(&["app"]));
+    let (impostor, _) = System::builder().own(1).nodes(addresses).configuration(dialler).mount().unwrap();
+    let error = call(impostor.configuration().only([2])).await.unwrap_err();
     assert!(format!("{error:#}").contains("does not have the name gorums://node/1"), "{error:#}");
     for system in systems {
         within("stop", system.stop()).await.unwrap();
