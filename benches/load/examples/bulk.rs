@@ -1,5 +1,6 @@
 //! Streams data to three nodes and from one, with gorums and with tonic. Each node is a process, and all options are the
-//! defaults. Prints the rates, and how far the peak memory of a process grew with gorums (Linux only).
+//! defaults. Prints the rates, and how far the peak memory of a process grew with gorums (Linux only). Fails at 64 MiB
+//! of growth, or under 0.8 of tonic's rate.
 //!
 //! `cargo run --release -p gorums-bench --example bulk -- --mib 10240`
 #![allow(clippy::print_stdout, clippy::cast_precision_loss)]
@@ -142,9 +143,8 @@ async fn measure(blob: Blob) -> Result<()> {
         .into_iter()
         .zip(before)
         .map(|(id, before)| Some(peak_kib(id)?.saturating_sub(before?) >> 10));
-    if let Some(grown) = grown.collect::<Option<Vec<_>>>() {
-        println!("growth of the three nodes and the caller: {grown:?} MiB");
-    }
+    let grown: Vec<_> = grown.flatten().collect();
+    println!("growth of the three nodes and the caller: {grown:?} MiB");
 
     let mut stores = Vec::new();
     for client in &mut clients {
@@ -158,6 +158,8 @@ async fn measure(blob: Blob) -> Result<()> {
     for mut child in children {
         child.wait()?;
     }
+    ensure!(grown.iter().all(|mib| *mib < 64), "a process has grown by 64 MiB or more");
+    ensure!(up >= 0.8 * tonic_up && down >= 0.8 * tonic_down, "gorums has under 0.8 of tonic's rate");
     Ok(())
 }
 
