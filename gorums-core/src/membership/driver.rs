@@ -7,7 +7,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use crate::configuration::{Configuration, QuorumTarget};
-use crate::error::{ErrorClass, NodeError, QuorumError, of_nested_call, unfinished};
+use crate::error::{ErrorClass, NodeError, NodeErrorKind, QuorumError, of_nested_call, unfinished};
 use crate::link::node::Node;
 use crate::link::options::Retry;
 use crate::membership::change::Change;
@@ -117,8 +117,9 @@ impl Member {
                 }
                 reply => reply,
             });
-            let known = call.decide(gather(view.deciders())).await?.into_iter().map(|(_, known)| known.view);
-            match known.max_by_key(View::epoch) {
+            let known =
+                call.decide(gather(view.deciders())).await.map_err(|error| no_majority(view, error))?;
+            match known.into_iter().map(|(_, known)| known.view).max_by_key(View::epoch) {
                 Some(newer) if newer.epoch > view.epoch => self.learn(newer).await?,
                 _ if view.epoch == 0 => {
                     return Err(Status::failed_precondition(
@@ -190,8 +191,9 @@ impl Member {
             let call = QuorumTarget::quorum_call(&nodes, &LEARN, View::default());
             call.majority().await.map_err(|error| {
                 Status::failed_precondition(format!(
-                    "all calls would fail, because no majority of nodes {:?} answers: first start, remove or replace those that are down: {error}",
-                    wanted.keys()
+                    "all calls would fail, because no majority of nodes {:?} answers: first start, remove or replace those that are down{}",
+                    wanted.keys(),
+                    failures(&error)
                 ))
             })?;
         }
@@ -220,7 +222,19 @@ impl Member {
         match agreed {
             Ok(view) => Ok(Some(view)),
             Err(error) if error.nodes().iter().any(has_refused) => Ok(None),
-            Err(error) => Err(error.into()),
+            Err(error) => Err(no_majority(&current.view, error)),
         }
     }
+}
+
+/// The error of a step that needs a majority of the members.
+fn no_majority(view: &View, error: QuorumError) -> Status {
+    let reason = format!("a change needs a majority of nodes {:?}{}", view.members.keys(), failures(&error));
+    Status::new(Status::from(error).code(), reason)
+}
+
+/// The nodes that have failed. A call ends once it cannot succeed, so the others, and their count, say nothing.
+fn failures(error: &QuorumError) -> String {
+    let failed = error.nodes().iter().filter(|node| !matches!(node.kind(), NodeErrorKind::Cancelled));
+    failed.map(|node| format!("; {node:#}")).collect::<Vec<_>>().concat()
 }

@@ -28,6 +28,11 @@ pub struct Run {
     pub err: String,
 }
 
+#[track_caller]
+pub fn refused(run: &Run, reason: &str) {
+    assert!(run.code == Some(1) && run.err.contains(reason), "{run:?}");
+}
+
 impl From<Output> for Run {
     fn from(output: Output) -> Self {
         let text = |bytes| String::from_utf8(bytes).unwrap();

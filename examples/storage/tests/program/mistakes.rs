@@ -7,17 +7,13 @@ use gorums::membership::Change;
 use storage::Options;
 use tokio::time::{sleep, timeout};
 
-use crate::common::{Cluster, Run, Server, free_addresses, program, run, script, store};
+use crate::common::{Cluster, Run, Server, free_addresses, program, refused, run, script, store};
 use crate::world::{SECOND, World, address};
 
 fn start(cluster: &Cluster) -> [Server; 3] {
     let servers = [1, 2, 3].map(|id| cluster.start(id, "true"));
     cluster.ok(&["--read-quorum", "all", "scan"]);
     servers
-}
-
-fn refused(run: &Run, reason: &str) {
-    assert!(run.code == Some(1) && run.err.contains(reason), "{run:?}");
 }
 
 #[test]
@@ -106,7 +102,9 @@ fn a_member_cannot_leave_before_the_dead_one_is_replaced_at_its_address() {
     let cluster = Cluster::new("needed");
     let [_first, _second, third] = start(&cluster);
     drop(third);
-    refused(&cluster.run(&["leave", "2"]), "replace those that are down");
+    let leave = cluster.run(&["leave", "2"]);
+    refused(&leave, &format!("replace those that are down; node 3 ({}): ", cluster.addresses[2]));
+    assert!(!leave.err.contains("succeeded") && !leave.err.contains("not asked"), "{leave:?}");
     refused(&cluster.run(&["--read-quorum", "all", "scan"]), "too few for --read-quorum");
     cluster.ok(&["put", "k", "v"]);
     let new = Server::start(&[
@@ -121,6 +119,19 @@ fn a_member_cannot_leave_before_the_dead_one_is_replaced_at_its_address() {
     cluster.ok(&["replace", "3", &format!("4={}", new.address)]);
     cluster.ok(&["leave", "2"]);
     assert_eq!(cluster.ok(&["get", "k"]), "v\n");
+}
+
+#[test]
+fn a_change_without_a_majority_blames_only_the_nodes_that_are_down() {
+    let cluster = Cluster::new("minority");
+    let [_first, second, third] = start(&cluster);
+    drop((second, third));
+    let leave = cluster.run(&["leave", "2"]);
+    refused(
+        &leave,
+        &format!("a change needs a majority of nodes [1, 2, 3]; node 2 ({}): ", cluster.addresses[1]),
+    );
+    assert!(!leave.err.contains("succeeded") && !leave.err.contains("not asked"), "{leave:?}");
 }
 
 #[test]
