@@ -5,10 +5,12 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use common::terminate;
+use gorums::membership::View;
 use storage::backup::{self, BackupError, Progress, Size};
 use storage::proto::RegistersClient;
 
 use crate::cli::args::Connection;
+use crate::cli::client::render;
 use crate::cli::failure::Failure;
 use crate::cli::output::{self, ProgressBar};
 
@@ -22,11 +24,11 @@ pub(crate) async fn save(connection: &Connection, file: &Path) -> Result<ExitCod
         () = interrupted => Err(BackupError::File(std::io::ErrorKind::Interrupted.into())),
     };
     store.close().await;
-    finish("saved", file, saved)
+    finish("saved", file, saved, &store.members().view())
 }
 
 pub(crate) fn save_directory(directory: &Path, file: &Path) -> Result<ExitCode, Failure> {
-    let code = finish("saved", file, backup::save_directory(directory, file, bar(0)))?;
+    let code = finish("saved", file, backup::save_directory(directory, file, bar(0)), &View::default())?;
     output::notice(
         "warning: this is one node's copy. Acknowledged writes and deletions are missing if this node was down, cut off or \
          behind, and writes that failed may be there.",
@@ -38,16 +40,37 @@ pub(crate) async fn restore(connection: &Connection, file: &Path) -> Result<Exit
     let store = connection.store()?;
     let restored = backup::restore(&store, file, bar(0)).await;
     store.close().await;
-    finish("restored", file, restored)
+    finish("restored", file, restored, &store.members().view())
 }
 
-fn finish(verb: &str, file: &Path, result: Result<Size, BackupError>) -> Result<ExitCode, Failure> {
+fn finish(
+    verb: &str,
+    file: &Path,
+    result: Result<Size, BackupError>,
+    view: &View,
+) -> Result<ExitCode, Failure> {
     let size = result.map_err(|error| match error {
         BackupError::Disk(error) => Failure::Disk(error),
-        error => Failure::Backup { path: file.to_owned(), error },
+        error => Failure::Backup {
+            path: file.to_owned(),
+            reason: reason(&error, view),
+            has_written: matches!(error, BackupError::Unfinished(_)),
+        },
     })?;
     output::done(&format!("{verb} {} keys, {} bytes", size.keys, size.bytes));
     Ok(ExitCode::SUCCESS)
+}
+
+/// Words a missed quorum as the other commands do.
+fn reason(error: &BackupError, view: &View) -> String {
+    match error {
+        BackupError::Store(error) => render::quorum_error(error.cause(), view),
+        BackupError::Unfinished(cause) => format!(
+            "the store may have a part of the backup: run the restore again to finish it: {}",
+            reason(cause, view)
+        ),
+        error => error.to_string(),
+    }
 }
 
 /// Shows the progress of a copy of about so many keys.

@@ -7,7 +7,7 @@ mod help;
 mod parse_error;
 mod parser;
 mod prompt;
-mod render;
+pub(super) mod render;
 mod run;
 mod script;
 mod session;

@@ -6,7 +6,6 @@ use std::process::ExitCode;
 
 use gorums::{ConfigError, ServerError, SystemError, TlsError};
 use storage::DiskError;
-use storage::backup::BackupError;
 
 /// An error that ends the program.
 #[derive(Debug, thiserror::Error)]
@@ -26,8 +25,8 @@ pub(crate) enum Failure {
     /// The addresses of the nodes in this process cannot be read or saved.
     #[error("{}: {reason}", .path.display())]
     Addresses { path: PathBuf, reason: String },
-    #[error("{}: {error}", .path.display())]
-    Backup { path: PathBuf, error: BackupError },
+    #[error("{}: {reason}", .path.display())]
+    Backup { path: PathBuf, reason: String, has_written: bool },
     /// The node in this process has failed.
     #[error("the node has stopped: {0}")]
     Stopped(String),
@@ -52,7 +51,7 @@ impl Failure {
     pub(crate) fn exit_code(&self) -> ExitCode {
         match self {
             Self::Usage(_) | Self::Nodes(_) => ExitCode::from(2),
-            Self::Backup { error: BackupError::Unfinished(_), .. } => ExitCode::from(3),
+            Self::Backup { has_written: true, .. } => ExitCode::from(3),
             _ => ExitCode::FAILURE,
         }
     }

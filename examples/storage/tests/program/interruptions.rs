@@ -111,15 +111,10 @@ async fn an_error_during_a_change_names_both_quorums_and_the_change_can_be_undon
     drop((join, third));
     let file = cluster.data.join("backup").display().to_string();
     let both = "no quorum: the members are changing, so a quorum of nodes [1, 2, 3] and one of nodes [1, 2, 3, 4] are needed";
-    let of_library = "2 of 4 nodes had succeeded; there is no quorum without nodes 3, 4";
-    for (command, expected) in
-        [(["get", "k"], both), (["-e", "put k w"], both), (["backup", &file], of_library)]
-    {
+    let earlier = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/releases/backup-1");
+    for command in [["get", "k"], ["-e", "put k w"], ["backup", &file], ["restore", earlier]] {
         let run = cluster.run(&command);
-        assert!(
-            run.code == Some(1) && run.err.contains(expected) && run.err.contains("\n  node 4 ("),
-            "{run:?}"
-        );
+        assert!(run.code == Some(1) && run.err.contains(both) && run.err.contains("\n  node 4 ("), "{run:?}");
     }
     let _third = cluster.start(3, "true");
     cluster.ok(&["leave", "4"]);

@@ -141,7 +141,8 @@ pub(crate) fn is_mixed(error: &QuorumError) -> bool {
     matches!(error.reason(), Some(Reason::Other(_)))
 }
 
-fn quorum_error(error: &QuorumError, view: &View) -> String {
+/// Says which quorum a call has missed in this view, with a line for each node that failed.
+pub(crate) fn quorum_error(error: &QuorumError, view: &View) -> String {
     if let Some(Reason::Other(reason)) = error.reason() {
         return printable(reason).into_owned();
     }
