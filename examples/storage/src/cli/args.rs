@@ -208,7 +208,7 @@ pub(crate) struct Serve {
     #[arg(long, value_name = "MIB", default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..4096))]
     pub(crate) repair_rate: u32,
 
-    /// If all members have other addresses in --nodes than in --data, continue as a separate store at those addresses.
+    /// Make --data part of a separate store, or fail. Give each node the same --nodes, with all members at new addresses.
     #[arg(long)]
     pub(crate) relocate: bool,
 

@@ -1,11 +1,9 @@
 //! Runs one node in this process.
 
 use std::future::pending;
-use std::net::SocketAddr;
 use std::process::ExitCode;
 
 use common::http::{self, Pages};
-use common::options::node_list;
 use common::{descriptors, terminate};
 use futures_util::StreamExt;
 use gorums::membership::View;
@@ -52,7 +50,9 @@ pub(crate) async fn run(
 
     // For clients in other languages. It connects when the first of them calls.
     let store = connection.store_on(connection.configuration(members.clone())?);
-    check_addresses(&disk, id, address, &founders, options.relocate)?;
+    let listed = if own.is_some() { founders.clone() } else { View::first(connection.members()) };
+    let check = if options.relocate { Disk::relocate } else { Disk::check_addresses };
+    check(&disk, id, address, &listed).map_err(|status| Failure::Stopped(status.message().to_owned()))?;
     let server = Server::builder().max_connections(descriptors::max_connections());
     let server = server.add_grpc_service(KeyValueServer::new(store.clone()));
     let mut server = interceptors::add(server, interceptors);
@@ -83,34 +83,6 @@ pub(crate) async fn run(
     store.close().await;
     stopped?;
     failure.map_or(Ok(ExitCode::SUCCESS), Err)
-}
-
-/// Refuses a directory whose members are all elsewhere, or makes it that of a separate store.
-fn check_addresses(
-    disk: &Disk,
-    id: NodeId,
-    listen: SocketAddr,
-    nodes: &View,
-    relocate: bool,
-) -> Result<(), Failure> {
-    let failed = |status: Status| Failure::Stopped(status.message().to_owned());
-    let Some(saved) = disk.displaced(id, listen, nodes).map_err(failed)? else { return Ok(()) };
-    let before = node_list(saved.members());
-    // A store of one node has nobody to disagree with.
-    let is_alone = saved.members().count() == 1 && !saved.is_changing();
-    if !relocate && !is_alone {
-        return Err(Failure::Stopped(format!(
-            "this directory belongs to the store at {before}, and --nodes has none of these. If it is a copy, or all nodes have \
-             moved, start each node with --relocate: they become a separate store. If only this node has moved, list the \
-             others in --nodes, and then run `storage join {id}=<its address>`"
-        )));
-    }
-    disk.relocate(nodes).map_err(failed)?;
-    tracing::warn!(
-        "node {id}: the data of {before} now belongs to a separate store at {}",
-        node_list(nodes.members())
-    );
-    Ok(())
 }
 
 /// Keeps the client for gRPC calls with the store of this node, whoever answers at the addresses in --nodes.

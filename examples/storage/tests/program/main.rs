@@ -7,6 +7,7 @@ mod common;
 
 mod backups;
 mod clocks;
+mod copies;
 mod grpc;
 mod history;
 mod interceptors;

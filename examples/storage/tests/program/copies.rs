@@ -1,0 +1,180 @@
+//! Directories at other addresses: copies never reach their original, and nodes that only restart or move stay members.
+
+use std::fs;
+use std::io::read_to_string;
+use std::net::TcpListener;
+
+use ::common::testing::fixtures::contents;
+
+use crate::common::{Cluster, Process, Server, free_addresses};
+
+const RELOCATE: &str = "export STORAGE_RELOCATE=true";
+
+/// Starts a node on its directory, with no other options than these. Returns the error if it refuses to start.
+fn serve(cluster: &Cluster, id: usize, options: &[&str]) -> Result<Process, String> {
+    let (data, id) = (cluster.data.join(id.to_string()), id.to_string());
+    let own = ["serve", "-q", "--id", &id, "--data", data.to_str().unwrap()];
+    let mut node = Process::start(&[&own, options].concat());
+    if node.line().starts_with("listening on ") {
+        return Ok(node);
+    }
+    assert_eq!(node.wait().code(), Some(1));
+    Err(read_to_string(node.child.stderr.take().unwrap()).unwrap())
+}
+
+#[track_caller]
+fn refuses(cluster: &Cluster, id: usize, options: &[&str], advice: &str) {
+    let error = serve(cluster, id, options).err().unwrap_or_else(|| "it has started".to_owned());
+    assert!(error.contains(advice), "{options:?}: {error}");
+}
+
+/// Starts three nodes, with one key.
+fn found(name: &str) -> (Cluster, [Server; 3]) {
+    let cluster = Cluster::new(name);
+    let servers = [1, 2, 3].map(|id| cluster.start(id, "true"));
+    cluster.ok(&["--write-quorum", "all", "put", "k", "real"]);
+    (cluster, servers)
+}
+
+/// Starts a node as the README starts node 4. Returns it with its address.
+fn newcomer(cluster: &Cluster, id: usize) -> (Process, String) {
+    let address = free_addresses(1).remove(0);
+    (serve(cluster, id, &["--listen", &address, "--nodes", &cluster.addresses.join(",")]).unwrap(), address)
+}
+
+/// Copies the directories of stopped nodes, and gives them other addresses.
+fn copy(original: &Cluster, size: usize) -> Cluster {
+    let data = original.data.join("copy");
+    for id in (1..=size).map(|id| id.to_string()) {
+        fs::create_dir_all(data.join(&id)).unwrap();
+        for (file, bytes) in contents(original.data.join(&id)) {
+            fs::write(data.join(&id).join(file.file_name().unwrap()), bytes).unwrap();
+        }
+    }
+    Cluster { data, addresses: other_addresses(original, size) }
+}
+
+fn other_addresses(cluster: &Cluster, count: usize) -> Vec<String> {
+    let free = free_addresses(count + cluster.addresses.len());
+    free.into_iter().filter(|address| !cluster.addresses.contains(address)).take(count).collect()
+}
+
+/// Relocates all nodes of a copy, and writes to it.
+fn drill(copy: &Cluster) {
+    let _copies: Vec<_> = (1..=copy.addresses.len()).map(|id| copy.start(id, RELOCATE)).collect();
+    assert_eq!(copy.ok(&["--write-quorum", "all", "-e", "get k; put k drill"]), "real\nOK\n");
+}
+
+#[test]
+fn a_copy_that_is_not_in_its_own_list_is_refused() {
+    let (mut original, servers) = found("unlisted");
+    let founders = original.addresses.join(",");
+    let (fourth, address) = newcomer(&original, 4);
+    original.ok(&["--read-quorum", "all", "-e", &format!("join 4={address}; scan")]);
+    original.addresses.push(address.clone());
+    drop((servers, fourth));
+    let copy = copy(&original, 4);
+    let _servers = [1, 2, 3].map(|id| original.start(id, "true"));
+    // A node that has joined needs no list at its own address.
+    drop(serve(&original, 4, &["--listen", &address]).unwrap());
+    drop(serve(&original, 4, &["--listen", &address.replace("127.0.0.1", "0.0.0.0")]).unwrap());
+    let _fourth = serve(&original, 4, &["--listen", &address, "--nodes", &founders]).unwrap();
+
+    let others = copy.addresses[..3].join(",");
+    for (id, list) in [(4, &["--nodes", &others][..]), (4, &[]), (1, &[])] {
+        let options = [&["--listen", &copy.addresses[id - 1]], list].concat();
+        refuses(&copy, id, &options, "with --relocate and all new addresses in --nodes");
+        refuses(
+            &copy,
+            id,
+            &[&options[..], &["--relocate"]].concat(),
+            "new addresses of all members in --nodes",
+        );
+    }
+    drill(&copy);
+    assert_eq!(original.ok(&["--read-quorum", "all", "get", "k"]), "real\n");
+}
+
+#[test]
+fn a_copy_at_the_addresses_that_its_store_has_left_is_refused() {
+    let (mut original, servers) = found("moved");
+    let (first, last) = (original.addresses.clone(), other_addresses(&original, 3));
+    let (stale, mut moved) = (first.join(","), Vec::new());
+    for (id, server) in (1..).zip(servers) {
+        drop(server);
+        original.addresses[id - 1].clone_from(&last[id - 1]);
+        moved.push(original.start(id, "true"));
+        original.ok(&["--read-quorum", "all", "-e", &format!("join {id}={}; scan", last[id - 1])]);
+    }
+    drop(moved);
+    let copy = Cluster { addresses: first, ..copy(&original, 3) };
+    // The founders may keep their first list.
+    let _servers =
+        [1, 2, 3].map(|id| serve(&original, id, &["--nodes", &stale, "--listen", &last[id - 1]]).unwrap());
+    refuses(&copy, 1, &["--nodes", &stale], "with --relocate");
+    drill(&copy);
+    assert_eq!(original.ok(&["--read-quorum", "all", "get", "k"]), "real\n");
+}
+
+#[test]
+fn relocate_fails_where_it_cannot_make_a_separate_store() {
+    let (mut cluster, [_first, _second, third]) = found("inseparable");
+    drop(third);
+    let (before, new) = (cluster.addresses.join(","), other_addresses(&cluster, 1).remove(0));
+    refuses(&cluster, 3, &["--relocate", "--nodes", &before, "--listen", &new], "list only new addresses");
+    refuses(&cluster, 4, &["--relocate", "--nodes", &format!("4={new}")], "check --data");
+    cluster.addresses[2].clone_from(&new);
+    refuses(
+        &cluster,
+        3,
+        &["--relocate", "--nodes", &cluster.addresses.join(",")],
+        "start without --relocate",
+    );
+    let _third = cluster.start(3, "true");
+    cluster.ok(&["--read-quorum", "all", "-e", &format!("join 3={new}; get k")]);
+}
+
+#[test]
+fn a_wrong_list_in_a_relocation_does_not_stick() {
+    let (original, servers) = found("mistyped");
+    drop(servers);
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    // With two of them, the wrong list starts a store.
+    for mistaken in [1, 2] {
+        let copy = copy(&original, 3);
+        let mut wrong = Cluster { data: copy.data.clone(), addresses: copy.addresses.clone() };
+        wrong.addresses[2] = silent.local_addr().unwrap().to_string();
+        let servers = [1, 2, 3].map(|id| if id <= mistaken { &wrong } else { &copy }.start(id, RELOCATE));
+        let member = Cluster { data: copy.data.clone(), addresses: vec![copy.addresses[1].clone()] };
+        assert_eq!(member.ok(&["get", "k"]), "real\n");
+        drop(servers);
+        if mistaken == 1 {
+            refuses(
+                &copy,
+                1,
+                &["--nodes", &copy.addresses.join(",")],
+                "with --relocate and the same --nodes",
+            );
+        }
+        drill(&copy);
+    }
+}
+
+#[test]
+fn a_node_that_has_missed_a_join_is_replaced_after_a_relocation() {
+    let (original, [first, second, third]) = found("behind");
+    drop(third);
+    let (fourth, address) = newcomer(&original, 4);
+    original.ok(&["--read-quorum", "3", "-e", &format!("join 4={address}; scan")]);
+    drop((first, second, fourth));
+    let copy = copy(&original, 4);
+    let (three, all) = (copy.addresses[..3].join(","), copy.addresses.join(","));
+    refuses(&copy, 1, &["--relocate", "--nodes", &three], "[1, 2, 3, 4] of epoch 3, not [1, 2, 3]");
+    for advice in ["[1, 2, 3] of epoch 1", "highest epoch", "leave it stopped", "storage replace"] {
+        refuses(&copy, 3, &["--relocate", "--nodes", &all], advice);
+    }
+    let _copies = [1, 2, 4].map(|id| copy.start(id, RELOCATE));
+    let (_fifth, address) = newcomer(&copy, 5);
+    copy.ok(&["replace", "3", &format!("5={address}")]);
+    assert_eq!(copy.ok(&["--read-quorum", "all", "get", "k"]), "real\n");
+}
