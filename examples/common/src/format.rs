@@ -93,6 +93,14 @@ pub enum Error {
 ///
 /// The directory cannot be created, or has the files of another program and none of `files`.
 pub fn prepare_directory(directory: &Path, files: &[&str]) -> io::Result<()> {
+    prepare(directory, files, database::sync_directory)
+}
+
+fn prepare(
+    directory: &Path,
+    files: &[&str],
+    mut sync: impl FnMut(&Path) -> io::Result<()>,
+) -> io::Result<()> {
     let directory = std::path::absolute(Path::new(".").join(directory))?;
     let has = |file: &str| directory.join(file).exists();
     // Earlier releases let two programs share a directory.
@@ -106,7 +114,7 @@ pub fn prepare_directory(directory: &Path, files: &[&str]) -> io::Result<()> {
     fs::create_dir_all(&directory)?;
     // An empty directory may have been made a moment ago, and not be on disk either.
     for parent in directory.ancestors().skip(1).take(missing.max(1)) {
-        match database::sync_directory(parent) {
+        match sync(parent) {
             // The parent of a mounted volume may be read-only, or closed to this process.
             Err(error) if missing == 0 => tracing::debug!("{} was not synced: {error}", parent.display()),
             synced => synced?,

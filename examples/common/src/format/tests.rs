@@ -76,3 +76,22 @@ fn the_directory_of_another_program_is_refused() {
     let error = prepare_directory(&directory, &["log.redb", "state.redb"]).unwrap_err();
     assert!(error.to_string().contains("another program, storage"), "{error}");
 }
+
+#[test]
+fn each_new_directory_is_synced_into_its_parent() {
+    let root = Directory::new(None, "format");
+    let (root, mut synced) = (root.path(), Vec::new());
+    // The second time, the directory is there, but empty.
+    for _ in 0..2 {
+        let sync = |parent: &Path| {
+            assert!(root.join("a/b").exists());
+            synced.push(parent.to_owned());
+            Ok(())
+        };
+        prepare(&root.join("a/b"), &["storage.redb"], sync).unwrap();
+    }
+    assert_eq!(synced, [root.join("a"), root.to_owned(), root.join("a")]);
+    let fails = |_: &Path| Err(io::Error::other("no sync"));
+    prepare(&root.join("c"), &["storage.redb"], fails).unwrap_err();
+    prepare(&root.join("a/b"), &["storage.redb"], fails).expect("it may be a mounted volume");
+}

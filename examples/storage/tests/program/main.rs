@@ -24,5 +24,6 @@ mod repairs;
 mod script;
 mod simulation;
 mod sustained;
+mod syncs;
 mod tls;
 mod world;
