@@ -75,6 +75,9 @@ pub enum BackupError {
     /// The store has this key, and the backup has no or another value for it.
     #[error("the store has other data, such as the key \"{}\": restore into a new store", .0.escape_ascii())]
     NotEmpty(Bytes),
+    /// Keys were deleted in the store, so it is not new.
+    #[error("keys were deleted in this store, and a restore could bring them back: restore into a new store")]
+    NotNew,
     /// The directory of a node cannot be read.
     #[error(transparent)]
     Disk(#[from] DiskError),
@@ -123,7 +126,7 @@ pub fn save_directory(
 }
 
 /// Fills a new store from a file. Before it writes, it checks the whole file, and that the store has nothing but keys and values
-/// of the file. So an interrupted restore can be run again. Other clients must not write meanwhile.
+/// of the file, and has never deleted a key. So an interrupted restore can be run again. Other clients must not write meanwhile.
 pub async fn restore(store: &Store, path: &Path, report: impl Fn(Progress<'_>)) -> Result<Size, BackupError> {
     let (store, file) = (store.clone().read_quorum(Quorum::Majority), File::open(path)?);
     let mut reader = Reader::new(&file)?;
@@ -136,7 +139,7 @@ pub async fn restore(store: &Store, path: &Path, report: impl Fn(Progress<'_>)) 
     Ok(reader.size)
 }
 
-/// Refuses a store with other data. Returns its newest version, including those of deleted keys.
+/// Refuses a store that has other data, or has deleted keys. Returns its newest version.
 async fn check_store(
     store: &Store,
     mut file: Reader<'_>,
@@ -149,7 +152,7 @@ async fn check_store(
             persist(report, || store.list(Range { start: start.clone(), end: Bytes::new() })).await?;
         for entry in entries {
             newest = newest.max(entry.version);
-            let Some(stored) = entry.value else { continue };
+            let Some(stored) = entry.value else { return Err(BackupError::NotNew) };
             loop {
                 match file.next()? {
                     Some((key, _)) if key < entry.key => {}
@@ -159,6 +162,10 @@ async fn check_store(
             }
         }
         report(Progress::Checked(file.size));
+    }
+    // The generation grows before deletions are forgotten, so it tells of those that the list has missed.
+    if persist(report, || store.generation()).await? > 0 {
+        return Err(BackupError::NotNew);
     }
     Ok(newest.unwrap_or_default())
 }

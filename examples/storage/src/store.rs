@@ -244,11 +244,16 @@ impl Store {
         Ok((entries, next))
     }
 
+    /// The [generation](crate::collect) of a member.
+    pub(crate) async fn generation(&self) -> Result<u64, Error> {
+        // Any key tells it.
+        let (held, _) = self.newest(Bytes::new(), true, Quorum::Majority, Quorum::Majority).await?;
+        Ok(held.value.generation)
+    }
+
     /// Writes keys of which none has a version above `newest`.
     pub(crate) async fn put_page(&self, page: &[(Bytes, Bytes)], newest: Version) -> Result<(), Error> {
-        // Any key tells the generation of the nodes.
-        let (held, _) = self.newest(Bytes::new(), true, Quorum::Majority, Quorum::Majority).await?;
-        let generation = held.value.generation;
+        let generation = self.generation().await?;
         let version = Some(self.version_after(newest, generation));
         let entries = page.iter().cloned().map(|(key, value)| Entry { key, version, value: Some(value) });
         self.write(entries.collect(), generation, self.after_write()).await.map_err(Error::Write)

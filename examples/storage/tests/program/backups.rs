@@ -9,9 +9,10 @@ use storage::backup::{BackupError, Progress, restore, save};
 use storage::{Options, Store};
 use tempfile::tempdir;
 use tokio::sync::Notify;
+use tokio::time::sleep;
 
 use crate::common::{Cluster, Server, on, run};
-use crate::world::World;
+use crate::world::{SECOND, World};
 
 const FORMAT_1: &[u8] = include_bytes!("../releases/backup-1");
 
@@ -54,10 +55,9 @@ async fn a_backup_under_load_survives_a_restore_that_is_interrupted() {
 
     let world = World::start(2, Options::default()).await;
     let (store, has_begun) = (world.client(1), Notify::new());
-    // The deletion has a higher version than a first write.
     store.put(expected[0].0.clone(), "a trial").await.unwrap();
     assert!(matches!(restore(&store, &file, |_| {}).await, Err(BackupError::NotEmpty(_))));
-    store.delete(expected[0].0.clone()).await.unwrap();
+    store.put(expected[0].0.clone(), expected[0].1.clone()).await.unwrap();
     let report = |progress: Progress<'_>| {
         if matches!(progress, Progress::Copied(..)) {
             has_begun.notify_one();
@@ -65,10 +65,28 @@ async fn a_backup_under_load_survives_a_restore_that_is_interrupted() {
     };
     tokio::select! {
         restored = restore(&store, &file, report) => panic!("{restored:?}"),
-        () = has_begun.notified() => assert!((1..300).contains(&all(&store).await.len())),
+        () = has_begun.notified() => assert!((2..300).contains(&all(&store).await.len())),
     }
     restore(&world.client(2), &file, |_| {}).await.unwrap();
     assert!(all(&store).await.into_iter().filter(|(key, _)| !key.starts_with(b"load")).eq(expected));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restore_brings_no_deleted_key_back_even_if_the_deletion_is_forgotten() {
+    let (directory, world) = (tempdir().unwrap(), World::start(3, Options::default()).await);
+    let (file, store) = (directory.path().join("backup"), world.client(1));
+    store.put("secret", "x").await.unwrap();
+    save(&store, &file, |_| {}).await.unwrap();
+    store.delete("secret").await.unwrap();
+    for (pause, remembered) in [(1, 1), (100, 0)] {
+        sleep(pause * SECOND).await;
+        assert_eq!([1, 2, 3].map(|node| world.status(node).deleted), [remembered; 3]);
+        assert!(matches!(restore(&store, &file, |_| {}).await, Err(BackupError::NotNew)));
+        assert_eq!(store.get("secret").await.unwrap(), None);
+    }
+    let new = World::start(1, Options::default()).await;
+    restore(&new.client(1), &file, |_| {}).await.unwrap();
+    assert_eq!(new.client(2).get("secret").await.unwrap().unwrap(), "x");
 }
 
 #[tokio::test(start_paused = true)]
