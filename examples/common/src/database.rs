@@ -2,6 +2,7 @@
 
 mod checked;
 mod deferred;
+mod read_only;
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -12,6 +13,7 @@ use redb::{Database, DatabaseError, StorageBackend};
 
 use self::checked::Checked;
 pub(crate) use self::deferred::Deferred;
+use self::read_only::ReadOnly;
 
 /// The size of the page cache of a database.
 const CACHE_BYTES: usize = 64 << 20;
@@ -32,6 +34,12 @@ pub fn open(path: &Path) -> Result<Database, DatabaseError> {
 pub(crate) fn file(path: &Path) -> Result<impl StorageBackend, DatabaseError> {
     let file = File::options().read(true).write(true).create(true).truncate(false).open(path);
     Ok(Checked::new(FileBackend::new(file.map_err(|error| DatabaseError::Storage(error.into()))?)?))
+}
+
+/// Like [`file()`], for a file that exists and is never written.
+pub(crate) fn read_only_file(path: &Path) -> Result<impl StorageBackend, DatabaseError> {
+    let file = File::open(path).map_err(|error| DatabaseError::Storage(error.into()))?;
+    Ok(Checked::new(ReadOnly(FileBackend::new(file)?)))
 }
 
 /// Opens or creates a database on another kind of storage.

@@ -136,6 +136,11 @@ impl Unchecked {
         Self::on(database::file(path)?)
     }
 
+    /// Opens a file without write access. Changes stay in memory, and it cannot be [accepted](Self::accept).
+    pub fn open_read_only(path: &Path) -> Result<Self, DatabaseError> {
+        Self::on(database::read_only_file(path)?)
+    }
+
     /// Opens or creates a database on another kind of storage, with the errors of [`database::on`].
     pub fn on(disk: impl StorageBackend) -> Result<Self, DatabaseError> {
         let disk = Deferred::new(disk);

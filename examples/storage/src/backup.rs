@@ -63,6 +63,12 @@ pub enum BackupError {
     /// Something else than a backup has the name of the new one.
     #[error("this exists and is not a backup: choose another name")]
     WouldOverwrite,
+    /// A directory that is empty, or not that of a member, would replace an earlier backup.
+    #[error(
+        "this backup may be better than the directory, whose node has no keys or was no member: use the directory of another \
+         node, or choose another name"
+    )]
+    WouldLose,
     /// The file is of another kind.
     #[error("this is not a file that `storage backup` wrote")]
     NoBackup,
@@ -104,18 +110,24 @@ pub async fn save(store: &Store, path: &Path, report: impl Fn(Progress<'_>)) -> 
 }
 
 /// Writes the keys in the directory of one stopped node to a file, and leaves the directory as it is. The file lacks the
-/// writes and deletions that this node has missed, and may have writes that failed.
+/// writes and deletions that this node has missed, and may have writes that failed. An earlier backup is replaced only from
+/// a member that has keys.
 pub fn save_directory(
     directory: &Path,
     path: &Path,
     report: impl Fn(Progress<'_>),
 ) -> Result<Size, BackupError> {
     let (mut file, mut written) = (Writer::create(path)?, Ok(()));
-    read_stopped(directory, |disk| {
+    let has_earlier = path.metadata().is_ok_and(|earlier| earlier.len() > 0);
+    read_stopped(directory, |disk, is_member| {
         let (keys, deleted) = tables::count(disk, tables::DELETED)?;
+        if has_earlier && (!is_member || keys == 0) {
+            written = Err(BackupError::WouldLose);
+            return Ok(false);
+        }
         tables::visit(disk, &Range::default(), |key, _, value| {
             if let Some(value) = value {
-                written = file.add(key, &value.read()?);
+                written = file.add(key, &value.read()?).map_err(BackupError::File);
             }
             report(Progress::Copied(file.size, Some(keys.saturating_sub(deleted))));
             Ok(written.is_ok())

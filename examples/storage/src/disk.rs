@@ -201,17 +201,17 @@ fn read<T>(
     work(&database.begin_read()?)
 }
 
-/// Reads the data of a member that is not running, and changes nothing.
+/// Reads the data of a node that is not running, without write access. `work` also learns whether the node was a member.
 pub(crate) fn read_stopped<T>(
     directory: &Path,
-    work: impl FnOnce(&ReadTransaction) -> Result<T, redb::Error>,
+    work: impl FnOnce(&ReadTransaction, bool) -> Result<T, redb::Error>,
 ) -> Result<T, DiskError> {
     let path = directory.join(FILE);
     let open = || -> Result<T, Box<dyn std::error::Error>> {
         if path.metadata()?.len() == 0 {
             return Err("it is empty".into());
         }
-        let file = Unchecked::open(&path).map_err(|error| match error {
+        let file = Unchecked::open_read_only(&path).map_err(|error| match error {
             DatabaseError::DatabaseAlreadyOpen => "its node is running: stop it first".to_owned(),
             error => format!("{error}: use the directory of another node"),
         })?;
@@ -225,14 +225,20 @@ pub(crate) fn read_stopped<T>(
         let state: Option<Vec<u8>> = tables::message(&disk, tables::MEMBERSHIP)?;
         let view = state.map(|state| View::from_saved(&state)).transpose()?.unwrap_or_default();
         let own = tables::number(&disk, tables::NODE)?;
-        if tables::number(&disk, tables::READY)? == 0
-            || !view.members().any(|(id, _)| u64::from(id.get()) == own)
-        {
+        let is_member = tables::number(&disk, tables::READY)? > 0
+            && view.members().any(|(id, _)| u64::from(id.get()) == own);
+        if !is_member {
+            if tables::count(&disk, tables::DELETED)?.0 == 0 {
+                return Err(format!(
+                    "node {own} is no member of a store, and has no keys: use the directory of a member"
+                )
+                .into());
+            }
             tracing::warn!(
                 "node {own} had left the store or not finished joining it: any number of keys may be missing"
             );
         }
-        Ok(work(&disk)?)
+        Ok(work(&disk, is_member)?)
     };
     open().map_err(|error| DiskError { path: path.clone(), reason: error.to_string() })
 }
@@ -332,17 +338,23 @@ fn reason(error: DatabaseError) -> String {
 }
 
 fn damaged(what: &str) -> String {
-    format!(
-        "it is damaged: {what}. Start a node with a new id and an empty directory, and replace this one with `storage \
-         replace`"
-    )
+    format!("it is damaged: {what}. {}", how_to_replace("this one"))
 }
 
 /// The reason of a node that was a member before, and whose disk is new.
 pub(crate) fn lost_disk(own: u32) -> String {
     format!(
-        "node {own} has lost its disk, and with it acknowledged writes: start a node with a new id and an empty directory, and \
-         replace node {own} with `storage replace`"
+        "node {own} has lost its disk, and with it acknowledged writes. {}",
+        how_to_replace(&format!("node {own}"))
+    )
+}
+
+/// What to do about a node whose data cannot be used.
+pub(crate) fn how_to_replace(node: &str) -> String {
+    format!(
+        "Start a node with a new id and an empty directory, and replace {node} with `storage replace`. If no majority of the \
+         members is left, stop a good node, save it with `storage backup <file> --from <directory>`, and fill a new store with \
+         `storage restore <file>`; without a good node, restore your last backup"
     )
 }
 

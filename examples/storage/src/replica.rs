@@ -15,7 +15,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 
 use self::repair::copy_from_members;
-use crate::disk::{Disk, lost_disk};
+use crate::disk::{Disk, how_to_replace, lost_disk};
 use crate::hash::{EMPTY, add_entry};
 use crate::proto::{
     CatchUpRequest, CollectReply, CollectRequest, Comparison, DigestReply, Entry, Founders, Held,
@@ -128,10 +128,10 @@ impl Replica {
         if !self.is_member() {
             return Ok(());
         }
+        let node = format!("node {}", self.id());
         let reason = format!(
-            "the directory of node {0} is an old copy, which would bring deleted keys back: start a node with a new id and an \
-             empty directory, and replace node {0} with `storage replace`",
-            self.id()
+            "the directory of {node} is an old copy, which would bring deleted keys back. {}",
+            how_to_replace(&node)
         );
         self.disk().fail(reason.clone());
         Err(Status::failed_precondition(reason))

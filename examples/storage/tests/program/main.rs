@@ -21,6 +21,7 @@ mod processes;
 mod quorums;
 mod releases;
 mod repairs;
+mod rescues;
 mod script;
 mod simulation;
 mod sustained;
