@@ -602,8 +602,8 @@ async fn a_symmetric_system_grows() {
 
 #[test]
 fn a_file_keeps_what_was_saved_last() {
-    let folder = std::env::temp_dir().join(format!("gorums-membership-{}", std::process::id()));
-    std::fs::create_dir_all(&folder).unwrap();
+    let folder = tempfile::tempdir().unwrap();
+    let folder = folder.path();
     let path = folder.join("state");
     assert_eq!(File::new(&path).load().unwrap(), None);
     for state in [&b"a longer state"[..], b"state"] {
@@ -613,5 +613,4 @@ fn a_file_keeps_what_was_saved_last() {
         assert_eq!(File::new(&path).load().unwrap().as_deref(), Some(state));
     }
     assert!(File::new(folder.join("nowhere/state")).save(b"").is_err());
-    std::fs::remove_dir_all(folder).unwrap();
 }

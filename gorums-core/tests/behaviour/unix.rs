@@ -11,17 +11,15 @@ use tokio::net::{UnixListener, UnixStream};
 use crate::common::{OnConfiguration, SAFE, Test, text, within};
 
 /// A folder of its own for the sockets of a test.
-struct Sockets(std::path::PathBuf);
+struct Sockets(tempfile::TempDir);
 
 impl Sockets {
-    fn new(test: &str) -> Self {
-        let folder = std::env::temp_dir().join(format!("gorums-{test}-{}", std::process::id()));
-        std::fs::create_dir_all(&folder).unwrap();
-        Self(folder)
+    fn new() -> Self {
+        Self(tempfile::tempdir().unwrap())
     }
 
     fn path(&self, node: u32) -> String {
-        self.0.join(format!("{node}.sock")).to_str().unwrap().to_owned()
+        self.0.path().join(format!("{node}.sock")).to_str().unwrap().to_owned()
     }
 
     fn listen(&self, node: u32) -> impl Stream<Item = io::Result<UnixStream>> + Send + use<> {
@@ -31,19 +29,13 @@ impl Sockets {
     }
 }
 
-impl Drop for Sockets {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
-    }
-}
-
 fn over_unix_sockets(builder: ConfigurationBuilder) -> ConfigurationBuilder {
     builder.connector(|path: Arc<str>| async move { UnixStream::connect(&*path).await })
 }
 
 #[tokio::test]
 async fn calls_and_reconnects() {
-    let sockets = Sockets::new("calls");
+    let sockets = Sockets::new();
     let serve = |node: u32| {
         let server =
             Server::builder().add_service(Test::new(node.into())).with_incoming(sockets.listen(node));
@@ -64,7 +56,7 @@ async fn calls_and_reconnects() {
 
 #[tokio::test]
 async fn members_of_a_system_call_one_another() {
-    let sockets = Sockets::new("system");
+    let sockets = Sockets::new();
     let members = [1, 2].map(|node| (node, sockets.path(node)));
     let systems = [1, 2].map(|node| {
         let system = System::builder().own(node).node_map(members.clone());

@@ -87,7 +87,7 @@ pub struct Proxy {
     /// Where the node has to listen.
     pub back: Port,
     kind: Kind,
-    folder: PathBuf,
+    folder: tempfile::TempDir,
     process: Option<Child>,
     reloads: usize,
 }
@@ -96,12 +96,11 @@ impl Proxy {
     /// Returns when it is ready.
     pub async fn start(kind: Kind) -> Self {
         let (front, back) = (Port::reserve(), Port::reserve());
-        let folder = env::temp_dir().join(format!("gorums-proxy-{}-{}", std::process::id(), front.address()));
-        fs::create_dir_all(&folder).unwrap();
+        let folder = tempfile::tempdir().unwrap();
         let mut proxy = Self { front, back, kind, folder, process: None, reloads: 0 };
-        let log = fs::File::create(proxy.folder.join("log")).unwrap();
+        let log = fs::File::create(proxy.folder.path().join("log")).unwrap();
         let mut command = Command::new(kind.program().unwrap());
-        command.args(proxy.configure().split(' ')).current_dir(&proxy.folder);
+        command.args(proxy.configure().split(' ')).current_dir(proxy.folder.path());
         command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
         proxy.process = Some(command.spawn().unwrap());
         proxy.loaded().await;
@@ -129,8 +128,8 @@ impl Proxy {
     /// Writes the files, and returns the arguments. What is added to the guide keeps the proxy small and in its folder.
     fn configure(&self) -> &'static str {
         let write = |name: &str, text: String| {
-            fs::write(self.folder.join("new"), text).unwrap();
-            fs::rename(self.folder.join("new"), self.folder.join(name)).unwrap();
+            fs::write(self.folder.path().join("new"), text).unwrap();
+            fs::rename(self.folder.path().join("new"), self.folder.path().join(name)).unwrap();
         };
         match self.kind {
             Kind::Nginx => {
@@ -213,7 +212,7 @@ impl Proxy {
     }
 
     fn log(&self) -> String {
-        fs::read_to_string(self.folder.join("log")).unwrap_or_default()
+        fs::read_to_string(self.folder.path().join("log")).unwrap_or_default()
     }
 
     fn logged(&self, text: &str) -> usize {
@@ -236,7 +235,6 @@ impl Drop for Proxy {
             self.signal(if self.kind == Kind::Traefik { "KILL" } else { "TERM" });
             std::thread::sleep(Duration::from_millis(50));
         }
-        let _ = fs::remove_dir_all(&self.folder);
     }
 }
 

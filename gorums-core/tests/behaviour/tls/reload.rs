@@ -10,17 +10,15 @@ use crate::tls::pki::{Ca, Issued};
 use crate::tls::scene::{Scene, failure};
 
 /// A directory of files for one test.
-struct Files(PathBuf);
+struct Files(tempfile::TempDir);
 
 impl Files {
-    fn new(test: &str) -> Self {
-        let path = std::env::temp_dir().join(format!("gorums-tls-{test}-{}", std::process::id()));
-        std::fs::create_dir_all(&path).unwrap();
-        Self(path)
+    fn new() -> Self {
+        Self(tempfile::tempdir().unwrap())
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.0.join(name)
+        self.0.path().join(name)
     }
 
     fn write(&self, name: &str, text: &str) {
@@ -33,16 +31,10 @@ impl Files {
     }
 }
 
-impl Drop for Files {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
-    }
-}
-
 #[tokio::test(start_paused = true)]
 async fn new_connections_use_the_new_certificate_and_old_ones_stay() {
     let (old, new) = (Ca::new("old"), Ca::new("new"));
-    let files = Files::new("new");
+    let files = Files::new();
     files.write_identity(&old.issue(&["node1"]));
     let server = ServerTls::from_files(files.path("node.pem"), files.path("node.key")).unwrap();
     let mut scene = Scene::with_tls(server.clone(), old.client()).await;
@@ -63,7 +55,7 @@ async fn new_connections_use_the_new_certificate_and_old_ones_stay() {
 #[tokio::test(start_paused = true)]
 async fn a_reload_that_fails_changes_nothing() {
     let ca = Ca::new("ca");
-    let files = Files::new("broken");
+    let files = Files::new();
     let good = ca.issue(&["node1"]);
     files.write_identity(&good);
     files.write("ca.pem", &ca.pem);
@@ -119,7 +111,7 @@ async fn a_client_takes_new_certificates_when_it_dials_again() {
 
 #[tokio::test(start_paused = true)]
 async fn a_certificate_that_works_is_not_replaced_by_one_that_cannot() {
-    let (root, files, names) = (Ca::new("root"), Files::new("unfit"), ["node1", "gorums://node/1"]);
+    let (root, files, names) = (Ca::new("root"), Files::new(), ["node1", "gorums://node/1"]);
     let (ca, expired_ca) = (root.intermediate(4000), root.intermediate(2021));
     let good = ca.issue(&names).followed_by(&ca);
     files.write_identity(&good);
@@ -165,7 +157,7 @@ async fn a_certificate_that_works_is_not_replaced_by_one_that_cannot() {
 
 #[test]
 fn the_file_of_a_server_has_to_keep_one_of_its_hosts() {
-    let (ca, files) = (Ca::new("ca"), Files::new("hosts"));
+    let (ca, files) = (Ca::new("ca"), Files::new());
     let issue = |names: &str| ca.issue(&names.split(' ').collect::<Vec<_>>());
     for (old, new, is_taken) in [
         ("a", "b", false),
@@ -189,7 +181,7 @@ fn the_file_of_a_server_has_to_keep_one_of_its_hosts() {
 fn only_a_certificate_that_works_is_protected() {
     let ca = Ca::new("ca");
     let (expired, good) = (ca.issue_expired(&["node1"]), ca.issue(&["node1"]));
-    let files = Files::new("expired");
+    let files = Files::new();
     files.write_identity(&expired);
     let server = ServerTls::from_files(files.path("node.pem"), files.path("node.key")).unwrap();
     server.replace_client_ca_pem(&ca.pem).unwrap();
