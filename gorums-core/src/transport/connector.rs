@@ -40,9 +40,8 @@ pub type BoxedIo = Box<dyn Io>;
 /// use gorums_core::{Configuration, Server};
 /// use tokio::net::{UnixListener, UnixStream};
 ///
-/// # let folder = std::env::temp_dir().join(format!("gorums-connector-{}", std::process::id()));
-/// # std::fs::create_dir_all(&folder)?;
-/// # let path = folder.join("node.sock");
+/// # let folder = tempfile::tempdir()?;
+/// # let path = folder.path().join("node.sock");
 /// # let path = path.to_str().ok_or("no text")?;
 /// let listener = UnixListener::bind(path)?;
 /// let accepted = stream::poll_fn(move |cx| listener.poll_accept(cx).map(|io| Some(io.map(|(io, _)| io))));
@@ -50,7 +49,6 @@ pub type BoxedIo = Box<dyn Io>;
 ///
 /// let connect = |path: Arc<str>| async move { UnixStream::connect(&*path).await };
 /// let configuration = Configuration::builder().nodes([path]).connector(connect).connect().await?;
-/// # std::fs::remove_dir_all(folder)?;
 /// # Ok(()) }
 /// # #[cfg(not(unix))] fn main() {}
 /// ```
