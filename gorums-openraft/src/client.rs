@@ -1,0 +1,109 @@
+//! openraft's calls to one peer: the lane and the timeout of each.
+
+use std::time::Duration;
+
+use futures_util::Stream;
+use openraft::RaftTypeConfig;
+use openraft::base::{BoxFuture, BoxStream};
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::{RPCOption, RaftNetworkV2};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
+};
+use openraft::type_config::alias::{SnapshotOf, VoteOf};
+
+use crate::pipeline::pipeline;
+use crate::transport::{Call, Lane, Transport};
+
+/// Calls one peer for openraft, which gets it from a [`Network`](crate::Network).
+#[derive(Debug)]
+pub struct Client<C: RaftTypeConfig, T> {
+    pub(crate) transport: Result<T, Unreachable<C>>,
+    /// The lane of its appends.
+    pub(crate) lane: Lane,
+    pub(crate) append_timeout: Duration,
+}
+
+impl<C: RaftTypeConfig, T> Client<C, T> {
+    fn transport(&self) -> Result<&T, RPCError<C>> {
+        self.transport.as_ref().map_err(|error| error.clone().into())
+    }
+
+    fn append_call(&self, option: &RPCOption) -> Call {
+        // Even an append without entries waits for those before it in the log lane.
+        let timeout = if self.lane == Lane::Log { self.append_timeout } else { option.soft_ttl() };
+        Call { lane: self.lane, timeout }
+    }
+}
+
+/// A vote gets all the time there is: a late one still saves an election.
+fn vote_call(option: &RPCOption) -> Call {
+    Call { lane: Lane::Control, timeout: option.hard_ttl() }
+}
+
+impl<C: RaftTypeConfig, T: Transport<C>> RaftNetworkV2<C> for Client<C, T> {
+    type SnapshotData = T::SnapshotData;
+
+    async fn append_entries(
+        &mut self,
+        request: AppendEntriesRequest<C>,
+        option: RPCOption,
+    ) -> Result<AppendEntriesResponse<C>, RPCError<C>> {
+        self.transport()?.append(request, self.append_call(&option)).await
+    }
+
+    fn stream_append<S>(
+        &mut self,
+        input: S,
+        option: RPCOption,
+    ) -> BoxFuture<'_, Result<BoxStream<'_, Result<StreamAppendResult<C>, RPCError<C>>>, RPCError<C>>>
+    where
+        S: Stream<Item = AppendEntriesRequest<C>> + Send + Unpin + 'static,
+    {
+        let call = self.append_call(&option);
+        let results = self.transport().map(|transport| pipeline(transport, input, call));
+        Box::pin(std::future::ready(results))
+    }
+
+    async fn vote(
+        &mut self,
+        request: VoteRequest<C>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<C>, RPCError<C>> {
+        self.transport()?.vote(request, vote_call(&option)).await
+    }
+
+    async fn pre_vote(
+        &mut self,
+        request: VoteRequest<C>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<C>, RPCError<C>> {
+        self.transport()?.pre_vote(request, vote_call(&option)).await
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: VoteOf<C>,
+        snapshot: SnapshotOf<C, T::SnapshotData>,
+        cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
+        option: RPCOption,
+    ) -> Result<SnapshotResponse<C>, StreamingError<C>> {
+        let call = Call { lane: Lane::Snapshot, timeout: option.soft_ttl() };
+        let sending = self.transport()?.snapshot(vote, snapshot, call);
+        tokio::select! {
+            biased;
+            sent = sending => Ok(sent?),
+            closed = cancel => Err(closed.into()),
+        }
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        request: TransferLeaderRequest<C>,
+        option: RPCOption,
+    ) -> Result<TransferLeaderResponse<C>, RPCError<C>> {
+        let call = Call { lane: Lane::Control, timeout: option.soft_ttl() };
+        self.transport()?.transfer_leader(request, call).await
+    }
+}

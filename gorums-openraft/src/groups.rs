@@ -1,0 +1,111 @@
+//! The Raft groups of one process, with messages that serde encodes.
+
+mod connections;
+mod service;
+mod snapshot;
+mod transport;
+mod wire;
+
+use std::fmt;
+use std::sync::Arc;
+
+use gorums::{ConfigurationBuilder, Service};
+use openraft::storage::RaftStateMachine;
+use openraft::{Raft, RaftTypeConfig};
+
+use self::connections::Connections;
+use self::service::{RaftService, Replica, Replicas};
+pub use self::snapshot::SnapshotData;
+pub use self::transport::GroupTransport;
+pub use self::wire::GroupId;
+use crate::network::Network;
+
+/// The Raft groups of one process. They share one connection to each peer, and one gorums service. Clones are the same
+/// groups.
+///
+/// Give each `Raft` its [`network`](Self::network), [`insert`](Self::insert) it, and serve the [`service`](Self::service).
+///
+/// A group whose disk stalls occupies up to eight handlers of a lane, and a server runs 1,024. If more than a hundred groups
+/// may stall at once, raise [`max_concurrent_requests`](gorums::ServerBuilder::max_concurrent_requests) to eight for each.
+pub struct Groups<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> {
+    address: Arc<Address<C>>,
+    connections: Arc<Connections>,
+    replicas: Arc<Replicas<C, SM>>,
+}
+
+type Address<C> = dyn Fn(&<C as RaftTypeConfig>::Node) -> String + Send + Sync;
+
+impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Groups<C, SM> {
+    /// No groups yet. `address` returns the `host:port` at which a node serves its groups.
+    pub fn new(address: impl Fn(&C::Node) -> String + Send + Sync + 'static) -> Self {
+        Self::with_connections(address, |builder| builder)
+    }
+
+    /// The same, with options for all connections, such as TLS. Admission control is always off, because it could refuse
+    /// heartbeats. A peer that is down is dialled at least twice a second, unless you set `backoff`.
+    pub fn with_connections(
+        address: impl Fn(&C::Node) -> String + Send + Sync + 'static,
+        options: impl Fn(ConfigurationBuilder) -> ConfigurationBuilder + Send + Sync + 'static,
+    ) -> Self {
+        let connections = Arc::new(Connections::new(options));
+        Self { address: Arc::new(address), connections, replicas: Arc::new(Replicas::new()) }
+    }
+
+    /// The network of a group, for `Raft::new`. The group needs the same id in all processes.
+    pub fn network(&self, group: GroupId) -> Network<C, GroupTransport<C, SM::SnapshotData>> {
+        let (address, connections) = (self.address.clone(), self.connections.clone());
+        Network::new(move |target: &C::NodeId, node| {
+            Ok(GroupTransport::new(connections.node(&address(node))?, group, target.clone()))
+        })
+    }
+
+    /// Passes the messages of a group to `raft` from now on. Returns the `Raft` that it replaces.
+    pub fn insert(&self, group: GroupId, raft: Raft<C, SM>) -> Option<Raft<C, SM>>
+    where
+        SM::SnapshotData: SnapshotData<Destination = ()>,
+    {
+        self.insert_with(group, raft, ())
+    }
+
+    /// The same, for snapshots that are received into a [destination](SnapshotData::Destination).
+    pub fn insert_with(
+        &self,
+        group: GroupId,
+        raft: Raft<C, SM>,
+        destination: <SM::SnapshotData as SnapshotData>::Destination,
+    ) -> Option<Raft<C, SM>> {
+        self.replicas.insert(group, Replica { raft, destination }).map(|replica| replica.raft.clone())
+    }
+
+    /// The `Raft` of a group.
+    pub fn get(&self, group: GroupId) -> Option<Raft<C, SM>> {
+        self.replicas.get(group).map(|replica| replica.raft.clone())
+    }
+
+    /// Refuses the messages of a group from now on. Returns its `Raft`, which runs until you shut it down.
+    pub fn remove(&self, group: GroupId) -> Option<Raft<C, SM>> {
+        self.replicas.remove(group).map(|replica| replica.raft.clone())
+    }
+
+    /// The service that peers call, for [`add_service`](gorums::ServerBuilder::add_service). It also serves groups that are
+    /// inserted later. It trusts every caller that the server admits.
+    pub fn service(&self) -> impl Service + Send + use<C, SM> {
+        RaftService(self.replicas.clone())
+    }
+}
+
+impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Clone for Groups<C, SM> {
+    fn clone(&self) -> Self {
+        Self {
+            address: self.address.clone(),
+            connections: self.connections.clone(),
+            replicas: self.replicas.clone(),
+        }
+    }
+}
+
+impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> fmt::Debug for Groups<C, SM> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Groups").finish_non_exhaustive()
+    }
+}

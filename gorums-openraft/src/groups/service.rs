@@ -1,0 +1,172 @@
+//! Passes the messages of peers to the replicas in this process.
+//!
+//! No handler keeps its turn while it waits, and each rpc ends when its caller gives up. So a stalled group neither blocks
+//! a lane nor fills it with handlers.
+
+use std::collections::HashMap;
+use std::fmt::Display;
+use std::io;
+use std::sync::{Arc, PoisonError, RwLock};
+
+use futures_util::StreamExt;
+use gorums::{Methods, Requests, ServerContext, Service, Status};
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::entry::RaftEntry;
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::storage::{RaftStateMachine, Snapshot, SnapshotMeta};
+use openraft::type_config::alias::VoteOf;
+use openraft::vote::{RaftLeaderId, RaftVote};
+use openraft::{Raft, RaftTypeConfig};
+
+use super::snapshot::SnapshotData;
+use super::wire::{GroupId, RaftMethods, Recipient, Shared, SnapshotPart};
+use crate::turn::in_turn;
+
+pub(super) struct RaftService<R>(pub(super) Arc<R>);
+
+impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Service
+    for RaftService<Replicas<C, SM>>
+{
+    const NAME: &'static str = "openraft.Raft";
+
+    fn register(self, methods: &mut Methods) {
+        let replicas = &self.0;
+        methods.two_way(RaftMethods::<C>::APPEND, replicas, |replicas, ctx, (to, request)| async move {
+            replicas.append(&ctx, &to, request).await
+        });
+        methods.two_way(RaftMethods::<C>::VOTE, replicas, |replicas, ctx, (to, request)| async move {
+            answer(&ctx, &to, replicas.find(&to)?.raft.vote(request)).await
+        });
+        methods.two_way(RaftMethods::<C>::PRE_VOTE, replicas, |replicas, ctx, (to, request)| async move {
+            answer(&ctx, &to, replicas.find(&to)?.raft.pre_vote(request)).await
+        });
+        methods.two_way(
+            RaftMethods::<C>::TRANSFER_LEADER,
+            replicas,
+            |replicas, ctx, (to, request)| async move {
+                answer(&ctx, &to, replicas.find(&to)?.raft.handle_transfer_leader(request)).await
+            },
+        );
+        methods.upload(RaftMethods::<C>::SNAPSHOT, replicas, |replicas, ctx, parts| async move {
+            replicas.install(&ctx, parts).await
+        });
+    }
+}
+
+/// The member of one group in this process.
+pub(super) struct Replica<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> {
+    pub(super) raft: Raft<C, SM>,
+    pub(super) destination: <SM::SnapshotData as SnapshotData>::Destination,
+}
+
+pub(super) struct Replicas<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>>(
+    RwLock<HashMap<GroupId, Arc<Replica<C, SM>>>>,
+);
+
+impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Replicas<C, SM> {
+    pub(super) fn new() -> Self {
+        Self(RwLock::default())
+    }
+
+    pub(super) fn insert(&self, group: GroupId, replica: Replica<C, SM>) -> Option<Arc<Replica<C, SM>>> {
+        self.0.write().unwrap_or_else(PoisonError::into_inner).insert(group, Arc::new(replica))
+    }
+
+    pub(super) fn get(&self, group: GroupId) -> Option<Arc<Replica<C, SM>>> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner).get(&group).cloned()
+    }
+
+    pub(super) fn remove(&self, group: GroupId) -> Option<Arc<Replica<C, SM>>> {
+        self.0.write().unwrap_or_else(PoisonError::into_inner).remove(&group)
+    }
+
+    fn find(&self, to: &Recipient<C>) -> Result<Arc<Replica<C, SM>>, Status> {
+        let Recipient { group, node } = to;
+        let replica = self.get(*group).ok_or_else(|| {
+            Status::not_found(format!("this process has no group {group}: add it with `Groups::insert`"))
+        })?;
+        let own = replica.raft.node_id();
+        if own != node {
+            return Err(Status::failed_precondition(format!(
+                "this is node {own} of group {group}, not node {node}: correct the address in the membership"
+            )));
+        }
+        Ok(replica)
+    }
+
+    async fn append(
+        &self,
+        ctx: &ServerContext,
+        to: &Recipient<C>,
+        request: Shared<AppendEntriesRequest<C>>,
+    ) -> Result<AppendEntriesResponse<C>, Status> {
+        let request =
+            Arc::into_inner(request.0).ok_or_else(|| Status::internal("the append was not encoded"))?;
+        if !is_well_formed(&request) {
+            let group = to.group;
+            return Err(Status::invalid_argument(format!(
+                "an append for group {group} has no elected leader, or entries that are not consecutive"
+            )));
+        }
+        answer(ctx, to, in_turn(ctx, self.find(to)?.raft.append_entries(request))).await
+    }
+
+    async fn install(
+        &self,
+        ctx: &ServerContext,
+        mut parts: Requests<SnapshotPart<C>>,
+    ) -> Result<VoteOf<C>, Status> {
+        let Some(SnapshotPart::Header { to, vote, last_log_id, last_membership }) = parts.message().await?
+        else {
+            return Err(Status::invalid_argument("a snapshot has to begin with its header"));
+        };
+        if !vote.is_committed() {
+            return Err(Status::invalid_argument(format!(
+                "a snapshot for group {} has no elected leader",
+                to.group
+            )));
+        }
+        let replica = self.find(&to)?;
+        let own = replica.raft.metrics().borrow_watched().vote.clone();
+        // A deposed leader need not send the rest.
+        if own.leader_id().term() > vote.leader_id().term() {
+            return Ok(own);
+        }
+        let chunks = parts.into_stream().map(|part| match part {
+            Ok(SnapshotPart::Chunk(chunk)) => Ok(chunk.0),
+            Ok(SnapshotPart::Header { .. }) => Err(io::Error::other("it has a second header")),
+            Err(status) => Err(io::Error::other(status)),
+        });
+        let data = SM::SnapshotData::from_chunks(&replica.destination, chunks).await.map_err(|error| {
+            Status::internal(format!("could not receive a snapshot of group {}: {error}", to.group))
+        })?;
+        let snapshot = Snapshot { meta: SnapshotMeta { last_log_id, last_membership }, snapshot: data };
+        Ok(answer(ctx, &to, replica.raft.install_full_snapshot(vote, snapshot)).await?.vote)
+    }
+}
+
+/// Whether an append is what openraft assumes without checking: from an elected leader, with ascending ids and no gap.
+fn is_well_formed<C: RaftTypeConfig>(request: &AppendEntriesRequest<C>) -> bool {
+    let mut previous = request.prev_log_id.clone();
+    request.vote.is_committed()
+        && request.entries.iter().map(|entry| Some(entry.log_id())).all(|id| {
+            let next = previous.as_ref().map_or(Some(0), |previous| previous.index().checked_add(1));
+            let follows = id > previous && id.as_ref().map(openraft::LogId::index) == next;
+            previous = id;
+            follows
+        })
+}
+
+/// Waits for the answer of a replica, as long as the caller does.
+async fn answer<C: RaftTypeConfig, T>(
+    ctx: &ServerContext,
+    to: &Recipient<C>,
+    work: impl Future<Output = Result<T, impl Display>>,
+) -> Result<T, Status> {
+    let group = to.group;
+    tokio::select! {
+        biased;
+        result = work => result.map_err(|error| Status::failed_precondition(format!("group {group} has stopped: {error}"))),
+        () = ctx.cancelled() => Err(Status::deadline_exceeded(format!("group {group} did not answer in time"))),
+    }
+}

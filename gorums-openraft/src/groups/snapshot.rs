@@ -1,0 +1,75 @@
+//! Snapshot data as a stream of bytes.
+
+use std::io::{self, Cursor};
+use std::pin::pin;
+
+use bytes::Bytes;
+use futures_util::future::ready;
+use futures_util::stream::{self, Stream, TryStreamExt};
+
+/// The snapshot data of a state machine, as a stream of bytes.
+///
+/// It is implemented for data in memory. Implement it for a file, say, to send snapshots in constant memory.
+pub trait SnapshotData: Send + Sized + 'static {
+    /// Where a group receives snapshots, such as a directory: see [`insert_with`](crate::Groups::insert_with).
+    type Destination: Send + Sync + 'static;
+
+    /// The bytes, in chunks of any size. They are read as fast as the peer takes them. An error aborts the transfer.
+    fn into_chunks(self) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static;
+
+    /// Receives the same bytes, in other chunks. If the transfer breaks, `chunks` yields an error, which you must return.
+    /// Several transfers to one destination may overlap.
+    ///
+    /// # Cancel safety
+    ///
+    /// The future is dropped if the server shuts down.
+    fn from_chunks(
+        destination: &Self::Destination,
+        chunks: impl Stream<Item = io::Result<Bytes>> + Send,
+    ) -> impl Future<Output = io::Result<Self>> + Send;
+}
+
+impl SnapshotData for Vec<u8> {
+    type Destination = ();
+
+    fn into_chunks(self) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
+        Bytes::from(self).into_chunks()
+    }
+
+    async fn from_chunks((): &(), chunks: impl Stream<Item = io::Result<Bytes>> + Send) -> io::Result<Self> {
+        let (mut data, mut chunks) = (Self::new(), pin!(chunks));
+        while let Some(chunk) = chunks.try_next().await? {
+            data.try_reserve(chunk.len())?;
+            data.extend_from_slice(&chunk);
+        }
+        Ok(data)
+    }
+}
+
+impl SnapshotData for Bytes {
+    type Destination = ();
+
+    fn into_chunks(self) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
+        stream::once(ready(Ok(self)))
+    }
+
+    async fn from_chunks((): &(), chunks: impl Stream<Item = io::Result<Bytes>> + Send) -> io::Result<Self> {
+        Vec::from_chunks(&(), chunks).await.map(Self::from)
+    }
+}
+
+/// All of the data is sent, whatever the position. It arrives with the position 0.
+impl<T: SnapshotData> SnapshotData for Cursor<T> {
+    type Destination = T::Destination;
+
+    fn into_chunks(self) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
+        self.into_inner().into_chunks()
+    }
+
+    async fn from_chunks(
+        destination: &T::Destination,
+        chunks: impl Stream<Item = io::Result<Bytes>> + Send,
+    ) -> io::Result<Self> {
+        T::from_chunks(destination, chunks).await.map(Self::new)
+    }
+}

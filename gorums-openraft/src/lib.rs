@@ -1,0 +1,17 @@
+#![cfg_attr(feature = "serde", doc = include_str!("../README.md"))]
+#![cfg_attr(not(feature = "serde"), doc = "The network of openraft on gorums, for your own [`Transport`].")]
+
+mod client;
+#[cfg(feature = "serde")]
+mod groups;
+mod network;
+mod pipeline;
+mod transport;
+mod turn;
+
+pub use crate::client::Client;
+#[cfg(feature = "serde")]
+pub use crate::groups::{GroupId, GroupTransport, Groups, SnapshotData};
+pub use crate::network::Network;
+pub use crate::transport::{Call, Lane, Transport, rpc_error};
+pub use crate::turn::in_turn;

@@ -1,0 +1,112 @@
+//! How messages travel to one peer.
+
+use std::time::Duration;
+
+use gorums::{CallOptions, ErrorClass, NodeError, NodeErrorKind};
+use openraft::RaftTypeConfig;
+use openraft::errors::{NetworkError, RPCError, Unreachable};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
+};
+use openraft::type_config::alias::{SnapshotOf, VoteOf};
+
+/// Sends openraft's messages to one peer, as calls of your own gorums service.
+///
+/// Implement it to choose the wire format, and pass it to [`Network::new`](crate::Network::new). Each method converts its
+/// request, makes the call with [`Call::options`], and converts errors with [`rpc_error`]. The handler of appends has to use
+/// [`in_turn`](crate::in_turn). Turn [admission control](gorums::ConfigurationBuilder::admission_control) off, or it may
+/// refuse heartbeats.
+///
+/// # Cancel safety
+///
+/// Any of the futures may be dropped before it completes.
+pub trait Transport<C: RaftTypeConfig>: Send + Sync + 'static {
+    /// The snapshot data of the state machine.
+    type SnapshotData: Send + 'static;
+
+    /// About how many bytes an entry takes on the wire.
+    fn entry_size(&self, entry: &C::Entry) -> usize;
+
+    /// Sends entries, or a heartbeat. Start the call before you await anything else, so that appends keep their order.
+    fn append(
+        &self,
+        request: AppendEntriesRequest<C>,
+        call: Call,
+    ) -> impl Future<Output = Result<AppendEntriesResponse<C>, RPCError<C>>> + Send;
+
+    /// Asks for a vote.
+    fn vote(
+        &self,
+        request: VoteRequest<C>,
+        call: Call,
+    ) -> impl Future<Output = Result<VoteResponse<C>, RPCError<C>>> + Send;
+
+    /// Asks whether the peer would vote.
+    fn pre_vote(
+        &self,
+        request: VoteRequest<C>,
+        call: Call,
+    ) -> impl Future<Output = Result<VoteResponse<C>, RPCError<C>>> + Send;
+
+    /// Announces a transfer of leadership.
+    fn transfer_leader(
+        &self,
+        request: TransferLeaderRequest<C>,
+        call: Call,
+    ) -> impl Future<Output = Result<TransferLeaderResponse<C>, RPCError<C>>> + Send;
+
+    /// Sends a snapshot, and waits until the peer has installed it or shown a higher vote. The timeout of `call` suits one
+    /// chunk, not the whole snapshot.
+    fn snapshot(
+        &self,
+        vote: VoteOf<C>,
+        snapshot: SnapshotOf<C, Self::SnapshotData>,
+        call: Call,
+    ) -> impl Future<Output = Result<SnapshotResponse<C>, RPCError<C>>> + Send;
+}
+
+/// The lane and the timeout of one message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Call {
+    /// The lane on which it travels.
+    pub lane: Lane,
+    /// How long its reply may take.
+    pub timeout: Duration,
+}
+
+impl Call {
+    /// The order key and the timeout, as options of a gorums call.
+    pub fn options(self) -> CallOptions {
+        CallOptions::new().order_key(self.lane.order_key()).timeout(self.timeout)
+    }
+}
+
+/// A class of messages with its own queue and stream, so that it waits for no other class.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Lane {
+    /// Heartbeats, votes and transfers of leadership.
+    Control,
+    /// Log entries.
+    Log,
+    /// Snapshots.
+    Snapshot,
+}
+
+impl Lane {
+    /// The [order key](CallOptions::order_key): 0, 1 or 2. Other keys are free for your own calls.
+    pub const fn order_key(self) -> u8 {
+        self as u8
+    }
+}
+
+/// Converts the error of a call. openraft retries a transient error at once, and backs off after any other.
+pub fn rpc_error<C: RaftTypeConfig>(error: &NodeError) -> RPCError<C> {
+    if error.class() == ErrorClass::Transient && !matches!(error.kind(), NodeErrorKind::Unavailable) {
+        NetworkError::new(error).into()
+    } else {
+        Unreachable::new(error).into()
+    }
+}

@@ -1,0 +1,31 @@
+//! Keeps the order of pipelined requests at the server.
+
+use std::future::poll_fn;
+use std::pin::pin;
+
+use gorums::ServerContext;
+use tokio::task::coop::unconstrained;
+
+/// Starts `work` in the turn of a request, and [releases](ServerContext::release) the turn as soon as `work` waits.
+///
+/// So `in_turn(ctx, raft.append_entries(request))` passes appends to openraft in order, and none waits until the one before
+/// it is on disk.
+///
+/// # Cancel safety
+///
+/// That of `work`.
+pub async fn in_turn<F: Future>(ctx: &ServerContext, work: F) -> F::Output {
+    let mut work = pin!(work);
+    let mut has_started = false;
+    poll_fn(|cx| {
+        if has_started {
+            return work.as_mut().poll(cx);
+        }
+        has_started = true;
+        // In a burst, Tokio's budget runs out, and `work` would yield before it has done anything.
+        let polled = pin!(unconstrained(work.as_mut())).poll(cx);
+        ctx.release();
+        polled
+    })
+    .await
+}

@@ -1,0 +1,15 @@
+//! Real Raft groups on this network, and its parts against scripted peers.
+#![allow(clippy::unwrap_used, reason = "a test")]
+
+mod cluster;
+mod groups;
+mod pipeline;
+mod scale;
+mod service;
+mod snapshots;
+mod store;
+
+use std::time::Duration;
+
+const MS: Duration = Duration::from_millis(1);
+const SECOND: Duration = Duration::from_secs(1);

@@ -1,0 +1,156 @@
+//! What openraft is told of the replies of a scripted peer.
+
+use std::sync::{Arc, Mutex};
+
+use futures_util::{StreamExt, stream};
+use gorums_openraft::{Call, Lane, Network, Transport};
+use openraft::entry::RaftEntry;
+use openraft::errors::RPCError;
+use openraft::network::{RPCOption, RaftNetworkV2};
+use openraft::raft::AppendEntriesResponse::{Conflict, HigherVote, PartialSuccess, Success};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
+};
+use openraft::{BasicNode, RaftNetworkFactory};
+use tokio::time::{sleep, timeout};
+
+use crate::store::{Entry, LogId, Snapshot, Types, Vote};
+use crate::{MS, SECOND};
+
+type Reply<T> = Result<T, RPCError<Types>>;
+
+pub(crate) fn log_id(index: u64) -> LogId {
+    LogId::new(*openraft::vote::RaftVote::leader_id(&Vote::new(1, 1)), index)
+}
+
+/// An append of the entries after `previous`, up to `last`.
+pub(crate) fn append(previous: u64, last: u64) -> AppendEntriesRequest<Types> {
+    AppendEntriesRequest {
+        vote: Vote::new_committed(1, 1),
+        prev_log_id: Some(log_id(previous)),
+        entries: (previous + 1..=last).map(|index| Entry::new_blank(log_id(index))).collect(),
+        leader_commit: None,
+    }
+}
+
+/// Gives its replies in order, and then none.
+#[derive(Clone, Default)]
+struct Script {
+    replies: Vec<AppendEntriesResponse<Types>>,
+    entry_size: usize,
+    /// The previous index, the number of entries, and the call of each append.
+    sent: Arc<Mutex<Vec<(u64, usize, Call)>>>,
+}
+
+impl Script {
+    fn network(&self) -> Network<Types, Self> {
+        let script = self.clone();
+        Network::new(move |_, _| Ok(script.clone()))
+    }
+
+    /// What openraft learns within a second.
+    async fn results(&self, appends: Vec<AppendEntriesRequest<Types>>) -> Vec<String> {
+        let mut client = self.network().new_client(2, &BasicNode::default()).await;
+        let mut replies =
+            client.stream_append(stream::iter(appends), RPCOption::new(100 * MS)).await.unwrap();
+        let mut results = Vec::new();
+        while let Ok(Some(result)) = timeout(SECOND, replies.next()).await {
+            results.push(match result {
+                Ok(Ok(matching)) => format!("has {}", matching.unwrap().index),
+                Ok(Err(StreamAppendError::Conflict(id))) => format!("lacks {}", id.index),
+                Ok(Err(StreamAppendError::HigherVote(_))) => "deposed".to_owned(),
+                Err(_) => "retry".to_owned(),
+            });
+        }
+        results
+    }
+}
+
+impl Transport<Types> for Script {
+    type SnapshotData = bytes::Bytes;
+
+    fn entry_size(&self, _: &Entry) -> usize {
+        self.entry_size
+    }
+
+    async fn append(
+        &self,
+        request: AppendEntriesRequest<Types>,
+        call: Call,
+    ) -> Reply<AppendEntriesResponse<Types>> {
+        let number = self.sent.lock().unwrap().len();
+        self.sent.lock().unwrap().push((
+            request.prev_log_id.map_or(0, |id| id.index),
+            request.entries.len(),
+            call,
+        ));
+        // Later replies arrive first.
+        sleep(100 * MS / (number as u32 + 1)).await;
+        match self.replies.get(number) {
+            Some(reply) => Ok(reply.clone()),
+            None => std::future::pending().await,
+        }
+    }
+
+    async fn vote(&self, _: VoteRequest<Types>, _: Call) -> Reply<VoteResponse<Types>> {
+        unreachable!()
+    }
+
+    async fn pre_vote(&self, _: VoteRequest<Types>, _: Call) -> Reply<VoteResponse<Types>> {
+        unreachable!()
+    }
+
+    async fn transfer_leader(
+        &self,
+        _: TransferLeaderRequest<Types>,
+        _: Call,
+    ) -> Reply<TransferLeaderResponse<Types>> {
+        unreachable!()
+    }
+
+    async fn snapshot(&self, _: Vote, _: Snapshot, _: Call) -> Reply<SnapshotResponse<Types>> {
+        unreachable!()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn results_come_in_order_and_end_with_the_first_failure() {
+    let cases: [(Vec<_>, &[&str]); 6] = [
+        (vec![Success, Success, Success], &["has 2", "has 4", "has 6"]),
+        (vec![Conflict, Conflict, Conflict], &["lacks 0"]),
+        (vec![Success, Conflict, Success], &["has 2", "retry"]),
+        (vec![Success, PartialSuccess(Some(log_id(3))), Success], &["has 2", "has 3"]),
+        (vec![PartialSuccess(Some(log_id(3))), Success, Success], &["retry"]),
+        (vec![Success, HigherVote(Vote::new(2, 2)), Success], &["has 2", "deposed"]),
+    ];
+    for (replies, expected) in cases {
+        let script = Script { replies, ..Script::default() };
+        assert_eq!(script.results(vec![append(0, 2), append(2, 4), append(4, 6)]).await, expected);
+    }
+    let script = Script { replies: vec![Conflict], ..Script::default() };
+    assert_eq!(
+        script.results(vec![AppendEntriesRequest { prev_log_id: None, ..append(0, 0) }]).await,
+        ["retry"]
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_silent_peer_is_sent_two_mebibytes_in_parts() {
+    let script = Script { entry_size: 400 << 10, ..Script::default() };
+    assert_eq!(script.results(vec![append(0, 100)]).await, [""; 0]);
+    let sent: Vec<_> = script.sent.lock().unwrap().iter().map(|sent| (sent.0, sent.1)).collect();
+    assert_eq!(sent, [(0, 2), (2, 2), (4, 2)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn heartbeats_have_their_own_lane_and_timeout() {
+    let script = Script { replies: vec![Success, Success], ..Script::default() };
+    let (mut network, node) = (script.network().append_timeout(7 * SECOND), BasicNode::default());
+    for mut client in [network.new_heartbeat_client(2, &node).await, network.new_client(2, &node).await] {
+        client.append_entries(append(0, 0), RPCOption::new(100 * MS)).await.unwrap();
+    }
+    let calls: Vec<_> =
+        script.sent.lock().unwrap().iter().map(|sent| (sent.2.lane, sent.2.timeout)).collect();
+    assert_eq!(calls, [(Lane::Control, 75 * MS), (Lane::Log, 7 * SECOND)]);
+}

@@ -1,0 +1,156 @@
+//! Single calls of the service: their errors, their bytes, their order, and overload.
+
+use std::sync::{Arc, Mutex};
+
+use futures_util::future::join_all;
+use gorums::testing::Network;
+use gorums::{Configuration, Next, Server, ServerCall, ServerContext, Status};
+use gorums_openraft::in_turn;
+use openraft::errors::RPCError;
+use openraft::network::{RPCOption, RaftNetworkV2};
+use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
+use openraft::{BasicNode, RaftNetworkFactory};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
+
+use crate::cluster::{Cluster, Groups, Replica, config, member};
+use crate::pipeline::{append, log_id};
+use crate::store::{Snapshot, Store, Vote};
+use crate::{MS, SECOND};
+
+#[tokio::test(start_paused = true)]
+async fn errors_say_what_is_wrong_and_make_openraft_back_off() {
+    let cluster = Cluster::new();
+    let replica = cluster.replica(7, 2, Store::default()).await;
+    cluster.replica(6, 2, Store::default()).await.raft.shutdown().await.unwrap();
+    let gap = AppendEntriesRequest { prev_log_id: None, ..append(4, 5) };
+    let unelected = AppendEntriesRequest { vote: Vote::new(1, 1), ..append(0, 0) };
+    for (group, target, node, request, expected) in [
+        (8, 2, member(2), append(0, 0), "this process has no group 8: add it with `Groups::insert`"),
+        (7, 3, member(2), append(0, 0), "this is node 2 of group 7, not node 3"),
+        (6, 2, member(2), append(0, 0), "group 6 has stopped"),
+        (7, 2, member(2), gap, "entries that are not consecutive"),
+        (7, 2, member(2), unelected, "has no elected leader"),
+        (7, 2, member(4), append(0, 0), "node4:1"),
+        (7, 2, BasicNode::new(""), append(0, 0), "address"),
+    ] {
+        let mut client = cluster.groups(1).network(group).new_client(target, &node).await;
+        let error = client.append_entries(request, RPCOption::new(SECOND)).await.unwrap_err();
+        assert!(matches!(error, RPCError::Unreachable(_)) && error.to_string().contains(expected), "{error}");
+    }
+    assert_eq!(replica.term(), 0, "none of them reached it");
+}
+
+/// The groups of node 1, and a replica of group 7 on node 2, behind this interceptor.
+async fn pair(interceptor: impl gorums::Interceptor) -> (Groups, Replica) {
+    let network = Network::new();
+    let serving = Groups::new(|node| node.addr.clone());
+    let server = Server::builder().interceptor(interceptor).add_service(serving.service());
+    tokio::spawn(server.serve_with_incoming(network.listen(member(2).addr)));
+    let calling = Groups::with_connections(
+        |node| node.addr.clone(),
+        move |builder| builder.connector(network.clone()).admission_control(true),
+    );
+    (calling, Replica::start(&serving, 7, 2, config(), Store::default()).await)
+}
+
+/// A new version of openraft must not change them unnoticed: nodes of two releases have to work together.
+#[tokio::test(start_paused = true)]
+async fn requests_keep_their_bytes() {
+    let seen = Arc::new(Mutex::new(Vec::new()));
+    let log = seen.clone();
+    let (groups, _replica) = pair(move |call: ServerCall, next: Next| {
+        log.lock().unwrap().push((call.method(), call.payload().to_vec()));
+        next.run(call)
+    })
+    .await;
+    let (mut client, option) = (groups.network(7).new_client(2, &member(2)).await, RPCOption::new(SECOND));
+    let vote = VoteRequest::new(Vote::new(3, 1), Some(log_id(5)));
+    assert!(client.pre_vote(vote.clone(), option.clone()).await.unwrap().vote_granted);
+    assert!(client.vote(vote, option.clone()).await.unwrap().vote_granted);
+    client.append_entries(append(4, 5), option.clone()).await.unwrap();
+    let transfer = TransferLeaderRequest::new(Vote::new_committed(1, 1), 3, None);
+    client.transfer_leader(transfer, option).await.unwrap().unwrap();
+    let expected = [
+        ("openraft.Raft.PreVote", vec![7, 2, 3, 1, 0, 1, 1, 1, 5, 0]),
+        ("openraft.Raft.Vote", vec![7, 2, 3, 1, 0, 1, 1, 1, 5, 0]),
+        ("openraft.Raft.Append", vec![7, 2, 1, 1, 1, 1, 1, 1, 4, 1, 1, 1, 5, 0, 0]),
+        ("openraft.Raft.TransferLeader", vec![7, 2, 1, 1, 1, 3, 0]),
+    ];
+    assert_eq!(*seen.lock().unwrap(), expected);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deposed_leader_does_not_send_its_whole_snapshot() {
+    let cluster = Cluster::new();
+    let replica = cluster.replica(7, 2, Store::default()).await;
+    replica.raft.vote(VoteRequest::new(Vote::new(5, 3), None)).await.unwrap();
+    cluster.link(1, 2).set_both(gorums::testing::Traffic::Limit(1 << 20));
+    let mut client = cluster.groups(1).network(7).new_snapshot_client(2, &member(2)).await;
+    let snapshot = Snapshot { meta: openraft::SnapshotMeta::default(), snapshot: vec![0; 64 << 20].into() };
+    let (begun, vote) = (Instant::now(), Vote::new_committed(1, 1));
+    let response = client.full_snapshot(vote, snapshot, std::future::pending(), RPCOption::new(SECOND)).await;
+    assert_eq!(response.unwrap().vote, Vote::new(5, 3));
+    assert!(begun.elapsed() < SECOND, "{:?}", begun.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn heartbeats_are_not_refused_under_overload() {
+    // The server answers a hundred a second, and gets twice as many.
+    let (groups, _replica) = pair(|call: ServerCall, next: Next| async {
+        sleep(10 * MS).await;
+        next.run(call).await
+    })
+    .await;
+    let groups = &groups;
+    let errors = join_all((0..1000).map(|number| async move {
+        sleep(5 * MS * number).await;
+        let mut client = groups.network(7).new_heartbeat_client(2, &member(2)).await;
+        let begun = Instant::now();
+        client
+            .append_entries(append(0, 0), RPCOption::new(SECOND))
+            .await
+            .err()
+            .map(|error| (begun.elapsed(), error))
+    }));
+    let errors: Vec<_> = errors.await.into_iter().flatten().collect();
+    assert!(errors.len() > 100, "only {} were late", errors.len());
+    for (waited, error) in errors {
+        assert!(waited > 700 * MS, "refused after {waited:?}: {error}");
+    }
+}
+
+#[gorums::service]
+trait Numbers {
+    async fn push(&self, ctx: &ServerContext, number: u32) -> Result<(), Status>;
+}
+
+/// Like openraft, it passes requests on through a channel of Tokio, and answers later.
+struct Queue(mpsc::Sender<u32>);
+
+impl Numbers for Queue {
+    async fn push(&self, ctx: &ServerContext, number: u32) -> Result<(), Status> {
+        let work = async {
+            self.0.send(number).await.unwrap();
+            sleep(SECOND).await;
+        };
+        in_turn(ctx, work).await;
+        Ok(())
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_burst_starts_in_order() {
+    let (network, (numbers, mut received)) = (Network::new(), mpsc::channel(1000));
+    let server = Server::builder().add_service(NumbersServer::new(Queue(numbers)));
+    tokio::spawn(server.serve_with_incoming(network.listen("node:1")));
+    let configuration =
+        Configuration::builder().nodes(["node:1"]).connector(network).connect().await.unwrap();
+    let begun = Instant::now();
+    let calls: Vec<_> = (0..1000).map(|number| configuration.nodes()[0].push(number).send()).collect();
+    assert!(join_all(calls).await.iter().all(Result::is_ok));
+    assert!(begun.elapsed() < SECOND + 100 * MS, "none waits for another: {:?}", begun.elapsed());
+    let mut order = Vec::new();
+    received.recv_many(&mut order, 1000).await;
+    assert_eq!(order, (0..1000).collect::<Vec<_>>());
+}
