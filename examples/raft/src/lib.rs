@@ -8,6 +8,7 @@
 //!
 //! The README tells how it works, and why.
 
+mod as_protobuf;
 mod chance;
 mod client;
 mod cluster_id;

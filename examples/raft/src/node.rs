@@ -41,7 +41,7 @@ use self::proposals::Proposals;
 use self::reads::ReadRounds;
 pub use self::routines::LeaderContext;
 use crate::error::Error;
-use crate::network::{Admission, Connect, Network, PeerService, Peers};
+use crate::network::{Admission, Connect, PeerService, Peers, network};
 use crate::node::service::{AdminService, IdentityService, KvService};
 use crate::options::{Defect, Options};
 use crate::proto::{AdminServer, IdentityServer, KvServer, PeerServer};
@@ -109,7 +109,7 @@ impl Node {
         let votes_from = Instant::now() + if is_new { Duration::ZERO } else { options.election_timeout };
         let connect: Connect = Arc::new(connect);
         let peers = Arc::new(Peers::new(connect, options.heartbeat_interval, knowledge.clone()));
-        let network = Network::new(peers.clone(), &options);
+        let network = network(peers.clone(), &options);
         let starting = Raft::new(options.id, Arc::new(config), network, log, machine);
         let raft = DeterministicRng::<TokioRuntime>::scope(options.seed, starting).await;
         let raft = raft.map_err(|fatal| Error::Stopped(fatal.to_string()))?;

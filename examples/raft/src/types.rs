@@ -8,6 +8,7 @@ use openraft::type_config::alias::{
 };
 use openraft_rt::deterministic_rng::DeterministicRng;
 use openraft_rt_tokio::TokioRuntime;
+use serde::{Deserialize, Serialize};
 
 use crate::proto::{self, Outcome, command, operation};
 
@@ -40,14 +41,14 @@ pub(crate) fn log_id(term: u64, index: u64) -> LogId {
 }
 
 /// What a command did when it was applied.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Applied {
     /// Nothing that anybody waits for.
     Nothing,
     /// What each operation of a batch did, in their order.
     Batch(Vec<Outcome>),
     /// The answer of the application.
-    Application(Bytes),
+    Application(#[serde(with = "crate::as_protobuf")] Bytes),
 }
 
 impl fmt::Display for proto::Command {

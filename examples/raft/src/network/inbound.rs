@@ -1,10 +1,9 @@
 //! What a node does with the messages of its peers.
 
-use std::future::{Future, poll_fn};
 use std::io;
-use std::pin::pin;
 
 use gorums::{ServerContext, Status};
+use gorums_openraft::in_turn;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::RaftError;
 use tokio::time::{Instant, sleep_until};
@@ -49,22 +48,6 @@ impl PeerService {
         }
         self.admission.check(ctx, sender.unwrap_or_default().node)
     }
-}
-
-/// Starts something in the turn of a request, so that what the peer sent in order begins in order, and lets the next
-/// request begin before it has ended.
-pub(crate) async fn in_turn<F: Future>(ctx: &ServerContext, work: F) -> F::Output {
-    let mut work = pin!(work);
-    let mut started = false;
-    poll_fn(|cx| {
-        let polled = work.as_mut().poll(cx);
-        if !started && polled.is_pending() {
-            started = true;
-            ctx.release();
-        }
-        polled
-    })
-    .await
 }
 
 fn malformed(error: Malformed) -> Status {

@@ -12,19 +12,6 @@ use crate::cluster_id::SharedKnowledge;
 use crate::proto::Member;
 use crate::types::Id;
 
-/// What calls are for. Each has an order of its own.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Lane {
-    /// Heartbeats, votes, and the hand-over of leadership.
-    Control,
-    /// Entries of the log.
-    Log,
-    /// Snapshots.
-    Bulk,
-    /// Calls of clients, and of administrators, on their way to the leader.
-    Service,
-}
-
 /// Whether a peer knows of cluster ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Release {
@@ -64,18 +51,18 @@ impl Peers {
         }
     }
 
-    /// The node with this id and address, over a lane. `None` if the address is not one.
-    pub(crate) fn node(&self, id: Id, member: &Member, lane: Lane) -> Option<Node> {
+    /// The node with this id and address. `None` if the address is not one.
+    pub(crate) fn node(&self, id: Id, member: &Member) -> Option<Node> {
         let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
         let known = links.get(&id).filter(|link| link.address == member.address);
         if let Some(node) = known.and_then(|link| link.configuration.node(id)) {
-            return Some(node.with_order_key(lane as u8));
+            return Some(node.clone());
         }
         let configuration = (self.connect)(self.builder().node(id, member.address.clone()));
         let configuration = configuration.cluster_id(self.knowledge.borrow().expected()).connect_lazy();
         let configuration =
             configuration.inspect_err(|error| tracing::warn!("node {id} cannot be called: {error}")).ok()?;
-        let node = configuration.node(id).map(|node| node.with_order_key(lane as u8));
+        let node = configuration.node(id).cloned();
         links.insert(id, Link { address: member.address.clone(), configuration });
         node
     }
@@ -112,6 +99,8 @@ impl Peers {
         // A peer that is back is to hear of the leader before it stands for election.
         let backoff = Backoff { initial: self.heartbeat_interval, max: self.heartbeat_interval * 10 };
         Configuration::builder()
+            // It could refuse heartbeats. Appends and forwarded calls have limits of their own.
+            .admission_control(false)
             .backoff(backoff)
             .connect_timeout(self.heartbeat_interval * 10)
             .keepalive(self.heartbeat_interval * 10, self.heartbeat_interval * 20)

@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::error::Error;
-use crate::network::{Lane, Peers};
+use crate::network::{FORWARDED, Peers};
 use crate::node::breaker::{CircuitBreaker, Leader, Pass, Refused, Verdict};
 use crate::node::budget::RetryBudget;
 use crate::node::leadership::Leadership;
@@ -128,12 +128,12 @@ impl Forwarder {
         // Whoever drops this future cancels the call.
         let mut settling = Settling { forwarder: self, pass: Some(pass), verdict: Verdict::Cancelled };
         let member = Member { address: hint.address.clone() };
-        let Some(node) = self.peers.node(leader.id, &member, Lane::Service) else {
+        let Some(node) = self.peers.node(leader.id, &member) else {
             settling.verdict = Verdict::Failed;
             return Some(Err(unreachable()));
         };
         let time = deadline.saturating_duration_since(Instant::now()).saturating_sub(MARGIN);
-        let result = call(node, time).await;
+        let result = call(node.with_order_key(FORWARDED), time).await;
         settling.verdict = verdict(&result, time);
         Some(result.map_err(|error| match error.kind() {
             NodeErrorKind::Unavailable | NodeErrorKind::QueueFull if !error.is_ambiguous() => unreachable(),

@@ -3,11 +3,11 @@
 use std::future::Future;
 
 use gorums::{ServerContext, Status, Updates};
+use gorums_openraft::in_turn;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::Instant;
 
 use crate::error::Error;
-use crate::network::in_turn;
 use crate::node::{MARGIN, Node, Write};
 use crate::proto::{
     DeleteRequest, GetReply, GetRequest, Kv, OpenSessionRequest, PutRequest, SessionOpened, SwapRequest,

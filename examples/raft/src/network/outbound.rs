@@ -1,0 +1,167 @@
+//! The calls of the engine to one peer.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use gorums::{Node, Rpc};
+use gorums_openraft::{Call, Lane, Network, Transport, rpc_error};
+use openraft::errors::{NetworkError, RPCError, Unreachable};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderError,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+};
+use prost::Message;
+use tokio::sync::Semaphore;
+
+use crate::cluster_id::Assignment;
+use crate::convert::{self, Malformed, vote_request};
+use crate::network::admission::introduction;
+use crate::network::peers::{Peers, Release};
+use crate::options::{Defect, Options};
+use crate::proto::{PeerNodeClient, SnapshotChunk, TransferRequest};
+use crate::storage::{Position, Snapshot, SnapshotData};
+use crate::types::{Entry, Id, Payload, Types, Vote};
+
+/// How long calls may take with the defect of serial sends.
+const WITHOUT_LIMITS: Duration = Duration::from_secs(5);
+
+type RpcError = RPCError<Types>;
+
+/// The network of the engine.
+pub(crate) fn network(peers: Arc<Peers>, options: &Options) -> Network<Types, PeerTransport> {
+    let turn = options.has(Defect::SerialSends).then(|| Arc::new(Semaphore::new(1)));
+    let (snapshot_chunk, has_one_order) = (options.snapshot_chunk, options.has(Defect::OneOrder));
+    let network = Network::new(move |&target, member| {
+        let node =
+            peers.node(target, member).ok_or_else(|| Unreachable::from_string("its address is not one"))?;
+        Ok(PeerTransport {
+            target,
+            node,
+            peers: peers.clone(),
+            snapshot_chunk,
+            turn: turn.clone(),
+            has_one_order,
+        })
+    });
+    network.append_timeout(options.snapshot_timeout)
+}
+
+/// Calls the service `Peer` of one node.
+#[derive(Debug)]
+pub(crate) struct PeerTransport {
+    target: Id,
+    node: Node,
+    peers: Arc<Peers>,
+    snapshot_chunk: usize,
+    /// With the defect of serial sends, only its holder may send.
+    turn: Option<Arc<Semaphore>>,
+    has_one_order: bool,
+}
+
+impl PeerTransport {
+    async fn send<Req, Resp>(&self, rpc: Rpc<Req, Resp>, mut call: Call) -> Result<Resp, RpcError> {
+        if self.has_one_order {
+            call.lane = Lane::Log;
+        }
+        let mut _turn = None;
+        if let Some(turn) = &self.turn {
+            (_turn, call.timeout) = (turn.acquire().await.ok(), WITHOUT_LIMITS);
+        }
+        let rpc = rpc.options(call.options()).metadata(introduction(&self.peers.knowledge));
+        rpc.await.map_err(|error| rpc_error(&error))
+    }
+
+    /// Keeps an [`Assignment`] without a revision from a peer that may count one for it.
+    fn check_release(&self, entries: &[Entry]) -> Result<(), RpcError> {
+        let uncounted = entries.iter().find(|entry| {
+            let Payload::Normal(command) = &entry.payload else { return false };
+            Assignment::of_command(command).is_some_and(|assignment| !assignment.takes_revision)
+        });
+        let Some(entry) = uncounted else { return Ok(()) };
+        match self.peers.release(self.target) {
+            Release::Current => Ok(()),
+            Release::Unknown => Err(Unreachable::from_string("it is not connected").into()),
+            Release::Old => {
+                self.peers.withheld.send_replace(entry.log_id.index());
+                Err(Unreachable::from_string("its release needs a snapshot").into())
+            }
+        }
+    }
+}
+
+fn malformed(error: Malformed) -> RpcError {
+    NetworkError::new(&error).into()
+}
+
+impl Transport<Types> for PeerTransport {
+    type SnapshotData = SnapshotData;
+
+    fn entry_size(&self, entry: &Entry) -> usize {
+        if let Payload::Normal(command) = &entry.payload { command.encoded_len() } else { 0 }
+    }
+
+    async fn append(
+        &self,
+        request: AppendEntriesRequest<Types>,
+        call: Call,
+    ) -> Result<AppendEntriesResponse<Types>, RpcError> {
+        self.check_release(&request.entries)?;
+        self.send(self.node.append(request.into()), call).await?.try_into().map_err(malformed)
+    }
+
+    async fn vote(&self, request: VoteRequest<Types>, call: Call) -> Result<VoteResponse<Types>, RpcError> {
+        self.send(self.node.request_vote(vote_request(&request, false)), call)
+            .await?
+            .try_into()
+            .map_err(malformed)
+    }
+
+    async fn pre_vote(
+        &self,
+        request: VoteRequest<Types>,
+        call: Call,
+    ) -> Result<VoteResponse<Types>, RpcError> {
+        self.send(self.node.request_vote(vote_request(&request, true)), call)
+            .await?
+            .try_into()
+            .map_err(malformed)
+    }
+
+    async fn transfer_leader(
+        &self,
+        request: TransferLeaderRequest<Types>,
+        call: Call,
+    ) -> Result<TransferLeaderResponse<Types>, RpcError> {
+        let reply = self.send(self.node.transfer_leader(TransferRequest::from(&request)), call).await?;
+        if reply.refusal.is_empty() {
+            return Ok(Ok(()));
+        }
+        tracing::info!("node {} does not take leadership over: {}", self.target, reply.refusal);
+        let expected = *request.from_leader();
+        Ok(Err(TransferLeaderError::VoteChanged { expected, actual: expected }))
+    }
+
+    /// One rpc for each chunk, because earlier releases have no uploads.
+    async fn snapshot(
+        &self,
+        vote: Vote,
+        snapshot: Snapshot,
+        call: Call,
+    ) -> Result<SnapshotResponse<Types>, RpcError> {
+        let SnapshotData::View(view) = snapshot.snapshot else {
+            return Err(NetworkError::from_string("a snapshot that was just received is not sent on").into());
+        };
+        let (transfer, mut sequence, mut position) = (rand::random(), 0, Position::default());
+        loop {
+            let chunk = view.chunk(position, self.snapshot_chunk).await;
+            let (records, next) = chunk.map_err(|error| NetworkError::new(&error))?;
+            let meta = next.is_none().then(|| (&snapshot.meta).into());
+            let chunk = SnapshotChunk { leader: Some((&vote).into()), transfer, sequence, records, meta };
+            let reply = self.send(self.node.install_snapshot(chunk), call).await?;
+            let seen = convert::vote(reply.vote).map_err(malformed)?;
+            let is_deposed = seen > vote;
+            let Some(next) = next.filter(|_| !is_deposed) else { return Ok(SnapshotResponse::new(seen)) };
+            (position, sequence) = (next, sequence + 1);
+        }
+    }
+}
