@@ -176,7 +176,8 @@ async fn requests_for_nothing_do_not_keep_a_connection() {
     let asks = async {
         loop {
             sleep(Duration::from_secs(1)).await;
-            let request = http::Request::post("http://node1:1/test.Test/Echo").body(()).unwrap();
+            let request = http::Request::post("http://node1:1/test.Test/Echo");
+            let request = request.header("content-type", "application/grpc").body(()).unwrap();
             let Ok((response, _)) = requests.send_request(request, true) else { break };
             let Ok(response) = response.await else { break };
             assert_eq!(response.headers()["grpc-status"], "12");
