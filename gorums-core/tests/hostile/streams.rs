@@ -22,6 +22,9 @@ async fn other_paths_and_methods() {
             for turn in 0..count {
                 let path = ["/", "/stream.Gorums/Other", "/grpc.health.v1.Health/Check", &long][turn % 4];
                 let mut stream = peer.request(&Method::POST, path, &[]).await;
+                assert_eq!(stream.headers().await.unwrap().status, 415);
+                let grpc = [("content-type", "application/grpc")];
+                let mut stream = peer.request(&Method::POST, path, &grpc).await;
                 let head = stream.headers().await.unwrap();
                 let status = tonic::Status::from_header_map(&head.headers).unwrap();
                 assert_eq!((head.status.as_u16(), status.code()), (200, Code::Unimplemented));
