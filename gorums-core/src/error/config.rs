@@ -122,13 +122,6 @@ pub enum ServerError {
         /// What is wrong with it.
         reason: String,
     },
-    /// The server cannot be [mounted](crate::ServerBuilder::mount).
-    #[cfg(feature = "mount")]
-    #[error("cannot mount this server: {reason}")]
-    Mount {
-        /// Why not, and what to do.
-        reason: &'static str,
-    },
     /// The server cannot listen on this address.
     #[error(fmt = cannot_listen)]
     Bind {
@@ -136,6 +129,13 @@ pub enum ServerError {
         address: String,
         /// The reason.
         source: Arc<io::Error>,
+    },
+    /// The server cannot be [mounted](crate::ServerBuilder::mount).
+    #[cfg(feature = "mount")]
+    #[error("cannot mount this server: {reason}")]
+    Mount {
+        /// Why not, and what to do.
+        reason: &'static str,
     },
 }
 

@@ -41,8 +41,9 @@ pub struct ConnectRequest {
     pub(crate) certificates: Option<PeerCertificates>,
     #[cfg(feature = "grpc")]
     pub(crate) grpc_path: Option<Arc<str>>,
+    /// Programs may rely on this type being unwind safe.
     #[cfg(feature = "mount")]
-    pub(crate) extensions: http::Extensions,
+    pub(crate) extensions: Arc<AssertUnwindSafe<http::Extensions>>,
 }
 
 impl ConnectRequest {

@@ -137,7 +137,7 @@ async fn decide(
             #[cfg(feature = "grpc")]
             grpc_path: None,
             #[cfg(feature = "mount")]
-            extensions: origin.extensions.clone(),
+            extensions: Arc::new(std::panic::AssertUnwindSafe(origin.extensions.clone())),
         };
         server.hooks.ask(request, server.options.handshake_timeout).await?;
     }

@@ -79,7 +79,7 @@ async fn admit(server: &Shared, head: &Parts, peer: &GrpcPeer) -> Result<(), Sta
         certificates: peer.certificates.clone(),
         grpc_path: Some(head.uri.path().into()),
         #[cfg(feature = "mount")]
-        extensions: http::Extensions::new(),
+        extensions: Arc::default(),
     };
     server.hooks.ask(request, server.options.handshake_timeout).await
 }
