@@ -45,12 +45,17 @@ async fn no_acknowledged_write_is_lost_when_all_nodes_are_killed() {
                 }
             });
         }
+        let written =
+            || acknowledged.iter().map(|last| (last.load(Relaxed) + 1).saturating_sub(first)).sum::<u64>();
+        tokio::task::block_in_place(|| {
+            crate::cluster::eventually("100 writes", || (written() > 100).then_some(()));
+        });
         sleep(MS * (300 + 37 * (round as u32 % 10))).await;
         for id in 1..=3 {
             cluster.kill(id);
         }
         writers.shutdown().await;
-        total += acknowledged.iter().map(|last| (last.load(Relaxed) + 1).saturating_sub(first)).sum::<u64>();
+        total += written();
         let begun = Instant::now();
         for id in 1..=3 {
             cluster.spawn(id);
@@ -113,7 +118,7 @@ async fn gets_that_nobody_can_confirm_cost_little() {
 
     // The node itself ends them after 5 s.
     let connections = gorums::Configuration::builder().timeout(20 * SECOND);
-    let one = connections.node(1_u32, cluster.addresses[leader - 1].clone()).connect().await.unwrap();
+    let one = connections.node(leader as u32, cluster.addresses[leader - 1].clone()).connect().await.unwrap();
     let time = length(6 * SECOND, 30 * SECOND);
     let (begun, used) = (Instant::now(), processor_time(process(leader)));
     let mut ticks = tokio::time::interval(SECOND / RATE);
@@ -123,10 +128,10 @@ async fn gets_that_nobody_can_confirm_cost_little() {
         if begun.elapsed() > time {
             break;
         }
-        let get = one.node(1_u32).unwrap().get(GetRequest { key: "k".into(), ..GetRequest::default() });
+        let get = one.nodes()[0].get(GetRequest { key: "k".into(), ..GetRequest::default() });
+        let begun = Instant::now();
         let get = get.timeout(5 * SECOND).send();
         gets.spawn(async move {
-            let begun = Instant::now();
             let failed = get.await.unwrap_err();
             (failed.class(), begun.elapsed())
         });
