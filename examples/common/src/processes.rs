@@ -2,11 +2,11 @@
 
 use std::ffi::{OsStr, OsString};
 use std::io;
-use std::net::TcpListener;
 use std::process::Stdio;
 use std::time::Duration;
 
 use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::net::TcpSocket;
 use tokio::process::{Child, ChildStdin, Command};
 use tokio::time::timeout;
 
@@ -110,12 +110,24 @@ pub fn arguments(id: u32, nodes: &[(u32, String)], data: &Directory) -> Vec<OsSt
         .into()
 }
 
-/// Returns free addresses on the loopback interface.
+/// Returns free addresses on the loopback interface. On Linux they stay reserved as long as this process lives, so that the
+/// system gives them to nobody else while a node is down.
 ///
 /// # Errors
 ///
 /// There are no free ports.
 pub fn free_addresses(count: usize) -> io::Result<Vec<String>> {
-    let listeners = (0..count).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<Vec<_>, _>>()?;
-    listeners.iter().map(|listener| Ok(listener.local_addr()?.to_string())).collect()
+    let (mut sockets, mut addresses) = (Vec::new(), Vec::new());
+    for _ in 0..count {
+        let socket = TcpSocket::new_v4()?;
+        socket.set_reuseaddr(true)?;
+        socket.bind(([127, 0, 0, 1], 0).into())?;
+        addresses.push(socket.local_addr()?.to_string());
+        sockets.push(socket);
+    }
+    // Only Linux lets a server listen beside a socket that is merely bound.
+    if cfg!(target_os = "linux") {
+        std::mem::forget(sockets);
+    }
+    Ok(addresses)
 }

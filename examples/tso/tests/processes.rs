@@ -29,9 +29,9 @@ fn stress(arguments: &[&str]) {
 /// A cluster of one, which is called and stopped, loses its log, and is not to start again.
 #[test]
 fn a_node_that_has_lost_its_log_refuses_to_start() {
-    let data = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("lost");
+    let data = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("tso-lost");
     let _ = std::fs::remove_dir_all(&data);
-    let address = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    let address = common::processes::free_addresses(1).unwrap().remove(0);
     let nodes = format!("1={address}");
     let serve = ["--nodes", &nodes, "serve", "--until-stdin-closes", "--id", "1", "--data"];
     let mut node =
