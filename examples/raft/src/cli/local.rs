@@ -67,7 +67,8 @@ impl Local {
     }
 
     fn connection(&self) -> Connection {
-        let (timeout, tls) = (Duration::from_secs(5), TlsOptions::default());
+        // After `kill` of the leader, the next command waits for an election, or for several.
+        let (timeout, tls) = (Duration::from_secs(20), TlsOptions::default());
         Connection { nodes: self.nodes.clone(), timeout, cluster_id: None, tls }
     }
 

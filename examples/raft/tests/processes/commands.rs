@@ -54,7 +54,7 @@ fn every_command_with_good_and_bad_arguments() {
         (&format!("member add {fourth}"), 0, "node 4 has caught up"),
         ("member add 4", 2, "id=host:port"),
         (&format!("member add {elsewhere}"), 1, "is a member already"),
-        (&format!("member add {dead} --timeout 500ms"), 3, ""),
+        (&format!("member add {dead} --timeout 3s"), 3, ""),
         ("transfer 4", 1, "node 4 does not vote"),
         ("transfer 9", 1, "node 9 is not a member"),
         ("transfer", 2, "<NODE>"),

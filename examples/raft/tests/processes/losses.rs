@@ -26,7 +26,7 @@ fn a_node_without_its_log_or_its_state_refuses_to_start() {
     let mut cluster = Processes::start("lost", 3, 0, |_| Vec::new());
     cluster.leader();
     cluster.stop(3);
-    cluster.ok(&["put", "x", "acknowledged"]);
+    cluster.ok(&["put", "x", "acknowledged", "--timeout", "20s"]);
     cluster.kill(1);
     cluster.kill(2);
     let (log, state) = (cluster.directory(2).join("log.redb"), cluster.directory(2).join("state.redb"));
