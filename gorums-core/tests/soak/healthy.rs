@@ -71,7 +71,8 @@ impl Service for Store {
         methods.two_way(&FORWARD, &store, |store, ctx, value| async move {
             ctx.release();
             let members = store.members.as_ref().unwrap();
-            Ok(members.quorum_call(&WRITE, value).all().await?)
+            // The time of the outer call, which a build without optimization raises.
+            Ok(members.quorum_call(&WRITE, value).timeout(ctx.remaining().unwrap()).all().await?)
         });
     }
 }
@@ -190,7 +191,7 @@ async fn throughput_does_not_collapse_under_many_callers() {
     let counts = [256, 1_000, 5_000];
     let stores = Stores::start().await;
     let mut ratios = counts.map(|_| Vec::new());
-    for _ in 0..length(1, 15) {
+    for _ in 0..length(3, 15) {
         // The speed of a machine changes from one second to the next: what is compared is measured side by side.
         let mut rates = Vec::new();
         for count in counts {

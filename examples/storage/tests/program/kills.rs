@@ -45,6 +45,13 @@ async fn no_acknowledged_write_is_lost_when_all_nodes_are_killed() {
                 }
             });
         }
+        let first = round * 1_000_000;
+        let written =
+            || acknowledged.iter().map(|last| (last.load(Relaxed) + 1).saturating_sub(first)).sum::<u64>();
+        while written() <= WRITERS {
+            assert_eq!(failed.load(Relaxed), 0, "{} writes in round {round}", written());
+            sleep(Duration::from_millis(10)).await;
+        }
         sleep(Duration::from_millis(300 + 37 * (round % 10))).await;
         servers[round as usize % 3].process.kill();
         sleep(Duration::from_millis(100)).await;
@@ -53,9 +60,6 @@ async fn no_acknowledged_write_is_lost_when_all_nodes_are_killed() {
             server.process.kill();
         }
         writers.shutdown().await;
-        let written: u64 =
-            acknowledged.iter().map(|last| (last.load(Relaxed) + 1).saturating_sub(round * 1_000_000)).sum();
-        assert!(written > WRITERS, "{written} writes in round {round}");
     }
 }
 

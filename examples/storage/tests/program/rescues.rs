@@ -35,7 +35,7 @@ fn a_store_without_a_majority_is_rescued_as_the_errors_advise() {
 
 #[test]
 fn only_a_member_with_keys_replaces_a_backup() {
-    let cluster = Cluster::new("kept");
+    let cluster = Cluster::new("rescue-kept");
     let servers = [1, 2, 3].map(|id| cluster.start(id, "true"));
     let path = |name: &str| cluster.data.join(name).display().to_string();
     cluster.ok(&["--write-quorum", "all", "-e", "put a 1; put b 2"]);
