@@ -1,4 +1,4 @@
-//! More calls arrive than the nodes can answer, which is 200 a second.
+//! More calls arrive than the nodes can answer: 200 a second in all, or for each client if handlers keep their turn.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -13,9 +13,11 @@ use crate::world::{Kind, Log, MS, Outcome, PARALLEL, SECOND, SERIAL, SHARED, Wor
 /// Overload for 70 s, and then half the capacity.
 async fn overload(size: usize, clients: u64, (method, millis): (&'static Kind, u32), rate: f64) {
     let world = World::new(size);
+    let capacity = if method.name() == SERIAL.name() { 200 * clients as usize } else { 200 };
+    assert!(rate > capacity as f64);
     let logs = join_all((0..clients).map(async |client| {
         let (nodes, log) = (world.client().await, Log::new());
-        for (rate, seconds) in [(rate, 70), (100.0, 8)] {
+        for (rate, seconds) in [(rate, 70), (capacity as f64 / 2.0, 8)] {
             log.offer(rate / clients as f64, seconds, (clients > 1).then_some(client), || {
                 call(&nodes, method, millis, 0)
             })
@@ -27,12 +29,16 @@ async fn overload(size: usize, clients: u64, (method, millis): (&'static Kind, u
     }))
     .await;
     let sum = |from, to, outcome: usize| logs.iter().map(|log| log.counts(from..to)[outcome]).sum::<usize>();
-    let least = logs.iter().map(|log| log.counts(40..70)[0]).min().unwrap() as f64 * clients as f64 / 6_000.0;
+    let least = logs.iter().map(|log| log.counts(40..70)[0]).min().unwrap() as f64 * clients as f64
+        / (30 * capacity) as f64;
     let after = logs.iter().flat_map(|log| log.latencies(Outcome::Ok, 75..99)).max().unwrap();
     let (useful, failed) = (sum(40, 70, 0) / 30, sum(0, 99, 2));
     let figures = format!("{useful}/s, least share {least:.2}, {failed} failed, {after:?} afterwards");
     eprintln!("{} at {rate}/s, {clients} clients: {figures}", method.name());
-    assert!(useful >= 180 && least >= 0.5 && after < 150 * MS && sum(75, 99, 1) == 0, "{figures}");
+    assert!(
+        10 * useful >= 9 * capacity && least >= 0.5 && after < 150 * MS && sum(75, 99, 1) == 0,
+        "{figures}"
+    );
     assert_eq!(sum(75, 99, 2), 0);
     // No node has got a refused call.
     let admitted = sum(0, 99, 0) + failed;
@@ -59,8 +65,8 @@ overloads! {
     shared_at_600: 3, 1, (&SHARED, 20), 600.0;
     #[ignore = "for .ci/soak"] eight_clients_at_220: 3, 8, (&SHARED, 20), 220.0;
     #[ignore = "for .ci/soak"] eight_clients_at_2000: 3, 8, (&SHARED, 20), 2_000.0;
-    #[ignore = "for .ci/soak"] eight_serial_clients_on_five_nodes: 5, 8, (&SERIAL, 5), 600.0;
-    #[ignore = "for .ci/soak"] a_hundred_serial_clients: 3, 100, (&SERIAL, 5), 600.0;
+    #[ignore = "for .ci/soak"] eight_clients_on_five_nodes: 5, 8, (&SHARED, 20), 600.0;
+    #[ignore = "for .ci/soak"] eight_serial_clients: 3, 8, (&SERIAL, 5), 2_400.0;
     #[ignore = "for .ci/soak"] a_hundred_clients_at_220: 3, 100, (&SHARED, 20), 220.0;
     #[ignore = "for .ci/soak"] a_hundred_clients_at_2000: 3, 100, (&SHARED, 20), 2_000.0;
 }
