@@ -238,13 +238,12 @@ impl Queue {
         self.requests.earliest.is_some_and(is_stale)
     }
 
-    /// Takes requests that together have at most `room` bytes. If `any` is set, takes the first one even if it is
-    /// longer. Those whose deadlines have passed by `now` have [nobody](Holder::Nobody) as their holder, and are not to be
-    /// sent. Returns the bytes of the copied requests. Call [`admit`](Self::admit) afterwards.
+    /// Takes requests that together have at most `room` bytes, or the first one alone if it is longer. Those whose
+    /// deadlines have passed by `now` have [nobody](Holder::Nobody) as their holder, and are not to be sent.
+    /// Returns the bytes of the copied requests. Call [`admit`](Self::admit) afterwards.
     pub(crate) fn take(
         &mut self,
         room: usize,
-        any: bool,
         taken: &mut VecDeque<Outgoing>,
         now: impl Fn() -> Instant,
     ) -> BytesMut {
@@ -252,7 +251,7 @@ impl Queue {
         self.withdrawn.clear();
         let (held, now) = (self.requests.held(), (!self.requests.is_empty()).then(now));
         let late = now.filter(|now| self.requests.may_be_late(*now));
-        let copied = self.requests.take(room, any, taken);
+        let copied = self.requests.take(room, taken);
         if held > 0 {
             let still_held = self.requests.held();
             self.lag.shrank(held - still_held, still_held, self.limit);

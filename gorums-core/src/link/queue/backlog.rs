@@ -249,10 +249,10 @@ impl Backlog {
         dropped
     }
 
-    /// Takes the requests at the front that are at most `room` long in all; the first even if it is longer, if `any` length
-    /// will do and none was taken before. Gives the bytes of those that were copied.
+    /// Takes the requests at the front that are at most `room` long in all; the first even if it is longer, if none
+    /// was taken before. Gives the bytes of those that were copied.
     #[inline]
-    pub(super) fn take(&mut self, room: usize, any: bool, taken: &mut VecDeque<Outgoing>) -> BytesMut {
+    pub(super) fn take(&mut self, room: usize, taken: &mut VecDeque<Outgoing>) -> BytesMut {
         if self.withdrawn > 0 {
             self.tidy_up();
         }
@@ -263,7 +263,7 @@ impl Backlog {
         }
         let (mut bytes, mut copied) = (0, 0);
         while let Some(request) = self.requests.front()
-            && (any && taken.is_empty() || bytes + request.len() <= room)
+            && (taken.is_empty() || bytes + request.len() <= room)
         {
             bytes += request.len();
             copied += request.copied_len();
@@ -278,7 +278,7 @@ impl Backlog {
     #[cfg(test)]
     pub(super) fn pop(&mut self) -> Option<Outgoing> {
         let mut taken = VecDeque::new();
-        let copied = self.take(0, true, &mut taken);
+        let copied = self.take(0, &mut taken);
         let mut request = taken.pop_front()?;
         if let Body::Copied(_) = request.body {
             request.body = Body::Short(copied);

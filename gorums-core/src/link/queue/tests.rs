@@ -159,7 +159,7 @@ fn a_node_that_stops_between_two_calls_is_left_behind() {
     assert!((1..=4).all(|id| leave(&mut queue, id, None) == Leave::Goes));
     assert!((5..=10).all(|id| leave(&mut queue, id, Some(&waker)) == Leave::Waits));
     let mut taken = VecDeque::new();
-    queue.take(3 * call(1).len(), false, &mut taken, || now);
+    queue.take(3 * call(1).len(), &mut taken, || now);
     assert_eq!((taken.len(), queue.admit().len()), (3, 3));
     assert!(queue.judge(now + PATIENCE).is_none(), "it has just taken some");
     assert_eq!(queue.judge(now + 2 * PATIENCE).unwrap().len(), 3);
@@ -178,7 +178,7 @@ fn a_node_catches_up_behind_a_stream_of_one_way_messages() {
     for id in 6..=9 {
         assert!(!queue.catches_up(later), "{} taken", taken.len());
         let mut next = VecDeque::new();
-        queue.take(call(1).len(), false, &mut next, || now);
+        queue.take(call(1).len(), &mut next, || now);
         taken.extend(next);
         assert!(push(&mut queue, request(id, 1)));
     }
@@ -331,7 +331,7 @@ fn requests_do_not_wake_a_driver_that_waits_for_room() {
 #[derive(Clone, Debug)]
 enum Step {
     Push { len: usize, overflow: Overflow, wait_for_ready: bool, awaits: Awaits },
-    Pop { room: usize, any: bool, unsent: bool, requeue: bool },
+    Pop { room: usize, unsent: bool, requeue: bool },
     Withdraw(u64),
     Leave { id: u64, waits: bool, needed: bool },
     Judge,
@@ -353,8 +353,8 @@ fn step() -> impl Strategy<Value = Step> {
         4 => (0..60_usize, overflow, any::<bool>(), awaits).prop_map(
             |(len, overflow, wait_for_ready, awaits)| Step::Push { len, overflow, wait_for_ready, awaits }
         ),
-        3 => (0..60_usize, any::<bool>(), any::<bool>(), any::<bool>())
-            .prop_map(|(room, any, unsent, requeue)| Step::Pop { room, any, unsent, requeue }),
+        3 => (0..60_usize, any::<bool>(), any::<bool>())
+            .prop_map(|(room, unsent, requeue)| Step::Pop { room, unsent, requeue }),
         1 => (0..40_u64).prop_map(Step::Withdraw),
         3 => (0..40_u64, any::<bool>(), any::<bool>()).prop_map(|(id, waits, needed)| Step::Leave { id, waits, needed }),
         1 => Just(Step::Judge),
@@ -380,11 +380,11 @@ proptest! {
                     let mut request = Outgoing { awaits, overflow, wait_for_ready, ..request };
                     queue.push(&mut request, Instant::now());
                 }
-                Step::Pop { room, any, unsent, requeue } => {
+                Step::Pop { room, unsent, requeue } => {
                     let mut taken = VecDeque::new();
-                    let mut copied = queue.take(room, any, &mut taken, || now);
+                    let mut copied = queue.take(room, &mut taken, || now);
                     let bytes: usize = taken.iter().map(Outgoing::len).sum();
-                    prop_assert!(bytes <= room || any && taken.len() == 1);
+                    prop_assert!(bytes <= room || taken.len() == 1);
                     prop_assert!(taken.iter().map(|request| request.id).is_sorted());
                     for request in &mut taken {
                         let message = match &request.body {

@@ -63,7 +63,7 @@ impl Batch {
     pub(crate) fn fill(&mut self, channel: &Channel, room: usize) {
         let now = Instant::now();
         let (is_stale, mut copied, admitted) = channel.with_queue(|queue| {
-            (queue.has_stale_timeouts(now), queue.take(room, true, &mut self.taken, || now), queue.admit())
+            (queue.has_stale_timeouts(now), queue.take(room, &mut self.taken, || now), queue.admit())
         });
         if is_stale {
             self.add_restamped(channel, &mut copied, now);
@@ -305,7 +305,7 @@ mod tests {
             (id, ended)
         });
         let mut batch = Batch::new(1);
-        let mut copied = channel.with_queue(|queue| queue.take(1 << 20, true, &mut batch.taken, || now));
+        let mut copied = channel.with_queue(|queue| queue.take(1 << 20, &mut batch.taken, || now));
         for (id, ended) in calls {
             if ended == Some(false) {
                 assert!(!channel.withdraw(id, 0), "it is in the batch");

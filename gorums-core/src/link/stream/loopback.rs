@@ -39,7 +39,7 @@ impl Transport for Loopback {
         let control = router.outbox().take();
         let admitted = router.channel().with_queue(|queue| {
             if !router.is_crowded() {
-                queue.take(usize::MAX, true, &mut self.taken, || now);
+                queue.take(usize::MAX, &mut self.taken, || now);
             }
             queue.admit()
         });
