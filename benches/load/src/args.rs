@@ -91,6 +91,9 @@ pub(crate) enum Command {
         /// The measurement, as JSON
         measurement: String,
     },
+    /// Be a node for another process
+    #[command(name = crate::servers::process::COMMAND, hide = true)]
+    Node,
 }
 
 /// What a command measures, and what becomes of the figures.
@@ -110,7 +113,9 @@ impl Command {
             | Self::Idle { load, output }
             | Self::Connect { load, output } => (load, output, None),
             Self::Sweep { load, output, sweep } => (load, output, Some(sweep.axis)),
-            Self::Report(_) | Self::Serve { .. } | Self::List | Self::Measure { .. } => return None,
+            Self::Report(_) | Self::Serve { .. } | Self::List | Self::Measure { .. } | Self::Node => {
+                return None;
+            }
         };
         let plan = match self {
             Self::Sweep { sweep, .. } => sweep.plan(load),

@@ -19,9 +19,9 @@ pub(crate) use self::raw_tcp::RawTcp;
 pub(crate) use self::tarpc_call::Tarpc;
 pub(crate) use self::tonic_unary::Tonic;
 use crate::call_type::CallType;
+use crate::host::{Host, HostOptions};
 use crate::message::Request;
 use crate::setup::FullQueue;
-use crate::usage::Counts;
 
 /// What one call is.
 #[derive(Clone, Debug)]
@@ -40,7 +40,9 @@ pub(crate) struct Connect {
     pub(crate) queue_messages: Option<usize>,
     pub(crate) queue_bytes: Option<usize>,
     /// The first node is this process: the contender serves it itself, and the addresses are those of the others.
-    pub(crate) local: Option<Arc<Counts>>,
+    pub(crate) local: Option<Arc<Host>>,
+    /// Those of the servers.
+    pub(crate) options: HostOptions,
     /// Nodes may be unreachable.
     pub(crate) lazy: bool,
 }
@@ -48,7 +50,7 @@ pub(crate) struct Connect {
 /// One way to call. The server echoes, and counts what it gets.
 pub(crate) trait Contender: Send + Sync + Sized + 'static {
     /// Serves one node for as long as the runtime lives.
-    fn serve(listener: TcpListener, counts: Arc<Counts>) -> impl Future<Output = Result<()>> + Send;
+    fn serve(listener: TcpListener, host: Arc<Host>) -> impl Future<Output = Result<()>> + Send;
 
     /// Connects to all nodes, and waits until that is done unless it is to be lazy.
     fn connect(connect: &Connect) -> impl Future<Output = Result<Self>> + Send;

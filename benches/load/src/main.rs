@@ -10,7 +10,10 @@
 mod allocator;
 mod args;
 mod call_type;
+mod certificates;
+mod conditions;
 mod contender;
+mod host;
 mod machine;
 mod measurement;
 mod message;
@@ -19,6 +22,7 @@ mod pace;
 mod plan;
 mod plot;
 mod progress;
+mod prometheus;
 mod recorder;
 mod report;
 mod sample;
@@ -61,6 +65,7 @@ fn run(command: Command) -> Result<()> {
                 serde_json::from_str(&measurement).context("a measurement as JSON is needed")?;
             output::print(&serde_json::to_string(&measurement.run_here()?)?)
         }
+        Command::Node => servers::process::run(),
         _ => list(),
     }
 }

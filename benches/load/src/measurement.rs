@@ -13,11 +13,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use serde::{Deserialize, Serialize};
-use tokio::runtime::{Builder, Runtime};
 
 use crate::contender::{Connect, Contender, Gorums, Job, RawTcp, Tarpc, Tonic};
 use crate::message::Request;
 use crate::sample::Sample;
+use crate::serve;
 use crate::servers::Servers;
 use crate::setup::{Environment, Kind, Scenario, Setup, Timing};
 
@@ -66,20 +66,13 @@ impl Measurement {
     }
 
     fn run_as<C: Contender>(&self) -> Result<Sample> {
-        let runtime = self.runtime().context("cannot start a runtime")?;
+        let runtime = serve::runtime(Some(self.setup.workers))?;
         let measurement = self.clone();
         // In a task, so that the main thread is idle if there are worker threads.
         let measuring = runtime.spawn(async move { measurement.measure::<C>().await });
         let sample = runtime.block_on(measuring)?;
         runtime.shutdown_timeout(SHUTDOWN);
         sample
-    }
-
-    fn runtime(&self) -> std::io::Result<Runtime> {
-        match self.setup.workers {
-            0 => Builder::new_current_thread().enable_all().build(),
-            workers => Builder::new_multi_thread().worker_threads(workers).enable_all().build(),
-        }
     }
 
     async fn measure<C: Contender>(&self) -> Result<Sample> {
@@ -104,6 +97,7 @@ impl Measurement {
             queue_messages: self.environment.queue_messages,
             queue_bytes: self.environment.queue_bytes,
             local: servers.local.clone(),
+            options: servers.options.clone(),
             lazy: self.setup.scenario == Scenario::BlackHole,
         };
         Ok(Arc::new(C::connect(&connect).await.context("cannot connect")?))

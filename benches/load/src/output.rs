@@ -9,7 +9,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 
-pub(crate) use self::table::{Style, table};
+pub(crate) use self::table::{Style, differences, number, table};
 use crate::args::{Axis, OutputArgs};
 use crate::plan::Row;
 use crate::plot;

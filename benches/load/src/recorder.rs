@@ -58,8 +58,13 @@ impl Recorder {
 
     /// A call of this caller has succeeded. Its latency counts in any phase: the caller decides.
     pub(crate) fn succeeded(&self, caller: usize, latency: Duration) {
-        self.done.fetch_add(1, Relaxed);
+        self.count();
         self.latency(caller, latency);
+    }
+
+    /// A call has succeeded.
+    pub(crate) fn count(&self) {
+        self.done.fetch_add(1, Relaxed);
     }
 
     /// A call took at least so long.

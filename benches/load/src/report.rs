@@ -1,10 +1,10 @@
 //! Everything that `docs/performance.md` shows.
 //!
-//! Each section of the page is some commands of this program, whose figures become a table and plots. The page says which
-//! commands they are, so that each can be repeated by itself.
+//! Each section of the page is some commands of this program, whose figures become a table and plots.
 
 mod page;
 mod sections;
+mod summary;
 
 use std::fs;
 use std::path::Path;
@@ -13,7 +13,7 @@ use anyhow::{Context, Result, bail, ensure};
 use clap::Parser;
 use serde::{Deserialize, Serialize};
 
-use self::sections::{Drawing, SECTIONS, Section};
+use self::sections::{Drawing, PAGE, Section};
 use crate::args::{Args, Measuring, ReportArgs};
 use crate::machine::Machine;
 use crate::output::{self, Style, table};
@@ -54,6 +54,9 @@ pub(crate) fn report(args: &ReportArgs) -> Result<()> {
     }
     fs::write(args.out.join(FIGURES), serde_json::to_string(&figures)?)?;
     let written = fragments.len();
+    if args.only.is_empty() {
+        fragments.extend(figures.first().map(|first| ("machine", format!("Measured on {}.", first.machine))));
+    }
     let left = if args.page.exists() { page::replace(&args.page, fragments)? } else { fragments };
     for (name, text) in &left {
         let file = args.out.join(name).with_extension("md");
@@ -64,11 +67,13 @@ pub(crate) fn report(args: &ReportArgs) -> Result<()> {
 
 fn chosen(only: &[String]) -> Result<Vec<&'static Section>> {
     for name in only {
-        let names: Vec<_> = SECTIONS.iter().map(|section| section.name).collect();
+        let names: Vec<_> = Section::all().map(|section| section.name).collect();
         ensure!(names.contains(&&**name), "there is no section `{name}`: they are {}", names.join(", "));
     }
-    let is_chosen = |section: &&Section| only.is_empty() || only.iter().any(|name| name == section.name);
-    Ok(SECTIONS.iter().filter(is_chosen).collect())
+    if only.is_empty() {
+        return Ok(PAGE.iter().collect());
+    }
+    Ok(Section::all().filter(|section| only.iter().any(|name| name == section.name)).collect())
 }
 
 fn measure(sections: &[&'static Section], args: &ReportArgs) -> Result<Vec<Measured>> {
@@ -125,8 +130,11 @@ fn fragment(section: &Section, measured: &Measured, args: &ReportArgs) -> String
         let file = directory.join(drawing.file(section)).with_extension("svg");
         format!("\n![{}]({})\n", drawing.title(), file.display())
     };
-    let table = table(&measured.rows, BASELINE, Style::Markdown);
     let pictures: String = section.drawings.iter().map(picture).collect();
+    if !section.summary.is_empty() {
+        return format!("{}\n{pictures}", summary::summary(&measured.rows, section.summary));
+    }
+    let table = table(&measured.rows, BASELINE, Style::Markdown);
     let commands = section.commands(args.quick).join("\n");
     format!("{table}\n{pictures}\n```text\n{commands}\n```\n\nOn {}.\n", measured.machine)
 }
@@ -147,7 +155,7 @@ fn merge(old: Vec<Measured>, new: Vec<Measured>) -> Vec<Measured> {
     let is_old = |measured: &Measured| new.iter().all(|newer| newer.section != measured.section);
     let mut all: Vec<_> = old.into_iter().filter(is_old).collect();
     all.extend(new);
-    let place = |measured: &Measured| SECTIONS.iter().position(|section| section.name == measured.section);
+    let place = |measured: &Measured| Section::all().position(|section| section.name == measured.section);
     all.retain(|measured| place(measured).is_some());
     all.sort_by_key(place);
     all

@@ -27,6 +27,9 @@ pub(crate) struct Sample {
     pub(crate) resident_kib: f64,
     /// Resident memory that each idle node takes, both ends together, in KiB; 0 in other scenarios.
     pub(crate) kib_per_node: f64,
+    /// The requests that the node with the fewest has got, as a part of those of the node with the most.
+    #[serde(default)]
+    pub(crate) least_share: f64,
     /// What happened in each second, where that is of interest.
     pub(crate) seconds: Vec<Second>,
     /// What servers in other processes used.

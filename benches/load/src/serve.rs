@@ -4,17 +4,17 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
 use tokio::net::TcpListener;
-use tokio::runtime::Builder;
+use tokio::runtime::{Builder, Runtime};
 use tokio::signal;
 use tokio::task::JoinSet;
 
 use crate::contender::{Contender, Gorums, RawTcp, Tarpc, Tonic};
+use crate::host::{Host, HostOptions};
 use crate::output;
 use crate::setup::Kind;
-use crate::usage::Counts;
 
-/// Serves on all addresses until it is interrupted.
-pub(crate) fn serve(addresses: &[String], contender: Kind, workers: Option<usize>) -> Result<()> {
+/// A runtime with so many worker threads; by default one for each core, and with 0 the current thread.
+pub(crate) fn runtime(workers: Option<usize>) -> Result<Runtime> {
     let mut builder = match workers {
         Some(0) => Builder::new_current_thread(),
         _ => Builder::new_multi_thread(),
@@ -22,31 +22,36 @@ pub(crate) fn serve(addresses: &[String], contender: Kind, workers: Option<usize
     if let Some(workers @ 1..) = workers {
         builder.worker_threads(workers);
     }
-    let runtime = builder.enable_all().build().context("cannot start a runtime")?;
-    runtime.block_on(async {
-        match contender {
-            Kind::Gorums => serve_as::<Gorums>(addresses).await,
-            Kind::Tonic => serve_as::<Tonic>(addresses).await,
-            Kind::Tarpc => serve_as::<Tarpc>(addresses).await,
-            Kind::RawTcp => serve_as::<RawTcp>(addresses).await,
-        }
-    })
+    builder.enable_all().build().context("cannot start a runtime")
 }
 
-async fn serve_as<C: Contender>(addresses: &[String]) -> Result<()> {
-    let mut servers = JoinSet::new();
-    for address in addresses {
-        let listener = TcpListener::bind(address).await;
-        let listener = listener.with_context(|| format!("cannot listen on `{address}`"))?;
-        // With port 0, the port that was chosen.
-        output::print(&format!("serving on {}", listener.local_addr()?))?;
-        servers.spawn(C::serve(listener, Arc::<Counts>::default()));
+/// Serves one node.
+pub(crate) async fn node(contender: Kind, listener: TcpListener, host: Arc<Host>) -> Result<()> {
+    match contender {
+        Kind::Gorums => Gorums::serve(listener, host).await,
+        Kind::Tonic => Tonic::serve(listener, host).await,
+        Kind::Tarpc => Tarpc::serve(listener, host).await,
+        Kind::RawTcp => RawTcp::serve(listener, host).await,
     }
-    tokio::select! {
-        interrupted = signal::ctrl_c() => interrupted.context("cannot wait for an interrupt"),
-        ended = servers.join_next() => match ended {
-            Some(ended) => ended?.context("a server has ended"),
-            None => bail!("there is nothing to serve"),
-        },
-    }
+}
+
+/// Serves on all addresses until it is interrupted.
+pub(crate) fn serve(addresses: &[String], contender: Kind, workers: Option<usize>) -> Result<()> {
+    runtime(workers)?.block_on(async {
+        let mut servers = JoinSet::new();
+        for address in addresses {
+            let listener = TcpListener::bind(address).await;
+            let listener = listener.with_context(|| format!("cannot listen on `{address}`"))?;
+            // With port 0, the port that was chosen.
+            output::print(&format!("serving on {}", listener.local_addr()?))?;
+            servers.spawn(node(contender, listener, Host::new(HostOptions::default())));
+        }
+        tokio::select! {
+            interrupted = signal::ctrl_c() => interrupted.context("cannot wait for an interrupt"),
+            ended = servers.join_next() => match ended {
+                Some(ended) => ended?.context("a server has ended"),
+                None => bail!("there is nothing to serve"),
+            },
+        }
+    })
 }

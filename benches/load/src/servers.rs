@@ -1,61 +1,95 @@
 //! The servers of one measurement: some that are started for it, or some that run already.
 
+pub(crate) mod process;
+
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
+use futures_util::future::try_join_all;
+use gorums::testing::Proxy;
 use tokio::net::TcpListener;
 
+use self::process::NodeProcess;
+use crate::certificates::Certificates;
 use crate::contender::Contender;
+use crate::host::{Host, HostOptions};
 use crate::setup::{Environment, Kind, Scenario, Setup};
 use crate::statistics::{ServerUsage, UsageReader};
 use crate::usage::Counts;
 
+/// The rate of a link with a round trip, in bits a second.
+const LINK_RATE: u64 = 1_000_000_000;
+
 /// The servers.
+#[derive(Default)]
 pub(crate) struct Servers {
     /// Of all but the node that is in this process.
     pub(crate) addresses: Vec<String>,
-    /// What is counted at the node that is in this process.
-    pub(crate) local: Option<Arc<Counts>>,
+    pub(crate) options: HostOptions,
+    /// The node that is in this process.
+    pub(crate) local: Option<Arc<Host>>,
     /// What is counted at those that were started here, and that read what they get.
     counts: Vec<Arc<Counts>>,
     statistics: Option<UsageReader>,
+    processes: Vec<NodeProcess>,
+    links: Vec<Proxy>,
 }
 
 impl Servers {
     /// Starts servers, unless there are some.
     pub(crate) async fn start<C: Contender>(setup: &Setup, environment: &Environment) -> Result<Self> {
-        let remotes = &environment.remotes;
-        let local = setup.local_node.then(Arc::<Counts>::default);
+        let (remotes, conditions) = (&environment.remotes, &setup.conditions);
+        let tls = conditions.tls.then(Certificates::new).transpose()?;
+        let options = HostOptions { tls, metrics: conditions.metrics, work: conditions.work };
+        let local = setup.local_node.then(|| Host::new(options.clone()));
+        let mut servers = Self { options, local, ..Self::default() };
         let others = setup.nodes - usize::from(setup.local_node);
         if !remotes.is_empty() {
-            let addresses = remotes[..others].to_vec();
-            let statistics = match setup.contender {
-                Kind::Gorums => Some(UsageReader::connect(&addresses).await?),
-                _ => None,
-            };
-            return Ok(Self { addresses, local, counts: Vec::new(), statistics });
-        }
-        let mut servers = Self { addresses: Vec::new(), counts: Vec::new(), statistics: None, local };
-        servers.counts.extend(servers.local.clone());
-        for index in 0..others {
-            let listener = TcpListener::bind("127.0.0.1:0").await.context("cannot listen")?;
-            servers.addresses.push(listener.local_addr()?.to_string());
-            if setup.scenario == Scenario::BlackHole && index + 1 == others {
-                tokio::spawn(accept_only(listener));
-            } else {
-                let counts = Arc::<Counts>::default();
-                servers.counts.push(counts.clone());
-                tokio::spawn(C::serve(listener, counts));
+            servers.addresses = remotes[..others].to_vec();
+            if setup.contender == Kind::Gorums {
+                servers.statistics = Some(UsageReader::connect(&servers.addresses).await?);
             }
+            return Ok(servers);
+        }
+        servers.counts.extend(servers.local.iter().map(|local| local.counts.clone()));
+        for index in 0..others {
+            let hangs = setup.scenario == Scenario::BlackHole && index + 1 == others;
+            let mut address = servers.start_node::<C>(setup, hangs).await?;
+            if let Some(round_trip) = conditions.round_trips.get(index) {
+                let link = Proxy::start(address).await?;
+                link.set_link(*round_trip, LINK_RATE);
+                address = link.address();
+                servers.links.push(link);
+            }
+            servers.addresses.push(address.to_string());
         }
         Ok(servers)
     }
 
+    async fn start_node<C: Contender>(&mut self, setup: &Setup, hangs: bool) -> Result<SocketAddr> {
+        if setup.conditions.processes && !hangs {
+            let (process, address) = NodeProcess::start(setup, &self.options).await?;
+            self.processes.push(process);
+            return Ok(address);
+        }
+        let listener = TcpListener::bind("127.0.0.1:0").await.context("cannot listen")?;
+        let address = listener.local_addr()?;
+        if hangs {
+            tokio::spawn(accept_only(listener));
+        } else {
+            let host = Host::new(self.options.clone());
+            self.counts.push(host.counts.clone());
+            tokio::spawn(C::serve(listener, host));
+        }
+        Ok(address)
+    }
+
     /// What servers in other processes say that they have used.
-    pub(crate) async fn usage(&self) -> Result<Vec<ServerUsage>> {
+    pub(crate) async fn usage(&mut self) -> Result<Vec<ServerUsage>> {
         match &self.statistics {
             Some(statistics) => statistics.fetch().await,
-            None => Ok(Vec::new()),
+            None => try_join_all(self.processes.iter_mut().map(NodeProcess::usage)).await,
         }
     }
 

@@ -7,6 +7,7 @@ use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
 use crate::call_type::CallType;
+use crate::conditions::Conditions;
 
 /// What is done while it is measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,6 +48,8 @@ pub(crate) struct Setup {
     pub(crate) workers: usize,
     /// The first node is this process itself.
     pub(crate) local_node: bool,
+    #[serde(default)]
+    pub(crate) conditions: Conditions,
 }
 
 impl Setup {
@@ -125,7 +128,9 @@ impl Kind {
 
     /// Whether it can do this at all.
     pub(crate) fn can_do(self, setup: &Setup) -> bool {
-        self == Self::Gorums || (self.supports(setup.call) && !setup.local_node)
+        let needs_grpc = setup.conditions.tls || setup.conditions.work.is_some();
+        self == Self::Gorums
+            || (self.supports(setup.call) && !setup.local_node && (self == Self::Tonic || !needs_grpc))
     }
 
     /// Whether it has calls of this type.

@@ -6,11 +6,12 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result};
 use gorums::{Configuration, ServerContext, Status};
+use serde::{Deserialize, Serialize};
 
 use crate::usage::{Counts, Usage};
 
 /// What one server has used since its process started.
-#[derive(Clone, PartialEq, prost::Message)]
+#[derive(Clone, PartialEq, Serialize, Deserialize, prost::Message)]
 pub(crate) struct ServerUsage {
     /// Tells processes apart: servers that share one use the same CPU and memory.
     #[prost(uint64, tag = "1")]
@@ -32,6 +33,20 @@ pub(crate) struct ServerUsage {
     pub(crate) allocations: u64,
 }
 
+impl ServerUsage {
+    pub(crate) fn now(counts: &Counts) -> Self {
+        let usage = Usage::now();
+        Self {
+            process: process(),
+            user_us: usage.user_us,
+            system_us: usage.system_us,
+            resident_kib: Usage::resident_kib(),
+            requests: counts.requests(),
+            allocations: usage.allocations,
+        }
+    }
+}
+
 /// Tells what a server uses.
 #[gorums::service(package = "bench")]
 pub(crate) trait Statistics {
@@ -44,15 +59,7 @@ pub(crate) struct Resources(pub(crate) Arc<Counts>);
 
 impl Statistics for Resources {
     async fn usage(&self, _: &ServerContext, (): ()) -> Result<ServerUsage, Status> {
-        let usage = Usage::now();
-        Ok(ServerUsage {
-            process: process(),
-            user_us: usage.user_us,
-            system_us: usage.system_us,
-            resident_kib: Usage::resident_kib(),
-            requests: self.0.requests(),
-            allocations: usage.allocations,
-        })
+        Ok(ServerUsage::now(&self.0))
     }
 }
 

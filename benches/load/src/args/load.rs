@@ -8,6 +8,7 @@ use regex::Regex;
 
 use super::values::{bytes, positive};
 use crate::call_type::CallType;
+use crate::conditions::Conditions;
 use crate::plan::Plan;
 use crate::setup::{Environment, FullQueue, Kind, Scenario, Setup, Timing};
 
@@ -72,6 +73,8 @@ pub(crate) struct LoadArgs {
     #[arg(long, value_enum, value_name = "POLICY", default_value = "wait")]
     pub(crate) raw_tcp_queue: FullQueue,
     #[command(flatten)]
+    pub(crate) conditions: Conditions,
+    #[command(flatten)]
     pub(crate) timing: TimingArgs,
 }
 
@@ -123,7 +126,8 @@ impl LoadArgs {
         ensure!(
             cells.iter().any(|cell| contenders.iter().any(|kind| kind.can_do(cell))),
             "no contender can do this: only gorums has one-way messages that wait for the transport, streams, local nodes \
-             and asynchronous calls, and raw-tcp has one-way messages that are queued; `gorums-bench list` says more"
+             and asynchronous calls, and raw-tcp has one-way messages that are queued; `gorums-bench list` says more. \
+             --tls and --work need gorums or tonic"
         );
         if !self.remotes.is_empty() {
             ensure!(
@@ -199,6 +203,16 @@ impl LoadArgs {
             scenario != Scenario::BlackHole || needed < nodes,
             "{call} waits for all {nodes} nodes, of which one never replies: choose another type with --calls"
         );
+        let (links, others) = (self.conditions.round_trips.len(), nodes - usize::from(local_node));
+        ensure!(
+            links == 0 || links == others,
+            "--round-trips has {links} values: give one for each of {others} nodes"
+        );
+        ensure!(
+            scenario != Scenario::Idle || self.conditions == Conditions::default(),
+            "idle connections are measured without conditions: leave out {}",
+            self.conditions.describe()
+        );
         let pipelined = call == CallType::Async;
         let in_flight = self.in_flight.unwrap_or(defaults.in_flight);
         let pipeline = if pipelined && self.rate.is_none() { self.pipeline.min(in_flight) } else { 1 };
@@ -217,6 +231,7 @@ impl LoadArgs {
             updates: self.updates,
             workers: self.workers(),
             local_node,
+            conditions: self.conditions.clone(),
         })
     }
 

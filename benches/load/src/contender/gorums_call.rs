@@ -3,14 +3,17 @@
 use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow, bail};
-use gorums::{Configuration, Incoming, Replies, Server, ServerContext, Status, Updates};
+use gorums::{
+    ClientTls, Configuration, Incoming, Replies, Server, ServerContext, ServerTls, Status, Updates,
+};
 use tokio::net::TcpListener;
 
 use super::{Connect, Contender, Job, check};
 use crate::call_type::CallType;
+use crate::host::Host;
 use crate::message::{Reply, Request};
+use crate::prometheus;
 use crate::statistics::{Resources, StatisticsServer};
-use crate::usage::Counts;
 
 /// What is measured: every call type.
 #[gorums::service(package = "bench")]
@@ -37,16 +40,24 @@ pub(crate) trait Load {
 
 /// One node.
 #[derive(Clone)]
-pub(crate) struct Peer(pub(crate) Arc<Counts>);
+pub(crate) struct Peer(pub(crate) Arc<Host>);
 
 impl Load for Peer {
-    async fn echo(&self, _: &ServerContext, request: Request) -> Result<Reply, Status> {
-        self.0.request();
+    async fn echo(&self, ctx: &ServerContext, request: Request) -> Result<Reply, Status> {
+        self.0.counts.request();
+        if let Some(work) = self.0.work() {
+            ctx.release();
+            work.await;
+        }
         Ok(request.reply())
     }
 
-    async fn ask(&self, _: &ServerContext, request: Request) -> Result<Reply, Status> {
-        self.0.request();
+    async fn ask(&self, ctx: &ServerContext, request: Request) -> Result<Reply, Status> {
+        self.0.counts.request();
+        if let Some(work) = self.0.work() {
+            ctx.release();
+            work.await;
+        }
         Ok(request.reply())
     }
 
@@ -56,7 +67,7 @@ impl Load for Peer {
         request: Request,
         mut updates: Updates<Reply>,
     ) -> Result<(), Status> {
-        self.0.request();
+        self.0.counts.request();
         let times = request.updates;
         let reply = request.reply();
         for _ in 0..times {
@@ -66,11 +77,11 @@ impl Load for Peer {
     }
 
     async fn tell(&self, _: &ServerContext, _: Request) {
-        self.0.request();
+        self.0.counts.request();
     }
 
     async fn spread(&self, _: &ServerContext, _: Request) {
-        self.0.request();
+        self.0.counts.request();
     }
 }
 
@@ -78,16 +89,24 @@ impl Load for Peer {
 pub(crate) struct Gorums(Configuration);
 
 impl Contender for Gorums {
-    async fn serve(listener: TcpListener, counts: Arc<Counts>) -> Result<()> {
+    async fn serve(listener: TcpListener, host: Arc<Host>) -> Result<()> {
         let incoming = futures_util::stream::unfold(listener, |listener| async {
             let accepted = listener.accept().await;
             let incoming =
                 accepted.and_then(|(stream, _)| stream.set_nodelay(true).map(|()| Incoming::from(stream)));
             Some((incoming, listener))
         });
-        let server = Server::builder()
-            .add_service(LoadServer::new(Peer(counts.clone())))
-            .add_service(StatisticsServer::new(Resources(counts)));
+        let mut server = Server::builder();
+        if let Some(tls) = &host.options.tls {
+            server = server.tls(ServerTls::from_pem(&tls.certificate, &tls.key)?.client_ca_pem(&tls.ca)?);
+        }
+        if host.options.metrics {
+            prometheus::install()?;
+            server = server.metrics("bench", prometheus::INTERVAL);
+        }
+        let server = server
+            .add_service(StatisticsServer::new(Resources(host.counts.clone())))
+            .add_service(LoadServer::new(Peer(host)));
         Ok(server.serve_with_incoming(incoming).await?)
     }
 
@@ -96,8 +115,15 @@ impl Contender for Gorums {
         if let Some(bytes) = connect.queue_bytes {
             builder = builder.queue_limit(bytes);
         }
-        if let Some(counts) = &connect.local {
-            builder = builder.local_node(1, LoadServer::new(Peer(counts.clone())));
+        if let Some(tls) = &connect.options.tls {
+            builder = builder.tls(ClientTls::from_ca_pem(&tls.ca)?.identity_pem(&tls.certificate, &tls.key)?);
+        }
+        if connect.options.metrics {
+            prometheus::install()?;
+            builder = builder.metrics("bench", prometheus::INTERVAL);
+        }
+        if let Some(host) = &connect.local {
+            builder = builder.local_node(1, LoadServer::new(Peer(host.clone())));
         }
         builder = builder.nodes(&connect.addresses);
         let configuration = if connect.lazy { builder.connect_lazy() } else { builder.connect().await };

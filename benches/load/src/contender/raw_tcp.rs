@@ -16,6 +16,7 @@ use tokio::task::AbortHandle;
 
 use self::frames::{Frame, FrameReader, write_frames};
 use super::{Connect, Contender, Job, enough};
+use crate::host::Host;
 use crate::message::answer;
 use crate::setup::FullQueue;
 use crate::usage::Counts;
@@ -32,10 +33,10 @@ pub(crate) struct RawTcp {
 }
 
 impl Contender for RawTcp {
-    async fn serve(listener: TcpListener, counts: Arc<Counts>) -> Result<()> {
+    async fn serve(listener: TcpListener, host: Arc<Host>) -> Result<()> {
         loop {
             let (stream, _) = listener.accept().await?;
-            tokio::spawn(echo(stream, counts.clone()));
+            tokio::spawn(echo(stream, host.counts.clone()));
         }
     }
 

@@ -11,6 +11,7 @@ use tarpc::{client, context, serde_transport};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::{Connect, Contender, Job, enough};
+use crate::host::Host;
 use crate::message::{MAX_REPLY, Reply, Request};
 use crate::usage::Counts;
 
@@ -33,11 +34,11 @@ impl Node for Echo {
 pub(crate) struct Tarpc(Vec<NodeClient>);
 
 impl Contender for Tarpc {
-    async fn serve(listener: TcpListener, counts: Arc<Counts>) -> Result<()> {
+    async fn serve(listener: TcpListener, host: Arc<Host>) -> Result<()> {
         loop {
             let (stream, _) = listener.accept().await?;
             let transport = serde_transport::new(framed(stream), Bincode::default());
-            let requests = BaseChannel::with_defaults(transport).execute(Echo(counts.clone()).serve());
+            let requests = BaseChannel::with_defaults(transport).execute(Echo(host.counts.clone()).serve());
             tokio::spawn(requests.for_each(async |handler| {
                 tokio::spawn(handler);
             }));

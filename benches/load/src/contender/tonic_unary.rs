@@ -1,15 +1,18 @@
 //! What most people do today: a generated unary client for each node.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::Result;
 use futures_util::{StreamExt, stream};
 use tokio::net::TcpListener;
-use tonic::transport::{Channel, Endpoint, server::TcpIncoming};
+use tonic::transport::{
+    Certificate, Channel, ClientTlsConfig, Endpoint, Identity, ServerTlsConfig, server::TcpIncoming,
+};
 
 use super::{Connect, Contender, Job, enough};
+use crate::host::Host;
 use crate::message::{Reply, Request};
-use crate::usage::Counts;
 
 /// What `build.rs` generated.
 #[allow(missing_docs, unreachable_pub, clippy::pedantic)]
@@ -21,33 +24,50 @@ use generated::peer_client::PeerClient;
 use generated::peer_server::{Peer, PeerServer};
 
 const RESETS: usize = 1 << 20;
+/// The default of gorums.
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One client for each node.
 pub(crate) struct Tonic(Vec<PeerClient<Channel>>);
 
-struct Echo(Arc<Counts>);
+struct Echo(Arc<Host>);
 
 #[tonic::async_trait]
 impl Peer for Echo {
     async fn echo(&self, request: tonic::Request<Request>) -> Result<tonic::Response<Reply>, tonic::Status> {
-        self.0.request();
+        self.0.counts.request();
+        if let Some(work) = self.0.work() {
+            work.await;
+        }
         Ok(tonic::Response::new(request.into_inner().reply()))
     }
 }
 
 impl Contender for Tonic {
-    async fn serve(listener: TcpListener, counts: Arc<Counts>) -> Result<()> {
+    async fn serve(listener: TcpListener, host: Arc<Host>) -> Result<()> {
         let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
         // The calls that a quorum call does not wait for are reset, and many of these look like an attack.
         let mut server =
             tonic::transport::Server::builder().http2_max_pending_accept_reset_streams(Some(RESETS));
-        let server = server.add_service(PeerServer::new(Echo(counts)));
+        if let Some(tls) = &host.options.tls {
+            let config = ServerTlsConfig::new().identity(Identity::from_pem(&tls.certificate, &tls.key));
+            server = server.tls_config(config.client_ca_root(Certificate::from_pem(&tls.ca)))?;
+        }
+        let server = server.add_service(PeerServer::new(Echo(host)));
         Ok(server.serve_with_incoming(incoming).await?)
     }
 
     async fn connect(connect: &Connect) -> Result<Self> {
         let channels = stream::iter(connect.addresses.clone()).then(|address| async move {
-            let endpoint = Endpoint::from_shared(format!("http://{address}"))?.tcp_nodelay(true);
+            let scheme = if connect.options.tls.is_some() { "https" } else { "http" };
+            let mut endpoint = Endpoint::from_shared(format!("{scheme}://{address}"))?.tcp_nodelay(true);
+            if let Some(tls) = &connect.options.tls {
+                let config = ClientTlsConfig::new().identity(Identity::from_pem(&tls.certificate, &tls.key));
+                endpoint = endpoint.tls_config(config.ca_certificate(Certificate::from_pem(&tls.ca)))?;
+            }
+            if connect.options.work.is_some() {
+                endpoint = endpoint.timeout(TIMEOUT);
+            }
             anyhow::Ok(if connect.lazy { endpoint.connect_lazy() } else { endpoint.connect().await? })
         });
         let channels: Vec<_> = channels.collect().await;

@@ -55,10 +55,12 @@ impl<C: Contender> Caller<C> {
     /// Starts calls when they are meant to start, as far as callers are free: an *open loop*.
     pub(super) async fn call_at_pace(self, pace: Arc<Pace>, window: Window) {
         while let Some(intended) = pace.next().await {
-            let mut call = PacedCall { recorder: &self.recorder, index: self.index, intended, counts: false };
-            call.counts = window.contains(intended);
+            let counts = window.contains(intended);
+            let _timed = PacedCall { recorder: &self.recorder, index: self.index, intended, counts };
             match self.client.call(&self.job).await {
-                Ok(()) => call.succeeded(),
+                // The rate is of the calls that end while it is measured: under overload, they began long before.
+                Ok(()) if intended < window.until && Instant::now() >= window.from => self.recorder.count(),
+                Ok(()) => {}
                 Err(error) => {
                     self.recorder.failed(&error);
                     tokio::task::yield_now().await;
@@ -88,14 +90,6 @@ struct PacedCall<'a> {
     index: usize,
     intended: Instant,
     counts: bool,
-}
-
-impl PacedCall<'_> {
-    fn succeeded(mut self) {
-        if std::mem::take(&mut self.counts) {
-            self.recorder.succeeded(self.index, self.intended.elapsed());
-        }
-    }
 }
 
 impl Drop for PacedCall<'_> {

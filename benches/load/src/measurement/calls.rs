@@ -23,7 +23,7 @@ const PATIENCE: Duration = Duration::from_secs(2);
 
 impl Measurement {
     pub(super) async fn calls<C: Contender>(&self) -> Result<Sample> {
-        let servers = Servers::start::<C>(&self.setup, &self.environment).await?;
+        let mut servers = Servers::start::<C>(&self.setup, &self.environment).await?;
         let mut clients = Vec::new();
         for _ in 0..self.setup.clients {
             clients.push(self.client::<C>(&servers).await?);
@@ -32,7 +32,7 @@ impl Measurement {
             self.try_once(&*clients[0]).await?;
         }
         let recorder = Arc::new(Recorder::new());
-        let sample = self.with_callers(&servers, &clients, &recorder).await?;
+        let sample = self.with_callers(&mut servers, &clients, &recorder).await?;
         for client in &clients {
             let _ = timeout(PATIENCE, client.close()).await;
         }
@@ -50,12 +50,12 @@ impl Measurement {
 
     async fn with_callers<C: Contender>(
         &self,
-        servers: &Servers,
+        servers: &mut Servers,
         clients: &[Arc<C>],
         recorder: &Arc<Recorder>,
     ) -> Result<Sample> {
-        let pacer = self.setup.rate.map(Pacer::start);
         let from = Instant::now() + self.timing.warm_up;
+        let pacer = self.setup.rate.map(Pacer::start);
         let window = Window { from, until: from + self.timing.duration };
         let mut callers = JoinSet::new();
         let job = Arc::new(self.job());
@@ -72,6 +72,11 @@ impl Measurement {
         let before = Marks::take(servers).await?;
         recorder.enter(Phase::Measure);
         let seconds = self.watch(recorder).await;
+        // On a busy machine, no call may end in a short time, and then there are no figures.
+        let late = Instant::now() + PATIENCE;
+        while recorder.done() + recorder.errors() == 0 && Instant::now() < late {
+            sleep(Duration::from_millis(10)).await;
+        }
         let (done, after) = (recorder.done(), Marks::take(servers).await?);
         recorder.enter(Phase::Stop);
         if let Some(pacer) = &pacer {

@@ -47,14 +47,14 @@ impl Measurement {
 
     /// How long it takes to connect and to get a reply from every node, one client after the other.
     pub(super) async fn connects<C: Contender>(&self) -> Result<Sample> {
-        let servers = Servers::start::<C>(&self.setup, &self.environment).await?;
+        let mut servers = Servers::start::<C>(&self.setup, &self.environment).await?;
         let (recorder, job) = (Recorder::new(), self.job());
-        let mut before = Marks::take(&servers).await?;
+        let mut before = Marks::take(&mut servers).await?;
         let mut start = Instant::now();
         let mut warm = false;
         while recorder.done() < MOST_CONNECTS && (!warm || start.elapsed() < self.timing.duration) {
             if !warm && start.elapsed() >= self.timing.warm_up {
-                (before, start, warm) = (Marks::take(&servers).await?, Instant::now(), true);
+                (before, start, warm) = (Marks::take(&mut servers).await?, Instant::now(), true);
             }
             let connecting = Instant::now();
             let client = self.client::<C>(&servers).await?;
@@ -64,7 +64,7 @@ impl Measurement {
             }
             let _ = timeout(PATIENCE, client.close()).await;
         }
-        let mut sample = Marks::take(&servers).await?.since(&before, &self.setup, recorder.done());
+        let mut sample = Marks::take(&mut servers).await?.since(&before, &self.setup, recorder.done());
         sample.latency = Latency::of(&recorder.latencies());
         Ok(sample)
     }

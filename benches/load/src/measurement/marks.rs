@@ -20,7 +20,7 @@ pub(super) struct Marks {
 }
 
 impl Marks {
-    pub(super) async fn take(servers: &Servers) -> Result<Self> {
+    pub(super) async fn take(servers: &mut Servers) -> Result<Self> {
         let told = servers.usage().await?;
         Ok(Self { at: Instant::now(), usage: Usage::now(), requests: servers.requests(), servers: told })
     }
@@ -32,6 +32,8 @@ impl Marks {
         let used = self.usage.since(&earlier.usage);
         let per_call = |amount: u64| amount as f64 / calls.max(1) as f64;
         let seconds = self.at.saturating_duration_since(earlier.at).as_secs_f64();
+        let [least, most] =
+            [requests.iter().min(), requests.iter().max()].map(|count| count.copied().unwrap_or(0));
         Sample {
             calls,
             calls_per_s: calls as f64 / seconds.max(f64::MIN_POSITIVE),
@@ -41,6 +43,7 @@ impl Marks {
             allocations_per_call: per_call(used.allocations),
             allocated_bytes_per_call: per_call(used.allocated_bytes),
             resident_kib: Usage::resident_kib() as f64,
+            least_share: least as f64 / most.max(1) as f64,
             servers: self.servers_since(earlier, requests, per_call),
             ..Sample::default()
         }

@@ -1,7 +1,8 @@
 use super::*;
 use crate::call_type::CallType;
+use crate::conditions::Conditions;
+use crate::host::Host;
 use crate::setup::FullQueue;
-use crate::usage::Counts;
 use std::time::Instant;
 use tokio::net::TcpListener;
 use tokio::time::sleep_until;
@@ -17,7 +18,7 @@ const STALL: Duration = Duration::from_millis(250);
 const CALLERS: usize = 4;
 
 impl Contender for Stalling {
-    async fn serve(_: TcpListener, _: Arc<Counts>) -> Result<()> {
+    async fn serve(_: TcpListener, _: Arc<Host>) -> Result<()> {
         Ok(())
     }
 
@@ -53,6 +54,7 @@ fn measurement(rate: Option<u64>) -> Measurement {
         updates: 1,
         workers: 1,
         local_node: false,
+        conditions: Conditions::default(),
     };
     let timing = Timing { warm_up: WARM_UP, duration: 2 * STALL };
     Measurement { setup, timing, environment: Environment::default() }

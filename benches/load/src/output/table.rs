@@ -43,7 +43,7 @@ pub(crate) fn table(rows: &[Row], baseline: Kind, style: Style) -> String {
     for row in rows {
         table.add_row(columns.iter().map(|column| (column.cell)(row)));
     }
-    let is_text = |head: &str| matches!(head, "contender" | "call" | "scenario");
+    let is_text = |head: &str| matches!(head, "contender" | "call" | "scenario" | "with");
     for (column, described) in table.column_iter_mut().zip(&columns) {
         if !is_text(described.head) {
             column.set_cell_alignment(CellAlignment::Right);
@@ -85,7 +85,19 @@ fn describing() -> Vec<Column<'static>> {
         column("rate", |setup| setup.rate.map_or_else(String::new, |rate| format!("{rate}/s"))),
         column("workers", |setup| setup.workers.to_string()),
         column("local node", |setup| if setup.local_node { "yes" } else { "" }.to_owned()),
+        column("with", |setup| setup.conditions.describe()),
     ]
+}
+
+/// What tells the cell of a row from those of the others, in words.
+pub(crate) fn differences(row: &Row, rows: &[Row]) -> Vec<String> {
+    let describe = |column: Column<'_>| {
+        let own = (column.cell)(row);
+        let differs = column.head != "contender" && rows.iter().any(|other| (column.cell)(other) != own);
+        let is_count = own.parse::<usize>().is_ok();
+        (differs && !own.is_empty()).then(|| if is_count { format!("{own} {}", column.head) } else { own })
+    };
+    describing().into_iter().filter_map(describe).collect()
 }
 
 /// What was measured, as far as it was.
@@ -115,7 +127,6 @@ fn figures(rows: &[Row], baseline: Kind) -> Vec<Column<'_>> {
     figure("allocations/call", 2, true, |s| s.allocations_per_call);
     figure("bytes/call", 0, false, |s| s.allocated_bytes_per_call);
     figure("KiB/node", 1, true, |s| s.kib_per_node);
-    figure("MiB", 1, false, |s| s.resident_kib / 1024.0);
     figure("not started", 0, false, |s| s.missed as f64);
     figure("errors", 0, false, |s| s.errors as f64);
     if rows.iter().any(|row| !row.sample.seconds.is_empty()) {
@@ -146,7 +157,7 @@ fn ratio(value: f64, base: f64) -> String {
 }
 
 /// A number with commas between thousands.
-fn number(value: f64, digits: usize) -> String {
+pub(crate) fn number(value: f64, digits: usize) -> String {
     let digits = if value.abs() >= 1_000.0 { 0 } else { digits };
     let text = format!("{value:.digits$}");
     let (whole, rest) = text.split_at(text.find('.').unwrap_or(text.len()));

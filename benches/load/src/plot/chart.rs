@@ -1,4 +1,4 @@
-//! A frame with a scale to the right and a logarithmic one upwards, and lines in it.
+//! A frame with a scale to the right and one upwards, and lines in it.
 
 use anyhow::Result;
 use plotters::coord::Shift;
@@ -18,6 +18,8 @@ const BOTTOM: i32 = SIZE.1 as i32 - 58;
 pub(super) struct Scale {
     pub(super) from: f64,
     pub(super) to: f64,
+    /// Only upwards.
+    pub(super) is_logarithmic: bool,
     /// Where something is written, and what.
     pub(super) ticks: Vec<(f64, String)>,
 }
@@ -29,8 +31,17 @@ impl Scale {
         Self {
             from,
             to,
+            is_logarithmic: true,
             ticks: scale::ticks(from, to).into_iter().map(|tick| (tick, display(tick))).collect(),
         }
+    }
+
+    /// A linear scale from zero that has all values.
+    pub(super) fn linear(values: impl Iterator<Item = f64>, display: impl Fn(f64) -> String) -> Self {
+        let (_, to) = scale::decades(values);
+        let ticks =
+            (0..=4).map(|step| to * f64::from(step) / 4.0).map(|tick| (tick, display(tick))).collect();
+        Self { from: 0.0, to, is_logarithmic: false, ticks }
     }
 }
 
@@ -114,7 +125,8 @@ impl Chart<'_> {
     }
 
     fn up(&self, y: f64) -> i32 {
-        let part = (y / self.y.from).ln() / (self.y.to / self.y.from).ln();
+        let Scale { from, to, is_logarithmic, .. } = self.y;
+        let part = if is_logarithmic { (y / from).ln() / (to / from).ln() } else { (y - from) / (to - from) };
         BOTTOM - (part * f64::from(BOTTOM - TOP)).round() as i32
     }
 }

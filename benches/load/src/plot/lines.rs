@@ -54,7 +54,8 @@ impl Figure {
     }
 }
 
-/// A figure over an axis whose values are drawn at equal distances, with a logarithmic scale upwards.
+/// A figure over an axis whose values are drawn at equal distances, with a logarithmic scale upwards. Useful work may
+/// fall to zero, so its scale is linear.
 pub(crate) fn sweep(figure: Figure, axis: Axis, rows: &[Row]) -> Result<String> {
     let mut values: Vec<usize> = rows.iter().map(|row| axis.of(&row.setup)).collect();
     values.sort_unstable();
@@ -62,13 +63,18 @@ pub(crate) fn sweep(figure: Figure, axis: Axis, rows: &[Row]) -> Result<String> 
     let last = values.len().saturating_sub(1) as f64;
     let ticks =
         values.iter().enumerate().map(|(index, value)| (index as f64, axis.display(*value))).collect();
-    let lines = lines(figure, axis, &values, rows);
+    let is_useful_work = figure == Figure::Rate && axis == Axis::Rate;
+    let mut lines = lines(figure, axis, &values, rows);
+    for line in &mut lines {
+        line.points.retain(|point| is_useful_work || point.1 > 0.0);
+    }
+    let display = |value| figure.display(value);
     let points = lines.iter().flat_map(|line| line.points.iter().map(|point| point.1));
     let chart = Chart {
-        title: figure.title(),
+        title: if is_useful_work { "Calls that succeed in a second" } else { figure.title() },
         x_title: axis.title(),
-        x: Scale { from: -0.15, to: last + 0.15, ticks },
-        y: Scale::logarithmic(points, |value| figure.display(value)),
+        x: Scale { from: -0.15, to: last + 0.15, is_logarithmic: false, ticks },
+        y: if is_useful_work { Scale::linear(points, display) } else { Scale::logarithmic(points, display) },
         lines,
     };
     chart.svg()
@@ -79,9 +85,6 @@ fn lines(figure: Figure, axis: Axis, values: &[usize], rows: &[Row]) -> Vec<Line
     for row in rows {
         let Ok(index) = values.binary_search(&axis.of(&row.setup)) else { continue };
         let (label, point) = (label(row, rows), (index as f64, figure.of(&row.sample)));
-        if point.1 <= 0.0 {
-            continue;
-        }
         match lines.iter_mut().find(|line| line.label == label) {
             Some(line) => line.points.push(point),
             None => lines.push(Line {

@@ -1,5 +1,8 @@
 //! The sections of the page.
 
+use super::summary::{
+    CPU, ERRORS, IDLE, LONGEST_MS, MEDIAN_MS, MEDIAN_US, RATE, REACHED, Shown, TAIL_MS, TAIL_US,
+};
 use crate::args::Axis;
 use crate::plot::Figure;
 
@@ -7,6 +10,8 @@ use crate::plot::Figure;
 pub(super) struct Section {
     pub(super) name: &'static str,
     commands: &'static [&'static str],
+    /// The figures of its short table. Without any, it has the whole table, its commands and the machine.
+    pub(super) summary: &'static [Shown],
     pub(super) drawings: &'static [Drawing],
 }
 
@@ -41,19 +46,71 @@ impl Drawing {
 /// What is added to the commands of a quick report.
 const QUICK: &str = "--duration 150ms --warm-up 50ms --rounds 1";
 
-pub(super) const SECTIONS: &[Section] = &[
+/// The sections that the page shows.
+pub(super) const PAGE: &[Section] = &[
     Section {
         name: "calls",
         commands: &[
             "run --contenders all --in-flight 1",
             "run --contenders all --in-flight 64",
-            "run --contenders all --in-flight 256",
+            "run --contenders all --in-flight 1000",
             "run --contenders all --in-flight 64 --payload 1k",
             "run --contenders all --in-flight 64 --payload 16k",
-            "run --contenders all --in-flight 64 --nodes 9",
+            "run --contenders all --in-flight 4 --payload 1m",
         ],
+        summary: &[RATE],
         drawings: &[Drawing::Comparison],
     },
+    Section {
+        name: "light-load",
+        commands: &["run --contenders all --rate 2000"],
+        summary: &[MEDIAN_US, TAIL_US],
+        drawings: &[],
+    },
+    Section {
+        name: "deployed",
+        commands: &[
+            "run --contenders gorums,tonic --processes",
+            "run --contenders gorums,tonic --processes --tls",
+            "run --contenders gorums --processes --tls --metrics",
+            "run --contenders gorums,tonic --processes --tls --metrics --payload 16k",
+        ],
+        summary: &[RATE],
+        drawings: &[],
+    },
+    Section {
+        name: "nodes",
+        commands: &["sweep --axis nodes --values 3,9,100,1000 --in-flight 16 --contenders all"],
+        summary: &[CPU],
+        drawings: &[],
+    },
+    Section { name: "idle", commands: &["idle --contenders all"], summary: &[IDLE], drawings: &[] },
+    Section {
+        name: "black-hole",
+        commands: &["black-hole --contenders all --payload 256"],
+        summary: &[RATE, LONGEST_MS],
+        drawings: &[],
+    },
+    Section {
+        name: "overload",
+        commands: &[
+            "sweep --axis rate --values 100,180,300,600,2000 --work 20ms --in-flight 16000 --contenders gorums,tonic",
+        ],
+        summary: &[RATE],
+        drawings: &[Drawing::Sweep(Figure::Rate, Axis::Rate)],
+    },
+    Section {
+        name: "regions",
+        commands: &[
+            "run --round-trips 2ms,80ms,150ms --payload 64k --reply 16 --rate 1000 --in-flight 4000 --contenders gorums,tonic",
+        ],
+        summary: &[RATE, MEDIAN_MS, TAIL_MS, ERRORS, REACHED],
+        drawings: &[],
+    },
+];
+
+/// The sections that are measured only if they are named.
+pub(super) const OTHERS: &[Section] = &[
     Section {
         name: "many",
         commands: &[
@@ -65,49 +122,52 @@ pub(super) const SECTIONS: &[Section] = &[
             "run --contenders gorums,raw-tcp --in-flight 4 --payload 3m",
             "run --contenders gorums,raw-tcp --in-flight 16 --payload 100k --calls multicast$",
         ],
+        summary: &[],
         drawings: &[],
     },
     Section {
         name: "latency",
         commands: &["run --contenders all --rate 5000"],
+        summary: &[],
         drawings: &[Drawing::Distribution("Latency at 5,000 calls a second")],
     },
     Section {
         name: "saturation",
         commands: &["run --contenders all --in-flight 64"],
+        summary: &[],
         drawings: &[Drawing::Distribution("Latency with 64 calls in flight all the time")],
     },
     Section {
         name: "in-flight",
         commands: &["sweep --axis in-flight --contenders all"],
+        summary: &[],
         drawings: &[
             Drawing::Sweep(Figure::Rate, Axis::InFlight),
             Drawing::Sweep(Figure::Median, Axis::InFlight),
         ],
     },
     Section {
-        name: "nodes",
-        commands: &["sweep --axis nodes --contenders all"],
-        drawings: &[Drawing::Sweep(Figure::Cpu, Axis::Nodes)],
-    },
-    Section {
         name: "payload",
         commands: &["sweep --axis payload --contenders all"],
+        summary: &[],
         drawings: &[Drawing::Sweep(Figure::Rate, Axis::Payload), Drawing::Sweep(Figure::Cpu, Axis::Payload)],
     },
     Section {
         name: "connections",
         commands: &["sweep --axis clients --contenders all"],
+        summary: &[],
         drawings: &[Drawing::Sweep(Figure::Cpu, Axis::Clients)],
     },
     Section {
         name: "workers",
         commands: &["sweep --axis workers --contenders gorums,raw-tcp"],
+        summary: &[],
         drawings: &[],
     },
     Section {
         name: "call-types",
         commands: &["run --calls .* --contenders gorums"],
+        summary: &[],
         drawings: &[Drawing::Comparison],
     },
     Section {
@@ -116,6 +176,7 @@ pub(super) const SECTIONS: &[Section] = &[
             "run --calls multicast-queued --contenders gorums,raw-tcp",
             "run --calls multicast-queued --contenders gorums,raw-tcp --payload 1k",
         ],
+        summary: &[],
         drawings: &[],
     },
     Section {
@@ -128,24 +189,29 @@ pub(super) const SECTIONS: &[Section] = &[
             "run --local-node --payload 16k",
             "run --payload 16k",
         ],
+        summary: &[],
         drawings: &[],
     },
-    Section { name: "black-hole", commands: &["black-hole --contenders all"], drawings: &[] },
-    Section { name: "idle", commands: &["idle --contenders all"], drawings: &[] },
-    Section { name: "connect", commands: &["connect --contenders all"], drawings: &[] },
+    Section { name: "connect", commands: &["connect --contenders all"], summary: &[], drawings: &[] },
 ];
 
 impl Section {
+    pub(super) fn all() -> impl Iterator<Item = &'static Self> {
+        PAGE.iter().chain(OTHERS)
+    }
+
     /// The commands of this program.
     pub(super) fn commands(&self, is_quick: bool) -> Vec<String> {
         let options = |command: &str| match command.split(' ').next() {
             _ if is_quick => QUICK,
             // It takes a while until queues are full.
-            Some("black-hole") => "--duration 10s --rounds 1",
+            Some("black-hole") => "--duration 6s --rounds 1",
+            _ if command.contains("--work ") => "--warm-up 12s --duration 4s --rounds 1",
+            _ if command.contains("--round-trips") => "--warm-up 5s --duration 10s --rounds 1",
             Some("idle") => "--rounds 3",
             // There are many values.
             Some("sweep") => "--duration 1s --rounds 3",
-            _ => "--duration 2s --rounds 3",
+            _ => "--warm-up 300ms --duration 1s --rounds 5",
         };
         self.commands.iter().map(|command| format!("{command} {}", options(command))).collect()
     }
@@ -159,7 +225,7 @@ mod tests {
     #[test]
     fn every_command_is_understood_and_every_plot_has_a_file_of_its_own() {
         let mut files = HashSet::new();
-        for section in SECTIONS {
+        for section in Section::all() {
             for command in [true, false].into_iter().flat_map(|is_quick| section.commands(is_quick)) {
                 let measuring = super::super::parse(&command).unwrap();
                 assert!(measuring.plan.measurements() > 0, "{command}");

@@ -37,7 +37,22 @@ fn a_page_gets_its_tables_and_plots() {
 }
 
 #[test]
+fn a_section_of_the_page_has_a_column_for_each_contender() {
+    let directory = tempfile::tempdir().unwrap();
+    let page = directory.path().join("page.md");
+    fs::write(&page, "<!-- figures: light-load -->\n<!-- end -->\n").unwrap();
+    let (out, name) = (directory.path().to_str().unwrap(), page.to_str().unwrap());
+    assert!(
+        output(&["report", "--quick", "--only", "light-load", "--out", out, "--page", name]).status.success()
+    );
+    let written = fs::read_to_string(&page).unwrap();
+    let lines: Vec<_> = written.lines().collect();
+    assert_eq!(lines[1..3], ["|  | gorums | tonic | tarpc | raw-tcp |", "|---|--:|--:|--:|--:|"]);
+    assert!(lines[3].starts_with("| median, µs | ") && lines[4].starts_with("| p99, µs | "), "{written}");
+}
+
+#[test]
 fn a_section_that_is_not_there_is_told_with_those_that_are() {
     let refused = refusal(&["report", "--only", "speed"]);
-    assert!(refused.contains("there is no section `speed`: they are calls, many,"), "{refused}");
+    assert!(refused.contains("there is no section `speed`: they are calls, light-load,"), "{refused}");
 }

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use serde_json::Value;
 
-use crate::program::{measure, output, rows};
+use crate::program::{measure, output, refusal, rows};
 
 fn number(row: &Value, path: &[&str]) -> f64 {
     let value = path.iter().fold(row, |value, name| &value[name]);
@@ -58,11 +58,36 @@ fn calls_at_a_rate_are_as_many_as_the_rate_says() {
     let rows = rows(&["run", "--rate", "1000", "--contenders", "gorums,raw-tcp"]);
     for row in &rows {
         assert_measured(row);
-        // 60 ms: those that end shortly after the end of the time may count or not.
+        // 60 ms, and the calls of the 20 ms before them that end late.
         let calls = number(row, &["sample", "calls"]);
-        assert!((1.0..=61.0).contains(&calls), "{calls}");
+        assert!((1.0..=81.0).contains(&calls), "{calls}");
         assert_eq!(number(row, &["setup", "rate"]), 1_000.0);
     }
+}
+
+#[test]
+fn nodes_in_processes_with_tls_and_metrics() {
+    let rows = rows(&["run", "--contenders", "all", "--processes", "--tls", "--metrics", "--in-flight", "4"]);
+    let contenders: Vec<_> = rows.iter().map(|row| row["setup"]["contender"].as_str().unwrap()).collect();
+    assert_eq!(contenders, ["gorums", "tonic"]);
+    for row in &rows {
+        assert_measured(row);
+        assert_eq!(number(row, &["sample", "servers", "processes"]), 3.0);
+    }
+}
+
+#[test]
+fn work_and_distance_show_in_the_latency() {
+    for condition in [["--work", "30ms"], ["--round-trips", "0ms,30ms,90ms"]] {
+        for row in
+            rows(&[&["run", "--contenders", "gorums,tonic", "--in-flight", "2"][..], &condition].concat())
+        {
+            assert_measured(&row);
+            assert!(number(&row, &["sample", "latency", "p50"]) >= 29_000.0, "{row}");
+        }
+    }
+    let refused = refusal(&["run", "--round-trips", "1ms"]);
+    assert!(refused.contains("--round-trips has 1 values: give one for each of 3 nodes"), "{refused}");
 }
 
 #[test]

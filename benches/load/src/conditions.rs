@@ -1,0 +1,41 @@
+//! What a deployment adds to a bare loop of calls: processes, TLS, metrics, work and distance.
+
+use std::time::Duration;
+
+use clap::Args;
+use serde::{Deserialize, Serialize};
+
+/// The conditions of a measurement. By default there are none.
+#[derive(Args, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Conditions {
+    /// Run each node in a process of its own
+    #[arg(long, conflicts_with = "remotes")]
+    pub(crate) processes: bool,
+    /// Use mutual TLS; for gorums and tonic
+    #[arg(long, conflicts_with = "remotes")]
+    pub(crate) tls: bool,
+    /// Record the metrics of gorums for Prometheus, and render them each second
+    #[arg(long, conflicts_with = "remotes")]
+    pub(crate) metrics: bool,
+    /// Each request occupies one of a node's four workers for so long, and calls have 5 s; for gorums and tonic
+    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration, conflicts_with = "remotes")]
+    pub(crate) work: Option<Duration>,
+    /// Put the nodes behind links of 1 Gbit/s with these round trips, such as `2ms,80ms,150ms`
+    #[arg(long, value_name = "TIMES", value_parser = humantime::parse_duration, value_delimiter = ',')]
+    #[arg(conflicts_with = "remotes")]
+    pub(crate) round_trips: Vec<Duration>,
+}
+
+impl Conditions {
+    /// Those that are set, in words.
+    pub(crate) fn describe(&self) -> String {
+        let flags = [(self.processes, "processes"), (self.tls, "mutual TLS"), (self.metrics, "metrics")];
+        let mut parts: Vec<String> = flags.iter().filter(|flag| flag.0).map(|flag| flag.1.into()).collect();
+        parts.extend(self.work.map(|work| format!("{work:?} of work")));
+        if !self.round_trips.is_empty() {
+            parts.push(format!("round trips {:?}", self.round_trips));
+        }
+        parts.join(" + ")
+    }
+}

@@ -1,0 +1,54 @@
+//! A short table for the page: a line for each cell and figure, and a column for each contender.
+
+use std::fmt::Write;
+
+use crate::output::{differences, number};
+use crate::plan::Row;
+use crate::sample::Sample;
+
+/// A figure: its name, its digits after the point, and its value.
+#[derive(Clone, Copy)]
+pub(super) struct Shown(&'static str, usize, fn(&Sample) -> f64);
+
+pub(super) const RATE: Shown = Shown("calls/s", 0, |sample| sample.calls_per_s);
+pub(super) const CPU: Shown = Shown("CPU µs/call", 1, Sample::cpu_us_per_call);
+pub(super) const MEDIAN_US: Shown = Shown("median, µs", 0, |sample| sample.latency.p50);
+pub(super) const TAIL_US: Shown = Shown("p99, µs", 0, |sample| sample.latency.p99);
+pub(super) const MEDIAN_MS: Shown = Shown("median, ms", 0, |sample| sample.latency.p50 / 1e3);
+pub(super) const TAIL_MS: Shown = Shown("p99, ms", 0, |sample| sample.latency.p99 / 1e3);
+pub(super) const LONGEST_MS: Shown = Shown("longest call, ms", 0, |sample| sample.latency.max / 1e3);
+pub(super) const ERRORS: Shown = Shown("failed calls", 0, |sample| sample.errors as f64);
+pub(super) const REACHED: Shown = Shown("% that reach all nodes", 0, |sample| 100.0 * sample.least_share);
+pub(super) const IDLE: Shown = Shown("KiB for each node", 0, |sample| sample.kib_per_node);
+
+/// The table, in Markdown.
+pub(super) fn summary(rows: &[Row], figures: &[Shown]) -> String {
+    let (mut contenders, mut cells) = (Vec::new(), Vec::<&Row>::new());
+    for row in rows {
+        if !contenders.contains(&row.setup.contender) {
+            contenders.push(row.setup.contender);
+        }
+        if !cells.iter().any(|cell| cell.setup.is_same_cell(&row.setup)) {
+            cells.push(row);
+        }
+    }
+    let mut table = format!("| {} |", if let [only] = figures { only.0 } else { "" });
+    for contender in &contenders {
+        let _ = write!(table, " {contender} |");
+    }
+    let _ = write!(table, "\n|---|{}", "--:|".repeat(contenders.len()));
+    for cell in cells {
+        for Shown(name, digits, value) in figures {
+            let mut label = differences(cell, rows);
+            label.extend((figures.len() > 1).then(|| (*name).to_owned()));
+            let _ = write!(table, "\n| {} |", label.join(", "));
+            for contender in &contenders {
+                let is_it =
+                    |row: &&Row| row.setup.contender == *contender && row.setup.is_same_cell(&cell.setup);
+                let text = rows.iter().find(is_it).map(|row| number(value(&row.sample), *digits));
+                let _ = write!(table, " {} |", text.unwrap_or_default());
+            }
+        }
+    }
+    table
+}

@@ -1,0 +1,68 @@
+//! A node in a process of its own.
+//!
+//! The child reads its options from its first line of input, and prints its address. It answers each further line with
+//! what it has used, and ends with its input.
+
+use std::io::stdin;
+use std::net::SocketAddr;
+use std::process::Stdio;
+
+use anyhow::{Context, Result};
+use serde::de::DeserializeOwned;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
+use tokio::net::TcpListener;
+use tokio::process::{Child, ChildStdin, ChildStdout, Command};
+
+use crate::host::{Host, HostOptions};
+use crate::setup::{Kind, Setup};
+use crate::statistics::ServerUsage;
+use crate::{output, serve};
+
+/// The hidden command of the child.
+pub(crate) const COMMAND: &str = "node";
+
+/// The parent's end.
+pub(super) struct NodeProcess {
+    input: ChildStdin,
+    output: Lines<BufReader<ChildStdout>>,
+    _child: Child,
+}
+
+impl NodeProcess {
+    pub(super) async fn start(setup: &Setup, options: &HostOptions) -> Result<(Self, SocketAddr)> {
+        let mut command = Command::new(std::env::current_exe().context("cannot find this program")?);
+        command.arg(COMMAND).stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
+        let mut child = command.spawn().context("cannot start the process of a node")?;
+        let (input, output) = child.stdin.take().zip(child.stdout.take()).context("a node has no pipes")?;
+        let mut node = Self { input, output: BufReader::new(output).lines(), _child: child };
+        let address = node.ask(&serde_json::to_string(&(setup.contender, setup.workers, options))?).await?;
+        Ok((node, address))
+    }
+
+    pub(super) async fn usage(&mut self) -> Result<ServerUsage> {
+        self.ask("").await
+    }
+
+    async fn ask<T: DeserializeOwned>(&mut self, line: &str) -> Result<T> {
+        self.input.write_all(format!("{line}\n").as_bytes()).await.context("a node has ended")?;
+        Ok(serde_json::from_str(&self.output.next_line().await?.context("a node has ended")?)?)
+    }
+}
+
+/// The child's end.
+pub(crate) fn run() -> Result<()> {
+    let mut line = String::new();
+    stdin().read_line(&mut line)?;
+    let (contender, workers, options): (Kind, usize, HostOptions) = serde_json::from_str(&line)?;
+    let (runtime, host) = (serve::runtime(Some(workers))?, Host::new(options));
+    let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0"))?;
+    output::print(&serde_json::to_string(&listener.local_addr()?)?)?;
+    let counts = host.counts.clone();
+    let answers = runtime.spawn_blocking(move || {
+        stdin().lines().try_for_each(|_| output::print(&serde_json::to_string(&ServerUsage::now(&counts))?))
+    });
+    let serving = runtime.spawn(serve::node(contender, listener, host));
+    let ended = runtime.block_on(futures_util::future::select(answers, serving)).factor_first().0;
+    runtime.shutdown_background();
+    ended?
+}
