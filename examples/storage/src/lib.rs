@@ -15,7 +15,7 @@ mod node;
 #[allow(missing_docs, unreachable_pub, clippy::pedantic)]
 pub mod proto {
     //! What `build.rs` generated from `proto/registers.proto`.
-    gorums::include_proto!("storage");
+    include!("../proto/generated/storage.rs");
 }
 mod relocation;
 mod replica;

@@ -7,7 +7,7 @@ mod store;
 /// What `build.rs` generated from `proto/storage.proto`.
 #[allow(missing_docs, unreachable_pub, clippy::pedantic)]
 pub(crate) mod proto {
-    gorums::include_proto!("proto");
+    include!("../../proto/generated/proto.rs");
 }
 
 use std::time::Duration;

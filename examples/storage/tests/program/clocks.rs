@@ -2,7 +2,7 @@
 
 #[allow(missing_docs, unreachable_pub, clippy::pedantic)]
 mod proto {
-    gorums::include_proto!("proto");
+    include!("../../proto/generated/proto.rs");
 }
 
 use crate::common::{Server, on};

@@ -8,6 +8,7 @@ mod common;
 mod backups;
 mod clocks;
 mod copies;
+mod generated;
 mod grpc;
 mod history;
 mod interceptors;
