@@ -30,6 +30,7 @@ mod serve;
 mod servers;
 mod setup;
 mod statistics;
+mod stdout;
 mod usage;
 
 use std::process::ExitCode;
@@ -63,7 +64,7 @@ fn run(command: Command) -> Result<()> {
         Command::Measure { measurement } => {
             let measurement: Measurement =
                 serde_json::from_str(&measurement).context("a measurement as JSON is needed")?;
-            output::print(&serde_json::to_string(&measurement.run_here()?)?)
+            stdout::print(&serde_json::to_string(&measurement.run_here()?)?)
         }
         Command::Node => servers::process::run(),
         _ => list(),
@@ -82,7 +83,7 @@ fn list() -> Result<()> {
     for call in CallType::ALL {
         let able: Vec<_> = Kind::value_variants().iter().filter(|kind| kind.supports(call)).collect();
         let able: Vec<_> = able.into_iter().map(|kind| kind.name()).collect();
-        output::print(&format!("{call:18} {} ({})", call.description(), able.join(", ")))?;
+        stdout::print(&format!("{call:18} {} ({})", call.description(), able.join(", ")))?;
     }
     Ok(())
 }

@@ -4,7 +4,6 @@ mod csv;
 mod json;
 mod table;
 
-use std::io::{self, Write};
 use std::path::Path;
 
 use anyhow::{Context, Result};
@@ -14,6 +13,7 @@ use crate::args::{Axis, OutputArgs};
 use crate::plan::Row;
 use crate::plot;
 use crate::setup::Kind;
+use crate::stdout::print;
 
 /// Writes figures where the options say, and draws them, over the axis that varied if one did.
 pub(crate) fn emit(rows: &[Row], axis: Option<Axis>, baseline: Kind, output: &OutputArgs) -> Result<()> {
@@ -32,14 +32,6 @@ pub(crate) fn emit(rows: &[Row], axis: Option<Axis>, baseline: Kind, output: &Ou
         print(&table(rows, baseline, style))?;
     }
     Ok(())
-}
-
-/// Writes a line, or several, to stdout. That nobody reads any more is no error.
-pub(crate) fn print(text: &str) -> Result<()> {
-    match writeln!(io::stdout().lock(), "{}", text.trim_end()) {
-        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
-        written => written.context("cannot write to stdout"),
-    }
 }
 
 fn write(file: &Path, text: &str) -> Result<()> {

@@ -16,11 +16,12 @@ use serde::{Deserialize, Serialize};
 use self::sections::{Drawing, PAGE, Section};
 use crate::args::{Args, Measuring, ReportArgs};
 use crate::machine::Machine;
-use crate::output::{self, Style, table};
+use crate::output::{Style, table};
 use crate::plan::Row;
 use crate::plot;
 use crate::progress::Progress;
 use crate::setup::Kind;
+use crate::stdout;
 
 /// What was measured for one section.
 #[derive(Serialize, Deserialize)]
@@ -62,7 +63,7 @@ pub(crate) fn report(args: &ReportArgs) -> Result<()> {
         let file = args.out.join(name).with_extension("md");
         fs::write(&file, text).with_context(|| format!("cannot write {}", file.display()))?;
     }
-    output::print(&format!("{written} sections are in {} and {}", args.out.display(), args.page.display()))
+    stdout::print(&format!("{written} sections are in {} and {}", args.out.display(), args.page.display()))
 }
 
 fn chosen(only: &[String]) -> Result<Vec<&'static Section>> {

@@ -10,8 +10,8 @@ use tokio::task::JoinSet;
 
 use crate::contender::{Contender, Gorums, RawTcp, Tarpc, Tonic};
 use crate::host::{Host, HostOptions};
-use crate::output;
 use crate::setup::Kind;
+use crate::stdout;
 
 /// A runtime with so many worker threads; by default one for each core, and with 0 the current thread.
 pub(crate) fn runtime(workers: Option<usize>) -> Result<Runtime> {
@@ -43,7 +43,7 @@ pub(crate) fn serve(addresses: &[String], contender: Kind, workers: Option<usize
             let listener = TcpListener::bind(address).await;
             let listener = listener.with_context(|| format!("cannot listen on `{address}`"))?;
             // With port 0, the port that was chosen.
-            output::print(&format!("serving on {}", listener.local_addr()?))?;
+            stdout::print(&format!("serving on {}", listener.local_addr()?))?;
             servers.spawn(node(contender, listener, Host::new(HostOptions::default())));
         }
         tokio::select! {

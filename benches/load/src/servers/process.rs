@@ -16,7 +16,7 @@ use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use crate::host::{Host, HostOptions};
 use crate::setup::{Kind, Setup};
 use crate::statistics::ServerUsage;
-use crate::{output, serve};
+use crate::{serve, stdout};
 
 /// The hidden command of the child.
 pub(crate) const COMMAND: &str = "node";
@@ -56,10 +56,10 @@ pub(crate) fn run() -> Result<()> {
     let (contender, workers, options): (Kind, usize, HostOptions) = serde_json::from_str(&line)?;
     let (runtime, host) = (serve::runtime(Some(workers))?, Host::new(options));
     let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0"))?;
-    output::print(&serde_json::to_string(&listener.local_addr()?)?)?;
+    stdout::print(&serde_json::to_string(&listener.local_addr()?)?)?;
     let counts = host.counts.clone();
     let answers = runtime.spawn_blocking(move || {
-        stdin().lines().try_for_each(|_| output::print(&serde_json::to_string(&ServerUsage::now(&counts))?))
+        stdin().lines().try_for_each(|_| stdout::print(&serde_json::to_string(&ServerUsage::now(&counts))?))
     });
     let serving = runtime.spawn(serve::node(contender, listener, host));
     let ended = runtime.block_on(futures_util::future::select(answers, serving)).factor_first().0;
