@@ -37,8 +37,8 @@ pub(crate) fn save(directory: &Path, name: &str, svg: &str) -> Result<()> {
     std::fs::write(&file, svg).with_context(|| format!("cannot write {}", file.display()))
 }
 
-/// What a row is called beside others: what tells it apart from them.
-fn label(row: &Row, rows: &[Row]) -> String {
+/// What a row is called beside others: what tells it apart from them, other than the axis.
+fn label(row: &Row, rows: &[Row], axis: Option<Axis>) -> String {
     let setup = &row.setup;
     let mut parts = Vec::new();
     let varies = |differs: &dyn Fn(&Row) -> bool| rows.iter().any(differs);
@@ -48,7 +48,7 @@ fn label(row: &Row, rows: &[Row]) -> String {
     if varies(&|other| other.setup.call != setup.call) {
         parts.push(setup.call.to_string());
     }
-    if varies(&|other| other.setup.rate != setup.rate) {
+    if axis != Some(Axis::Rate) && varies(&|other| other.setup.rate != setup.rate) {
         parts.push(setup.rate.map_or_else(|| "closed loop".to_owned(), |rate| format!("{rate}/s")));
     }
     if parts.is_empty() { setup.contender.to_string() } else { parts.join(", ") }

@@ -62,7 +62,7 @@ pub(crate) fn comparison(rows: &[Row], baseline: Kind) -> Result<String> {
                 Bar { label, colour: colour_of_kind(row.setup.contender), value: ratio, text }
             }
             None => Bar {
-                label: label(row, rows),
+                label: label(row, rows, None),
                 colour: colour_of_kind(row.setup.contender),
                 value: rate,
                 text,

@@ -14,7 +14,7 @@ pub(crate) fn distribution(title: &str, rows: &[Row]) -> Result<String> {
     let all = || rows.iter().flat_map(|row| &row.sample.latency.quantiles);
     let furthest = all().map(|quantile| nines(quantile.part)).fold(1.0, f64::max);
     let line = |(index, row): (usize, &Row)| Line {
-        label: label(row, &rows),
+        label: label(row, &rows, None),
         colour: colour_of(row, &rows, index),
         points: row
             .sample

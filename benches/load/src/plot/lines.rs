@@ -84,7 +84,7 @@ fn lines(figure: Figure, axis: Axis, values: &[usize], rows: &[Row]) -> Vec<Line
     let mut lines: Vec<Line> = Vec::new();
     for row in rows {
         let Ok(index) = values.binary_search(&axis.of(&row.setup)) else { continue };
-        let (label, point) = (label(row, rows), (index as f64, figure.of(&row.sample)));
+        let (label, point) = (label(row, rows, Some(axis)), (index as f64, figure.of(&row.sample)));
         match lines.iter_mut().find(|line| line.label == label) {
             Some(line) => line.points.push(point),
             None => lines.push(Line {

@@ -64,3 +64,11 @@ fn plots_of_a_sweep() {
         assert!(texts.contains("16 B") && texts.contains("1 KiB") && texts.contains("gorums"), "{texts}");
     }
 }
+
+#[test]
+fn a_sweep_of_the_rate_has_one_line_for_each_contender() {
+    let directory = tempfile::tempdir().unwrap();
+    measure(&["sweep", "--axis", "rate", "--values", "100,200", "--svg", directory.path().to_str().unwrap()]);
+    let texts = assert_svg(&directory.path().join("rate.svg"));
+    assert_eq!(texts.lines().filter(|text| text.trim() == "gorums").count(), 1, "{texts}");
+}
