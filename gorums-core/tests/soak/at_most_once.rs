@@ -1,6 +1,8 @@
 //! Increments of a counter while connections are reset at random moments.
 
 use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use futures_util::future::join_all;
 use gorums_core::testing::{Cluster, Faults};
@@ -59,10 +61,12 @@ async fn increments(transport: Transport, batches: u64) {
     let configuration = cluster.configure(configure).unwrap();
     configuration.wait_connected().await.unwrap();
     let node = configuration.nodes()[0].clone();
-    let callers = (0..CALLERS).map(|caller| tokio::spawn(call(node.clone(), caller, 2 * batches)));
+    let answered = Arc::<AtomicBool>::default();
+    let callers =
+        (0..CALLERS).map(|caller| tokio::spawn(call(node.clone(), caller, 2 * batches, answered.clone())));
     let calling = join_all(callers);
     let faults = cluster.faults(1).clone();
-    let resetting = tokio::spawn(reset_at_random(faults));
+    let resetting = tokio::spawn(reset_at_random(faults, answered));
     let outcomes: Vec<_> = calling.await.into_iter().map(Result::unwrap).collect();
     resetting.abort();
     let _ = resetting.await;
@@ -103,9 +107,13 @@ async fn increments(transport: Transport, batches: u64) {
 }
 
 /// Cuts the connections now and then, and once in a while for long enough for the node to be known as down.
-async fn reset_at_random(faults: Faults) {
+///
+/// The pauses grow until a call is `answered`: on a slow machine, no connection would otherwise live to carry a reply.
+async fn reset_at_random(faults: Faults, answered: Arc<AtomicBool>) {
+    let mut longest = MS;
     loop {
-        let pause = MS.mul_f64(rand::rng().random_range(0.0..1.0));
+        longest = if answered.swap(false, Relaxed) { MS } else { longest.mul_f64(1.1).min(SECOND) };
+        let pause = longest.mul_f64(rand::rng().random_range(0.0..1.0));
         sleep(pause).await;
         faults.reset();
         if rand::rng().random_ratio(1, 10) {
@@ -118,7 +126,7 @@ async fn reset_at_random(faults: Faults) {
     }
 }
 
-async fn call(node: Node, caller: u32, batches: u64) -> Outcome {
+async fn call(node: Node, caller: u32, batches: u64, answered: Arc<AtomicBool>) -> Outcome {
     let mut outcome = Outcome::default();
     for batch in 0..batches {
         let numbers = batch * BATCH + 1..=(batch + 1) * BATCH;
@@ -134,6 +142,7 @@ async fn call(node: Node, caller: u32, batches: u64) -> Outcome {
             match within("increment", call).await {
                 Ok(reply) => {
                     assert_eq!(reply.number, number, "the reply to another call");
+                    answered.store(true, Relaxed);
                     outcome.acknowledged.push(number);
                 }
                 Err(error) => match error.kind() {
