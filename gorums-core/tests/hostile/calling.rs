@@ -167,11 +167,14 @@ async fn replies_without_end_are_bounded() {
     within("the call", call).await.unwrap();
     let before = resident_bytes();
     let mut replies = both.configuration.streaming_call(&COUNT, number(1)).no_timeout().send();
-    let request = conversation.next().await.unwrap();
-    let batch: BytesMut = (0..100).flat_map(|_| message(&reply(&request))).collect();
+    let asked = conversation.next().await.unwrap();
+    let batch: BytesMut = (0..100).flat_map(|_| message(&reply(&asked))).collect();
     for _ in 0..length(2_000, 20_000) {
         assert!(conversation.send(batch.clone().freeze()).await);
     }
+    // Once this is refused, the client has read all replies. Before, a caller that reads might still keep up.
+    conversation.send(message(&request(HIGH_BIT, "test.Test.Unknown", "x"))).await;
+    while conversation.next().await.unwrap().message_seq_no != HIGH_BIT {}
     if let (Some(before), Some(now)) = (before, resident_bytes()) {
         let kept = now.saturating_sub(before);
         report("replies without end", &format!("{} KiB kept", kept >> 10));
