@@ -33,11 +33,12 @@ async fn no_acknowledged_write_is_lost_when_all_nodes_are_killed() {
                 "round {round}: {acknowledged} was acknowledged, and {found} is there"
             );
         }
+        let first = round * 1_000_000;
         let (mut writers, failed) = (JoinSet::new(), Arc::<AtomicU64>::default());
         for (key, acknowledged) in acknowledged.iter().cloned().enumerate() {
             let (store, failed) = (store.clone(), failed.clone());
             writers.spawn(async move {
-                for number in round * 1_000_000.. {
+                for number in first.. {
                     match store.put(format!("k{key}"), number.to_string()).await {
                         Ok(()) => acknowledged.store(number, Relaxed),
                         Err(_) => drop(failed.fetch_add(1, Relaxed)),
@@ -45,7 +46,6 @@ async fn no_acknowledged_write_is_lost_when_all_nodes_are_killed() {
                 }
             });
         }
-        let first = round * 1_000_000;
         let written =
             || acknowledged.iter().map(|last| (last.load(Relaxed) + 1).saturating_sub(first)).sum::<u64>();
         while written() <= WRITERS {
@@ -60,6 +60,7 @@ async fn no_acknowledged_write_is_lost_when_all_nodes_are_killed() {
             server.process.kill();
         }
         writers.shutdown().await;
+        assert!(written() > WRITERS, "{} writes in round {round}", written());
     }
 }
 
