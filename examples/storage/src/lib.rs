@@ -14,7 +14,7 @@ mod hash;
 mod node;
 #[allow(missing_docs, unreachable_pub, clippy::pedantic)]
 pub mod proto {
-    //! What `build.rs` generated from `proto/registers.proto`.
+    //! What is generated from `proto/registers.proto`.
     include!("../proto/generated/storage.rs");
 }
 mod relocation;

@@ -4,7 +4,7 @@
 pub(crate) mod quorum;
 mod store;
 
-/// What `build.rs` generated from `proto/storage.proto`.
+/// What is generated from `proto/storage.proto`.
 #[allow(missing_docs, unreachable_pub, clippy::pedantic)]
 pub(crate) mod proto {
     include!("../../proto/generated/proto.rs");
