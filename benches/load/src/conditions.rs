@@ -18,7 +18,7 @@ pub(crate) struct Conditions {
     /// Record the metrics of gorums for Prometheus, and render them each second
     #[arg(long, conflicts_with = "remotes")]
     pub(crate) metrics: bool,
-    /// Each request occupies one of a node's four workers for so long, and calls have 5 s; for gorums and tonic
+    /// Each request with one reply occupies one of a node's four workers for so long, and calls have 5 s; for gorums and tonic
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration, conflicts_with = "remotes")]
     pub(crate) work: Option<Duration>,
     /// Put the nodes behind links of 1 Gbit/s with these round trips, such as `2ms,80ms,150ms`

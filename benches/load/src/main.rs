@@ -13,6 +13,7 @@ mod call_type;
 mod certificates;
 mod conditions;
 mod contender;
+mod describe;
 mod host;
 mod machine;
 mod measurement;

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 
-pub(crate) use self::table::{Style, differences, number, table};
+pub(crate) use self::table::{Style, number, table};
 use crate::args::{Axis, OutputArgs};
 use crate::plan::Row;
 use crate::plot;

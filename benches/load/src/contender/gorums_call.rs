@@ -52,13 +52,12 @@ impl Load for Peer {
         Ok(request.reply())
     }
 
-    async fn ask(&self, ctx: &ServerContext, request: Request) -> Result<Reply, Status> {
-        self.0.counts.request();
-        if let Some(work) = self.0.work() {
-            ctx.release();
-            work.await;
-        }
-        Ok(request.reply())
+    fn ask(
+        &self,
+        ctx: &ServerContext,
+        request: Request,
+    ) -> impl Future<Output = Result<Reply, Status>> + Send {
+        self.echo(ctx, request)
     }
 
     async fn watch(

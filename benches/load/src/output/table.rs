@@ -3,10 +3,10 @@
 use comfy_table::presets::{ASCII_MARKDOWN, NOTHING};
 use comfy_table::{CellAlignment, Table};
 
-use crate::args::display_bytes;
+use crate::describe::PROPERTIES;
 use crate::plan::Row;
 use crate::sample::Sample;
-use crate::setup::{Kind, Scenario, Setup};
+use crate::setup::Kind;
 
 /// How a table looks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,8 +25,9 @@ struct Column<'a> {
 /// baseline in the same cell.
 pub(crate) fn table(rows: &[Row], baseline: Kind, style: Style) -> String {
     let Some(first) = rows.first() else { return String::new() };
-    let (varying, same): (Vec<_>, Vec<_>) = describing()
-        .into_iter()
+    let (varying, same): (Vec<_>, Vec<_>) = PROPERTIES
+        .iter()
+        .map(|&(head, value)| Column { head, cell: Box::new(move |row: &Row| value(&row.setup)) })
         .partition(|column| rows.iter().any(|row| (column.cell)(row) != (column.cell)(first)));
     let same: Vec<_> = same
         .iter()
@@ -56,48 +57,6 @@ pub(crate) fn table(rows: &[Row], baseline: Kind, style: Style) -> String {
         }
     };
     if same.is_empty() { table } else { format!("{}\n\n{table}", same.join(", ")) }
-}
-
-/// What tells the cells and the contenders apart.
-fn describing() -> Vec<Column<'static>> {
-    let column =
-        |head, cell: fn(&Setup) -> String| Column { head, cell: Box::new(move |row: &Row| cell(&row.setup)) };
-    vec![
-        column("scenario", |setup| {
-            match setup.scenario {
-                Scenario::Calls => "",
-                Scenario::BlackHole => "a node never reads",
-                Scenario::Idle => "idle",
-                Scenario::Connect => "connect and call",
-            }
-            .to_owned()
-        }),
-        column("contender", |setup| setup.contender.to_string()),
-        column("call", |setup| setup.call.to_string()),
-        column("nodes", |setup| setup.nodes.to_string()),
-        column("payload", |setup| display_bytes(setup.request_bytes)),
-        column("reply", |setup| {
-            let is_echo = setup.reply_bytes == setup.request_bytes;
-            if is_echo { String::new() } else { display_bytes(setup.reply_bytes) }
-        }),
-        column("in flight", |setup| setup.in_flight.to_string()),
-        column("clients", |setup| if setup.clients == 1 { String::new() } else { setup.clients.to_string() }),
-        column("rate", |setup| setup.rate.map_or_else(String::new, |rate| format!("{rate}/s"))),
-        column("workers", |setup| setup.workers.to_string()),
-        column("local node", |setup| if setup.local_node { "yes" } else { "" }.to_owned()),
-        column("with", |setup| setup.conditions.describe()),
-    ]
-}
-
-/// What tells the cell of a row from those of the others, in words.
-pub(crate) fn differences(row: &Row, rows: &[Row]) -> Vec<String> {
-    let describe = |column: Column<'_>| {
-        let own = (column.cell)(row);
-        let differs = column.head != "contender" && rows.iter().any(|other| (column.cell)(other) != own);
-        let is_count = own.parse::<usize>().is_ok();
-        (differs && !own.is_empty()).then(|| if is_count { format!("{own} {}", column.head) } else { own })
-    };
-    describing().into_iter().filter_map(describe).collect()
 }
 
 /// What was measured, as far as it was.

@@ -7,9 +7,9 @@ use plotters::style::text_anchor::{HPos, Pos, VPos};
 
 use super::canvas::{INK, SIZE, TEXT, TITLE, colour_of_kind, text};
 use super::{label, scale};
-use crate::args::display_bytes;
+use crate::describe::differences;
 use crate::plan::Row;
-use crate::setup::{Kind, Scenario, Setup};
+use crate::setup::Kind;
 
 /// Groups of bars that go to the right, one below the other.
 struct Bars {
@@ -72,7 +72,7 @@ pub(crate) fn comparison(rows: &[Row], baseline: Kind) -> Result<String> {
         match groups.last_mut() {
             Some(group) if is_same => group.bars.push(bar),
             _ => {
-                let label = if is_compared { cell(row, rows) } else { String::new() };
+                let label = if is_compared { differences(row, rows).join(", ") } else { String::new() };
                 groups.push(Group { label, bars: vec![bar] });
             }
         }
@@ -86,26 +86,6 @@ fn base<'a>(rows: &'a [Row], row: &Row, baseline: Kind) -> Option<&'a Row> {
     rows.iter()
         .find(|other| other.setup.contender == baseline && other.setup.is_same_cell(&row.setup))
         .filter(|base| base.sample.calls_per_s > 0.0)
-}
-
-/// What tells a cell apart from those of other rows.
-fn cell(row: &Row, rows: &[Row]) -> String {
-    let describe = |setup: &Setup| {
-        let scenario = if setup.scenario == Scenario::BlackHole { "a node never reads" } else { "" };
-        [
-            scenario.to_owned(),
-            setup.call.to_string(),
-            format!("{} nodes", setup.nodes),
-            display_bytes(setup.request_bytes),
-            format!("{} in flight", setup.in_flight),
-            format!("{} workers", setup.workers),
-        ]
-    };
-    let own = describe(&row.setup);
-    let all: Vec<_> = rows.iter().map(|row| describe(&row.setup)).collect();
-    let varies = |index: usize| all.iter().any(|other| other[index] != own[index]);
-    let parts = own.iter().enumerate().filter(|(index, part)| !part.is_empty() && varies(*index));
-    parts.map(|(_, part)| part.as_str()).collect::<Vec<_>>().join(", ")
 }
 
 impl Bars {

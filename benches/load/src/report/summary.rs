@@ -2,7 +2,8 @@
 
 use std::fmt::Write;
 
-use crate::output::{differences, number};
+use crate::describe::differences;
+use crate::output::number;
 use crate::plan::Row;
 use crate::sample::Sample;
 
