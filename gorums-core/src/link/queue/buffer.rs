@@ -1,10 +1,19 @@
 //! Memory in which messages gather until they are written together.
 
+use std::cell::Cell;
+use std::mem;
+
 use bytes::BytesMut;
 
-/// After a batch up to this length its memory is used again; what is larger is given back, so that a node that is idle
-/// does not keep it.
+/// After a batch up to this length its memory is used again; a node that is idle does not keep what is larger.
 const KEPT: usize = 64 << 10;
+/// Up to this length, a thread keeps it instead. Given back, it might go to the system, which has to clear it again.
+const KEPT_BY_THREAD: usize = 2 << 20;
+
+thread_local! {
+    /// The memory of the last long batch of this thread. It is free when that batch is written.
+    static SPARE: Cell<Option<BytesMut>> = const { Cell::new(None) };
+}
 
 /// Messages, one behind the other.
 #[derive(Debug, Default)]
@@ -19,9 +28,18 @@ impl Buffer {
     #[inline]
     pub(crate) fn tail(&mut self) -> &mut BytesMut {
         if self.bytes.is_empty() && self.bytes.capacity() < self.last {
-            self.bytes.reserve(self.last);
+            self.make_room();
         }
         &mut self.bytes
+    }
+
+    fn make_room(&mut self) {
+        if self.last > KEPT
+            && let Ok(Some(spare)) = SPARE.try_with(Cell::take)
+        {
+            self.bytes = spare;
+        }
+        self.bytes.reserve(self.last);
     }
 
     /// Lets `encode` append a message: all of it, or nothing if that panics.
@@ -35,7 +53,15 @@ impl Buffer {
     /// Takes all messages.
     pub(crate) fn take(&mut self) -> BytesMut {
         self.last = self.bytes.len();
-        if self.last > KEPT { std::mem::take(&mut self.bytes) } else { self.bytes.split() }
+        let messages = self.bytes.split();
+        let size = self.last.max(self.bytes.capacity() / 2);
+        if size > KEPT {
+            let spare = mem::take(&mut self.bytes);
+            if size <= KEPT_BY_THREAD {
+                let _ = SPARE.try_with(|kept| kept.set(Some(spare)));
+            }
+        }
+        messages
     }
 
     /// Takes the last bytes. They are copied, so that the others keep the memory behind them.
@@ -84,5 +110,17 @@ mod tests {
         assert_eq!(buffer.bytes.capacity(), 0);
         buffer.tail();
         assert!(buffer.bytes.capacity() > KEPT);
+    }
+
+    #[test]
+    fn much_memory_serves_the_next_long_batch_of_any_node() {
+        let [mut first, mut second] = [(); 2].map(|()| Buffer { last: 8 * KEPT, ..Buffer::default() });
+        first.tail().resize(8 * KEPT, 0);
+        let at = first.take().as_ptr();
+        let other = vec![0_u8; 8 * KEPT];
+        second.tail().resize(1, 0);
+        assert_eq!(second.take().as_ptr(), at);
+        assert_eq!((first.bytes.capacity(), second.bytes.capacity()), (0, 0));
+        drop(other);
     }
 }
