@@ -21,7 +21,9 @@ pub(crate) use self::lag::CHECK;
 use self::lag::Lag;
 use self::leaving::Leaver;
 pub(crate) use self::leaving::{Leave, Left, wake_all};
-pub(crate) use self::request::{Awaits, Body, Holder, LARGE, LocalRequest, Outgoing};
+#[cfg(test)]
+pub(crate) use self::request::LARGE;
+pub(crate) use self::request::{Awaits, Body, Holder, LocalRequest, Outgoing, SHORT};
 pub use self::request::{Overflow, QueueCounts};
 use crate::error::{NodeErrorKind, Source};
 use crate::id::MessageId;
@@ -131,7 +133,7 @@ impl Queue {
         let is_held =
             request.overflow == Overflow::Wait || matches!(request.awaits, Awaits::Reply | Awaits::Replies);
         request.holder = if is_held { Holder::Call } else { Holder::Queue };
-        self.requests.append(request, self.waits_for_room);
+        self.requests.append(request);
         if self.waits_for_room { None } else { self.driver.take() }
     }
 
@@ -297,7 +299,7 @@ impl Queue {
     pub(crate) fn requeue(&mut self, requests: impl Iterator<Item = Outgoing>) {
         self.has_sent();
         self.filled_at = None;
-        self.counts.sent -= self.requests.requeue(requests, self.waits_for_room) as u64;
+        self.counts.sent -= self.requests.requeue(requests) as u64;
     }
 
     /// Withdraws a request that was not sent yet. `place` is its place in the queue, or 0 if unknown. False if the

@@ -19,6 +19,9 @@ use crate::transport::status::{read_error, write_status};
 use crate::transport::{Hop, MAX_FRAME, Traffic, TransportError};
 use crate::wire;
 
+/// `h2` makes a system call for each long frame. Below this length, it costs less to copy pieces into one.
+const OWN_FRAME: usize = 128 << 10;
+
 /// The two directions of a node stream.
 pub(crate) struct Duplex {
     sink: Sink,
@@ -138,12 +141,16 @@ impl Duplex {
     }
 
     /// Sends bytes for which there is room, at most a [frame](Self::max_frame) of them.
-    pub(crate) fn send(&mut self, data: Bytes) -> Result<(), TransportError> {
-        self.asked = self.asked.saturating_sub(data.len());
+    pub(crate) fn send(&mut self, pieces: &[Bytes]) -> Result<(), TransportError> {
         self.traffic.sent += 1;
-        match &self.lean {
-            Some(lean) => lean.send(&data),
-            None => self.sink.send(data)?,
+        if let Some(lean) = &self.lean {
+            lean.send(pieces);
+            return Ok(());
+        }
+        for run in pieces.chunk_by(|first, second| first.len().max(second.len()) < OWN_FRAME) {
+            let data = if let [only] = run { only.clone() } else { run.concat().into() };
+            self.asked = self.asked.saturating_sub(data.len());
+            self.sink.send(data)?;
         }
         Ok(())
     }

@@ -100,9 +100,9 @@ impl LeanStream {
         self.socket.with(|state| state.poll_room(self.id, above, cx))
     }
 
-    /// Sends one frame, for which there is room.
-    pub(super) fn send(&self, data: &[u8]) {
-        self.socket.with(|state| state.send(self.id, data));
+    /// Sends these pieces as one frame, for which there is room.
+    pub(super) fn send(&self, pieces: &[impl AsRef<[u8]>]) {
+        self.socket.with(|state| state.send(self.id, pieces));
     }
 }
 

@@ -39,7 +39,7 @@ pub(super) async fn accepted(
     wire::encode(&mut probe, &wire::Outline::reply(0, wire::PROBE), 0, |_| {});
     duplex.negotiated();
     // If the stream has ended, its response tells why.
-    let _ = duplex.send(probe.freeze());
+    let _ = duplex.send(&[probe.freeze()]);
     let limit = connect_timeout.saturating_add(HOOKS);
     timeout(limit, headers(duplex, connection, Until::Headers))
         .await

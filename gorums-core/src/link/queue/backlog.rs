@@ -11,7 +11,7 @@ use bytes::{Bytes, BytesMut};
 use tokio::time::Instant;
 
 use super::buffer::Buffer;
-use super::request::{Body, Holder, LARGE, Outgoing};
+use super::request::{Body, Holder, Outgoing};
 use crate::id::MessageId;
 
 /// While so many bytes wait one behind the other, further requests wait each on its own: the memory of one that is withdrawn
@@ -85,7 +85,7 @@ impl Backlog {
     /// Takes a request in, behind all others. What is left of it can be offered to another queue, unless it is local.
     /// While the peer takes no more, only short ones are copied: a copy of others would save nothing.
     #[inline(always)]
-    pub(super) fn append(&mut self, request: &mut Outgoing, waits_for_room: bool) {
+    pub(super) fn append(&mut self, request: &mut Outgoing) {
         if request.place == 0 {
             self.taken += 1;
             request.place = self.taken;
@@ -99,17 +99,12 @@ impl Backlog {
         {
             self.earliest = Some(deadline);
         }
-        let copies = self.copied.bytes.len() < COPIED;
         let body = match &mut request.body {
-            Body::Short(message) if copies => {
+            Body::Short(message) if self.copied.bytes.len() < COPIED => {
                 self.copied.tail().extend_from_slice(message);
                 Body::Copied(message.len())
             }
             Body::Short(message) => Body::Shared(Bytes::copy_from_slice(message)),
-            Body::Shared(message) if message.len() < LARGE && copies && !waits_for_room => {
-                self.copied.tail().extend_from_slice(message);
-                Body::Copied(message.len())
-            }
             body => body.share(),
         };
         self.requests.push_back(Outgoing { body, ..*request });
@@ -287,11 +282,7 @@ impl Backlog {
     }
 
     /// Puts requests that were sent in front of all others, in their order. Gives how many there are.
-    pub(super) fn requeue(
-        &mut self,
-        requests: impl Iterator<Item = Outgoing>,
-        waits_for_room: bool,
-    ) -> usize {
+    pub(super) fn requeue(&mut self, requests: impl Iterator<Item = Outgoing>) -> usize {
         let (waiting, copied) = (mem::take(&mut self.requests), self.copied.take());
         for mut request in requests {
             request.sent_before = true;
@@ -299,7 +290,7 @@ impl Backlog {
                 // Its call was told that it goes.
                 request.holder = Holder::Call;
             }
-            self.append(&mut request, waits_for_room);
+            self.append(&mut request);
         }
         let requeued = self.requests.len();
         self.requests.extend(waiting);

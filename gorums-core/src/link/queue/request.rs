@@ -67,11 +67,11 @@ pub(crate) enum Holder {
     Nobody,
 }
 
-/// A message from this length on is a DATA frame of its own. Shorter ones are copied into one: that costs fewer system
-/// calls, and no count of users that threads share.
+/// A message from this length on is never copied, so it is no part of the memory of a batch.
 pub(crate) const LARGE: usize = 128 << 10;
-/// A message whose content is not longer is encoded in memory that the thread keeps.
-const SHORT: usize = 4 << 10;
+/// A message whose content is not longer is encoded in memory that the thread keeps, and copied for each node: that needs no
+/// count of users that threads share.
+pub(crate) const SHORT: usize = 4 << 10;
 /// Room for what is in front of the content of a usual message.
 const HEAD: usize = 128;
 

@@ -4,10 +4,11 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use bytes::{Buf, Bytes, BytesMut};
+use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use crate::link::channel::Channel;
-use crate::link::queue::{Body, LARGE, Outgoing, wake_all};
+use crate::link::queue::{Body, Outgoing, SHORT, wake_all};
 use crate::link::stream::resend::{self, Resend};
 use crate::wire;
 
@@ -16,11 +17,12 @@ pub(crate) const RESTAMP_GROWTH: usize = 7;
 
 /// The messages that were taken out of the queue of a channel and are not written yet.
 ///
-/// Most of a batch is one piece: the same buffer into which callers copied their requests.
+/// Short requests are one piece: the buffer into which callers copied them. A longer one is a piece that all nodes share.
 pub(crate) struct Batch {
     /// The number of the connection.
     epoch: u32,
     pieces: VecDeque<Bytes>,
+    len: usize,
     /// Empty between calls; kept to reuse its memory.
     taken: VecDeque<Outgoing>,
     resend: Resend,
@@ -28,7 +30,7 @@ pub(crate) struct Batch {
 
 impl Batch {
     pub(crate) fn new(epoch: u32) -> Self {
-        Self { epoch, pieces: VecDeque::new(), taken: VecDeque::new(), resend: Resend::default() }
+        Self { epoch, pieces: VecDeque::new(), len: 0, taken: VecDeque::new(), resend: Resend::default() }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -36,26 +38,31 @@ impl Batch {
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.pieces.iter().map(Bytes::len).sum()
+        self.len
     }
 
-    /// The next bytes, at most `room` of them.
-    pub(crate) fn next(&mut self, room: usize) -> Option<Bytes> {
-        let piece = self.pieces.front_mut()?;
-        if piece.len() > room {
-            return Some(piece.split_to(room));
+    /// The pieces of the next frame, with at most `room` bytes.
+    pub(crate) fn next(&mut self, mut room: usize) -> SmallVec<[Bytes; 2]> {
+        let mut frame = SmallVec::new();
+        while room > 0
+            && let Some(mut piece) = self.pieces.pop_front()
+        {
+            if piece.len() > room {
+                self.pieces.push_front(piece.split_off(room));
+            }
+            room -= piece.len();
+            self.len -= piece.len();
+            frame.push(piece);
         }
-        self.pieces.pop_front()
+        frame
     }
 
-    /// Adds replies and control messages.
-    pub(crate) fn push(&mut self, messages: BytesMut) {
-        self.pieces.push_back(messages.freeze());
-    }
-
-    /// Adds a portion of an upload.
-    pub(crate) fn extend(&mut self, pieces: Vec<Bytes>) {
-        self.pieces.extend(pieces);
+    /// Adds whole messages, or a part of one.
+    pub(crate) fn push(&mut self, piece: Bytes) {
+        if !piece.is_empty() {
+            self.len += piece.len();
+            self.pieces.push_back(piece);
+        }
     }
 
     /// Takes up to `room` bytes of requests out of the queue, and at least one request. Those whose deadline has passed or
@@ -74,30 +81,35 @@ impl Batch {
     }
 
     fn add(&mut self, channel: &Channel, copied: &mut BytesMut) {
-        let mut piece = Piece::default();
+        let mut run = Run::default();
         let mut taken = std::mem::take(&mut self.taken);
         for request in &taken {
             let Some(awaited) = channel.mark_sent(request, self.epoch) else {
-                self.end(&mut piece, copied, channel);
+                self.end(&mut run, copied, channel);
                 copied.advance(request.copied_len());
                 continue;
             };
             let resent = awaited && resend::is_repeatable(request);
-            if !piece.takes(request) {
-                self.end(&mut piece, copied, channel);
+            if let Body::Shared(message) = &request.body {
+                self.end(&mut run, copied, channel);
+                self.push(message.clone());
+                if resent {
+                    self.resend.remember(std::iter::once(request.clone()), message.len(), channel);
+                }
+            } else {
+                run.add(request, resent);
             }
-            piece.add(request, resent);
         }
         taken.clear();
         self.taken = taken;
-        self.end(&mut piece, copied, channel);
+        self.end(&mut run, copied, channel);
     }
 
     /// The same as [`add`](Self::add), with the time that is left `now` in each message.
     #[cold]
     fn add_restamped(&mut self, channel: &Channel, copied: &mut BytesMut, now: Instant) {
         let mut joined = BytesMut::new();
-        for request in self.taken.drain(..) {
+        while let Some(request) = self.taken.pop_front() {
             let message = match &request.body {
                 Body::Shared(message) => message.clone(),
                 _ => copied.split_to(request.copied_len()).freeze(),
@@ -111,11 +123,11 @@ impl Batch {
                 .filter(|_| has_room)
                 .and_then(|deadline| wire::restamp(&message, deadline - now, &mut joined));
             let rest = message.slice(head.unwrap_or(0)..);
-            if message.len() < LARGE {
+            if message.len() <= SHORT {
                 joined.extend_from_slice(&rest);
             } else {
-                self.pieces
-                    .extend([joined.split().freeze(), rest].into_iter().filter(|piece| !piece.is_empty()));
+                self.push(joined.split().freeze());
+                self.push(rest);
             }
             if awaited && resend::is_repeatable(&request) {
                 let mut request = Outgoing { body: Body::Shared(message), ..request };
@@ -124,28 +136,24 @@ impl Batch {
                 self.resend.remember(std::iter::once(request), len, channel);
             }
         }
-        if !joined.is_empty() {
-            self.push(joined);
-        }
+        self.push(joined.freeze());
     }
 
-    /// Ends a piece, and adds it to those that are to be written.
-    fn end(&mut self, piece: &mut Piece, copied: &mut BytesMut, channel: &Channel) {
-        let Piece { kind, resent } = std::mem::take(piece);
-        let bytes = match kind {
-            Kind::Copied(0) => return,
-            Kind::Copied(len) => copied.split_to(len).freeze(),
-            Kind::Joined(bytes) => bytes.freeze(),
-            Kind::Whole(message) => message,
-        };
+    /// Makes a piece of a run.
+    fn end(&mut self, run: &mut Run, copied: &mut BytesMut, channel: &Channel) {
+        if run.len == 0 {
+            return;
+        }
+        let Run { len, resent } = std::mem::take(run);
+        let bytes = copied.split_to(len).freeze();
         if !resent.is_empty() {
             let requests = resent.into_iter().map(|(request, range)| {
                 let body = Body::Shared(bytes.slice(range));
                 Outgoing { body, ..request }
             });
-            self.resend.remember(requests, bytes.len(), channel);
+            self.resend.remember(requests, len, channel);
         }
-        self.pieces.push_back(bytes);
+        self.push(bytes);
     }
 
     /// The idempotent requests that were sent and not yet answered, in the order in which they were sent.
@@ -154,56 +162,20 @@ impl Batch {
     }
 }
 
-/// Requests that are written together.
+/// Copied requests that lie one behind the other.
 #[derive(Default)]
-struct Piece {
-    kind: Kind,
+struct Run {
+    len: usize,
     /// Those that are sent again if the connection breaks, and where they are.
     resent: Vec<(Outgoing, Range<usize>)>,
 }
 
-enum Kind {
-    /// So many bytes that lie one behind the other.
-    Copied(usize),
-    /// Requests that waited each on its own.
-    Joined(BytesMut),
-    /// A large message.
-    Whole(Bytes),
-}
-
-impl Default for Kind {
-    fn default() -> Self {
-        Self::Copied(0)
-    }
-}
-
-impl Piece {
-    /// Whether a request can be added.
-    fn takes(&self, request: &Outgoing) -> bool {
-        match (&self.kind, &request.body) {
-            (Kind::Copied(0), _) => true,
-            (Kind::Copied(_), body) => !matches!(body, Body::Shared(_)),
-            (Kind::Joined(_), Body::Shared(message)) => message.len() < LARGE,
-            (Kind::Joined(_) | Kind::Whole(_), _) => false,
-        }
-    }
-
+impl Run {
     fn add(&mut self, request: &Outgoing, resent: bool) {
-        let start = match &self.kind {
-            Kind::Copied(len) => *len,
-            Kind::Joined(bytes) => bytes.len(),
-            Kind::Whole(_) => 0,
-        };
-        match (&mut self.kind, &request.body) {
-            (Kind::Joined(bytes), Body::Shared(message)) => bytes.extend_from_slice(message),
-            (kind, Body::Shared(message)) if message.len() >= LARGE => *kind = Kind::Whole(message.clone()),
-            (kind, Body::Shared(message)) => *kind = Kind::Joined(BytesMut::from(&message[..])),
-            (Kind::Copied(len), _) => *len += request.copied_len(),
-            (Kind::Joined(_) | Kind::Whole(_), _) => {}
-        }
+        let start = self.len;
+        self.len += request.copied_len();
         if resent {
-            let end = start + request.len();
-            self.resent.push((request.without_body(), start..end));
+            self.resent.push((request.without_body(), start..self.len));
         }
     }
 }
@@ -216,7 +188,7 @@ mod tests {
     use crate::link::entry::Mode;
     use crate::link::members::Targets;
     use crate::link::node::Node;
-    use crate::link::queue::Awaits;
+    use crate::link::queue::{Awaits, LARGE};
 
     fn request(channel: &Channel, body: Body, late: bool) -> Outgoing {
         let now = Instant::now();
@@ -260,12 +232,26 @@ mod tests {
         batch.fill(channel, 1 << 20);
         assert_eq!(batch.len(), expected.len());
         let mut written = Vec::new();
-        while let Some(piece) = batch.next(100_000) {
-            written.extend(piece);
+        while !batch.is_empty() {
+            let frame = batch.next(100_000).concat();
+            assert!(frame.len() == 100_000 || batch.is_empty());
+            written.extend(frame);
         }
         assert!(written == expected && batch.is_empty());
         let counts = channel.stats().queue;
         assert_eq!((counts.offered, counts.sent, counts.failed, counts.queued), (16, 8, 8, 0));
+    }
+
+    #[test]
+    fn a_long_request_is_written_from_where_it_was_encoded() {
+        let nodes = Node::detached(1);
+        let channel = nodes.nodes()[0].channel();
+        let message = Bytes::from(vec![7; 16 << 10]);
+        let mut request = request(channel, Body::Shared(message.clone()), false);
+        assert!(channel.offer(&mut request, Instant::now()).is_ok());
+        let mut batch = Batch::new(1);
+        batch.fill(channel, 1 << 20);
+        assert_eq!(batch.next(usize::MAX).last().unwrap().as_ptr_range().end, message.as_ptr_range().end);
     }
 
     /// A call that waits for long may be sent again, but does not keep what was written with it.
@@ -279,12 +265,12 @@ mod tests {
             let targets = Targets::Many(nodes.members().clone());
             let id = pending.register(|entry| entry.begin(targets.roster(), Mode::Each, now)).unwrap();
             let call = Outgoing::new(id, Body::Short(BytesMut::from("call")), Awaits::Reply);
-            let bulk = request(channel, Body::Shared(vec![0; LARGE - 1].into()), false);
+            let bulk = request(channel, Body::Short(BytesMut::zeroed(LARGE - 1)), false);
             for mut request in [Outgoing { may_resend: true, ..call }, bulk] {
                 assert!(channel.offer(&mut request, now).is_ok());
             }
             batch.fill(channel, 1 << 20);
-            written.extend(std::iter::from_fn(|| batch.next(usize::MAX)));
+            written.extend(batch.next(usize::MAX));
         }
         let kept = written.iter().filter(|piece| !piece.is_unique()).count();
         assert!(written.len() == 100 && kept < 10, "{kept} of {}", written.len());
@@ -315,8 +301,7 @@ mod tests {
             }
         }
         batch.add(channel, &mut copied);
-        assert_eq!(batch.next(100).unwrap(), [0; 3][..]);
-        assert_eq!(batch.next(100).unwrap(), [1; 3][..]);
+        assert_eq!(batch.next(100).concat(), [0, 0, 0, 1, 1, 1]);
         assert!(batch.is_empty());
         let counts = channel.stats().queue;
         assert_eq!((counts.offered, counts.sent, counts.failed, counts.queued), (3, 2, 1, 0));

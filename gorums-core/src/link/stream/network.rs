@@ -246,7 +246,7 @@ impl Network {
                     None => {}
                 }
                 if let Some(replies) = router.outbox().take() {
-                    self.batch.push(replies);
+                    self.batch.push(replies.freeze());
                 }
                 if load.requests > 0 && room > self.reserve {
                     self.batch.fill(&self.channel, room - self.reserve);
@@ -255,11 +255,13 @@ impl Network {
                     self.precedence.record_passed(self.batch.len());
                 }
                 if router.outbox().has_uploads() {
-                    self.batch.extend(self.channel.uploads().take(router.outbox()));
+                    for piece in self.channel.uploads().take(router.outbox()) {
+                        self.batch.push(piece);
+                    }
                 }
             }
-            if let Some(piece) = self.batch.next(room.min(self.duplex.max_frame())) {
-                self.duplex.send(piece)?;
+            if !self.batch.is_empty() {
+                self.duplex.send(&self.batch.next(room.min(self.duplex.max_frame())))?;
                 if let Some(window) = self.duplex.take_grown_window() {
                     self.channel.counters().set_window(window);
                 }

@@ -26,6 +26,8 @@ const FRAME: usize = MAX_FRAME as usize;
 const WINDOW: usize = STREAM_WINDOW as usize;
 /// Up to this length, copying a frame costs less than writing its head and its data from two places.
 const SHORT: usize = 4 << 10;
+/// The same holds for a frame whose pieces are no longer than this, on average.
+const SHORT_PIECE: usize = 1 << 10;
 /// Reads in one go, before the streams have their turn.
 const MAX_READS: usize = 4;
 /// With this many unread frames of a stream, further ones are copied: each frame keeps all that was read with it.
@@ -311,25 +313,37 @@ impl State {
     }
 
     /// Of a long frame, only what the byte stream does not take at once is copied.
-    pub(super) fn send(&mut self, id: u32, data: &[u8]) {
+    pub(super) fn send(&mut self, id: u32, pieces: &[impl AsRef<[u8]>]) {
         let Some(stream) = self.streams.get_mut(&id) else { return };
-        stream.credit -= data.len();
-        if data.len() >= self.frame.bytes {
+        let len: usize = pieces.iter().map(|piece| piece.as_ref().len()).sum();
+        stream.credit -= len;
+        if len >= self.frame.bytes {
             self.frame.sent(Instant::now());
         }
-        let head = Head { len: data.len(), kind: DATA, stream: id }.to_bytes();
-        let mut taken = 0;
-        if data.len() > SHORT && !self.is_broken && self.output.is_empty() && self.io.is_write_vectored() {
-            let frame = [IoSlice::new(&head), IoSlice::new(data)];
-            match Pin::new(&mut self.io).poll_write_vectored(&mut Context::from_waker(&self.waker), &frame) {
-                Poll::Ready(Ok(len)) => taken = len,
-                Poll::Ready(Err(_)) => self.is_broken = true,
-                Poll::Pending => {}
+        let head = Head { len, kind: DATA, stream: id }.to_bytes();
+        let is_long = len > SHORT.max(SHORT_PIECE * pieces.len());
+        if is_long && !self.is_broken && self.output.is_empty() && self.io.is_write_vectored() {
+            let frame = std::iter::once(&head[..]).chain(pieces.iter().map(AsRef::as_ref));
+            let mut rest = &mut frame.map(IoSlice::new).collect::<SmallVec<[_; 32]>>()[..];
+            // TLS takes only a few records at a time.
+            while !rest.is_empty() && !self.is_broken {
+                match Pin::new(&mut self.io).poll_write_vectored(&mut Context::from_waker(&self.waker), rest)
+                {
+                    Poll::Ready(Ok(0) | Err(_)) => self.is_broken = true,
+                    Poll::Ready(Ok(taken)) => IoSlice::advance_slices(&mut rest, taken),
+                    Poll::Pending => break,
+                }
+            }
+            for piece in rest {
+                self.output.extend_from_slice(piece);
+            }
+        } else {
+            self.output.extend_from_slice(&head);
+            for piece in pieces {
+                self.output.extend_from_slice(piece.as_ref());
             }
         }
-        if taken < HEAD + data.len() {
-            self.output.extend_from_slice(&head[taken.min(HEAD)..]);
-            self.output.extend_from_slice(&data[taken.saturating_sub(HEAD)..]);
+        if !self.output.is_empty() {
             stream.sent_at = self.written + self.output.len() as u64;
         }
         self.write();
