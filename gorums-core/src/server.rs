@@ -24,6 +24,7 @@ mod callbacks;
 mod handshake;
 mod identity;
 mod listen;
+mod memory;
 #[cfg(feature = "metrics")]
 pub(crate) mod metrics;
 #[cfg(feature = "mount")]

@@ -74,13 +74,13 @@ impl Observed {
 
     /// The caller has taken the reply of a node.
     pub(crate) fn reply(&mut self, node: &Node, error: Option<&NodeError>) {
-        let (id, after) = (node.id().get(), self.started.elapsed());
+        let (id, after) = (node.id().get(), || self.started.elapsed());
         if let Some(error) = error {
             self.failures += 1;
-            tracing::debug!(target: TARGET, parent: &self.span, node = id, ?after, %error, "failed");
+            tracing::debug!(target: TARGET, parent: &self.span, node = id, after = ?after(), %error, "failed");
         } else {
             self.replies += 1;
-            tracing::debug!(target: TARGET, parent: &self.span, node = id, ?after, "replied");
+            tracing::debug!(target: TARGET, parent: &self.span, node = id, after = ?after(), "replied");
         }
     }
 

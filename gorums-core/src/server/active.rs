@@ -2,11 +2,12 @@
 
 use std::future::pending;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicI32, AtomicUsize, Ordering::Relaxed};
 
 use bytes::Bytes;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use tonic::Code;
 use tonic::metadata::MetadataMap;
 
 use crate::id::MessageId;
@@ -25,6 +26,8 @@ pub(crate) struct Active {
     cut_short: AtomicBool,
     /// Calls that the handler has made, and that have not ended.
     calls: AtomicUsize,
+    /// The code of the error with which it was answered, or 0.
+    code: AtomicI32,
 }
 
 /// What is known of a request.
@@ -86,6 +89,16 @@ impl Active {
     /// Whether the replies are incomplete, however the handler ends. Its caller learns that when the link ends.
     pub(crate) fn is_cut_short(&self) -> bool {
         self.cut_short.load(Relaxed)
+    }
+
+    pub(crate) fn fails_with(&self, code: Code) {
+        self.code.store(code as i32, Relaxed);
+    }
+
+    /// How the handler has ended.
+    #[cfg(feature = "metrics")]
+    pub(crate) fn code(&self) -> Code {
+        Code::from_i32(self.code.load(Relaxed))
     }
 
     fn forget_cancellation(&mut self) {
@@ -157,6 +170,7 @@ impl RequestSlot {
             && let Some(active) = Arc::get_mut(&mut last)
         {
             active.facts = facts;
+            *active.code.get_mut() = 0;
             return last;
         }
         Arc::new(Active {
@@ -165,6 +179,7 @@ impl RequestSlot {
             asked_for_cancellation: AtomicBool::new(false),
             cut_short: AtomicBool::new(false),
             calls: AtomicUsize::new(0),
+            code: AtomicI32::new(0),
         })
     }
 

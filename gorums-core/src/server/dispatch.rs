@@ -21,7 +21,8 @@ use crate::link::queue::LocalRequest;
 use crate::link::serving::{Content, Dispatch, MAX_REPLY_BYTES, Request};
 use crate::server::active::{Facts, Metadata, RequestSlot};
 use crate::server::context::ServerContext;
-use crate::server::handler::{Handler, Methods, Running};
+use crate::server::handler::{Handler, Methods};
+use crate::server::memory::HandlerMemory;
 use crate::server::replier::Replier;
 use crate::server::services::Services;
 use crate::server::session::Session;
@@ -41,7 +42,7 @@ pub(crate) struct Dispatcher {
     expired: Option<Status>,
     /// Memory for the next request and its handler.
     slot: RequestSlot,
-    running: Option<Running>,
+    memory: HandlerMemory,
     /// The turn of the next request.
     next: u64,
     slice: TimeSlice,
@@ -71,7 +72,7 @@ impl Dispatcher {
             last: None,
             expired: None,
             slot: RequestSlot::default(),
-            running: None,
+            memory: HandlerMemory::default(),
             next: 0,
             slice: TimeSlice::default(),
             after: Vec::new(),
@@ -170,11 +171,12 @@ impl Dispatcher {
             request.release();
         }
         let context = ServerContext::new(request.clone());
-        let start = || (handler.start)(context, payload, replier, &mut self.running, cx);
-        let started = handling::within(&request, start);
-        if started.is_pending()
-            && let Some(running) = self.running.take()
-        {
+        let running = handling::within(
+            &request,
+            #[inline(always)]
+            || (handler.start)(context, payload, replier, &mut self.memory, cx),
+        );
+        if let Some(running) = running {
             self.session.spawn(id, turn, handling::scope(request.clone(), running));
         }
         self.slot.end(request);

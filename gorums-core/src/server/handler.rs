@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use pin_project_lite::pin_project;
-use tokio_util::sync::ReusableBoxFuture;
 use tonic::Status;
 
 use crate::codec::payload::Payload;
@@ -19,16 +18,15 @@ use crate::method::{CallType, Method, UploadMethod};
 use crate::server::context::ServerContext;
 use crate::server::flow::{Requests, ending_flow};
 use crate::server::interceptor::{AnyInterceptor, Facts, Interceptor, MessageType, intercepted};
+use crate::server::memory::{HandlerMemory, Running};
 use crate::server::registry::Registry;
 use crate::server::replier::{Replier, Updates};
 
-/// A running handler, which sends its reply itself. The next handler of the same size reuses its memory.
-pub(crate) type Running = ReusableBoxFuture<'static, ()>;
-
-/// Starts a handler in this memory, and polls it once. A handler that has not finished stays there, and goes on with the
-/// next poll.
+/// Starts a handler in this memory, and polls it once. Returns it if it has not finished.
 pub(crate) type Start = Box<
-    dyn Fn(ServerContext, Payload, Replier, &mut Option<Running>, &mut Context<'_>) -> Poll<()> + Send + Sync,
+    dyn Fn(ServerContext, Payload, Replier, &mut HandlerMemory, &mut Context<'_>) -> Option<Running>
+        + Send
+        + Sync,
 >;
 
 /// One method of a server.
@@ -166,6 +164,13 @@ impl Methods {
     /// Puts the interceptors around all methods, also around those that were added before them. Without
     /// interceptors, the methods stay as they are.
     pub(crate) fn finish(mut self) -> Arc<Self> {
+        #[cfg(feature = "metrics")]
+        if let [only] = &*self.interceptors
+            && let Some(measure) = (&**only as &dyn std::any::Any).downcast_ref::<crate::MeasureHandlers>()
+        {
+            self.table = self.table.into_iter().map(|handler| measure.around(handler)).collect();
+            return Arc::new(self);
+        }
         if !self.interceptors.is_empty() {
             let interceptors = Arc::from(std::mem::take(&mut self.interceptors));
             let wrap = |handler| intercepted(handler, Arc::clone(&interceptors));
@@ -239,7 +244,7 @@ impl Methods {
             let updates = Updates::new(&method.response, replier);
             ending_flow(replier.request(), handle(service, context, request, updates))
         };
-        let answer: Answer<Resp, _> = |replier, _, result| match result {
+        let answer = |replier: &Replier, _, result: Result<(), Status>| match result {
             Ok(()) => replier.end(),
             Err(status) => replier.refuse(&status),
         };
@@ -257,11 +262,11 @@ impl Methods {
         self.on_offer.extend(on_offer);
         for handler in table {
             self.put(handler.wrap(|_, start| {
-                Box::new(move |context, payload, replier, running, cx| match check(&context) {
-                    Ok(()) => start(context, payload, replier, running, cx),
+                Box::new(move |context, payload, replier, memory, cx| match check(&context) {
+                    Ok(()) => start(context, payload, replier, memory, cx),
                     Err(status) => {
                         replier.refuse_always(&status);
-                        Poll::Ready(())
+                        None
                     }
                 })
             }));
@@ -299,9 +304,7 @@ impl fmt::Debug for Methods {
     }
 }
 
-/// Answers with what a handler returned.
-type Answer<Resp, Output> = fn(&Replier, &'static Codec<Resp>, Output);
-
+#[inline]
 fn reply_once<Resp>(replier: &Replier, codec: &'static Codec<Resp>, result: Result<Resp, Status>) {
     match result {
         Ok(response) => drop(replier.reply(codec, response)),
@@ -309,12 +312,12 @@ fn reply_once<Resp>(replier: &Replier, codec: &'static Codec<Resp>, result: Resu
     }
 }
 
-/// Decodes the request, and starts its handler.
+/// Decodes the request, and starts its handler. `answer` gets what that returns.
 fn start<S, Req, Resp, F, Fut>(
     method: &'static Method<Req, Resp>,
     service: &Arc<S>,
     handle: F,
-    answer: Answer<Resp, Fut::Output>,
+    answer: impl Fn(&Replier, &'static Codec<Resp>, Fut::Output) + Copy + Send + Sync + 'static,
 ) -> Start
 where
     S: Send + Sync + 'static,
@@ -324,61 +327,47 @@ where
     Fut: Future + Send + 'static,
 {
     let service = service.clone();
-    Box::new(move |context, payload, replier, running, cx| {
+    Box::new(move |context, payload, replier, memory, cx| {
         let handling = catch_unwind(AssertUnwindSafe(|| {
             let request = (method.request.open)(payload)?;
             Ok(handle(service.clone(), context, request, &replier))
         }));
         match handling {
             Ok(Ok(handler)) => {
-                let handling = Handling::Running { handler, replier, codec: &method.response, answer };
-                return put(running, handling).poll(cx);
+                let answer = move |replier: &Replier, output| answer(replier, &method.response, output);
+                return memory.start(move || Handling::Running { handler, replier, answer }, cx);
             }
             Ok(Err(error)) => replier.refuse_undecodable(&error),
             Err(panic) => replier.panicked(&*panic),
         }
-        Poll::Ready(())
+        None
     })
-}
-
-/// Puts a handler into the memory of the previous one.
-pub(crate) fn put(
-    place: &mut Option<Running>,
-    handling: impl Future<Output = ()> + Send + 'static,
-) -> &mut Running {
-    match place {
-        Some(running) => {
-            running.set(handling);
-            running
-        }
-        None => place.insert(ReusableBoxFuture::new(handling)),
-    }
 }
 
 pin_project! {
     /// A running handler, and what sends its reply.
     #[project = HandlingProjection]
-    enum Handling<Resp: 'static, Fut: Future> {
+    enum Handling<Fut, Answer> {
         Running {
             #[pin]
             handler: Fut,
             replier: Replier,
-            codec: &'static Codec<Resp>,
-            answer: Answer<Resp, Fut::Output>,
+            answer: Answer,
         },
         /// The handler has finished, and no longer holds its turn and the memory of its request.
         Done,
     }
 }
 
-impl<Resp, Fut: Future> Future for Handling<Resp, Fut> {
+impl<Fut: Future, Answer: Fn(&Replier, Fut::Output)> Future for Handling<Fut, Answer> {
     type Output = ();
 
+    #[inline]
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
-        let HandlingProjection::Running { handler, replier, codec, answer } = self.as_mut().project() else {
+        let HandlingProjection::Running { handler, replier, answer } = self.as_mut().project() else {
             return Poll::Ready(());
         };
-        let poll = || handler.poll(cx).map(|output| answer(replier, codec, output));
+        let poll = || handler.poll(cx).map(|output| answer(replier, output));
         let polled = catch_unwind(AssertUnwindSafe(poll));
         match polled {
             Ok(Poll::Pending) => return Poll::Pending,

@@ -20,7 +20,8 @@ use crate::codec::Codec;
 use crate::codec::payload::Payload;
 use crate::method::CallType;
 use crate::server::context::{ServerContext, Turn};
-use crate::server::handler::{Handler, Running, Start, put};
+use crate::server::handler::{Handler, Start};
+use crate::server::memory::HandlerMemory;
 use crate::server::replier::{Replier, panic_text};
 
 /// Code that runs around the handlers of a server. It can inspect, change, delay or refuse a request, and
@@ -100,7 +101,7 @@ where
 }
 
 /// An interceptor, whatever its type.
-pub(crate) trait AnyInterceptor: Send + Sync {
+pub(crate) trait AnyInterceptor: Any + Send + Sync {
     fn intercept_boxed(&self, call: ServerCall, next: Next) -> BoxFuture<'_, Result<Reply, Status>>;
 }
 
@@ -356,16 +357,15 @@ struct Chain {
 pub(crate) fn intercepted(handler: Handler, interceptors: Interceptors) -> Handler {
     handler.wrap(|facts, start| {
         let chain = Arc::new(Chain { interceptors, facts, start });
-        Box::new(move |context, payload, replier, running, cx| {
+        Box::new(move |context, payload, replier, memory, cx| {
             let payload = match payload.into_bytes() {
                 Ok(payload) => payload,
                 Err(error) => {
                     replier.refuse_undecodable(&error);
-                    return Poll::Ready(());
+                    return None;
                 }
             };
-            let handling = chain.clone().run(context, payload, replier);
-            put(running, handling).poll(cx)
+            memory.start(|| chain.clone().run(context, payload, replier), cx)
         })
     })
 }
@@ -392,13 +392,13 @@ impl Chain {
     async fn handle(&self, call: ServerCall) -> Result<Reply, Status> {
         let outcome = Arc::<Outcome>::default();
         let (payload, replier) = (Payload::Encoded(call.payload), call.replier.reporting_to(outcome.clone()));
-        let (mut start, mut running) = (Some((call.context, payload, replier)), None::<Running>);
-        poll_fn(|cx| match (start.take(), &mut running) {
-            (Some((context, payload, replier)), running) => {
-                (self.start)(context, payload, replier, running, cx)
+        let (mut start, mut running) = (Some((call.context, payload, replier)), None);
+        poll_fn(|cx| {
+            if let Some((context, payload, replier)) = start.take() {
+                running = (self.start)(context, payload, replier, &mut HandlerMemory::default(), cx);
+                return if running.is_some() { Poll::Pending } else { Poll::Ready(()) };
             }
-            (None, Some(running)) => running.poll(cx),
-            (None, None) => Poll::Ready(()),
+            running.as_mut().map_or(Poll::Ready(()), |running| running.as_mut().poll(cx))
         })
         .await;
         // A one-way handler that succeeds sets no outcome.

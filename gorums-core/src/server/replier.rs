@@ -165,6 +165,7 @@ impl Replier {
 
     /// Answers with an error, unless the caller expects no answer.
     pub(crate) fn refuse(&self, status: &Status) {
+        self.request.fails_with(status.code());
         match &self.outcome {
             // The first answer counts.
             Some(outcome) => drop(outcome.set(Err(status.clone()))),

@@ -5,13 +5,14 @@ use std::sync::{Arc, OnceLock};
 use dashmap::DashMap;
 use metrics::{Counter, Histogram, SharedString, counter, histogram};
 use tokio::time::Instant;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use crate::observe::metrics::{describe, of_method};
+use crate::server::handler::Handler;
 use crate::server::interceptor::{Interceptor, Next, Reply, ServerCall};
 
 /// The codes of gRPC, from 0 on.
-const CODES: usize = tonic::Code::Unauthenticated as usize + 1;
+const CODES: usize = Code::Unauthenticated as usize + 1;
 
 /// An interceptor that measures handlers: `gorums_server_requests_total` counts requests by method and status
 /// code, and `gorums_server_handler_duration_seconds` has the time that they take.
@@ -36,8 +37,10 @@ pub struct MeasureHandlers {
 
 #[derive(Debug)]
 struct HandlerMetrics {
+    server: SharedString,
+    method: &'static str,
     requests: [OnceLock<Counter>; CODES],
-    duration: Histogram,
+    duration: OnceLock<Histogram>,
 }
 
 impl MeasureHandlers {
@@ -49,29 +52,57 @@ impl MeasureHandlers {
 
     fn method(&self, method: &'static str) -> Arc<HandlerMetrics> {
         of_method(&self.methods, method, || HandlerMetrics {
+            server: self.name.clone(),
+            method,
             requests: [const { OnceLock::new() }; CODES],
-            duration: histogram!(
-                "gorums_server_handler_duration_seconds",
-                "server" => self.name.clone(), "method" => method
-            ),
+            duration: OnceLock::new(),
         })
+    }
+
+    /// Measures a handler that has no other interceptor. A chain would allocate, and copy the reply, only to be measured.
+    pub(crate) fn around(&self, handler: Handler) -> Handler {
+        let metrics = self.method(handler.name());
+        handler.wrap(|_, start| {
+            Box::new(move |context, payload, replier, memory, cx| {
+                let (request, started) = (replier.request().clone(), Instant::now());
+                let Some(running) = start(context, payload, replier, memory, cx) else {
+                    metrics.ended(request.code(), started);
+                    return None;
+                };
+                let metrics = metrics.clone();
+                Some(Box::pin(async move {
+                    running.await;
+                    metrics.ended(request.code(), started);
+                }))
+            })
+        })
+    }
+}
+
+impl HandlerMetrics {
+    fn ended(&self, code: Code, started: Instant) {
+        let duration = self.duration.get_or_init(|| {
+            histogram!(
+                "gorums_server_handler_duration_seconds",
+                "server" => self.server.clone(), "method" => self.method
+            )
+        });
+        duration.record(started.elapsed());
+        let requests = self.requests[code as usize].get_or_init(|| {
+            counter!(
+                "gorums_server_requests_total",
+                "server" => self.server.clone(), "method" => self.method, "code" => format!("{code:?}")
+            )
+        });
+        requests.increment(1);
     }
 }
 
 impl Interceptor for MeasureHandlers {
     async fn intercept(&self, call: ServerCall, next: Next) -> Result<Reply, Status> {
-        let (name, started) = (call.method(), Instant::now());
-        let method = self.method(name);
+        let (metrics, started) = (self.method(call.method()), Instant::now());
         let result = next.run(call).await;
-        method.duration.record(started.elapsed());
-        let code = result.as_ref().err().map_or(tonic::Code::Ok, Status::code);
-        let counter = method.requests[code as usize].get_or_init(|| {
-            counter!(
-                "gorums_server_requests_total",
-                "server" => self.name.clone(), "method" => name, "code" => format!("{code:?}")
-            )
-        });
-        counter.increment(1);
+        metrics.ended(result.as_ref().err().map_or(Code::Ok, Status::code), started);
         result
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use gorums_core::{MeasureHandlers, QuorumErrorKind, ReplySet};
+use gorums_core::{MeasureHandlers, Next, QuorumErrorKind, ReplySet};
 use metrics_util::debugging::{DebugValue, DebuggingRecorder, Snapshotter};
 
 use super::*;
@@ -124,6 +124,41 @@ async fn nodes_are_measured_at_the_interval_and_at_the_end() {
     assert_eq!(read(&snapshotter)["gorums_client_pending_calls{configuration=replicas}"], 0.0);
     drop(configuration);
     cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn handlers_are_counted_alike_with_and_without_other_interceptors() {
+    for is_alone in [true, false] {
+        let recorder = DebuggingRecorder::new();
+        let _guard = metrics::set_default_local_recorder(&recorder);
+        let server = move |_| {
+            let server = Server::builder().metrics("node", SECOND).add_service(Test::new(1));
+            if is_alone { server } else { server.interceptor(|call, next: Next| next.run(call)) }
+        };
+        let mut cluster = Cluster::in_memory(1, server).await;
+        let configuration = cluster.configuration();
+        configuration.multicast(&NOTE, text("x")).await.unwrap();
+        // No request has the code of the one before it.
+        for command in ["fail", "x", "panic", "sleep:10", "fail", "x"] {
+            let _ = configuration.quorum_call(&ECHO, text(command)).all().await;
+        }
+        tokio::time::sleep(SECOND).await;
+        let counter = |method, code| {
+            format!("gorums_server_requests_total{{server=node,method=test.Test.{method},code={code}}}")
+        };
+        assert_all(
+            &read(&recorder.snapshotter()),
+            &[
+                (&counter("Note", "Ok"), 1.0),
+                (&counter("Echo", "Ok"), 3.0),
+                (&counter("Echo", "FailedPrecondition"), 2.0),
+                (&counter("Echo", "Internal"), 1.0),
+                ("gorums_server_handler_duration_seconds{server=node,method=test.Test.Echo}", 6.0),
+            ],
+        );
+        drop(configuration);
+        cluster.finish().await;
+    }
 }
 
 #[tokio::test(start_paused = true)]
