@@ -76,6 +76,7 @@ impl<Req, Resp> Description<Req, Resp> {
 
     /// Starts a call with one reply from each node. `quorum` is set if the rule only counts successes, and `once` if
     /// the caller wants to be woken only for the decision. With both, no reply is reported before the call is decided.
+    #[inline(always)]
     pub(crate) fn start_deciding(
         &mut self,
         quorum: Option<Quorum>,
@@ -182,7 +183,7 @@ impl<Req, Resp> Description<Req, Resp> {
     }
 
     /// Registers the call, which gets the targets, after `prepare` has changed its entry. Nothing is sent yet.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn register(
         &mut self,
         mode: Mode,
@@ -223,7 +224,15 @@ impl<Req, Resp> Description<Req, Resp> {
             ticket: None,
             observed: self.observed.take(),
         };
-        let Some(pool) = call.targets.iter().next().map(|node| node.channel().pool()) else { return call };
+        self.admit(&mut call, mode, now, prepare);
+        call
+    }
+
+    /// Puts a call into the table, unless it is refused.
+    #[inline(always)]
+    fn admit(&self, call: &mut Call<Resp>, mode: Mode, now: Instant, prepare: impl FnOnce(&mut Entry)) {
+        let (awaits, deadline) = (call.awaits, call.deadline);
+        let Some(pool) = call.targets.iter().next().map(|node| node.channel().pool()) else { return };
         let roster = call.targets.roster();
         if let (Awaits::Reply, true, Some(roster), Some(deadline)) =
             (awaits, pool.options().admission_control, &roster, deadline)
@@ -231,8 +240,7 @@ impl<Req, Resp> Description<Req, Resp> {
             && !matches!(self.method.call_type(), CallType::Upload | CallType::QuorumUpload)
             && call.ticket.insert(roster.admit(&pool.gates, call.method, now, deadline)).is_refused()
         {
-            call.refuse(deadline - now);
-            return call;
+            return call.refuse(deadline - now);
         }
         let registered = pool.pending().register(|entry| {
             entry.begin(roster, mode, now);
@@ -243,13 +251,13 @@ impl<Req, Resp> Description<Req, Resp> {
         if registered.is_none() {
             call.left_behind = (0..call.size()).collect();
         }
-        call
     }
 
     /// Runs the interceptors of the request. Returns what they change for each node; nothing if there are
     /// none.
     ///
     /// Must be called before the call is registered, because interceptors are code of the user.
+    #[inline]
     pub(crate) fn prepare(&mut self) -> Vec<Own<Req>> {
         if let Some(key) = self.options.order_key {
             self.targets = self.targets.ordered_by(key);
@@ -336,6 +344,7 @@ impl<Req, Resp> Description<Req, Resp> {
     }
 
     /// The message for another process.
+    #[inline(always)]
     pub(crate) fn encode(
         &self,
         id: MessageId,

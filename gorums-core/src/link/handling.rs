@@ -84,15 +84,21 @@ struct Lent<'a>(&'a mut Option<Arc<dyn Handled>>);
 impl<'a> Lent<'a> {
     #[inline(always)]
     fn new(request: &'a mut Option<Arc<dyn Handled>>) -> Self {
-        CURRENT.with_borrow_mut(|current| std::mem::swap(current, request));
-        Self(request)
+        let mut lent = Self(request);
+        lent.swap();
+        lent
+    }
+
+    #[inline(always)]
+    fn swap(&mut self) {
+        let _ = CURRENT.try_with(|current| std::mem::swap(&mut *current.borrow_mut(), self.0));
     }
 }
 
 impl Drop for Lent<'_> {
     #[inline(always)]
     fn drop(&mut self) {
-        CURRENT.with_borrow_mut(|current| std::mem::swap(current, self.0));
+        self.swap();
     }
 }
 

@@ -278,12 +278,11 @@ impl PendingTable {
     /// The slot that a call has or had, if there is one.
     #[inline]
     fn slot_of(&self, id: MessageId) -> Option<&Mutex<Slot>> {
-        let index = Self::index(id);
-        if id.initiator() != self.initiator || index == MAX_SLOTS {
+        if id.initiator() != self.initiator {
             return None;
         }
-        let (segment, offset) = place(index);
-        Some(&self.segments[segment].get()?[offset])
+        let (segment, offset) = place(Self::index(id));
+        Some(self.segments[segment].get()?.get(offset)?)
     }
 
     #[inline]

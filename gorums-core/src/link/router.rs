@@ -31,6 +31,7 @@ pub(crate) struct MessageRouter {
     outbox: Arc<Outbox>,
     /// Which end of the stream this is.
     own: Initiator,
+    max_metadata_size: usize,
     /// Absent on a stream whose peer may not call back.
     dispatcher: Option<Box<dyn Dispatch>>,
     /// The size of the requests that were dropped, if they are. The peer learns that with the end of the stream. Until then
@@ -64,6 +65,7 @@ impl MessageRouter {
     ) -> Self {
         Self {
             own: channel.pool().pending().initiator(),
+            max_metadata_size: channel.pool().options().transport.max_metadata_size,
             channel,
             outbox,
             dispatcher,
@@ -122,7 +124,7 @@ impl MessageRouter {
         message.read()?;
         let size = message.size();
         let id = MessageId::from_wire(message.id());
-        let limit = self.channel.pool().options().transport.max_metadata_size;
+        let limit = self.max_metadata_size;
         let is_too_large = message.metadata_size() > limit;
         if id.initiator() == self.own {
             if is_too_large && message.status().is_none() {
@@ -241,8 +243,7 @@ impl MessageRouter {
     #[cold]
     fn with_metadata(&self, status: &wire::RpcStatus, message: &Message<'_>) -> Status {
         let mut status = status.to_status();
-        if message.metadata_size()
-            <= self.channel.pool().options().transport.max_metadata_size.max(wire::MAX_STATUS_METADATA)
+        if message.metadata_size() <= self.max_metadata_size.max(wire::MAX_STATUS_METADATA)
             && let Some(message) = message.with_metadata()
         {
             *status.metadata_mut() = Message::metadata(&message);
