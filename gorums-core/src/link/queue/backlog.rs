@@ -83,7 +83,6 @@ impl Backlog {
     }
 
     /// Takes a request in, behind all others. What is left of it can be offered to another queue, unless it is local.
-    /// While the peer takes no more, only short ones are copied: a copy of others would save nothing.
     #[inline(always)]
     pub(super) fn append(&mut self, request: &mut Outgoing) {
         if request.place == 0 {
