@@ -152,7 +152,7 @@ impl ConfigurationBuilder {
     ///
     /// These are requests to slower nodes whose calls have already succeeded, and one-way messages that nobody awaits.
     /// Requests of calls in progress are always accepted. gorums keeps one copy of such a request and, for messages of
-    /// up to 128 KiB, another copy for each node.
+    /// up to 4 KiB, another copy for each node.
     ///
     /// When the limit is reached,
     ///
