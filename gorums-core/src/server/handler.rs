@@ -335,7 +335,7 @@ where
         match handling {
             Ok(Ok(handler)) => {
                 let answer = move |replier: &Replier, output| answer(replier, &method.response, output);
-                return memory.start(move || Handling::Running { handler, replier, answer }, cx);
+                return memory.start(Handling::Running { handler, replier, answer }, cx);
             }
             Ok(Err(error)) => replier.refuse_undecodable(&error),
             Err(panic) => replier.panicked(&*panic),

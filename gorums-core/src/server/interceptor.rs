@@ -365,7 +365,7 @@ pub(crate) fn intercepted(handler: Handler, interceptors: Interceptors) -> Handl
                     return None;
                 }
             };
-            memory.start(|| chain.clone().run(context, payload, replier), cx)
+            memory.start(chain.clone().run(context, payload, replier), cx)
         })
     })
 }
@@ -398,7 +398,7 @@ impl Chain {
                 running = (self.start)(context, payload, replier, &mut HandlerMemory::default(), cx);
                 return if running.is_some() { Poll::Pending } else { Poll::Ready(()) };
             }
-            running.as_mut().map_or(Poll::Ready(()), |running| running.as_mut().poll(cx))
+            running.as_mut().map_or(Poll::Ready(()), |running| running.poll(cx))
         })
         .await;
         // A one-way handler that succeeds sets no outcome.

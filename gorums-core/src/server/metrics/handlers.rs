@@ -10,6 +10,7 @@ use tonic::{Code, Status};
 use crate::observe::metrics::{describe, of_method};
 use crate::server::handler::Handler;
 use crate::server::interceptor::{Interceptor, Next, Reply, ServerCall};
+use crate::server::memory::Running;
 
 /// The codes of gRPC, from 0 on.
 const CODES: usize = Code::Unauthenticated as usize + 1;
@@ -70,7 +71,7 @@ impl MeasureHandlers {
                     return None;
                 };
                 let metrics = metrics.clone();
-                Some(Box::pin(async move {
+                Some(Running::new(async move {
                     running.await;
                     metrics.ended(request.code(), started);
                 }))
