@@ -172,6 +172,11 @@ impl ServerCall {
         self.facts.method
     }
 
+    #[cfg(feature = "metrics")]
+    pub(crate) fn max_reply_len(&self) -> usize {
+        self.replier.max_len()
+    }
+
     /// The call type of the method.
     pub fn call_type(&self) -> CallType {
         self.facts.call_type

@@ -136,19 +136,25 @@ impl Replier {
         self.fits(len) && self.session().reply(self.id(), self.method(), len, encode)
     }
 
-    /// Whether a reply is within the limit for messages. If not, the caller gets an error instead.
+    /// The length of the longest reply that is within the limit for messages.
+    #[inline]
+    pub(crate) fn max_len(&self) -> usize {
+        self.session().max_message_size().saturating_sub(wire::overhead(self.method()))
+    }
+
+    /// Whether a reply is short enough. If not, the caller gets an error instead.
     #[inline]
     fn fits(&self, len: usize) -> bool {
-        let limit = self.session().max_message_size();
-        let fits = len + wire::overhead(self.method()) <= limit;
+        let fits = len <= self.max_len();
         if !fits {
-            self.refuse_long_reply(len, limit);
+            self.refuse_long_reply(len);
         }
         fits
     }
 
     #[cold]
-    fn refuse_long_reply(&self, len: usize, limit: usize) {
+    fn refuse_long_reply(&self, len: usize) {
+        let limit = self.session().max_message_size();
         let reason = format!(
             "the handler has run, and its reply of {len} bytes is longer than the limit of {limit}: raise \
              `max_message_size` on both ends"

@@ -169,6 +169,7 @@ impl Test {
             }
             "fail" if here => return Err(Status::failed_precondition("told to fail")),
             "panic" => panic!("told to panic"),
+            "long" => return Ok(Text { text: "x".repeat(argument.parse().unwrap()), number: self.id }),
             "hang" if here => {
                 ctx.cancelled().await;
                 self.seen.cancelled.fetch_add(1, Ordering::SeqCst);

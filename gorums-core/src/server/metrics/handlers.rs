@@ -102,8 +102,15 @@ impl HandlerMetrics {
 impl Interceptor for MeasureHandlers {
     async fn intercept(&self, call: ServerCall, next: Next) -> Result<Reply, Status> {
         let (metrics, started) = (self.method(call.method()), Instant::now());
+        let max_len = call.max_reply_len();
         let result = next.run(call).await;
-        metrics.ended(result.as_ref().err().map_or(Code::Ok, Status::code), started);
+        let code = match &result {
+            // It is refused after the chain.
+            Ok(reply) if reply.payload().len() > max_len => Code::Internal,
+            Ok(_) => Code::Ok,
+            Err(status) => status.code(),
+        };
+        metrics.ended(code, started);
         result
     }
 }

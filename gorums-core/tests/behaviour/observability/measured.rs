@@ -139,7 +139,7 @@ async fn handlers_are_counted_alike_with_and_without_other_interceptors() {
         let configuration = cluster.configuration();
         configuration.multicast(&NOTE, text("x")).await.unwrap();
         // No request has the code of the one before it.
-        for command in ["fail", "x", "panic", "sleep:10", "fail", "x"] {
+        for command in ["fail", "x", "panic", "sleep:10", "fail", "long:5000000", "x"] {
             let _ = configuration.quorum_call(&ECHO, text(command)).all().await;
         }
         tokio::time::sleep(SECOND).await;
@@ -152,8 +152,8 @@ async fn handlers_are_counted_alike_with_and_without_other_interceptors() {
                 (&counter("Note", "Ok"), 1.0),
                 (&counter("Echo", "Ok"), 3.0),
                 (&counter("Echo", "FailedPrecondition"), 2.0),
-                (&counter("Echo", "Internal"), 1.0),
-                ("gorums_server_handler_duration_seconds{server=node,method=test.Test.Echo}", 6.0),
+                (&counter("Echo", "Internal"), 2.0),
+                ("gorums_server_handler_duration_seconds{server=node,method=test.Test.Echo}", 7.0),
             ],
         );
         drop(configuration);
