@@ -8,7 +8,8 @@ use std::future::poll_fn;
 use std::mem;
 use std::task::{Context, Poll, ready};
 
-use futures_util::task::noop_waker_ref;
+use futures_util::FutureExt;
+use tokio::task::coop::unconstrained;
 
 use crate::call::future::failed;
 use crate::call::replies::Replies;
@@ -102,7 +103,8 @@ impl<Resp> Correctable<Resp> {
 
     /// Takes the replies that have arrived.
     fn look(&mut self) {
-        let _ = self.poll_until(&mut Context::from_waker(noop_waker_ref()), None);
+        // What has arrived counts, even if the task has used up its budget.
+        unconstrained(poll_fn(|cx| self.poll_until(cx, None))).now_or_never();
     }
 
     /// Whether too many nodes have failed for this level.
@@ -123,6 +125,9 @@ impl<Resp> Correctable<Resp> {
             }
             if level.map_or(is_last, |level| self.level >= level) {
                 return Poll::Ready(());
+            }
+            if is_out_of_reach {
+                ready!(replies.poll_give_way(cx));
             }
             if is_last || is_out_of_reach {
                 self.end(needed);

@@ -3,7 +3,7 @@
 use std::future::{Future, IntoFuture, poll_fn};
 use std::mem;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use tokio::time::{Sleep, sleep};
@@ -139,7 +139,10 @@ impl<Req, Resp, R: QuorumRule<Resp>> QuorumFuture<Req, Resp, R> {
         }
         loop {
             let is_over = match self.verdict {
-                Some(Verdict::Impossible(_)) => true,
+                Some(Verdict::Impossible(_)) => {
+                    ready!(replies.poll_give_way(cx));
+                    true
+                }
                 Some(Verdict::Decided) => {
                     self.grace.is_zero() || is_grace_over(replies, self.grace, &mut self.grace_ends, cx)
                 }

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::future::{poll_fn, ready};
+use std::mem;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use futures_util::Stream;
 use futures_util::stream::{FusedStream, StreamExt};
+use tokio::task::coop::poll_proceed;
 
 use crate::call::correctable::Correctable;
 use crate::call::flight::Call;
@@ -62,13 +64,15 @@ pub struct Replies<Resp> {
     /// Why the call had to end before all nodes had replied.
     overdue: Option<QuorumErrorKind>,
     ended: bool,
+    /// Whether the call has let other tasks run, or has been charged for not doing so.
+    has_given_way: bool,
 }
 
 impl<Resp> Replies<Resp> {
     #[inline]
     pub(crate) fn new(call: Call<Resp>) -> Self {
         let (next, succeeded, failures) = (Vec::new().into_iter(), Vec::new(), Vec::new());
-        Self { call, next, succeeded, failures, overdue: None, ended: false }
+        Self { call, next, succeeded, failures, overdue: None, ended: false, has_given_way: false }
     }
 
     /// How many nodes were called.
@@ -141,7 +145,7 @@ impl<Resp> Replies<Resp> {
 
     /// Ends the call. Returns what has arrived and was not read; the caller has to account for it.
     pub(crate) fn close(&mut self) -> impl Iterator<Item = (NodeId, Result<Resp, NodeError>)> + use<Resp> {
-        let mut all: Vec<_> = std::mem::take(&mut self.next).collect();
+        let mut all: Vec<_> = mem::take(&mut self.next).collect();
         for reply in self.call.close() {
             let node = self.call.node(reply.target);
             all.extend(self.call.receive(reply).map(|reply| (node, reply)));
@@ -210,6 +214,28 @@ impl<Resp> Replies<Resp> {
         &mut self,
         cx: &mut Context<'_>,
     ) -> Poll<Option<(NodeId, Result<Resp, NodeError>)>> {
+        let Poll::Ready(next) = self.poll_call(cx) else {
+            self.has_given_way = true;
+            return Poll::Pending;
+        };
+        if !matches!(next, Some((_, Ok(_)))) && self.poll_give_way(cx).is_pending() {
+            self.next = next.into_iter().chain(mem::take(&mut self.next)).collect::<Vec<_>>().into_iter();
+            return Poll::Pending;
+        }
+        Poll::Ready(next)
+    }
+
+    /// Charges a call that fails without waiting to the budget of its task. Otherwise, a caller that repeats it at once
+    /// would keep timers and dialling from running.
+    pub(super) fn poll_give_way(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if !mem::replace(&mut self.has_given_way, true) {
+            ready!(poll_proceed(cx)).made_progress();
+        }
+        Poll::Ready(())
+    }
+
+    #[inline(always)]
+    fn poll_call(&mut self, cx: &mut Context<'_>) -> Poll<Option<(NodeId, Result<Resp, NodeError>)>> {
         loop {
             if let Some(next) = self.next.next() {
                 return Poll::Ready(Some(next));

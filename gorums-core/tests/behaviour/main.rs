@@ -18,6 +18,7 @@ mod callbacks;
 mod calls;
 mod client_interceptors;
 mod cluster_ids;
+mod cooperation;
 mod decide;
 mod each;
 mod ends;

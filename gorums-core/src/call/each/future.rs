@@ -8,6 +8,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_util::{FutureExt, Stream};
+use tokio::task::coop::poll_proceed;
 use tokio::time::{Sleep, sleep};
 
 use crate::call::each::run::Run;
@@ -94,7 +95,11 @@ impl<'a, T, R: QuorumRule<T>> EachFuture<'a, T, R> {
         loop {
             let is_over = match verdict {
                 Verdict::Undecided => false,
-                Verdict::Impossible(_) => true,
+                Verdict::Impossible(_) => {
+                    // It may not have waited: let other tasks run, in case the caller repeats it at once.
+                    ready!(poll_proceed(cx)).made_progress();
+                    true
+                }
                 Verdict::Decided => {
                     let patience = run.succeed();
                     has_passed(self.grace, &mut self.grace_ends, cx)
