@@ -22,11 +22,13 @@ async fn flood(attack: &str, kind: u8, payload: &'static [u8]) {
     scene
         .bears(attack, length(FLOOD, LONG_FLOOD), async |scene, count| {
             let mut raw = Raw::greet(scene.address).await;
+            // Without a stream, the connection would be closed as idle during a long flood.
+            raw.write(&open(1, &[])).await;
             let chunk = frame(kind, 0, 0, payload).repeat(100);
             for _ in 0..count / 100 {
                 assert!(raw.write(&chunk).await);
                 for _ in 0..100 {
-                    while raw.next_of(kind).await.expect("closed").flags != ACK {}
+                    acknowledged(&mut raw, kind).await;
                 }
             }
             // And once without reading what comes back.
@@ -40,6 +42,19 @@ async fn flood(attack: &str, kind: u8, payload: &'static [u8]) {
             }
         })
         .await;
+}
+
+/// Waits for the answer to a frame of this kind, and answers the pings of the server meanwhile.
+async fn acknowledged(raw: &mut Raw, kind: u8) {
+    loop {
+        let next = raw.next().await.expect("closed");
+        if (next.kind, next.flags) == (kind, ACK) {
+            return;
+        }
+        if (next.kind, next.flags) == (PING, 0) {
+            raw.write(&frame(PING, ACK, 0, &next.payload)).await;
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -141,40 +156,43 @@ async fn data_after_the_end_of_a_stream() {
         .await;
 }
 
-/// As many streams as the server has announced; the others are refused, and those there are go on.
+/// As many streams as the server has announced; the others are refused, and those there are go on. A peer that ignores
+/// 1,024 refusals loses its connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn many_streams_on_one_connection() {
+    const REFUSALS: u32 = 1_024;
     let scene = Scene::start().await;
     scene
-        .bears(
-            "many streams on one connection",
-            length([250, 1_000], [2_500, 10_000]),
-            async |scene, count| {
+        .bears("many streams on one connection", length([1, 2], [3, 10]), async |scene, connections| {
+            for _ in 0..connections {
                 let mut raw = Raw::greet(scene.address).await;
                 let limit = loop {
                     let frame = raw.next_of(SETTINGS).await.unwrap();
                     let mut settings = frame.payload.chunks(6);
                     if let Some(limit) = settings.find(|setting| setting[1] == 3) {
-                        break u32::from_be_bytes(limit[2..].try_into().unwrap()) as usize;
+                        break u32::from_be_bytes(limit[2..].try_into().unwrap());
                     }
                 };
+                let open = |stream: u32| open(2 * stream + 1, &[("gorums-node-id", "0")]);
                 let (mut answered, mut refused) = (0, 0);
-                for stream in 0..count {
-                    raw.write(&open(2 * stream as u32 + 1, &[("gorums-node-id", "0")])).await;
+                for stream in 0..limit + REFUSALS {
+                    raw.write(&open(stream)).await;
                     loop {
                         let frame = raw.next().await.expect("closed");
-                        answered += usize::from(frame.kind == HEADERS);
-                        refused += usize::from(frame.kind == RST_STREAM && frame.code() == 7);
+                        answered += u32::from(frame.kind == HEADERS);
+                        refused += u32::from(frame.kind == RST_STREAM && frame.code() == 7);
                         if [HEADERS, RST_STREAM].contains(&frame.kind) {
                             break;
                         }
                     }
                 }
-                assert_eq!((answered, refused), (limit, count - limit));
+                assert_eq!((answered, refused), (limit, REFUSALS));
                 raw.write(&frame(DATA, 0, 1, &message(&request(1, ECHO, "x")))).await;
                 assert_eq!(raw.next_of(DATA).await.unwrap().stream, 1);
-            },
-        )
+                raw.write(&open(limit + REFUSALS)).await;
+                assert_eq!(raw.closed().await, Some(ENHANCE_YOUR_CALM));
+            }
+        })
         .await;
 }
 
