@@ -45,8 +45,9 @@ async fn connect(address: SocketAddr, count: usize) -> Vec<Raw> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn half_open() {
-    let handshake = length(3, 5) * SECOND;
-    let scene = Scene::with(|server| server.handshake_timeout(handshake)).await;
+    // Long enough to open all connections.
+    let handshake = length(3, 12) * SECOND;
+    let scene = Scene::with(|server| server.handshake_timeout(handshake)).await.counting_allocations();
     let most = up_to(length(400, 10_000));
     scene
         .bears("half-open connections", [most, most], async |scene, count| {
@@ -64,7 +65,7 @@ async fn half_open() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_preface_and_then_nothing() {
-    let scene = Scene::start().await;
+    let scene = Scene::start().await.counting_allocations();
     let most = up_to(length(200, 10_000));
     scene
         .bears("a preface and then nothing", [most, most], async |scene, count| {

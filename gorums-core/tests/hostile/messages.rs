@@ -175,13 +175,16 @@ async fn that_cancel_what_does_not_run() {
             length([20_000, 80_000], [500_000, 2_000_000]),
             async |scene, count| {
                 let (peer, mut stream) = open(scene.address, &[("gorums-features", "cancel")]).await;
-                let mut batch = BytesMut::new();
-                for id in 0..count as u64 {
-                    let cancel =
-                        Envelope { message_seq_no: id, method: CANCEL.into(), ..Envelope::default() };
-                    batch.extend_from_slice(&message(&cancel));
+                // In pieces, as the memory of the attacker is measured, too.
+                for first in (0..count as u64).step_by(1_000) {
+                    let mut batch = BytesMut::new();
+                    for id in first..first + 1_000 {
+                        let cancel =
+                            Envelope { message_seq_no: id, method: CANCEL.into(), ..Envelope::default() };
+                        batch.extend_from_slice(&message(&cancel));
+                    }
+                    assert!(stream.send(batch.freeze()).await);
                 }
-                stream.send(batch.freeze()).await;
                 stream.is_served().await;
                 peer.close().await;
             },

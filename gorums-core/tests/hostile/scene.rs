@@ -1,11 +1,13 @@
 //! A server with healthy clients that call it, and are called by it, all the time.
 
+use std::alloc::System;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use gorums_core::{Configuration, Node, NodeError, Server, ServerBuilder, ServerHandle, ServerStats};
+use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
 use tokio::sync::MutexGuard;
 use tokio::task::JoinHandle;
 
@@ -15,6 +17,15 @@ use crate::tools::{MS, SECOND, alone, is_soak, median, report, resident_bytes};
 /// How much more memory the process may have after the larger attack than after the smaller one. What the allocator
 /// keeps varies by as much; what is kept of each of some thousand messages would be more.
 const NOISE: u64 = 8 << 20;
+
+#[global_allocator]
+static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
+
+/// The bytes that are allocated now.
+fn allocated_bytes() -> u64 {
+    let stats = ALLOCATOR.stats();
+    stats.bytes_allocated.saturating_sub(stats.bytes_deallocated) as u64
+}
 
 /// Of so many calls the latency is kept.
 const MAX_MEASURED: usize = 100_000;
@@ -30,6 +41,7 @@ pub(crate) struct Scene {
     stop: Arc<AtomicBool>,
     callers: Vec<JoinHandle<Calls>>,
     before: ServerStats,
+    memory: fn() -> Option<u64>,
     /// Measured alone, and not beside the healthy clients of another one.
     _alone: MutexGuard<'static, ()>,
 }
@@ -74,7 +86,25 @@ impl Scene {
             before
         };
         let clients = vec![caller, offering];
-        Self { address, server: handle, service, serving, clients, stop, callers, before, _alone: guard }
+        let memory = resident_bytes;
+        Self {
+            address,
+            server: handle,
+            service,
+            serving,
+            clients,
+            stop,
+            callers,
+            before,
+            memory,
+            _alone: guard,
+        }
+    }
+
+    /// Measures allocated instead of resident memory. After thousands of connections, the allocator keeps hundreds of
+    /// megabytes that are free, and the next attack touches other pages of them.
+    pub(crate) fn counting_allocations(self) -> Self {
+        Self { memory: || Some(allocated_bytes()), ..self }
     }
 
     /// Makes an attack twice. It asserts by itself how it is met, and has let go of everything when it returns.
@@ -83,15 +113,15 @@ impl Scene {
         let calm = Instant::now();
         tokio::time::sleep(if is_soak() { SECOND } else { 50 * MS }).await;
         let start = Instant::now();
-        let mut resident = Vec::new();
+        let mut memory = Vec::new();
         for size in sizes {
             run(&self, size).await;
             self.recovers(attack).await;
-            resident.extend(resident_bytes());
+            memory.extend((self.memory)());
         }
         let end = Instant::now();
         let mut grown = String::new();
-        if let [first, second] = resident[..] {
+        if let [first, second] = memory[..] {
             let more = second.saturating_sub(first);
             grown = format!("; {} KiB more memory after {} than after {}", more >> 10, sizes[1], sizes[0]);
             assert!(more < NOISE, "{attack}{grown}");
