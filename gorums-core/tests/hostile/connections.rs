@@ -45,8 +45,7 @@ async fn connect(address: SocketAddr, count: usize) -> Vec<Raw> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn half_open() {
-    // Long enough to open all connections.
-    let handshake = length(3, 12) * SECOND;
+    let handshake = length(3, 5) * SECOND;
     let scene = Scene::with(|server| server.handshake_timeout(handshake)).await.counting_allocations();
     let most = up_to(length(400, 10_000));
     scene
