@@ -310,7 +310,8 @@ impl ServerBuilder {
     }
 
     /// Accepts connections from an existing `TcpListener` of Tokio or of the standard library. Use it to pick a
-    /// free port first, or for a listener that the process has inherited.
+    /// free port first, or for a listener that the process has inherited. Its backlog is raised to the limit of the
+    /// operating system.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {

@@ -14,6 +14,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt, stream};
+use socket2::SockRef;
 use tokio::net::{TcpListener, TcpStream, ToSocketAddrs, lookup_host};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
@@ -33,6 +34,10 @@ use crate::transport::{BoxedIo, Io, send_promptly};
 
 /// Pause after a failure to accept that may be temporary, such as too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// How many connections may wait to be accepted: as many as the kernel allows, which on Linux is `net.core.somaxconn`.
+/// Tokio and the standard library ask for 128, and each client beyond that would lose a second or more.
+const BACKLOG: i32 = i32::MAX;
 
 /// An accepted connection: a byte stream and, if there is one, the address at its other end.
 ///
@@ -118,6 +123,8 @@ impl TryFrom<TcpListener> for TcpIncoming {
 
     fn try_from(listener: TcpListener) -> io::Result<Self> {
         let address = listener.local_addr()?;
+        // If this fails, the listener keeps the backlog that it has.
+        let _ = SockRef::from(&listener).listen(BACKLOG);
         Ok(Self { listener, address })
     }
 }

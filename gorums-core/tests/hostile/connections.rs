@@ -43,6 +43,25 @@ async fn connect(address: SocketAddr, count: usize) -> Vec<Raw> {
     connections
 }
 
+/// As when all clients come back to a node that has restarted. The kernel drops what does not fit into the backlog, and
+/// the client tries again only after a second.
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_burst_waits_until_it_is_accepted() {
+    let _alone = alone().await;
+    let most: usize =
+        std::fs::read_to_string("/proc/sys/net/core/somaxconn").unwrap().trim().parse().unwrap();
+    let given = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let bound = Server::builder().bind("127.0.0.1:0").await.unwrap();
+    // Neither serves, so nothing is accepted. A connection that is closed keeps its place.
+    for server in [bound, Server::builder().with_listener(given).unwrap()] {
+        for number in 1..=most.min(1_000) {
+            let connecting = tokio::net::TcpStream::connect(server.local_addr());
+            crate::common::within(&format!("connection {number}"), connecting).await.unwrap();
+        }
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn half_open() {
     let handshake = length(3, 5) * SECOND;
