@@ -89,7 +89,8 @@ async fn with_ids_that_no_client_gives() {
             for _ in 0..count / 8 {
                 let mut batch = BytesMut::new();
                 for id in [0, 0, 1, 1, HIGH_BIT - 1, HIGH_BIT - 1, 0, 5] {
-                    batch.extend_from_slice(&message(&request(id, ECHO, "x")));
+                    // The service remembers each text that is not empty.
+                    batch.extend_from_slice(&message(&request(id, ECHO, "")));
                 }
                 stream.send(batch.freeze()).await;
                 for id in [0, 0, 1, 1, HIGH_BIT - 1, HIGH_BIT - 1, 0, 5] {

@@ -184,7 +184,10 @@ impl Scene {
 
 /// Calls until it is to stop. What the service remembers of these calls would look like a leak, and is forgotten.
 async fn call_until(stop: Arc<AtomicBool>, node: Node, service: Test) -> Calls {
-    let mut calls = Calls { latencies: Vec::with_capacity(MAX_MEASURED), errors: Vec::new() };
+    // Written once, so that its pages do not become resident during an attack.
+    let latencies = vec![(Instant::now(), Duration::ZERO); MAX_MEASURED];
+    let mut calls = Calls { latencies: std::hint::black_box(latencies), errors: Vec::new() };
+    calls.latencies.clear();
     for call in 1.. {
         if stop.load(Relaxed) {
             break;
