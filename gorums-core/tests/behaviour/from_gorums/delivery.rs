@@ -109,7 +109,9 @@ async fn a_reply_is_preferred_to_the_loss_of_the_connection(transport: Transport
     let (cluster, _, configuration) = one_node(transport).await;
     let cut = async {
         cluster.faults(1).reset();
-        eventually("the loss", || !configuration.nodes()[0].is_connected()).await;
+        // The node may be connected again before anybody looks.
+        let node = &configuration.nodes()[0];
+        eventually("the loss", || !node.is_connected() || node.stats().connections > 1).await;
     };
     seen_in_spite_of(&configuration, cut).await;
     cluster.finish().await;
