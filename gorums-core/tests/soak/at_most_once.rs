@@ -17,6 +17,8 @@ use crate::tools::*;
 const CALLERS: u32 = 8;
 /// Calls that a caller makes before it waits for them.
 const BATCH: u64 = 10;
+/// A run proves something only with more connections than this, and with a call that was lost.
+const CONNECTIONS: u64 = 20;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn increments_under_resets_over_tcp() {
@@ -40,6 +42,7 @@ async fn increments_under_resets_on_one_thread() {
 /// a method that may be.
 #[derive(Default)]
 struct Outcome {
+    made: usize,
     acknowledged: Vec<u64>,
     lost: Vec<u64>,
     never_sent: Vec<u64>,
@@ -86,18 +89,19 @@ async fn increments(transport: Transport, batches: u64) {
         |of: fn(&Outcome) -> &Vec<u64>| outcomes.iter().map(|outcome| of(outcome).len()).sum::<usize>();
     let (acknowledged, lost, never_sent) =
         (count(|o| &o.acknowledged), count(|o| &o.lost), count(|o| &o.never_sent));
+    let made: usize = outcomes.iter().map(|outcome| outcome.made).sum();
     let connections = node.stats().connections;
     report(
         &format!("at most once, {transport:?}"),
         &format!(
             "{} increments and as many repeatable ones over {connections} connections: {acknowledged} acknowledged, \
              {lost} lost of which {ran_lost} ran, {never_sent} never sent",
-            u64::from(CALLERS) * batches * BATCH
+            made / 2
         ),
     );
-    assert_eq!(acknowledged + lost + never_sent, 2 * (u64::from(CALLERS) * batches * BATCH) as usize);
+    assert_eq!(acknowledged + lost + never_sent, made);
     assert!(
-        connections > 20 && lost > 0,
+        connections > CONNECTIONS && lost > 0,
         "{connections} connections, {lost} lost: not enough to prove anything"
     );
     assert_counters_add_up(&configuration);
@@ -126,9 +130,16 @@ async fn reset_at_random(faults: Faults, answered: Arc<AtomicBool>) {
     }
 }
 
+/// Makes at least so many batches. How many resets they meet depends on the machine, so it goes on until there were enough.
 async fn call(node: Node, caller: u32, batches: u64, answered: Arc<AtomicBool>) -> Outcome {
     let mut outcome = Outcome::default();
-    for batch in 0..batches {
+    let latest = Instant::now() + 30 * SECOND;
+    for batch in 0.. {
+        let is_enough = || node.stats().connections > CONNECTIONS && !outcome.lost.is_empty();
+        if batch >= batches && (is_enough() || Instant::now() > latest) {
+            break;
+        }
+        outcome.made += BATCH as usize;
         let numbers = batch * BATCH + 1..=(batch + 1) * BATCH;
         let calls: Vec<_> = numbers
             .map(|number| {
