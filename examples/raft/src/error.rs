@@ -157,6 +157,10 @@ const TYPE_URL: &str = "type.googleapis.com/raft.Failure";
 
 impl From<Error> for Status {
     fn from(error: Error) -> Self {
+        // Only the library's status says that a forwarded write may have taken effect: its code does not.
+        if let Error::Call(error) = error {
+            return error.into();
+        }
         let (code, reason) = error.wire();
         let message = match &error {
             Error::Stopped(text) => text.clone(),
@@ -246,5 +250,22 @@ mod tests {
         assert!(matches!(error, Error::OutcomeUnknown), "{error}");
         let error = Error::of_call(write().await.unwrap_err());
         assert!(matches!(error, Error::NotLeader { .. }), "{error}");
+    }
+
+    /// A follower forwards a write, loses the leader, and answers its client with that error.
+    #[tokio::test(start_paused = true)]
+    async fn a_forwarded_write_that_was_lost_stays_ambiguous() {
+        static ONCE: Method<String, ()> = Method::prost("raft.Test.Write", CallType::Rpc);
+        let nodes = MockNodes::<Leader>::new(1);
+        let mut held = nodes[0].write.hold();
+        let node = nodes.configuration().nodes()[0].clone();
+        let forwarded = NodeTarget::rpc(&node, &ONCE, "x".to_owned()).send();
+        held.request().await;
+        nodes.faults(1).reset();
+        let lost = Error::of_call(forwarded.await.unwrap_err());
+        assert!(matches!(lost, Error::Call(_)) && lost.is_ambiguous(), "{lost}");
+        let heard = Error::of_call(NodeError::from_status(&node, lost.into()));
+        assert!(heard.is_ambiguous(), "{heard}");
+        assert_eq!(heard.class(), ErrorClass::Transient);
     }
 }
