@@ -125,11 +125,53 @@ impl Storage for Replica {
 fn refusal(error: &QuorumError) -> Status {
     let outcome = format!("its nested call succeeded on {} of {} nodes", error.replies(), error.size());
     let nodes = error.nodes().iter().map(|error| format!("\n{}: {}", error.address(), reason(error)));
-    Status::new(Status::from(error.clone()).code(), nodes.fold(outcome, |text, line| text + &line))
+    let text = nodes.fold(outcome, |text, line| text + &line);
+    // The details say whether the nested call may have taken effect.
+    let status = Status::from(error.clone());
+    Status::with_details(status.code(), text, status.details().to_vec().into())
 }
 
 /// Nine tenths of the time that the caller still waits, so that an error reaches it in time. `None` if the caller has no
 /// deadline.
 fn time_for_nested_call(ctx: &ServerContext) -> Option<Duration> {
     ctx.remaining().map(|remaining| remaining * 9 / 10)
+}
+
+#[cfg(test)]
+mod tests {
+    use gorums::testing::{MockMethod, MockNodes};
+    use gorums::{CallType, Method, Methods, NodeError, QuorumTarget, Service};
+
+    use super::refusal;
+
+    static WRITE: Method<String, ()> = Method::prost("demo.Test.Write", CallType::QuorumCall);
+
+    #[derive(Clone)]
+    struct Peer(MockMethod<String, ()>);
+
+    impl Default for Peer {
+        fn default() -> Self {
+            Self(MockMethod::new(&WRITE))
+        }
+    }
+
+    impl Service for Peer {
+        const NAME: &'static str = "demo.Test";
+
+        fn register(self, methods: &mut Methods) {
+            self.0.register(methods);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_nested_call_that_was_lost_stays_ambiguous() {
+        let nodes = MockNodes::<Peer>::new(1);
+        let (mut held, peers) = (nodes[0].0.hold(), nodes.configuration().clone());
+        let replies = QuorumTarget::quorum_call(&peers, &WRITE, "x".to_owned()).send();
+        held.request().await;
+        nodes.faults(1).reset();
+        let lost = replies.all().await.unwrap_err();
+        let heard = NodeError::from_status(&peers.nodes()[0], refusal(&lost));
+        assert!(heard.is_ambiguous(), "{heard}");
+    }
 }
