@@ -132,24 +132,6 @@ impl Error {
             Reason::Unknown => return None,
         })
     }
-
-    fn wire(&self) -> (Code, Reason) {
-        match self {
-            Self::NotLeader { .. } => (Code::FailedPrecondition, Reason::NotLeader),
-            Self::Overloaded => (Code::ResourceExhausted, Reason::Overloaded),
-            Self::Unconfirmed => (Code::Unavailable, Reason::Unconfirmed),
-            Self::Unreachable { .. } => (Code::Unavailable, Reason::Unreachable),
-            // Only clients make `Incomplete`; it is never sent.
-            Self::OutcomeUnknown | Self::Incomplete { .. } => {
-                (Code::DeadlineExceeded, Reason::OutcomeUnknown)
-            }
-            Self::SessionExpired => (Code::NotFound, Reason::SessionExpired),
-            Self::Invalid(_) => (Code::InvalidArgument, Reason::Invalid),
-            Self::Stopped(_) => (Code::Internal, Reason::Stopped),
-            Self::Lagged => (Code::OutOfRange, Reason::Lagged),
-            Self::Call(error) => (Status::from(error.clone()).code(), Reason::Unknown),
-        }
-    }
 }
 
 /// The name of [`Failure`] among the details of a status.
@@ -157,11 +139,22 @@ const TYPE_URL: &str = "type.googleapis.com/raft.Failure";
 
 impl From<Error> for Status {
     fn from(error: Error) -> Self {
-        // Only the library's status says that a forwarded write may have taken effect: its code does not.
-        if let Error::Call(error) = error {
-            return error.into();
-        }
-        let (code, reason) = error.wire();
+        let (code, reason) = match &error {
+            Error::NotLeader { .. } => (Code::FailedPrecondition, Reason::NotLeader),
+            Error::Overloaded => (Code::ResourceExhausted, Reason::Overloaded),
+            Error::Unconfirmed => (Code::Unavailable, Reason::Unconfirmed),
+            Error::Unreachable { .. } => (Code::Unavailable, Reason::Unreachable),
+            // Only clients make `Incomplete`; it is never sent.
+            Error::OutcomeUnknown | Error::Incomplete { .. } => {
+                (Code::DeadlineExceeded, Reason::OutcomeUnknown)
+            }
+            Error::SessionExpired => (Code::NotFound, Reason::SessionExpired),
+            Error::Invalid(_) => (Code::InvalidArgument, Reason::Invalid),
+            Error::Stopped(_) => (Code::Internal, Reason::Stopped),
+            Error::Lagged => (Code::OutOfRange, Reason::Lagged),
+            // Only the library's status says that a forwarded write may have taken effect: its code does not.
+            Error::Call(error) => return error.clone().into(),
+        };
         let message = match &error {
             Error::Stopped(text) => text.clone(),
             error => format!("{error:#}"),
