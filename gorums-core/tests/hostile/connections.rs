@@ -33,7 +33,7 @@ fn up_to(count: usize) -> usize {
     count.min(spare)
 }
 
-/// So many connections, made a few at a time: what listens has only so much room for those that were not accepted.
+/// So many connections, made a few at a time: they may be more than the kernel allows in a backlog.
 async fn connect(address: SocketAddr, count: usize) -> Vec<Raw> {
     let mut connections = Vec::new();
     while connections.len() < count {

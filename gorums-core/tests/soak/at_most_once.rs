@@ -100,6 +100,7 @@ async fn increments(transport: Transport, batches: u64) {
         ),
     );
     assert_eq!(acknowledged + lost + never_sent, made);
+    assert!(made as u64 >= 2 * u64::from(CALLERS) * batches * BATCH, "only {made} calls");
     assert!(
         connections > CONNECTIONS && lost > 0,
         "{connections} connections, {lost} lost: not enough to prove anything"
