@@ -1,9 +1,11 @@
 //! The calls in flight of one pool, found by message id.
 //!
-//! Ids are slots with a generation: `generation << 20 | slot`. A slot is reused at once, and a reply that
+//! Ids are slots with a generation: `generation << 20 | slot`. A slot may be reused at once, and a reply that
 //! comes late meets a newer generation and finds nothing, so no entry outlives its call (I1, G4). Slots
 //! lie in segments that only grow, each behind a lock of its own that is held for a few statements.
-//! Lock order: one slot, or the list of free slots, never both.
+//! Lock order: one slot, or the free slots, never both.
+
+mod free;
 
 use std::collections::HashMap;
 use std::sync::OnceLock;
@@ -12,6 +14,7 @@ use std::task::Waker;
 
 use tokio::time::Instant;
 
+use self::free::FreeSlots;
 use crate::error::Fault;
 use crate::id::{Initiator, MessageId};
 use crate::link::entry::{Effect, Entry, Incoming, Look, Progress, Started};
@@ -33,7 +36,7 @@ pub(crate) struct PendingTable {
     /// No histogram needs the latency of every reply.
     samples_latency: bool,
     segments: [OnceLock<Segment>; SEGMENTS],
-    free: CachePadded<Mutex<FreeList>>,
+    free: CachePadded<Mutex<FreeSlots>>,
     one_way: CachePadded<AtomicU64>,
 }
 
@@ -55,13 +58,6 @@ struct Slot {
 pub(crate) struct Late {
     /// When the node was asked, unless the slot of the call has been used several times since.
     pub(crate) asked: Option<Instant>,
-}
-
-#[derive(Debug, Default)]
-struct FreeList {
-    returned: Vec<u32>,
-    /// Slots from here on were never used.
-    unused: u32,
 }
 
 impl PendingTable {
@@ -86,7 +82,7 @@ impl PendingTable {
 
     /// How many calls are in flight.
     pub(crate) fn open(&self) -> usize {
-        self.free.lock().open()
+        self.free.lock().in_use()
     }
 
     /// Registers a call, which `begin` puts into its entry; `None` when there are a million calls in flight.
@@ -94,7 +90,7 @@ impl PendingTable {
     pub(crate) fn register(&self, begin: impl FnOnce(&mut Entry)) -> Option<MessageId> {
         let (index, open) = {
             let mut free = self.free.lock();
-            (free.take()?, free.open())
+            (free.take()?, free.in_use())
         };
         let mut slot = self.slot(index).lock();
         begin(&mut slot.entry);
@@ -126,7 +122,7 @@ impl PendingTable {
         drop(slot);
         // What other code may have a part in is dropped with no lock held.
         drop(kept);
-        self.free.lock().returned.push(Self::index(id));
+        self.free.lock().give_back(Self::index(id));
         Some(result)
     }
 
@@ -194,8 +190,8 @@ impl PendingTable {
 
     /// Fails the calls whose request was handed to connection `epoch` of a node.
     pub(crate) fn fail_sent(&self, ordinal: u32, epoch: u32, fault: &Fault) {
-        let used = self.free.lock().unused;
-        for index in 0..used {
+        let used = self.free.lock().known();
+        for index in used {
             let mut slot = self.slot(index).lock();
             let Some(target) = slot.position(ordinal) else { continue };
             if slot.entry.progress(target) == Progress::Sent(epoch) {
@@ -209,9 +205,9 @@ impl PendingTable {
     /// How many calls each node still owes a reply, by ordinal, if it owes any: in one pass, whose cost does not depend on
     /// how many nodes there are.
     pub(crate) fn owed_by_node(&self) -> HashMap<u32, usize> {
-        let used = self.free.lock().unused;
+        let used = self.free.lock().known();
         let mut owed = HashMap::new();
-        for index in 0..used {
+        for index in used {
             let slot = self.slot(index).lock();
             if slot.is_open {
                 slot.entry.owing().for_each(|ordinal| *owed.entry(ordinal).or_default() += 1);
@@ -222,14 +218,14 @@ impl PendingTable {
 
     /// Whether `holds` is true of any call in flight.
     pub(crate) fn any(&self, holds: impl Fn(&Entry) -> bool) -> bool {
-        let used = self.free.lock().unused;
-        (0..used).map(|index| self.slot(index).lock()).any(|slot| slot.is_open && holds(&slot.entry))
+        let used = self.free.lock().known();
+        used.map(|index| self.slot(index).lock()).any(|slot| slot.is_open && holds(&slot.entry))
     }
 
     /// Wakes the callers that `whom` gives for their calls.
     pub(crate) fn wake(&self, whom: impl Fn(&mut Entry) -> Option<Waker>) {
-        let used = self.free.lock().unused;
-        for index in 0..used {
+        let used = self.free.lock().known();
+        for index in used {
             let mut slot = self.slot(index).lock();
             let waker = if slot.is_open { whom(&mut slot.entry) } else { None };
             drop(slot);
@@ -298,7 +294,7 @@ impl PendingTable {
     /// Leaves no room for further calls.
     #[cfg(test)]
     pub(crate) fn fill(&self) {
-        self.free.lock().unused = MAX_SLOTS;
+        self.free.lock().fill();
     }
 }
 
@@ -312,24 +308,6 @@ impl Slot {
     #[inline]
     fn position(&self, ordinal: u32) -> Option<usize> {
         if self.is_open { self.entry.position(ordinal) } else { None }
-    }
-}
-
-impl FreeList {
-    #[inline]
-    fn take(&mut self) -> Option<u32> {
-        self.returned.pop().or_else(|| {
-            let index = self.unused;
-            (index < MAX_SLOTS).then(|| {
-                self.unused += 1;
-                index
-            })
-        })
-    }
-
-    /// How many slots are in use.
-    fn open(&self) -> usize {
-        self.unused as usize - self.returned.len()
     }
 }
 

@@ -1,0 +1,103 @@
+//! Which slots of the table are free. Pure.
+
+use std::ops::Range;
+
+use super::MAX_SLOTS;
+
+/// Hands out free slots in ascending order, and starts over when it is well past the number of those in use.
+///
+/// Requests are sent and answered in about the order of their calls. So the stream of each node goes through the table from
+/// front to back, and the processor fetches the slots ahead of it. That counts when they no longer fit into its cache.
+#[derive(Debug, Default)]
+pub(super) struct FreeSlots {
+    /// For each slot that was ever used.
+    is_free: Vec<bool>,
+    in_use: usize,
+    /// Where the search for the next one starts.
+    next: usize,
+}
+
+impl FreeSlots {
+    /// `None` if all are in use.
+    #[inline]
+    pub(super) fn take(&mut self) -> Option<u32> {
+        if self.in_use == MAX_SLOTS as usize {
+            return None;
+        }
+        // A third of the slots before `end` are free, so a search is short.
+        let end = (self.in_use + self.in_use / 2 + 1).min(MAX_SLOTS as usize);
+        if self.is_free.len() < end {
+            self.is_free.resize(end, true);
+        }
+        let first_free = |mut slots: Range<usize>| slots.find(|&slot| self.is_free[slot]);
+        let slot = first_free(self.next..end).or_else(|| first_free(0..end))?;
+        self.is_free[slot] = false;
+        self.in_use += 1;
+        self.next = slot + 1;
+        Some(slot as u32)
+    }
+
+    #[inline]
+    pub(super) fn give_back(&mut self, slot: u32) {
+        self.is_free[slot as usize] = true;
+        self.in_use -= 1;
+    }
+
+    #[inline]
+    pub(super) fn in_use(&self) -> usize {
+        self.in_use
+    }
+
+    /// No slot beyond these was ever in use.
+    pub(super) fn known(&self) -> Range<u32> {
+        0..self.is_free.len() as u32
+    }
+
+    /// Leaves no slot free.
+    #[cfg(test)]
+    pub(super) fn fill(&mut self) {
+        self.in_use = MAX_SLOTS as usize;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashSet;
+
+    use super::*;
+
+    #[test]
+    fn slots_are_taken_in_ascending_order_however_calls_end() {
+        let (mut free, mut random) = (FreeSlots::default(), fastrand::Rng::with_seed(1));
+        let mut calls: Vec<_> = (0..1_000).map(|_| free.take().unwrap()).collect();
+        let mut in_use: HashSet<_> = calls.iter().copied().collect();
+        let (mut last, mut rounds) = (0, 0);
+        for _ in 0..10_000 {
+            let ended = calls.swap_remove(random.usize(0..calls.len()));
+            free.give_back(ended);
+            in_use.remove(&ended);
+            let slot = free.take().unwrap();
+            assert!(in_use.insert(slot) && slot < 1_500 && free.known().contains(&slot), "{slot}");
+            rounds += usize::from(slot < last);
+            last = slot;
+            calls.push(slot);
+        }
+        // A round takes at least the 500 that are free when it starts.
+        assert!(rounds <= 20, "{rounds}");
+        assert_eq!(free.in_use(), 1_000);
+    }
+
+    #[test]
+    fn every_slot_can_be_used_and_few_calls_use_few_afterwards() {
+        let mut free = FreeSlots::default();
+        assert!((0..MAX_SLOTS).all(|slot| free.take() == Some(slot)));
+        assert_eq!(free.take(), None);
+        free.give_back(7);
+        assert_eq!((free.take(), free.take()), (Some(7), None));
+        (0..MAX_SLOTS).for_each(|slot| free.give_back(slot));
+        for _ in 0..3 {
+            assert_eq!(free.take(), Some(0));
+            free.give_back(0);
+        }
+    }
+}
