@@ -37,6 +37,8 @@ pub(crate) struct MessageRouter {
     /// The size of the requests that were dropped, if they are. The peer learns that with the end of the stream. Until then
     /// they take up its window, so that it keeps the rest for its next connection.
     dropped: Option<usize>,
+    /// How many replies were routed since the last [`begin`](Self::begin).
+    pub(super) replies: usize,
     /// This end sends no more requests on the stream.
     is_retired: bool,
     /// The headers of the peer have arrived.
@@ -70,6 +72,7 @@ impl MessageRouter {
             outbox,
             dispatcher,
             dropped: None,
+            replies: 0,
             is_retired: false,
             is_announced: false,
             peer_can_retire: false,
@@ -131,6 +134,7 @@ impl MessageRouter {
                 return Err(DecodeError::Metadata { limit });
             }
             self.reply(id, &message, now);
+            self.replies += 1;
             self.note_unused_bytes(size);
         } else if is_too_large {
             let reason = format!("the metadata of the request is larger than the limit of {limit} bytes");
@@ -282,6 +286,7 @@ impl MessageRouter {
 
     /// Messages are about to be [routed](Self::route). To be followed by [`start_requests`](Self::start_requests).
     pub(crate) fn begin(&mut self) {
+        self.replies = 0;
         if let Some(dispatcher) = &mut self.dispatcher {
             dispatcher.begin();
         }

@@ -5,5 +5,6 @@ mod delay;
 pub(crate) mod driver;
 pub(crate) mod loopback;
 pub(crate) mod network;
+mod portion;
 mod precedence;
 mod resend;

@@ -99,11 +99,11 @@ impl Messages {
     }
 
     /// Takes the next messages, as far as each lies whole in the data that was added last. `take` gets this data, and a
-    /// message in it. Anything else is left to [`next_cut`](Self::next_cut).
+    /// message in it, and says whether it takes more. Anything else is left to [`next_cut`](Self::next_cut).
     #[inline]
     pub(crate) fn take_whole<E>(
         &mut self,
-        mut take: impl FnMut(&Bytes, &[u8]) -> Result<(), E>,
+        mut take: impl FnMut(&Bytes, &[u8]) -> Result<bool, E>,
     ) -> Result<(), E> {
         if self.skip > 0 || !self.partial.is_empty() {
             return Ok(());
@@ -113,8 +113,10 @@ impl Messages {
         while let Ok(Some(len)) = self.message_len(rest)
             && let Some((message, behind)) = rest.split_at_checked(len)
         {
-            take(&data, &message[PREFIX..])?;
             rest = behind;
+            if !take(&data, &message[PREFIX..])? {
+                break;
+            }
         }
         self.piece = data.slice_ref(rest);
         Ok(())
@@ -290,7 +292,7 @@ mod tests {
                     messages.take_whole(|_, message| {
                         prop_assert!(message.len() <= 100);
                         received.push(message.len());
-                        Ok(())
+                        Ok(message.len() % 2 == 0)
                     })?;
                     match messages.next_cut().unwrap() {
                         Some(Cut::Message(message)) => received.push(message.len()),

@@ -36,6 +36,7 @@ mod interceptors;
 mod lagging;
 mod lean;
 mod local;
+mod many_replies;
 mod membership;
 mod minimal_stages;
 mod mocks;

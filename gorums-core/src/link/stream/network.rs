@@ -14,6 +14,7 @@ use crate::link::router::MessageRouter;
 use crate::link::stream::batch::{Batch, RESTAMP_GROWTH};
 use crate::link::stream::delay::{Delay, Load, Round};
 use crate::link::stream::driver::{End, Next, Transport};
+use crate::link::stream::portion::Portions;
 use crate::link::stream::precedence::Precedence;
 use crate::transport::{Duplex, Received, Traffic, TransportError, announces};
 use crate::wire::{self, Cut, FrameError, Messages};
@@ -39,6 +40,7 @@ pub(crate) struct Network {
     reserve: usize,
     precedence: Precedence,
     delay: Delay,
+    portions: Portions,
     is_finishing: bool,
     ended: Ended,
     check: Option<Check>,
@@ -68,6 +70,7 @@ impl Network {
             reserve: 0,
             precedence: Precedence::default(),
             delay: Delay::default(),
+            portions: Portions::default(),
             is_finishing: false,
             ended: Ended::default(),
             write_error: None,
@@ -165,15 +168,22 @@ impl Network {
         self.is_finishing || is_closed && !may_be_called
     }
 
-    /// Routes the messages that have come.
+    /// Routes the messages that have come. Pauses once the router has had `most` replies.
     fn route(
         &mut self,
         router: &mut MessageRouter,
+        most: usize,
         now: Instant,
         cx: &mut Context<'_>,
     ) -> Result<(), TransportError> {
         loop {
-            self.messages.take_whole(|data, message| router.route(data, message, now, cx))?;
+            self.messages.take_whole(|data, message| {
+                router.route(data, message, now, cx).map(|()| router.replies < most)
+            })?;
+            if router.replies >= most {
+                self.portions.pause(now);
+                break;
+            }
             match self.messages.next_cut()? {
                 None => break,
                 Some(Cut::Message(message)) => router.route(&message, &message, now, cx)?,
@@ -273,8 +283,13 @@ impl Network {
 
 impl Transport for Network {
     fn receive(&mut self, router: &mut MessageRouter, cx: &mut Context<'_>) -> Result<bool, TransportError> {
+        let was_paused = self.portions.is_paused();
+        let most = self.portions.next(Instant::now);
+        if was_paused {
+            self.route(router, most, Instant::now(), cx)?;
+        }
         for _ in 0..MAX_READS {
-            if self.is_done() {
+            if self.is_done() || self.portions.is_paused() {
                 return Ok(false);
             }
             if self.ended.input {
@@ -299,7 +314,7 @@ impl Transport for Network {
                     self.messages.add(data);
                     let now = Instant::now();
                     self.channel.heard(now);
-                    self.route(router, now, cx)?;
+                    self.route(router, most, now, cx)?;
                 }
             }
         }
@@ -307,13 +322,15 @@ impl Transport for Network {
     }
 
     fn send(&mut self, router: &MessageRouter, cx: &mut Context<'_>) -> Result<Next, TransportError> {
-        if self.write_error.is_some() {
-            return Ok(Next::Now);
-        }
-        Ok(self.write(router, cx).unwrap_or_else(|error| {
-            self.write_error = Some(error);
+        let next = if self.write_error.is_some() {
             Next::Now
-        }))
+        } else {
+            self.write(router, cx).unwrap_or_else(|error| {
+                self.write_error = Some(error);
+                Next::Now
+            })
+        };
+        Ok(if self.portions.is_paused() { Next::AfterOtherTasks } else { next })
     }
 
     fn close(&mut self, router: &mut MessageRouter) -> bool {

@@ -1,0 +1,34 @@
+//! Many replies that arrive together are routed in portions.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use gorums_core::Server;
+use gorums_core::testing::{Cluster, Direction, Traffic};
+
+use crate::common::{ECHO, OnNode, Test, text};
+
+const CALLS: usize = 500;
+
+#[tokio::test(start_paused = true)]
+async fn callers_run_between_portions_and_no_reply_is_lost_with_the_connection() {
+    let mut cluster = Cluster::in_memory(1, |_| Server::builder().add_service(Test::new(1))).await;
+    let configuration = cluster.configuration();
+    configuration.wait_connected().await.unwrap();
+    let faults = cluster.faults(1).clone();
+    faults.set(Direction::ToClient, Traffic::Hold);
+    let callers = (0..CALLS).map(|_| {
+        let (node, faults) = (configuration.nodes()[0].clone(), faults.clone());
+        tokio::spawn(async move {
+            node.rpc(&ECHO, text("x")).await.unwrap();
+            // All replies have arrived with the first.
+            faults.reset();
+            node.pending()
+        })
+    });
+    let callers = join_all(callers);
+    tokio::time::sleep(Duration::from_millis(100)).await;
+    faults.set(Direction::ToClient, Traffic::Forward);
+    let unrouted = callers.await.into_iter().map(Result::unwrap).max().unwrap();
+    assert!(unrouted > CALLS / 2, "the first caller ran when only {unrouted} replies were left");
+}
