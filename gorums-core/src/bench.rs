@@ -14,6 +14,7 @@ use crate::link::entry::{Entry, Incoming, Look, Mode};
 use crate::link::members::Targets;
 use crate::link::node::Node;
 use crate::link::pending::PendingTable;
+use crate::link::pool::Spares;
 use crate::link::queue::{Awaits, Body, DEFAULT_LIMIT, Outgoing, Push, Queue};
 use crate::quorum::tally::{Outcome, Quorum, Tally};
 use crate::wire::{self, Message, Outline};
@@ -52,7 +53,8 @@ impl RequestQueue {
     pub fn push(&mut self, sequence: u64, message: &[u8]) -> bool {
         let encode = |buf: &mut BytesMut| buf.extend_from_slice(message);
         let id = MessageId::new(Initiator::Client, sequence);
-        let request = Outgoing::new(id, Body::encode(message.len(), encode), Awaits::Reply);
+        let request =
+            Outgoing::new(id, Body::encode(message.len(), &Spares::default(), encode), Awaits::Reply);
         let mut request = Outgoing { deadline: Some(self.now + Duration::from_secs(5)), ..request };
         let push = self.queue.push(&mut request, self.now);
         request.body.recycle();

@@ -11,7 +11,7 @@ use tonic::metadata::MetadataMap;
 use crate::call::flight::{Call, Counts, LeftBehind, Places};
 use crate::call::intercept::{CallInterceptor, Chain, Own, ReplyChain};
 use crate::call::observed::{Observed, inject_context};
-use crate::call::request::{Template, Timing, fail, offer};
+use crate::call::request::{Template, Timing, encode, fail, offer};
 use crate::call::schedule::{Plan, Schedule};
 use crate::call::stage::{Stage, WouldDecide};
 use crate::codec::MessageError;
@@ -304,7 +304,7 @@ impl<Req, Resp> Description<Req, Resp> {
             }
             let request = match &mut shared {
                 Some(shared) => shared,
-                None => shared.insert(outgoing(self.encode(id, timing, None)?)),
+                None => shared.insert(outgoing(self.encode(id, timing, target, None)?)),
             };
             offer(target, request, now)
         };
@@ -339,7 +339,7 @@ impl<Req, Resp> Description<Req, Resp> {
         match own {
             Some(own) if own.skipped => Err(Fault::unsent(NodeErrorKind::Skipped, None)),
             _ if node.channel().is_local() => self.local(id, timing, own),
-            _ => self.encode(id, timing, own),
+            _ => self.encode(id, timing, node, own),
         }
     }
 
@@ -349,11 +349,13 @@ impl<Req, Resp> Description<Req, Resp> {
         &self,
         id: MessageId,
         timing: Timing,
+        node: &Node,
         own: Option<&Own<Req>>,
     ) -> Result<Body, Fault> {
         let (message, metadata) = self.own_or_shared(own);
         let message = self.method.request.prepare(message).map_err(|error| self.unencodable(error))?;
-        Ok(self.template().encode(id, timing, metadata, message.len(), |buf| message.write(buf)))
+        let outline = self.template().outline(id, timing, metadata);
+        Ok(encode(node, &outline, message.len(), |buf| message.write(buf)))
     }
 
     /// The message for a node in this process: a copy. It fails here too if it could not be encoded for another

@@ -59,19 +59,6 @@ impl Template {
         wire::Outline::request(id.to_wire(), self.method, timing.timeout(), metadata)
     }
 
-    /// A request to another process. `message` writes its content, which is `len` long.
-    #[inline]
-    pub(crate) fn encode(
-        &self,
-        id: MessageId,
-        timing: Timing,
-        metadata: Option<&MetadataMap>,
-        len: usize,
-        message: impl FnOnce(&mut BytesMut),
-    ) -> Body {
-        Body::encode(len, |buf| wire::encode(buf, &self.outline(id, timing, metadata), len, message))
-    }
-
     /// A request within this process, which would be `len` long if it were encoded.
     #[inline]
     pub(crate) fn local(
@@ -90,6 +77,17 @@ impl Template {
             len,
         }))
     }
+}
+
+/// A request to a `node` in another process. `message` writes its content, which is `len` long.
+#[inline]
+pub(super) fn encode(
+    node: &Node,
+    outline: &wire::Outline<'_>,
+    len: usize,
+    message: impl FnOnce(&mut BytesMut),
+) -> Body {
+    Body::encode(len, &node.channel().pool().spares, |buf| wire::encode(buf, outline, len, message))
 }
 
 /// When a call starts, and when it ends at the latest.

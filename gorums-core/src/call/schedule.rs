@@ -13,7 +13,7 @@ use crate::call::description::Description;
 use crate::call::feed::Feed;
 use crate::call::flight::Call;
 use crate::call::intercept::Own;
-use crate::call::request::{Template, Timing, fail, offer};
+use crate::call::request::{Template, Timing, encode, fail, offer};
 use crate::call::retry::Retries;
 use crate::call::stage::{Stages, WouldDecide};
 use crate::codec::payload::Payload;
@@ -101,7 +101,7 @@ impl Requests {
             self.template.local(payload.clone(), timing, metadata, len)
         } else {
             let write = |buf: &mut BytesMut| buf.extend_from_slice(encoded);
-            self.template.encode(id, timing, metadata, encoded.len(), write)
+            encode(node, &self.template.outline(id, timing, metadata), encoded.len(), write)
         };
         let mut request = self.template.outgoing(id, body, Awaits::Reply, timing);
         if let Err(fault) = offer(node, &mut request, now) {

@@ -1,6 +1,7 @@
 //! Owns what the nodes of related configurations share: the calls in flight, the options, the tasks.
 
 mod clock;
+mod spares;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
@@ -9,6 +10,7 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+pub(crate) use self::spares::Spares;
 use crate::id::Initiator;
 use crate::link::admission::Gates;
 use crate::link::options::CallOptions;
@@ -76,6 +78,8 @@ pub(crate) struct Pool {
     tasks: TaskTracker,
     /// The number of the runtime on which the [clock] runs, or 0.
     clock: AtomicU64,
+    /// Open while the clock runs, which gives up what is not used.
+    pub(crate) spares: Spares,
     closing: CancellationToken,
     /// What is not done yet is given up.
     aborting: CancellationToken,
@@ -100,6 +104,7 @@ impl Pool {
             ordinals: AtomicU32::new(0),
             tasks: TaskTracker::new(),
             clock: AtomicU64::new(0),
+            spares: Spares::default(),
             closing: CancellationToken::new(),
             aborting: CancellationToken::new(),
         })

@@ -4,6 +4,8 @@
 //! So all calls of a pool share one clock. While there are calls, it looks at them twice a second, and wakes those
 //! whose deadlines are near. These then set timers. Calls on another runtime than the clock always set timers, because
 //! the clock's runtime may not be running.
+//!
+//! The clock also gives up [spare memory](super::Spares) that is no longer used.
 
 use std::hash::{Hash, Hasher};
 use std::sync::atomic::Ordering::Relaxed;
@@ -39,6 +41,7 @@ impl Pool {
         let starts =
             !self.closing.is_cancelled() && self.clock.compare_exchange(0, runtime, Relaxed, Relaxed).is_ok();
         if starts {
+            self.spares.open();
             self.spawn(tick(Stopping(Arc::downgrade(self))));
         }
         starts
@@ -80,6 +83,7 @@ async fn tick(clock: Stopping) {
         let Some(pool) = clock.0.upgrade() else { return };
         let near = Instant::now() + NEAR;
         pool.pending.wake(|entry| entry.due(near));
+        pool.spares.age();
         if pool.pending.open() == 0 {
             return;
         }
@@ -93,6 +97,7 @@ struct Stopping(Weak<Pool>);
 impl Drop for Stopping {
     fn drop(&mut self) {
         if let Some(pool) = self.0.upgrade() {
+            pool.spares.close();
             pool.clock.store(0, Relaxed);
             pool.pending.wake(Entry::waiter);
         }
@@ -133,6 +138,26 @@ mod tests {
         assert_eq!(futures_util::future::join_all(together).await, timeouts);
         sleep(TICK).await;
         assert_eq!(nodes.pool().tasks.len(), 0, "the clock has stopped");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn spare_memory_is_kept_only_for_two_ticks_and_while_there_are_calls() {
+        let nodes = Node::detached(3);
+        let request = || nodes.pool().spares.encode(10, |memory| memory.resize(10, 0));
+        let is_kept = |request: &bytes::Bytes| !request.is_unique();
+        assert!(!is_kept(&request()));
+        let meanwhile = async {
+            sleep(MS).await;
+            let early = request();
+            assert!(is_kept(&early));
+            sleep(2 * TICK).await;
+            assert!(!is_kept(&early));
+        };
+        tokio::join!(unanswered(&nodes, 4 * TICK + MS), meanwhile);
+        let late = request();
+        assert!(is_kept(&late));
+        sleep(TICK).await;
+        assert!(!is_kept(&late) && !is_kept(&request()));
     }
 
     /// Those who wait when the clock stops have timers then; as have those on another runtime than the clock.

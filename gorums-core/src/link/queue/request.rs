@@ -10,6 +10,7 @@ use tonic::metadata::MetadataMap;
 
 use crate::codec::payload::Payload;
 use crate::id::MessageId;
+use crate::link::pool::Spares;
 
 /// What happens to a one-way message for which a node's queue has [no room](crate::ConfigurationBuilder::queue_limit).
 ///
@@ -94,7 +95,10 @@ pub(crate) enum Body {
 impl Body {
     /// The message that `encode` writes around a content that is `len` long.
     #[inline]
-    pub(crate) fn encode(len: usize, encode: impl FnOnce(&mut BytesMut)) -> Self {
+    pub(crate) fn encode(len: usize, spares: &Spares, encode: impl FnOnce(&mut BytesMut)) -> Self {
+        if len >= LARGE {
+            return Self::Shared(spares.encode(HEAD + len, encode));
+        }
         if len > SHORT {
             let mut message = BytesMut::with_capacity(HEAD);
             encode(&mut message);

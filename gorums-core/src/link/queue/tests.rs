@@ -7,10 +7,11 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::id::Initiator;
+use crate::link::pool::Spares;
 
 /// A one-way message, which the queue holds.
 fn request(id: u64, len: usize) -> Outgoing {
-    let body = Body::encode(len, |buf| buf.resize(len, id as u8));
+    let body = Body::encode(len, &Spares::default(), |buf| buf.resize(len, id as u8));
     Outgoing {
         deadline: Some(Instant::now() + Duration::from_secs(1)),
         overflow: Overflow::Fail,
