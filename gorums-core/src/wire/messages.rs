@@ -28,6 +28,8 @@ const SKIPPED: usize = 64;
 const AT_ONCE: usize = 16 << 10;
 /// Room that is made for a message beyond that, as a multiple of what has come.
 const AHEAD: usize = 8;
+/// Room behind a message, so that its memory also fits a later one whose head is longer.
+const SLACK: usize = 256;
 
 /// The messages in the data of a stream, in order.
 ///
@@ -180,9 +182,13 @@ impl Messages {
     fn fill_partial(&mut self, len: usize) {
         let missing = len - self.partial.len();
         let part = self.piece.split_to(missing.min(self.piece.len()));
-        if self.partial.capacity() - self.partial.len() < part.len() {
-            let come = self.partial.len() + part.len();
-            self.partial.reserve(missing.min(come.saturating_mul(AHEAD).max(AT_ONCE)));
+        let come = self.partial.len() + part.len();
+        // The memory of the last message is used again if that is done with.
+        if !self.partial.try_reclaim(missing) && self.partial.capacity() < come {
+            // `reserve` would double it, and the stream would keep room for two messages.
+            let room = len.min(come.saturating_mul(AHEAD).max(AT_ONCE));
+            let before = std::mem::replace(&mut self.partial, BytesMut::with_capacity(room + SLACK));
+            self.partial.extend_from_slice(&before);
         }
         self.partial.extend_from_slice(&part);
     }
@@ -241,6 +247,30 @@ mod tests {
         }
         messages.add(vec![7; 3 << 20].into());
         assert_eq!(messages.next_message().unwrap().unwrap().len(), 4 << 20);
+    }
+
+    /// Where each message was put together. It is dropped before the next one comes.
+    fn places(messages: &mut Messages, lens: &[usize]) -> Vec<*const u8> {
+        let place = |len: &usize| {
+            let mut whole = None;
+            for piece in stream(&[vec![7; *len]]).chunks(50_000) {
+                messages.add(Bytes::copy_from_slice(piece));
+                whole = messages.next_message().unwrap();
+            }
+            assert_eq!(whole.as_deref(), Some(&vec![7; *len][..]));
+            whole.unwrap().as_ptr()
+        };
+        lens.iter().map(place).collect()
+    }
+
+    #[test]
+    fn a_stream_keeps_the_memory_of_one_message() {
+        const LEN: usize = 1 << 20;
+        let mut messages = Messages::new(4 << 20);
+        let places = places(&mut messages, &[LEN, LEN + 1, LEN / 8, LEN + 9, LEN]);
+        assert_eq!(places, [places[0]; 5], "heads of other lengths need no other memory");
+        self::places(&mut messages, &[LEN + LEN / 8]);
+        assert!(!messages.partial.try_reclaim(LEN + LEN / 4));
     }
 
     #[test]
