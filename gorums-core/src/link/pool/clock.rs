@@ -5,7 +5,7 @@
 //! whose deadlines are near. These then set timers. Calls on another runtime than the clock always set timers, because
 //! the clock's runtime may not be running.
 //!
-//! The clock also gives up [spare memory](super::Spares) that is no longer used.
+//! The clock also gives up [spare memory](super::Spares) that is no longer used, and runs until there is none.
 
 use std::hash::{Hash, Hasher};
 use std::sync::atomic::Ordering::Relaxed;
@@ -83,14 +83,13 @@ async fn tick(clock: Stopping) {
         let Some(pool) = clock.0.upgrade() else { return };
         let near = Instant::now() + NEAR;
         pool.pending.wake(|entry| entry.due(near));
-        pool.spares.age();
-        if pool.pending.open() == 0 {
+        if pool.spares.age() == 0 && pool.pending.open() == 0 {
             return;
         }
     }
 }
 
-/// The clock stops when this is dropped: there are no calls, the pool is being closed, or the runtime has ended. Whoever waits is
+/// The clock stops when this is dropped: it has nothing to do, the pool is being closed, or the runtime has ended. Whoever waits is
 /// woken, and sets a timer or starts it again.
 struct Stopping(Weak<Pool>);
 
@@ -141,7 +140,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn spare_memory_is_kept_only_for_two_ticks_and_while_there_are_calls() {
+    async fn spare_memory_is_kept_for_two_ticks_also_between_calls() {
         let nodes = Node::detached(3);
         let request = || nodes.pool().spares.encode(10, |memory| memory.resize(10, 0));
         let is_kept = |request: &bytes::Bytes| !request.is_unique();
@@ -157,7 +156,10 @@ mod tests {
         let late = request();
         assert!(is_kept(&late));
         sleep(TICK).await;
+        assert!(is_kept(&late), "a tick between two calls does not drop what they use");
+        sleep(TICK).await;
         assert!(!is_kept(&late) && !is_kept(&request()));
+        assert_eq!(nodes.pool().tasks.len(), 0, "the clock has stopped");
     }
 
     /// Those who wait when the clock stops have timers then; as have those on another runtime than the clock.

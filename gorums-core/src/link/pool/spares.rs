@@ -58,11 +58,12 @@ impl Spares {
         self.0.lock().get_or_insert_default();
     }
 
-    /// Gives up those that no request has taken since this was last called.
-    pub(super) fn age(&self) {
-        if let Some(spares) = &mut *self.0.lock() {
+    /// Gives up those that no request has taken since this was last called. Returns how many are left.
+    pub(super) fn age(&self) -> usize {
+        self.0.lock().as_mut().map_or(0, |spares| {
             spares.retain_mut(|spare| std::mem::take(&mut spare.is_recent));
-        }
+            spares.len()
+        })
     }
 
     pub(super) fn close(&self) {
@@ -120,8 +121,7 @@ mod tests {
         drop([1, 2, 3].map(|byte| request(&spares, byte, 1_000)));
         for left in [3, 1, 1] {
             (0..5).for_each(|_| drop(request(&spares, 4, 1_000)));
-            spares.age();
-            assert_eq!(kept(&spares).len(), left);
+            assert_eq!((spares.age(), kept(&spares).len()), (left, left));
         }
     }
 }
