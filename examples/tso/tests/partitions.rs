@@ -15,8 +15,12 @@ use tokio::time::sleep;
 use tso::Client;
 
 async fn storm() {
-    let mut hosts =
-        Hosts::start(concat!(env!("CARGO_TARGET_TMPDIR"), "/partitions"), 5, env!("CARGO_BIN_EXE_tso"), &[]);
+    let mut hosts = Hosts::start(
+        concat!(env!("CARGO_TARGET_TMPDIR"), "/tso-partitions"),
+        5,
+        env!("CARGO_BIN_EXE_tso"),
+        &[],
+    );
     let client = Client::builder().nodes(hosts.nodes()).timeout(20 * SECOND).build().unwrap();
     client.get().await.unwrap();
     let mut stress = Command::new(env!("CARGO_BIN_EXE_tso"));

@@ -77,7 +77,7 @@ impl Processes {
         spare: usize,
         options: impl Fn(usize) -> Vec<String> + 'static,
     ) -> Self {
-        let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
+        let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("raft-{name}"));
         let _ = std::fs::remove_dir_all(&directory);
         std::fs::create_dir_all(&directory).unwrap();
         let mut addresses = free_addresses(2 * (size + spare));

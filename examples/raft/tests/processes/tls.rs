@@ -9,7 +9,7 @@ use raft::proto::{PeerNodeClient, VoteRequest};
 use crate::cluster::{Processes, run};
 
 fn issuer(name: &str) -> Certificates {
-    Certificates::new(Path::new(env!("CARGO_TARGET_TMPDIR")).join(name))
+    Certificates::new(Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("raft-{name}")))
 }
 
 #[test]

@@ -24,7 +24,7 @@ fn what_clients_see_of_a_partitioned_cluster_is_linearizable() {
 async fn storm() {
     const CLIENTS: u32 = 16;
     let mut hosts = Hosts::start(
-        concat!(env!("CARGO_TARGET_TMPDIR"), "/partitions"),
+        concat!(env!("CARGO_TARGET_TMPDIR"), "/raft-partitions"),
         5,
         env!("CARGO_BIN_EXE_raft"),
         &["--compact-every", "2000"],
