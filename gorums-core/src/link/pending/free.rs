@@ -10,7 +10,7 @@ use super::MAX_SLOTS;
 /// front to back, and the processor fetches the slots ahead of it. That counts when they no longer fit into its cache.
 #[derive(Debug, Default)]
 pub(super) struct FreeSlots {
-    /// For each slot that was ever used.
+    /// For each slot that a search has had to choose from.
     is_free: Vec<bool>,
     in_use: usize,
     /// Where the search for the next one starts.

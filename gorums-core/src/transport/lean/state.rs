@@ -28,7 +28,7 @@ const WINDOW: usize = STREAM_WINDOW as usize;
 const SHORT: usize = 4 << 10;
 /// The same holds for a frame whose pieces are no longer than this, on average.
 const SHORT_PIECE: usize = 1 << 10;
-/// Reads in one go, before the streams have their turn.
+/// Reads in one go, before the lock is released.
 const MAX_READS: usize = 4;
 /// With this many unread frames of a stream, further ones are copied: each frame keeps all that was read with it.
 const MAX_UNREAD: usize = 16;
