@@ -349,6 +349,8 @@ impl<Resp: Clone + 'static> Asked<Resp> {
         self.method = replies.call().method;
         self.deadline = self.deadline.or(replies.call().deadline);
         self.nodes.extend(rest.node_ids());
+        // There is seldom a second one. Room for four is over 1 KiB, for which glibc first sorts all its free memory.
+        self.sent.reserve_exact(1);
         self.sent.push((self.epoch, replies));
     }
 
