@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::{Stream, stream};
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 use tonic::metadata::{MetadataMap, MetadataValue};
 
 use crate::ClusterId;
@@ -15,7 +15,7 @@ use crate::call::QuorumCall;
 use crate::configuration::{Configuration, QuorumTarget, latency};
 use crate::error::{ConfigError, ErrorClass, NodeError, QuorumError, QuorumErrorKind, Reason};
 use crate::identity::differ;
-use crate::link::options::CallOptions;
+use crate::link::options::{CallOptions, Retry};
 use crate::membership::call::MembersCall;
 use crate::membership::change::Change;
 use crate::membership::lineage::Relation;
@@ -76,6 +76,16 @@ impl Current {
         let mut metadata = cluster_metadata(&view);
         metadata.insert(EPOCH, MetadataValue::from(view.epoch));
         Self { nodes: nodes.with_options(CallOptions::new().metadata(metadata)), view: Arc::new(view) }
+    }
+}
+
+/// When a change is requested of all these nodes again.
+fn retry_of_rounds(nodes: &Configuration) -> Retry {
+    let options = nodes.members().call_options().cloned().unwrap_or_default();
+    match (&options.retry, options.wait_for_ready) {
+        (Some(retry), _) => Retry::clone(retry),
+        (None, Some(true)) => Retry::until_deadline().only(|error| !error.is_ambiguous()),
+        (None, _) => Retry::up_to(1),
     }
 }
 
@@ -182,8 +192,9 @@ impl Members {
 
     /// Changes the members. Returns the view after the change.
     ///
-    /// The member with the lowest latency makes the change. If it fails, the next one continues. Concurrent changes are made
-    /// one after the other.
+    /// The member with the lowest latency makes the change. If it fails, the next one continues. If all have failed, a
+    /// [`Retry`] policy of the configuration starts over, and so does `wait_for_ready` while members are down. Concurrent
+    /// changes are made one after the other.
     ///
     /// # Errors
     ///
@@ -196,27 +207,45 @@ impl Members {
     /// Dropping the future does not stop a change that has started.
     pub async fn change(&self, change: Change, timeout: Duration) -> Result<View, QuorumError> {
         let start = Instant::now();
+        let left = || timeout.saturating_sub(start.elapsed());
         let nodes = self.configuration();
         // If the time is up, the calls below say so.
         tokio::time::timeout(timeout, self.discover()).await.unwrap_or(Ok(()))?;
-        let nodes = nodes.with_options(self.cluster_options()).sorted_by(latency);
-        let mut errors = Vec::new();
-        for node in &nodes {
-            let call = QuorumTarget::quorum_call(&nodes.only([node.id()]), &CHANGE, change.clone());
-            match call.timeout(timeout.saturating_sub(start.elapsed())).first().await {
-                Ok(view) => {
-                    // The node has already checked the ids and addresses in this view.
-                    let _ = self.adopt(&view);
-                    return Ok(view);
+        let retry = retry_of_rounds(&nodes);
+        // A call that stayed with a member that is down would leave no time for the others.
+        let once = self.cluster_options().retry(Retry::up_to(1)).wait_for_ready(false);
+        let nodes = nodes.with_options(once);
+        let is_permanent = |error: &NodeError| error.class() == ErrorClass::Permanent;
+        let (mut errors, mut may_have_run, mut kind) = (Vec::new(), false, QuorumErrorKind::Incomplete);
+        'rounds: for round in 1.. {
+            may_have_run |= errors.drain(..).any(|error: NodeError| error.is_ambiguous());
+            for node in &nodes.sorted_by(latency) {
+                let call = QuorumTarget::quorum_call(&nodes.only([node.id()]), &CHANGE, change.clone());
+                match call.timeout(left()).first().await {
+                    Ok(view) => {
+                        // The node has already checked the ids and addresses in this view.
+                        let _ = self.adopt(&view);
+                        return Ok(view);
+                    }
+                    Err(error) => errors.extend(error.nodes().iter().cloned()),
                 }
-                Err(error) => errors.extend(error.nodes().iter().cloned()),
+                if errors.iter().any(is_permanent) {
+                    break 'rounds;
+                }
             }
-            if errors.iter().any(|error: &NodeError| error.class() == ErrorClass::Permanent) {
+            if !errors.iter().any(|error| retry.follows(error, round)) {
+                break;
+            }
+            sleep(retry.wait(round, 0.5).min(left())).await;
+            if left().is_zero() {
+                kind = QuorumErrorKind::DeadlineExceeded;
                 break;
             }
         }
-        let (kind, _) = QuorumErrorKind::Incomplete.given(&errors);
-        Err(QuorumError::new(kind, CHANGE.name(), (1, 0, nodes.len()), errors))
+        if may_have_run {
+            errors = errors.into_iter().map(NodeError::after_earlier).collect();
+        }
+        Err(QuorumError::new(kind.given(&errors).0, CHANGE.name(), (1, 0, nodes.len()), errors))
     }
 
     /// Prepares a quorum call on the members. `make` gets the nodes to ask, and makes the call with a generated client.

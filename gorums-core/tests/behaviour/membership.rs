@@ -10,8 +10,8 @@ use gorums_core::membership::{Change, File, Member, Members, Memory, Storage, Vi
 use gorums_core::quorum::{QuorumRule, Verdict, gather};
 use gorums_core::testing::{Faults, Network, Traffic};
 use gorums_core::{
-    CallType, Configuration, Method, Methods, NodeError, NodeId, Quorum, QuorumErrorKind, Server, Service,
-    System,
+    CallOptions, CallType, Configuration, Method, Methods, NodeError, NodeId, Quorum, QuorumErrorKind, Retry,
+    Server, Service, System,
 };
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep};
@@ -330,6 +330,52 @@ async fn a_change_that_is_requested_again_waits_for_its_transfer() {
 }
 
 /// Somebody else may have made it meanwhile, and undone it.
+/// Options with which a call stays with a node that is down.
+fn patient_options() -> [CallOptions; 2] {
+    [CallOptions::new().retry(Retry::until_deadline()), CallOptions::new().wait_for_ready(true)]
+}
+
+async fn operator_with(world: &World, options: CallOptions) -> Members {
+    let seeds = Configuration::builder().nodes([1, 2, 3].map(address)).call_options(options);
+    let operator = Members::new(seeds.connector(world.network.clone()).connect_lazy().unwrap());
+    operator.refresh().await.unwrap();
+    operator
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_that_is_down_does_not_hold_up_a_change() {
+    for (options, down) in
+        patient_options().into_iter().flat_map(|options| [1, 2, 3].map(|id| (options.clone(), id)))
+    {
+        let mut world = World::start();
+        let operator = operator_with(&world, options).await;
+        world.crash(down);
+        sleep(SECOND).await;
+        world.join(4);
+        let view = operator.change(Change::replace(down, 4, address(4)), SECOND).await.unwrap();
+        assert_eq!(ids(&view), (1..=4).filter(|id| *id != down).collect::<Vec<_>>());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_patient_change_waits_for_members_until_its_timeout() {
+    for options in patient_options() {
+        let mut world = World::start();
+        let (operator, join) = (operator_with(&world, options).await, world.join(4));
+        (1..=3).for_each(|id| world.crash(id));
+        sleep(SECOND).await;
+        let start = Instant::now();
+        let error = operator.change(join.clone(), 3 * SECOND).await.unwrap_err();
+        assert_eq!((start.elapsed(), error.kind()), (3 * SECOND, QuorumErrorKind::DeadlineExceeded));
+        assert!(error.nodes().len() == 3 && !error.is_ambiguous(), "{error:#}");
+        let restart = async {
+            sleep(SECOND).await;
+            (2..=3).for_each(|id| world.run(id, &address(id), |member| member));
+        };
+        assert_eq!(ids(&tokio::join!(operator.change(join, 60 * SECOND), restart).0.unwrap()), [1, 2, 3, 4]);
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_change_does_not_begin_after_its_caller_has_gone() {
     let mut world = World::start();
