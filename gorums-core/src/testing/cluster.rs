@@ -332,6 +332,9 @@ impl Cluster {
     pub async fn kill(&mut self, id: impl AsNodeId) {
         let id = id.number();
         if let Some(running) = self.take(id) {
+            // A client may dial again before the server has ended.
+            let address = &self.members[self.index(id)].address;
+            let _refusing = self.network.as_ref().map(|network| network.refuse(address));
             self.faults(id).reset();
             running.kill().await;
         }
@@ -478,5 +481,26 @@ fn alive_tasks() -> usize {
 impl std::fmt::Debug for Cluster {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_map().entries(self.addresses()).finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+    use crate::{Connector, Server};
+
+    /// Otherwise a client that dials again at once gets a connection that breaks, too.
+    #[tokio::test(start_paused = true)]
+    async fn a_node_refuses_connections_from_the_moment_it_is_killed() {
+        let mut cluster = Cluster::in_memory(1, |_| Server::builder()).await;
+        let network = cluster.network.clone().unwrap();
+        let mut killing = Box::pin(cluster.kill(1));
+        assert!(killing.as_mut().now_or_never().is_none());
+        assert!(network.connect("node1:1".into()).await.is_err());
+        killing.await;
+        cluster.start(1).await;
+        assert!(network.connect("node1:1".into()).await.is_ok());
     }
 }

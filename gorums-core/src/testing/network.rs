@@ -96,6 +96,11 @@ impl Network {
         if is_in_order { faults } else { faults.reversed() }
     }
 
+    /// Refuses further connections to this address. Its listener ends once the result is dropped.
+    pub(crate) fn refuse(&self, address: &str) -> Option<mpsc::Sender<DuplexStream>> {
+        self.state.lock().hosts.get_mut(address)?.accept.take()
+    }
+
     /// Cuts all connections.
     pub(crate) fn reset(&self) {
         let state = self.state.lock();
