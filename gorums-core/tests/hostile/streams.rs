@@ -14,7 +14,7 @@ const MANY: [usize; 2] = [5_000, 20_000];
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn other_paths_and_methods() {
     // The connection of the attack has no node stream until its end, however slow this machine is.
-    let scene = Scene::with(|server| server.idle_timeout(60 * SECOND)).await;
+    let scene = Scene::with(|server| server.idle_timeout(3_600 * SECOND)).await;
     scene
         .bears("other paths and methods", length(FEW, MANY), async |scene, count| {
             let mut peer = Peer::connect(scene.address).await;
