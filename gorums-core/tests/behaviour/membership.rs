@@ -329,7 +329,6 @@ async fn a_change_that_is_requested_again_waits_for_its_transfer() {
     assert_eq!(transfers.load(SeqCst), 1);
 }
 
-/// Somebody else may have made it meanwhile, and undone it.
 /// Options with which a call stays with a node that is down.
 fn patient_options() -> [CallOptions; 2] {
     [CallOptions::new().retry(Retry::until_deadline()), CallOptions::new().wait_for_ready(true)]
@@ -376,6 +375,7 @@ async fn a_patient_change_waits_for_members_until_its_timeout() {
     }
 }
 
+/// Somebody else may have made it meanwhile, and undone it.
 #[tokio::test(start_paused = true)]
 async fn a_change_does_not_begin_after_its_caller_has_gone() {
     let mut world = World::start();
