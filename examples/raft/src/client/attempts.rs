@@ -100,12 +100,20 @@ impl<'d> Attempts<'d> {
     fn goes_on(&mut self, node: &Node, error: &Error) -> bool {
         match error {
             // The node knows no leader, but may wait for one.
-            Error::NotLeader { leader: None } => self.forward = self.kind != Kind::Change,
+            Error::NotLeader { leader: None } => {
+                self.directory.forget(node);
+                self.forward = self.kind != Kind::Change;
+            }
             Error::NotLeader { leader: Some(hint) } => {
                 self.forward = self.kind != Kind::Change && self.directory.is_silent(hint);
             }
-            // Another node may still be well, and may reach the leader.
-            Error::Call(_) | Error::Stopped(_) | Error::Unreachable { .. } => {
+            // Another node may still be well, and may reach the leader. A leader that is cut off from the other nodes never
+            // hears of the next one: it only says that it has no quorum.
+            Error::Call(_)
+            | Error::Stopped(_)
+            | Error::Unreachable { .. }
+            | Error::Unconfirmed
+            | Error::OutcomeUnknown => {
                 self.directory.forget(node);
                 self.forward = self.kind != Kind::Change && !self.forward;
             }

@@ -11,8 +11,8 @@ use tokio::time::{Instant, timeout};
 
 use crate::error::Error;
 use crate::network::Peers;
-use crate::node::Node;
 use crate::node::proposals::write_error;
+use crate::node::{Leadership, Node};
 use crate::proto::{LogId, Member};
 use crate::storage::Raft;
 use crate::types::{Id, Types};
@@ -121,6 +121,10 @@ impl Node {
         let last = self.inner.raft.metrics().borrow_watched().last_log_index.unwrap_or(0);
         let ready = self.wait_for_peers(|peers| peers.has(id, last) && peers.answers(id, patience));
         timeout(2 * patience, ready).await.unwrap_or_else(|_| {
+            // It may be this node that is cut off.
+            if matches!(*self.inner.leadership.borrow(), Leadership::Unconfirmed { .. }) {
+                return Err(Error::Unconfirmed);
+            }
             let error = format!("node {id} does not answer, or is far behind");
             Err(Error::Invalid(error))
         })

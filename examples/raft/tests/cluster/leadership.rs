@@ -264,3 +264,35 @@ async fn writes_resume_although_the_old_leader_still_reaches_one_of_the_majority
         cluster.finish().await;
     }
 }
+
+/// Such a leader still answers its clients, but only that it cannot serve them.
+#[tokio::test(start_paused = true)]
+async fn clients_leave_a_leader_that_is_cut_off_from_the_other_nodes() {
+    let cluster = Cluster::builder(3).start().await;
+    let old = cluster.leader().await;
+    let [reader, writer, operator, admin] = [(); 4].map(|()| cluster.client());
+    for client in [&reader, &writer, &operator, &admin] {
+        // Each learns who leads.
+        for _ in 1..=3 {
+            client.put("k", "before").await.unwrap();
+        }
+    }
+    cluster.links().set_around(old, Traffic::Drop);
+    // Proposals that never end take all its slots, so that later writes wait instead of being refused.
+    for _ in 0..10 {
+        let write = Write::new(Put { key: "other".into(), value: "lost".into() });
+        cluster.node(old).write(write, Some(Instant::now() + 10 * MS)).await.unwrap_err();
+    }
+    sleep(10 * SECOND).await;
+    let read = reader.get("k", Consistency::Linearizable).await.map(|found| found.value.unwrap());
+    let written = writer.put("k", "after").await;
+    let new = cluster.nodes().find(|node| node.leadership().borrow().is_leading()).unwrap().id();
+    let moved = operator.transfer(new).await;
+    let changed = admin.set_voters(vec![1, 2, 3]).await;
+    assert!(
+        read.is_ok() && written.is_ok() && moved.is_ok() && changed.is_ok(),
+        "{read:?}, {written:?}, {moved:?}, {changed:?}"
+    );
+    assert_eq!(read.unwrap(), "before");
+    cluster.finish().await;
+}
