@@ -19,10 +19,13 @@ struct Both {
     configuration: Configuration,
     mallory: Mallory,
     serving: tokio::task::JoinHandle<()>,
+    /// Some tests measure the memory of the whole process, so no other may run beside them.
+    _alone: tokio::sync::MutexGuard<'static, ()>,
 }
 
 impl Both {
     async fn start(callbacks: Option<Test>) -> Self {
+        let guard = alone().await;
         let server = Server::builder().add_service(Test::new(1)).bind("127.0.0.1:0").await.unwrap();
         let mallory = Mallory::listen().await;
         let mut builder = Configuration::builder()
@@ -33,7 +36,7 @@ impl Both {
             builder = builder.serve_callbacks(service);
         }
         let serving = tokio::spawn(async { server.serve().await.unwrap() });
-        Self { configuration: builder.connect_lazy().unwrap(), mallory, serving }
+        Self { configuration: builder.connect_lazy().unwrap(), mallory, serving, _alone: guard }
     }
 
     /// Calls the bad node, and gives its end of the stream and the request.
@@ -160,7 +163,6 @@ async fn senseless_replies_fail_their_calls() {
 /// A streaming call is not owed an end: its mailbox is.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replies_without_end_are_bounded() {
-    let _alone = alone().await;
     let both = Both::start(None).await;
     let (mut conversation, first, call) = both.called().await;
     conversation.send(message(&reply(&first))).await;
@@ -220,7 +222,6 @@ async fn calls_back_to_what_is_not_offered_are_refused() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_flood_of_calls_back_is_bounded() {
-    let _alone = alone().await;
     let both = Both::start(None).await;
     let (mut conversation, first, call) = both.called().await;
     conversation.send(message(&reply(&first))).await;
@@ -243,6 +244,7 @@ async fn a_flood_of_calls_back_is_bounded() {
 /// Nodes that speak something else, or hang up at once: they are down, and dialled at the pace of the back-off.
 #[tokio::test(start_paused = true)]
 async fn what_is_no_node_is_down_and_not_dialled_in_a_rush() {
+    let _alone = alone().await;
     let words: [&[u8]; 5] = [
         b"",
         b"HTTP/1.1 400 Bad Request\r\n\r\n",

@@ -11,7 +11,7 @@ use crate::raw::{
     PROTOCOL_ERROR, RST_STREAM, Raw, SETTINGS, STREAM_CLOSED, WINDOW_UPDATE, frame, open, open_block, reset,
 };
 use crate::scene::Scene;
-use crate::tools::length;
+use crate::tools::{alone, length};
 
 const FLOOD: [usize; 2] = [5_000, 20_000];
 const LONG_FLOOD: [usize; 2] = [250_000, 1_000_000];
@@ -111,6 +111,7 @@ async fn slow_resets() {
 /// The reset of one stream is no matter of another one on the same connection, as through a proxy.
 #[tokio::test]
 async fn a_stream_that_is_reset_at_once_takes_no_other_one_with_it() {
+    let _alone = alone().await;
     let server = Server::builder().add_service(Test::new(1)).bind("127.0.0.1:0").await.unwrap();
     let address = server.local_addr();
     let serving = tokio::spawn(server.serve());
