@@ -67,7 +67,7 @@ async fn forget(replica: &Replica, start: &mut Bytes, pause: Duration) -> Result
     };
     let (mut deleted, mut generations, mut bytes) = (Vec::new(), BTreeSet::new(), 0);
     while bytes < ROOM {
-        let page = replica.disk().read(|disk| tables::listed(disk, DELETED, start))?.entries;
+        let page = replica.disk().read(|disk| tables::listed(disk, DELETED, start, PAGE))?.entries;
         *start = after(&page);
         if page.is_empty() {
             break;

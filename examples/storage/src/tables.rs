@@ -117,7 +117,8 @@ pub(crate) fn count(transaction: &ReadTransaction, list: &str) -> Result<(u64, u
 
 /// The version and value of a key, with the generation of the node.
 pub(crate) fn get(transaction: &ReadTransaction, key: &[u8], with_value: bool) -> Result<Held> {
-    let Entry { version, value, .. } = lookup(transaction, key, with_value)?;
+    let Entry { version, value, .. } =
+        lookup(transaction, &transaction.open_table(ENTRIES)?, key, with_value)?;
     Ok(Held { version, value, generation: number(transaction, GENERATION)? })
 }
 
@@ -159,18 +160,19 @@ pub(crate) fn newer(transaction: &ReadTransaction, range: &Range, known: &[Entry
     Ok(Part { entries, more, generation: number(transaction, GENERATION)? })
 }
 
-/// The entries of the first keys of a list, from `start` on, with the generation of the node. A key without an entry has
-/// no version.
-pub(crate) fn listed(transaction: &ReadTransaction, list: &str, start: &[u8]) -> Result<Part> {
+/// The entries of the first keys of a list, from `start` on, with the generation of the node: a page, of at most `most`. A key
+/// without an entry has no version.
+pub(crate) fn listed(transaction: &ReadTransaction, list: &str, start: &[u8], most: usize) -> Result<Part> {
     let generation = number(transaction, GENERATION)?;
     let (mut entries, mut room) = (Vec::new(), Room::default());
     let keys = match transaction.open_table(List::new(list)) {
         Err(TableError::TableDoesNotExist(_)) => return Ok(Part { entries, more: false, generation }),
         keys => keys?,
     };
+    let table = transaction.open_table(ENTRIES)?;
     for row in keys.range(start..)? {
-        let entry = lookup(transaction, row?.0.value(), true)?;
-        if !room.take(&entry.key, entry.value.as_ref().map(Bytes::len)) {
+        let entry = lookup(transaction, &table, row?.0.value(), true)?;
+        if entries.len() == most || !room.take(&entry.key, entry.value.as_ref().map(Bytes::len)) {
             return Ok(Part { entries, more: true, generation });
         }
         entries.push(entry);
@@ -262,8 +264,13 @@ fn version(table: &impl ReadableTable<&'static [u8], Row<'static>>, key: &[u8]) 
     }))
 }
 
-fn lookup(transaction: &ReadTransaction, key: &[u8], with_value: bool) -> Result<Entry> {
-    let row = transaction.open_table(ENTRIES)?.get(key)?;
+fn lookup(
+    transaction: &ReadTransaction,
+    table: &impl ReadableTable<&'static [u8], Row<'static>>,
+    key: &[u8],
+    with_value: bool,
+) -> Result<Entry> {
+    let row = table.get(key)?;
     let Some((generation, number, writer, inline)) = row.as_ref().map(redb::AccessGuard::value) else {
         return Ok(Entry { key: Bytes::copy_from_slice(key), ..Entry::default() });
     };

@@ -7,7 +7,7 @@ use futures_util::StreamExt;
 use gorums::membership::{Members, View};
 use gorums::quorum::{QuorumSystem, Quorums, Successes, gather};
 use gorums::{Node, NodeId, NodeState, Quorum, QuorumError, Retry, Status};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::hash::{EMPTY, add_entry};
 use crate::proto::{
@@ -28,6 +28,8 @@ const LONG: Duration = Duration::from_secs(60);
 const COMPARE_EVERY: Duration = Duration::from_secs(60 * 60);
 /// The least number of bytes that a run of neighbouring entries counts as: a page of the disk on either side.
 const RUN_BYTES: usize = 2 * 4096;
+/// Hints are sent in portions that the repair rate allows in this time. Clients wait while a portion is read and written.
+const PORTION: Duration = Duration::from_millis(32);
 /// If a copy fails so often in a row, the change fails.
 const ATTEMPTS: u32 = 20;
 /// The time limit for a node to copy all keys.
@@ -36,9 +38,11 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// Sends a peer the writes that it has missed, whenever it is connected.
 pub(crate) async fn send_hints(replica: Replica, peer: Node) -> Result<(), Status> {
     let (list, mut hints) = (missed_by(peer.id().get()), replica.inner.hints.subscribe());
+    let mut round_trip = Duration::ZERO;
     loop {
         wait_until(&peer, true).await;
-        let missed = replica.disk().read(|disk| tables::listed(disk, &list, &[]))?;
+        let (begun, most) = (Instant::now(), portion(replica.inner.repair_rate, round_trip));
+        let missed = replica.disk().read(|disk| tables::listed(disk, &list, &[], most))?;
         if missed.entries.is_empty() {
             // Never an error, because the replica holds the sender.
             let _ = hints.changed().await;
@@ -53,7 +57,8 @@ pub(crate) async fn send_hints(replica: Replica, peer: Node) -> Result<(), Statu
                 let list = list.clone();
                 let bytes = sent.chunks(1).map(size).sum();
                 replica.disk().write(move |disk| tables::remove(disk, &list, &sent)).await?;
-                pause(&replica, bytes).await;
+                round_trip = begun.elapsed();
+                sleep_until(begun + time_for(&replica, bytes)).await;
             }
             Err(error) => {
                 tracing::debug!("hints wait: {error}");
@@ -227,7 +232,7 @@ async fn compare_all(replica: &Replica, peer: &Node) -> Result<usize, Error> {
         let total = digest.keys.max(done);
         replica.set_comparison(Some(Comparison { node: peer.id().get(), done, total }));
         range = Range { start: range.end, end: Bytes::new() };
-        pause(replica, bytes).await;
+        sleep(time_for(replica, bytes)).await;
     }
 }
 
@@ -238,9 +243,15 @@ fn size(run: &[Entry]) -> usize {
     run.iter().map(size).sum::<usize>().max(RUN_BYTES)
 }
 
-/// Limits the rate of repairs, so that clients do not notice them.
-async fn pause(replica: &Replica, bytes: usize) {
-    sleep(Duration::from_secs(bytes as u64) / replica.inner.repair_rate).await;
+/// How long a repair takes for these bytes. Its rate is limited, so that clients do not notice it.
+fn time_for(replica: &Replica, bytes: usize) -> Duration {
+    Duration::from_secs(bytes as u64) / replica.inner.repair_rate
+}
+
+/// The number of hints to send at once. A distant peer gets more, to keep up the rate.
+fn portion(rate: u32, round_trip: Duration) -> usize {
+    let bytes = u128::from(rate) * round_trip.max(PORTION).as_millis() / 1000;
+    (bytes as usize / RUN_BYTES).max(1)
 }
 
 /// Waits until no other member has hints for this node. Otherwise, a comparison would copy the same entries a second time.
@@ -280,4 +291,17 @@ async fn wait_until(peer: &Node, connected: bool) {
         }
     }
     std::future::pending::<()>().await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn portions_are_small_unless_the_rate_needs_more() {
+        let ms = Duration::from_millis;
+        assert_eq!(portion(16 << 20, ms(1)), 65);
+        assert_eq!(portion(16 << 20, ms(125)), 256);
+        assert_eq!(portion(1, ms(1)), 1);
+    }
 }
