@@ -196,7 +196,7 @@ impl ServerBuilder {
     /// Sets how many requests of one stream may be in progress at the same time: 1,024 by default, and at
     /// least 1.
     ///
-    /// Further requests wait. When 4 MiB of them wait, flow control stops the client from sending more.
+    /// Further requests wait. When they fill the window (4 to 32 MiB), flow control stops the client.
     #[must_use]
     pub fn max_concurrent_requests(mut self, requests: usize) -> Self {
         self.transport.max_concurrent_requests = requests.max(1);
