@@ -78,12 +78,26 @@ impl World {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "writes the saved view of a new release"]
+async fn record_a_saved_view() {
+    let release = std::env::var("GORUMS_RELEASE").expect("GORUMS_RELEASE has to name the release");
+    let mut world = World::saved_by("523aeab");
+    world.start(&MEMBERS, Release::New).await;
+    assert!(world.ids().await[0].is_some());
+    let state = world.disks[&1].clone().load().unwrap().unwrap();
+    let mut file = std::fs::File::create_new(format!("{SAVED}/{release}")).unwrap();
+    std::io::Write::write_all(&mut file, &state).unwrap();
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_saved_view_of_each_release_opens() {
     for file in std::fs::read_dir(SAVED).unwrap() {
         let mut world = World::saved_by(file.unwrap().file_name().to_str().unwrap());
+        let saved = View::from_saved(&world.disks[&1].clone().load().unwrap().unwrap()).unwrap();
         world.start(&MEMBERS, Release::New).await;
         let view = world.members().change(Change::leave(2), SECOND).await.unwrap();
         assert_eq!(view.epoch(), 5);
+        assert!(saved.cluster_id().is_none_or(|id| view.cluster_id() == Some(id)));
         assert!(
             view.members().map(|(id, at)| (id.get(), at.to_owned())).eq([1, 4].map(|id| (id, address(id))))
         );

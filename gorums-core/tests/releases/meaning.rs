@@ -14,6 +14,7 @@ pub const PING: u8 = 6;
 const LEAN_DATA: u8 = 0xf6;
 const LEAN_CREDIT: u8 = 0xf7;
 const LEAN_WINDOW: usize = 4 << 20;
+const TOKEN_DIGITS: usize = 32;
 const MAX_FRAME: usize = 256 << 10;
 
 #[derive(Default)]
@@ -63,6 +64,10 @@ impl Meaning {
                 "user-agent" => value.split('/').take(1).collect(),
                 // A random name, and the number of the dial.
                 "gorums-client" if is_client_name(&value) => vec!["<name>-<number>"],
+                // A random token, and for a stream its number.
+                "gorums-instance" | "gorums-stream" | "gorums-main-stream" if has_token(&value) => {
+                    vec![&value[TOKEN_DIGITS..]]
+                }
                 _ => vec![value.as_str()],
             };
             self.facts.extend(values.iter().map(|value| format!("stream {stream} has {name}: {value}")));
@@ -176,4 +181,8 @@ impl Entry {
 /// As the releases read it.
 fn is_client_name(value: &str) -> bool {
     value.len() <= 64 && value.rsplit_once('-').is_some_and(|(_, dial)| dial.parse::<u64>().is_ok())
+}
+
+fn has_token(value: &str) -> bool {
+    value.get(..TOKEN_DIGITS).is_some_and(|token| token.bytes().all(|digit| digit.is_ascii_hexdigit()))
 }

@@ -5,31 +5,38 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
+use gorums_core::codegen::prost;
 use gorums_core::{
-    CallType, Code, Configuration, MetadataMap, Method, Methods, NodeId, NodeTarget, QuorumTarget, Server,
-    ServerContext, ServerHandle, Service, Status, System,
+    CallType, ClusterId, Code, Configuration, MetadataMap, Method, Methods, Node, NodeError, NodeId,
+    NodeTarget, QuorumTarget, Server, ServerContext, ServerHandle, Service, Status, System, UploadMethod,
 };
 use tokio::io::DuplexStream;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 /// The name of each conversation, and its steps. Each has one connection.
-pub const CONVERSATIONS: [(&str, &str); 5] = [
+pub const CONVERSATIONS: [(&str, &str); 7] = [
     ("client", "connect rpc quorum error metadata one-way streaming cancel order-key long close"),
     ("without-lean-frames", "connect rpc streaming order-key close"),
     ("callbacks", "connect call-back order-key-call-back close"),
     ("member", "connect call-back order-key-call-back shutdown"),
     ("refused", "refusal"),
+    ("identified", "connect identity rpc order-key close"),
+    ("uploads", "connect upload empty-upload broken-upload refused-upload close"),
 ];
 
 const ASK: Method<String, String> = Method::prost("old.Talk.Ask", CallType::QuorumCall);
 const TELL: Method<String, ()> = Method::prost("old.Talk.Tell", CallType::Multicast);
 const SPELL: Method<String, String> = Method::prost("old.Talk.Spell", CallType::StreamingQuorumCall);
+const JOIN: UploadMethod<String, String> =
+    UploadMethod::with_codecs("old.Talk.Join", CallType::Upload, prost(), prost());
+const CLUSTER: ClusterId = ClusterId::from_bytes([7; 16]);
 
 pub fn server(conversation: &str, io: DuplexStream) -> ServerHandle {
     let server = Server::builder().add_service(Talk::default());
     let server = match conversation {
         "without-lean-frames" => server.lean_frames(false),
         "member" => server.membership(1, [1, 2]).unwrap(),
+        "identified" => server.node_id(NodeId::new(1).unwrap()).cluster_id(CLUSTER),
         "refused" => server.on_connect(|_| async { Err(Status::permission_denied("not for you")) }),
         _ => server,
     };
@@ -66,6 +73,9 @@ impl Client {
         }
         if conversation == "callbacks" {
             builder = builder.serve_callbacks(Talk::default());
+        }
+        if conversation == "identified" {
+            builder = builder.cluster_id(CLUSTER);
         }
         Self { nodes: builder.node(1, "node:1").connect_lazy().unwrap(), system: None }
     }
@@ -122,11 +132,39 @@ impl Client {
                 let error = node.connect_error().unwrap().to_string();
                 assert!(error.contains("not for you"), "{error}");
             }
+            "identity" => {
+                let identity = node.identity().unwrap();
+                assert_eq!((identity.node_id(), identity.cluster_id()), (NodeId::new(1), Some(CLUSTER)));
+            }
+            "upload" => assert_eq!(join(node, &["a", "", "bc"]).await.unwrap(), "abc"),
+            "empty-upload" => assert_eq!(join(node, &[]).await.unwrap(), ""),
+            "broken-upload" => {
+                join(node, &["a", "break"]).await.unwrap_err();
+                sleep(Duration::from_millis(10)).await;
+                assert_eq!(ask("notes").await.unwrap(), "broken");
+            }
+            "refused-upload" => {
+                let error = join(node, &["a", "fail", "wait"]).await.unwrap_err();
+                assert_eq!(error.status().unwrap().code(), Code::NotFound);
+            }
             "close" => nodes.close().await,
             "shutdown" => assert!(node.states().any(|_| async { !node.is_connected() }).await),
             _ => panic!("no step {step}"),
         }
     }
+}
+
+/// Uploads words. At "break" the source fails, and at "wait" it never goes on.
+async fn join(node: &Node, words: &'static [&str]) -> Result<String, NodeError> {
+    let words = stream::iter(words).then(async |word| match *word {
+        "break" => {
+            sleep(Duration::from_millis(10)).await;
+            Err(io::Error::other("the source broke"))
+        }
+        "wait" => std::future::pending().await,
+        word => Ok(word.to_owned()),
+    });
+    NodeTarget::upload(node, &JOIN, words).no_timeout().await
 }
 
 fn metadata(value: &str) -> MetadataMap {
@@ -173,6 +211,17 @@ impl Service for Talk {
         let talk = Arc::new(self);
         methods.two_way(&ASK, &talk, |talk, ctx, request| async move { talk.ask(&ctx, request).await });
         methods.one_way(&TELL, &talk, |talk, _, note| async move { talk.notes.lock().unwrap().push(note) });
+        methods.upload(&JOIN, &talk, |talk, _, mut words| async move {
+            let mut text = String::new();
+            let note = |_: &Status| talk.notes.lock().unwrap().push("broken".into());
+            while let Some(word) = words.message().await.inspect_err(note)? {
+                if word == "fail" {
+                    return Err(Status::not_found("no such thing"));
+                }
+                text += &word;
+            }
+            Ok(text)
+        });
         methods.streaming(&SPELL, &talk, |_, _, word, mut updates| async move {
             for letter in word.chars() {
                 updates.send(letter.into()).await?;

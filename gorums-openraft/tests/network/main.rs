@@ -4,6 +4,7 @@
 mod cluster;
 mod groups;
 mod pipeline;
+mod releases;
 mod scale;
 mod service;
 mod snapshots;

@@ -14,9 +14,10 @@ use tempfile::tempdir;
 use tokio::time::{sleep, timeout};
 
 use crate::common::{Process, free_addresses, on, run};
-use crate::world::{MS, SECOND};
+use crate::world::{MS, SECOND, World};
 
 const RELEASES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/releases");
+const ENTRIES: [(&str, &str); 4] = [("color", "blue"), ("empty", ""), ("grüße", "a b"), ("late", "yes")];
 
 async fn until(holds: impl Fn() -> bool) {
     let wait = async {
@@ -59,8 +60,7 @@ async fn the_data_of_each_release_opens_whole_and_gets_one_cluster_id() {
         let late = start(4);
         until(|| nodes.iter().all(|node| id(node) == id(&late))).await;
         let store = Store::new(Members::new(seeds())).read_quorum(Quorum::All);
-        let expected = [("color", "blue"), ("empty", ""), ("grüße", "a b"), ("late", "yes")];
-        let expected = expected.map(|(key, value)| (key.into(), value.into()));
+        let expected = ENTRIES.map(|(key, value)| (key.into(), value.into()));
         assert_eq!(store.scan("", "").await.unwrap().entries, expected, "{fixture:?}");
         assert_eq!(store.members().view().epoch(), 3);
     }
@@ -74,6 +74,18 @@ fn a_backup_reads_the_directory_of_each_release_and_leaves_it_as_it_is() {
         let before = contents(&data);
         let saved = storage::backup::save_directory(data.path(), &out.path().join("backup"), |_| {}).unwrap();
         assert!(saved.keys == 4 && contents(&data) == before, "{fixture:?}: {saved:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_backup_of_each_release_is_restored_whole() {
+    // That release made no backups.
+    for release in folders(RELEASES).iter().filter(|release| !release.ends_with("523aeab")) {
+        let world = World::start(1, Options::default()).await;
+        let store = world.client(1);
+        storage::backup::restore(&store, &release.join("backup"), |_| {}).await.unwrap();
+        let expected = ENTRIES.map(|(key, value)| (key.into(), value.into()));
+        assert_eq!(store.scan("", "").await.unwrap().entries, expected, "{release:?}");
     }
 }
 

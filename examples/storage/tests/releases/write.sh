@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Writes the data directories of a release, for tests/program/releases.rs: write.sh STORAGE_BINARY RELEASE
+# Writes the data directories and a backup of a release, for tests/program/releases.rs: write.sh STORAGE_BINARY RELEASE
 set -euo pipefail
 storage=$1 out=$(dirname "$0")/$2 data=$(mktemp -d)
 trap 'jobs -p | xargs -r kill; rm -r "$data"' EXIT
@@ -18,6 +18,8 @@ for end in stopped:TERM killed:KILL; do
     wait "${pids[3]}" "${pids[4]}" || true
     # Node 4 misses these, and the others keep hints.
     "$storage" -e 'put color blue; delete gone; put late yes'
+    mkdir -p "$out"
+    "$storage" backup "$out/backup"
     kill "-$signal" "${pids[1]}" "${pids[2]}"
     wait
     for id in 1 2 4; do

@@ -1,0 +1,149 @@
+//! A log and a state machine in memory, for `raft.rs`.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::ops::RangeBounds;
+use std::sync::{Arc, Mutex};
+
+use futures_util::{Stream, TryStreamExt};
+use openraft::storage::{EntryResponder, IOFlushed, RaftLogStorage, RaftStateMachine};
+use openraft::type_config::alias::{
+    EntryOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf, VoteOf,
+};
+use openraft::{EntryPayload, LogState, RaftLogReader, RaftSnapshotBuilder};
+
+openraft::declare_raft_types!(pub Types: R = ());
+
+type Entry = EntryOf<Types>;
+pub(crate) type LogId = LogIdOf<Types>;
+pub(crate) type Vote = VoteOf<Types>;
+pub(crate) type Snapshot = SnapshotOf<Types, Vec<u8>>;
+
+#[derive(Clone, Default)]
+pub(crate) struct Store {
+    state: Arc<Mutex<State>>,
+}
+
+#[derive(Default)]
+struct State {
+    vote: Option<Vote>,
+    log: BTreeMap<u64, Entry>,
+    purged: Option<LogId>,
+    applied: SnapshotMetaOf<Types>,
+    value: Vec<u8>,
+}
+
+impl Store {
+    pub(crate) fn value(&self) -> Vec<u8> {
+        self.state.lock().unwrap().value.clone()
+    }
+
+    fn snapshot(&self) -> Snapshot {
+        let state = self.state.lock().unwrap();
+        Snapshot { meta: state.applied.clone(), snapshot: state.value.clone() }
+    }
+}
+
+impl RaftLogReader<Types> for Store {
+    async fn try_get_log_entries<R: RangeBounds<u64>>(&mut self, range: R) -> io::Result<Vec<Entry>> {
+        Ok(self.state.lock().unwrap().log.range(range).map(|(_, entry)| entry.clone()).collect())
+    }
+
+    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
+        Ok(self.state.lock().unwrap().vote)
+    }
+}
+
+impl RaftLogStorage<Types> for Store {
+    type LogReader = Self;
+
+    async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
+        let state = self.state.lock().unwrap();
+        let last_log_id = state.log.last_key_value().map(|(_, entry)| entry.log_id).or(state.purged);
+        Ok(LogState { last_purged_log_id: state.purged, last_log_id })
+    }
+
+    async fn get_log_reader(&mut self) -> Self {
+        self.clone()
+    }
+
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+        self.state.lock().unwrap().vote = Some(*vote);
+        Ok(())
+    }
+
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>
+    where
+        I: IntoIterator<Item = Entry> + Send,
+    {
+        self.state.lock().unwrap().log.extend(entries.into_iter().map(|entry| (entry.log_id.index, entry)));
+        callback.io_completed(Ok(()));
+        Ok(())
+    }
+
+    async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
+        self.state.lock().unwrap().log.retain(|index, _| Some(*index) <= last.map(|last| last.index));
+        Ok(())
+    }
+
+    async fn purge(&mut self, last: LogId) -> io::Result<()> {
+        let mut state = self.state.lock().unwrap();
+        state.log.retain(|index, _| *index > last.index);
+        state.purged = Some(last);
+        Ok(())
+    }
+}
+
+impl RaftStateMachine<Types> for Store {
+    type SnapshotData = Vec<u8>;
+    type SnapshotBuilder = Self;
+
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembershipOf<Types>)> {
+        let meta = self.snapshot().meta;
+        Ok((meta.last_log_id, meta.last_membership))
+    }
+
+    async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
+    where
+        S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + Send,
+    {
+        while let Some((entry, responder)) = entries.try_next().await? {
+            let mut state = self.state.lock().unwrap();
+            state.applied.last_log_id = Some(entry.log_id);
+            match entry.payload {
+                EntryPayload::Blank => {}
+                EntryPayload::Normal(value) => state.value = value.into_bytes(),
+                EntryPayload::Membership(members) => {
+                    state.applied.last_membership =
+                        StoredMembershipOf::<Types>::new(Some(entry.log_id), members);
+                }
+            }
+            if let Some(responder) = responder {
+                responder.send(());
+            }
+        }
+        Ok(())
+    }
+
+    async fn get_snapshot_builder(&mut self) -> Self {
+        self.clone()
+    }
+
+    async fn install_snapshot(&mut self, meta: &SnapshotMetaOf<Types>, data: Vec<u8>) -> io::Result<()> {
+        let mut state = self.state.lock().unwrap();
+        (state.applied, state.value) = (meta.clone(), data);
+        Ok(())
+    }
+
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
+        Ok(Some(self.snapshot()).filter(|snapshot| snapshot.meta.last_log_id.is_some()))
+    }
+}
+
+impl RaftSnapshotBuilder<Types> for Store {
+    type SnapshotData = Vec<u8>;
+
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
+        Ok(self.snapshot())
+    }
+}
