@@ -3,12 +3,17 @@
 //! A mutex needs no poisoning: what it guards is consistent between any two statements, and the little code of users that
 //! runs while one is held leaves nothing half done (`docs/concurrency.md`).
 
+#[cfg(feature = "testing")]
+pub(crate) mod watch;
+
 #[cfg(gorums_model)]
 pub(crate) use self::model::{AtomicU64, AtomicUsize, Mutex, MutexGuard, Ordering};
 #[cfg(not(gorums_model))]
 pub(crate) use parking_lot::{Mutex, MutexGuard};
 #[cfg(not(gorums_model))]
 pub(crate) use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+#[cfg(not(feature = "testing"))]
+pub(crate) use tokio::sync::watch;
 
 #[cfg(gorums_model)]
 mod model {

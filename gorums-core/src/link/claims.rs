@@ -5,14 +5,13 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
-use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::identity::{ClusterId, NodeName, ServerIdentity, WrongServer, differ};
 use crate::link::channel::Channel;
 use crate::link::endpoint::Endpoint;
 use crate::link::state::NodeState;
-use crate::sync::Mutex;
+use crate::sync::{Mutex, watch};
 
 /// How many servers that a node has led to are remembered, for the calls that are still in flight.
 const HISTORY: usize = 8;

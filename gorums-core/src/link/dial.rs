@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
@@ -26,6 +25,7 @@ use crate::link::queue::Queue;
 use crate::link::redial::{Redial, Redialling};
 use crate::link::serving::Callbacks;
 use crate::link::stream::driver::End;
+use crate::sync::watch;
 use crate::transport::TransportError;
 
 /// Returns what makes the task for each channel to the node of `main`. A task runs until its channel is closed and drained.

@@ -3,12 +3,11 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use tokio::sync::watch;
-
 use crate::id::NodeId;
 use crate::link::queue::{Queue, QueueCounts};
 use crate::link::state::{Connectivity, NodeState};
 use crate::link::stats::{Counters, NodeStats};
+use crate::sync::watch;
 use crate::sync::{CachePadded, Mutex};
 
 pub(crate) type SharedQueue = Arc<CachePadded<Mutex<Queue>>>;

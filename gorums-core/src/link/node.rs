@@ -9,7 +9,6 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::{Stream, stream};
 use tokio::runtime;
-use tokio::sync::watch;
 use tonic::Status;
 
 use crate::error::{Fault, NodeError, NodeErrorKind};
@@ -19,7 +18,7 @@ use crate::link::channel::Channel;
 use crate::link::directory::Directory;
 use crate::link::state::{Connectivity, NodeState};
 use crate::link::stats::{Counters, NodeStats};
-use crate::sync::Mutex;
+use crate::sync::{Mutex, watch};
 
 /// A handle to a process that you can call. Handles are cheap to clone. They share one connection, which closes
 /// when the last handle is dropped.

@@ -5,7 +5,6 @@ use std::future::poll_fn;
 use std::task::{Context, Poll};
 
 use futures_util::stream::{self, BoxStream, StreamExt, select_all};
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use crate::call::{QuorumCall, Replies};
@@ -19,6 +18,7 @@ use crate::membership::view::View;
 use crate::quorum::function::NodeReply;
 use crate::quorum::tally::Quorum;
 use crate::quorum::{Newest, QuorumRule, Successes, Verdict, gather, newest_of};
+use crate::sync::watch;
 
 /// A quorum call on the members, made by [`Members::call`]. A terminal method such as `majority` sends it.
 ///

@@ -66,8 +66,9 @@ impl Member {
                     let mut views = self.members.subscribe();
                     let undone = async { views.wait_for(|now| now.view.epoch > view.epoch).await.is_ok() };
                     tokio::select! {
-                        copied = self.copy_to_next() => copied?,
+                        biased;
                         _ = undone => continue,
+                        copied = self.copy_to_next() => copied?,
                     }
                     view.settled(view.next.clone())
                 }

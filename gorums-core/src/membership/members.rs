@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures_util::{Stream, stream};
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tonic::metadata::{MetadataMap, MetadataValue};
 
@@ -22,7 +21,7 @@ use crate::membership::lineage::Relation;
 use crate::membership::messages::{CHANGE, EPOCH, LINEAGE, TRANSFER, VIEW};
 use crate::membership::pace::Pace;
 use crate::membership::view::View;
-use crate::sync::Mutex;
+use crate::sync::{Mutex, watch};
 
 /// A handle for calls to the current members of a system.
 ///

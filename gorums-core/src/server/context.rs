@@ -6,7 +6,6 @@ use std::panic::resume_unwind;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 use tonic::metadata::MetadataMap;
 
@@ -18,6 +17,7 @@ use crate::server::active::Active;
 use crate::server::registry::Registry;
 use crate::server::session::Session;
 use crate::server::tasks::Counted;
+use crate::sync::watch;
 use crate::transport::PeerCertificates;
 
 /// What a handler knows about its request: who sent it, its deadline, and its metadata.

@@ -180,6 +180,7 @@ impl Fence {
                 Turn::Now => return true,
                 Turn::Never => return false,
                 Turn::After(served) => tokio::select! {
+                    biased;
                     () = self.own.superseded.cancelled() => {}
                     () = served.ended.cancelled() => {}
                 },

@@ -17,7 +17,7 @@ use futures_util::{Stream, StreamExt, stream};
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpStream, ToSocketAddrs, lookup_host};
 use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 use crate::configuration::Configuration;
@@ -30,6 +30,7 @@ use crate::server::metrics::ServerMetrics;
 use crate::server::registry::Registry;
 use crate::server::tasks::{Counted, ServerStats};
 use crate::server::{Shared, connection};
+use crate::sync::watch;
 use crate::transport::{BoxedIo, Io, send_promptly};
 
 /// Pause after a failure to accept that may be temporary, such as too many open files.

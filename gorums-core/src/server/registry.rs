@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock, Weak};
 
 use http::HeaderMap;
-use tokio::sync::watch;
 
 use crate::configuration::Configuration;
 use crate::id::NodeId;
@@ -13,7 +12,7 @@ use crate::link::channel::Channel;
 use crate::link::directory::Directory;
 use crate::link::node::Node;
 use crate::link::pool::Pool;
-use crate::sync::Mutex;
+use crate::sync::{Mutex, watch};
 use crate::wire;
 
 /// Clients are numbered from here up, as by Go Gorums.

@@ -5,12 +5,11 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::link::channel::Channel;
 use crate::link::state::Connectivity;
-use crate::sync::Mutex;
+use crate::sync::{Mutex, watch};
 
 /// Drops are logged at most this often.
 const WINDOW: Duration = Duration::from_secs(30);
