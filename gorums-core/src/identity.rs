@@ -71,7 +71,10 @@ impl Token {
     pub(crate) fn random() -> Self {
         // The system gives each state a random key.
         let state = RandomState::new();
-        Self(u128::from(state.hash_one(0)) << 64 | u128::from(state.hash_one(1)))
+        let number = u128::from(state.hash_one(0)) << 64 | u128::from(state.hash_one(1));
+        #[cfg(feature = "testing")]
+        let number = crate::probe::repeatable_id(number);
+        Self(number)
     }
 }
 

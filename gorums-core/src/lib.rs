@@ -27,6 +27,8 @@ mod method;
 mod models;
 mod observe;
 mod parts;
+#[cfg(feature = "testing")]
+mod probe;
 pub mod quorum;
 mod server;
 mod sync;

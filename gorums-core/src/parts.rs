@@ -171,7 +171,7 @@ mod tests {
     fn only_what_was_woken_is_polled() {
         let task = Task::new();
         assert_eq!(task.poll(|_, _| Part::Waits), [0, 1, 2]);
-        assert_eq!(task.poll(|_, _| Part::Waits), []);
+        assert_eq!(task.poll(|_, _| Part::Waits), [0; 0]);
         task.parts.wake(1);
         task.parts.wake(1);
         assert_eq!(task.times_woken(), 1);

@@ -1,5 +1,7 @@
 //! Tools for testing protocols that are built on gorums, with faults on demand. Feature `testing`.
 //!
+//! - [`sim`]: simulations. Nodes and clients run on hosts that crash, pause and lose their links, in virtual time, for
+//!   many seeds. A failure comes with a command that repeats it, and a diagram.
 //! - [`Cluster`]: servers with a faulty link in front of each, or members of a system with a faulty link
 //!   between any two of them.
 //! - [`MockNodes`]: fake nodes for unit tests. The test decides what they answer, and in which order.
@@ -9,11 +11,15 @@
 //!
 //! With the feature `turmoil`, nodes also run on the simulated network of that crate.
 
+#[doc(hidden)]
+#[allow(missing_docs, reason = "the variants mirror documented ones")]
+pub mod catalog;
 mod cluster;
 mod fault;
 pub(crate) mod mock;
 mod network;
 mod proxy;
+pub mod sim;
 #[cfg(feature = "turmoil")]
 mod turmoil;
 

@@ -383,6 +383,8 @@ impl Chain {
         let running = AssertUnwindSafe(Next { chain: self, at: 0 }.run(call));
         let result = running.catch_unwind().await.unwrap_or_else(|panic| {
             tracing::error!(method = facts.method, reason = panic_text(&*panic), "interceptor panicked");
+            #[cfg(feature = "testing")]
+            crate::probe::handler_panicked(facts.method, panic_text(&*panic));
             Err(Status::internal(format!("an interceptor of {} panicked", facts.method)))
         });
         match result {

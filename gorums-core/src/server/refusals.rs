@@ -60,7 +60,7 @@ mod tests {
         let mut told =
             |count, at| -> Vec<u64> { (0..count).filter_map(|_| window.admit(start + at)).collect() };
         assert_eq!(told(100, Duration::ZERO), [0; LINES as usize]);
-        assert_eq!(told(3, WINDOW / 2), []);
+        assert_eq!(told(3, WINDOW / 2), [0; 0]);
         assert_eq!(told(3, WINDOW), [83, 0, 0]);
         assert_eq!(told(2, 3 * WINDOW), [0, 0]);
     }

@@ -198,6 +198,8 @@ impl Replier {
     pub(crate) fn panicked(&self, panic: &(dyn Any + Send)) {
         let method = self.method();
         tracing::error!(method, reason = panic_text(panic), "handler panicked");
+        #[cfg(feature = "testing")]
+        crate::probe::handler_panicked(method, panic_text(panic));
         self.refuse(&Status::internal(format!("the handler of {method} panicked")));
     }
 }

@@ -65,6 +65,8 @@ impl Admitted {
         let dispatcher = Dispatcher::new(server.services.clone(), session.clone()).after(after);
         let (passed, headers) = (dispatcher.passed(), session.peer().metadata.as_ref());
         let mut router = MessageRouter::new(channel, outbox, Some(Box::new(dispatcher)));
+        #[cfg(feature = "testing")]
+        let duplex = duplex.traced(headers.get(crate::wire::STREAM), crate::id::Initiator::Server);
         let mut network = Network::new(duplex, &router);
         network.announced(&mut router, headers);
         NodeStream {

@@ -12,6 +12,7 @@ use crate::configuration::{Configuration, ConfigurationBuilder};
 use crate::error::{ConfigError, ServerError};
 use crate::id::{AsNodeId, NodeId};
 use crate::link::pool::Pool;
+use crate::probe::PanicLog;
 use crate::server::{ServerBuilder, ServerHandle};
 use crate::system::{BoundSystem, System, SystemBuilder};
 use crate::testing::{Faults, Network, Proxy};
@@ -25,8 +26,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(5);
 /// A cluster of servers for a test, in memory or over TCP on the loopback address. You can inject faults into
 /// the link in front of each server.
 ///
-/// [`finish`](Self::finish) closes everything. It panics if the test has left calls in flight, handlers,
-/// connections or tasks behind.
+/// [`finish`](Self::finish) closes everything. It panics if a handler has panicked, or if the test has left calls in
+/// flight, handlers, connections or tasks behind.
 ///
 /// ```
 /// # use gorums_core::{Methods, Service};
@@ -59,6 +60,7 @@ pub struct Cluster {
     pools: Vec<Weak<Pool>>,
     /// Tasks of the runtime before the cluster was started.
     tasks_before: usize,
+    panics: Arc<PanicLog>,
 }
 
 struct Member {
@@ -125,7 +127,8 @@ impl Cluster {
     /// # }
     /// ```
     ///
-    /// On a current-thread runtime with a paused clock, each run is the same. The back-off of the members has a
+    /// On a current-thread runtime with a paused clock, each run is the same if your own code
+    /// [avoids randomness](super::sim#repeating-a-run). The back-off of the members has a
     /// fixed seed, unless [options](Self::of_systems_with) set another one. If a client of yours may lose
     /// connections, give it a [seed](ConfigurationBuilder::jitter_seed), too.
     ///
@@ -213,7 +216,8 @@ impl Cluster {
     }
 
     fn empty(network: Option<Network>) -> Self {
-        Self { members: Vec::new(), network, pools: Vec::new(), tasks_before: alive_tasks() }
+        let (tasks_before, panics) = (alive_tasks(), PanicLog::start());
+        Self { members: Vec::new(), network, pools: Vec::new(), tasks_before, panics }
     }
 
     /// Creates a configuration of all nodes with the default options. It connects to each node when the node is
@@ -361,11 +365,18 @@ impl Cluster {
         member.running.take()
     }
 
+    /// Returns the method and the message of each handler that has panicked, so that [`finish`](Self::finish) does not
+    /// fail for them. Use it in a test whose handlers panic on purpose.
+    pub fn take_panics(&self) -> Vec<String> {
+        self.panics.take()
+    }
+
     /// Closes all configurations and servers, and checks that nothing is left over.
     ///
     /// # Panics
     ///
-    /// If calls are still in flight, or if handlers, connections or tasks have not ended within 10 s after
+    /// If a handler or an interceptor on this runtime has panicked, since its caller may not have waited for that node.
+    /// Also if calls are still in flight, or if handlers, connections or tasks have not ended within 10 s after
     /// everything was closed. All tasks of the runtime count, so the test has to end its own tasks first.
     pub async fn finish(mut self) {
         let mut left = String::new();
@@ -405,6 +416,8 @@ impl Cluster {
         self.network = None;
         eventually(LIMIT, || alive_tasks() <= self.tasks_before).await;
         left_over(&mut left, alive_tasks().saturating_sub(self.tasks_before), "tasks of the runtime");
+        let panics = self.take_panics();
+        assert!(panics.is_empty(), "handlers have panicked (see `take_panics`):\n- {}", panics.join("\n- "));
         assert!(left.is_empty(), "the test has left behind:{left}");
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -99,6 +100,29 @@ struct Way {
     changed: Notify,
     /// When a [`Traffic::Link`] has sent all that it has taken.
     busy_until: Mutex<Option<Instant>>,
+    /// The links of a simulation have a latency, to which their faults add.
+    latency: Option<Latency>,
+}
+
+/// A random time for each piece of data, in whole milliseconds.
+#[derive(Debug)]
+struct Latency {
+    millis: RangeInclusive<u64>,
+    rng: Mutex<fastrand::Rng>,
+    /// Some pieces take up to this much longer.
+    jitter: Mutex<Duration>,
+}
+
+/// The share of the pieces that jitter delays. If it delayed all, the link would just be slow.
+const JITTERED_SHARE: f64 = 0.25;
+
+impl Way {
+    fn draw_latency(&self) -> Duration {
+        let Some(Latency { millis, rng, jitter }) = &self.latency else { return Duration::ZERO };
+        let mut rng = rng.lock();
+        let jitter = if rng.f64() < JITTERED_SHARE { jitter.lock().as_millis() as u64 } else { 0 };
+        Duration::from_millis(rng.u64(millis.clone()) + rng.fork().u64(0..=jitter))
+    }
 }
 
 /// How long so many bytes hold a link.
@@ -115,6 +139,26 @@ pub(crate) enum Ended {
 }
 
 impl Faults {
+    /// A link on which bytes take a random time from this range, even without faults.
+    pub(crate) fn with_latency(latency: &RangeInclusive<Duration>, seed: u64) -> Self {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let [to_server, to_client] = [(); 2].map(|()| {
+            let millis = latency.start().as_millis() as u64..=latency.end().as_millis() as u64;
+            Arc::new(Way {
+                latency: Some(Latency { millis, rng: Mutex::new(rng.fork()), jitter: Mutex::default() }),
+                ..Way::default()
+            })
+        });
+        Self { to_server, to_client, ..Self::default() }
+    }
+
+    /// Lets some of the bytes towards the server take up to this much longer, on a link [with latency](Self::with_latency).
+    pub(crate) fn set_jitter(&self, jitter: Duration) {
+        if let Some(latency) = &self.to_server.latency {
+            *latency.jitter.lock() = jitter;
+        }
+    }
+
     /// Sets what happens to the bytes in one direction, on existing and on new connections.
     pub fn set(&self, direction: Direction, traffic: Traffic) {
         let way = match direction {
@@ -231,6 +275,7 @@ impl Pump {
             }
             let most = match traffic {
                 Traffic::StopReading => 0,
+                Traffic::Forward if way.latency.is_some() => MAX_ON_THE_WAY,
                 Traffic::Forward | Traffic::Limit(_) => MAX_PASSING,
                 Traffic::Hold | Traffic::Drop | Traffic::Delay(_) | Traffic::Link { .. } => MAX_ON_THE_WAY,
             };
@@ -269,7 +314,8 @@ impl Pump {
             self.ended |= ended;
             return;
         }
-        let delay = if let Traffic::Delay(delay) = traffic { delay } else { Duration::ZERO };
+        let latency = way.draw_latency();
+        let delay = if let Traffic::Delay(delay) = traffic { latency + delay } else { latency };
         self.ended = ended;
         if let Traffic::Link { delay, bits_per_second: rate } = traffic {
             let (mut busy_until, now) = (way.busy_until.lock(), Instant::now());
@@ -279,7 +325,7 @@ impl Pump {
                 // As much as the link carries in 10 ms.
                 let packet = data.split_to(data.len().min((rate / 800).max(1) as usize));
                 sent += transmission(packet.len(), rate);
-                self.on_the_way.push_back((sent + delay, packet));
+                self.on_the_way.push_back((sent + latency + delay, packet));
             }
             *busy_until = Some(sent);
             // Timers count whole milliseconds, so a fast link needs a larger buffer to stay busy.

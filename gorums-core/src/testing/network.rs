@@ -1,6 +1,6 @@
 //! A network in memory.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 
 use futures_util::Stream;
 use futures_util::future::BoxFuture;
-use tokio::io::{DuplexStream, duplex};
+use tokio::io::duplex;
 use tokio::sync::mpsc;
 
 use crate::server::Incoming;
@@ -52,15 +52,15 @@ pub struct Network {
 
 #[derive(Default)]
 struct State {
-    hosts: HashMap<String, Host>,
+    hosts: BTreeMap<String, Host>,
     /// By the addresses of both ends, in order. [`Direction::ToServer`](crate::testing::Direction) is to the second.
-    links: HashMap<(String, String), Faults>,
+    links: BTreeMap<(String, String), Faults>,
 }
 
 #[derive(Default)]
 struct Host {
     /// Absent before it listens.
-    accept: Option<mpsc::Sender<DuplexStream>>,
+    accept: Option<mpsc::Sender<Incoming>>,
     faults: Faults,
 }
 
@@ -97,8 +97,14 @@ impl Network {
     }
 
     /// Refuses further connections to this address. Its listener ends once the result is dropped.
-    pub(crate) fn refuse(&self, address: &str) -> Option<mpsc::Sender<DuplexStream>> {
+    pub(crate) fn refuse(&self, address: &str) -> Option<mpsc::Sender<Incoming>> {
         self.state.lock().hosts.get_mut(address)?.accept.take()
+    }
+
+    /// Hands a connection to the listener at this address. The caller carries its bytes.
+    pub(crate) async fn deliver(&self, address: &str, connection: Incoming) -> io::Result<()> {
+        let accept = self.state.lock().hosts.get(address).and_then(|host| host.accept.clone());
+        accept.ok_or_else(|| refused(address))?.send(connection).await.map_err(|_| refused(address))
     }
 
     /// Cuts all connections.
@@ -117,9 +123,7 @@ impl Network {
             (host.and_then(|host| host.accept.clone()), [near, link, far].into_iter().flatten())
         };
         Box::pin(async move {
-            let refused =
-                || io::Error::new(io::ErrorKind::ConnectionRefused, format!("nobody listens on {address}"));
-            let accept = accept.ok_or_else(refused)?;
+            let accept = accept.ok_or_else(|| refused(&address))?;
             let (client, mut server) = duplex(BUFFER);
             let mut carried = Vec::new();
             for faults in links {
@@ -127,13 +131,17 @@ impl Network {
                 let mut near = std::mem::replace(&mut server, next);
                 carried.push(async move { faults.carry(&mut near, &mut far).await });
             }
-            accept.send(server).await.map_err(|_| refused())?;
+            accept.send(server.into()).await.map_err(|_| refused(&address))?;
             for link in carried {
                 tokio::spawn(link);
             }
             Ok(Box::new(client) as BoxedIo)
         })
     }
+}
+
+fn refused(address: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::ConnectionRefused, format!("nobody listens on {address}"))
 }
 
 impl std::fmt::Debug for Network {
@@ -152,7 +160,7 @@ impl Connector for Network {
 /// [`serve_with_incoming`](crate::ServerBuilder::serve_with_incoming).
 #[derive(Debug)]
 pub struct Listener {
-    connections: mpsc::Receiver<DuplexStream>,
+    connections: mpsc::Receiver<Incoming>,
     faults: Faults,
 }
 
@@ -167,6 +175,6 @@ impl Stream for Listener {
     type Item = io::Result<Incoming>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.connections.poll_recv(cx).map(|connection| connection.map(|io| Ok(io.into())))
+        self.connections.poll_recv(cx).map(|connection| connection.map(Ok))
     }
 }

@@ -36,6 +36,9 @@ pub(crate) struct Duplex {
     window: usize,
     has_grown: bool,
     traffic: Traffic,
+    /// Present in a simulation.
+    #[cfg(feature = "testing")]
+    tap: Option<Box<dyn crate::probe::Tap>>,
 }
 
 enum Source {
@@ -86,7 +89,16 @@ impl Duplex {
             window: 0,
             has_grown: false,
             traffic: Traffic::default(),
+            #[cfg(feature = "testing")]
+            tap: None,
         }
+    }
+
+    /// In a simulation, traces the messages of this end of the stream. `name` is the stream's header [`wire::STREAM`].
+    #[cfg(feature = "testing")]
+    pub(crate) fn traced(mut self, name: Option<&http::HeaderValue>, end: crate::id::Initiator) -> Self {
+        self.tap = name.and_then(|name| crate::probe::tap(name.as_bytes(), end));
+        self
     }
 
     /// Settles which frames carry the data. To be called when the peer has been heard, before anything is sent.
@@ -143,6 +155,10 @@ impl Duplex {
     /// Sends bytes for which there is room, at most a [frame](Self::max_frame) of them.
     pub(crate) fn send(&mut self, pieces: &[Bytes]) -> Result<(), TransportError> {
         self.traffic.sent += 1;
+        #[cfg(feature = "testing")]
+        if let Some(tap) = &mut self.tap {
+            tap.sent(pieces);
+        }
         if let Some(lean) = &self.lean {
             lean.send(pieces);
             return Ok(());
@@ -246,6 +262,14 @@ impl Duplex {
                 }
                 data.map_ok(|data| data.map(Received::Data))
             }
+        }
+    }
+
+    /// Tells a simulation that so many bytes of messages have arrived.
+    #[cfg(feature = "testing")]
+    pub(crate) fn trace_received(&mut self, len: usize) {
+        if let Some(tap) = &mut self.tap {
+            tap.received(len);
         }
     }
 

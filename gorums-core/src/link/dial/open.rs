@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use http::HeaderMap;
-use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::identity::{NodeName, ServerIdentity, Token, set_header};
@@ -16,6 +15,7 @@ use crate::link::router::MessageRouter;
 use crate::link::serving::{Callbacks, Handling};
 use crate::link::stream::driver::Driver;
 use crate::link::stream::network::Network;
+use crate::sync::watch;
 use crate::transport::{
     self, Connected, Duplex, PeerCertificates, PingPolicy, Streams, TcpDialler, TransportError,
 };
@@ -152,7 +152,12 @@ impl Opener {
         if let Some(callbacks) = remote.callbacks.as_ref().filter(|_| channel.is_main()) {
             headers.insert(wire::NODE_ID, callbacks.claim());
         }
-        streams.open(channel.address(), &options.security, headers)
+        #[cfg(feature = "testing")]
+        let stream = headers.get(wire::STREAM).cloned();
+        let duplex = streams.open(channel.address(), &options.security, headers)?;
+        #[cfg(feature = "testing")]
+        let duplex = duplex.traced(stream.as_ref(), crate::id::Initiator::Client);
+        Ok(duplex)
     }
 
     fn start(

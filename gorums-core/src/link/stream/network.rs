@@ -310,6 +310,8 @@ impl Transport for Network {
                     self.announced(router, &headers);
                 }
                 Poll::Ready(Some(Received::Data(data))) => {
+                    #[cfg(feature = "testing")]
+                    self.duplex.trace_received(data.len());
                     self.held += data.len();
                     self.messages.add(data);
                     let now = Instant::now();

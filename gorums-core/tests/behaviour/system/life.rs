@@ -183,7 +183,7 @@ async fn listeners_are_taken_as_they_are() {
     for node in &all {
         assert_eq!(
             within("a call", node.rpc(&ECHO, text("x"))).await.unwrap().number,
-            node.id().get().into()
+            u64::from(node.id().get())
         );
     }
     stop(members).await;

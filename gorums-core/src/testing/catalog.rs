@@ -1,0 +1,63 @@
+//! The kinds of calls and the options that gorums' own simulation has to draw. Not for users.
+//!
+//! Tests cannot match the public types exhaustively, so these enums mirror them. A new call type or option does not compile
+//! until it is added here, and then the simulation does not compile until it draws it.
+
+use crate::link::options::CallOptions;
+use crate::method::CallType;
+
+/// Declares an enum together with the list of its variants.
+macro_rules! listed {
+    ($(#[$attribute:meta])* $name:ident: $($variant:ident),+) => {
+        $(#[$attribute])*
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum $name {
+            $($variant),+
+        }
+
+        impl $name {
+            pub const ALL: &[Self] = &[$(Self::$variant),+];
+        }
+    };
+}
+
+listed! {
+    /// Each [`CallType`], and `each`.
+    CallKind: Rpc, Unicast, Multicast, QuorumCall, StreamingQuorumCall, Upload, QuorumUpload, Each
+}
+
+listed! {
+    /// Each field of [`CallOptions`].
+    CallOption: Timeout, Metadata, WaitForReady, Overflow, OrderKey, Retry, Mailbox
+}
+
+impl From<CallType> for CallKind {
+    fn from(call_type: CallType) -> Self {
+        match call_type {
+            CallType::Rpc => Self::Rpc,
+            CallType::Unicast => Self::Unicast,
+            CallType::Multicast => Self::Multicast,
+            CallType::QuorumCall => Self::QuorumCall,
+            CallType::StreamingQuorumCall => Self::StreamingQuorumCall,
+            CallType::Upload => Self::Upload,
+            CallType::QuorumUpload => Self::QuorumUpload,
+        }
+    }
+}
+
+impl CallOption {
+    /// The options that are set.
+    pub fn of(options: &CallOptions) -> impl Iterator<Item = Self> + use<> {
+        let CallOptions { timeout, metadata, wait_for_ready, overflow, order_key, retry, mailbox } = options;
+        let all = [
+            (Self::Timeout, timeout.is_some()),
+            (Self::Metadata, metadata.is_some()),
+            (Self::WaitForReady, wait_for_ready.is_some()),
+            (Self::Overflow, overflow.is_some()),
+            (Self::OrderKey, order_key.is_some()),
+            (Self::Retry, retry.is_some()),
+            (Self::Mailbox, mailbox.is_some()),
+        ];
+        all.into_iter().filter_map(|(option, is_set)| is_set.then_some(option))
+    }
+}

@@ -1,0 +1,82 @@
+//! Simulations: your nodes and clients on simulated hosts, in virtual time, under faults that are drawn from a seed.
+//!
+//! A [`Simulation`] runs a script once for each of many seeds. The script gets a [`Sim`], on which it starts
+//! [hosts](Host), lets a [`Nemesis`] break things, and records a `History` of operations (feature `linearizability`). If a run fails, you get a
+//! [`Failure`]: the seed, the command that repeats it, the few faults that matter, and a sequence diagram.
+//!
+//! ```
+//! # use gorums_core as gorums;
+//! # use gorums::{Methods, Service};
+//! # struct Storage;
+//! # impl Service for Storage { const NAME: &'static str = "Storage"; fn register(self, _: &mut Methods) {} }
+//! use std::time::Duration;
+//!
+//! use gorums::Server;
+//! use gorums::testing::sim::{Nemesis, Simulation};
+//!
+//! Simulation::new().seeds(3).run(async |sim| {
+//!     for id in 1..=3 {
+//!         sim.node(id, async |host| host.serve(Server::builder().add_service(Storage)).await);
+//!     }
+//!     sim.client("alice", async |host| {
+//!         let nodes = host.configuration().connect_lazy()?;
+//!         // .. calls
+//! #       drop(nodes);
+//!         Ok(())
+//!     });
+//!     sim.nemesis(Nemesis::during(Duration::from_secs(2))).await;
+//! });
+//! ```
+//!
+//! # Hosts and time
+//!
+//! Each host has a Tokio runtime of its own, so a crash ends all of its tasks. All hosts run on one thread, one at a time,
+//! and code takes no virtual time. Timers are exact to the millisecond. Quiet periods pass in longer steps, so the first
+//! message after one may arrive later by a sixteenth of the period, and at most by 25 ms.
+//!
+//! A [`Configuration`](crate::Configuration) or an `Instant` belongs to the host that made it. To use one from the script,
+//! [spawn](Host::spawn) a task on its host.
+//!
+//! # Repeating a run
+//!
+//! gorums takes the same course for the same seed, in any process. Your code does too, if it avoids these:
+//!
+//! | source of randomness | use instead |
+//! |---|---|
+//! | `tokio::select!` | `biased;` as its first line |
+//! | several tasks that wait on one `watch` channel | `Notify` |
+//! | iterating over a `HashMap` or `HashSet` | `BTreeMap`, `BTreeSet` |
+//! | `rand::rng()`, `SystemTime`, `std::time::Instant` | [`random`], [`elapsed`], `tokio::time::Instant` |
+//! | `std::thread` | `spawn_blocking`, whose jobs run one at a time and have to end by themselves |
+//!
+//! With `RUSTFLAGS="--cfg tokio_unstable"`, the seed also controls the first two, in your dependencies as well.
+//! [`Simulation::check_repeats`] runs each seed twice and shows where the runs part.
+
+mod diagram;
+mod failure;
+#[cfg(feature = "linearizability")]
+mod history;
+mod host;
+mod links;
+mod nemesis;
+mod payload;
+mod run;
+mod scheduler;
+mod script;
+mod shrink;
+mod socket;
+mod stepper;
+mod sweep;
+mod tap;
+mod trace;
+mod world;
+
+pub use self::failure::Failure;
+#[cfg(feature = "linearizability")]
+pub use self::history::{History, Model, NotLinearizable, Operation, OperationError};
+pub use self::host::{Host, Result};
+pub use self::nemesis::{FaultKind, Nemesis};
+pub use self::script::Sim;
+pub use self::sweep::{Report, Simulation};
+pub use self::trace::Trace;
+pub use self::world::{chance, count, elapsed, note, random, reached};

@@ -1,0 +1,224 @@
+//! Draws a trace as a sequence diagram: one HTML page without scripts, which needs no network.
+
+use std::collections::{BTreeMap, HashMap};
+use std::fmt::Write;
+use std::sync::Arc;
+
+use super::trace::{Event, EventKind, HostId, Message, OperationId, Trace, one_line};
+
+/// The events up to the failure that the page shows at once.
+const RECENT_EVENTS: usize = 160;
+/// The events before those, which the page shows on request. Browsers get slow with more.
+const EARLIER_EVENTS: usize = 6_000;
+/// In pixels.
+const COLUMN: usize = 210;
+const MARGIN: usize = 90;
+const ROW: usize = 17;
+/// An arrival has no label, so it needs less room than other events.
+const ARRIVAL_ROW: usize = 6;
+/// Room for the labels at the last host.
+const LAST_LABELS: usize = 330;
+
+const STYLE: &str = "
+body { font: 14px system-ui, sans-serif; margin: 16px; color: #222; background: #fff }
+pre { background: #f6f6f6; padding: 12px; white-space: pre-wrap }
+summary { cursor: pointer; margin: 8px 0 }
+svg { display: block; font: 12px ui-monospace, monospace }
+svg.hosts { position: sticky; top: 0; background: #fff; font-weight: bold; border-bottom: 1px solid #bbb }
+text { paint-order: stroke; stroke: #fff; stroke-width: 4px; white-space: pre }
+.life { stroke: #ccc } .time { fill: #888 }
+line.request { stroke: #1f5fbf; marker-end: url(#request) } text.request { fill: #1f5fbf }
+line.reply { stroke: #2a7d46; stroke-dasharray: 4 3; marker-end: url(#reply) } text.reply { fill: #2a7d46 }
+line.lost { stroke: #c22; stroke-dasharray: 2 3 } text.lost { fill: #c22 }
+g:hover line { stroke-width: 3 }
+rect.operation { fill: #ddd; stroke: #888 } text.operation { font-weight: bold }
+rect.culprit { fill: #f99; stroke: #c22 } text.culprit { font-weight: bold; fill: #c22 }
+rect.fault { fill: #ffe9b8 } text.fault { stroke: none; fill: #7a4b00 } text.note { font-style: italic }
+";
+
+/// The page for a trace. If an operation is the `culprit`, it is marked, and the diagram ends with it.
+pub(super) fn page(trace: &Trace, title: &str, summary: &str, culprit: Option<OperationId>) -> String {
+    let events: Vec<&Event> = trace.events.iter().collect();
+    let is_end = |event: &&Event| matches!(event.kind, EventKind::Returned(id, _) if Some(id) == culprit);
+    let end = events.iter().position(is_end).map_or(events.len(), |index| index + 1);
+    let recent = end.saturating_sub(RECENT_EVENTS);
+    let earlier = recent.saturating_sub(EARLIER_EVENTS);
+    let width = MARGIN + trace.hosts.len().saturating_sub(1) * COLUMN + LAST_LABELS;
+    let draw = |from: usize, to: usize| Drawing::new(trace, width, culprit).draw(&events[from..to]);
+    let (title, summary) = (escape(title), escape(summary));
+    let mut page = format!(
+        "<!DOCTYPE html>\n<html lang=\"en\"><meta charset=\"utf-8\">\
+         <meta http-equiv=\"Content-Security-Policy\" content=\"default-src 'none'; style-src 'unsafe-inline'\">\
+         <title>{title}</title><style>{STYLE}</style>\n<h2>{title}</h2><pre>{summary}</pre>\n\
+         <p>Time runs down, in seconds. Blue arrows are requests, green ones replies, and red ones never arrived. \
+         A reply has the number of its request. Bars are operations.</p>\n{}",
+        header(trace, width)
+    );
+    if earlier < recent {
+        let (count, drawing) = (recent - earlier, draw(earlier, recent));
+        page = format!("{page}<details><summary>{count} earlier events</summary>{drawing}</details>\n");
+    }
+    page + &draw(recent, end) + "</html>\n"
+}
+
+/// The names of the hosts, and the arrowheads for all drawings of the page.
+fn header(trace: &Trace, width: usize) -> String {
+    let mut svg = format!("<svg class=\"hosts\" width=\"{width}\" height=\"24\">");
+    for (id, colour) in [("request", "#1f5fbf"), ("reply", "#2a7d46")] {
+        // Writing to a string cannot fail.
+        let _ = write!(
+            svg,
+            "<marker id=\"{id}\" markerUnits=\"userSpaceOnUse\" markerWidth=\"9\" markerHeight=\"8\" refX=\"9\" \
+             refY=\"4\" orient=\"auto\"><path d=\"M0 0L9 4L0 8z\" fill=\"{colour}\"/></marker>"
+        );
+    }
+    for (index, name) in trace.hosts.iter().enumerate() {
+        let (x, name) = (column(Some(HostId(index))), escape(name));
+        let _ = write!(svg, "<text x=\"{x}\" y=\"16\" text-anchor=\"middle\">{name}</text>");
+    }
+    svg + "</svg>\n"
+}
+
+/// One SVG picture of consecutive events.
+struct Drawing<'a> {
+    trace: &'a Trace,
+    width: usize,
+    culprit: Option<OperationId>,
+    y: usize,
+    /// The row in which each message was sent, until it arrives.
+    in_flight: HashMap<*const Message, usize>,
+    /// The column and the first row of each operation, until it ends.
+    open: BTreeMap<OperationId, (usize, usize)>,
+    /// The layers, from back to front.
+    bars: String,
+    arrows: String,
+    labels: String,
+}
+
+impl<'a> Drawing<'a> {
+    fn new(trace: &'a Trace, width: usize, culprit: Option<OperationId>) -> Self {
+        let (in_flight, open, bars, arrows, labels) = Default::default();
+        Self { trace, width, culprit, y: 0, in_flight, open, bars, arrows, labels }
+    }
+
+    fn draw(mut self, events: &[&Event]) -> String {
+        let mut last_time = None;
+        for event in events {
+            let is_arrival = matches!(event.kind, EventKind::Received(_));
+            self.y += if is_arrival { ARRIVAL_ROW } else { ROW };
+            if !is_arrival && last_time.replace(event.at) != Some(event.at) {
+                self.label(0, "time", &format!("{:.3}", event.at.as_secs_f64()));
+            }
+            self.event(event);
+        }
+        self.y += ROW;
+        for event in events {
+            if let EventKind::Sent(message) = &event.kind
+                && let Some(from) = self.in_flight.remove(&Arc::as_ptr(message))
+            {
+                self.unfinished_arrow(message, from);
+            }
+        }
+        for (id, (x, top)) in std::mem::take(&mut self.open) {
+            self.bar(id, x, top);
+        }
+        let Self { width, y: height, bars, arrows, labels, .. } = self;
+        let mut svg = format!("<svg width=\"{width}\" height=\"{height}\">");
+        for x in (0..self.trace.hosts.len()).map(|index| column(Some(HostId(index)))) {
+            let _ = write!(svg, "<line class=\"life\" x1=\"{x}\" x2=\"{x}\" y2=\"{height}\"/>");
+        }
+        format!("{svg}\n{bars}{arrows}{labels}</svg>\n")
+    }
+
+    fn event(&mut self, event: &Event) {
+        let (x, y) = (column(event.host), self.y);
+        match &event.kind {
+            EventKind::Sent(message) => {
+                let label = message.label();
+                let class = if message.arrived.get().is_some() { class_of(message.is_reply) } else { "lost" };
+                let to = message.to.map_or("?", |to| &self.trace.hosts[to.0]);
+                self.label(x + 8, class, &format!("{label} → {to}"));
+                self.in_flight.insert(Arc::as_ptr(message), y);
+            }
+            EventKind::Received(message) => {
+                // A message that was sent before this picture comes in from its top.
+                let from = self.in_flight.remove(&Arc::as_ptr(message)).unwrap_or(0);
+                self.arrow(message, (column(message.from), from), (x, y));
+            }
+            EventKind::Invoked(id, text) => {
+                self.open.insert(*id, (x, y));
+                self.label(x + 8, self.operation_class(*id), text);
+            }
+            EventKind::Returned(id, text) => {
+                let (x, top) = self.open.remove(id).unwrap_or((x, 0));
+                self.bar(*id, x, top);
+                self.label(x + 8, self.operation_class(*id), text);
+            }
+            EventKind::Note(text) => self.label(x + 8, "note", text),
+            EventKind::Fault(text) => {
+                let (top, width) = (y + 4 - ROW, self.width);
+                let _ = writeln!(
+                    self.bars,
+                    "<rect class=\"fault\" y=\"{top}\" width=\"{width}\" height=\"{ROW}\"/>"
+                );
+                self.label(MARGIN - 20, "fault", text);
+            }
+        }
+    }
+
+    /// Draws a message that has not arrived within this picture. It ends halfway: at the bottom, or with a cross if it is lost.
+    fn unfinished_arrow(&mut self, message: &Message, top: usize) {
+        let from = column(message.from);
+        let halfway = from.midpoint(column(message.to));
+        if message.arrived.get().is_some() {
+            return self.arrow(message, (from, top), (halfway, self.y));
+        }
+        let y = top + ROW / 2;
+        self.arrow(message, (from, top), (halfway, y));
+        let _ = writeln!(self.arrows, "<text class=\"lost\" x=\"{}\" y=\"{}\">✕</text>", halfway - 4, y + 4);
+    }
+
+    fn arrow(&mut self, message: &Message, (x1, y1): (usize, usize), (x2, y2): (usize, usize)) {
+        let label = message.label();
+        let (class, fate) = match message.arrived.get() {
+            Some(at) => (class_of(message.is_reply), format!("arrived {:.3}", at.as_secs_f64())),
+            None => ("lost", "never arrived".to_owned()),
+        };
+        let _ = writeln!(
+            self.arrows,
+            "<g><title>{} ({fate})</title><line class=\"{class}\" x1=\"{x1}\" y1=\"{y1}\" x2=\"{x2}\" y2=\"{y2}\"/></g>",
+            escape(&one_line(&label))
+        );
+    }
+
+    fn bar(&mut self, id: OperationId, x: usize, top: usize) {
+        let (class, x, height) = (self.operation_class(id), x - 4, self.y - top);
+        let _ = writeln!(
+            self.bars,
+            "<rect class=\"{class}\" x=\"{x}\" y=\"{top}\" width=\"8\" height=\"{height}\"/>"
+        );
+    }
+
+    fn label(&mut self, x: usize, class: &str, text: &str) {
+        let (y, text) = (self.y, escape(&one_line(text)));
+        let _ = writeln!(self.labels, "<text class=\"{class}\" x=\"{x}\" y=\"{y}\">{text}</text>");
+    }
+
+    fn operation_class(&self, id: OperationId) -> &'static str {
+        if self.culprit == Some(id) { "culprit" } else { "operation" }
+    }
+}
+
+fn class_of(is_reply: bool) -> &'static str {
+    if is_reply { "reply" } else { "request" }
+}
+
+/// The horizontal position of a host. The script stands at the left margin.
+fn column(host: Option<HostId>) -> usize {
+    host.map_or(MARGIN - 30, |host| MARGIN + host.0 * COLUMN)
+}
+
+/// Keeps text from being read as markup.
+fn escape(text: &str) -> String {
+    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
+}

@@ -1,0 +1,223 @@
+//! What a failed simulation tells its user.
+
+use std::collections::BTreeSet;
+use std::fmt::{self, Write};
+use std::path::{Path, PathBuf};
+
+use super::diagram;
+use super::run::{Run, Runner, STALLED};
+use super::shrink::shrink;
+use super::trace::Trace;
+use super::world::Problem;
+
+/// How many common lines are shown before the place where two traces part.
+const CONTEXT_LINES: usize = 5;
+
+/// Why a simulation has failed. Printing it shows the seed, the reason, the faults that matter, the command that repeats the
+/// run, and where its diagram is.
+#[derive(Clone)]
+pub struct Failure(Box<Details>);
+
+#[derive(Clone, Default)]
+struct Details {
+    seed: Option<u64>,
+    reason: String,
+    faults: Vec<String>,
+    command: Option<String>,
+    trace: Trace,
+    files: Option<Files>,
+    /// All of the above, as it is printed.
+    printed: String,
+}
+
+impl Failure {
+    /// Repeats a failed run to see whether its seed can be trusted, and then shrinks it. `selected` are the faults that it was
+    /// limited to.
+    pub(super) fn of_run(
+        runner: &Runner,
+        run: Run,
+        selected: Option<&BTreeSet<usize>>,
+        shrinks: bool,
+    ) -> Self {
+        if run.problem.as_ref().is_some_and(|problem| problem.kind == STALLED) {
+            return Self::new(run, selected.is_some(), "");
+        }
+        let again = runner.run(run.seed, selected.cloned());
+        if again.trace.fingerprint() != run.trace.fingerprint() {
+            let remark = format!("The seed does not repeat exactly. {}\n", divergence(&run, &again));
+            return Self::new(run, selected.is_some(), &remark);
+        }
+        let drawn = run.faults.len();
+        let run = if shrinks { shrink(runner, run) } else { run };
+        if run.faults.len() == drawn {
+            return Self::new(run, selected.is_some(), "");
+        }
+        let remark =
+            format!("It also fails without the other {} faults of the seed.\n", drawn - run.faults.len());
+        Self::new(run, true, &remark)
+    }
+
+    /// Two runs of one seed have different traces.
+    pub(super) fn of_divergence(mut run: Run, again: &Run) -> Self {
+        let text = format!("the seed does not repeat exactly. {}", divergence(&run, again));
+        run.problem = Some(Problem::new("divergence", text));
+        Self::new(run, false, "")
+    }
+
+    /// No single seed is at fault.
+    pub(super) fn of_sweep(reason: String) -> Self {
+        Self(Box::new(Details { printed: reason.clone(), reason, ..Details::default() }))
+    }
+
+    fn new(run: Run, lists_faults: bool, remark: &str) -> Self {
+        let (seed, test) = (run.seed, test_name());
+        let reason = run.problem.as_ref().map(|problem| problem.text.clone()).unwrap_or_default();
+        let faults = fault_lines(&run);
+        let mut command = format!("GORUMS_SEED={seed} ");
+        if lists_faults {
+            let numbers: Vec<_> = run.faults.keys().map(ToString::to_string).collect();
+            let numbers = if numbers.is_empty() { "none".to_owned() } else { numbers.join(",") };
+            command = format!("{command}GORUMS_FAULTS={numbers} ");
+        }
+        command.push_str(&cargo_command(test.as_deref()));
+        let files = save(&run, test.as_deref());
+        let mut printed = format!("seed {seed} failed after {:.3?}: {reason}\n\n", run.trace.now);
+        printed.push_str(if faults.is_empty() { "The nemesis caused no fault.\n" } else { "Faults:\n" });
+        for fault in &faults {
+            // Writing to a string cannot fail.
+            let _ = writeln!(printed, "  {fault}");
+        }
+        let printed = format!("{printed}{remark}\nrepeat:  {command}\n{files}");
+        let (seed, command, files) = (Some(seed), Some(command), Some(files));
+        Self(Box::new(Details { seed, reason, faults, command, trace: run.trace, files, printed }))
+    }
+
+    /// The lowest seed that has failed. `None` if all have passed, but a state was [never reached](super::Simulation::must_reach).
+    pub fn seed(&self) -> Option<u64> {
+        self.0.seed
+    }
+
+    /// What went wrong: the message of a panic, for example.
+    pub fn reason(&self) -> &str {
+        &self.0.reason
+    }
+
+    /// The faults of the nemesis that the failure needs, one line each.
+    pub fn faults(&self) -> &[String] {
+        &self.0.faults
+    }
+
+    /// The shell command that repeats the run.
+    pub fn command(&self) -> Option<&str> {
+        self.0.command.as_deref()
+    }
+
+    /// The trace of the run with only the [faults](Self::faults) that matter.
+    pub fn trace(&self) -> &Trace {
+        &self.0.trace
+    }
+
+    /// The HTML file with the sequence diagram, if it could be written.
+    pub fn diagram(&self) -> Option<&Path> {
+        self.0.files.as_ref().filter(|files| files.error.is_none()).map(|files| &*files.diagram)
+    }
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0.printed)
+    }
+}
+
+/// The same as `Display`, so that `unwrap` prints something readable.
+impl fmt::Debug for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+impl std::error::Error for Failure {}
+
+fn fault_lines(run: &Run) -> Vec<String> {
+    run.faults.iter().map(|(number, text)| format!("#{number} {text}")).collect()
+}
+
+/// Shows the first line in which the traces of two runs differ.
+fn divergence(first: &Run, second: &Run) -> String {
+    let (first, second): (Vec<_>, Vec<_>) = (first.trace.plain_lines(), second.trace.plain_lines());
+    let common = first.iter().zip(&second).take_while(|(first, second)| first == second).count();
+    let context = first[common.saturating_sub(CONTEXT_LINES)..common].join("\n          ");
+    let [first, second] =
+        [&first, &second].map(|lines| lines.get(common).map_or("(the end)", String::as_str));
+    format!(
+        "Two runs part at line {} of their traces:\n  both:   {context}\n  first:  {first}\n  second: {second}\n\
+         Look for a `select!` without `biased;`, a `watch` channel with several receivers, a `HashMap`, a thread, or the \
+         system's time or random numbers. RUSTFLAGS=\"--cfg tokio_unstable\" seeds the first two.",
+        common + 1
+    )
+}
+
+/// The name of the current test, which the test harness gives to its thread.
+pub(super) fn test_name() -> Option<String> {
+    std::thread::current().name().filter(|name| *name != "main").map(str::to_owned)
+}
+
+/// The command that runs the current test, as far as Cargo's environment tells.
+fn cargo_command(test: Option<&str>) -> String {
+    let mut command = "cargo test".to_owned();
+    if let Ok(package) = std::env::var("CARGO_PKG_NAME") {
+        command = format!("{command} -p {package}");
+    }
+    if let Some(target) = integration_test() {
+        command = format!("{command} --test {target}");
+    }
+    match test {
+        Some(test) => format!("{command} -- --include-ignored --nocapture --exact {test}"),
+        None => command,
+    }
+}
+
+/// The name of the running test program, if it was built from the folder `tests`.
+fn integration_test() -> Option<String> {
+    let program = std::env::current_exe().ok()?;
+    let (name, _hash) = program.file_stem()?.to_str()?.rsplit_once('-')?;
+    let source = Path::new(&std::env::var_os("CARGO_MANIFEST_DIR")?).join("tests").join(name);
+    (source.with_extension("rs").exists() || source.join("main.rs").exists()).then(|| name.to_owned())
+}
+
+/// Where the diagram and the trace of a run were written.
+#[derive(Clone)]
+pub(super) struct Files {
+    diagram: PathBuf,
+    trace: PathBuf,
+    error: Option<String>,
+}
+
+impl fmt::Display for Files {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.error {
+            None => write!(f, "diagram: {}\ntrace:   {}", self.diagram.display(), self.trace.display()),
+            Some(error) => write!(f, "{} could not be written: {error}", self.diagram.display()),
+        }
+    }
+}
+
+/// Writes the diagram and the trace of a run to the folder `simulations` in Cargo's build directory.
+pub(super) fn save(run: &Run, test: Option<&str>) -> Files {
+    let program = std::env::current_exe().unwrap_or_default();
+    let build = program.parent().filter(|folder| folder.ends_with("deps")).and_then(Path::parent);
+    let folder = build.map_or_else(std::env::temp_dir, Path::to_owned).join("simulations");
+    let test = test.unwrap_or("simulation");
+    let name = format!("{}-{}", test.replace(|c: char| !c.is_alphanumeric(), "_"), run.seed);
+    let (diagram, trace) = (folder.join(format!("{name}.html")), folder.join(format!("{name}.txt")));
+    let mut summary = run.problem.as_ref().map_or("The run has passed.", |problem| &problem.text).to_owned();
+    if !run.faults.is_empty() {
+        summary = format!("{summary}\n\nFaults:\n  {}", fault_lines(run).join("\n  "));
+    }
+    let culprit = run.problem.as_ref().and_then(|problem| problem.operation);
+    let page = diagram::page(&run.trace, &format!("{test}, seed {}", run.seed), &summary, culprit);
+    let written = std::fs::create_dir_all(&folder)
+        .and_then(|()| std::fs::write(&diagram, page))
+        .and_then(|()| std::fs::write(&trace, run.trace.to_string()));
+    Files { diagram, trace, error: written.err().map(|error| error.to_string()) }
+}

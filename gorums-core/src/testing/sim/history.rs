@@ -1,0 +1,311 @@
+//! Records what clients asked and what they were told.
+
+mod check;
+
+use std::fmt::{self, Debug, Display};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+pub use self::check::Model;
+use self::check::{End, Record, Verdict};
+use super::script::Sim;
+use super::trace::{EventKind, OperationId, one_line};
+use super::world::{Problem, World};
+use crate::error::{NodeError, QuorumError};
+
+/// How many operations up to the wrong one an error shows.
+const SHOWN_OPERATIONS: usize = 12;
+
+/// The operations of all clients, to be checked for linearizability against a [`Model`]. Clones are the same history.
+/// Feature `linearizability`.
+///
+/// A history is linearizable if each operation can be given one moment between its start and its end, so that the model gives
+/// the same results in that order. An operation whose outcome is unknown may take effect at any later time, or never.
+/// The search is that of the crate [porcupine-rs](https://docs.rs/porcupine-rs).
+///
+/// [`Sim::history`](super::Sim::history) makes one that is checked at the end of the run. A history also works without a
+/// simulation, on any number of threads:
+///
+/// ```
+/// # use gorums_core as gorums;
+/// use gorums::testing::sim::{History, Model};
+///
+/// #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+/// struct Counter(u64);
+///
+/// impl Model for Counter {
+///     type Op = u64; // add so much
+///     type Output = u64; // the new sum
+///
+///     fn apply(&mut self, amount: &u64) -> u64 {
+///         self.0 += amount;
+///         self.0
+///     }
+/// }
+///
+/// let history = History::<Counter>::new();
+/// history.invoke(1).ambiguous("timed out");
+/// history.invoke(10).returned(11); // so the first one has taken effect
+/// assert!(history.check().is_ok());
+/// history.invoke(0).returned(10); // and now it is gone again
+/// assert!(history.check().is_err());
+/// ```
+pub struct History<M: Model>(Arc<Mutex<Entries<M>>>);
+
+struct Entries<M: Model> {
+    operations: Vec<Entry<M>>,
+    /// Counts starts and ends, which gives each its place in the order of all.
+    events: i64,
+}
+
+struct Entry<M: Model> {
+    record: Record<M>,
+    /// Absent outside of a simulation.
+    traced: Option<Traced>,
+}
+
+/// Where and when an operation ran in a simulation.
+struct Traced {
+    id: OperationId,
+    host: String,
+    start: Duration,
+    end: Option<Duration>,
+}
+
+impl Sim {
+    /// Makes a history that is checked against the model `M` at the end of the run. Feature `linearizability`.
+    pub fn history<M: Model>(&self) -> History<M> {
+        let history = History::<M>::new();
+        let checked = history.clone();
+        self.check_at_end(move || checked.check().err().map(NotLinearizable::into_problem));
+        history
+    }
+}
+
+impl<M: Model> History<M> {
+    /// Makes an empty history. Call [`check`](Self::check) at the end.
+    pub fn new() -> Self {
+        Self(Arc::new(Mutex::new(Entries { operations: Vec::new(), events: 0 })))
+    }
+
+    /// Runs an operation, records it, and returns its result.
+    ///
+    /// If it fails, its error tells whether it may have taken effect. For an operation of several calls, that is only right if
+    /// the calls before the failed one change nothing that the model sees. Otherwise, return a `Box<dyn Error>`, which is
+    /// always ambiguous. An operation that is dropped, as in a crash, is ambiguous too.
+    pub async fn record<E: OperationError>(
+        &self,
+        op: M::Op,
+        operation: impl IntoFuture<Output = Result<M::Output, E>>,
+    ) -> Result<M::Output, E> {
+        let invoked = self.invoke(op);
+        let result = operation.await;
+        match &result {
+            Ok(output) => invoked.returned(output.clone()),
+            Err(error) if error.is_ambiguous() => invoked.ambiguous(error),
+            Err(error) => invoked.failed(error),
+        }
+        result
+    }
+
+    /// Records that an operation starts now. Tell the result how it ends.
+    pub fn invoke(&self, op: M::Op) -> Operation<M> {
+        let traced = World::current().map(|world| {
+            let text = format!("{op:?}");
+            let mut trace = world.trace.lock();
+            Traced {
+                id: trace.invoke(text),
+                host: trace.running_name().to_owned(),
+                start: trace.now,
+                end: None,
+            }
+        });
+        let mut entries = self.0.lock();
+        entries.events += 1;
+        let record = Record { op, start: entries.events, end: End::Unknown };
+        entries.operations.push(Entry { record, traced });
+        Operation { history: self.clone(), index: entries.operations.len() - 1 }
+    }
+
+    /// The number of operations so far.
+    pub fn len(&self) -> usize {
+        self.0.lock().operations.len()
+    }
+
+    /// Whether there is no operation yet.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// The number of operations that have returned a result.
+    pub fn returned(&self) -> usize {
+        self.count(|end| matches!(end, End::Returned(..)))
+    }
+
+    /// The number of operations whose outcome is unknown, including those that still run.
+    pub fn ambiguous(&self) -> usize {
+        self.count(|end| matches!(end, End::Unknown))
+    }
+
+    fn count(&self, counts: impl Fn(&End<M>) -> bool) -> usize {
+        self.0.lock().operations.iter().filter(|entry| counts(&entry.record.end)).count()
+    }
+
+    /// Checks the history so far.
+    ///
+    /// # Errors
+    ///
+    /// If it is not linearizable, or if the search takes more than a minute. The time grows exponentially with the number of
+    /// operations on one [key](Model::key) that overlap.
+    pub fn check(&self) -> Result<(), NotLinearizable> {
+        let entries = self.0.lock();
+        let records: Vec<_> = entries.operations.iter().map(|entry| &entry.record).collect();
+        match check::check(&records) {
+            Verdict::Linearizable => Ok(()),
+            Verdict::FirstWrong(index) => Err(explain(&entries.operations, index)),
+            Verdict::TooHard => {
+                let text = "the history is too hard to check: use fewer clients, or spread the operations over more keys";
+                Err(NotLinearizable { text: text.to_owned(), operation: None })
+            }
+        }
+    }
+}
+
+/// Lists the operations on the same key that started before the wrong one ended.
+fn explain<M: Model>(operations: &[Entry<M>], wrong: usize) -> NotLinearizable {
+    let culprit = &operations[wrong];
+    let (key, end) = (M::key(&culprit.record.op), culprit.record.end.place());
+    let is_relevant = |entry: &Entry<M>| {
+        let Record { op, start, end: outcome } = &entry.record;
+        M::key(op) == key && Some(*start) < end && !matches!(outcome, End::NoEffect)
+    };
+    let relevant: Vec<_> = (0..operations.len()).filter(|index| is_relevant(&operations[*index])).collect();
+    let before = relevant.iter().take_while(|index| **index < wrong).count();
+    let line =
+        |index: &usize| format!("\n  {} {}", if *index == wrong { '>' } else { ' ' }, operations[*index]);
+    let shown = relevant.iter().skip(before.saturating_sub(SHOWN_OPERATIONS)).take(2 * SHOWN_OPERATIONS);
+    let lines: String = shown.map(line).collect();
+    let text = format!(
+        "the history is not linearizable. No order of the operations explains the marked result:{lines}"
+    );
+    NotLinearizable { text, operation: culprit.traced.as_ref().map(|traced| traced.id) }
+}
+
+impl<M: Model> Display for Entry<M> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Record { op, start, end } = &self.record;
+        if let Some(Traced { host, start, end, .. }) = &self.traced {
+            let end = end.map_or("…".to_owned(), |end| format!("{:.3}", end.as_secs_f64()));
+            write!(f, "{:.3} to {end} s, {}: ", start.as_secs_f64(), one_line(host))?;
+        } else {
+            write!(f, "events {start} to {}: ", end.place().map_or("…".to_owned(), |end| end.to_string()))?;
+        }
+        match end {
+            End::Returned(_, output) => write!(f, "{op:?} → {output:?}"),
+            End::NoEffect => write!(f, "{op:?} failed"),
+            End::Unknown => write!(f, "{op:?} may have taken effect"),
+        }
+    }
+}
+
+impl<M: Model> Clone for History<M> {
+    fn clone(&self) -> Self {
+        Self(self.0.clone())
+    }
+}
+
+impl<M: Model> Default for History<M> {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl_debug! { History<M: Model>, |history| operations = history.len() }
+
+/// An operation of a [`History`] that has started. If it is dropped, its outcome is unknown.
+#[must_use = "say how the operation ends"]
+pub struct Operation<M: Model> {
+    history: History<M>,
+    index: usize,
+}
+
+impl<M: Model> Operation<M> {
+    /// The operation has taken effect, with this result.
+    pub fn returned(self, output: M::Output) {
+        self.end(&format!("→ {output:?}"), |place| End::Returned(place, output));
+    }
+
+    /// The operation has failed, and will certainly never take effect.
+    pub fn failed(self, why: impl Display) {
+        self.end(&format!("failed: {why}"), |_| End::NoEffect);
+    }
+
+    /// The operation has failed, but it may have taken effect, or may do so at any later time.
+    pub fn ambiguous(self, why: impl Display) {
+        self.end(&format!("may have taken effect: {why}"), |_| End::Unknown);
+    }
+
+    fn end(self, outcome: &str, end: impl FnOnce(i64) -> End<M>) {
+        let mut entries = self.history.0.lock();
+        entries.events += 1;
+        let end = end(entries.events);
+        let Entry { record, traced } = &mut entries.operations[self.index];
+        record.end = end;
+        if let Some((world, traced)) = World::current().zip(traced.as_mut()) {
+            let event = EventKind::Returned(traced.id, format!("{:?} {outcome}", record.op));
+            let mut trace = world.trace.lock();
+            traced.end = Some(trace.now);
+            trace.push(event);
+        }
+    }
+}
+
+impl_debug! { Operation<M: Model> }
+
+/// The error of an operation that [`History::record`] runs.
+pub trait OperationError: Display {
+    /// Whether the operation may have taken effect, or may still do so. If in doubt, return `true`.
+    fn is_ambiguous(&self) -> bool;
+}
+
+impl OperationError for QuorumError {
+    fn is_ambiguous(&self) -> bool {
+        Self::is_ambiguous(self)
+    }
+}
+
+impl OperationError for NodeError {
+    fn is_ambiguous(&self) -> bool {
+        Self::is_ambiguous(self)
+    }
+}
+
+/// Nothing is known of such an error, so it is always ambiguous.
+impl<E: std::error::Error + ?Sized> OperationError for Box<E> {
+    fn is_ambiguous(&self) -> bool {
+        true
+    }
+}
+
+/// The error of [`History::check`]. It shows the first result that the model cannot explain, and the operations around it.
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{text}")]
+pub struct NotLinearizable {
+    text: String,
+    operation: Option<OperationId>,
+}
+
+impl NotLinearizable {
+    fn into_problem(self) -> Problem {
+        Problem { kind: "history".to_owned(), text: self.text, operation: self.operation }
+    }
+}
+
+/// The same as `Display`, so that `unwrap` prints something readable.
+impl Debug for NotLinearizable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}

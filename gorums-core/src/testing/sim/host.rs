@@ -1,0 +1,313 @@
+//! A simulated machine that runs one program.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fmt, io};
+
+use futures_util::future::BoxFuture;
+use tokio::task::JoinHandle;
+
+use super::stepper::Stepper;
+use super::trace::HostId;
+use super::world::{Command, HostState, Role, Status, World, derive_seed};
+use crate::configuration::{Configuration, ConfigurationBuilder};
+use crate::error::SystemError;
+use crate::id::NodeId;
+use crate::server::{Incoming, ServerBuilder};
+use crate::system::{BoundSystem, System, SystemBuilder};
+use crate::testing::Listener;
+use crate::transport::{BoxedIo, Connector};
+
+/// The port of [`Host::address`].
+const PORT: u16 = 9_000;
+/// How often a host tries again to open a connection over a link that lets nothing through, as TCP does.
+const CONNECT_RETRY: Duration = Duration::from_millis(200);
+
+/// What the program of a host returns. An error fails the run.
+pub type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
+
+/// A simulated machine. Its program gets this handle to listen and to connect, and the script to crash it or pause it.
+///
+/// A host is a [`Connector`]. Its connections pass the links between it and the other hosts.
+#[derive(Clone)]
+pub struct Host {
+    pub(super) world: Arc<World>,
+    pub(super) id: HostId,
+    name: Arc<str>,
+    pub(super) role: Role,
+}
+
+impl Host {
+    pub(super) fn new(world: &Arc<World>, id: HostId) -> Self {
+        let state = world.state.lock();
+        let HostState { name, role, .. } = &state.hosts[id.0];
+        Self { world: world.clone(), id, name: name.clone(), role: *role }
+    }
+
+    /// The name in traces and addresses. Node 3 is called `node3`, and its twin `node3-twin`.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// The id of the node.
+    ///
+    /// # Panics
+    ///
+    /// If the host is no node.
+    #[track_caller]
+    pub fn id(&self) -> NodeId {
+        match self.role {
+            Role::Node(id) | Role::Twin(id) => id,
+            Role::Client | Role::Other => panic!("{self} has no id: only hosts of `Sim::node` have one"),
+        }
+    }
+
+    /// Whether this is the second copy of a node that has [twins](super::Sim::twins).
+    pub fn is_twin(&self) -> bool {
+        matches!(self.role, Role::Twin(_))
+    }
+
+    /// The address at which other hosts reach this one, such as `node3:9000`. Twins have the same address.
+    pub fn address(&self) -> String {
+        match self.role {
+            Role::Node(id) | Role::Twin(id) => format!("node{id}:{PORT}"),
+            Role::Client | Role::Other => format!("{self}:{PORT}"),
+        }
+    }
+
+    /// The ids and addresses of all nodes that the script has added so far.
+    pub fn nodes(&self) -> Vec<(NodeId, String)> {
+        let state = self.world.state.lock();
+        let node = |host: &HostState| match host.role {
+            Role::Node(id) => Some((id, format!("{}:{PORT}", host.name))),
+            Role::Twin(_) | Role::Client | Role::Other => None,
+        };
+        state.hosts.iter().filter_map(node).collect()
+    }
+
+    /// Accepts connections at [`address`](Self::address), for [`with_incoming`](ServerBuilder::with_incoming).
+    pub fn listen(&self) -> Listener {
+        self.listen_on(PORT)
+    }
+
+    /// Accepts connections at another port.
+    pub fn listen_on(&self, port: u16) -> Listener {
+        self.world.network.listen(format!("{self}:{port}"))
+    }
+
+    /// Runs a server at [`address`](Self::address), until it is shut down or the host crashes.
+    pub async fn serve(&self, server: ServerBuilder) -> Result {
+        Ok(server.serve_with_incoming(self.listen()).await?)
+    }
+
+    /// Starts to build a configuration of all [nodes](Self::nodes) that connects from this host. For other nodes, write
+    /// `Configuration::builder().connector(host.clone())`.
+    pub fn configuration(&self) -> ConfigurationBuilder {
+        Configuration::builder().node_map(self.nodes()).connector(self.clone())
+    }
+
+    /// Makes this node a member of a [`System`] of all [nodes](Self::nodes).
+    ///
+    /// # Panics
+    ///
+    /// If the host is no node.
+    pub fn system(&self) -> std::result::Result<BoundSystem, SystemError> {
+        self.system_with(|builder| builder)
+    }
+
+    /// Does the same as [`system`](Self::system), with options for the member's server and configuration.
+    pub fn system_with(
+        &self,
+        options: impl FnOnce(SystemBuilder) -> SystemBuilder,
+    ) -> std::result::Result<BoundSystem, SystemError> {
+        let builder = options(System::builder().own(self.id()).node_map(self.nodes()));
+        let seed = derive_seed(self.world.seed, ("jitter", self.name(), self.starts()));
+        builder.on_network(self.clone(), seed).with_incoming(self.listen())
+    }
+
+    /// Runs a task on this host. If the host crashes, the task ends with it.
+    ///
+    /// # Panics
+    ///
+    /// If the host is down.
+    #[track_caller]
+    pub fn spawn<T: Send + 'static>(&self, task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
+        let Some(runtime) = self.with_state(|host| host.runtime.clone()) else {
+            panic!("{self} is down: start it before you spawn a task on it")
+        };
+        runtime.spawn(task)
+    }
+
+    /// Calls `hook` at the next crash, before the tasks are dropped. Use it to let a fake disk lose what was not synced.
+    pub fn on_crash(&self, hook: impl FnOnce() + Send + 'static) {
+        self.with_state(|host| host.crash_hooks.push(Box::new(hook)));
+    }
+
+    /// Kills the program with all its tasks. Its connections break, and the bytes on their way are lost. Does nothing if the
+    /// host is down.
+    ///
+    /// A host that crashes itself goes on until all of its tasks wait, but nothing that it sends arrives.
+    pub fn crash(&self) {
+        if !self.is_up() {
+            return;
+        }
+        self.world.announce(format_args!("{self} crashes"));
+        for hook in self.with_state(|host| std::mem::take(&mut host.crash_hooks)) {
+            hook();
+        }
+        self.world.state.lock().links.reset(self.id);
+        self.stop(Status::Crashed);
+    }
+
+    /// Runs the program again from its beginning. It keeps what its closure has captured. Does nothing if the host is up.
+    pub fn start(&self) {
+        if self.is_up() {
+            return;
+        }
+        let starts = self.starts();
+        if starts > 0 {
+            self.world.announce(format_args!("{self} starts again"));
+        }
+        let seed = derive_seed(self.world.seed, ("runtime", self.name(), starts));
+        let world = Arc::downgrade(&self.world);
+        let stepper = Stepper::new(self.world.now(), seed, move || {
+            World::set_current(world.upgrade());
+            fastrand::seed(seed);
+        });
+        self.with_state(|host| {
+            (host.status, host.starts) = (Status::Running, starts + 1);
+            host.runtime = Some(stepper.handle().clone());
+        });
+        self.command(Command::Start(Box::new(stepper), self.id));
+    }
+
+    /// Crashes the host, and starts it again at once.
+    pub fn restart(&self) {
+        self.crash();
+        self.start();
+    }
+
+    /// Suspends the program, as `SIGSTOP` does. Its connections stay open. Does nothing unless the host is running.
+    pub fn pause(&self) {
+        if self.change_status(Status::Running, Status::Paused) {
+            self.world.announce(format_args!("{self} pauses"));
+            self.command(Command::Pause(self.id));
+        }
+    }
+
+    /// Lets a paused host go on. Its clock has moved on meanwhile, so all timers that are due fire together.
+    pub fn resume(&self) {
+        if self.change_status(Status::Paused, Status::Running) {
+            self.world.announce(format_args!("{self} resumes"));
+            self.command(Command::Resume(self.id));
+        }
+    }
+
+    /// Whether the program has started, and has neither crashed nor returned. A paused host is up.
+    pub fn is_up(&self) -> bool {
+        matches!(self.status(), Status::Running | Status::Paused)
+    }
+
+    /// How often the host has started: 1 until it is restarted.
+    pub fn starts(&self) -> u32 {
+        self.with_state(|host| host.starts)
+    }
+
+    /// Waits until the program has returned.
+    pub async fn finished(&self) {
+        loop {
+            let notified = self.world.host_finished.notified();
+            if self.status() == Status::Finished {
+                return;
+            }
+            notified.await;
+        }
+    }
+
+    /// Ends the host after its program has returned. As when a process exits, its tasks end, and what it has sent arrives.
+    pub(super) fn finish(&self) {
+        self.stop(Status::Finished);
+        self.world.host_finished.notify_waiters();
+    }
+
+    pub(super) fn status(&self) -> Status {
+        self.with_state(|host| host.status)
+    }
+
+    fn stop(&self, status: Status) {
+        let _unused_hooks = self.with_state(|host| {
+            (host.status, host.runtime) = (status, None);
+            host.sockets.close_all();
+            std::mem::take(&mut host.crash_hooks)
+        });
+        self.command(Command::Stop(self.id));
+    }
+
+    /// False if the status was not `from`.
+    fn change_status(&self, from: Status, to: Status) -> bool {
+        let applies = self.status() == from;
+        if applies {
+            self.with_state(|host| host.status = to);
+        }
+        applies
+    }
+
+    fn command(&self, command: Command) {
+        self.world.state.lock().commands.push_back(command);
+    }
+
+    fn with_state<T>(&self, access: impl FnOnce(&mut HostState) -> T) -> T {
+        access(&mut self.world.state.lock().hosts[self.id.0])
+    }
+
+    async fn dial(self, address: Arc<str>) -> io::Result<BoxedIo> {
+        let refused =
+            |why: &str| io::Error::new(io::ErrorKind::ConnectionRefused, format!("{address}: {why}"));
+        let (name, port) = address.rsplit_once(':').ok_or_else(|| refused("write it as host:port"))?;
+        let (peer, link) = loop {
+            let route = {
+                let links = &mut self.world.state.lock().links;
+                links.resolve(self.id, name).map(|peer| (peer, links.between(self.id, peer)))
+            };
+            let (peer, link) = route.ok_or_else(|| refused("the simulation has no such host in reach"))?;
+            if link.pass() {
+                break (Self::new(&self.world, peer), link);
+            }
+            tokio::time::sleep(CONNECT_RETRY).await;
+        };
+        if !self.is_up() || !peer.is_up() {
+            return Err(refused("the host is down"));
+        }
+        let (own_port, (client, mut near)) =
+            self.with_state(|host| (host.sockets.next_port(), host.sockets.open()));
+        let (server, mut far) = peer.with_state(|host| host.sockets.open());
+        let own_ip = Ipv4Addr::from_bits(Ipv4Addr::LOCALHOST.to_bits() + self.id.0 as u32);
+        let incoming = Incoming::new(server, Some(SocketAddr::from((own_ip, own_port))));
+        self.world.network.deliver(&format!("{peer}:{port}"), incoming).await?;
+        self.world.runtime.spawn(async move { link.carry(&mut near, &mut far).await });
+        Ok(Box::new(client))
+    }
+}
+
+impl Connector for Host {
+    fn connect(&self, address: Arc<str>) -> BoxFuture<'static, io::Result<BoxedIo>> {
+        Box::pin(self.clone().dial(address))
+    }
+}
+
+impl PartialEq for Host {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.world, &other.world) && self.id == other.id
+    }
+}
+
+impl Eq for Host {}
+
+impl fmt::Display for Host {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.name)
+    }
+}
+
+impl_debug! { Host, |host| name = host.name }

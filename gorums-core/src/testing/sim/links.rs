@@ -1,0 +1,177 @@
+//! The links between hosts: which host a name leads to, and which faults are in effect.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use fastrand::Rng;
+
+use super::trace::HostId;
+use crate::testing::{Direction, Faults, Traffic};
+
+/// Who has disturbed a link, and will end that.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Cause {
+    Script,
+    /// The nemesis, with the fault of this number.
+    Fault(usize),
+}
+
+/// What a fault does to one direction of a link.
+#[derive(Clone, Copy)]
+pub(super) enum Disturbance {
+    Traffic(Traffic),
+    /// Some writes take up to this much longer.
+    Jitter(Duration),
+}
+
+impl From<Traffic> for Disturbance {
+    fn from(traffic: Traffic) -> Self {
+        Self::Traffic(traffic)
+    }
+}
+
+pub(super) struct Links {
+    latency: RangeInclusive<Duration>,
+    seed: u64,
+    /// By both ends, the lower one first. [`Direction::ToServer`] is towards the higher one.
+    faults: BTreeMap<(HostId, HostId), Faults>,
+    /// By sender and receiver. If several disturbances overlap, the worst one is in effect.
+    disturbances: BTreeMap<(HostId, HostId), Vec<(Cause, Disturbance)>>,
+    names: BTreeMap<String, HostId>,
+    twins: Vec<Twins>,
+}
+
+/// The two copies of a node.
+struct Twins {
+    copies: [HostId; 2],
+    /// The only copy that each other host can talk to.
+    chosen: BTreeMap<HostId, HostId>,
+}
+
+impl Links {
+    pub(super) fn new(latency: RangeInclusive<Duration>, seed: u64) -> Self {
+        let (faults, disturbances, names, twins) = Default::default();
+        Self { latency, seed, faults, disturbances, names, twins }
+    }
+
+    /// The link between two hosts. [`Direction::ToServer`] is from the first to the second.
+    pub(super) fn between(&mut self, from: HostId, to: HostId) -> Faults {
+        let ends = (from.min(to), from.max(to));
+        let seed = self.seed_for(ends);
+        let faults = self.faults.entry(ends).or_insert_with(|| Faults::with_latency(&self.latency, seed));
+        if from <= to { faults.clone() } else { faults.reversed() }
+    }
+
+    /// Whether two hosts have a connection now.
+    pub(super) fn are_connected(&self, one: HostId, other: HostId) -> bool {
+        self.faults.get(&(one.min(other), one.max(other))).is_some_and(|faults| faults.connections() > 0)
+    }
+
+    /// Breaks all connections of a host.
+    pub(super) fn reset(&self, host: HostId) {
+        let own = self.faults.iter().filter(|((low, high), _)| *low == host || *high == host);
+        own.for_each(|(_, faults)| faults.reset());
+    }
+
+    /// Disturbs what one host sends to another, in place of an earlier disturbance with the same cause.
+    pub(super) fn disturb(&mut self, from: HostId, to: HostId, how: impl Into<Disturbance>, cause: Cause) {
+        let disturbances = self.disturbances.entry((from, to)).or_default();
+        disturbances.retain(|(other, _)| *other != cause);
+        disturbances.push((cause, how.into()));
+        self.apply(from, to);
+    }
+
+    /// Ends all disturbances with this cause.
+    pub(super) fn heal(&mut self, cause: Cause) {
+        let mut healed = Vec::new();
+        for (ends, disturbances) in &mut self.disturbances {
+            if let Some(index) = disturbances.iter().position(|(other, _)| *other == cause) {
+                disturbances.remove(index);
+                healed.push(*ends);
+            }
+        }
+        for (from, to) in healed {
+            self.apply(from, to);
+        }
+    }
+
+    fn apply(&mut self, from: HostId, to: HostId) {
+        let (mut worst, mut jitter) = (Traffic::Forward, Duration::ZERO);
+        for (_, disturbance) in &self.disturbances[&(from, to)] {
+            match *disturbance {
+                Disturbance::Traffic(traffic) => {
+                    worst = std::cmp::max_by_key(worst, traffic, |traffic| severity(*traffic))
+                }
+                Disturbance::Jitter(longest) => jitter = jitter.max(longest),
+            }
+        }
+        let link = self.between(from, to);
+        link.set(Direction::ToServer, worst);
+        link.set_jitter(jitter);
+    }
+
+    /// Lets new connections to this name lead to this host.
+    pub(super) fn set_name(&mut self, name: &str, host: HostId) {
+        self.names.insert(name.to_owned(), host);
+    }
+
+    pub(super) fn add_twins(&mut self, copies: [HostId; 2]) {
+        self.twins.push(Twins { copies, chosen: BTreeMap::new() });
+    }
+
+    pub(super) fn twins(&self) -> Vec<[HostId; 2]> {
+        self.twins.iter().map(|twins| twins.copies).collect()
+    }
+
+    /// The host that `caller` reaches under this name. `None` if there is none, or if the caller is a twin and that host talks
+    /// to the other copy.
+    pub(super) fn resolve(&mut self, caller: HostId, name: &str) -> Option<HostId> {
+        let target = self.copy_for(caller, *self.names.get(name)?);
+        (self.copy_for(target, caller) == caller).then_some(target)
+    }
+
+    /// The copy of `host` that `peer` talks to. That is `host` itself, unless it has a twin.
+    pub(super) fn copy_for(&mut self, peer: HostId, host: HostId) -> HostId {
+        let mut rng = Rng::with_seed(self.seed_for((peer, peer)));
+        let Some(twins) = self.twins.iter_mut().find(|twins| twins.copies.contains(&host)) else {
+            return host;
+        };
+        if twins.copies.contains(&peer) {
+            return peer;
+        }
+        // The second peer gets the other copy than the first, so that both copies have somebody to talk to.
+        let drawn = match twins.chosen.first_key_value() {
+            Some((_, first)) if twins.chosen.len() == 1 => usize::from(*first == twins.copies[0]),
+            _ => rng.usize(0..2),
+        };
+        *twins.chosen.entry(peer).or_insert(twins.copies[drawn])
+    }
+
+    /// Lets `peer` talk to this copy of a node from now on, and breaks its connections with the other copy. False if the
+    /// host has no twin.
+    pub(super) fn choose_copy(&mut self, peer: HostId, copy: HostId) -> bool {
+        let Some(twins) = self.twins.iter_mut().find(|twins| twins.copies.contains(&copy)) else {
+            return false;
+        };
+        twins.chosen.insert(peer, copy);
+        let other = twins.copies[usize::from(copy == twins.copies[0])];
+        self.between(peer, other).reset();
+        true
+    }
+
+    fn seed_for(&self, (first, second): (HostId, HostId)) -> u64 {
+        Rng::with_seed(self.seed ^ ((first.0 as u64) << 32) ^ second.0 as u64).u64(..)
+    }
+}
+
+/// Orders disturbances by how little they let through.
+fn severity(traffic: Traffic) -> u8 {
+    match traffic {
+        Traffic::Forward => 0,
+        Traffic::Delay(_) => 1,
+        Traffic::Limit(_) | Traffic::Link { .. } => 2,
+        Traffic::Hold | Traffic::StopReading => 3,
+        Traffic::Drop => 4,
+    }
+}

@@ -1,0 +1,144 @@
+//! Turns the start of an encoded message into a line for people.
+
+use prost::encoding::decode_varint;
+
+/// A longer payload is cut off, so that it fits on a line of the diagram.
+const MAX_CHARACTERS: usize = 90;
+/// Bytes that are nested deeper are not tried as a message.
+const MAX_DEPTH: usize = 4;
+
+/// The numbers of the fields of [`Envelope`](crate::wire::Envelope), and of its status.
+mod field {
+    pub(super) const METHOD: u64 = 2;
+    pub(super) const STATUS: u64 = 3;
+    pub(super) const PAYLOAD: u64 = 5;
+    pub(super) const STATUS_CODE: u64 = 1;
+    pub(super) const STATUS_MESSAGE: u64 = 2;
+}
+
+/// The method and the content of a message of `len` bytes, of which `head` is the start.
+pub(super) fn describe(head: &[u8], len: usize) -> (String, String) {
+    let (mut method, mut body) = (String::new(), String::new());
+    for (number, value) in fields(head).0 {
+        match (number, value) {
+            (field::METHOD, Value::Bytes(name, _)) => method = String::from_utf8_lossy(name).into_owned(),
+            (field::STATUS, Value::Bytes(bytes, _)) => body = format!(" {}", status(bytes)),
+            (field::PAYLOAD, Value::Bytes(bytes, is_whole)) => {
+                body = format!(" {}", message(bytes, is_whole));
+            }
+            _ => {}
+        }
+    }
+    if let Some((end, _)) = body.char_indices().nth(MAX_CHARACTERS) {
+        body.replace_range(end.., "…");
+    }
+    if len > head.len() {
+        body = format!("{body} [{len} bytes]");
+    }
+    (method.rsplit('.').next().unwrap_or_default().to_owned(), body)
+}
+
+fn status(bytes: &[u8]) -> String {
+    let (mut code, mut text) = (tonic::Code::Ok, String::new());
+    for (number, value) in fields(bytes).0 {
+        match (number, value) {
+            (field::STATUS_CODE, Value::Number(number)) => code = tonic::Code::from(number as i32),
+            (field::STATUS_MESSAGE, Value::Bytes(bytes, _)) => {
+                text = format!(": {}", String::from_utf8_lossy(bytes));
+            }
+            _ => {}
+        }
+    }
+    if code == tonic::Code::Ok { "(end of stream)".to_owned() } else { format!("{code:?}{text}") }
+}
+
+/// Shows a payload as `protoc --decode_raw` would, or else as escaped bytes.
+fn message(bytes: &[u8], is_whole: bool) -> String {
+    nested(bytes, is_whole, 0).unwrap_or_else(|| escaped(bytes))
+}
+
+/// `None` if the bytes are no protobuf message.
+fn nested(bytes: &[u8], is_whole: bool, depth: usize) -> Option<String> {
+    let (fields, ends_cleanly) = fields(bytes);
+    if depth > MAX_DEPTH || (is_whole && !ends_cleanly) || (fields.is_empty() && !bytes.is_empty()) {
+        return None;
+    }
+    let show = |(number, value)| match value {
+        Value::Number(value) => format!("{number}: {value}"),
+        Value::Bytes(bytes, is_whole) => {
+            let is_text = !String::from_utf8_lossy(bytes).chars().any(char::is_control);
+            let inner = if is_text { None } else { nested(bytes, is_whole, depth + 1) };
+            format!("{number}: {}", inner.unwrap_or_else(|| escaped(bytes)))
+        }
+    };
+    Some(format!("{{{}}}", fields.into_iter().map(show).collect::<Vec<_>>().join(", ")))
+}
+
+fn escaped(bytes: &[u8]) -> String {
+    match std::str::from_utf8(bytes) {
+        Ok(text) if !text.chars().any(char::is_control) => format!("{text:?}"),
+        _ => format!("b\"{}\"", bytes.escape_ascii()),
+    }
+}
+
+#[derive(Clone, Copy)]
+enum Value<'a> {
+    Number(u64),
+    /// With whether all of them are there.
+    Bytes(&'a [u8], bool),
+}
+
+/// The protobuf fields at the start of these bytes, and whether they take up exactly all of them.
+fn fields(mut bytes: &[u8]) -> (Vec<(u64, Value<'_>)>, bool) {
+    let mut fields = Vec::new();
+    while !bytes.is_empty() {
+        let Some(field) = next_field(&mut bytes) else { return (fields, false) };
+        fields.push(field);
+    }
+    let is_cut_off = matches!(fields.last(), Some((_, Value::Bytes(_, false))));
+    (fields, !is_cut_off)
+}
+
+fn next_field<'a>(bytes: &mut &'a [u8]) -> Option<(u64, Value<'a>)> {
+    use prost::encoding::WireType;
+
+    let key = decode_varint(bytes).ok().filter(|key| key >> 3 > 0)?;
+    let mut fixed = |len: usize| {
+        let value = bytes.split_off(..len)?.iter().rfold(0, |value, byte| value << 8 | u64::from(*byte));
+        Some(Value::Number(value))
+    };
+    let value = match WireType::try_from(key & 7).ok()? {
+        WireType::SixtyFourBit => fixed(8)?,
+        WireType::ThirtyTwoBit => fixed(4)?,
+        WireType::Varint => Value::Number(decode_varint(bytes).ok()?),
+        WireType::LengthDelimited => {
+            let len = usize::try_from(decode_varint(bytes).ok()?).ok()?;
+            let content = bytes.split_off(..len.min(bytes.len()))?;
+            Value::Bytes(content, content.len() == len)
+        }
+        WireType::StartGroup | WireType::EndGroup => return None,
+    };
+    Some((key >> 3, value))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn payloads_are_shown_by_field_numbers_or_as_bytes() {
+        assert_eq!(message(b"\x0a\x02hi\x10\x07\x1a\x02\x08\x01", true), r#"{1: "hi", 2: 7, 3: {1: 1}}"#);
+        assert_eq!(message(b"\x0a\x09cut", false), r#"{1: "cut"}"#);
+        assert_eq!(message(b"\x0a\x09cut", true), r#"b"\n\tcut""#);
+        assert_eq!(message(b"\x00\xff", true), r#"b"\x00\xff""#);
+    }
+
+    proptest! {
+        #[test]
+        fn any_bytes_give_a_short_label(head in proptest::collection::vec(any::<u8>(), 0..256)) {
+            prop_assert!(describe(&head, head.len()).1.chars().count() <= MAX_CHARACTERS + 1);
+        }
+    }
+}

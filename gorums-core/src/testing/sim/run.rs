@@ -1,0 +1,152 @@
+//! Runs a script once, on a thread of its own.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+use std::panic::{AssertUnwindSafe, PanicHookInfo, catch_unwind};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::mpsc::{RecvTimeoutError, sync_channel};
+use std::sync::{Arc, Once, OnceLock, Weak};
+use std::time::Duration;
+
+use futures_util::future::LocalBoxFuture;
+
+use super::scheduler::Scheduler;
+use super::script::Sim;
+use super::stepper::Stepper;
+use super::trace::Trace;
+use super::world::{Problem, World, derive_seed};
+use crate::server::replier::panic_text;
+
+/// The futures of unoptimized builds are large, and all hosts share one stack.
+const STACK_SIZE: usize = 32 << 20;
+/// A run is given up if its virtual time stands still for this long in real time. It is generous, because the check of a
+/// history counts too, and the machine may be busy.
+const STALL_LIMIT: Duration = Duration::from_secs(90);
+/// The kind of problem of such a run.
+pub(super) const STALLED: &str = "stalled";
+
+type Script = Arc<dyn Fn(Sim) -> LocalBoxFuture<'static, ()> + Send + Sync>;
+
+/// A script, and the settings that all of its runs share.
+#[derive(Clone)]
+pub(super) struct Runner {
+    script: Script,
+    latency: RangeInclusive<Duration>,
+    time_limit: Duration,
+}
+
+/// What is left of a run.
+pub(super) struct Run {
+    pub(super) seed: u64,
+    pub(super) trace: Trace,
+    pub(super) problem: Option<Problem>,
+    pub(super) counts: BTreeMap<String, u64>,
+    /// The faults that the nemesis has caused, by their numbers.
+    pub(super) faults: BTreeMap<usize, String>,
+}
+
+impl Runner {
+    pub(super) fn new(
+        script: impl AsyncFn(Sim) + Send + Sync + 'static,
+        latency: RangeInclusive<Duration>,
+        time_limit: Duration,
+    ) -> Self {
+        install_panic_hook();
+        let script = Arc::new(script);
+        let script: Script = Arc::new(move |sim| {
+            let script = script.clone();
+            Box::pin(async move { script(sim).await })
+        });
+        Self { script, latency, time_limit }
+    }
+
+    /// Runs the script with only these faults of its nemesis, or with all.
+    ///
+    /// Each run gets a new thread, so that no thread-local state of an earlier run can change its course.
+    pub(super) fn run(&self, seed: u64, faults: Option<BTreeSet<usize>>) -> Run {
+        let (progress, world) = (Arc::<AtomicU64>::default(), Arc::<OnceLock<Arc<World>>>::default());
+        let (done, ended) = sync_channel::<()>(0);
+        let work = {
+            let (runner, progress, world) = (self.clone(), progress.clone(), world.clone());
+            move || {
+                runner.run_here(seed, faults, &world, &progress);
+                drop(done);
+            }
+        };
+        let thread = std::thread::Builder::new().name(format!("seed {seed}")).stack_size(STACK_SIZE);
+        thread.spawn(work).unwrap_or_else(|error| panic!("no thread for the simulation: {error}"));
+        let mut last_seen = None;
+        while ended.recv_timeout(STALL_LIMIT) == Err(RecvTimeoutError::Timeout) {
+            let now = Some(progress.load(Relaxed));
+            if std::mem::replace(&mut last_seen, now) == now {
+                // The thread cannot be stopped. It ends with the process.
+                world.wait().fail(stalled(world.wait()));
+                break;
+            }
+        }
+        let world = world.wait();
+        let (trace, state) = (world.trace.lock().clone(), world.state.lock());
+        Run {
+            seed,
+            trace,
+            problem: world.problem(),
+            counts: state.counts.clone(),
+            faults: state.faults.clone(),
+        }
+    }
+
+    fn run_here(
+        &self,
+        seed: u64,
+        faults: Option<BTreeSet<usize>>,
+        published: &Arc<OnceLock<Arc<World>>>,
+        progress: &AtomicU64,
+    ) {
+        let for_blocking_jobs: Weak<_> = Arc::downgrade(published);
+        let stepper = Stepper::new(Duration::ZERO, derive_seed(seed, "runtime"), move || {
+            World::set_current(for_blocking_jobs.upgrade().and_then(|world| world.get().cloned()));
+        });
+        let world = World::new(seed, self.latency.clone(), faults, stepper.handle().clone());
+        let world = published.get_or_init(|| Arc::new(world));
+        World::set_current(Some(world.clone()));
+        let sim = Sim::new(world.clone());
+        let mut scheduler = Scheduler::new(sim.clone(), stepper, (self.script)(sim));
+        // A `Drop` of the user's may panic when its host ends. The panic hook fails the run.
+        let _ = catch_unwind(AssertUnwindSafe(|| scheduler.run(self.time_limit, progress)));
+        let _ = catch_unwind(AssertUnwindSafe(|| scheduler.shut_down()));
+        World::set_current(None);
+    }
+}
+
+fn stalled(world: &World) -> Problem {
+    let host = world.trace.lock().running_name().to_owned();
+    let advice = "look for a loop that never sleeps, or for a blocking job that waits for a task";
+    Problem::new(STALLED, format!("virtual time stands still, because {host} never waits; {advice}"))
+}
+
+/// Lets a panic on a thread of a simulation fail its run. Tokio and the server would catch it, and nobody would know.
+fn install_panic_hook() {
+    static INSTALLED: Once = Once::new();
+    INSTALLED.call_once(|| {
+        let previous = std::panic::take_hook();
+        std::panic::set_hook(Box::new(move |panic| match World::current() {
+            Some(world) if world.has_failed() => {}
+            Some(world) => {
+                world.fail(describe(&world, panic));
+                // A sweep would print each run of its shrinking, but whoever repeats one seed may want the backtrace.
+                if std::env::var_os("GORUMS_SEED").is_some() {
+                    previous(panic);
+                }
+            }
+            None => previous(panic),
+        }));
+    });
+}
+
+fn describe(world: &World, panic: &PanicHookInfo<'_>) -> Problem {
+    let place = panic.location().map(ToString::to_string).unwrap_or_default();
+    // The code that panics may hold the lock.
+    let host = world.trace.try_lock().map(|trace| trace.running_name().to_owned()).unwrap_or_default();
+    let text = format!("{host} panicked at {place}:\n{}", panic_text(panic.payload()));
+    Problem::new(place, text)
+}

@@ -1,0 +1,228 @@
+//! Lets the hosts of one run take turns, and moves their clocks together.
+
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::LocalBoxFuture;
+
+use super::host::Host;
+use super::script::{Sim, names};
+use super::stepper::{Main, Stepper};
+use super::trace::HostId;
+use super::world::{Command, Problem, World, derive_seed};
+
+/// The resolution of Tokio's timers.
+const SHORTEST_STEP: Duration = Duration::from_millis(1);
+/// Bounds how late a host notices the first message after a quiet period. See [`Scheduler::advance`].
+const LONGEST_STEP: Duration = Duration::from_millis(25);
+/// A step is at most this part of the time for which no host has sent or received anything.
+const STEPS_PER_QUIET_PERIOD: u32 = 16;
+
+pub(super) struct Scheduler {
+    sim: Sim,
+    /// Runs the script and the links. Its clock is the time of the simulation.
+    script: Process,
+    /// By the index of the host; `None` while it is down.
+    hosts: Vec<Option<Process>>,
+    now: Duration,
+    /// When one runtime last woke another, as each message does.
+    last_activity: Duration,
+}
+
+/// A runtime, and the program that runs on it.
+struct Process {
+    stepper: Stepper,
+    main: Main,
+    is_paused: bool,
+    /// The state of `fastrand`'s global generator, from which gorums draws its jitter.
+    jitter_seed: u64,
+}
+
+impl Scheduler {
+    pub(super) fn new(sim: Sim, stepper: Stepper, script: LocalBoxFuture<'static, ()>) -> Self {
+        let finishing = sim.clone();
+        let main = async move {
+            script.await;
+            finishing.join_clients().await;
+            finishing.check_histories();
+        };
+        let script = Process::new(&sim.world, stepper, main, derive_seed(sim.seed(), "jitter"));
+        Self { sim, script, hosts: Vec::new(), now: Duration::ZERO, last_activity: Duration::ZERO }
+    }
+
+    /// Runs until the script has ended, the run has failed, or the time is up. Publishes the time in `progress`, in
+    /// milliseconds.
+    pub(super) fn run(&mut self, time_limit: Duration, progress: &AtomicU64) {
+        loop {
+            self.run_due_hosts();
+            if self.script.main.is_none() || self.sim.world.has_failed() {
+                return;
+            }
+            if self.now >= time_limit {
+                return self.sim.world.fail(self.out_of_time(time_limit));
+            }
+            self.advance();
+            progress.store(self.now.as_millis() as u64, Relaxed);
+        }
+    }
+
+    /// Runs everything that can run at the current time.
+    fn run_due_hosts(&mut self) {
+        self.run_script();
+        let mut has_run = true;
+        while std::mem::take(&mut has_run) {
+            for index in 0..self.hosts.len() {
+                if self.script.main.is_none() || self.sim.world.has_failed() {
+                    return;
+                }
+                let is_due = |host: &&mut Process| !host.is_paused && host.stepper.clock() <= self.now;
+                let Some(host) = self.hosts[index].as_mut().filter(is_due) else { continue };
+                if host.stepper.is_woken() {
+                    self.last_activity = self.now;
+                }
+                if host.stepper.is_runnable() {
+                    host.run(&self.sim.world, Some(HostId(index)));
+                    self.run_script();
+                    has_run = true;
+                }
+            }
+        }
+    }
+
+    /// Runs the script and the links, and carries out what they or a host have asked for.
+    fn run_script(&mut self) {
+        loop {
+            if self.script.stepper.is_woken() {
+                self.last_activity = self.now;
+            }
+            if self.script.stepper.is_runnable() {
+                self.script.run(&self.sim.world, None);
+            }
+            let Some(command) = self.sim.world.state.lock().commands.pop_front() else { return };
+            self.execute(command);
+        }
+    }
+
+    fn execute(&mut self, command: Command) {
+        match command {
+            Command::Start(stepper, id) => self.start(*stepper, id),
+            Command::Stop(id) => {
+                if let Some(Process { stepper, main, .. }) = self.hosts[id.0].take() {
+                    // Tokio drops the tasks in an order that no seed controls, so what they do then is not traced.
+                    self.sim.world.trace.lock().is_muted = true;
+                    stepper.shut_down(main);
+                    self.sim.world.trace.lock().is_muted = false;
+                    self.sim.world.host_finished.notify_waiters();
+                }
+            }
+            Command::Pause(id) => self.hosts[id.0].iter_mut().for_each(|host| host.is_paused = true),
+            Command::Resume(id) => {
+                if let Some(host) = &mut self.hosts[id.0] {
+                    host.is_paused = false;
+                    host.stepper.jump_to(self.now);
+                }
+            }
+        }
+    }
+
+    fn start(&mut self, stepper: Stepper, id: HostId) {
+        let (host, program) = (Host::new(&self.sim.world, id), self.sim.program(id));
+        let starts = host.starts();
+        let jitter_seed = derive_seed(self.sim.seed(), ("jitter", host.name(), starts));
+        let main = async move {
+            match program(host.clone()).await {
+                // A program that has crashed or restarted its own host has not finished.
+                _ if !host.is_up() || host.starts() != starts => {}
+                Ok(()) => host.finish(),
+                Err(error) => {
+                    let text = format!("the program of {host} failed: {}", with_causes(&*error));
+                    host.world.fail(Problem::new("a program failed", text));
+                }
+            }
+        };
+        if self.hosts.len() <= id.0 {
+            self.hosts.resize_with(id.0 + 1, || None);
+        }
+        self.hosts[id.0] = Some(Process::new(&self.sim.world, stepper, main, jitter_seed));
+    }
+
+    /// Moves the time on to the next timer of any runtime.
+    ///
+    /// Tokio does not tell when the next timer is due, but a clock can be moved until one is. That cannot be undone, so a
+    /// host's clock may end up ahead of the others. The host then waits until they catch up, and so do the messages that
+    /// reach it meanwhile. Short steps keep that delay small, and long ones make quiet periods cheap.
+    fn advance(&mut self) {
+        let quiet = self.now.saturating_sub(self.last_activity);
+        let step = Duration::from_millis((quiet / STEPS_PER_QUIET_PERIOD).as_millis() as u64);
+        let horizon = self.now + step.clamp(SHORTEST_STEP, LONGEST_STEP);
+        let mut next = horizon;
+        for host in self.hosts.iter_mut().flatten().filter(|host| !host.is_paused) {
+            if host.stepper.clock() <= self.now {
+                host.stepper.advance_to_next_timer(horizon);
+            }
+            next = next.min(host.stepper.clock());
+        }
+        self.script.stepper.advance_to_next_timer(next);
+        self.now = self.script.stepper.clock();
+        self.sim.world.trace.lock().now = self.now;
+    }
+
+    fn out_of_time(&self, limit: Duration) -> Problem {
+        let waiting = match names(&self.sim.running_clients()) {
+            clients if clients.is_empty() => "the script has not returned".to_owned(),
+            clients => format!("these clients have not returned: {clients}"),
+        };
+        let advice = "if nothing is stuck, raise `Simulation::time_limit`";
+        Problem::new("time limit", format!("after {limit:?} of virtual time, {waiting}; {advice}"))
+    }
+
+    /// Drops all hosts, and then the script.
+    pub(super) fn shut_down(self) {
+        self.sim.world.trace.lock().is_muted = true;
+        for Process { stepper, main, .. } in self.hosts.into_iter().flatten().chain([self.script]) {
+            stepper.shut_down(main);
+        }
+        self.sim.clear();
+        // Hooks and commands hold runtimes and handles of hosts, and those hold the world.
+        let mut state = self.sim.world.state.lock();
+        let hooks: Vec<_> =
+            state.hosts.iter_mut().map(|host| std::mem::take(&mut host.crash_hooks)).collect();
+        let commands = std::mem::take(&mut state.commands);
+        drop(state);
+        drop((hooks, commands));
+    }
+}
+
+impl Process {
+    fn new(
+        world: &Arc<World>,
+        stepper: Stepper,
+        main: impl Future<Output = ()> + 'static,
+        seed: u64,
+    ) -> Self {
+        let world = world.clone();
+        let main = AssertUnwindSafe(main).catch_unwind().map(move |ended| {
+            // The panic hook has usually failed the run already, with the place of the panic.
+            if let Err(panic) = ended {
+                let text = crate::server::replier::panic_text(&*panic);
+                world.fail(Problem::new("panic", format!("panicked: {text}")));
+            }
+        });
+        Self { stepper, main: Some(Box::pin(main)), is_paused: false, jitter_seed: seed }
+    }
+
+    fn run(&mut self, world: &World, host: Option<HostId>) {
+        world.trace.lock().running = host;
+        fastrand::seed(self.jitter_seed);
+        self.stepper.run_until_idle(&mut self.main);
+        self.jitter_seed = fastrand::get_seed();
+    }
+}
+
+fn with_causes(error: &dyn std::error::Error) -> String {
+    let causes = std::iter::successors(error.source(), |cause| cause.source());
+    causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"))
+}

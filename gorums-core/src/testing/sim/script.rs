@@ -1,0 +1,258 @@
+//! What the script of a simulation can do.
+
+use std::cell::RefCell;
+use std::fmt::Display;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use fastrand::Rng;
+use futures_util::future::LocalBoxFuture;
+
+use super::host::{Host, Result};
+use super::links::Cause;
+use super::trace::{HostId, Trace};
+use super::world::{HostState, Problem, Role, Status, World, derive_seed};
+use crate::id::{AsNodeId, NodeId};
+use crate::testing::Traffic;
+
+/// Starts the program of a host.
+pub(super) type Program = Rc<dyn Fn(Host) -> LocalBoxFuture<'static, Result>>;
+
+/// One run of a simulation, as its script sees it.
+///
+/// When the script returns, the run waits for all [clients](Self::client), and then checks its histories.
+/// A panic fails the run, whether in the script, a handler or a task. To let a handler panic on purpose, use
+/// [`std::panic::resume_unwind`].
+#[derive(Clone)]
+pub struct Sim {
+    pub(super) world: Arc<World>,
+    local: Rc<RefCell<Local>>,
+}
+
+/// The parts of a run that stay on its thread.
+#[derive(Default)]
+struct Local {
+    /// By the index of the host.
+    programs: Vec<Program>,
+    final_checks: Vec<Box<dyn FnOnce() -> Option<Problem>>>,
+}
+
+impl Sim {
+    pub(super) fn new(world: Arc<World>) -> Self {
+        Self { world, local: Rc::default() }
+    }
+
+    /// The seed of this run.
+    pub fn seed(&self) -> u64 {
+        self.world.seed
+    }
+
+    /// Adds the node with this id, and starts it when the script next waits.
+    ///
+    /// `program` runs each time that the node starts. What it captures survives a crash, like a disk. What it creates is
+    /// lost. When it returns, the host ends with all its tasks, like a process.
+    ///
+    /// # Panics
+    ///
+    /// If the id is 0, or in use.
+    #[track_caller]
+    pub fn node(&self, id: impl AsNodeId, program: impl AsyncFn(Host) -> Result + 'static) -> Host {
+        let id = node_id(id);
+        self.add(&format!("node{id}"), Role::Node(id), boxed(program))
+    }
+
+    /// Adds a node twice, with the same id, address and program, to test a protocol that tolerates liars.
+    ///
+    /// Each other host talks to only one of the copies, which the seed chooses. Both copies are honest, but together they
+    /// tell different peers different things, as a Byzantine node would ("Twins: BFT Systems Made Robust", Bano et al.,
+    /// 2021). Use [`Host::is_twin`] to give each copy its own disk or input.
+    ///
+    /// # Panics
+    ///
+    /// If the id is 0, or in use.
+    #[track_caller]
+    pub fn twins(&self, id: impl AsNodeId, program: impl AsyncFn(Host) -> Result + 'static) -> [Host; 2] {
+        let (id, program) = (node_id(id), boxed(program));
+        let first = self.add(&format!("node{id}"), Role::Node(id), program.clone());
+        let second = self.add(&format!("node{id}-twin"), Role::Twin(id), program);
+        self.world.state.lock().links.add_twins([first.id, second.id]);
+        [first, second]
+    }
+
+    /// Adds a client, in the same way as a [node](Self::node). The run goes on until the programs of all clients have returned.
+    ///
+    /// # Panics
+    ///
+    /// If the name is in use.
+    #[track_caller]
+    pub fn client(&self, name: impl Display, program: impl AsyncFn(Host) -> Result + 'static) -> Host {
+        self.add(&name.to_string(), Role::Client, boxed(program))
+    }
+
+    /// Adds a host that is no node, and for which the run does not wait: a proxy, or a service that the nodes use.
+    ///
+    /// # Panics
+    ///
+    /// If the name is in use.
+    #[track_caller]
+    pub fn host(&self, name: impl Display, program: impl AsyncFn(Host) -> Result + 'static) -> Host {
+        self.add(&name.to_string(), Role::Other, boxed(program))
+    }
+
+    #[track_caller]
+    fn add(&self, name: &str, role: Role, program: Program) -> Host {
+        let is_taken = self.hosts().iter().any(|host| host.name() == name);
+        assert!(!is_taken, "the simulation already has a host called {name}: give each its own name or id");
+        let id = self.world.trace.lock().add_host(name);
+        self.local.borrow_mut().programs.push(program);
+        {
+            let mut state = self.world.state.lock();
+            state.links.set_name(name, id);
+            state.hosts.push(HostState {
+                name: name.into(),
+                role,
+                status: Status::Crashed,
+                starts: 0,
+                runtime: None,
+                sockets: super::socket::Sockets::default(),
+                crash_hooks: Vec::new(),
+                rng: Rng::with_seed(derive_seed(self.seed(), ("host", name))),
+            });
+        }
+        let host = Host::new(&self.world, id);
+        host.start();
+        host
+    }
+
+    /// All hosts, in the order in which they were added.
+    pub fn hosts(&self) -> Vec<Host> {
+        let count = self.world.state.lock().hosts.len();
+        (0..count).map(|index| Host::new(&self.world, HostId(index))).collect()
+    }
+
+    /// Waits until the programs of all clients have returned. It does not wait for a client that has crashed.
+    pub async fn join_clients(&self) {
+        loop {
+            let notified = self.world.host_finished.notified();
+            if self.running_clients().is_empty() {
+                return;
+            }
+            notified.await;
+        }
+    }
+
+    pub(super) fn running_clients(&self) -> Vec<Host> {
+        self.hosts().into_iter().filter(|host| host.role == Role::Client && host.is_up()).collect()
+    }
+
+    /// Sets what happens to the bytes that one host sends to another, until [`heal`](Self::heal). The other direction stays
+    /// as it is.
+    pub fn set_traffic(&self, from: &Host, to: &Host, traffic: Traffic) {
+        self.world.announce(format_args!("from {from} to {to}: {traffic:?}"));
+        self.world.state.lock().links.disturb(from.id, to.id, traffic, Cause::Script);
+    }
+
+    /// Cuts the link between two hosts in both directions, until [`heal`](Self::heal). Neither host is told.
+    pub fn cut(&self, first: &Host, second: &Host) {
+        self.partition([first], [second]);
+    }
+
+    /// Cuts all links of a host, until [`heal`](Self::heal).
+    pub fn isolate(&self, host: &Host) {
+        self.partition([host], self.hosts().iter().filter(|other| *other != host));
+    }
+
+    /// Cuts all links between two groups of hosts, until [`heal`](Self::heal).
+    pub fn partition<'a>(
+        &self,
+        first: impl IntoIterator<Item = &'a Host>,
+        second: impl IntoIterator<Item = &'a Host>,
+    ) {
+        let (first, second): (Vec<_>, Vec<_>) = (first.into_iter().collect(), second.into_iter().collect());
+        self.world.announce(format_args!("{} cut off from {}", names(&first), names(&second)));
+        let links = &mut self.world.state.lock().links;
+        for (one, other) in first.iter().flat_map(|one| second.iter().map(move |other| (one.id, other.id))) {
+            links.disturb(one, other, Traffic::Drop, Cause::Script);
+            links.disturb(other, one, Traffic::Drop, Cause::Script);
+        }
+    }
+
+    /// Repairs all links that the script has cut or disturbed. The faults of a nemesis end by themselves.
+    pub fn heal(&self) {
+        self.world.announce("the links are healed");
+        self.world.state.lock().links.heal(Cause::Script);
+    }
+
+    /// Breaks the connections between two hosts. Both notice at once, and can connect again.
+    pub fn reset(&self, first: &Host, second: &Host) {
+        self.world.announce(format_args!("the connections between {first} and {second} break"));
+        self.world.state.lock().links.between(first.id, second.id).reset();
+    }
+
+    /// Lets new connections to this name lead to `host`, as a change in DNS would. Open connections stay.
+    pub fn redirect(&self, name: &str, host: &Host) {
+        self.world.announce(format_args!("the name {name} leads to {host}"));
+        self.world.state.lock().links.set_name(name, host.id);
+    }
+
+    /// Lets `peer` talk to this one of two [twins](Self::twins) from now on, and no longer to the other.
+    ///
+    /// # Panics
+    ///
+    /// If `copy` is not one of two twins.
+    #[track_caller]
+    pub fn choose_twin(&self, peer: &Host, copy: &Host) {
+        let has_twin = self.world.state.lock().links.choose_copy(peer.id, copy.id);
+        assert!(has_twin, "{copy} has no twin: add it with `Sim::twins`");
+        self.world.announce(format_args!("{peer} now talks to {copy}"));
+    }
+
+    /// A copy of the trace so far.
+    pub fn trace(&self) -> Trace {
+        self.world.trace.lock().clone()
+    }
+
+    pub(super) fn program(&self, host: HostId) -> Program {
+        self.local.borrow().programs[host.0].clone()
+    }
+
+    /// Has `check` called at the end of the run.
+    #[cfg(feature = "linearizability")]
+    pub(super) fn check_at_end(&self, check: impl FnOnce() -> Option<Problem> + 'static) {
+        self.local.borrow_mut().final_checks.push(Box::new(check));
+    }
+
+    /// Fails the run if a history is wrong.
+    pub(super) fn check_histories(&self) {
+        let checks = std::mem::take(&mut self.local.borrow_mut().final_checks);
+        if let Some(problem) = checks.into_iter().find_map(|check| check()) {
+            self.world.fail(problem);
+        }
+    }
+
+    /// Drops the programs. They may hold clones of this handle, which would keep them alive for ever.
+    pub(super) fn clear(&self) {
+        drop(self.local.take());
+    }
+}
+
+impl_debug! { Sim, |sim| seed = sim.seed(), hosts = sim.hosts() }
+
+/// The names of hosts, with commas between them.
+pub(super) fn names(hosts: &[impl Display]) -> String {
+    hosts.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+}
+
+#[track_caller]
+fn node_id(id: impl AsNodeId) -> NodeId {
+    let Some(id) = NodeId::new(id.number()) else { panic!("0 is no node id: count the nodes from 1") };
+    id
+}
+
+fn boxed(program: impl AsyncFn(Host) -> Result + 'static) -> Program {
+    let program = Rc::new(program);
+    Rc::new(move |host| {
+        let program = program.clone();
+        Box::pin(async move { program(host).await })
+    })
+}

@@ -1,0 +1,283 @@
+//! A Tokio runtime with a paused clock that runs only when it is told to, one step at a time.
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::task::{Context, Poll, Wake, Waker};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::LocalBoxFuture;
+use parking_lot::{Condvar, Mutex};
+use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::time::{Instant, sleep_until};
+
+/// The main future of a runtime. Unlike a task, it need not be `Send`. `None` once it has ended.
+pub(super) type Main = Option<LocalBoxFuture<'static, ()>>;
+
+/// The runtime of one host, or of the script and the links.
+///
+/// A step either runs tasks or moves the clock, never both. So the scheduler can let all runtimes see time pass together.
+pub(super) struct Stepper {
+    runtime: Runtime,
+    signals: Arc<Signals>,
+    blocking: Arc<BlockingJobs>,
+    /// The same moment by Tokio's clock and in the time of the simulation.
+    origin: (Instant, Duration),
+    clock: Duration,
+    /// Timers may have woken tasks since the tasks last ran.
+    has_due_tasks: bool,
+}
+
+impl Stepper {
+    /// Makes a runtime whose clock stands at `now`. `on_thread_start` runs on each thread for blocking jobs.
+    pub(super) fn new(now: Duration, seed: u64, on_thread_start: impl Fn() + Send + Sync + 'static) -> Self {
+        let (signals, blocking) = (Arc::<Signals>::default(), Arc::<BlockingJobs>::default());
+        let mut builder = Builder::new_current_thread();
+        builder.enable_time().start_paused(true);
+        seed_tokio(&mut builder, seed);
+        signals.install(&mut builder);
+        blocking.install(&mut builder, on_thread_start);
+        let runtime = builder.build().expect("a runtime without I/O needs nothing from the system");
+        let origin = {
+            let _entered = runtime.enter();
+            (Instant::now(), now)
+        };
+        signals.is_main_woken.store(true, SeqCst);
+        Self { runtime, signals, blocking, origin, clock: now, has_due_tasks: true }
+    }
+
+    pub(super) fn handle(&self) -> &Handle {
+        self.runtime.handle()
+    }
+
+    pub(super) fn clock(&self) -> Duration {
+        self.clock
+    }
+
+    /// Whether another runtime has woken one of the tasks.
+    pub(super) fn is_woken(&self) -> bool {
+        self.signals.is_main_woken.load(SeqCst) || self.runtime.metrics().global_queue_depth() > 0
+    }
+
+    pub(super) fn is_runnable(&self) -> bool {
+        self.has_due_tasks || self.is_woken()
+    }
+
+    /// Runs `main`, the tasks and the blocking jobs until all of them wait. The clock stands still.
+    pub(super) fn run_until_idle(&mut self, main: &mut Main) {
+        let (signals, main_waker) = (&self.signals, Waker::from(self.signals.clone()));
+        self.has_due_tasks = false;
+        loop {
+            signals.step.lock().goal = Goal::Idle;
+            self.runtime.block_on(poll_fn(|cx| {
+                let reached = signals.poll_reached(cx);
+                if reached.is_pending() && signals.is_main_woken.swap(false, SeqCst) {
+                    let mut cx = Context::from_waker(&main_waker);
+                    main.take_if(|main| main.as_mut().poll(&mut cx).is_ready());
+                }
+                reached
+            }));
+            if !self.blocking.run() {
+                break;
+            }
+        }
+    }
+
+    /// Moves the clock to the next timer, but not beyond `limit`. The tasks that this wakes do not run yet.
+    pub(super) fn advance_to_next_timer(&mut self, limit: Duration) {
+        let signals = &self.signals;
+        signals.step.lock().goal = Goal::LaterThan(self.instant(self.clock));
+        let limit = self.instant(limit);
+        let now = self.runtime.block_on(async {
+            let mut limit = pin!(sleep_until(limit));
+            poll_fn(|cx| {
+                let _ = limit.as_mut().poll(cx);
+                signals.poll_reached(cx)
+            })
+            .await;
+            Instant::now()
+        });
+        self.clock = self.origin.1 + (now - self.origin.0);
+        self.has_due_tasks = true;
+    }
+
+    /// Moves the clock to `now` at once, past all timers, as a process sees it that was suspended.
+    pub(super) fn jump_to(&mut self, now: Duration) {
+        if now > self.clock {
+            let _entered = self.runtime.enter();
+            // The first poll moves the clock. The rest would only yield.
+            tokio::time::advance(now.saturating_sub(self.clock)).now_or_never();
+            self.clock = now;
+        }
+        // Tokio fires due timers when it runs out of tasks, which is the end of a step. So their tasks need another one.
+        self.signals.step.lock().needs_another = true;
+        self.has_due_tasks = true;
+    }
+
+    /// Drops `main` and all tasks.
+    pub(super) fn shut_down(self, main: Main) {
+        self.blocking.release();
+        let _entered = self.runtime.enter();
+        drop(main);
+    }
+
+    fn instant(&self, time: Duration) -> Instant {
+        self.origin.0 + time.saturating_sub(self.origin.1)
+    }
+}
+
+impl Drop for Stepper {
+    fn drop(&mut self) {
+        self.blocking.release();
+        // The runtime holds the signals through its hooks, and this waker holds the runtime.
+        self.signals.step.lock().waker = None;
+    }
+}
+
+#[cfg(tokio_unstable)]
+fn seed_tokio(builder: &mut Builder, seed: u64) {
+    builder.rng_seed(tokio::runtime::RngSeed::from_bytes(&seed.to_le_bytes()));
+}
+
+#[cfg(not(tokio_unstable))]
+fn seed_tokio(_: &mut Builder, _: u64) {}
+
+/// Tells `block_on` when a step is over, from the hooks that Tokio calls around each wait.
+#[derive(Default)]
+struct Signals {
+    step: Mutex<Step>,
+    is_main_woken: AtomicBool,
+}
+
+#[derive(Default)]
+struct Step {
+    goal: Goal,
+    /// The next time that the runtime is idle does not end the step.
+    needs_another: bool,
+    /// Wakes `block_on`, which then goes before all tasks.
+    waker: Option<Waker>,
+}
+
+/// When the current step ends.
+#[derive(Default)]
+enum Goal {
+    /// When no task can run.
+    Idle,
+    /// When the clock has moved.
+    LaterThan(Instant),
+    #[default]
+    Reached,
+}
+
+impl Signals {
+    fn install(self: &Arc<Self>, builder: &mut Builder) {
+        let (before, after) = (self.clone(), self.clone());
+        builder.on_thread_park(move || {
+            let mut step = before.step.lock();
+            if matches!(step.goal, Goal::Idle) {
+                if !std::mem::take(&mut step.needs_another) {
+                    step.goal = Goal::Reached;
+                }
+                // This also keeps the paused clock from advancing.
+                step.wake();
+            }
+        });
+        builder.on_thread_unpark(move || {
+            let mut step = after.step.lock();
+            if matches!(step.goal, Goal::LaterThan(start) if Instant::now() > start) {
+                step.goal = Goal::Reached;
+                step.wake();
+            }
+        });
+    }
+
+    fn poll_reached(&self, cx: &Context<'_>) -> Poll<()> {
+        let mut step = self.step.lock();
+        step.waker.get_or_insert_with(|| cx.waker().clone());
+        if matches!(step.goal, Goal::Reached) { Poll::Ready(()) } else { Poll::Pending }
+    }
+}
+
+impl Step {
+    fn wake(&self) {
+        if let Some(waker) = &self.waker {
+            waker.wake_by_ref();
+        }
+    }
+}
+
+/// The waker of the main future.
+impl Wake for Signals {
+    fn wake(self: Arc<Self>) {
+        self.is_main_woken.store(true, SeqCst);
+        self.step.lock().wake();
+    }
+}
+
+/// Holds the jobs of `spawn_blocking` back until no task can run, and then runs them while the tasks stand still. Otherwise
+/// they would race with the tasks, and no seed would repeat.
+///
+/// Tokio starts one thread for the first job. That thread waits here, does all queued jobs in order, and ends.
+#[derive(Default)]
+struct BlockingJobs {
+    phase: Mutex<Phase>,
+    changed: Condvar,
+}
+
+#[derive(Clone, Copy, Default, PartialEq)]
+enum Phase {
+    #[default]
+    NoJobs,
+    Held,
+    Running,
+    /// The runtime shuts down, and waits for its thread.
+    Released,
+}
+
+impl BlockingJobs {
+    fn install(self: &Arc<Self>, builder: &mut Builder, on_start: impl Fn() + Send + Sync + 'static) {
+        let (spawning, starting, ending) = (self.clone(), self.clone(), self.clone());
+        builder.max_blocking_threads(1).thread_keep_alive(Duration::ZERO);
+        // The only hook that Tokio calls on the spawning thread, before `spawn_blocking` returns.
+        builder.thread_name_fn(move || {
+            spawning.change(Phase::NoJobs, Phase::Held);
+            "simulated blocking job".to_owned()
+        });
+        builder.on_thread_start(move || {
+            starting.wait_while(Phase::Held);
+            on_start();
+        });
+        builder.on_thread_stop(move || {
+            ending.change(Phase::Running, Phase::NoJobs);
+        });
+    }
+
+    /// Runs the jobs that are held. False if there were none.
+    fn run(&self) -> bool {
+        let has_jobs = self.change(Phase::Held, Phase::Running);
+        self.wait_while(Phase::Running);
+        has_jobs
+    }
+
+    fn release(&self) {
+        *self.phase.lock() = Phase::Released;
+        self.changed.notify_all();
+    }
+
+    /// False if the phase was not `from`.
+    fn change(&self, from: Phase, to: Phase) -> bool {
+        let mut phase = self.phase.lock();
+        let applies = *phase == from;
+        if applies {
+            *phase = to;
+            self.changed.notify_all();
+        }
+        applies
+    }
+
+    fn wait_while(&self, phase: Phase) {
+        self.changed.wait_while(&mut self.phase.lock(), |current| *current == phase);
+    }
+}

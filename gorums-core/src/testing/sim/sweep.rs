@@ -1,0 +1,303 @@
+//! Runs a script for many seeds.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::ops::{Range, RangeInclusive};
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use super::failure::{Failure, save};
+use super::run::{Run, Runner};
+use super::script::Sim;
+
+/// Enough to find a plain bug, and few enough for each `cargo test`.
+const DEFAULT_SEEDS: u64 = 20;
+/// Within one region, and varied enough that messages on different links overtake one another.
+const DEFAULT_LATENCY: RangeInclusive<Duration> = Duration::from_millis(1)..=Duration::from_millis(10);
+/// Far beyond all default timeouts, so that only a run that is stuck reaches it.
+const DEFAULT_TIME_LIMIT: Duration = Duration::from_secs(600);
+
+/// Runs a script once for each of many seeds, on all cores. The [module](super) has an example.
+///
+/// Environment variables change what runs:
+///
+/// | variable | effect |
+/// |---|---|
+/// | `GORUMS_SEEDS=2000`, `GORUMS_SEEDS=500..900` | runs the seeds from 1 to 2000, or those in the range |
+/// | `GORUMS_SEED=17` | runs only this seed, and writes its trace and diagram even if it passes |
+/// | `GORUMS_FAULTS=2,5` | with `GORUMS_SEED`: the nemesis causes only the faults with these numbers; `none` for none |
+#[derive(Clone, Debug)]
+#[must_use = "call `run` with a script"]
+pub struct Simulation {
+    seeds: Range<u64>,
+    follows_environment: bool,
+    latency: RangeInclusive<Duration>,
+    time_limit: Duration,
+    must_reach: Vec<String>,
+    checks_repeats: bool,
+    shrinks: bool,
+}
+
+impl Default for Simulation {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl Simulation {
+    /// Makes a simulation of the seeds from 1 to 20.
+    pub fn new() -> Self {
+        Self {
+            seeds: 1..DEFAULT_SEEDS + 1,
+            follows_environment: true,
+            latency: DEFAULT_LATENCY,
+            time_limit: DEFAULT_TIME_LIMIT,
+            must_reach: Vec::new(),
+            checks_repeats: false,
+            shrinks: true,
+        }
+    }
+
+    /// Runs the seeds from 1 to `count`, unless the environment names others.
+    pub fn seeds(mut self, count: u64) -> Self {
+        (self.seeds, self.follows_environment) = (1..count.saturating_add(1), true);
+        self
+    }
+
+    /// Runs these seeds whatever `GORUMS_SEEDS` says. Use it for a script with a fixed course, or to keep a seed that once failed.
+    pub fn fixed_seeds(mut self, seeds: Range<u64>) -> Self {
+        (self.seeds, self.follows_environment) = (seeds, false);
+        self
+    }
+
+    /// Sets how long bytes take from one host to another. Each write draws its own time from this range, but bytes on one
+    /// connection keep their order. The default is 1 to 10 ms.
+    ///
+    /// # Panics
+    ///
+    /// If the range is empty.
+    #[track_caller]
+    pub fn latency(mut self, one_way: RangeInclusive<Duration>) -> Self {
+        assert!(!one_way.is_empty(), "the latency {one_way:?} is empty: write the shorter time first");
+        self.latency = one_way;
+        self
+    }
+
+    /// Fails a run that has not ended after so much virtual time. The default is 10 minutes.
+    pub fn time_limit(mut self, limit: Duration) -> Self {
+        self.time_limit = limit;
+        self
+    }
+
+    /// Fails the sweep if no run has [reached](super::reached) one of these states. This shows that the faults test what you
+    /// think they test. It does not apply if the environment asks for fewer seeds than the test does.
+    pub fn must_reach<S: Into<String>>(mut self, states: impl IntoIterator<Item = S>) -> Self {
+        self.must_reach.extend(states.into_iter().map(Into::into));
+        self
+    }
+
+    /// Runs each seed twice, and fails if the two traces differ. The failure shows where they part.
+    pub fn check_repeats(mut self) -> Self {
+        self.checks_repeats = true;
+        self
+    }
+
+    /// Sets whether a failing run is repeated with fewer faults, up to 150 times. The default is `true`.
+    pub fn shrink(mut self, shrinks: bool) -> Self {
+        self.shrinks = shrinks;
+        self
+    }
+
+    /// Runs the script for each seed.
+    ///
+    /// # Panics
+    ///
+    /// With the [`Failure`] of the lowest seed that fails, and if an environment variable cannot be read.
+    #[track_caller]
+    #[allow(clippy::must_use_candidate, reason = "most tests only want the panic")]
+    pub fn run(&self, script: impl AsyncFn(Sim) + Send + Sync + 'static) -> Report {
+        match self.try_run(script) {
+            Ok(report) => report,
+            Err(failure) => panic!("{failure}"),
+        }
+    }
+
+    /// Does the same as [`run`](Self::run), but returns the failure. Use it to show that a test finds a planted bug.
+    ///
+    /// # Panics
+    ///
+    /// If an environment variable cannot be read.
+    pub fn try_run(&self, script: impl AsyncFn(Sim) + Send + Sync + 'static) -> Result<Report, Failure> {
+        let runner = Runner::new(script, self.latency.clone(), self.time_limit);
+        let selection = self.selection().unwrap_or_else(|error| panic!("{error}"));
+        let (report, failed) = self.sweep(&runner, &selection);
+        match failed {
+            Some((run, None)) => {
+                return Err(Failure::of_run(&runner, run, selection.faults.as_ref(), self.shrinks));
+            }
+            Some((run, Some(again))) => return Err(Failure::of_divergence(run, &again)),
+            None => {}
+        }
+        let is_whole = selection.seeds.clone().count() >= self.seeds.clone().count();
+        let missed: Vec<_> = self.must_reach.iter().filter(|state| report.count(state) == 0).collect();
+        if is_whole && !missed.is_empty() {
+            return Err(Failure::of_sweep(format!("no seed has reached {missed:?}\n{report}")));
+        }
+        Ok(report)
+    }
+
+    /// Also returns the run of the lowest seed that has failed, with a second run of that seed if the two differ.
+    fn sweep(&self, runner: &Runner, selection: &Selection) -> (Report, Option<(Run, Option<Run>)>) {
+        let started = Instant::now();
+        let (next, end) = (AtomicU64::new(selection.seeds.start), AtomicU64::new(selection.seeds.end));
+        let (report, failed) = (Mutex::new(Report::default()), Mutex::new(BTreeMap::new()));
+        let work = || {
+            let take_seed = |seed: u64| (seed < end.load(SeqCst)).then(|| seed + 1);
+            while let Ok(seed) = next.fetch_update(SeqCst, SeqCst, take_seed) {
+                let run = runner.run(seed, selection.faults.clone());
+                let repeats = self.checks_repeats && run.problem.is_none();
+                let again = repeats.then(|| runner.run(seed, selection.faults.clone()));
+                let again = again.filter(|again| again.trace.fingerprint() != run.trace.fingerprint());
+                if run.problem.is_some() || again.is_some() {
+                    end.fetch_min(seed, SeqCst);
+                    failed.lock().insert(seed, (run, again));
+                } else {
+                    report.lock().add(&run);
+                    if selection.is_single {
+                        eprintln!("seed {seed} has passed\n{}", save(&run, selection.test.as_deref()));
+                    }
+                }
+            }
+        };
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        std::thread::scope(|scope| {
+            for _ in selection.seeds.clone().take(cores) {
+                scope.spawn(work);
+            }
+        });
+        let report = Report { real_time: started.elapsed(), ..report.into_inner() };
+        (report, failed.into_inner().into_values().next())
+    }
+
+    fn selection(&self) -> Result<Selection, String> {
+        let variable = |name| std::env::var(name).ok().filter(|text| !text.trim().is_empty());
+        let many = variable("GORUMS_SEEDS").filter(|_| self.follows_environment);
+        let one = variable("GORUMS_SEED").map(|text| number("GORUMS_SEED", &text)).transpose()?;
+        let one = one.filter(|seed| self.follows_environment || self.seeds.contains(seed));
+        let seeds = match (one, many) {
+            (Some(seed), _) => seed..seed + 1,
+            (None, Some(text)) => parse_seeds(&text)?,
+            (None, None) => self.seeds.clone(),
+        };
+        if seeds.is_empty() {
+            return Err(format!("there is no seed in {seeds:?}: a simulation needs at least one"));
+        }
+        let faults = one.and(variable("GORUMS_FAULTS")).map(|text| parse_faults(&text)).transpose()?;
+        Ok(Selection { seeds, faults, is_single: one.is_some(), test: super::failure::test_name() })
+    }
+}
+
+/// What the test and the environment ask for.
+struct Selection {
+    seeds: Range<u64>,
+    faults: Option<BTreeSet<usize>>,
+    /// `GORUMS_SEED` has chosen the seed.
+    is_single: bool,
+    test: Option<String>,
+}
+
+fn number(variable: &str, text: &str) -> Result<u64, String> {
+    let number = text.trim().parse().ok().filter(|number| *number < u64::MAX);
+    number
+        .ok_or_else(|| format!("{variable} has {text:?} in place of a number: write digits only, such as 17"))
+}
+
+fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
+    let number = |text| number("GORUMS_SEEDS", text);
+    Ok(match (text.split_once("..="), text.split_once("..")) {
+        (Some((first, last)), _) => number(first)?..number(last)? + 1,
+        (None, Some((first, end))) => number(first)?..number(end)?,
+        (None, None) => 1..number(text)? + 1,
+    })
+}
+
+fn parse_faults(text: &str) -> Result<BTreeSet<usize>, String> {
+    let numbers = text.split(',').filter(|part| part.trim() != "none");
+    numbers.map(|part| number("GORUMS_FAULTS", part).map(|number| number as usize)).collect()
+}
+
+/// The totals of a sweep in which all seeds have passed.
+#[derive(Clone, Debug, Default)]
+pub struct Report {
+    fingerprints: BTreeMap<u64, u64>,
+    counts: BTreeMap<String, u64>,
+    virtual_time: Duration,
+    real_time: Duration,
+}
+
+impl Report {
+    fn add(&mut self, run: &Run) {
+        self.fingerprints.insert(run.seed, run.trace.fingerprint());
+        self.virtual_time += run.trace.now;
+        for (name, count) in &run.counts {
+            *self.counts.entry(name.clone()).or_default() += count;
+        }
+    }
+
+    /// How many seeds have run.
+    pub fn seeds(&self) -> u64 {
+        self.fingerprints.len() as u64
+    }
+
+    /// How often all runs together have [reached](super::reached) a state.
+    pub fn count(&self, state: &str) -> u64 {
+        self.counts.get(state).copied().unwrap_or(0)
+    }
+
+    /// The virtual time of all runs together.
+    pub fn virtual_time(&self) -> Duration {
+        self.virtual_time
+    }
+
+    /// How long the sweep took.
+    pub fn real_time(&self) -> Duration {
+        self.real_time
+    }
+
+    /// Each seed with the [fingerprint](super::Trace::fingerprint) of its trace, to compare the runs of two processes.
+    pub fn fingerprints(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
+        self.fingerprints.iter().map(|(seed, fingerprint)| (*seed, *fingerprint))
+    }
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "{} seeds: {:.0?} of virtual time in {:.1?}",
+            self.seeds(),
+            self.virtual_time,
+            self.real_time
+        )?;
+        self.counts.iter().try_for_each(|(name, count)| write!(f, "\n{count:>9}  {name}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn seeds_and_faults_are_read_as_people_type_them() {
+        assert_eq!(parse_seeds("3"), Ok(1..4));
+        assert_eq!(parse_seeds(" 500 .. 900\n"), Ok(500..900));
+        assert_eq!(parse_seeds("5..=9"), Ok(5..10));
+        assert!(parse_seeds("1,000").unwrap_err().contains("GORUMS_SEEDS has \"1,000\""));
+        assert!(parse_seeds(&u64::MAX.to_string()).is_err());
+        assert_eq!(parse_faults("2, 5"), Ok([2, 5].into()));
+        assert_eq!(parse_faults("none"), Ok([].into()));
+        assert!(parse_faults("2;5").is_err());
+    }
+}

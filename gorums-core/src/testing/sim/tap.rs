@@ -1,0 +1,150 @@
+//! Finds the messages in the bytes of a stream, and writes them to the trace.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, OnceLock, Weak};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use super::trace::{EventKind, HostId, Message, Trace};
+use crate::id::{Initiator, MessageId};
+use crate::probe::Tap;
+use crate::wire::{self, PREFIX};
+
+/// How much of a message is kept: enough for its method, some metadata, and a line of its payload.
+const HEAD: usize = 256;
+/// The name of the method starts within so many bytes: after the id, and its own tag and length.
+const METHOD_OFFSET: usize = 14;
+
+/// The open streams of a run, by the name that their clients gave them.
+#[derive(Default)]
+pub(super) struct Streams {
+    open: Mutex<BTreeMap<Vec<u8>, Weak<Mutex<Stream>>>>,
+    calls: Arc<Mutex<CallNumbers>>,
+}
+
+/// Numbers the calls of a run from 1, by their callers and their sequence numbers on the wire.
+#[derive(Default)]
+struct CallNumbers(BTreeMap<(Option<HostId>, u64), usize>);
+
+impl CallNumbers {
+    /// A message that belongs to no call, such as a GOAWAY, gets 0.
+    fn of(&mut self, id: MessageId, callers: &[Option<HostId>]) -> usize {
+        let known = callers.iter().find_map(|caller| self.0.get(&(*caller, id.sequence())));
+        if id.sequence() == 0 || known.is_some() {
+            return known.copied().unwrap_or(0);
+        }
+        let next = self.0.len() + 1;
+        *self.0.entry((callers[0], id.sequence())).or_insert(next)
+    }
+}
+
+/// The client's end, and the server's.
+type Stream = [End; 2];
+
+#[derive(Default)]
+struct End {
+    host: Option<HostId>,
+    /// The messages that this end has sent and the other has not received whole, each with the offset of its end.
+    in_flight: VecDeque<(usize, Arc<Message>)>,
+}
+
+/// Observes one end of a stream.
+pub(super) struct StreamTap {
+    stream: Arc<Mutex<Stream>>,
+    trace: Arc<Mutex<Trace>>,
+    calls: Arc<Mutex<CallNumbers>>,
+    end: Initiator,
+    bytes_sent: usize,
+    bytes_received: usize,
+    /// The offset at which the message that is being sent begins.
+    message_start: usize,
+    /// The first bytes of that message, with its prefix, until it is traced.
+    head: Vec<u8>,
+}
+
+impl StreamTap {
+    pub(super) fn new(streams: &Streams, trace: Arc<Mutex<Trace>>, name: &[u8], end: Initiator) -> Self {
+        let (calls, mut streams) = (streams.calls.clone(), streams.open.lock());
+        streams.retain(|_, stream| stream.strong_count() > 0);
+        let stream = streams.get(name).and_then(Weak::upgrade).unwrap_or_default();
+        streams.insert(name.to_vec(), Arc::downgrade(&stream));
+        stream.lock()[index(end)].host = trace.lock().running;
+        Self {
+            stream,
+            trace,
+            calls,
+            end,
+            bytes_sent: 0,
+            bytes_received: 0,
+            message_start: 0,
+            head: Vec::new(),
+        }
+    }
+
+    /// The length of the current message, once its prefix is known.
+    fn message_len(&self) -> Option<usize> {
+        let [_compressed, len @ ..] = *self.head.first_chunk::<PREFIX>()?;
+        Some(u32::from_be_bytes(len) as usize)
+    }
+
+    fn trace_sent(&mut self, len: usize) {
+        self.message_start += PREFIX + len;
+        let mut stream = self.stream.lock();
+        let own = index(self.end);
+        let (from, to, head) = (stream[own].host, stream[1 - own].host, self.head[PREFIX..].to_vec());
+        let id = MessageId::from_wire(wire::Message::id_of_head(&head).unwrap_or(0));
+        let is_reply = id.initiator() != self.end;
+        // A signal looks like a request, but either end of its call may send it.
+        let is_signal =
+            head.windows(wire::CONTROL.len()).take(METHOD_OFFSET).any(|name| name == wire::CONTROL);
+        let callers: &[_] = if is_reply {
+            &[to]
+        } else if is_signal {
+            &[from, to]
+        } else {
+            &[from]
+        };
+        let call = self.calls.lock().of(id, callers);
+        let message = Arc::new(Message { from, to, call, is_reply, head, len, arrived: OnceLock::new() });
+        stream[own].in_flight.push_back((self.message_start, message.clone()));
+        self.trace.lock().push(EventKind::Sent(message));
+        self.head.clear();
+    }
+}
+
+impl Tap for StreamTap {
+    fn sent(&mut self, pieces: &[Bytes]) {
+        for mut piece in pieces.iter().map(|piece| &piece[..]) {
+            while !piece.is_empty() {
+                let rest_of_traced = self.message_start.saturating_sub(self.bytes_sent);
+                let wanted = PREFIX + self.message_len().map_or(0, |len| len.min(HEAD)) - self.head.len();
+                let taken = piece.len().min(if rest_of_traced > 0 { rest_of_traced } else { wanted });
+                if rest_of_traced == 0 {
+                    self.head.extend_from_slice(&piece[..taken]);
+                }
+                self.bytes_sent += taken;
+                piece = &piece[taken..];
+                if let Some(len) = self.message_len().filter(|len| self.head.len() == PREFIX + HEAD.min(*len))
+                {
+                    self.trace_sent(len);
+                }
+            }
+        }
+    }
+
+    fn received(&mut self, len: usize) {
+        self.bytes_received += len;
+        let in_flight = &mut self.stream.lock()[1 - index(self.end)].in_flight;
+        let whole = in_flight.iter().take_while(|(end, _)| *end <= self.bytes_received).count();
+        let mut trace = self.trace.lock();
+        for (_, message) in in_flight.drain(..whole) {
+            message.arrived.get_or_init(|| trace.now);
+            trace.push(EventKind::Received(message));
+        }
+    }
+}
+
+fn index(end: Initiator) -> usize {
+    usize::from(end != Initiator::Client)
+}

@@ -1,0 +1,185 @@
+//! The record of a run: who sent what to whom, and what became of it.
+
+use std::collections::VecDeque;
+use std::fmt;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use super::payload;
+
+/// Bounds the memory of a long run to about 100 MB. Older events are dropped.
+const MAX_EVENTS: usize = 500_000;
+
+/// A host, by the order in which the script added it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) struct HostId(pub(super) usize);
+
+/// An operation of a history, by the order in which the operations of the run began.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) struct OperationId(usize);
+
+/// What happened in a run, in virtual time: messages between hosts, operations, faults and [notes](super::note).
+///
+/// Printing it gives one line for each event. A message is shown when it is sent, with when it arrived or that it never did.
+/// Its payload is shown by its protobuf field numbers, or as escaped bytes. Calls of a process to itself are not messages.
+/// A trace keeps the last 500,000 events.
+#[derive(Clone, Default)]
+pub struct Trace {
+    pub(super) hosts: Vec<String>,
+    pub(super) events: VecDeque<Event>,
+    pub(super) now: Duration,
+    /// The host whose code runs now; `None` for the script.
+    pub(super) running: Option<HostId>,
+    /// Events are ignored.
+    pub(super) is_muted: bool,
+    #[cfg(feature = "linearizability")]
+    operations: usize,
+    /// Has seen all events, also those that were dropped.
+    hasher: DefaultHasher,
+}
+
+#[derive(Clone, Hash)]
+pub(super) struct Event {
+    pub(super) at: Duration,
+    pub(super) host: Option<HostId>,
+    pub(super) kind: EventKind,
+}
+
+#[derive(Clone, Hash)]
+#[cfg_attr(not(feature = "linearizability"), allow(dead_code, reason = "only histories have operations"))]
+pub(super) enum EventKind {
+    Sent(Arc<Message>),
+    Received(Arc<Message>),
+    Invoked(OperationId, String),
+    Returned(OperationId, String),
+    Note(String),
+    Fault(String),
+}
+
+pub(super) struct Message {
+    pub(super) from: Option<HostId>,
+    /// `None` if the other end of the stream is not a gorums node.
+    pub(super) to: Option<HostId>,
+    /// The number of its call. Ids on the wire are too long to read.
+    pub(super) call: usize,
+    pub(super) is_reply: bool,
+    /// The start of the encoded message.
+    pub(super) head: Vec<u8>,
+    pub(super) len: usize,
+    pub(super) arrived: OnceLock<Duration>,
+}
+
+impl Hash for Message {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        (self.from, self.to, &self.head, self.len).hash(hasher);
+    }
+}
+
+impl Message {
+    pub(super) fn label(&self) -> String {
+        let (method, body) = payload::describe(&self.head, self.len);
+        format!("{} #{}{body}", if self.is_reply { "reply" } else { &method }, self.call)
+    }
+}
+
+impl Trace {
+    /// A hash of all events and their times. Runs that took the same course have the same fingerprint, in any process of the
+    /// same build.
+    pub fn fingerprint(&self) -> u64 {
+        self.hasher.finish()
+    }
+
+    pub(super) fn add_host(&mut self, name: &str) -> HostId {
+        self.hosts.push(name.to_owned());
+        HostId(self.hosts.len() - 1)
+    }
+
+    /// Records an event of the running host, at the current time.
+    pub(super) fn push(&mut self, kind: EventKind) {
+        if self.is_muted {
+            return;
+        }
+        let event = Event { at: self.now, host: self.running, kind };
+        event.hash(&mut self.hasher);
+        if self.events.len() == MAX_EVENTS {
+            self.events.pop_front();
+        }
+        self.events.push_back(event);
+    }
+
+    /// Records that the running host begins an operation.
+    #[cfg(feature = "linearizability")]
+    pub(super) fn invoke(&mut self, text: String) -> OperationId {
+        let id = OperationId(self.operations);
+        self.operations += 1;
+        self.push(EventKind::Invoked(id, text));
+        id
+    }
+
+    pub(super) fn running_name(&self) -> &str {
+        self.name(self.running)
+    }
+
+    pub(super) fn name(&self, host: Option<HostId>) -> &str {
+        host.map_or("the script", |host| &self.hosts[host.0])
+    }
+
+    /// One line for each event, each free of what happened later. Two runs can be compared by these.
+    pub(super) fn plain_lines(&self) -> Vec<String> {
+        self.events.iter().map(|event| self.line(event)).collect()
+    }
+
+    fn line(&self, event: &Event) -> String {
+        let host = self.name(event.host);
+        let text = match &event.kind {
+            EventKind::Sent(message) => {
+                let to = message.to.map_or("?", |to| &self.hosts[to.0]);
+                format!("{host} -> {to}: {}", message.label())
+            }
+            EventKind::Received(message) => {
+                format!("{host} <- {}: {}", self.name(message.from), message.label())
+            }
+            EventKind::Invoked(_, text) => format!("{host} begins {text}"),
+            EventKind::Returned(_, text) => format!("{host} ends {text}"),
+            EventKind::Note(text) => format!("{host}: {text}"),
+            EventKind::Fault(text) => format!("** {text}"),
+        };
+        format!("{:>9.3}  {}", event.at.as_secs_f64(), one_line(&text))
+    }
+}
+
+/// Escapes control characters, so that a user's text can neither start a line of its own nor steer a terminal.
+pub(super) fn one_line(text: &str) -> String {
+    text.chars().fold(String::new(), |mut line, character| {
+        if character.is_control() {
+            line.extend(character.escape_default());
+        } else {
+            line.push(character);
+        }
+        line
+    })
+}
+
+impl fmt::Display for Trace {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for event in &self.events {
+            match &event.kind {
+                EventKind::Sent(message) => match message.arrived.get() {
+                    Some(at) => writeln!(f, "{} (arrived {:.3})", self.line(event), at.as_secs_f64())?,
+                    None => writeln!(f, "{} (never arrived)", self.line(event))?,
+                },
+                EventKind::Received(_) => {}
+                EventKind::Invoked(..)
+                | EventKind::Returned(..)
+                | EventKind::Note(_)
+                | EventKind::Fault(_) => {
+                    writeln!(f, "{}", self.line(event))?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+impl_debug! { Trace, |trace| hosts = trace.hosts, events = trace.events.len() }

@@ -1,0 +1,258 @@
+//! The state of one run, which its script, its hosts and its scheduler share.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::fmt::Display;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::ops::{RangeBounds, RangeInclusive};
+use std::sync::Arc;
+use std::time::Duration;
+
+use fastrand::Rng;
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::sync::Notify;
+
+use super::links::Links;
+use super::socket::Sockets;
+use super::stepper::Stepper;
+use super::tap::{StreamTap, Streams};
+use super::trace::{EventKind, HostId, OperationId, Trace};
+use crate::id::{Initiator, NodeId};
+use crate::probe::{self, Observer, Tap};
+use crate::testing::Network;
+
+thread_local! {
+    /// The run that this thread works for.
+    static CURRENT: RefCell<Option<Arc<World>>> = const { RefCell::new(None) };
+}
+
+pub(super) struct World {
+    pub(super) seed: u64,
+    /// Has the listeners of all hosts.
+    pub(super) network: Network,
+    /// The runtime of the script. It also carries the bytes of all links, so that they move while hosts stand still.
+    pub(super) runtime: Handle,
+    /// The numbers of the faults that the nemesis may cause; `None` for all.
+    pub(super) enabled_faults: Option<BTreeSet<usize>>,
+    pub(super) state: Mutex<State>,
+    pub(super) trace: Arc<Mutex<Trace>>,
+    /// Notified when a host has ended its program.
+    pub(super) host_finished: Notify,
+    streams: Streams,
+    /// The first thing that went wrong. It has a lock of its own, because the panic hook writes it.
+    problem: Mutex<Option<Problem>>,
+}
+
+pub(super) struct State {
+    pub(super) hosts: Vec<HostState>,
+    pub(super) links: Links,
+    /// For the scheduler, which alone may start, stop and drop runtimes.
+    pub(super) commands: VecDeque<Command>,
+    /// How often each named state was reached.
+    pub(super) counts: BTreeMap<String, u64>,
+    /// How many faults the nemesis has drawn.
+    pub(super) faults_drawn: usize,
+    /// The faults that it has caused, by their numbers.
+    pub(super) faults: BTreeMap<usize, String>,
+    script_rng: Rng,
+    id_rng: Rng,
+}
+
+pub(super) struct HostState {
+    pub(super) name: Arc<str>,
+    pub(super) role: Role,
+    pub(super) status: Status,
+    /// How often it has started.
+    pub(super) starts: u32,
+    pub(super) runtime: Option<Handle>,
+    pub(super) sockets: Sockets,
+    pub(super) crash_hooks: Vec<Box<dyn FnOnce() + Send>>,
+    pub(super) rng: Rng,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Role {
+    Node(NodeId),
+    /// The second copy of a node.
+    Twin(NodeId),
+    Client,
+    /// Neither a node nor a client, such as a proxy.
+    Other,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Status {
+    Running,
+    Paused,
+    Crashed,
+    /// Its program has returned.
+    Finished,
+}
+
+pub(super) enum Command {
+    Start(Box<Stepper>, HostId),
+    Stop(HostId),
+    Pause(HostId),
+    Resume(HostId),
+}
+
+/// Why a run has failed.
+#[derive(Clone, Debug)]
+pub(super) struct Problem {
+    /// Two runs fail in the same way if this is equal. For a panic, it is the place in the source.
+    pub(super) kind: String,
+    pub(super) text: String,
+    /// The operation of a history that shows the problem.
+    pub(super) operation: Option<OperationId>,
+}
+
+impl Problem {
+    pub(super) fn new(kind: impl Into<String>, text: impl Into<String>) -> Self {
+        Self { kind: kind.into(), text: text.into(), operation: None }
+    }
+}
+
+impl World {
+    pub(super) fn new(
+        seed: u64,
+        latency: RangeInclusive<Duration>,
+        enabled_faults: Option<BTreeSet<usize>>,
+        runtime: Handle,
+    ) -> Self {
+        let network = Network::new();
+        let state = State {
+            hosts: Vec::new(),
+            links: Links::new(latency, derive_seed(seed, "links")),
+            commands: VecDeque::new(),
+            counts: BTreeMap::new(),
+            faults_drawn: 0,
+            faults: BTreeMap::new(),
+            script_rng: Rng::with_seed(derive_seed(seed, "script")),
+            id_rng: Rng::with_seed(derive_seed(seed, "ids")),
+        };
+        let (state, trace, host_finished, streams, problem) =
+            (Mutex::new(state), Arc::default(), Notify::new(), Streams::default(), Mutex::default());
+        Self { seed, network, runtime, enabled_faults, state, trace, host_finished, streams, problem }
+    }
+
+    /// Sets the run that this thread works for.
+    pub(super) fn set_current(world: Option<Arc<Self>>) {
+        probe::observe(world.clone().map(|world| world as Arc<dyn Observer>));
+        CURRENT.set(world);
+    }
+
+    pub(super) fn current() -> Option<Arc<Self>> {
+        CURRENT.try_with(|current| current.borrow().clone()).ok().flatten()
+    }
+
+    pub(super) fn now(&self) -> Duration {
+        self.trace.lock().now
+    }
+
+    /// Fails the run, unless it has failed already.
+    pub(super) fn fail(&self, problem: Problem) {
+        self.problem.lock().get_or_insert(problem);
+    }
+
+    pub(super) fn has_failed(&self) -> bool {
+        self.problem.lock().is_some()
+    }
+
+    pub(super) fn problem(&self) -> Option<Problem> {
+        self.problem.lock().clone()
+    }
+
+    /// Writes a fault, or its end, to the trace.
+    pub(super) fn announce(&self, text: impl Display) {
+        let event = EventKind::Fault(text.to_string());
+        self.trace.lock().push(event);
+    }
+
+    /// Draws from the random numbers of the host that runs now, or else from those of the script.
+    fn draw<T>(&self, draw: impl FnOnce(&mut Rng) -> T) -> T {
+        let host = self.trace.lock().running;
+        let mut state = self.state.lock();
+        draw(match host {
+            Some(host) => &mut state.hosts[host.0].rng,
+            None => &mut state.script_rng,
+        })
+    }
+}
+
+impl Observer for World {
+    fn tap(self: Arc<Self>, stream: &[u8], end: Initiator) -> Box<dyn Tap> {
+        Box::new(StreamTap::new(&self.streams, self.trace.clone(), stream, end))
+    }
+
+    fn random(&self) -> u128 {
+        self.state.lock().id_rng.u128(..)
+    }
+}
+
+/// Gives each use of random numbers a seed of its own, so that one that draws more does not change the others.
+pub(super) fn derive_seed(seed: u64, purpose: impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    (seed, purpose).hash(&mut hasher);
+    hasher.finish()
+}
+
+#[track_caller]
+fn current(function: &str) -> Arc<World> {
+    let Some(world) = World::current() else {
+        panic!("`sim::{function}` works only in a simulation: call it from a script, a host or a handler")
+    };
+    world
+}
+
+/// The virtual time since the start of the run.
+///
+/// # Panics
+///
+/// Outside of a simulation.
+#[track_caller]
+pub fn elapsed() -> Duration {
+    current("elapsed").now()
+}
+
+/// Draws a number from the seed. Each host has a sequence of its own, which goes on after a restart.
+///
+/// # Panics
+///
+/// Outside of a simulation, and if the range is empty.
+#[track_caller]
+pub fn random(range: impl RangeBounds<u64>) -> u64 {
+    let mut rng = current("random").draw(Rng::fork);
+    rng.u64(range)
+}
+
+/// Returns `true` with this probability, from 0 to 1. It draws from the same sequence as [`random`].
+///
+/// # Panics
+///
+/// Outside of a simulation.
+#[track_caller]
+pub fn chance(probability: f64) -> bool {
+    current("chance").draw(Rng::f64) < probability
+}
+
+/// Writes a line to the trace and the diagram, at the current host. Does nothing outside of a simulation.
+pub fn note(text: impl Display) {
+    if let Some(world) = World::current() {
+        let event = EventKind::Note(text.to_string());
+        world.trace.lock().push(event);
+    }
+}
+
+/// Counts that a rare state was reached, for [`Simulation::must_reach`](super::Simulation::must_reach). Does nothing
+/// outside of a simulation.
+pub fn reached(state: &str) {
+    count(state, 1);
+}
+
+/// Adds to a counter of the [`Report`](super::Report), as if [`reached`] were called so many times.
+pub fn count(name: &str, amount: u64) {
+    if let Some(world) = World::current() {
+        *world.state.lock().counts.entry(name.to_owned()).or_default() += amount;
+    }
+}

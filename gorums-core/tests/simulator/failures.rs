@@ -1,0 +1,133 @@
+//! What makes a run fail, and what the failure tells.
+
+use std::panic::AssertUnwindSafe;
+
+use futures_util::FutureExt;
+use gorums::testing::Cluster;
+use gorums::testing::sim::{self, Failure, FaultKind, Nemesis, Sim, Simulation};
+use gorums::{NodeId, Server, ServerContext, Status};
+use tokio::time::sleep;
+
+use crate::register::{Bug, add_node};
+use crate::{SECOND, one_seed};
+
+#[gorums_macros::service(package = "test")]
+trait Checked {
+    #[quorumcall]
+    async fn store(&self, ctx: &ServerContext, text: String) -> Result<(), Status>;
+}
+
+/// Its assertion fails at node 3, for which a majority does not wait.
+struct Node(NodeId);
+
+impl Checked for Node {
+    async fn store(&self, _: &ServerContext, text: String) -> Result<(), Status> {
+        assert!(self.0 != 3, "node 3 got {text}");
+        Ok(())
+    }
+}
+
+fn failure(script: impl AsyncFn(Sim) + Send + Sync + 'static) -> Failure {
+    one_seed().try_run(script).unwrap_err()
+}
+
+fn failure_of_storing(text: &'static str) -> Failure {
+    failure(async move |sim| {
+        for id in 1..=3 {
+            sim.node(id, async |host| {
+                host.serve(Server::builder().add_service(CheckedServer::new(Node(host.id())))).await
+            });
+        }
+        sim.client("alice", async move |host| {
+            let nodes = host.configuration().connect().await?;
+            sim::note(text);
+            nodes.store(text.to_owned()).majority().await?;
+            sleep(SECOND).await;
+            Ok(())
+        });
+    })
+}
+
+#[test]
+fn a_panic_in_a_handler_fails_the_run() {
+    let failure = failure_of_storing("it");
+    assert!(
+        failure.reason().starts_with("node3 panicked at gorums-core/tests/simulator/failures.rs"),
+        "{failure}"
+    );
+    assert!(failure.reason().contains("node 3 got it"), "{failure}");
+    let command = "GORUMS_SEED=1 cargo test -p gorums-core --test simulator";
+    assert!(failure.command().unwrap().starts_with(command), "{failure}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_panic_in_a_handler_fails_a_cluster_unless_the_test_expects_it() {
+    for is_expected in [false, true] {
+        let server = |id| Server::builder().add_service(CheckedServer::new(Node(id)));
+        let mut cluster = Cluster::in_memory(3, server).await;
+        cluster.configuration().store("it".to_owned()).majority().await.unwrap();
+        sleep(SECOND).await;
+        if is_expected {
+            assert_eq!(cluster.take_panics(), ["test.Checked.Store: node 3 got it"]);
+        }
+        assert_eq!(AssertUnwindSafe(cluster.finish()).catch_unwind().await.is_ok(), is_expected);
+    }
+}
+
+#[test]
+fn a_panic_in_a_task_a_blocking_job_or_the_script_fails_the_run() {
+    for place in ["task", "job", "script"] {
+        let failure = failure(async move |sim| {
+            sim.host("worker", async move |_| {
+                tokio::spawn(async move { assert_ne!(place, "task") });
+                tokio::task::spawn_blocking(move || assert_ne!(place, "job"));
+                std::future::pending().await
+            });
+            sleep(SECOND).await;
+            assert_ne!(place, "script");
+        });
+        assert!(failure.reason().contains(&format!("right: \"{place}\"")), "{failure}");
+    }
+}
+
+#[test]
+fn an_error_of_a_program_and_a_client_that_never_returns_fail_the_run() {
+    let failed = failure(async |sim| drop(sim.client("alice", async |_| Err("no luck".into()))));
+    assert_eq!(failed.reason(), "the program of alice failed: no luck");
+    let stuck = one_seed().time_limit(5 * SECOND).try_run(async |sim| {
+        sim.client("bob", async |_| std::future::pending().await);
+    });
+    assert!(stuck.unwrap_err().reason().contains("these clients have not returned: bob"));
+}
+
+#[test]
+fn a_state_that_no_seed_reaches_fails_the_sweep() {
+    let simulation = Simulation::new().fixed_seeds(1..4).must_reach(["second", "never"]);
+    let script = async |sim: Sim| sim::count("second", (sim.seed() == 2).into());
+    let failure = simulation.try_run(script).unwrap_err();
+    assert!(failure.reason().starts_with("no seed has reached [\"never\"]"), "{failure}");
+}
+
+#[test]
+fn the_faults_are_shrunk_to_those_that_matter() {
+    let simulation = Simulation::new().fixed_seeds(1..51);
+    let script = async |sim: Sim| {
+        let nodes = [1, 2, 3].map(|id| add_node(&sim, id, Bug::None));
+        sim.nemesis(Nemesis::during(SECOND).only([FaultKind::Crash, FaultKind::Cut, FaultKind::Delay])).await;
+        assert!(nodes[0].starts() == 1 || nodes[2].starts() == 1, "both have crashed");
+    };
+    let failure = simulation.try_run(script).unwrap_err();
+    let mut faults: Vec<_> = failure.faults().iter().map(|line| line.split_once("s: ").unwrap().1).collect();
+    faults.sort_unstable();
+    assert_eq!(faults, ["node1 is down", "node3 is down"], "{failure}");
+    assert!(failure.command().unwrap().contains(" GORUMS_FAULTS="), "{failure}");
+}
+
+#[test]
+fn payloads_and_notes_stay_text() {
+    let failure = failure_of_storing("</text><script>alert(1)</script>\n    9.999  forged");
+    let page = std::fs::read_to_string(failure.diagram().unwrap()).unwrap();
+    assert!(page.contains("Store #1 {1: b&quot;&lt;/text&gt;&lt;script&gt;"), "{page}");
+    assert!(!page.contains("<script") && !page.contains("http://") && !page.contains("https://"));
+    assert!(!failure.trace().to_string().lines().any(|line| line.starts_with("    9.999")));
+}

@@ -1,0 +1,26 @@
+//! The simulator for users, `testing::sim`, used as they would use it.
+#![allow(missing_docs, unreachable_pub, clippy::unwrap_used)]
+
+extern crate gorums_core as gorums;
+
+mod failures;
+mod histories;
+mod hosts;
+mod register;
+mod repeats;
+
+use std::time::Duration;
+
+use gorums::testing::sim::{Sim, Simulation};
+
+const MS: Duration = Duration::from_millis(1);
+const SECOND: Duration = Duration::from_secs(1);
+
+/// A simulation of one seed, for scripts with a fixed course.
+fn one_seed() -> Simulation {
+    Simulation::new().fixed_seeds(1..2)
+}
+
+fn once(script: impl AsyncFn(Sim) + Send + Sync + 'static) {
+    one_seed().run(script);
+}
