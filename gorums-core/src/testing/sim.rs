@@ -31,8 +31,9 @@
 //! # Hosts and time
 //!
 //! Each host has a Tokio runtime of its own, so a crash ends all of its tasks. All hosts run on one thread, one at a time,
-//! and code takes no virtual time. Timers are exact to the millisecond. Quiet periods pass in longer steps, so the first
-//! message after one may arrive later by a sixteenth of the period, and at most by 25 ms.
+//! and code takes no virtual time. Timers are exact to the millisecond. Clocks move in steps, so a host may notice a message
+//! late: by half the width of the range of [latencies](Simulation::latency), or by a sixteenth of the time for which it has
+//! heard nothing, and at most by 32 ms.
 //!
 //! A [`Configuration`](crate::Configuration) or an `Instant` belongs to the host that made it. To use one from the script,
 //! [spawn](Host::spawn) a task on its host.

@@ -1,249 +1,186 @@
-//! A client that runs its program.
+//! A client runs its program, checks that calls go on after the faults, and looks for what is left at the end.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::poll_immediate;
-use gorums_core::testing::TurmoilConnector;
-use gorums_core::{Configuration, ConfigurationBuilder, Node, QuorumError, Replies};
+use gorums::testing::catalog::CallKind;
+use gorums::testing::sim::{self, Host};
+use gorums::{Configuration, NodeState};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::common::{OnConfiguration, OnNode};
-use crate::faults::server_name;
-use crate::plan::{Call, HEALED, Kind, MS, Plan};
-use crate::record::{CallId, End, Event, Record, Report, Told, Verdict};
-use crate::service::{ADD, Done, NOTE, SET, WATCH, Work};
+use crate::caller::Calling;
+use crate::oracle::STUCK;
+use crate::plan::{BUSY, Feature, Route};
+use crate::record::Scene;
+use crate::service::{Pong, ProbeClient, ProbeNodeClient, ProbeServer};
+use crate::{MS, SECOND, hosts};
 
-pub const PORT: u16 = 9_000;
+/// The order key of the probes. No call of a plan has it.
+const PROBE_KEY: u8 = 7;
+/// All handlers of a plan together need less time than this, so whatever still waits then is stuck.
+pub const PATIENCE: Duration = Duration::from_secs(900);
+/// The drain timeout of a configuration, and some time for its tasks to end.
+const CLOSING: Duration = Duration::from_millis(1_200);
+/// A node that never answers a successful call is counted as missing it 2 s after the deadline, which is at most 5 s away.
+const COUNTING: Duration = Duration::from_secs(8);
 
-/// Runs the program of a client, and looks at what is left when all faults are over.
-pub async fn run(plan: &Plan, client: u32, record: Record) -> turmoil::Result {
-    let configuration = builder(plan, client).connect_lazy()?;
-    let mut number = 0;
-    let mut background = JoinSet::new();
-    for step in &plan.programs[client as usize - 1] {
-        sleep(step.pause).await;
-        let mut calls = JoinSet::new();
-        for call in &step.calls {
-            number += 1;
-            let id = CallId { client, number };
-            record.add(Event::Called { id, call: call.clone() });
-            let mut running = Box::pin(execute(configuration.clone(), id, call.clone(), record.clone()));
-            // Started here and now, so that the order of the calls is that of the program.
-            if poll_immediate(&mut running).await.is_none() {
-                if step.waits { &mut calls } else { &mut background }.spawn(running);
-            }
-        }
-        join(calls).await;
+struct Client {
+    scene: Arc<Scene>,
+    index: usize,
+    nodes: Configuration,
+}
+
+pub async fn run(host: &Host, scene: &Arc<Scene>, index: usize) -> sim::Result {
+    let mut builder = hosts::configuration(host, &scene.plan);
+    if scene.plan.swarm.has(Feature::CallsBack) {
+        builder = builder.serve_callbacks(ProbeServer::new(Pong));
     }
-    join(background).await;
-    let pending = pending(&configuration);
-    sleep(HEALED.saturating_sub(turmoil::sim_elapsed().unwrap_or_default())).await;
-    let recovered = recover(plan, &configuration, CallId { client, number: number + 1 }).await;
-    let nodes = configuration.nodes().to_vec();
-    let stats = drained(&nodes).await;
-    let closing = Instant::now();
-    configuration.close().await;
-    let report = Report { pending, recovered, stats, closed_after: closing.elapsed() };
-    record.add(Event::Finished { client, report });
+    let client = Client { scene: scene.clone(), index, nodes: builder.connect_lazy()? };
+    let probing = async {
+        if scene.plan.is_calm { client.probe_independence().await } else { client.probe_progress().await }
+    };
+    let (ended, missed_probes) =
+        futures_util::future::join(timeout(PATIENCE, client.run_program()), probing).await;
+    if ended.is_err() {
+        client.violation(STUCK, "its calls have not ended");
+        return Ok(());
+    }
+    if client.all_nodes_answer().await {
+        client.check_nothing_is_left(missed_probes).await;
+    }
     Ok(())
 }
 
-fn builder(plan: &Plan, client: u32) -> ConfigurationBuilder {
-    let options = plan.options;
-    Configuration::builder()
-        .nodes((1..=plan.servers).map(|server| format!("{}:{PORT}", server_name(server))))
-        .connector(TurmoilConnector)
-        .jitter_seed(plan.seed ^ u64::from(client) << 32)
-        .keepalive(options.keepalive.0, options.keepalive.1)
-        .backoff(options.backoff)
-        .connect_timeout(options.connect_timeout)
-        .queue_limit(options.queue_limit)
-}
-
-/// Waits for the ends of calls. What panicked panics here too.
-async fn join(mut calls: JoinSet<()>) {
-    while let Some(ended) = calls.join_next().await {
-        ended.unwrap();
-    }
-}
-
-fn pending(configuration: &Configuration) -> Vec<usize> {
-    std::iter::once(configuration.pending()).chain(configuration.iter().map(Node::pending)).collect()
-}
-
-/// A call to all nodes, once nothing fails any more.
-async fn recover(plan: &Plan, configuration: &Configuration, id: CallId) -> Result<Duration, String> {
-    let start = Instant::now();
-    let work = Work { client: id.client, number: id.number, ..Work::default() };
-    let call = configuration.quorum_call(&SET, work).wait_for_ready(true).timeout(2 * plan.recovery());
-    call.all().await.map(|_| start.elapsed()).map_err(|error| error.to_string())
-}
-
-/// The counters when what waited for the nodes has gone.
-async fn drained(nodes: &[Node]) -> Vec<gorums_core::NodeStats> {
-    let stats = || nodes.iter().map(Node::stats).collect::<Vec<_>>();
-    let empty = async {
-        while stats().iter().any(|stats| stats.queue.queued > 0) {
-            sleep(5 * MS).await;
-        }
-    };
-    let _ = timeout(5_000 * MS, empty).await;
-    stats()
-}
-
-/// Makes a call and records how it ends.
-async fn execute(configuration: Configuration, id: CallId, call: Call, record: Record) {
-    let start = Instant::now();
-    let mut end = End::default();
-    let dropped_after = call.dropped_after;
-    let running = make(&configuration, id, call, &mut end);
-    match dropped_after {
-        Some(after) => drop(timeout(after, running).await),
-        None => running.await,
-    }
-    end.after = start.elapsed();
-    for node in &configuration {
-        let stats = node.stats();
-        let queue = stats.queue;
-        if queue.offered != queue.sent + queue.dropped + queue.failed + queue.queued {
-            end.wrong.push(format!("G6: the counters of {node} do not add up: {queue:?}"));
-        }
-    }
-    record.add(Event::Ended { id, end });
-}
-
-async fn make(configuration: &Configuration, id: CallId, call: Call, end: &mut End) {
-    let mut work = Work {
-        client: id.client,
-        number: id.number,
-        pause_ms: call.handling.pause.as_millis() as u32,
-        releases: call.handling.releases,
-        fails: call.handling.fails,
-        updates: 0,
-        padding: vec![7; call.padding],
-    };
-    let method = if call.idempotent { &SET } else { &ADD };
-    let quorum_call = |work| {
-        let described = configuration.quorum_call(method, work);
-        described.timeout(call.timeout).wait_for_ready(call.wait_for_ready)
-    };
-    let size = configuration.len();
-    match call.kind {
-        Kind::Rpc { node } => {
-            let rpc = configuration.node(node).unwrap().rpc(method, work);
-            match rpc.timeout(call.timeout).wait_for_ready(call.wait_for_ready).await {
-                Ok(done) => {
-                    end.reply(id, node, &done);
-                    end.verdict = Verdict::Succeeded { needed: 1 };
+impl Client {
+    async fn run_program(&self) {
+        let mut background = JoinSet::new();
+        for step in &self.scene.plan.programs[self.index] {
+            sleep(step.pause).await;
+            let mut awaited = JoinSet::new();
+            for number in step.calls.clone() {
+                let calling = Calling { scene: self.scene.clone(), nodes: self.nodes.clone(), number };
+                let mut running = Box::pin(tokio::task::unconstrained(calling.run()));
+                // Started here and now, so that the order of the calls is that of the program.
+                if poll_immediate(&mut running).await.is_none() {
+                    if step.waits { &mut awaited } else { &mut background }.spawn(running);
                 }
-                Err(error) => {
-                    end.told(node, Told::Failed(error));
-                    end.verdict = Verdict::Failed;
+            }
+            // A call that waits for a broken node must not hold the program up until the faults are over.
+            let _ = timeout(SECOND, async { while awaited.join_next().await.is_some() {} }).await;
+            background.spawn(async move { drop(awaited.join_all().await) });
+        }
+        background.join_all().await;
+        // The functions of `each` go on in tasks, and slower nodes still get the rest of an upload.
+        let outlives_caller = |kind: &CallKind| matches!(kind, CallKind::Each | CallKind::QuorumUpload);
+        let probes =
+            usize::from(sim::elapsed() <= self.scene.plan.healed() + self.scene.plan.swarm.limits.recovery());
+        if !self.scene.plan.swarm.kinds.iter().any(outlives_caller) && self.nodes.pending() > probes {
+            self.violation("G4 entries end with their calls", &format!("{} are left", self.nodes.pending()));
+        }
+    }
+
+    /// G2: whatever the calls of the plan do, calls with another order key are answered at once.
+    async fn probe_independence(&self) -> u64 {
+        while sim::elapsed() < BUSY {
+            if let Err(error) = self.nodes.ping(()).order_key(PROBE_KEY).timeout(SECOND).all().await {
+                self.violation("G2 other order keys go on", &format!("{error:#}"));
+                break;
+            }
+            sleep(200 * MS).await;
+        }
+        0
+    }
+
+    /// G2 and G7: while a minority is cut off, it is noticed and the others make progress. Afterwards it is reached again.
+    /// Returns how many successful probes the minority has missed.
+    async fn probe_progress(&self) -> u64 {
+        let (plan, limits) = (&self.scene.plan, self.scene.plan.swarm.limits);
+        sleep_until(BUSY + MS).await;
+        let probe =
+            || self.nodes.ping(()).order_key(PROBE_KEY).wait_for_ready(true).timeout(limits.recovery());
+        let progress = probe().majority().await;
+        if let Err(error) = &progress {
+            self.violation("G2 a healthy quorum makes progress", &format!("{error:#}"));
+        }
+        sleep_until(BUSY + limits.detection() + 200 * MS).await;
+        // Another HTTP/2 server may allow few pings. There TCP's keepalive notices the loss, which the simulation lacks.
+        let direct = plan.minority.iter().filter(|node| matches!(plan.route(**node), Route::Direct { .. }));
+        for node in direct.map(|node| self.nodes.node(*node).unwrap()) {
+            if matches!(node.state(), NodeState::Connected | NodeState::Lagging) {
+                self.violation("G7 dead nodes are noticed", &format!("{node} is {:?}", node.state()));
+            }
+        }
+        sleep_until(plan.healed()).await;
+        if let Err(error) = probe().all().await {
+            self.violation("G7 nodes are reached again", &format!("{error:#}"));
+        }
+        progress.is_ok().into()
+    }
+
+    /// Whether each node gets through the requests of each order key.
+    async fn all_nodes_answer(&self) -> bool {
+        let own = self.scene.plan.calls.iter().filter(|call| call.client == self.index);
+        for key in own.map(|call| call.options.order_key).collect::<BTreeSet<_>>() {
+            for node in &self.nodes {
+                let probe = ProbeNodeClient::ping(node, ()).order_key(key).wait_for_ready(true);
+                if let Err(error) = probe.timeout(PATIENCE).await {
+                    self.violation(STUCK, &format!("with order key {key}, {error:#}"));
+                    return false;
                 }
             }
         }
-        Kind::Unicast { node, awaited, overflow } => {
-            let unicast = configuration.node(node).unwrap().unicast(&NOTE, work);
-            let unicast =
-                unicast.timeout(call.timeout).wait_for_ready(call.wait_for_ready).overflow(overflow);
-            end.verdict = match if awaited { unicast.await } else { unicast.send() } {
-                Ok(()) => Verdict::Succeeded { needed: 0 },
-                Err(error) => {
-                    end.told(node, Told::Failed(error));
-                    Verdict::Failed
-                }
-            };
-        }
-        Kind::Multicast { awaited, overflow } => {
-            let multicast = OnConfiguration::multicast(configuration, &NOTE, work);
-            let multicast =
-                multicast.timeout(call.timeout).wait_for_ready(call.wait_for_ready).overflow(overflow);
-            let result = if awaited { multicast.all().await } else { multicast.send() };
-            end.quorum(id, 0, result.map(|()| None));
-        }
-        Kind::First => end.quorum(id, 1, quorum_call(work).first().await.map(Some)),
-        Kind::Majority => end.quorum(id, size / 2 + 1, quorum_call(work).majority().await.map(Some)),
-        Kind::All => end.quorum(id, size, quorum_call(work).all().await.map(Some)),
-        Kind::Threshold(needed) => {
-            end.quorum(id, needed, quorum_call(work).threshold(needed).await.map(Some));
-        }
-        Kind::Replies { read, then } => {
-            let mut replies = quorum_call(work).send();
-            if end.read(id, &mut replies, read).await
-                && let Some(needed) = then
-                && needed > read
-            {
-                end.quorum(id, needed, replies.threshold(needed).await.map(Some));
-            }
-        }
-        Kind::Correctable { level } => {
-            let mut correctable = quorum_call(work).correctable(level);
-            let result = correctable.done().await.map(|done| Some(done.clone()));
-            end.quorum(id, level, result);
-        }
-        Kind::Streaming { updates, read } => {
-            work.updates = updates;
-            let streaming = OnConfiguration::streaming_call(configuration, &WATCH, work);
-            let streaming = streaming.timeout(call.timeout).wait_for_ready(call.wait_for_ready);
-            end.read(id, &mut streaming.send(), read).await;
-        }
-    }
-}
-
-impl End {
-    fn told(&mut self, node: u32, told: Told) {
-        // A node that has replied to a streaming call may still fail; then what it did is known.
-        self.nodes.entry(node).or_insert(told);
-    }
-
-    fn reply(&mut self, id: CallId, node: u32, done: &Done) {
-        if (done.node, done.number) != (node, id.number) {
-            self.wrong.push(format!("I1: {done:?} is the reply of node {node}"));
-        }
-        self.told(node, Told::Replied);
-    }
-
-    fn quorum(&mut self, id: CallId, needed: usize, result: Result<Option<Done>, QuorumError>) {
-        match result {
-            Ok(done) => {
-                if let Some(done) = done {
-                    self.reply(id, done.node, &done);
-                }
-                self.verdict = Verdict::Succeeded { needed };
-            }
-            Err(error) => {
-                for failed in error.nodes() {
-                    self.told(failed.node().get(), Told::Failed(failed.clone()));
-                }
-                self.verdict = Verdict::OutOfReach(error);
-            }
-        }
-    }
-
-    /// Reads some of the replies. False if there are no more.
-    async fn read(&mut self, id: CallId, replies: &mut Replies<Done>, count: usize) -> bool {
-        let mut expected = BTreeMap::new();
-        for _ in 0..count {
-            let Some(reply) = replies.next().await else {
-                self.verdict = Verdict::Read;
-                return false;
-            };
-            let node = reply.node.get();
-            match reply.result {
-                Ok(done) => {
-                    let next: &mut u32 = expected.entry(node).or_default();
-                    if done.update != *next {
-                        self.wrong.push(format!("G1: node {node} sent {done:?} as reply number {next}"));
-                    }
-                    *next += 1;
-                    self.reply(id, node, &done);
-                }
-                Err(error) => self.told(node, Told::Failed(error)),
-            }
-        }
-        self.verdict = Verdict::Read;
         true
     }
+
+    /// G4, G6 and I7.
+    async fn check_nothing_is_left(&self, missed_probes: u64) {
+        let plan = &self.scene.plan;
+        let is_busy = || {
+            let is_own = |call: usize| plan.calls[call].client == self.index;
+            self.scene.record().runs.iter().any(|run| run.ended.is_none() && is_own(run.call))
+        };
+        let start = Instant::now();
+        while (is_busy() || self.nodes.pending() > 0) && start.elapsed() < PATIENCE {
+            sleep(SECOND).await;
+        }
+        if is_busy() {
+            return self.violation(STUCK, "handlers of its calls have not ended");
+        }
+        sleep(COUNTING).await;
+        for node in &self.nodes {
+            let (id, stats) = (node.id().get(), node.stats());
+            if stats.pending > 0 || stats.queue.queued > 0 || stats.queue.queued_bytes > 0 {
+                self.violation("G4 nothing is left", &format!("node {id} has {stats:?}"));
+            }
+            let probes = if plan.minority.contains(&id) { missed_probes } else { 0 };
+            self.scene.record().missed.insert((self.index, id), stats.missed.saturating_sub(probes));
+            sim::count("a node was connected to again", (stats.connections > 1).into());
+            sim::count("a node missed a write", (stats.missed > probes).into());
+            sim::count("a reply came late", (stats.late_replies > 0).into());
+            sim::count("a one-way message was dropped", (stats.queue.dropped > 0).into());
+            sim::count("a mounted node was called", (plan.route(id) == Route::Mounted).into());
+            sim::count("a node was called through a proxy", (plan.route(id) == Route::Proxied).into());
+        }
+        let start = Instant::now();
+        self.nodes.close().await;
+        if start.elapsed() > CLOSING {
+            self.violation("I7 closing is bounded", &format!("it took {:?}", start.elapsed()));
+        }
+        sleep(SECOND).await;
+        let tasks = tokio::runtime::Handle::current().metrics().num_alive_tasks();
+        if tasks > 0 {
+            self.violation("I7 closing joins all tasks", &format!("{tasks} are left"));
+        }
+    }
+
+    fn violation(&self, rule: &'static str, how: &str) {
+        self.scene.violation(rule, format_args!("client{}: {how}", self.index));
+    }
+}
+
+pub async fn sleep_until(time: Duration) {
+    sleep(time.saturating_sub(sim::elapsed())).await;
 }

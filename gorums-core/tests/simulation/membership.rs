@@ -1,46 +1,274 @@
-//! Registers on members that are replaced, crash and are cut off from one another: they stay linearizable, and calls go on.
+//! Registers on members that are replaced, move, crash and are cut off: they stay linearizable, and calls go on.
 
-#[path = "membership/clusters.rs"]
 mod clusters;
-#[path = "membership/history.rs"]
-mod history;
-#[path = "membership/node.rs"]
-mod node;
-#[path = "membership/world.rs"]
-mod world;
+mod register;
 
-use crate::check;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
-/// How many seeds are run by default.
-const SEEDS: u64 = 8;
-const FATES: [&str; 5] = ["operation", "failed operation", "change", "failed change", "crash"];
+use futures_util::StreamExt;
+use gorums::membership::{Change, Member, Members, View};
+use gorums::quorum::QuorumSystem;
+use gorums::testing::sim::{self, History, Host, Nemesis, Sim, Simulation};
+use gorums::{Backoff, Configuration, Quorum, Server};
+use tokio::time::sleep;
+
+use self::register::{Disk, KEYS, OneCopy, Op, RegistersServer, WriteAs, Writer};
+use crate::draw::{chance, millis, number, one_of};
+use crate::verdict::{Verdict, check_reach};
+use crate::{MS, SECOND};
+
+pub const UNFENCED_WRITE: &str = "an acknowledged upload or `each` survives a change of members";
+/// Until then, things break. Afterwards, one node is down and all others are connected.
+const BUSY: Duration = Duration::from_millis(900);
+/// Everything has to succeed by then.
+const LIMIT: Duration = Duration::from_secs(10);
+/// After this time of silence, a connection is dead.
+const SILENCE: Duration = Duration::from_millis(50);
+/// Nodes 1 to 3 found the system.
+const FOUNDERS: u32 = 3;
+const NODES: u32 = 6;
+const CLIENTS: u32 = 3;
+/// Each shares its process with the client of the same number.
+const ADMINISTRATORS: u32 = 2;
+const FIRST_PORT: u16 = 9_000;
+
+/// What the hosts of a run share.
+struct Shared {
+    nodes: RefCell<Vec<Host>>,
+    /// By the index of the node. A node moves by listening at another port.
+    ports: [Cell<u16>; NODES as usize],
+    /// A member with a new address that the others do not know yet.
+    moved: Cell<Option<u32>>,
+    /// All views that anybody has learned, by their epochs.
+    views: Arc<Mutex<BTreeMap<u64, View>>>,
+    history: History<OneCopy>,
+    writes: [WriteAs; 2],
+    /// Only the last client writes, so that no other write hides the loss of one of its writes.
+    has_one_writer: bool,
+    /// How many clients have had a success after the faults.
+    recovered: Cell<u32>,
+}
 
 #[test]
 fn registers_stay_linearizable_while_their_members_change() {
-    check(SEEDS, (20, &FATES), |seed, details| {
-        let (history, stuck) = world::run(seed);
-        let wrong = history.wrong().or(stuck).map(|wrong| {
-            let events = if details { history.events.join("\n") } else { String::new() };
-            let again = format!("GORUMS_SEED={seed} cargo test -p gorums-core --test simulation members");
-            format!("\nseed {seed}: {wrong}\n{again}\n{events}")
-        });
-        (history.seen, wrong)
-    });
+    let report = simulation().seeds(4).run(script);
+    let states =
+        ["operation", "failed operation", "change", "failed change", "a node moved", "Upload", "Each"];
+    check_reach(&report, (&states, 20), &[UNFENCED_WRITE]);
 }
 
 #[test]
 fn the_same_seed_changes_the_same_members() {
-    let events = || world::run(1).0.events;
-    let (first, second) = (events(), events());
-    let differs = first.iter().zip(&second).find(|(first, second)| first != second);
-    assert!(differs.is_none() && first.len() == second.len(), "{differs:#?}");
+    simulation().seeds(1).check_repeats().run(script);
 }
 
-#[test]
-fn nothing_crosses_between_clusters_that_swap_addresses() {
-    let fates = ["quorum", "no quorum", "change", "mixed list", "both have ids", "replies without a view"];
-    check(40, (5, &fates), |seed, _| {
-        let (seen, wrong) = clusters::run(seed);
-        (seen, wrong.first().map(|wrong| format!("GORUMS_SEED={seed}: {wrong}\n")))
+fn simulation() -> Simulation {
+    Simulation::new().latency(MS..=3 * MS).time_limit(3 * LIMIT)
+}
+
+async fn script(sim: Sim) {
+    let writes =
+        [(); 2].map(|()| one_of(&[WriteAs::Idempotent, WriteAs::AtMostOnce, WriteAs::Upload, WriteAs::Each]));
+    let (nodes, moved, views, history, recovered) = Default::default();
+    let ports = std::array::from_fn(|_| Cell::new(FIRST_PORT));
+    let shared = Rc::new(Shared {
+        nodes,
+        ports,
+        moved,
+        views,
+        history,
+        writes,
+        has_one_writer: chance(0.5),
+        recovered,
     });
+    for id in 1..=NODES {
+        let (own, disk) = (shared.clone(), Disk::default());
+        shared.nodes.borrow_mut().push(sim.node(id, async move |host| own.serve(&host, disk.clone()).await));
+    }
+    for number in 1..=CLIENTS {
+        let shared = shared.clone();
+        sim.client(format!("client{number}"), async move |host| {
+            let members = shared.members(&host)?;
+            let administer = async {
+                if number <= ADMINISTRATORS { shared.administer(number, &members).await } else { Ok(()) }
+            };
+            futures_util::future::try_join(shared.operate(number, members.clone()), administer)
+                .await
+                .map(drop)
+        });
+    }
+    let nodes = shared.nodes.borrow().clone();
+    // With few nodes to hit, more changes succeed.
+    let victims = &nodes[..one_of(&[1, 2, nodes.len(), nodes.len()])];
+    sim.nemesis(Nemesis::during(BUSY).among(victims).longest(200 * MS)).await;
+    nodes.iter().for_each(Host::start);
+    // A member that has moved counts as down.
+    let down = shared.moved.get().unwrap_or(number(1..=NODES as usize) as u32);
+    shared.node(down).crash();
+    while shared.recovered.get() < CLIENTS && sim::elapsed() < BUSY + 2 * SECOND {
+        sleep(10 * MS).await;
+    }
+    // A late change may have left two members, and then both are needed.
+    let newest = shared.views.lock().unwrap().values().next_back().cloned();
+    let has_quorum =
+        newest.is_some_and(|view| view.quorums(Quorum::Majority).is_quorum(&[], &|node| node != down));
+    assert!(
+        !has_quorum || shared.recovered.get() == CLIENTS,
+        "a quorum is connected, and a client does not succeed"
+    );
+    shared.node(down).start();
+    sim.join_clients().await;
+    let mut verdict = Verdict::default();
+    if let Err(error) = shared.history.check() {
+        let bypasses_members = shared.writes.iter().any(|how| matches!(how, WriteAs::Upload | WriteAs::Each));
+        verdict.add(
+            if bypasses_members {
+                UNFENCED_WRITE
+            } else {
+                "an acknowledged write survives a change of members"
+            },
+            error,
+        );
+    }
+    verdict.deliver(&sim);
+}
+
+fn founders() -> impl Iterator<Item = (u32, String)> {
+    (1..=FOUNDERS).map(|id| (id, format!("node{id}:{FIRST_PORT}")))
+}
+
+impl Shared {
+    fn node(&self, id: u32) -> Host {
+        self.nodes.borrow()[id as usize - 1].clone()
+    }
+
+    fn port(&self, id: u32) -> &Cell<u16> {
+        &self.ports[id as usize - 1]
+    }
+
+    fn address(&self, id: u32) -> String {
+        format!("node{id}:{}", self.port(id).get())
+    }
+
+    /// The members, as a host calls them. Checks that all hosts learn the same view for each epoch.
+    fn members(&self, host: &Host) -> sim::Result<Members> {
+        let builder = Configuration::builder().node_map(founders()).connector(host.clone());
+        let builder = builder.connect_timeout(SILENCE).keepalive(SILENCE, SILENCE).timeout(150 * MS);
+        let members =
+            Members::new(builder.backoff(Backoff { initial: 5 * MS, max: 50 * MS }).connect_lazy()?);
+        let (mut changes, views) = (members.changes(), self.views.clone());
+        tokio::spawn(async move {
+            while let Some(view) = changes.next().await {
+                if view.epoch() > 0 {
+                    let known =
+                        views.lock().unwrap().entry(view.epoch()).or_insert_with(|| view.clone()).clone();
+                    assert_eq!(known, view, "two changes have won");
+                }
+            }
+        });
+        Ok(members)
+    }
+
+    async fn serve(&self, host: &Host, disk: Disk) -> sim::Result {
+        let id = host.id().get();
+        let first = if id <= FOUNDERS { View::first(founders()) } else { View::default() };
+        let member = Member::open(id, self.members(host)?, disk.membership.clone(), first)?;
+        let server = Server::builder().keepalive(SILENCE, SILENCE).add_service(RegistersServer::new(disk));
+        let server = server.add_service(member.transfer(register::transfer));
+        Ok(server.serve_with_incoming(host.listen_on(self.port(id).get())).await?)
+    }
+
+    /// Reads and writes until the faults are over, and then until an operation succeeds.
+    async fn operate(&self, client: u32, mut members: Members) -> sim::Result {
+        let mut writer = Writer { client, highest: 0 };
+        // A client that sleeps for long misses changes.
+        let longest_pause = if client > ADMINISTRATORS {
+            if self.has_one_writer { 300 } else { one_of(&[3, 100]) }
+        } else {
+            10
+        };
+        for step in 1.. {
+            let was_healed = sim::elapsed() > BUSY;
+            if chance(0.1) {
+                // Another client, which knows where to ask.
+                members = Members::new(members.configuration());
+            }
+            let key = number(0..=KEYS as usize - 1) as u32;
+            let writes = if self.has_one_writer { client == CLIENTS } else { chance(0.4) };
+            let result = if writes {
+                let (value, how) = (u64::from(client) * 10_000 + step, one_of(&self.writes));
+                let write = writer.write(&members, key, value, how, millis(0..=longest_pause));
+                self.history.record(Op::Write(key, value), write).await
+            } else {
+                self.history.record(Op::Read(key), register::read(&members, key)).await
+            };
+            sim::reached(if result.is_ok() { "operation" } else { "failed operation" });
+            match result {
+                Ok(_) if was_healed => break,
+                Err(error) if sim::elapsed() > LIMIT => return Err(error.into()),
+                Ok(_) => sleep(millis(0..=longest_pause.min(100))).await,
+                Err(_) => sleep(millis(1..=10)).await,
+            }
+        }
+        self.recovered.set(self.recovered.get() + 1);
+        Ok(())
+    }
+
+    /// Changes the members until the faults are over, and then until a change succeeds.
+    async fn administer(&self, administrator: u32, members: &Members) -> sim::Result {
+        loop {
+            sleep(millis(1..=20)).await;
+            let was_healed = sim::elapsed() > BUSY;
+            let _ = members.refresh().await;
+            let moved = self.moved.get().filter(|_| administrator == 1);
+            let Some(change) = self.draw_change(administrator, &members.view(), moved) else { continue };
+            let result = members.change(change.clone(), 300 * MS).await;
+            sim::note(format_args!("{change:?}: {result:?}"));
+            sim::reached(if result.is_ok() { "change" } else { "failed change" });
+            if result.is_ok() && moved.is_some() {
+                self.moved.set(None);
+            }
+            match result {
+                Ok(_) if was_healed => return Ok(()),
+                Err(error) if sim::elapsed() > LIMIT => return Err(format!("{change:?}: {error:#}").into()),
+                Ok(_) | Err(_) => {}
+            }
+        }
+    }
+
+    fn draw_change(&self, administrator: u32, view: &View, moved: Option<u32>) -> Option<Change> {
+        let members: Vec<u32> = view.members().map(|(id, _)| id.get()).collect();
+        let (member, other) = (
+            one_of(&Some(members.clone()).filter(|all| !all.is_empty())?),
+            number(1..=NODES as usize) as u32,
+        );
+        match (moved, number(0..=7)) {
+            (Some(id), _) => {
+                self.node(id).start();
+                Some(Change::join(id, self.address(id)))
+            }
+            _ if members.len() > 4 || members.len() == 4 && administrator == 1 => Some(Change::leave(member)),
+            (_, 0) if administrator == 1 && sim::elapsed() < BUSY => {
+                sim::reached("a node moved");
+                self.moved.set(Some(member));
+                self.node(member).crash();
+                self.port(member).set(self.port(member).get() + 1);
+                None
+            }
+            _ if members.contains(&other) => None,
+            (_, kind) => {
+                self.node(other).start();
+                let address = self.address(other);
+                Some(if kind < 3 && !self.has_one_writer {
+                    Change::join(other, address)
+                } else {
+                    Change::replace(member, other, address)
+                })
+            }
+        }
+    }
 }

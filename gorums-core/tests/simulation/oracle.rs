@@ -1,163 +1,129 @@
-//! Judges what happened in a simulation by the guarantees of docs/guarantees.md.
+//! Judges the record of a run by the guarantees. Rules that are best checked on the spot are in `client` and `service`.
 
-#[path = "oracle/calls.rs"]
-mod calls;
-#[path = "oracle/lost.rs"]
-mod lost;
-#[path = "oracle/order.rs"]
+mod effects;
+mod ends;
+mod missed;
 mod order;
 
-use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::time::Duration;
 
-use gorums_core::NodeErrorKind;
+use gorums::testing::sim;
+use gorums::{Code, Configuration, NodeError, NodeErrorKind};
 
-use crate::plan::{Call, Kind, Plan};
-use crate::record::{CallId, End, Event, Report, Run, Told};
-use crate::world::Outcome;
+use crate::plan::Plan;
+use crate::plan::call::Call;
+use crate::record::{Called, Moment, Record, Run, Scene, Told};
+use crate::service::REFUSALS;
+use crate::verdict::Verdict;
 
-/// What is wrong, each with the number of the guarantee that it breaks.
-#[derive(Default)]
-pub struct Verdict {
-    pub wrong: Vec<String>,
-    /// How often calls ended in each way, as evidence that the simulation is worth something.
-    pub seen: BTreeMap<&'static str, usize>,
+pub const STUCK: &str = "G3 nothing is stuck";
+pub const INCOMPLETE_STREAM: &str = "G5 a stream that ends cleanly is complete";
+pub const UPLOAD_NOT_COUNTED: &str = "G5 a missed upload is counted";
+pub const WRITE_NOT_COUNTED: &str = "G5 a missed write is counted";
+pub const BLOCKED_CALL_BACK: &str = "G2 replies do not wait behind requests";
+pub const UPLOAD_DENIES_EFFECT: &str = "G5 an upload with an effect is ambiguous";
+pub const RULES_WITH_KNOWN_FAULTS: &[&str] = &[
+    STUCK,
+    INCOMPLETE_STREAM,
+    UPLOAD_NOT_COUNTED,
+    WRITE_NOT_COUNTED,
+    BLOCKED_CALL_BACK,
+    UPLOAD_DENIES_EFFECT,
+];
+
+/// All that is known of one call that has started.
+struct Case<'a> {
+    plan: &'a Plan,
+    number: usize,
+    call: &'a Call,
+    called: &'a Called,
+    started: Moment,
+    runs: Vec<&'a Run>,
 }
 
-/// All there is to know of one call. Places are those of events.
-pub struct Case<'a> {
-    pub id: CallId,
-    pub call: &'a Call,
-    pub end: Option<(usize, &'a End)>,
-    pub runs: Vec<(usize, Run)>,
-    /// The nodes that returned a reply.
-    pub replied: Vec<(usize, u32)>,
-}
-
-/// Time that a call may take beyond its deadline: clocks go by milliseconds.
-const SLACK: Duration = Duration::from_millis(5);
-/// The drain timeout of a configuration, and some time for its tasks to end.
-const CLOSING: Duration = Duration::from_millis(1_200);
-
-pub fn judge(outcome: &Outcome) -> Verdict {
-    let mut verdict = Verdict::default();
-    if let Some(error) = &outcome.error {
-        verdict.add("G3", format!("the simulation did not end well: {error}"));
+pub fn judge(plan: &Plan, record: &mut Record) {
+    let mut verdict = std::mem::take(&mut record.verdict);
+    let case = |(number, called): (usize, _)| {
+        let called: &Called = called;
+        let runs = record.runs_of(number).collect();
+        Some(Case { plan, number, call: &plan.calls[number], called, started: called.started?, runs })
+    };
+    let cases: Vec<_> = record.calls.iter().enumerate().filter_map(case).collect();
+    for case in &cases {
+        case.called.nodes.values().for_each(count_fate);
+        ends::judge(case, &record.runs, &mut verdict);
+        effects::judge(case, &mut verdict);
     }
-    for panic in &outcome.panics {
-        verdict.add("G9", panic);
-    }
-    for (node, stats) in &outcome.left_open {
-        verdict.add("G4", format!("server {node} has open long after its clients have gone: {stats:?}"));
-    }
-    let cases = cases(outcome);
-    for case in cases.values() {
-        calls::judge(&outcome.plan, case, &mut verdict);
-    }
-    order::judge(outcome, &mut verdict);
-    lost::judge(&cases, &mut verdict);
-    let mut finished = 0;
-    for (_, event) in &outcome.events {
-        if let Event::Finished { client, report } = event {
-            finished += 1;
-            judge_report(&outcome.plan, *client, report, &mut verdict);
-        }
-    }
-    if finished != outcome.plan.clients {
-        verdict.add("G3", format!("{finished} of {} clients came to their end", outcome.plan.clients));
-    }
-    verdict
-}
-
-impl Verdict {
-    fn add(&mut self, guarantee: &str, what: impl Display) {
-        self.wrong.push(format!("{guarantee}: {what}"));
-    }
-
-    fn count(&mut self, what: &'static str) {
-        *self.seen.entry(what).or_default() += 1;
-    }
-}
-
-fn cases(outcome: &Outcome) -> BTreeMap<CallId, Case<'_>> {
-    let mut cases: BTreeMap<CallId, Case<'_>> = BTreeMap::new();
-    for (place, (_, event)) in outcome.events.iter().enumerate() {
-        match event {
-            Event::Called { id, call } => {
-                let case = Case { id: *id, call, end: None, runs: Vec::new(), replied: Vec::new() };
-                cases.insert(*id, case);
-            }
-            Event::Started(run) => {
-                cases.entry(run.call).and_modify(|case| case.runs.push((place, *run)));
-            }
-            Event::Replied(run) => {
-                cases.entry(run.call).and_modify(|case| case.replied.push((place, run.node)));
-            }
-            Event::Ended { id, end } => {
-                cases.entry(*id).and_modify(|case| case.end = Some((place, end)));
-            }
-            Event::Passed(_) | Event::Crashed(_) | Event::Finished { .. } => {}
-        }
-    }
-    cases
+    order::judge(plan, &record.runs, &mut verdict);
+    missed::judge(&cases, &record.missed, &mut verdict);
+    record.verdict = verdict;
 }
 
 impl Case<'_> {
-    /// Whether its requests may be handled more than once.
-    pub fn repeats(&self) -> bool {
-        let one_reply =
-            !matches!(self.call.kind, Kind::Unicast { .. } | Kind::Multicast { .. } | Kind::Streaming { .. });
-        self.call.idempotent && one_reply
+    fn violates(&self, verdict: &mut Verdict, rule: &'static str, how: impl Display) {
+        verdict.add(rule, format_args!("call {} ({:?}) {how}", self.number, self.call.shape));
     }
 
-    pub fn runs_at(&self, node: u32) -> usize {
-        self.runs.iter().filter(|(_, run)| run.node == node).count()
+    fn runs_at(&self, node: u32) -> impl Iterator<Item = &Run> + Clone {
+        self.runs.iter().copied().filter(move |run| run.node == node)
+    }
+
+    /// The errors of nodes that the caller has seen.
+    fn errors(&self) -> impl Iterator<Item = &NodeError> {
+        self.called.nodes.values().filter_map(|told| match told {
+            Told::Failed(error) => Some(error),
+            Told::Replied => None,
+        })
     }
 }
 
-/// G4, G6, G7 and I7: what is left when all is over.
-fn judge_report(plan: &Plan, client: u32, report: &Report, verdict: &mut Verdict) {
-    if report.pending.iter().any(|&pending| pending > 0) {
-        verdict
-            .add("G4", format!("client {client} has calls in flight after all ended: {:?}", report.pending));
-    }
-    match &report.recovered {
-        Ok(time) if *time > plan.recovery() => {
-            verdict.add("G7", format!("client {client} recovered after {time:?}, not {:?}", plan.recovery()));
-        }
-        Ok(_) => {}
-        Err(error) => verdict.add("G7", format!("client {client} did not recover: {error}")),
-    }
-    for (index, stats) in report.stats.iter().enumerate() {
-        let queue = stats.queue;
-        if stats.pending > 0 || queue.queued > 0 || queue.queued_bytes > 0 {
-            verdict.add("G4", format!("client {client} has left to node {}: {stats:?}", index + 1));
-        }
-        if queue.offered != queue.sent + queue.dropped + queue.failed {
-            verdict.add("G6", format!("client {client} has lost count at node {}: {queue:?}", index + 1));
-        }
-        if stats.connections > 1 {
-            verdict.count("a node was connected to again");
-        }
-    }
-    if report.closed_after > CLOSING {
-        verdict.add("I7", format!("closing took client {client} {:?}", report.closed_after));
-    }
-}
-
-/// Counts in which ways nodes failed.
-fn count(told: &Told, verdict: &mut Verdict) {
-    let Told::Failed(error) = told else {
-        return verdict.count("a node replied");
+/// G6, each time that a call ends: the counters add up, and requests that no caller waits for are within the limit.
+pub fn check_counters(scene: &Scene, nodes: &Configuration, client: usize) {
+    let plan = &scene.plan;
+    let own = || plan.calls.iter().enumerate().filter(|(_, call)| call.client == client);
+    let is_waiting = |(number, call): (usize, &Call)| {
+        let called = &scene.record().calls[number];
+        // The functions of `each` wait in tasks.
+        called.started.is_some()
+            && (called.ended.is_none() || call.kind == gorums::testing::catalog::CallKind::Each)
     };
-    verdict.count(match error.kind() {
-        NodeErrorKind::Status(_) => "a handler said no",
+    let nobody_waits = !own().rev().any(is_waiting);
+    for node in nodes {
+        let queue = node.stats().queue;
+        if queue.offered != queue.sent + queue.dropped + queue.failed + queue.queued {
+            scene.violation("G6 the counters add up", format_args!("{node} has {queue:?}"));
+        }
+        if nobody_waits {
+            // Each order key has a queue, which takes one request even if that is larger than the limit.
+            let keys = own().map(|(_, call)| usize::from(call.options.order_key) + 1).max().unwrap_or(0);
+            let largest = own().map(|(_, call)| call.size + crate::KIB).max().unwrap_or(0);
+            if queue.queued_bytes as usize > keys * (plan.swarm.limits.queue + largest) {
+                scene.violation("G6 queues are bounded", format_args!("{node} has {queue:?}"));
+            }
+        }
+    }
+}
+
+/// Whether a handler has refused as it was told to.
+fn is_refusal(error: &NodeError) -> bool {
+    error
+        .status()
+        .is_some_and(|status| REFUSALS.contains(&status.code()) && status.message().starts_with("told"))
+}
+
+fn count_fate(told: &Told) {
+    let Told::Failed(error) = told else { return sim::reached("a node replied") };
+    sim::reached(match error.kind() {
+        NodeErrorKind::Status(_) if is_refusal(error) => "a handler said no",
+        NodeErrorKind::Status(status) if status.code() == Code::OutOfRange => "a message was too long",
         NodeErrorKind::Unavailable => "a node was unavailable",
         NodeErrorKind::ConnectionLost => "a connection was lost",
         NodeErrorKind::DeadlineExceeded => "a deadline passed",
         NodeErrorKind::Cancelled => "a node was not waited for",
         NodeErrorKind::QueueFull => "a queue was full",
+        NodeErrorKind::Overrun => "a mailbox overran",
+        NodeErrorKind::Lagging => "a node lagged",
+        NodeErrorKind::Overloaded => "a call was refused as overload",
         _ => "another failure",
     });
 }

@@ -1,202 +1,241 @@
-//! All that is random about a simulation, drawn from its seed before it starts.
+//! What a seed consists of: features, nodes, options, and the programs of the clients.
+
+pub mod call;
+pub mod rule;
 
 use std::time::Duration;
 
-use gorums_core::{Backoff, Overflow};
-use rand::rngs::StdRng;
-use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use gorums::Backoff;
+use gorums::testing::catalog::{CallKind, CallOption};
 
-use crate::faults::{self, Timed};
+use self::call::Call;
+use crate::draw::{chance, millis, number, one_of, subset};
+use crate::{KIB, MIB, MS, SECOND};
 
-pub const MS: Duration = Duration::from_millis(1);
-/// No fault outlasts this.
-pub const HEALED: Duration = Duration::from_secs(6);
-/// Calls are started up to here.
-const BUSY: Duration = Duration::from_secs(5);
+/// Calls start, and faults happen, until then.
+pub const BUSY: Duration = Duration::from_secs(4);
+/// The default of `max_concurrent_requests`.
+const DEFAULT_HANDLER_LIMIT: usize = 1_024;
 
-#[derive(Debug)]
-pub struct Plan {
-    pub seed: u64,
-    pub servers: u32,
-    pub clients: u32,
-    /// Nothing ever fails.
-    pub calm: bool,
-    /// The longest time that a message is on its way.
-    pub latency: Duration,
-    /// How likely a message is to break its link for a moment.
-    pub fail_rate: f64,
-    pub options: Options,
-    pub programs: Vec<Vec<Step>>,
-    pub faults: Vec<Timed>,
+/// Something that a program does, or that happens to it. Each seed has a random subset, so that rare pairs meet often.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Feature {
+    Stages,
+    Failover,
+    Stragglers,
+    Interceptors,
+    DroppedCalls,
+    StalledCallers,
+    SlowReaders,
+    Release,
+    Lock,
+    Sleep,
+    FailingHandlers,
+    PanickingHandlers,
+    ReturnOnCancellation,
+    NestedCalls,
+    CallsBack,
+    LargeMessages,
+    TooLongMessages,
+    Bursts,
+    Mounted,
+    Proxy,
+    GoAway,
+    Shutdown,
+    SwappedAddresses,
+    SlowDisk,
+    SlowLink,
+    BadInput,
 }
 
-/// The options of the clients.
+impl Feature {
+    pub const ALL: &[Self] = &[
+        Self::Stages,
+        Self::Failover,
+        Self::Stragglers,
+        Self::Interceptors,
+        Self::DroppedCalls,
+        Self::StalledCallers,
+        Self::SlowReaders,
+        Self::Release,
+        Self::Lock,
+        Self::Sleep,
+        Self::FailingHandlers,
+        Self::PanickingHandlers,
+        Self::ReturnOnCancellation,
+        Self::NestedCalls,
+        Self::CallsBack,
+        Self::LargeMessages,
+        Self::TooLongMessages,
+        Self::Bursts,
+        Self::Mounted,
+        Self::Proxy,
+        Self::GoAway,
+        Self::Shutdown,
+        Self::SwappedAddresses,
+        Self::SlowDisk,
+        Self::SlowLink,
+        Self::BadInput,
+    ];
+}
+
+/// The choices from which the calls of a seed are drawn.
+#[derive(Debug)]
+pub struct Swarm {
+    pub nodes: u32,
+    pub features: Vec<Feature>,
+    pub kinds: Vec<CallKind>,
+    pub options: Vec<CallOption>,
+    pub limits: Limits,
+}
+
+impl Swarm {
+    pub fn has(&self, feature: Feature) -> bool {
+        self.features.contains(&feature)
+    }
+
+    /// Whether to use a feature this time.
+    pub fn uses(&self, feature: Feature, probability: f64) -> bool {
+        self.has(feature) && chance(probability)
+    }
+}
+
+/// The options of servers and configurations. Half of the seeds keep the defaults; the others reach the limits with few bytes.
 #[derive(Clone, Copy, Debug)]
-pub struct Options {
+pub struct Limits {
+    pub are_default: bool,
     pub keepalive: (Duration, Duration),
     pub backoff: Backoff,
     pub connect_timeout: Duration,
-    pub queue_limit: usize,
+    pub queue: usize,
+    /// Of the servers. Clients keep the default.
+    pub message: usize,
+    pub handlers: usize,
 }
 
-/// Calls that are started one after the other at one moment.
-#[derive(Clone, Debug)]
+impl Limits {
+    fn draw() -> Self {
+        if chance(0.5) {
+            return Self {
+                are_default: true,
+                keepalive: (10 * SECOND, 3 * SECOND),
+                backoff: Backoff::default(),
+                connect_timeout: 2 * SECOND,
+                queue: 16 * MIB,
+                message: 4 * MIB,
+                handlers: DEFAULT_HANDLER_LIMIT,
+            };
+        }
+        Self {
+            are_default: false,
+            keepalive: (millis(300..=1_000), millis(300..=500)),
+            backoff: Backoff { initial: millis(5..=100), max: millis(100..=800) },
+            connect_timeout: millis(300..=600),
+            queue: one_of(&[500, 2_000, 256 * KIB, MIB]),
+            message: one_of(&[64 * KIB, 4 * MIB]),
+            handlers: one_of(&[1, 4, 16]),
+        }
+    }
+
+    /// How long it takes at most until a dead node is noticed.
+    pub fn detection(&self) -> Duration {
+        self.keepalive.0 + self.keepalive.1
+    }
+
+    /// How long it takes at most, after the last fault, until a node is connected again and has answered.
+    pub fn recovery(&self) -> Duration {
+        // The dead connection is noticed, a dial that was under way fails, and the next one follows the longest pause. Then
+        // come some round trips.
+        self.detection() + self.connect_timeout + self.backoff.max + 1_500 * MS
+    }
+}
+
+/// How clients reach a node.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Route {
+    Direct { lean_frames: bool },
+    Mounted,
+    Proxied,
+}
+
+#[derive(Debug)]
+pub struct Plan {
+    pub swarm: Swarm,
+    /// Nothing happens to hosts or links.
+    pub is_calm: bool,
+    /// By the index of the node.
+    pub routes: Vec<Route>,
+    /// All calls, by their numbers.
+    pub calls: Vec<Call>,
+    /// By the index of the client.
+    pub programs: Vec<Vec<Step>>,
+    /// The nodes that are cut off from [`BUSY`] until [`healed`](Self::healed).
+    pub minority: Vec<u32>,
+}
+
+/// Calls that start at the same moment, in this order.
+#[derive(Debug)]
 pub struct Step {
     pub pause: Duration,
-    pub calls: Vec<Call>,
-    /// The next step waits for the ends of these calls.
+    pub calls: std::ops::Range<usize>,
+    /// The next step waits until they have ended.
     pub waits: bool,
 }
 
-#[derive(Clone, Debug)]
-pub struct Call {
-    pub kind: Kind,
-    pub idempotent: bool,
-    pub handling: Handling,
-    pub padding: usize,
-    pub timeout: Duration,
-    pub wait_for_ready: bool,
-    /// The caller loses interest after this time.
-    pub dropped_after: Option<Duration>,
-}
-
-/// How a call is made; nodes by their ids.
-#[derive(Clone, Debug)]
-pub enum Kind {
-    Rpc {
-        node: u32,
-    },
-    Unicast {
-        node: u32,
-        awaited: bool,
-        overflow: Overflow,
-    },
-    Multicast {
-        awaited: bool,
-        overflow: Overflow,
-    },
-    First,
-    Majority,
-    All,
-    Threshold(usize),
-    /// Some replies are read; then a threshold is waited for, or the rest is dropped.
-    Replies {
-        read: usize,
-        then: Option<usize>,
-    },
-    Correctable {
-        level: usize,
-    },
-    Streaming {
-        updates: u32,
-        read: usize,
-    },
-}
-
-/// What a handler does.
-#[derive(Clone, Copy, Debug)]
-pub struct Handling {
-    pub releases: bool,
-    pub pause: Duration,
-    pub fails: bool,
-}
-
 impl Plan {
-    pub fn from_seed(seed: u64) -> Self {
-        let rng = &mut StdRng::seed_from_u64(seed);
-        let servers = rng.random_range(3..=5);
-        let clients = rng.random_range(1..=3);
-        let calm = rng.random_bool(0.1);
-        let latency = *[5, 20, 60].choose(rng).unwrap() * MS;
-        let fail_rate = if calm || rng.random_bool(0.7) { 0.0 } else { rng.random_range(0.0005..0.005) };
-        let options = options(rng, calm);
-        let programs = (0..clients).map(|_| program(rng, servers)).collect();
-        let faults = if calm { Vec::new() } else { faults::schedule(rng, servers, clients) };
-        Self { seed, servers, clients, calm, latency, fail_rate, options, programs, faults }
+    pub fn draw() -> Self {
+        let mut kinds = subset(CallKind::ALL);
+        kinds.push(one_of(CallKind::ALL));
+        let (nodes, limits) = (one_of(&[3, 3, 4, 5]), Limits::draw());
+        let swarm =
+            Swarm { nodes, features: subset(Feature::ALL), kinds, options: subset(CallOption::ALL), limits };
+        let is_calm = chance(0.3);
+        let route = |_| match () {
+            () if swarm.uses(Feature::Mounted, 0.5) => Route::Mounted,
+            () if swarm.uses(Feature::Proxy, 0.5) => Route::Proxied,
+            () => Route::Direct { lean_frames: limits.are_default || chance(0.6) },
+        };
+        let routes = (0..nodes).map(route).collect();
+        let first = number(1..=nodes as usize) as u32;
+        let broken = if is_calm { 0 } else { (nodes - 1) / 2 };
+        let minority = (first..first + broken).map(|node| node % nodes + 1).collect();
+        let mut plan = Self { swarm, is_calm, routes, calls: Vec::new(), programs: Vec::new(), minority };
+        for client in 0..number(1..=3) {
+            let program = plan.draw_program(client);
+            plan.programs.push(program);
+        }
+        plan
     }
 
-    /// How long it takes at most, after all faults, until a node that is asked for is connected and has answered.
-    pub fn recovery(&self) -> Duration {
-        let Options { keepalive, backoff, connect_timeout, .. } = self.options;
-        // The dead connection is noticed, a dial that was under way fails, and the next one comes after the longest
-        // pause; then some round trips, and handlers that are still busy with what came before.
-        keepalive.0 + keepalive.1 + connect_timeout + backoff.max + 10 * self.latency + 1_000 * MS
+    fn draw_program(&mut self, client: usize) -> Vec<Step> {
+        let (mut steps, mut at) = (Vec::new(), Duration::ZERO);
+        let longest_pause = one_of(&[40, 200, 500]);
+        let mut bursts = if self.swarm.has(Feature::Bursts) { 2 } else { 0 };
+        while at < BUSY && steps.len() < 24 {
+            let (first, pause) = (self.calls.len(), millis(0..=longest_pause));
+            at += pause + 20 * MS;
+            if bursts > 0 && chance(0.15) {
+                bursts -= 1;
+                self.calls.extend(Call::draw_burst(&self.swarm, client));
+            } else {
+                let count = if chance(0.7) { 1 } else { number(2..=6) };
+                self.calls.extend((0..count).map(|_| Call::draw(&self.swarm, client)));
+            }
+            steps.push(Step { pause, calls: first..self.calls.len(), waits: chance(0.3) });
+        }
+        steps
     }
-}
 
-fn options(rng: &mut StdRng, calm: bool) -> Options {
-    let queue_limit = if calm { 1 << 20 } else { *[500, 2_000, 1 << 20].choose(rng).unwrap() };
-    Options {
-        keepalive: (rng.random_range(200..1_000) * MS, rng.random_range(200..400) * MS),
-        backoff: Backoff { initial: rng.random_range(5..100) * MS, max: rng.random_range(100..800) * MS },
-        connect_timeout: rng.random_range(300..600) * MS,
-        queue_limit,
+    pub fn nodes(&self) -> std::ops::RangeInclusive<u32> {
+        1..=self.swarm.nodes
     }
-}
 
-fn program(rng: &mut StdRng, servers: u32) -> Vec<Step> {
-    let mut steps = Vec::new();
-    let mut at = Duration::ZERO;
-    let longest = *[20, 100, 400].choose(rng).unwrap();
-    while at < BUSY && steps.len() < 60 {
-        let pause = rng.random_range(0..longest) * MS;
-        at += pause + 20 * MS;
-        let burst = if rng.random_bool(0.6) { 1 } else { rng.random_range(2..12) };
-        let waits = rng.random_bool(0.6);
-        let calls = (0..burst).map(|_| call(rng, servers)).collect();
-        steps.push(Step { pause, calls, waits });
+    pub fn route(&self, node: u32) -> Route {
+        self.routes[node as usize - 1]
     }
-    steps
-}
 
-fn call(rng: &mut StdRng, servers: u32) -> Call {
-    let kind = kind(rng, servers);
-    Call {
-        kind,
-        idempotent: rng.random(),
-        handling: Handling {
-            releases: rng.random_bool(0.2),
-            pause: match rng.random_range(0..10) {
-                0..6 => Duration::ZERO,
-                6..9 => rng.random_range(1..20) * MS,
-                _ => rng.random_range(20..120) * MS,
-            },
-            fails: rng.random_bool(0.05),
-        },
-        padding: if rng.random_bool(0.05) { rng.random_range(0..100_000) } else { rng.random_range(0..100) },
-        timeout: match rng.random_range(0..3) {
-            0 => rng.random_range(10..100) * MS,
-            1 => rng.random_range(100..500) * MS,
-            _ => rng.random_range(500..3_000) * MS,
-        },
-        wait_for_ready: rng.random_bool(0.4),
-        dropped_after: rng.random_bool(0.15).then(|| rng.random_range(0..300) * MS),
-    }
-}
-
-fn kind(rng: &mut StdRng, servers: u32) -> Kind {
-    let node = rng.random_range(1..=servers);
-    let some = rng.random_range(1..=servers as usize);
-    match rng.random_range(0..14) {
-        0..4 => Kind::Rpc { node },
-        4 => Kind::Unicast { node, awaited: rng.random(), overflow: overflow(rng) },
-        5 => Kind::Multicast { awaited: rng.random(), overflow: overflow(rng) },
-        6 => Kind::First,
-        7 | 8 => Kind::Majority,
-        9 => Kind::All,
-        10 => Kind::Threshold(some),
-        11 => Kind::Replies { read: rng.random_range(0..=some), then: rng.random_bool(0.5).then_some(some) },
-        12 => Kind::Correctable { level: some },
-        _ => Kind::Streaming { updates: rng.random_range(0..6), read: rng.random_range(0..20) },
-    }
-}
-
-fn overflow(rng: &mut StdRng) -> Overflow {
-    match rng.random_range(0..4) {
-        0 => Overflow::Wait,
-        1 => Overflow::DropNewest,
-        2 => Overflow::DropOldest,
-        _ => Overflow::Fail,
+    /// From then on, nothing is broken.
+    pub fn healed(&self) -> Duration {
+        if self.is_calm { BUSY } else { BUSY + self.swarm.limits.recovery() + SECOND }
     }
 }

@@ -101,7 +101,7 @@ impl Links {
         for (_, disturbance) in &self.disturbances[&(from, to)] {
             match *disturbance {
                 Disturbance::Traffic(traffic) => {
-                    worst = std::cmp::max_by_key(worst, traffic, |traffic| severity(*traffic))
+                    worst = std::cmp::max_by_key(worst, traffic, |traffic| severity(*traffic));
                 }
                 Disturbance::Jitter(longest) => jitter = jitter.max(longest),
             }

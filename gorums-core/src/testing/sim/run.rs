@@ -110,7 +110,7 @@ impl Runner {
         let world = published.get_or_init(|| Arc::new(world));
         World::set_current(Some(world.clone()));
         let sim = Sim::new(world.clone());
-        let mut scheduler = Scheduler::new(sim.clone(), stepper, (self.script)(sim));
+        let mut scheduler = Scheduler::new(sim.clone(), stepper, (self.script)(sim), &self.latency);
         // A `Drop` of the user's may panic when its host ends. The panic hook fails the run.
         let _ = catch_unwind(AssertUnwindSafe(|| scheduler.run(self.time_limit, progress)));
         let _ = catch_unwind(AssertUnwindSafe(|| scheduler.shut_down()));

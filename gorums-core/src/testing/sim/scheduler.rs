@@ -1,5 +1,6 @@
 //! Lets the hosts of one run take turns, and moves their clocks together.
 
+use std::ops::RangeInclusive;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -16,9 +17,9 @@ use super::world::{Command, Problem, World, derive_seed};
 
 /// The resolution of Tokio's timers.
 const SHORTEST_STEP: Duration = Duration::from_millis(1);
-/// Bounds how late a host notices the first message after a quiet period. See [`Scheduler::advance`].
-const LONGEST_STEP: Duration = Duration::from_millis(25);
-/// A step is at most this part of the time for which no host has sent or received anything.
+/// Bounds how late a host notices a message. See [`Scheduler::advance`].
+const LONGEST_STEP: Duration = Duration::from_millis(32);
+/// The steps of a host grow to this part of the time for which it has heard nothing.
 const STEPS_PER_QUIET_PERIOD: u32 = 16;
 
 pub(super) struct Scheduler {
@@ -28,8 +29,8 @@ pub(super) struct Scheduler {
     /// By the index of the host; `None` while it is down.
     hosts: Vec<Option<Process>>,
     now: Duration,
-    /// When one runtime last woke another, as each message does.
-    last_activity: Duration,
+    /// The step of a busy host. It adds less to the time of a message than its latency varies anyway.
+    base_step: Duration,
 }
 
 /// A runtime, and the program that runs on it.
@@ -37,12 +38,19 @@ struct Process {
     stepper: Stepper,
     main: Main,
     is_paused: bool,
+    /// When another runtime last woke it, as each message does.
+    last_woken: Duration,
     /// The state of `fastrand`'s global generator, from which gorums draws its jitter.
     jitter_seed: u64,
 }
 
 impl Scheduler {
-    pub(super) fn new(sim: Sim, stepper: Stepper, script: LocalBoxFuture<'static, ()>) -> Self {
+    pub(super) fn new(
+        sim: Sim,
+        stepper: Stepper,
+        script: LocalBoxFuture<'static, ()>,
+        latency: &RangeInclusive<Duration>,
+    ) -> Self {
         let finishing = sim.clone();
         let main = async move {
             script.await;
@@ -50,7 +58,8 @@ impl Scheduler {
             finishing.check_histories();
         };
         let script = Process::new(&sim.world, stepper, main, derive_seed(sim.seed(), "jitter"));
-        Self { sim, script, hosts: Vec::new(), now: Duration::ZERO, last_activity: Duration::ZERO }
+        let base_step = latency.end().saturating_sub(*latency.start()) / 2;
+        Self { sim, script, hosts: Vec::new(), now: Duration::ZERO, base_step }
     }
 
     /// Runs until the script has ended, the run has failed, or the time is up. Publishes the time in `progress`, in
@@ -81,7 +90,7 @@ impl Scheduler {
                 let is_due = |host: &&mut Process| !host.is_paused && host.stepper.clock() <= self.now;
                 let Some(host) = self.hosts[index].as_mut().filter(is_due) else { continue };
                 if host.stepper.is_woken() {
-                    self.last_activity = self.now;
+                    host.last_woken = self.now;
                 }
                 if host.stepper.is_runnable() {
                     host.run(&self.sim.world, Some(HostId(index)));
@@ -95,9 +104,6 @@ impl Scheduler {
     /// Runs the script and the links, and carries out what they or a host have asked for.
     fn run_script(&mut self) {
         loop {
-            if self.script.stepper.is_woken() {
-                self.last_activity = self.now;
-            }
             if self.script.stepper.is_runnable() {
                 self.script.run(&self.sim.world, None);
             }
@@ -155,13 +161,12 @@ impl Scheduler {
     /// host's clock may end up ahead of the others. The host then waits until they catch up, and so do the messages that
     /// reach it meanwhile. Short steps keep that delay small, and long ones make quiet periods cheap.
     fn advance(&mut self) {
-        let quiet = self.now.saturating_sub(self.last_activity);
-        let step = Duration::from_millis((quiet / STEPS_PER_QUIET_PERIOD).as_millis() as u64);
-        let horizon = self.now + step.clamp(SHORTEST_STEP, LONGEST_STEP);
-        let mut next = horizon;
+        let mut next = end_of_step(self.now, LONGEST_STEP);
         for host in self.hosts.iter_mut().flatten().filter(|host| !host.is_paused) {
             if host.stepper.clock() <= self.now {
-                host.stepper.advance_to_next_timer(horizon);
+                let quiet = self.now.saturating_sub(host.last_woken);
+                let step = self.base_step.max(quiet / STEPS_PER_QUIET_PERIOD);
+                host.stepper.advance_to_next_timer(end_of_step(self.now, step));
             }
             next = next.min(host.stepper.clock());
         }
@@ -203,7 +208,7 @@ impl Process {
         main: impl Future<Output = ()> + 'static,
         seed: u64,
     ) -> Self {
-        let world = world.clone();
+        let (world, last_woken) = (world.clone(), stepper.clock());
         let main = AssertUnwindSafe(main).catch_unwind().map(move |ended| {
             // The panic hook has usually failed the run already, with the place of the panic.
             if let Err(panic) = ended {
@@ -211,7 +216,7 @@ impl Process {
                 world.fail(Problem::new("panic", format!("panicked: {text}")));
             }
         });
-        Self { stepper, main: Some(Box::pin(main)), is_paused: false, jitter_seed: seed }
+        Self { stepper, main: Some(Box::pin(main)), is_paused: false, last_woken, jitter_seed: seed }
     }
 
     fn run(&mut self, world: &World, host: Option<HostId>) {
@@ -220,6 +225,12 @@ impl Process {
         self.stepper.run_until_idle(&mut self.main);
         self.jitter_seed = fastrand::get_seed();
     }
+}
+
+/// Ends a step of at most this length at a multiple of a power of two, so that the steps of all hosts end together.
+fn end_of_step(now: Duration, step: Duration) -> Duration {
+    let step = 1 << step.clamp(SHORTEST_STEP, LONGEST_STEP).as_millis().ilog2();
+    Duration::from_millis((now.as_millis() as u64 / step + 1) * step)
 }
 
 fn with_causes(error: &dyn std::error::Error) -> String {

@@ -2,26 +2,24 @@
 //! no request or view crosses to the other cluster.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::sync::Arc;
 
 use futures_util::stream::select_all;
-use gorums_core::membership::{Change, Member, Members, Memory, Storage, View};
-use gorums_core::quorum::gather;
-use gorums_core::testing::{Network, Traffic};
-use gorums_core::{
-    Backoff, CallType, Configuration, ConfigurationBuilder, Method, Methods, Quorum, Server, ServerHandle,
-    Service,
+use gorums::membership::{Change, Member, Members, Memory, Storage, View};
+use gorums::quorum::gather;
+use gorums::testing::sim::{self, Sim, Simulation};
+use gorums::testing::{Network, Traffic};
+use gorums::{
+    Backoff, CallType, Configuration, ConfigurationBuilder, Method, Methods, NodeTarget, Quorum,
+    QuorumTarget, Server, ServerHandle, Service,
 };
 use prost::Message;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::sleep;
 
-use crate::Seen;
-use crate::common::{OnConfiguration, OnNode};
+use crate::MS;
 
-const MS: Duration = Duration::from_millis(1);
 const ADDRESSES: u32 = 6;
 const STEPS: usize = 14;
 
@@ -31,12 +29,9 @@ const ANY: u32 = u32::MAX;
 /// Takes the cluster of the caller, and returns the id of the node. For `ANY`, it adds ten times its cluster.
 static WHO: Method<u32, u32> = Method::prost("Clusters.Who", CallType::QuorumCall).idempotent();
 
-type Wrong = Arc<Mutex<Vec<String>>>;
-
 struct Who {
     cluster: u32,
     id: u32,
-    wrong: Wrong,
 }
 
 impl Service for Who {
@@ -47,12 +42,7 @@ impl Service for Who {
             if caller == ANY {
                 return Ok(10 * this.cluster + this.id);
             }
-            if caller != this.cluster {
-                this.wrong
-                    .lock()
-                    .unwrap()
-                    .push(format!("node {} handled a request of cluster {caller}", this.id));
-            }
+            assert_eq!(caller, this.cluster, "node {} handled a request of another cluster", this.id);
             Ok(this.id)
         });
     }
@@ -79,21 +69,24 @@ struct World {
     seed: u64,
     network: Network,
     hosts: Vec<Host>,
-    wrong: Wrong,
-    seen: Seen,
+}
+
+#[track_caller]
+fn expect(holds: bool, what: &str) {
+    assert!(holds, "it is not so that {what}");
 }
 
 fn address(place: u32) -> String {
     format!("place{place}:1")
 }
 
-pub fn run(seed: u64) -> (Seen, Vec<String>) {
-    let runtime =
-        tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
-    let mut world = World { seed, ..World::default() };
-    runtime.block_on(world.play());
-    let wrong = world.wrong.lock().unwrap().clone();
-    (world.seen, wrong)
+#[test]
+fn nothing_crosses_between_clusters_that_swap_addresses() {
+    let states = ["quorum", "no quorum", "change", "mixed list", "both have ids", "replies without a view"];
+    // Servers come and go at many addresses each, so they share the script's runtime and a network of their own.
+    let script = async |sim: Sim| World { seed: sim.seed(), ..World::default() }.play().await;
+    let report = Simulation::new().seeds(40).run(script);
+    assert!(report.seeds() < 40 || states.iter().all(|state| report.count(state) >= 5), "{report}");
 }
 
 impl World {
@@ -158,7 +151,7 @@ impl World {
                 5 if !is_upgraded => {
                     self.start(host, [one].into()).await;
                     if client.change(Change::join(id, address(one)), 300 * MS).await.is_ok() {
-                        self.note("change");
+                        sim::reached("change");
                     }
                 }
                 6 => self.call_as_new_client(home).await,
@@ -176,21 +169,13 @@ impl World {
                 .collect()
         };
         let [first, second] = [0, 1].map(ids);
-        self.expect(
+        expect(
             first.len() <= 1 && second.len() <= 1 && first.is_disjoint(&second),
             "each cluster has one id of its own",
         );
         if first.len() + second.len() == 2 {
-            self.note("both have ids");
+            sim::reached("both have ids");
         }
-    }
-
-    fn note(&mut self, what: &'static str) {
-        *self.seen.entry(what).or_default() += 1;
-    }
-
-    fn expect(&self, holds: bool, what: &str) {
-        self.wrong.lock().unwrap().extend((!holds).then(|| format!("it is not so that {what}")));
     }
 
     fn builder(&self) -> ConfigurationBuilder {
@@ -220,44 +205,41 @@ impl World {
             listener.faults().set_both(Traffic::Delay(MS * ((self.seed as u32 / 4 + place) % 3)));
             listener
         });
-        let who = Who { cluster: host.cluster, id: host.id, wrong: self.wrong.clone() };
+        let who = Who { cluster: host.cluster, id: host.id };
         let server =
             Server::builder().add_service(who).add_service(member).with_incoming(select_all(listeners));
         (host.places, host.server) = (places, Some(server.handle()));
         tokio::spawn(server.serve());
     }
 
-    async fn call(&mut self, cluster: u32, client: &Members) {
-        let call = client.call(|nodes| nodes.quorum_call(&WHO, cluster));
+    async fn call(&self, cluster: u32, client: &Members) {
+        let call = client.call(|nodes| QuorumTarget::quorum_call(nodes, &WHO, cluster));
         match call.decide(|view| gather(view.quorums(Quorum::Majority))).await {
             Ok(replies) => {
-                self.expect(
-                    replies.iter().all(|(node, id)| node == id),
-                    "each reply counts for its own node",
-                );
-                self.note("quorum");
+                expect(replies.iter().all(|(node, id)| node == id), "each reply counts for its own node");
+                sim::reached("quorum");
             }
-            Err(_) => self.note("no quorum"),
+            Err(_) => sim::reached("no quorum"),
         }
         if let Some(node) = client.configuration().node(3)
-            && let Ok(id) = node.rpc(&WHO, cluster).options(client.cluster_options()).await
+            && let Ok(id) = NodeTarget::rpc(node, &WHO, cluster).options(client.cluster_options()).await
         {
-            self.expect(id == 3, "the node that was called answers");
+            expect(id == 3, "the node that was called answers");
         }
     }
 
     /// Only the checks of streams guard this client, which knows nothing but addresses.
-    async fn call_without_view(&mut self, nodes: &Configuration) {
-        let replies = nodes.quorum_call(&WHO, ANY).timeout(50 * MS).send().into_map().await;
+    async fn call_without_view(&self, nodes: &Configuration) {
+        let replies = QuorumTarget::quorum_call(nodes, &WHO, ANY).timeout(50 * MS).send().into_map().await;
         let hosts: Vec<_> = replies.into_values().flatten().collect();
-        self.expect(BTreeSet::from_iter(&hosts).len() == hosts.len(), "no server replies twice");
+        expect(BTreeSet::from_iter(&hosts).len() == hosts.len(), "no server replies twice");
         if hosts.len() > 1 {
-            self.note("replies without a view");
+            sim::reached("replies without a view");
         }
     }
 
     /// The same for a new client that knows the ids of its cluster and its nodes.
-    async fn call_by_name(&mut self, cluster: u32, home: [u32; 3]) {
+    async fn call_by_name(&self, cluster: u32, home: [u32; 3]) {
         let named: Vec<_> = self
             .hosts
             .iter()
@@ -267,15 +249,15 @@ impl World {
         // Servers learn the id that was just saved.
         sleep(MS).await;
         let nodes = self.builder().node_map((1_u32..).zip(home.map(address))).cluster_id(*id);
-        let call = nodes.connect_lazy().unwrap().quorum_call(&WHO, ANY).timeout(50 * MS);
+        let call = QuorumTarget::quorum_call(&nodes.connect_lazy().unwrap(), &WHO, ANY).timeout(50 * MS);
         for (node, host) in call.send().into_map().await {
             let Ok(host) = host else { continue };
             let is_foreign = named.iter().any(|(other, _)| *other == host && host / 10 != cluster);
-            self.expect(node == host % 10 && !is_foreign, "the node that was named answers");
+            expect(node == host % 10 && !is_foreign, "the node that was named answers");
         }
     }
 
-    async fn call_as_new_client(&mut self, list: [u32; 3]) {
+    async fn call_as_new_client(&self, list: [u32; 3]) {
         let listed = self
             .hosts
             .iter()
@@ -283,9 +265,9 @@ impl World {
         let is_mixed = listed.map(|host| host.cluster).collect::<BTreeSet<_>>().len() == 2;
         let result = self.members(list).refresh().await;
         let is_refused = result.as_ref().is_err_and(|error| error.to_string().contains("mixes clusters"));
-        self.expect(is_refused == is_mixed, &format!("exactly the mixed lists are refused: {result:?}"));
+        expect(is_refused == is_mixed, &format!("exactly the mixed lists are refused: {result:?}"));
         if is_mixed {
-            self.note("mixed list");
+            sim::reached("mixed list");
         }
     }
 }

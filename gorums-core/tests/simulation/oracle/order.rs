@@ -2,63 +2,55 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Verdict;
-use crate::record::{Event, Run};
-use crate::world::Outcome;
+use crate::plan::Plan;
+use crate::record::Run;
+use crate::verdict::Verdict;
 
-/// What one node has handled for one client so far.
+/// What one node has handled so far for one order key of one client.
 #[derive(Default)]
-struct Line {
-    /// The last number that was started over each connection.
-    last: BTreeMap<u16, u32>,
-    /// Every number that was started.
-    started: BTreeSet<u32>,
-    /// Handlers that let nobody start as yet.
-    holding: Vec<Run>,
+struct Line<'a> {
+    /// The handler that started last.
+    previous: Option<&'a Run>,
+    /// The last ordered call that started on each stream.
+    last_on_stream: BTreeMap<&'a (String, u64), usize>,
+    /// All ordered calls that have started.
+    started: BTreeSet<usize>,
 }
 
-pub fn judge(outcome: &Outcome, verdict: &mut Verdict) {
-    let mut lines: BTreeMap<(u32, u32), Line> = BTreeMap::new();
-    for (at, event) in &outcome.events {
-        match event {
-            Event::Started(run) => {
-                let line = lines.entry((run.call.client, run.node)).or_default();
-                line.start(*run, &mut |what| verdict.add("G1", format!("at {at:?}, {run:?} {what}")));
+pub fn judge(plan: &Plan, runs: &[Run], verdict: &mut Verdict) {
+    let mut lines = BTreeMap::<_, Line<'_>>::new();
+    for run in runs {
+        let call = &plan.calls[run.call];
+        let line = lines.entry((call.client, call.options.order_key, run.node)).or_default();
+        let mut violates = |rule, how: String| {
+            verdict.add(
+                rule,
+                format_args!(
+                    "at {:?}, call {} starts at node {} {how}",
+                    run.started.time, run.call, run.node
+                ),
+            );
+        };
+        if let Some(previous) = line.previous.replace(run) {
+            if previous.passed_turn.is_none_or(|passed| passed > run.started) {
+                violates("G1 turns", format!("while call {} holds the turn", previous.call));
             }
-            Event::Passed(run) => {
-                let line = lines.entry((run.call.client, run.node)).or_default();
-                line.holding.retain(|holding| holding != run);
+            if previous.stream.0 == run.stream.0 && previous.stream.1 > run.stream.1 {
+                violates("G1 order of streams", format!("although stream {} is in use", previous.stream.1));
             }
-            Event::Crashed(node) => {
-                let dead = lines.iter_mut().filter(|((_, at), _)| at == node);
-                dead.for_each(|(_, line)| line.holding.clear());
-            }
-            _ => {}
         }
-    }
-}
-
-impl Line {
-    fn start(&mut self, run: Run, wrong: &mut impl FnMut(String)) {
-        let number = run.call.number;
-        if let Some(last) = self.last.get(&run.connection)
-            && *last >= number
+        if !call.is_ordered() {
+            continue;
+        }
+        if let Some(last) = line.last_on_stream.insert(&run.stream, run.call).filter(|last| *last >= run.call)
         {
-            wrong(format!("starts after number {last} of the same connection"));
+            violates("G1 order", format!("after call {last} of the same stream"));
         }
-        if let Some((newer, _)) = self.last.range(run.connection + 1..).next() {
-            wrong(format!("starts although connection {newer} is in use"));
-        }
-        if let Some(later) = self.started.range(number + 1..).next_back()
-            && !self.started.contains(&number)
+        if let Some(later) =
+            line.started.last().filter(|later| **later > run.call && !line.started.contains(&run.call))
         {
-            wrong(format!("starts for the first time after number {later}"));
+            violates("G1 order", format!("for the first time after call {later}"));
         }
-        if let Some(before) = self.holding.first() {
-            wrong(format!("starts while number {} holds the turn", before.call.number));
-        }
-        self.last.insert(run.connection, number);
-        self.started.insert(number);
-        self.holding.push(run);
+        line.started.insert(run.call);
     }
 }

@@ -1,0 +1,430 @@
+//! Makes one call of a plan, as a user would write it, and records what the caller learns.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{Stream, StreamExt, stream};
+use gorums::quorum::{self, QuorumRule};
+use gorums::testing::catalog::CallOption;
+use gorums::testing::sim;
+use gorums::{
+    CallOptions, Configuration, MailboxOverflow, MetadataMap, Node, NodeError, NodeReply, Quorum,
+    QuorumError, Replies, ReplySet, Retry, Stage,
+};
+use tokio::time::{sleep, timeout};
+
+use crate::plan::call::{Call, Caller, Interceptor, Retries, Shape, Source, Then, Timeout, Wait};
+use crate::plan::rule::{Rule, Terminal, ids};
+use crate::record::{CallResult, Called, Scene, Told};
+use crate::service::{CALL_NUMBER, Done, LogClient, LogNodeClient, Work, padding};
+use crate::{MS, oracle};
+
+/// Ends a quorum call, a quorum upload or `each` with a terminal. They share these methods, but no trait.
+macro_rules! decide {
+    ($calling:ident, $call:expr, $terminal:expr) => {{
+        let Terminal { rule, grace, reads_stragglers } = $terminal;
+        let nodes = $calling.scene.plan.swarm.nodes;
+        // `$replies` lists the replies in the output of the rule.
+        macro_rules! finish {
+            ($future:expr, $replies:expr) => {{
+                let future = match ($future, grace) {
+                    (future, Some(grace)) => future.grace(grace),
+                    (future, None) => future,
+                };
+                if reads_stragglers {
+                    match future.with_stragglers().await {
+                        Ok((output, stragglers)) => {
+                            $calling.decided(Ok($replies(output)));
+                            $calling.read_stragglers(stragglers).await;
+                        }
+                        Err(error) => $calling.decided(Err(error)),
+                    }
+                } else {
+                    $calling.decided(future.await.map($replies));
+                }
+            }};
+        }
+        let call = $call;
+        match rule {
+            Rule::First | Rule::Majority | Rule::All | Rule::Threshold(_) => {
+                let future = match rule {
+                    Rule::First => call.first(),
+                    Rule::Majority => call.majority(),
+                    Rule::Threshold(needed) => call.threshold(needed),
+                    _ => call.all(),
+                };
+                finish!(future, one);
+            }
+            Rule::Newest => finish!(call.newest(), one),
+            Rule::Function(needed) => {
+                let enough =
+                    move |replies: &mut ReplySet<Done>| (replies.success_count() >= needed).then_some(());
+                finish!(call.quorum(enough), unlisted);
+            }
+            Rule::Matching(needed) => finish!(call.decide(quorum::matching_by(needed, call_of)), listed),
+            Rule::Agreement => {
+                finish!(call.decide(quorum::agreement_by(Quorum::Majority, call_of)), unlisted)
+            }
+            Rule::Gather(system) => finish!(call.decide(quorum::gather(system.of(nodes))), listed),
+            Rule::Both(needed) => {
+                finish!(call.decide(quorum::majority().and(quorum::threshold(needed))), unlisted)
+            }
+            Rule::Either(needed) => {
+                finish!(call.decide(quorum::all().or(quorum::threshold(needed))), unlisted)
+            }
+            Rule::PerSet => {
+                let mut first = ids(nodes);
+                let others = first.split_off(1);
+                let rule = quorum::per_set([(first, quorum::all()), (others, quorum::majority())]);
+                finish!(call.decide(rule), unlisted);
+            }
+        }
+    }};
+}
+
+/// Replies, each with the node that it is said to come from.
+type Listed = Vec<(u32, Done)>;
+
+fn one(done: Done) -> Listed {
+    vec![(done.node, done)]
+}
+
+fn listed(replies: quorum::Successes<Done>) -> Listed {
+    replies.into_iter().map(|(node, done)| (node.get(), done)).collect()
+}
+
+fn unlisted<T>(_: T) -> Listed {
+    Vec::new()
+}
+
+fn call_of(done: &Done) -> u64 {
+    done.call
+}
+
+/// One call in progress.
+#[derive(Clone)]
+pub struct Calling {
+    pub scene: Arc<Scene>,
+    pub nodes: Configuration,
+    pub number: usize,
+}
+
+impl Calling {
+    /// Starts the call in its first poll, and ends when the caller is done with it.
+    pub async fn run(self) {
+        sim::note(format_args!("starts call {}: {:?}", self.number, self.call()));
+        sim::reached(&format!("{:?}", self.call().kind));
+        let now = self.scene.record().now();
+        self.update(|called| called.started = Some(now));
+        let mut running = Box::pin(self.make());
+        match self.call().caller {
+            Caller::Waits => running.await,
+            Caller::DropsAfter(after) => {
+                let was_dropped = timeout(after, running).await.is_err();
+                self.update(|called| called.was_dropped |= was_dropped);
+            }
+            Caller::Stalls(from, until) => {
+                if timeout(from, &mut running).await.is_err() {
+                    sim::reached("a caller stalled");
+                    sleep(until.saturating_sub(from)).await;
+                    running.await;
+                }
+            }
+        }
+        sim::note(format_args!("is done with call {}", self.number));
+        let now = self.scene.record().now();
+        self.update(|called| called.ended = Some(now));
+        oracle::check_counters(&self.scene, &self.nodes, self.call().client);
+    }
+
+    async fn make(&self) {
+        let (call, work, options) = (self.call(), self.work(), self.options());
+        let quorum_call = |work| {
+            let described = if call.is_idempotent { self.nodes.set(work) } else { self.nodes.add(work) };
+            described.options(options.clone())
+        };
+        match call.shape {
+            Shape::Rpc { node, fails_over } => {
+                let node = self.node(node);
+                let rpc =
+                    if call.is_idempotent { node.set_one(work) } else { node.add_one(work) }.options(options);
+                let result = if fails_over { rpc.failover(&self.nodes) } else { rpc }.await;
+                self.answered(
+                    result.map(|done| vec![(if fails_over { done.node } else { node.id().get() }, done)]),
+                );
+            }
+            Shape::Unicast { node, wait } => {
+                let unicast = self.node(node).hint(work).options(options);
+                let result = match wait {
+                    Wait::UntilSent => unicast.await,
+                    Wait::UntilQueued => unicast.queued().await,
+                    Wait::Never => unicast.send(),
+                };
+                self.answered(result.map(unlisted));
+            }
+            Shape::Multicast { wait, needed } => {
+                let multicast = self.nodes.spread(work).options(options);
+                let result = match wait {
+                    Wait::UntilSent => multicast.threshold(needed).await,
+                    Wait::UntilQueued => multicast.queued().await,
+                    Wait::Never => multicast.send(),
+                };
+                self.decided(result.map(unlisted));
+            }
+            Shape::Quorum { terminal, is_staged, interceptor } => {
+                let (mut described, this) = (quorum_call(work), self.clone());
+                described = match interceptor {
+                    None => described,
+                    Some(Interceptor::Skip(skipped)) => {
+                        described.map_request(move |work, node| (node.id() != skipped).then(|| work.clone()))
+                    }
+                    Some(Interceptor::InspectReplies) => described.inspect_replies(move |reply, node| {
+                        if let Ok(done) = reply {
+                            this.replied(node.id().get(), done);
+                        }
+                    }),
+                };
+                decide!(self, if is_staged { described.staged(self.stage()) } else { described }, terminal);
+            }
+            Shape::Replies { read, then } => self.read_some(quorum_call(work).send(), read, then).await,
+            Shape::Correctable { level } => {
+                let mut correctable = quorum_call(work).correctable(level);
+                self.decided(correctable.done().await.cloned().map(one));
+            }
+            Shape::Stream { node, read, read_pause, .. } => {
+                let streaming = match node {
+                    Some(node) => self.node(node).scan(work),
+                    None => self.nodes.scan(work),
+                };
+                self.read_stream(streaming.options(options).send(), read, read_pause).await;
+            }
+            Shape::Upload { node, source } => {
+                let result = self.node(node).put_one(self.chunks(source)).options(options).await;
+                self.answered(result.map(|done| vec![(node, done)]));
+            }
+            Shape::QuorumUpload { terminal, source } => {
+                Box::pin(self.upload(source, options, terminal)).await;
+            }
+            Shape::Each { terminal, is_staged } => Box::pin(self.each(terminal, is_staged)).await,
+        }
+    }
+
+    async fn upload(&self, source: Source, options: CallOptions, terminal: Terminal) {
+        let mut upload = self.nodes.put(self.chunks(source)).options(options);
+        if let Some(patience) = source.patience {
+            upload = upload.patience(patience);
+        }
+        decide!(self, upload, terminal);
+    }
+
+    async fn each(&self, terminal: Terminal, is_staged: bool) {
+        let step = |node: Node| {
+            let this = self.clone();
+            async move {
+                let rpc =
+                    if this.call().is_idempotent { node.set(this.work()) } else { node.add(this.work()) };
+                let result = rpc.options(this.options_without_retry()).await;
+                match &result {
+                    Ok(done) => this.replied(node.id().get(), done),
+                    Err(error) => this.update(|called| called.step_errors.push(error.clone())),
+                }
+                result
+            }
+        };
+        let mut each = self.nodes.each(step);
+        each = match self.call().options.timeout {
+            Timeout::Default => each,
+            Timeout::After(timeout) => each.timeout(timeout),
+            Timeout::Never => each.no_timeout(),
+        };
+        if let Some(retries) = self.call().options.retry {
+            each = each.retry(retry(retries));
+        }
+        decide!(self, if is_staged { each.staged(self.stage()) } else { each }, terminal);
+    }
+
+    async fn read_some(&self, mut replies: Replies<Done>, read: usize, then: Then) {
+        for _ in 0..read {
+            replies.next().await.into_iter().for_each(|reply| self.told(reply));
+        }
+        match then {
+            Then::Threshold(needed) => self.decided(replies.threshold(needed).await.map(one)),
+            Then::Detach => replies.detach().await,
+            Then::Drop => self.update(|called| called.was_dropped = true),
+        }
+    }
+
+    async fn read_stream(&self, mut updates: Replies<Done>, read: usize, pause: Duration) {
+        let may_skip = matches!(self.call().options.mailbox, Some((_, MailboxOverflow::KeepNewest)));
+        for _ in 0..read {
+            let Some(reply) = updates.next().await else { return self.set_result(CallResult::StreamEnded) };
+            if let Ok(done) = &reply.result {
+                let (part, mut expected) = (done.part as usize, 0);
+                self.update(|called| {
+                    expected = called.updates.insert(reply.node.get(), part + 1).unwrap_or(0);
+                });
+                if part < expected || part > expected && !may_skip {
+                    let how = format!(
+                        "call {}: update {part} of node {} came as {expected}",
+                        self.number, reply.node
+                    );
+                    self.scene.violation("G1 order of updates", how);
+                }
+            }
+            self.told(reply);
+            if !pause.is_zero() {
+                sleep(pause).await;
+            }
+        }
+        self.update(|called| called.was_dropped = true);
+    }
+
+    async fn read_stragglers(&self, stragglers: impl Stream<Item = NodeReply<Done>>) {
+        let mut stragglers = std::pin::pin!(stragglers);
+        while let Some(reply) = stragglers.next().await {
+            sim::reached("a straggler was read");
+            self.told(reply);
+        }
+    }
+
+    fn chunks(&self, source: Source) -> impl Stream<Item = Result<Work, std::io::Error>> + Send + use<> {
+        let (call, size) = (self.number as u64, self.call().size);
+        let too_long = self.scene.plan.swarm.limits.message + 1;
+        let chunk = move |part: usize| async move {
+            if !source.pause.is_zero() {
+                sleep(source.pause).await;
+            }
+            let size = if source.too_long_from.is_some_and(|from| part >= from) { too_long } else { size };
+            Ok(Work { call, part: part as u64, padding: padding(size) })
+        };
+        let end = source.breaks.then(|| Err(std::io::Error::other("the file cannot be read")));
+        let this = self.clone();
+        let note = move |_: &_| this.update(|called| called.chunks_offered.push(sim::elapsed()));
+        stream::iter(0..source.chunks).then(chunk).inspect(note).chain(stream::iter(end))
+    }
+
+    fn work(&self) -> Work {
+        let call = if self.call().options.has_metadata { 0 } else { self.number as u64 };
+        Work { call, part: 0, padding: padding(self.call().size) }
+    }
+
+    fn stage(&self) -> Stage {
+        if self.number.is_multiple_of(2) { Stage::adaptive() } else { Stage::after(50 * MS).in_order() }
+    }
+
+    fn options(&self) -> CallOptions {
+        let mut options = self.options_without_retry();
+        if let Some(retries) = self.call().options.retry {
+            options = options.retry(retry(retries));
+        }
+        CallOption::of(&options).for_each(|option| sim::reached(&format!("{option:?}")));
+        options
+    }
+
+    fn options_without_retry(&self) -> CallOptions {
+        let planned = self.call().options;
+        let mut options = match planned.timeout {
+            Timeout::Default => CallOptions::new(),
+            Timeout::After(timeout) => CallOptions::new().timeout(timeout),
+            Timeout::Never => CallOptions::new().no_timeout(),
+        };
+        // The handler of an upload has to know its call before the first chunk.
+        if planned.has_metadata || self.call().source().is_some() {
+            let mut metadata = MetadataMap::new();
+            metadata.insert(CALL_NUMBER, (self.number as u64).into());
+            options = options.metadata(metadata);
+        }
+        if planned.waits_for_ready {
+            options = options.wait_for_ready(true);
+        }
+        if planned.order_key != 0 {
+            options = options.order_key(planned.order_key);
+        }
+        if let Some(overflow) = planned.overflow {
+            options = options.overflow(overflow);
+        }
+        if let Some((replies, overflow)) = planned.mailbox {
+            options = options.mailbox(replies, overflow);
+        }
+        options
+    }
+
+    /// Records the result of a call on one node.
+    fn answered(&self, result: Result<Listed, NodeError>) {
+        match result {
+            Ok(replies) => self.decided(Ok(replies)),
+            Err(error) => {
+                self.failed(&error);
+                self.set_result(CallResult::NodeFailed(error));
+            }
+        }
+    }
+
+    /// Records the result of a call on several nodes.
+    fn decided(&self, result: Result<Listed, QuorumError>) {
+        match result {
+            Ok(replies) => {
+                for (node, done) in &replies {
+                    self.replied(*node, done);
+                }
+                self.set_result(CallResult::Succeeded);
+            }
+            Err(error) => {
+                error.nodes().iter().for_each(|error| self.failed(error));
+                self.set_result(CallResult::QuorumFailed(error));
+            }
+        }
+    }
+
+    fn told(&self, reply: NodeReply<Done>) {
+        match reply.result {
+            Ok(done) => self.replied(reply.node.get(), &done),
+            Err(error) => self.failed(&error),
+        }
+    }
+
+    fn replied(&self, node: u32, done: &Done) {
+        if done.node != node {
+            self.scene.violation(
+                "G10 the right server",
+                format_args!("node {node} has the reply of {}", done.node),
+            );
+        }
+        if done.call as usize != self.number {
+            self.scene.violation(
+                "I1 the right call",
+                format_args!("call {} has a reply to {}", self.number, done.call),
+            );
+        }
+        self.update(|called| drop(called.nodes.insert(node, Told::Replied)));
+    }
+
+    fn failed(&self, error: &NodeError) {
+        self.update(|called| drop(called.nodes.insert(error.node().get(), Told::Failed(error.clone()))));
+    }
+
+    fn set_result(&self, result: CallResult) {
+        let now = self.scene.record().now();
+        self.update(|called| called.result = Some((now, result)));
+    }
+
+    fn update(&self, change: impl FnOnce(&mut Called)) {
+        change(&mut self.scene.record().calls[self.number]);
+    }
+
+    fn call(&self) -> &Call {
+        &self.scene.plan.calls[self.number]
+    }
+
+    fn node(&self, id: u32) -> &Node {
+        self.nodes.node(id).unwrap()
+    }
+}
+
+fn retry(retries: Retries) -> Retry {
+    let retry = Retry::up_to(retries.attempts);
+    match retries.attempt_timeout {
+        Some(timeout) => retry.attempt_timeout(timeout),
+        None => retry,
+    }
+}

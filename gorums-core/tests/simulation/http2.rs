@@ -1,0 +1,100 @@
+//! An HTTP/2 server that is not gorums' own: the host of a mounted node, or a proxy.
+
+use std::convert::Infallible;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{FutureExt, StreamExt};
+use gorums::testing::sim::{self, Host};
+use gorums::{BoxedIo, Connector, MountedServer};
+use http::{Request, Response};
+use hyper::body::Incoming;
+use hyper::client::conn::http2::SendRequest;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use tokio::sync::Notify;
+use tonic::body::Body;
+use tower_service::Service;
+
+/// As the guide advises. Otherwise the streams of all order keys share a window of 1 MiB.
+const CONNECTION_WINDOW: u32 = 16 << 20;
+
+#[derive(Clone)]
+pub struct Http2 {
+    pub keepalive: (Duration, Duration),
+    /// Sends GOAWAY on all connections that are open.
+    pub go_away: Arc<Notify>,
+}
+
+impl Http2 {
+    pub async fn host(self, host: &Host, mounted: MountedServer) -> sim::Result {
+        let mut listener = host.listen();
+        while let Some(connection) = listener.next().await {
+            let mounted = mounted.clone();
+            let respond = move |request| mounted.clone().call(request).map(|Ok(response)| response);
+            tokio::spawn(self.clone().serve(connection?.into_io(), respond));
+        }
+        Ok(())
+    }
+
+    /// Each connection of a client gets its own connection to the node, and ends with it.
+    pub async fn proxy(self, host: &Host, node: &str) -> sim::Result {
+        let mut listener = host.listen();
+        while let Some(connection) = listener.next().await {
+            let (this, client, dialling) = (self.clone(), connection?.into_io(), host.connect(node.into()));
+            tokio::spawn(async move {
+                let Ok(Ok(backend)) = tokio::time::timeout(this.keepalive.1, dialling).await else { return };
+                let mut builder = hyper::client::conn::http2::Builder::new(TokioExecutor::new());
+                builder.timer(TokioTimer::new()).initial_connection_window_size(CONNECTION_WINDOW);
+                builder.keep_alive_interval(this.keepalive.0).keep_alive_timeout(this.keepalive.1);
+                let handshake = builder.keep_alive_while_idle(true).handshake(TokioIo::new(backend));
+                let Ok((sender, backend)) = handshake.await else { return };
+                tokio::spawn(backend);
+                let broken = Arc::new(Notify::new());
+                let breaks = broken.clone();
+                let respond = move |request| forward(sender.clone(), request, breaks.clone());
+                tokio::select! {
+                    biased;
+                    () = broken.notified() => {}
+                    () = this.serve(client, respond) => {}
+                }
+            });
+        }
+        Ok(())
+    }
+
+    async fn serve<F>(self, connection: BoxedIo, respond: impl Fn(Request<Incoming>) -> F + Send + 'static)
+    where
+        F: Future<Output = Response<Body>> + Send + 'static,
+    {
+        let mut builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
+        builder.timer(TokioTimer::new()).initial_connection_window_size(CONNECTION_WINDOW);
+        builder.keep_alive_interval(self.keepalive.0).keep_alive_timeout(self.keepalive.1);
+        // The real date would change the length of the headers.
+        builder.auto_date_header(false);
+        let service = service_fn(move |request| respond(request).map(Ok::<_, Infallible>));
+        let mut connection = pin!(builder.serve_connection(TokioIo::new(connection), service));
+        tokio::select! {
+            biased;
+            _ = &mut connection => return,
+            () = self.go_away.notified() => connection.as_mut().graceful_shutdown(),
+        }
+        sim::reached("a GOAWAY was sent");
+        let _ = connection.await;
+    }
+}
+
+async fn forward(
+    mut backend: SendRequest<Incoming>,
+    request: Request<Incoming>,
+    broken: Arc<Notify>,
+) -> Response<Body> {
+    if let Ok(response) = backend.send_request(request).await {
+        return response.map(Body::new);
+    }
+    if backend.is_closed() {
+        broken.notify_one();
+    }
+    Response::builder().status(503).body(Body::empty()).unwrap()
+}

@@ -1,0 +1,28 @@
+//! Random programs under random faults, judged by the guarantees of `docs/guarantees.md`. Everything is drawn from a seed.
+//!
+//! `GORUMS_SEEDS=2000` runs more seeds, and a failure prints the command that repeats it. With `GORUMS_SURVEY=1`, a sweep
+//! prints all violations and goes on.
+#![allow(missing_docs, unreachable_pub, clippy::unwrap_used)]
+
+extern crate gorums_core as gorums;
+
+mod caller;
+mod client;
+mod draw;
+mod hosts;
+mod http2;
+mod membership;
+mod mixed;
+mod oracle;
+mod pace;
+mod plan;
+mod record;
+mod service;
+mod verdict;
+
+use std::time::Duration;
+
+const MS: Duration = Duration::from_millis(1);
+const SECOND: Duration = Duration::from_secs(1);
+const KIB: usize = 1 << 10;
+const MIB: usize = 1 << 20;

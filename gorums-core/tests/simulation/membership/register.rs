@@ -1,0 +1,187 @@
+//! Registers with a copy on each member, and their clients, after Attiya, Bar-Noy and Dolev.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+use gorums::membership::{Members, Memory};
+use gorums::testing::sim::{self, Model};
+use gorums::{Node, QuorumError, Requests, ServerContext, Status};
+use tokio::time::sleep;
+
+use crate::draw::millis;
+
+pub const KEYS: u32 = 2;
+
+/// What a register holds.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct Entry {
+    #[prost(uint32, tag = "1")]
+    key: u32,
+    /// Different for each write.
+    #[prost(uint64, tag = "2")]
+    version: u64,
+    #[prost(uint64, tag = "3")]
+    value: u64,
+}
+
+#[derive(Clone, Debug)]
+pub enum Op {
+    Read(u32),
+    Write(u32, u64),
+}
+
+/// The value of one key.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct OneCopy(u64);
+
+impl Model for OneCopy {
+    type Op = Op;
+    type Output = u64;
+
+    fn apply(&mut self, op: &Op) -> u64 {
+        if let Op::Write(_, value) = op {
+            self.0 = *value;
+        }
+        self.0
+    }
+
+    fn key((Op::Read(key) | Op::Write(key, _)): &Op) -> u64 {
+        (*key).into()
+    }
+}
+
+#[gorums_macros::service(package = "simulation")]
+pub trait Registers {
+    #[quorumcall(idempotent, concurrent)]
+    async fn query(&self, ctx: &ServerContext, key: u32) -> Result<Entry, Status>;
+    #[quorumcall(idempotent, concurrent)]
+    async fn store(&self, ctx: &ServerContext, entry: Entry) -> Result<(), Status>;
+    #[quorumcall(concurrent)]
+    async fn store_once(&self, ctx: &ServerContext, entry: Entry) -> Result<(), Status>;
+    /// Stores the last of the entries.
+    #[quorumcall(upload)]
+    async fn upload(&self, ctx: &ServerContext, entries: Requests<Entry>) -> Result<(), Status>;
+}
+
+/// What survives a crash of a node.
+#[derive(Clone, Default)]
+pub struct Disk {
+    pub membership: Memory,
+    entries: Arc<Mutex<BTreeMap<u32, Entry>>>,
+    /// The versions that `store_once` has stored.
+    stored_once: Arc<Mutex<BTreeSet<u64>>>,
+}
+
+/// Refuses some requests, so that the nodes differ, and delays others, so that the members change meanwhile.
+async fn begin() -> Result<(), Status> {
+    match sim::random(0..20) {
+        0..3 => return Err(Status::resource_exhausted("busy")),
+        3..6 => sleep(millis(9..=25)).await,
+        _ => {}
+    }
+    Ok(())
+}
+
+impl Disk {
+    fn keep(&self, new: Entry) {
+        let mut entries = self.entries.lock().unwrap();
+        let held = entries.entry(new.key).or_default();
+        assert!(new.version != held.version || new.value == held.value, "one version has two values");
+        if new.version > held.version {
+            *held = new;
+        }
+    }
+}
+
+impl Registers for Disk {
+    async fn query(&self, _: &ServerContext, key: u32) -> Result<Entry, Status> {
+        begin().await?;
+        Ok(self.entries.lock().unwrap().get(&key).copied().unwrap_or(Entry { key, ..Entry::default() }))
+    }
+
+    async fn store(&self, _: &ServerContext, entry: Entry) -> Result<(), Status> {
+        begin().await?;
+        self.keep(entry);
+        Ok(())
+    }
+
+    async fn store_once(&self, _: &ServerContext, entry: Entry) -> Result<(), Status> {
+        begin().await?;
+        assert!(self.stored_once.lock().unwrap().insert(entry.version), "the node was given {entry:?} twice");
+        self.keep(entry);
+        Ok(())
+    }
+
+    async fn upload(&self, _: &ServerContext, mut entries: Requests<Entry>) -> Result<(), Status> {
+        begin().await?;
+        let mut last = None;
+        while let Some(entry) = entries.message().await? {
+            last = Some(entry);
+        }
+        self.keep(last.unwrap());
+        Ok(())
+    }
+}
+
+pub async fn read(members: &Members, key: u32) -> Result<u64, QuorumError> {
+    let newest = members.call(|nodes| nodes.query(key)).newest(|held| held.version).await?;
+    let write_back = async |held| members.call(|nodes| nodes.store(held)).majority().await;
+    Ok(newest.write_back(write_back).await?.value)
+}
+
+/// Brings all registers to the next members.
+pub async fn transfer(members: Members) -> Result<(), QuorumError> {
+    for key in 0..KEYS {
+        read(&members, key).await?;
+    }
+    Ok(())
+}
+
+#[derive(Clone, Copy, Debug)]
+pub enum WriteAs {
+    Idempotent,
+    AtMostOnce,
+    /// An upload on `members.configuration()`.
+    Upload,
+    /// `each` on `members.configuration()`.
+    Each,
+}
+
+pub struct Writer {
+    pub client: u32,
+    /// The newest version that it has used.
+    pub highest: u64,
+}
+
+impl Writer {
+    /// Writes a value after the newest that there is. The members may change while it `thinks` in between.
+    pub async fn write(
+        &mut self,
+        members: &Members,
+        key: u32,
+        value: u64,
+        how: WriteAs,
+        thinks: Duration,
+    ) -> Result<u64, QuorumError> {
+        let newest = members.call(|nodes| nodes.query(key)).newest(|held| held.version).await?.value.version;
+        self.highest = (newest.max(self.highest) / 10 + 1) * 10 + u64::from(self.client);
+        let entry = Entry { key, version: self.highest, value };
+        sleep(thinks).await;
+        match how {
+            WriteAs::Idempotent => members.call(|nodes| nodes.store(entry)).majority().await?,
+            WriteAs::AtMostOnce => members.call(|nodes| nodes.store_once(entry)).majority().await?,
+            WriteAs::Upload => {
+                let slowly = async |entry| (sleep(millis(0..=30)).await, entry).1;
+                members.configuration().upload(stream::iter([entry; 3]).then(slowly)).majority().await?;
+            }
+            WriteAs::Each => {
+                let store = |node: Node| RegistersNodeClient::store(&node, entry);
+                members.configuration().each(store).majority().await?;
+            }
+        }
+        sim::reached(&format!("{how:?}"));
+        Ok(value)
+    }
+}

@@ -1,0 +1,199 @@
+//! The main simulation: a random subset of all that users can write, under a random subset of all faults.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use gorums::ServerStats;
+use gorums::testing::Traffic;
+use gorums::testing::catalog::{CallKind, CallOption};
+use gorums::testing::sim::{self, FaultKind, Host, Nemesis, Sim, Simulation};
+use tokio::time::sleep;
+
+use crate::client::{self, PATIENCE, sleep_until};
+use crate::draw::{millis, number, one_of};
+use crate::hosts::{self, NodeHosts};
+use crate::plan::{BUSY, Feature, Plan, Route};
+use crate::record::Scene;
+use crate::verdict::check_reach;
+use crate::{SECOND, oracle};
+
+/// The states that the guarantees are about. A sweep that does not reach them proves nothing.
+const RARE_STATES: &[&str] = &[
+    "a node replied",
+    "a handler said no",
+    "a handler panicked",
+    "a handler returned on cancellation",
+    "a handler waited for its reader",
+    "a handler learned of a cancellation",
+    "a node was unavailable",
+    "a connection was lost",
+    "a deadline passed",
+    "a node was not waited for",
+    "a queue was full",
+    "a message was too long",
+    "a mailbox overran",
+    "a call was dropped",
+    "a caller stalled",
+    "a request was repeated",
+    "a request that failed was handled",
+    "a call failed over",
+    "a straggler was read",
+    "a stream ended cleanly",
+    "an upload was cut off",
+    "a nested call succeeded",
+    "a call back succeeded",
+    "a node was connected to again",
+    "a node missed a write",
+    "a reply came late",
+    "a one-way message was dropped",
+    "a mounted node was called",
+    "a node was called through a proxy",
+    "a GOAWAY was sent",
+    "a server shut down",
+    "addresses were swapped",
+    "bad input was sent",
+];
+
+fn simulation() -> Simulation {
+    Simulation::new().time_limit(4 * PATIENCE)
+}
+
+#[test]
+fn guarantees_hold_under_random_faults() {
+    let report = simulation().seeds(12).run(script);
+    let kinds = CallKind::ALL.iter().map(|kind| format!("{kind:?}"));
+    let options = CallOption::ALL.iter().map(|option| format!("{option:?}"));
+    let states: Vec<_> = RARE_STATES.iter().map(ToString::to_string).chain(kinds).chain(options).collect();
+    check_reach(&report, (&states, 1), oracle::RULES_WITH_KNOWN_FAULTS);
+}
+
+#[test]
+fn a_seed_repeats_exactly() {
+    simulation().seeds(3).check_repeats().run(script);
+}
+
+async fn script(sim: Sim) {
+    let scene = Scene::new(Plan::draw());
+    let plan = &scene.plan;
+    sim::note(format_args!("calm: {}, {:?}, {:?}", plan.is_calm, plan.routes, plan.swarm));
+    let nodes: Vec<_> = plan.nodes().map(|id| NodeHosts::start(&sim, &scene, id)).collect();
+    let clients: Vec<_> = (0..plan.programs.len())
+        .map(|index| {
+            let scene = scene.clone();
+            sim.client(format!("client{index}"), async move |host| client::run(&host, &scene, index).await)
+        })
+        .collect();
+    if plan.swarm.has(Feature::BadInput) {
+        let scene = scene.clone();
+        sim.client("vandal", async move |host| hosts::send_bad_input(&host, &scene).await);
+    }
+    if !plan.is_calm {
+        break_things(&sim, &scene, &nodes, &clients).await;
+    }
+    sim.join_clients().await;
+    check_servers_are_idle(&scene, &nodes).await;
+    oracle::judge(plan, &mut scene.record());
+    let verdict = std::mem::take(&mut scene.record().verdict);
+    verdict.deliver(&sim);
+}
+
+/// Random faults; then only a minority is cut off; then nothing is broken.
+async fn break_things(sim: &Sim, scene: &Arc<Scene>, nodes: &[NodeHosts], clients: &[Host]) {
+    let plan = &scene.plan;
+    if plan.swarm.has(Feature::SlowLink) {
+        let slow = one_of(nodes);
+        let traffic =
+            Traffic::Link { delay: millis(0..=40), bits_per_second: one_of(&[1, 8, 40]) * 1_000_000 };
+        for client in clients {
+            sim.set_traffic(client, slow.all().last().unwrap(), traffic);
+        }
+    }
+    sim.nemesis(nemesis(sim, scene, nodes)).await;
+    sim.heal();
+    for node in nodes {
+        node.all().for_each(Host::start);
+    }
+    for node in &plan.minority {
+        nodes[*node as usize - 1].all().for_each(|host| sim.isolate(host));
+    }
+    sleep_until(plan.healed()).await;
+    sim.heal();
+}
+
+fn nemesis(sim: &Sim, scene: &Arc<Scene>, nodes: &[NodeHosts]) -> Nemesis {
+    let swarm = &scene.plan.swarm;
+    // Clients are spared, so that the oracle knows when their calls have to end. Their links are not.
+    let mut nemesis = Nemesis::during(BUSY).among(nodes.iter().flat_map(NodeHosts::all));
+    if number(0..=3) == 0 {
+        nemesis = nemesis.only([FaultKind::Delay]);
+    }
+    let index = |host: &Host| host.id().get() as usize - 1;
+    if swarm.has(Feature::SlowDisk) {
+        let (scene, extra) = (scene.clone(), millis(20..=600));
+        nemesis = nemesis.custom("a slow disk", async move |host, lasts| {
+            scene.record().slow_disks.insert(host.id().get(), extra);
+            sleep(lasts).await;
+            scene.record().slow_disks.remove(&host.id().get());
+        });
+    }
+    if swarm.has(Feature::GoAway) {
+        let nodes = nodes.to_vec();
+        nemesis =
+            nemesis.custom("GOAWAY", async move |host, _| nodes[index(&host)].http2.go_away.notify_waiters());
+    }
+    if swarm.has(Feature::Shutdown) {
+        let nodes = nodes.to_vec();
+        nemesis = nemesis
+            .custom("a shutdown", async move |host, lasts| shut_down(&nodes[index(&host)], lasts).await);
+    }
+    if swarm.has(Feature::SwappedAddresses) {
+        let (sim, nodes) = (sim.clone(), nodes.to_vec());
+        nemesis = nemesis.custom("swapped addresses", async move |host, lasts| {
+            swap_addresses(&sim, [&host, &nodes[(index(&host) + 1) % nodes.len()].node], lasts).await;
+        });
+    }
+    nemesis
+}
+
+/// Shuts a server down in good order, and starts it again after a while, whether or not it has ended by then.
+async fn shut_down(node: &NodeHosts, lasts: Duration) {
+    let server = node.server.borrow().clone();
+    if let Some(server) = server.filter(|_| node.node.is_up()) {
+        node.node.spawn(async move {
+            server.shutdown().await;
+        });
+        sim::reached("a server shut down");
+        sleep(lasts).await;
+        node.node.restart();
+    }
+}
+
+async fn swap_addresses(sim: &Sim, [first, second]: [&Host; 2], lasts: Duration) {
+    sim::reached("addresses were swapped");
+    sim.redirect(first.name(), second);
+    sim.redirect(second.name(), first);
+    sim.hosts().iter().for_each(|other| sim.reset(first, other));
+    sleep(lasts).await;
+    sim.redirect(first.name(), first);
+    sim.redirect(second.name(), second);
+}
+
+/// G4: when the clients have gone, the servers have nothing of theirs left.
+async fn check_servers_are_idle(scene: &Scene, nodes: &[NodeHosts]) {
+    // Streams that broke unnoticed end by keepalive, and connections without a stream by the idle timeout.
+    sleep(scene.plan.swarm.limits.detection() + 12 * SECOND).await;
+    for NodeHosts { node, server, .. } in nodes {
+        let stats = server.borrow().as_ref().unwrap().stats();
+        // The nodes stay connected to one another, and a proxy may keep its connection.
+        let is_idle = if scene.plan.swarm.has(Feature::NestedCalls) {
+            stats.handlers + stats.detached + stats.calls == 0 && stats.streams <= nodes.len()
+        } else if scene.plan.route(node.id().get()) == Route::Proxied {
+            stats.handlers + stats.detached + stats.calls + stats.streams + stats.named_clients == 0
+        } else {
+            stats == ServerStats::default()
+        };
+        if !is_idle {
+            scene.violation("G4 nothing is left", format_args!("{node} has {stats:?}"));
+        }
+    }
+}

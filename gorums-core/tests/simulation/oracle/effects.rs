@@ -1,0 +1,120 @@
+//! G5 and G10: what callers are told agrees with what the nodes have done.
+
+use gorums::testing::catalog::CallKind;
+use gorums::testing::sim;
+use gorums::{MailboxOverflow, NodeError};
+
+use super::{Case, INCOMPLETE_STREAM, UPLOAD_DENIES_EFFECT, is_refusal};
+use crate::plan::call::{Outcome, Shape};
+use crate::record::{CallResult, Told};
+use crate::verdict::Verdict;
+
+pub fn judge(case: &Case<'_>, verdict: &mut Verdict) {
+    for node in case.plan.nodes() {
+        runs_at_most_once(case, node, verdict);
+        match case.called.nodes.get(&node) {
+            Some(Told::Replied) if !case.runs_at(node).any(|run| run.has_effect) => {
+                case.violates(
+                    verdict,
+                    "G5 a reply needs a handler",
+                    format_args!("was not handled at node {node}"),
+                );
+            }
+            Some(Told::Failed(error)) => is_as_told(case, node, error, verdict),
+            Some(Told::Replied) | None => {}
+        }
+    }
+    // With one attempt, the error of a step is all that there is to say about its node.
+    for error in case.called.step_errors.iter().filter(|_| case.call.options.retry.is_none()) {
+        is_as_told(case, error.node().get(), error, verdict);
+    }
+    let effects = case.runs.iter().filter(|run| run.has_effect).count();
+    if let Shape::Rpc { node, fails_over: true } = case.call.shape {
+        sim::count("a call failed over", case.runs.iter().any(|run| run.node != node).into());
+        if effects > 1 && !case.call.may_repeat() {
+            case.violates(verdict, "G5 no silent repeat", format_args!("took effect {effects} times"));
+        }
+    }
+    let denial = match &case.called.result {
+        Some((_, CallResult::NodeFailed(error))) if !error.is_ambiguous() => format!("{error:#}"),
+        Some((_, CallResult::QuorumFailed(error))) if !error.is_ambiguous() => format!("{error:#}"),
+        Some((_, CallResult::StreamEnded)) => return streams_are_complete(case, verdict),
+        _ => return,
+    };
+    if effects > 0 && errors_rule_out_effects(case) {
+        case.violates(verdict, denial_rule(case), format_args!("took effect, but failed for good: {denial}"));
+    }
+}
+
+/// `each` does not know what its function did before the step that failed.
+fn errors_rule_out_effects(case: &Case<'_>) -> bool {
+    case.call.kind != CallKind::Each || case.call.options.retry.is_none()
+}
+
+fn denial_rule(case: &Case<'_>) -> &'static str {
+    if case.call.source().is_some() { UPLOAD_DENIES_EFFECT } else { "G5 a call with an effect is ambiguous" }
+}
+
+fn runs_at_most_once(case: &Case<'_>, node: u32, verdict: &mut Verdict) {
+    let (runs, effects) =
+        (case.runs_at(node).count(), case.runs_at(node).filter(|run| run.has_effect).count());
+    if runs > 0 && !case.call.may_reach(node) {
+        case.violates(verdict, "G10 the right server", format_args!("was handled by node {node}"));
+    }
+    sim::count("a request was repeated", (runs > 1).into());
+    // A retry may repeat a request that was refused.
+    let counted = if case.call.options.retry.is_some() { effects } else { runs };
+    if counted > 1 && !case.call.may_repeat() {
+        case.violates(verdict, "G5 no silent repeat", format_args!("ran {runs} times at node {node}"));
+    }
+}
+
+fn is_as_told(case: &Case<'_>, node: u32, error: &NodeError, verdict: &mut Verdict) {
+    let runs = case.runs_at(node).count();
+    let has_effect = case.runs_at(node).any(|run| run.has_effect);
+    let is_retried = case.call.options.retry.is_some() || case.call.is_staged();
+    if is_refusal(error)
+        && (runs == 0 || !matches!(case.call.handler.outcome, Outcome::Refuses | Outcome::IsBusyOnce))
+    {
+        case.violates(
+            verdict,
+            "G5 a refusal needs a handler",
+            format_args!("was refused by nobody at node {node}"),
+        );
+    }
+    if error.is_ambiguous() {
+        sim::count("a request that failed was handled", has_effect.into());
+        let is_cut_off = case.call.source().is_some()
+            && case.runs_at(node).any(|run| run.has_effect && run.completed.is_none());
+        return sim::count("an upload was cut off", is_cut_off.into());
+    }
+    // The caller cannot know how a request ended that it had to send again. And it has not heard the refusal of a handler
+    // whose request is said not to have arrived. The handler of an upload may start before a chunk is refused.
+    let runs_known_harmless = usize::from(is_refusal(error) || case.call.source().is_some());
+    if errors_rule_out_effects(case) && (has_effect || runs > runs_known_harmless && !is_retried) {
+        case.violates(
+            verdict,
+            denial_rule(case),
+            format_args!("ran {runs} times, but failed for good: {error:#}"),
+        );
+    }
+}
+
+/// Each node that has not failed has sent all of its updates, or at least the last one if the caller keeps only the newest.
+fn streams_are_complete(case: &Case<'_>, verdict: &mut Verdict) {
+    let Shape::Stream { updates, .. } = case.call.shape else { return };
+    let keeps_newest = matches!(case.call.options.mailbox, Some((_, MailboxOverflow::KeepNewest)));
+    for node in case.plan.nodes().filter(|node| case.call.may_reach(*node)) {
+        if matches!(case.called.nodes.get(&node), Some(Told::Failed(_))) {
+            continue;
+        }
+        sim::reached("a stream ended cleanly");
+        let read = case.called.updates.get(&node).copied().unwrap_or(0);
+        if read != updates || case.runs_at(node).count() != 1 {
+            let how = format!(
+                "ended cleanly after {read} updates of node {node}; keeps the newest: {keeps_newest}"
+            );
+            case.violates(verdict, INCOMPLETE_STREAM, how);
+        }
+    }
+}

@@ -1,0 +1,203 @@
+//! G3 and G8: when calls end, why they end, and that their handlers learn of it.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use gorums::testing::catalog::CallKind;
+use gorums::testing::sim;
+use gorums::{NodeError, NodeErrorKind, QuorumError, QuorumErrorKind};
+
+use super::Case;
+use crate::plan::Feature;
+use crate::plan::call::{Caller, Shape};
+use crate::plan::rule::Rule;
+use crate::record::{CallResult, Moment, Run, Told};
+use crate::verdict::Verdict;
+
+/// Timers count whole milliseconds.
+const SLACK: Duration = Duration::from_millis(2);
+/// Where nothing is broken, a cancellation takes a few milliseconds, even behind a proxy.
+const CANCELLATION: Duration = Duration::from_millis(500);
+
+pub fn judge(case: &Case<'_>, all_runs: &[Run], verdict: &mut Verdict) {
+    // A call that never ends has been reported by its client.
+    let Some(ended) = case.called.ended else { return };
+    sim::count("a call was dropped", case.called.was_dropped.into());
+    ends_in_time(case, ended, verdict);
+    match &case.called.result {
+        Some((at, CallResult::Succeeded)) => has_quorum(case, *at, verdict),
+        Some((_, CallResult::QuorumFailed(error))) => is_out_of_reach(case, error, verdict),
+        Some((_, CallResult::NodeFailed(_) | CallResult::StreamEnded)) | None => {}
+    }
+    notices_broken_streams(case, all_runs, verdict);
+    for run in &case.runs {
+        deadline_travels(case, run, verdict);
+    }
+    if case.plan.is_calm {
+        cancellation_travels(case, ended, verdict);
+        let is_broken = |error: &&NodeError| {
+            matches!(error.kind(), NodeErrorKind::ConnectionLost | NodeErrorKind::Unavailable)
+        };
+        if let Some(error) = case.errors().find(is_broken) {
+            case.violates(verdict, "G9 streams break only by faults", format_args!("failed with {error:#}"));
+        }
+    }
+}
+
+fn is_late(error: &NodeError) -> bool {
+    matches!(error.kind(), NodeErrorKind::DeadlineExceeded)
+}
+
+/// Whether its requests may have less time than the whole call.
+fn has_attempts(case: &Case<'_>) -> bool {
+    matches!(case.call.shape, Shape::Rpc { fails_over: true, .. })
+        || case.call.options.retry.is_some_and(|retries| retries.attempt_timeout.is_some())
+}
+
+/// Not later than the deadline, and not said to be late before it.
+fn ends_in_time(case: &Case<'_>, ended: Moment, verdict: &mut Verdict) {
+    let took = ended.time.saturating_sub(case.started.time);
+    let reads_slowly = matches!(case.call.shape, Shape::Stream { read_pause, .. } if !read_pause.is_zero());
+    let stall = if let Caller::Stalls(_, until) = case.call.caller { until } else { Duration::ZERO };
+    let timeout = case.call.timeout().unwrap_or(Duration::MAX);
+    if took.saturating_sub(SLACK) > timeout.max(stall) && !reads_slowly {
+        case.violates(
+            verdict,
+            "G3 a call ends at its deadline",
+            format_args!("took {took:?} of {timeout:?}"),
+        );
+    }
+    let is_call_late = matches!(
+        &case.called.result,
+        Some((_, CallResult::QuorumFailed(error))) if error.kind() == QuorumErrorKind::DeadlineExceeded
+    );
+    if (is_call_late || case.errors().any(is_late)) && took + SLACK < timeout && !has_attempts(case) {
+        case.violates(
+            verdict,
+            "G3 a call has its time",
+            format_args!("was late after {took:?} of {timeout:?}"),
+        );
+    }
+}
+
+/// A call that has succeeded has the replies that its rule needs.
+fn has_quorum(case: &Case<'_>, decided: Moment, verdict: &mut Verdict) {
+    let Some(rule) = case.call.rule() else { return };
+    let has_replied = |node| case.runs_at(node).any(|run| run.completed.is_some_and(|at| at < decided));
+    if !rule.is_met(case.plan.swarm.nodes, &has_replied) {
+        let replied: Vec<_> = case.plan.nodes().filter(|node| has_replied(*node)).collect();
+        case.violates(verdict, "G3 success needs a quorum", format_args!("succeeded with {replied:?}"));
+    }
+}
+
+/// A call fails early only because of nodes that have failed, and its error accounts for each node.
+fn is_out_of_reach(case: &Case<'_>, error: &QuorumError, verdict: &mut Verdict) {
+    let mut violates =
+        |how: &str| case.violates(verdict, "G3 failure needs a cause", format_args!("{how}: {error:#}"));
+    let named: BTreeSet<_> = error.nodes().iter().map(NodeError::node).collect();
+    let size = case.plan.swarm.nodes as usize;
+    if named.len() != error.nodes().len() || error.size() != size || error.replies() + named.len() != size {
+        violates("does not account for each node");
+    }
+    let rule = case.call.rule().unwrap_or(Rule::Threshold(error.needed()));
+    if rule.only_counts() && error.replies() >= error.needed() {
+        violates("had what it needed");
+    }
+    let has_failed = |node: u32| {
+        error
+            .nodes()
+            .iter()
+            .any(|failed| failed.node() == node && !matches!(failed.kind(), NodeErrorKind::Cancelled))
+    };
+    let gave_up = matches!(error.kind(), QuorumErrorKind::Incomplete | QuorumErrorKind::SendFailure);
+    let has_own_cause = case.call.source().is_some_and(|source| source.breaks);
+    if gave_up
+        && !has_own_cause
+        && rule != Rule::PerSet
+        && rule.is_met(case.plan.swarm.nodes, &|node| !has_failed(node))
+    {
+        violates("gave up too early");
+    }
+    let replied: BTreeSet<_> =
+        case.runs.iter().filter(|run| run.completed.is_some()).map(|run| run.node).collect();
+    if !case.call.is_one_way() && replied.len() < error.replies() {
+        violates("counts replies that were not sent");
+    }
+}
+
+/// A call does not wait until its deadline for a reply on a stream that its client has long replaced.
+fn notices_broken_streams(case: &Case<'_>, all_runs: &[Run], verdict: &mut Verdict) {
+    // After a GOAWAY or during a shutdown, an old stream rightly lives on beside the new one.
+    let swarm = &case.plan.swarm;
+    let streams_overlap = swarm.has(Feature::GoAway) || swarm.has(Feature::Shutdown);
+    let is_sent_again = case.call.may_repeat() || case.call.options.retry.is_some() || has_attempts(case);
+    let Some(timeout) =
+        case.call.timeout().filter(|_| !streams_overlap && !is_sent_again && !case.call.is_one_way())
+    else {
+        return;
+    };
+    // A caller that does not poll learns of the deadline first.
+    if case.call.caller != Caller::Waits || matches!(case.call.kind, CallKind::StreamingQuorumCall) {
+        return;
+    }
+    for run in &case.runs {
+        let is_newer = |other: &Run| {
+            other.stream.0 == run.stream.0
+                && other.stream.1 > run.stream.1
+                && other.started.time < case.started.time + timeout
+        };
+        if matches!(case.called.nodes.get(&run.node), Some(Told::Failed(error)) if is_late(error))
+            && all_runs.iter().any(is_newer)
+        {
+            case.violates(
+                verdict,
+                "G3 a broken stream ends its calls",
+                format_args!("waited for node {}", run.node),
+            );
+        }
+    }
+}
+
+/// A handler gets the deadline of its call, later only by the time that the request was on its way.
+fn deadline_travels(case: &Case<'_>, run: &Run, verdict: &mut Verdict) {
+    if case.call.is_one_way() || has_attempts(case) || case.call.kind == CallKind::Each {
+        return;
+    }
+    let is_right = match (case.call.timeout(), run.deadline) {
+        (None, None) => true,
+        (Some(timeout), Some(deadline)) => (case.started.time + timeout
+            ..=run.started.time + timeout + 2 * SLACK)
+            .contains(&(deadline + SLACK)),
+        (Some(_), None) | (None, Some(_)) => false,
+    };
+    if !is_right {
+        let how = format!(
+            "started at {:?}, and node {} got the deadline {:?}",
+            case.started.time, run.node, run.deadline
+        );
+        case.violates(verdict, "G8 deadlines travel", how);
+    }
+}
+
+/// Handlers that still run when their caller drops the call are told so.
+fn cancellation_travels(case: &Case<'_>, dropped: Moment, verdict: &mut Verdict) {
+    // A call that has its quorum leaves the other handlers alone.
+    let needs_all = match case.call.shape {
+        Shape::Rpc { .. } | Shape::Upload { .. } | Shape::Stream { .. } => true,
+        _ => case.call.rule() == Some(Rule::All),
+    };
+    if !case.called.was_dropped || !needs_all {
+        return;
+    }
+    let due = dropped.time + CANCELLATION;
+    for run in &case.runs {
+        sim::count("a handler learned of a cancellation", run.cancelled.is_some().into());
+        if run.ended.is_none_or(|ended| ended.time > due) && run.cancelled.is_none_or(|at| at > due) {
+            let how = format!(
+                "was dropped at {:?}, and node {} learned it at {:?}",
+                dropped.time, run.node, run.cancelled
+            );
+            case.violates(verdict, "G8 cancellation travels", how);
+        }
+    }
+}

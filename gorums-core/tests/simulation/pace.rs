@@ -1,0 +1,177 @@
+//! G2 in numbers: callers of a majority keep its pace, however slow the other nodes are.
+#![allow(clippy::cast_precision_loss, reason = "the counts are small")]
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
+use gorums::testing::Traffic;
+use gorums::testing::sim::{self, Sim, Simulation};
+use gorums::{Configuration, QuorumError, Requests, Server, ServerContext, Status, quorum};
+use tokio::time::sleep;
+
+use crate::draw::{chance, millis, number, one_of};
+use crate::service::padding;
+use crate::verdict::{Verdict, check_reach};
+use crate::{KIB, MIB, MS, SECOND};
+
+pub const SLOW_MINORITY: &str = "G2 a slow minority costs little";
+/// How long the pace of the majority alone is measured, and then the pace beside a slow node.
+const ALONE: Duration = Duration::from_secs(3);
+const BESIDE: Duration = Duration::from_secs(15);
+/// The share of the majority's pace that callers keep beside a node with less than half of it.
+const KEPT_PACE: f64 = 0.8;
+
+#[gorums_macros::service(package = "simulation")]
+trait Blocks {
+    #[quorumcall]
+    async fn write(&self, ctx: &ServerContext, block: Bytes) -> Result<(), Status>;
+    #[quorumcall(upload)]
+    async fn put(&self, ctx: &ServerContext, blocks: Requests<Bytes>) -> Result<(), Status>;
+}
+
+/// A disk that writes one block at a time.
+struct Disk {
+    millis_per_block: Arc<AtomicU64>,
+    head: tokio::sync::Mutex<()>,
+}
+
+impl Blocks for Disk {
+    async fn write(&self, _: &ServerContext, _: Bytes) -> Result<(), Status> {
+        let _head = self.head.lock().await;
+        sleep(Duration::from_millis(self.millis_per_block.load(Relaxed))).await;
+        Ok(())
+    }
+
+    async fn put(&self, ctx: &ServerContext, mut blocks: Requests<Bytes>) -> Result<(), Status> {
+        while let Some(block) = blocks.message().await? {
+            self.write(ctx, block).await?;
+        }
+        Ok(())
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Writes {
+    Calls,
+    /// Of so many blocks.
+    Uploads(usize),
+    Each,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Load {
+    writes: Writes,
+    uses_matching: bool,
+    callers: usize,
+    block: usize,
+    /// What a healthy disk needs for a block.
+    disk: Duration,
+    /// `None` for the default.
+    queue_limit: Option<usize>,
+}
+
+impl Load {
+    fn draw() -> Self {
+        let queue_limit = chance(0.5).then_some(MIB);
+        // The queue has to fill up within a few seconds.
+        let block = one_of(&[256 * KIB, 512 * KIB]) / if queue_limit.is_some() { 2 } else { 1 };
+        let writes = one_of(&[Writes::Calls, Writes::Calls, Writes::Uploads(8), Writes::Each]);
+        let callers = if matches!(writes, Writes::Uploads(_)) { 2 } else { number(4..=8) };
+        Self { writes, uses_matching: chance(0.3), callers, block, disk: millis(25..=50), queue_limit }
+    }
+
+    /// Writes to a majority, and returns the number of blocks.
+    async fn write(self, nodes: &Configuration) -> Result<usize, QuorumError> {
+        let (block, matching) = (padding(self.block), quorum::matching(nodes.len() / 2 + 1));
+        match (self.writes, self.uses_matching) {
+            (Writes::Calls, false) => nodes.write(block).majority().await.map(|()| 1),
+            (Writes::Calls, true) => nodes.write(block).decide(matching).await.map(|_| 1),
+            (Writes::Uploads(count), uses_matching) => {
+                let upload = nodes.put(stream::repeat(block).take(count));
+                if uses_matching { upload.decide(matching).await.map(drop) } else { upload.majority().await }
+                    .map(|()| count)
+            }
+            (Writes::Each, _) => {
+                let write = |node: gorums::Node| BlocksNodeClient::write(&node, block.clone());
+                nodes.each(write).majority().await.map(|()| 1)
+            }
+        }
+    }
+}
+
+#[test]
+fn a_slow_minority_does_not_set_the_pace() {
+    let report = Simulation::new().seeds(2).run(script);
+    check_reach(
+        &report,
+        (&["a slow disk", "a slow link", "a hung node", "a node was left behind"], 1),
+        &[SLOW_MINORITY],
+    );
+}
+
+async fn script(sim: Sim) {
+    let (load, size) = (Load::draw(), one_of(&[3, 3, 5]));
+    let disks: Vec<_> = (0..size).map(|_| Arc::new(AtomicU64::new(load.disk.as_millis() as u64))).collect();
+    let add_node = |(id, disk): (u32, &Arc<AtomicU64>)| {
+        let disk = disk.clone();
+        sim.node(id, async move |host| {
+            let disk = Disk { millis_per_block: disk.clone(), head: tokio::sync::Mutex::default() };
+            host.serve(Server::builder().add_service(BlocksServer::new(disk))).await
+        })
+    };
+    let nodes: Vec<_> = (1..).zip(&disks).map(add_node).collect();
+    let written = Rc::new(Cell::new(0));
+    let counted = written.clone();
+    let client = sim.client("client", async move |host| {
+        let builder = load
+            .queue_limit
+            .into_iter()
+            .fold(host.configuration(), gorums::ConfigurationBuilder::queue_limit);
+        let nodes = builder.connect().await?;
+        let call = async || {
+            while sim::elapsed() < SECOND + ALONE + BESIDE {
+                match load.write(&nodes).await {
+                    Ok(blocks) => counted.set(counted.get() + blocks),
+                    Err(_) => sleep(10 * MS).await,
+                }
+            }
+        };
+        join_all((0..load.callers).map(|_| call())).await;
+        sim::count("a node was left behind", (nodes.nodes()[0].stats().missed > 0).into());
+        Ok(())
+    });
+    let pace_during = async |time: Duration| {
+        written.set(0);
+        sleep(time).await;
+        written.get() as f64 / time.as_secs_f64()
+    };
+    sleep(SECOND).await;
+    // The disks set the pace, so the measurement can only fall short of it by chance.
+    let alone = pace_during(ALONE).await.min(1.0 / load.disk.as_secs_f64());
+    let slowdown = one_of(&[3, 5, 10, 20, 50]);
+    let fault = one_of(&["a slow disk", "a slow disk", "a slow link", "a hung node"]);
+    match fault {
+        "a slow disk" => drop(disks[0].fetch_update(Relaxed, Relaxed, |millis| Some(millis * slowdown))),
+        "a slow link" => {
+            let bits_per_second = 8 * load.block as u64 * 1_000 / (load.disk.as_millis() as u64 * slowdown);
+            sim.set_traffic(&client, &nodes[0], Traffic::Link { delay: Duration::ZERO, bits_per_second });
+        }
+        _ => nodes[0].pause(),
+    }
+    sim::reached(fault);
+    let beside = pace_during(BESIDE).await;
+    let mut verdict = Verdict::default();
+    if beside < KEPT_PACE * alone {
+        let how = format!(
+            "{beside:.1} blocks a second in place of {alone:.1}, with {fault} ({slowdown} times), {load:?}"
+        );
+        verdict.add(SLOW_MINORITY, how);
+    }
+    verdict.deliver(&sim);
+}

@@ -1,0 +1,406 @@
+//! One call of a program: what its caller does, and what its handlers do.
+
+use std::time::Duration;
+
+use gorums::testing::catalog::{CallKind, CallOption};
+use gorums::{MailboxOverflow, Overflow};
+
+use super::rule::{Rule, Terminal};
+use super::{Feature, Swarm};
+use crate::draw::{chance, millis, number, one_of};
+use crate::{KIB, MIB, SECOND};
+
+/// The most bytes that a stream or an upload carries: more than any window or queue holds by default.
+const MAX_TRANSFER: usize = 24 * MIB;
+
+#[derive(Clone, Debug)]
+pub struct Call {
+    pub client: usize,
+    pub kind: CallKind,
+    pub shape: Shape,
+    pub is_idempotent: bool,
+    /// The bytes in each request.
+    pub size: usize,
+    pub options: Options,
+    pub caller: Caller,
+    pub handler: Handler,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub enum Shape {
+    Rpc {
+        node: u32,
+        fails_over: bool,
+    },
+    Unicast {
+        node: u32,
+        wait: Wait,
+    },
+    Multicast {
+        wait: Wait,
+        needed: usize,
+    },
+    Quorum {
+        terminal: Terminal,
+        is_staged: bool,
+        interceptor: Option<Interceptor>,
+    },
+    /// A quorum call whose replies are read one by one.
+    Replies {
+        read: usize,
+        then: Then,
+    },
+    Correctable {
+        level: usize,
+    },
+    /// On one node or on all. The caller drops it after `read` replies, if there are so many.
+    Stream {
+        node: Option<u32>,
+        updates: usize,
+        read: usize,
+        read_pause: Duration,
+    },
+    Upload {
+        node: u32,
+        source: Source,
+    },
+    QuorumUpload {
+        terminal: Terminal,
+        source: Source,
+    },
+    Each {
+        terminal: Terminal,
+        is_staged: bool,
+    },
+}
+
+/// How long the caller of a one-way call waits.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Wait {
+    UntilSent,
+    UntilQueued,
+    Never,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Then {
+    Threshold(usize),
+    Detach,
+    Drop,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Interceptor {
+    /// Sends this node no request.
+    Skip(u32),
+    InspectReplies,
+}
+
+/// The requests of an upload.
+#[derive(Clone, Copy, Debug)]
+pub struct Source {
+    pub chunks: usize,
+    pub pause: Duration,
+    /// The chunks from this one on are too long for the server.
+    pub too_long_from: Option<usize>,
+    /// It ends with an error.
+    pub breaks: bool,
+    pub patience: Option<Duration>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Options {
+    pub timeout: Timeout,
+    /// The number of the call travels in its metadata, so that its request can be empty.
+    pub has_metadata: bool,
+    pub waits_for_ready: bool,
+    pub overflow: Option<Overflow>,
+    pub order_key: u8,
+    pub retry: Option<Retries>,
+    pub mailbox: Option<(usize, MailboxOverflow)>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub enum Timeout {
+    #[default]
+    Default,
+    After(Duration),
+    Never,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Retries {
+    pub attempts: u32,
+    pub attempt_timeout: Option<Duration>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Caller {
+    Waits,
+    DropsAfter(Duration),
+    /// Keeps the call, but does not poll it between these times after its start.
+    Stalls(Duration, Duration),
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+#[allow(clippy::struct_excessive_bools, reason = "they are drawn one by one")]
+pub struct Handler {
+    pub releases: bool,
+    /// It holds the lock of its node while it works.
+    pub locks: bool,
+    /// How long it works, or how long it needs for each chunk or update.
+    pub pause: Duration,
+    /// How long it takes to reply after it has stopped reading an upload.
+    pub flush: Duration,
+    pub outcome: Outcome,
+    /// It stops when its call is cancelled. A streaming handler then returns `Ok`, as the guide's does.
+    pub heeds_cancellation: bool,
+    pub calls_peers: bool,
+    pub calls_back: bool,
+    pub reply_size: usize,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub enum Outcome {
+    #[default]
+    Succeeds,
+    Refuses,
+    /// Refuses the first request at each node with a transient error.
+    IsBusyOnce,
+    Panics,
+}
+
+impl Call {
+    pub fn draw(swarm: &Swarm, client: usize) -> Self {
+        let (kind, size) = (one_of(&swarm.kinds), draw_size(swarm));
+        let handler = Handler::draw(swarm);
+        let caller = match () {
+            () if swarm.uses(Feature::DroppedCalls, 0.2) => Caller::DropsAfter(millis(0..=400)),
+            () if swarm.uses(Feature::StalledCallers, 0.1) => {
+                Caller::Stalls(millis(0..=50), millis(100..=6_000))
+            }
+            () => Caller::Waits,
+        };
+        let shape = Shape::draw(swarm, kind, size, handler.reply_size);
+        let mut options = Options::draw(swarm, shape);
+        // Two such uploads can each hold the lock that the other needs at another node. Only a deadline ends that.
+        if handler.locks && kind == CallKind::QuorumUpload && options.timeout == Timeout::Never {
+            options.timeout = Timeout::Default;
+        }
+        // `each` repeats its function whether or not that is safe.
+        let is_idempotent = chance(0.5) || kind == CallKind::Each && options.retry.is_some();
+        Self { client, kind, shape, is_idempotent, size, options, caller, handler }
+    }
+
+    /// Equal calls that together exceed the window of a stream, the queue, or the limit of handlers.
+    pub fn draw_burst(swarm: &Swarm, client: usize) -> Vec<Self> {
+        let mut call = Self::draw(swarm, client);
+        call.handler.reply_size = 0;
+        if let Shape::Stream { updates: parts, .. }
+        | Shape::Upload { source: Source { chunks: parts, .. }, .. }
+        | Shape::QuorumUpload { source: Source { chunks: parts, .. }, .. } = &mut call.shape
+        {
+            *parts = (*parts).min(2);
+        }
+        // Otherwise the burst would keep its nodes busy for minutes.
+        call.handler.pause = call.handler.pause.min(SECOND / 20);
+        (call.handler.calls_peers, call.handler.flush, call.options.retry) = (false, Duration::ZERO, None);
+        let count = if swarm.limits.are_default && chance(0.05) || !swarm.limits.are_default && chance(0.4) {
+            call.size = call.size.min(100);
+            (call.handler.releases, call.handler.locks, call.handler.calls_back) = (true, false, false);
+            swarm.limits.handlers + number(1..=30)
+        } else {
+            call.size = MIB.min(swarm.limits.message - KIB);
+            one_of(&[6, 6, 9, 20]) * if call.size < MIB { 8 } else { 1 }
+        };
+        vec![call; count]
+    }
+
+    /// The time that the call has, if it has a deadline.
+    pub fn timeout(&self) -> Option<Duration> {
+        match self.options.timeout {
+            Timeout::Default => Some(5 * SECOND),
+            Timeout::After(timeout) => Some(timeout),
+            Timeout::Never => None,
+        }
+    }
+
+    pub fn is_one_way(&self) -> bool {
+        matches!(self.kind, CallKind::Unicast | CallKind::Multicast)
+    }
+
+    pub fn source(&self) -> Option<Source> {
+        match self.shape {
+            Shape::Upload { source, .. } | Shape::QuorumUpload { source, .. } => Some(source),
+            _ => None,
+        }
+    }
+
+    /// Whether gorums may send its request again although it may have taken effect.
+    pub fn may_repeat(&self) -> bool {
+        self.is_idempotent && matches!(self.kind, CallKind::Rpc | CallKind::QuorumCall | CallKind::Each)
+    }
+
+    /// Whether it asks some nodes only later, or not at all.
+    pub fn is_staged(&self) -> bool {
+        matches!(
+            self.shape,
+            Shape::Rpc { fails_over: true, .. }
+                | Shape::Quorum { is_staged: true, .. }
+                | Shape::Each { is_staged: true, .. }
+        )
+    }
+
+    /// Whether G1 promises it a place among the other calls of its client.
+    pub fn is_ordered(&self) -> bool {
+        !self.is_staged() && self.options.retry.is_none() && self.kind != CallKind::Each
+    }
+
+    pub fn may_reach(&self, node: u32) -> bool {
+        match self.shape {
+            Shape::Rpc { node: only, fails_over: false }
+            | Shape::Unicast { node: only, .. }
+            | Shape::Stream { node: Some(only), .. }
+            | Shape::Upload { node: only, .. } => node == only,
+            Shape::Quorum { interceptor: Some(Interceptor::Skip(skipped)), .. } => node != skipped,
+            _ => true,
+        }
+    }
+
+    /// The rule that its success has met, if it waits for replies.
+    pub fn rule(&self) -> Option<Rule> {
+        match self.shape {
+            Shape::Rpc { .. } | Shape::Upload { .. } => Some(Rule::First),
+            Shape::Quorum { terminal, .. }
+            | Shape::QuorumUpload { terminal, .. }
+            | Shape::Each { terminal, .. } => Some(terminal.rule),
+            Shape::Replies { then: Then::Threshold(needed), .. } | Shape::Correctable { level: needed } => {
+                Some(Rule::Threshold(needed))
+            }
+            Shape::Unicast { .. }
+            | Shape::Multicast { .. }
+            | Shape::Replies { .. }
+            | Shape::Stream { .. } => None,
+        }
+    }
+}
+
+fn draw_size(swarm: &Swarm) -> usize {
+    match () {
+        () if swarm.uses(Feature::TooLongMessages, 0.03) => swarm.limits.message + 1,
+        () if swarm.uses(Feature::LargeMessages, 0.15) => one_of(&[16 * KIB, 60 * KIB, 300 * KIB, MIB]),
+        () => one_of(&[0, 10, 100]),
+    }
+}
+
+impl Shape {
+    fn draw(swarm: &Swarm, kind: CallKind, size: usize, reply_size: usize) -> Self {
+        let (node, some) = (number(1..=swarm.nodes as usize) as u32, number(1..=swarm.nodes as usize));
+        let (terminal, is_staged) = (Terminal::draw(swarm), swarm.uses(Feature::Stages, 0.3));
+        let wait = one_of(&[Wait::UntilSent, Wait::UntilQueued, Wait::Never]);
+        let parts = |size: usize| one_of(&[0, 1, 3, 3, 8, 8, 30]).min(MAX_TRANSFER / size.max(1));
+        match kind {
+            CallKind::Rpc => Self::Rpc { node, fails_over: swarm.uses(Feature::Failover, 0.4) },
+            CallKind::Unicast => Self::Unicast { node, wait },
+            CallKind::Multicast => Self::Multicast { wait, needed: some },
+            CallKind::QuorumCall => match number(0..=5) {
+                0 => {
+                    let then = one_of(&[Then::Threshold(some), Then::Detach, Then::Drop]);
+                    Self::Replies { read: number(0..=some - 1), then }
+                }
+                1 => Self::Correctable { level: some },
+                _ => {
+                    let interceptor = one_of(&[Interceptor::Skip(node), Interceptor::InspectReplies]);
+                    let interceptor = swarm.uses(Feature::Interceptors, 0.4).then_some(interceptor);
+                    Self::Quorum { terminal, is_staged, interceptor }
+                }
+            },
+            CallKind::StreamingQuorumCall => Self::Stream {
+                node: chance(0.5).then_some(node),
+                updates: parts(reply_size),
+                read: if swarm.uses(Feature::DroppedCalls, 0.3) { number(0..=10) } else { usize::MAX },
+                read_pause: if swarm.uses(Feature::SlowReaders, 0.5) {
+                    millis(5..=150)
+                } else {
+                    Duration::ZERO
+                },
+            },
+            CallKind::Upload => Self::Upload { node, source: Source::draw(swarm, parts(size)) },
+            CallKind::QuorumUpload => {
+                Self::QuorumUpload { terminal, source: Source::draw(swarm, parts(size)) }
+            }
+            CallKind::Each => Self::Each { terminal, is_staged },
+        }
+    }
+}
+
+impl Source {
+    fn draw(swarm: &Swarm, chunks: usize) -> Self {
+        Self {
+            chunks,
+            pause: if chance(0.5) { millis(1..=120) } else { Duration::ZERO },
+            too_long_from: swarm
+                .uses(Feature::TooLongMessages, 0.3)
+                .then(|| chunks.saturating_sub(number(1..=3))),
+            breaks: swarm.uses(Feature::DroppedCalls, 0.1),
+            patience: chance(0.1).then(|| millis(50..=1_000)),
+        }
+    }
+}
+
+impl Options {
+    fn draw(swarm: &Swarm, shape: Shape) -> Self {
+        let has_one_reply = matches!(shape, Shape::Rpc { .. } | Shape::Quorum { .. } | Shape::Each { .. });
+        let mut options = Self::default();
+        for option in &swarm.options {
+            match option {
+                CallOption::Timeout => {
+                    let [short, medium, long] =
+                        [10..=100, 100..=500, 500..=3_000].map(|ms| Timeout::After(millis(ms)));
+                    options.timeout = one_of(&[short, medium, long, Timeout::Default, Timeout::Never]);
+                }
+                CallOption::Metadata => options.has_metadata = chance(0.5),
+                CallOption::WaitForReady => options.waits_for_ready = chance(0.6),
+                CallOption::Overflow if matches!(shape, Shape::Unicast { .. } | Shape::Multicast { .. }) => {
+                    let all = [Overflow::Wait, Overflow::Fail, Overflow::DropNewest, Overflow::DropOldest];
+                    options.overflow = Some(one_of(&all));
+                }
+                CallOption::OrderKey => options.order_key = one_of(&[0, 0, 1, 2]),
+                CallOption::Retry if has_one_reply && chance(0.5) => {
+                    let attempt_timeout = chance(0.3).then(|| millis(30..=500));
+                    options.retry = Some(Retries { attempts: number(2..=5) as u32, attempt_timeout });
+                }
+                CallOption::Mailbox if matches!(shape, Shape::Stream { .. }) && chance(0.4) => {
+                    let overflow = one_of(&[MailboxOverflow::Fail, MailboxOverflow::KeepNewest]);
+                    options.mailbox = Some((number(1..=8), overflow));
+                }
+                CallOption::Overflow | CallOption::Retry | CallOption::Mailbox => {}
+            }
+        }
+        options
+    }
+}
+
+impl Handler {
+    fn draw(swarm: &Swarm) -> Self {
+        let outcome = match () {
+            () if swarm.uses(Feature::FailingHandlers, 0.15) => {
+                one_of(&[Outcome::Refuses, Outcome::IsBusyOnce])
+            }
+            () if swarm.uses(Feature::PanickingHandlers, 0.05) => Outcome::Panics,
+            () => Outcome::Succeeds,
+        };
+        let longest_pause = one_of(&[20, 20, 120, 400]);
+        Self {
+            releases: swarm.uses(Feature::Release, 0.5),
+            locks: swarm.uses(Feature::Lock, 0.7),
+            pause: if swarm.uses(Feature::Sleep, 0.4) { millis(1..=longest_pause) } else { Duration::ZERO },
+            flush: if swarm.uses(Feature::Sleep, 0.5) { millis(1..=300) } else { Duration::ZERO },
+            outcome,
+            heeds_cancellation: swarm.uses(Feature::ReturnOnCancellation, 0.7),
+            calls_peers: swarm.uses(Feature::NestedCalls, 0.15),
+            calls_back: swarm.uses(Feature::CallsBack, 0.25),
+            reply_size: draw_size(swarm),
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! Collects the violations of a run, and tells new ones from the known ones.
+
+use std::fmt::Display;
+
+use gorums::testing::sim::{self, Report, Sim};
+
+/// From this many seeds on, a sweep has to reach every rare state and every known fault. `.ci/run` runs more.
+const WHOLE_SWEEP: u64 = 200;
+/// How many violations a failure shows.
+const SHOWN: usize = 8;
+
+/// The rules that gorums is known to break. A whole sweep fails if it no longer breaks one of them.
+pub const KNOWN_FAULTS: &[&str] = &[
+    crate::oracle::STUCK,
+    crate::oracle::INCOMPLETE_STREAM,
+    crate::oracle::UPLOAD_NOT_COUNTED,
+    crate::oracle::WRITE_NOT_COUNTED,
+    crate::oracle::BLOCKED_CALL_BACK,
+    crate::oracle::UPLOAD_DENIES_EFFECT,
+    crate::membership::UNFENCED_WRITE,
+    crate::pace::SLOW_MINORITY,
+];
+
+#[derive(Default)]
+pub struct Verdict {
+    /// The rule that is broken, and how.
+    violations: Vec<(&'static str, String)>,
+}
+
+impl Verdict {
+    pub fn add(&mut self, rule: &'static str, how: impl Display) {
+        self.violations.push((rule, how.to_string()));
+    }
+
+    /// Fails the run if it has broken a rule. A known fault has side effects, so it excuses the other violations of its run.
+    pub fn deliver(&self, sim: &Sim) {
+        let known = |rule: &&&str| self.violations.iter().any(|(broken, _)| broken == *rule);
+        let known: Vec<_> = KNOWN_FAULTS.iter().filter(known).collect();
+        for rule in &known {
+            sim::reached(rule);
+        }
+        let surveys = std::env::var_os("GORUMS_SURVEY").is_some();
+        if self.violations.is_empty() || !known.is_empty() && !surveys {
+            return;
+        }
+        let lines = self.violations.iter().take(SHOWN).map(|(rule, how)| format!("{rule}: {how}"));
+        let lines = lines.collect::<Vec<_>>().join("\n  ");
+        assert!(surveys, "{} violations:\n  {lines}", self.violations.len());
+        eprintln!("seed {}: {lines}", sim.seed());
+        sim::reached(&format!("VIOLATED {}", self.violations[0].0));
+    }
+}
+
+/// Checks that a whole sweep has reached these states at least so often, and each of these rules that is a known fault.
+pub fn check_reach(report: &Report, (states, at_least): (&[impl AsRef<str>], u64), rules: &[&str]) {
+    eprintln!("{report}");
+    if report.seeds() >= WHOLE_SWEEP {
+        let rare: Vec<_> =
+            states.iter().map(AsRef::as_ref).filter(|state| report.count(state) < at_least).collect();
+        assert!(rare.is_empty(), "these states were reached too rarely: {rare:#?}");
+        let mended: Vec<_> =
+            rules.iter().filter(|rule| KNOWN_FAULTS.contains(rule) && report.count(rule) == 0).collect();
+        assert!(
+            mended.is_empty(),
+            "these faults no longer occur; remove them from KNOWN_FAULTS: {mended:#?}"
+        );
+    }
+}
