@@ -128,6 +128,9 @@ impl Dialler {
             served = Box::pin(stream.retire()).await;
         }
         let has_answered = stream.driver.transport().traffic().received > 0;
+        if has_answered && !matches!(&served, Err(End::Lost(TransportError::WrongServer(_)))) {
+            self.opener.tcp.confirm();
+        }
         // A node that answers pings but refuses the stream is treated like one that is down.
         if has_answered || !matches!(&served, Err(End::Lost(error)) if error.is_refusal()) {
             self.redialling.answered(Instant::now(), has_answered);
@@ -181,6 +184,7 @@ impl Dialler {
 
     /// Decides how to go on after a failure, and gives the pause before the next attempt.
     fn lost(&mut self, error: TransportError, jitter: f64) -> Duration {
+        self.opener.tcp.record_failure();
         if error.is_too_many_pings() {
             self.opener.ping_policy.complained();
         }

@@ -76,7 +76,7 @@ where
 /// The operating system closes the connection when the node's host has been silent for 13 s.
 ///
 /// Without a connector, a configuration does the same, and also lets a slow look-up of a name outlast the connect
-/// timeout. A connector of your own can build on this one:
+/// timeout. It also tries another address of a name if the first hangs or leads to another node. A connector of your own can build on this one:
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), gorums_core::ConfigError> {
@@ -104,19 +104,41 @@ impl Connector for TcpConnector {
 #[derive(Default)]
 pub(crate) struct TcpDialler {
     lookup: Lookup,
+    /// The address of the last connection, until it is known whether the node is there.
+    unconfirmed: Option<SocketAddr>,
+    /// Addresses that took a connection but did not lead to the node, in the order of their failures. They are tried last.
+    suspects: Vec<SocketAddr>,
 }
 
 impl TcpDialler {
     /// Connects, and lets the kernel notice a dead host as fast as pings do. Servers in other languages may get too few
     /// pings for that. If this is cancelled, the next attempt continues its look-up of the name.
     pub(crate) async fn connect(&mut self, address: &str, options: &TransportOptions) -> io::Result<BoxedIo> {
-        let stream = connect_to_any(self.lookup.resolve(address).await?.into_iter()).await?;
+        let mut addresses = self.lookup.resolve(address).await?;
+        self.suspects.retain(|suspect| addresses.contains(suspect));
+        addresses.sort_by_key(|address| self.suspects.iter().position(|suspect| suspect == address));
+        let (connected, stream) = connect_to_any(&addresses, &self.suspects).await?;
+        self.suspects.retain(|suspect| *suspect != connected);
+        self.unconfirmed = Some(connected);
         send_promptly(&stream)?;
         // The connection works without it too.
         if let Err(error) = notice_dead_host(&stream, options.keepalive_interval, options.keepalive_timeout) {
             tracing::debug!(address, %error, "no TCP keepalive");
         }
         Ok(Box::new(stream))
+    }
+
+    /// Records that the right node has answered on the last connection.
+    pub(crate) fn confirm(&mut self) {
+        self.unconfirmed = None;
+    }
+
+    /// Records that the last connection has failed. Unless it was confirmed, the next attempt prefers other addresses.
+    pub(crate) fn record_failure(&mut self) {
+        if let Some(address) = self.unconfirmed.take() {
+            tracing::debug!(%address, "other addresses of the node's name are tried first");
+            self.suspects.push(address);
+        }
     }
 
     /// Ends an attempt that has reached its `limit`, and returns its error.
@@ -131,15 +153,24 @@ impl TcpDialler {
 
 /// How long an address may take before the next one of the same host is tried, too.
 const HEAD_START: Duration = Duration::from_millis(250);
+/// The same if the next address is a suspect: long enough for a far node to win, and within the default connect timeout.
+const HEAD_START_OVER_SUSPECT: Duration = Duration::from_secs(1);
 
 /// Connects to whichever address answers first: a host may have some that do not work from here.
-async fn connect_to_any(mut addresses: impl Iterator<Item = SocketAddr>) -> io::Result<TcpStream> {
-    let mut attempts = FuturesUnordered::new();
+async fn connect_to_any(
+    addresses: &[SocketAddr],
+    suspects: &[SocketAddr],
+) -> io::Result<(SocketAddr, TcpStream)> {
+    let (mut addresses, mut attempts) = (addresses.iter().copied().peekable(), FuturesUnordered::new());
     let mut failure = io::Error::new(io::ErrorKind::NotFound, "the host has no address");
     loop {
-        attempts.extend(addresses.next().map(TcpStream::connect));
-        match timeout(HEAD_START, attempts.next()).await {
-            Ok(Some(Ok(stream))) => return Ok(stream),
+        attempts
+            .extend(addresses.next().map(async |address| Ok((address, TcpStream::connect(address).await?))));
+        let is_suspect_next = addresses.peek().is_some_and(|next| suspects.contains(next));
+        match timeout(if is_suspect_next { HEAD_START_OVER_SUSPECT } else { HEAD_START }, attempts.next())
+            .await
+        {
+            Ok(Some(Ok(connected))) => return Ok(connected),
             Ok(Some(Err(error))) => failure = error,
             Ok(None) => return Err(failure),
             Err(_) => {}
@@ -206,11 +237,28 @@ mod tests {
         sockets[1].listen(0).unwrap();
         let connect = || std::net::TcpStream::connect_timeout(&silent, Duration::from_millis(50)).ok();
         let _full: Vec<_> = std::iter::from_fn(connect).collect();
-        let stream = connect_to_any([refused, silent, live.1].into_iter());
-        let stream = timeout(Duration::from_secs(2), stream).await.unwrap().unwrap();
+        let addresses = [refused, silent, live.1];
+        let (_, stream) =
+            timeout(Duration::from_secs(2), connect_to_any(&addresses, &[])).await.unwrap().unwrap();
         assert_eq!(stream.peer_addr().unwrap(), live.1);
-        let error = connect_to_any([refused].into_iter()).await.unwrap_err();
+        let error = connect_to_any(&[refused], &[]).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
+    }
+
+    #[tokio::test]
+    async fn addresses_take_turns_until_one_leads_to_the_node() {
+        let listeners = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+        let addresses = listeners.each_ref().map(|listener| listener.local_addr().unwrap());
+        let lookup = Lookup::new(move |_| Box::pin(async move { Ok(addresses.to_vec()) }));
+        let mut dialler = TcpDialler { lookup, ..TcpDialler::default() };
+        for (expected, is_node) in [(0, false), (1, false), (2, false), (0, false), (1, true), (1, true)] {
+            dialler.connect("node:1", &TransportOptions::default()).await.unwrap();
+            assert_eq!(dialler.unconfirmed, Some(addresses[expected]));
+            if is_node {
+                dialler.confirm();
+            }
+            dialler.record_failure();
+        }
     }
 
     #[tokio::test]

@@ -41,7 +41,7 @@ pub(super) struct Opener {
     dials: u64,
     /// The attempt whose stream the next one follows without ending it.
     draining: Option<u64>,
-    tcp: TcpDialler,
+    pub(super) tcp: TcpDialler,
     pub(super) ping_policy: PingPolicy,
     pub(super) route: watch::Receiver<Route>,
     /// Handles the calls that the node makes back to this process. Only the main stream carries them.

@@ -41,7 +41,7 @@ impl Default for Lookup {
 }
 
 impl Lookup {
-    fn new(resolver: impl Fn(String) -> Answer + Send + Sync + 'static) -> Self {
+    pub(super) fn new(resolver: impl Fn(String) -> Answer + Send + Sync + 'static) -> Self {
         Self { resolver: Box::new(resolver), state: State::Idle }
     }
 
