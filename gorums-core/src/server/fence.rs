@@ -7,14 +7,17 @@
 //! A client may ask that its old stream drains instead. If it has retired that stream, the new one takes over at once, and
 //! its requests wait for their turns. Otherwise, the new one waits for the end of the old one.
 
+mod departed;
+
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use http::HeaderMap;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
+use self::departed::Departed;
 use crate::server::registry::{Caller, Claim, Registration};
 use crate::sync::Mutex;
 use crate::wire;
@@ -26,6 +29,8 @@ const MAX_NAME: usize = 64;
 #[derive(Default)]
 pub(crate) struct Fences {
     clients: Mutex<HashMap<String, Streams>>,
+    /// Used only under the lock of `clients`, so that a client is always in one of the two.
+    departed: Mutex<Departed>,
 }
 
 /// The streams of one client. At most two of them matter: no other stream between them was served, or ever will be.
@@ -92,10 +97,12 @@ impl Fences {
         };
         let (drains, mut older) = {
             let mut clients = self.clients.lock();
-            let streams = clients.entry(client.clone()).or_default();
-            if streams.dial > dial {
+            let newest = clients.get(&client).map(|streams| streams.dial);
+            if newest.map_or_else(|| self.departed.lock().had_newer(&client, dial), |newest| newest > dial) {
+                tracing::debug!(dial, "refused a stream, because its client has opened a newer one");
                 return None;
             }
+            let streams = clients.entry(client.clone()).or_default();
             (
                 is_draining(headers, std::mem::replace(&mut streams.dial, dial)),
                 streams.newest.replace(own.clone()),
@@ -228,6 +235,7 @@ impl Drop for Fence {
                     place.take_if(|marks| Arc::ptr_eq(marks, &self.own));
                 }
                 if streams.newest.is_none() && streams.served.is_none() {
+                    self.fences.departed.lock().remember(client, streams.dial, Instant::now());
                     clients.remove(client);
                 }
             }
@@ -311,6 +319,16 @@ mod tests {
         let second = fences.enter(&headers("a-2")).unwrap();
         assert!(fences.enter(&headers("a-1")).is_none());
         assert!(second.superseded().now_or_never().is_none());
+    }
+
+    #[test]
+    fn a_stream_that_comes_after_the_end_of_a_newer_one_is_refused() {
+        let fences = Arc::new(Fences::default());
+        drop(fences.enter(&headers("a-2")).unwrap());
+        assert!(fences.enter(&headers("a-1")).is_none());
+        assert_eq!(fences.len(), 0);
+        assert!(["b-1", "a-3"].iter().all(|name| may_start(&fences.enter(&headers(name)).unwrap())));
+        assert!(fences.enter(&headers("a-2")).is_none());
     }
 
     #[test]

@@ -98,7 +98,7 @@ async fn slow_resets() {
         .bears("slow resets", length([250, 1_000], [5_000, 20_000]), async |scene, count| {
             let mut peer = Peer::connect(scene.address).await;
             for dial in 0..count {
-                let name = format!("mallory-{dial}");
+                let name = format!("mallory{count}-{dial}");
                 let mut stream = peer.open(&[("gorums-node-id", "0"), ("gorums-client", &name)]).await;
                 stream.headers().await.unwrap();
                 stream.sink.send_reset(Reason::CANCEL);
