@@ -21,6 +21,7 @@ pub(crate) mod turn_queue;
 
 mod builder;
 mod callbacks;
+mod expiry;
 mod handshake;
 mod identity;
 mod listen;

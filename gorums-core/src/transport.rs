@@ -174,13 +174,17 @@ pub(crate) async fn connect(
 const USER_AGENT: &str = concat!("gorums-rust/", env!("CARGO_PKG_VERSION"));
 
 /// What this end offers in either direction.
-const OFFERED_FEATURES: &str = "cancel,end,short,window,retire,credit";
+const OFFERED_FEATURES: &str = "cancel,end,short,window,retire,credit,backlog";
 
 /// What a server offers to the client behind this hop. Clients of earlier releases take `window` for the size of their own
 /// hop's window, and send no request through a smaller one.
 pub(crate) fn offered_features(hop: &Hop) -> HeaderValue {
     let is_direct = hop.has_full_window();
-    HeaderValue::from_static(if is_direct { OFFERED_FEATURES } else { "cancel,end,short,retire,credit" })
+    HeaderValue::from_static(if is_direct {
+        OFFERED_FEATURES
+    } else {
+        "cancel,end,short,retire,credit,backlog"
+    })
 }
 
 /// Whether a peer's headers announce a feature.

@@ -7,6 +7,7 @@
 //! [`FEATURES`] may be used on the stream.
 
 mod envelope;
+mod load;
 mod message;
 mod messages;
 pub(crate) mod signal;
@@ -16,6 +17,7 @@ pub(crate) use self::envelope::{
     Any, MAX_STATUS_METADATA, Outline, encode, encode_status, metadata_size, restamp, shorten,
 };
 pub use self::envelope::{DecodeError, Entry, Envelope, RpcStatus};
+pub(crate) use self::load::LoadReport;
 pub(crate) use self::message::Message;
 pub use self::messages::{Cut, FrameError, Messages};
 #[cfg(feature = "grpc")]
@@ -39,11 +41,24 @@ pub const FEATURE_END: &str = "end";
 /// replies, and its handlers wait for credit.
 pub const FEATURE_CREDIT: &str = "credit";
 
+/// The feature `backlog`: requests have credit of their own, so that those which wait for their turn hold up no other
+/// message. Each end starts with 4 MiB. A request costs its length with its prefix, and the last one may overdraw the credit.
+/// The receiver returns the window of the transport at once, and the credit when the request no longer waits. It also
+/// says why requests wait, with [`LOAD`].
+pub const FEATURE_BACKLOG: &str = "backlog";
+
+/// The method of the message that grants credit for requests, as a varint. Its sequence number is 0.
+pub const BACKLOG_CREDIT: &str = "gorums.BacklogCredit";
+
+/// The method of the message in which an end says why requests wait there; `wire/load.rs` has its fields. Its sequence
+/// number is 0.
+pub const LOAD: &str = "gorums.Load";
+
 /// The feature `short`: this end finds the call of a reply by its id alone, so replies need not repeat the method.
 pub const FEATURE_SHORT: &str = "short";
 
 /// The feature `window`: this end grants its peer a window of 4 MiB for the stream, so that the peer can keep a part of
-/// it free for replies. The default window of HTTP/2 would be too small for this.
+/// it free for replies. The default window of HTTP/2 would be too small for this. [`FEATURE_BACKLOG`] makes it needless.
 pub const FEATURE_WINDOW: &str = "window";
 
 /// The header that identifies a client across its connections, and numbers its dials: `<name>-<number>`, with rising

@@ -10,6 +10,7 @@ mod closing;
 mod connectivity;
 mod drops;
 mod lagging;
+mod load;
 mod requests;
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed};

@@ -2,8 +2,10 @@
 //! it as the messages are read. So the task that reads a connection never waits for one call. Both types are pure.
 //!
 //! The ends of handlers are in [`handlers`]. Those of callers are in [`uploads`], and in the [entry](super::entry) of a call.
+//! [`requests`] applies the same to the requests of all calls on a stream.
 
 pub(crate) mod handlers;
+pub(crate) mod requests;
 pub(crate) mod uploads;
 
 use std::mem;
@@ -28,9 +30,18 @@ pub(crate) struct Credit {
 }
 
 impl Credit {
+    pub(crate) fn new(initial: usize) -> Self {
+        Self { left: i64::try_from(initial).unwrap_or(i64::MAX), is_reported: false }
+    }
+
     pub(crate) fn add(&mut self, credit: u64) {
         self.left = self.left.saturating_add_unsigned(credit);
-        self.is_reported = false;
+        // A grant that allows no message gets no answer. Otherwise, a peer that does not read could pile answers up.
+        self.is_reported &= !self.is_left();
+    }
+
+    pub(crate) fn left(&self) -> usize {
+        usize::try_from(self.left.max(0)).unwrap_or(usize::MAX)
     }
 
     pub(crate) fn spend(&mut self, cost: usize) {
@@ -41,7 +52,7 @@ impl Credit {
         self.left > 0
     }
 
-    /// Whether to tell the receiver that a message waits for credit. True once between two grants.
+    /// Whether to tell the receiver that a message waits for credit. True once each time that the credit runs out.
     pub(crate) fn report_blocked(&mut self) -> bool {
         !self.is_left() && !mem::replace(&mut self.is_reported, true)
     }
@@ -76,6 +87,7 @@ impl Window {
     }
 
     pub(crate) fn read(&mut self, cost: usize) {
+        debug_assert!(cost <= self.unread, "read {cost} bytes of {}", self.unread);
         self.unread -= cost;
         self.free += cost;
     }

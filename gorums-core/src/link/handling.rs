@@ -168,12 +168,13 @@ pub(crate) fn own_turn_held() -> Option<(Arc<Channel>, Status)> {
     })
 }
 
-/// Why a call of the current handler to this node may have got no answer, if the handler itself is the cause.
+/// Why a call to this node may have got no answer: the current handler holds its turn, or the node has named a limit.
 pub(crate) fn turn_held(channel: &Arc<Channel>) -> Option<Source> {
     current(|current| {
         let own = Arc::ptr_eq(current.channel(), channel) && current.holds_turn();
         own.then(|| Arc::new(TurnHeld { method: current.method() }) as Source)
     })
+    .or_else(|| channel.delayed_because())
 }
 
 /// Makes work that may outlive the current handler. Its calls keep the handler's trace, but do not end with its caller.

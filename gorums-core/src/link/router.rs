@@ -17,10 +17,12 @@ use crate::error::{Fault, NodeErrorKind};
 use crate::id::{Initiator, MessageId};
 use crate::link::channel::Channel;
 use crate::link::entry::Incoming;
+use crate::link::flow::requests::{RequestCredit, RequestWindow};
 use crate::link::outbox::Outbox;
 use crate::link::serving::{Content, Dispatch, MAX_REPLY_BYTES, Request};
 use crate::transport::announces;
-use crate::wire::{self, DecodeError, FrameError, Message};
+use crate::wire::signal::{self, Signal};
+use crate::wire::{self, DecodeError, FrameError, LoadReport, Message};
 
 /// Routes the messages of one stream by who started the call: the high bit of the id tells.
 ///
@@ -35,8 +37,12 @@ pub(crate) struct MessageRouter {
     /// Absent on a stream whose peer may not call back.
     dispatcher: Option<Box<dyn Dispatch>>,
     /// The size of the requests that were dropped, if they are. The peer learns that with the end of the stream. Until then
-    /// they take up its window, so that it keeps the rest for its next connection.
+    /// they count as waiting, so that it keeps the rest for its next connection.
     dropped: Option<usize>,
+    /// Limits the requests that this end sends.
+    pub(super) request_credit: RequestCredit,
+    /// Limits the requests of the peer, if it has the feature `backlog`.
+    request_window: RequestWindow,
     /// How many replies were routed since the last [`begin`](Self::begin).
     pub(super) replies: usize,
     /// This end sends no more requests on the stream.
@@ -72,6 +78,8 @@ impl MessageRouter {
             outbox,
             dispatcher,
             dropped: None,
+            request_credit: RequestCredit::default(),
+            request_window: RequestWindow::default(),
             replies: 0,
             is_retired: false,
             is_announced: false,
@@ -138,12 +146,15 @@ impl MessageRouter {
             self.note_unused_bytes(size);
         } else if is_too_large {
             let reason = format!("the metadata of the request is larger than the limit of {limit} bytes");
+            self.request_window.arrived(size);
             self.refuse(id, reason, size, now, cx);
         } else if message.method_bytes().starts_with(wire::CONTROL) && self.control(&message) {
             self.note_unused_bytes(size);
         } else if let (Some(dispatcher), None) = (&mut self.dispatcher, self.dropped) {
+            self.request_window.arrived(size);
             dispatcher.receive(&message, now, cx);
         } else {
+            self.request_window.arrived(size);
             self.request(Request::of(&message, now), cx);
         }
         Ok(())
@@ -161,6 +172,7 @@ impl MessageRouter {
                 self.go_away.is_received = true;
                 self.go_away.received.cancel();
             }
+            wire::LOAD => self.outbox.set_peer_load(LoadReport::read(&message.payload())),
             _ => return self.signal(message),
         }
         true
@@ -191,7 +203,7 @@ impl MessageRouter {
         }
     }
 
-    /// Refuses a request that takes `size` bytes of the window until then.
+    /// Refuses a message in its turn. Until then, it counts as `size` waiting bytes.
     #[cold]
     fn refuse(&mut self, id: MessageId, reason: String, size: usize, now: Instant, cx: &mut Context<'_>) {
         if let Some(flow) = self.outbox.flows().get(id.sequence()) {
@@ -200,7 +212,7 @@ impl MessageRouter {
             return self.note_unused_bytes(size);
         }
         let content = Content::Refused(Box::new(Status::out_of_range(reason)));
-        self.request(Request { id, content, size, received: now }, cx);
+        self.request(Request { id, content, size, received: now, deadline: None }, cx);
     }
 
     /// Skips a message that is longer than this end accepts. This fails the call that the message belongs to, but no
@@ -208,10 +220,12 @@ impl MessageRouter {
     pub(crate) fn too_long(
         &mut self,
         head: &[u8],
-        error: FrameError,
+        len: usize,
+        limit: usize,
         now: Instant,
         cx: &mut Context<'_>,
     ) -> Result<(), FrameError> {
+        let error = FrameError::TooLong { len, limit };
         let id = MessageId::from_wire(Message::id_of_head(head).ok_or(error)?);
         let peer = self.channel.address();
         tracing::debug!(%peer, %error, "skipped a message");
@@ -221,7 +235,13 @@ impl MessageRouter {
                 // A node that streams its replies need not go on.
                 self.channel.cancel(id);
             }
+        } else if Message::method_of_head(head) == Some(signal::DATA.as_bytes()) {
+            // An upload must not go on with a gap. One that has ended already needs no answer.
+            if let Some(flow) = self.outbox.flows().get(id.sequence()) {
+                flow.fail(Status::data_loss(error.to_string()));
+            }
         } else {
+            self.request_window.arrived(wire::PREFIX + len);
             self.refuse(id, error.to_string(), wire::PREFIX + head.len(), now, cx);
         }
         Ok(())
@@ -266,6 +286,9 @@ impl MessageRouter {
         if announces(headers, wire::FEATURE_CREDIT) {
             self.outbox.set_supports_credit();
         }
+        if announces(headers, wire::FEATURE_BACKLOG) {
+            self.request_credit.enforce();
+        }
         if announces(headers, wire::FEATURE_CANCEL) {
             self.outbox.set_supports_cancel();
         }
@@ -308,6 +331,21 @@ impl MessageRouter {
     pub(crate) fn waiting_bytes(&self) -> usize {
         let waiting = self.dispatcher.as_ref().map_or(0, |dispatcher| dispatcher.waiting_bytes());
         waiting + self.dropped.unwrap_or(0)
+    }
+
+    /// How many of the `waiting` bytes the peer has sent without credit.
+    #[inline]
+    pub(super) fn bytes_beyond_credit(&self, waiting: usize) -> usize {
+        let newest = || self.dispatcher.as_ref().map_or(0, |dispatcher| dispatcher.newest_waiting_bytes());
+        self.request_window.excess(waiting, newest)
+    }
+
+    /// Returns the credit of the requests that no longer wait. False if there is too little for a message.
+    #[inline]
+    pub(super) fn grant_requests(&mut self, waiting: usize, link_window: impl FnOnce() -> usize) -> bool {
+        let Some(credit) = self.request_window.grant(waiting, link_window) else { return false };
+        self.outbox.signal(MessageId::new(self.own, 0), &Signal::BacklogCredit(credit));
+        true
     }
 
     /// Whether further requests should wait elsewhere, if they can.

@@ -28,13 +28,15 @@ pub(crate) struct Request {
     /// Its length on the wire.
     pub(crate) size: usize,
     pub(crate) received: Instant,
+    pub(crate) deadline: Option<Instant>,
 }
 
 impl Request {
     /// Keeps a request that cannot start at once.
     pub(crate) fn of(message: &Message<'_>, received: Instant) -> Self {
         let content = Content::Received(message.to_bytes());
-        Self { id: MessageId::from_wire(message.id()), content, size: message.size(), received }
+        let deadline = message.deadline(received);
+        Self { id: MessageId::from_wire(message.id()), content, size: message.size(), received, deadline }
     }
 }
 
@@ -47,7 +49,7 @@ pub(crate) enum Content {
     /// One that this end does not take. It is refused in its turn: so a client that does not read the answers is soon no
     /// longer read from.
     Refused(Box<Status>),
-    /// Cancelled before its turn.
+    /// Cancelled or expired before its turn.
     Cancelled,
 }
 
@@ -87,15 +89,18 @@ pub(crate) trait Dispatch: Send {
     /// Notes that this many bytes have arrived that belong to no request.
     fn note_unused_bytes(&mut self, bytes: usize);
 
-    /// Starts the requests whose turn it is. True if there was one. A handler that finishes at once does so
+    /// Starts the requests whose turn it is, and drops those that have expired. A handler that finishes at once does so
     /// here; another one goes on in a task of its own.
-    fn start(&mut self, cx: &mut Context<'_>) -> bool;
+    fn start(&mut self, cx: &mut Context<'_>);
 
     /// Whether a request waits and it is its turn.
     fn may_start(&self) -> bool;
 
     /// The size of the requests that wait.
     fn waiting_bytes(&self) -> usize;
+
+    /// The size of the newest request that waits.
+    fn newest_waiting_bytes(&self) -> usize;
 
     /// Whether further requests should wait elsewhere, if they can.
     fn is_crowded(&self) -> bool;

@@ -196,7 +196,8 @@ impl ServerBuilder {
     /// Sets how many requests of one stream may be in progress at the same time: 1,024 by default, and at
     /// least 1.
     ///
-    /// Further requests wait. When they fill the window (4 to 32 MiB), flow control stops the client.
+    /// Streaming calls and uploads count for as long as they run. Further requests wait; if their deadline passes
+    /// meanwhile, the error names this limit. When they fill the window (4 to 32 MiB), the client sends no more of them.
     #[must_use]
     pub fn max_concurrent_requests(mut self, requests: usize) -> Self {
         self.transport.max_concurrent_requests = requests.max(1);

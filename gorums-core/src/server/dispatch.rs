@@ -21,6 +21,7 @@ use crate::link::queue::LocalRequest;
 use crate::link::serving::{Content, Dispatch, MAX_REPLY_BYTES, Request};
 use crate::server::active::{Facts, Metadata, RequestSlot};
 use crate::server::context::ServerContext;
+use crate::server::expiry::ExpiryTimer;
 use crate::server::handler::{Handler, Methods};
 use crate::server::memory::HandlerMemory;
 use crate::server::replier::Replier;
@@ -28,7 +29,7 @@ use crate::server::services::Services;
 use crate::server::session::Session;
 use crate::server::time_slice::TimeSlice;
 use crate::server::turn_queue::TurnQueue;
-use crate::wire::{self, Message};
+use crate::wire::{self, LoadReport, Message};
 
 pub(crate) struct Dispatcher {
     services: Services,
@@ -36,6 +37,9 @@ pub(crate) struct Dispatcher {
     methods: Option<Arc<Methods>>,
     session: Arc<Session>,
     waiting: TurnQueue,
+    expiry: ExpiryTimer,
+    /// The caller was told that it has reached the limit of handlers.
+    is_at_limit: bool,
     /// The method of the last request that was started.
     last: Option<usize>,
     /// The answer to requests that have expired behind it. On a slow node, thousands do so at once.
@@ -69,6 +73,8 @@ impl Dispatcher {
             methods: None,
             session,
             waiting,
+            expiry: ExpiryTimer::default(),
+            is_at_limit: false,
             last: None,
             expired: None,
             slot: RequestSlot::default(),
@@ -115,15 +121,15 @@ impl Dispatcher {
     }
 
     fn start_request(&mut self, request: Request, now: Instant, cx: &mut Context<'_>) {
-        let Request { id, content, received, .. } = request;
+        let Request { id, content, deadline, .. } = request;
         match content {
             Content::Received(message) => {
                 if let Ok(message) = Message::parse(&message) {
-                    self.start_handler(Opened::of(&message, received), now, cx);
+                    self.start_handler(Opened::of(&message, deadline), now, cx);
                 }
             }
             Content::Local(request) => {
-                let LocalRequest { method, payload, deadline, metadata, .. } = *request;
+                let LocalRequest { method, payload, metadata, .. } = *request;
                 let metadata = metadata.map_or(Metadata::None, Metadata::Local);
                 self.start_handler(
                     Opened { id, method: method.as_bytes(), payload, deadline, metadata },
@@ -182,6 +188,50 @@ impl Dispatcher {
         self.slot.end(request);
         self.slice.ran(now);
     }
+
+    /// Drops and answers the waiting requests whose deadlines have passed, so that their sender may send others.
+    fn drop_expired(&mut self, cx: &mut Context<'_>) {
+        while let Some(earliest) = self.waiting.earliest_deadline()
+            && let Some(now) = self.expiry.poll_due(earliest, cx)
+        {
+            let (session, status, mut count) = (&self.session, self.expiry_status(), 0_usize);
+            self.waiting.expire(now, |request| {
+                // The answers to a caller that does not read must not pile up.
+                let has_room = session.reply_bytes() < MAX_REPLY_BYTES;
+                if has_room {
+                    session.reply_status(request.id, request.content.method(), &status);
+                    count += 1;
+                }
+                has_room
+            });
+            if count > 0 {
+                let (peer, reason) = (session.channel().address(), status.message());
+                tracing::debug!(%peer, count, reason, "dropped waiting requests");
+            }
+        }
+    }
+
+    /// The answer to a request that expires while it waits.
+    fn expiry_status(&self) -> Status {
+        if !self.session.has_room_for_handler() {
+            let limit = self.session.handler_limit();
+            return never_started(format!(
+                "{EXPIRED}, because `max_concurrent_requests` ({limit}) was reached"
+            ));
+        }
+        expired(self.methods.as_ref().zip(self.last).map(|(methods, last)| methods.handler(last).name()))
+    }
+
+    /// Tells the caller when it reaches the limit of handlers, and when it is below again. So its errors can name the limit.
+    fn report_limit(&mut self) {
+        let is_at_limit = !self.session.has_room_for_handler();
+        if is_at_limit != self.is_at_limit && self.session.reply_bytes() < MAX_REPLY_BYTES {
+            self.is_at_limit = is_at_limit;
+            let (peer, limit) = (self.session.channel().address(), self.session.handler_limit());
+            tracing::debug!(%peer, limit, is_at_limit, "checked `max_concurrent_requests`");
+            self.session.report(&LoadReport { handler_limit: if is_at_limit { limit as u64 } else { 0 } });
+        }
+    }
 }
 
 /// What a handler needs of its request, wherever that came from.
@@ -195,11 +245,11 @@ struct Opened<'a> {
 
 impl<'a> Opened<'a> {
     #[inline(always)]
-    fn of(message: &Message<'a>, received: Instant) -> Self {
+    fn of(message: &Message<'a>, deadline: Option<Instant>) -> Self {
         Self {
             id: MessageId::from_wire(message.id()),
             method: message.method_bytes(),
-            deadline: message.timeout().and_then(|timeout| received.checked_add(timeout)),
+            deadline,
             metadata: message.with_metadata().map_or(Metadata::None, Metadata::Encoded),
             payload: Payload::Encoded(message.payload()),
         }
@@ -235,7 +285,7 @@ impl Dispatch for Dispatcher {
 
     fn receive(&mut self, message: &Message<'_>, now: Instant, cx: &mut Context<'_>) {
         if self.is_free() {
-            self.start_handler(Opened::of(message, now), now, cx);
+            self.start_handler(Opened::of(message, message.deadline(now)), now, cx);
         } else {
             self.waiting.push(Request::of(message, now));
         }
@@ -255,6 +305,10 @@ impl Dispatch for Dispatcher {
         self.waiting.bytes()
     }
 
+    fn newest_waiting_bytes(&self) -> usize {
+        self.waiting.newest_bytes()
+    }
+
     fn is_crowded(&self) -> bool {
         self.waiting.is_crowded()
     }
@@ -263,29 +317,31 @@ impl Dispatch for Dispatcher {
         self.waiting.is_empty() && self.session.running() == 0
     }
 
-    fn start(&mut self, cx: &mut Context<'_>) -> bool {
+    fn start(&mut self, cx: &mut Context<'_>) {
         self.after.retain_mut(|event| event.as_mut().poll(cx).is_pending());
-        let mut progress = false;
         loop {
-            // Whose turn has ended until here is seen below, and who passes it on later wakes this task.
+            // Clear `starting` before the check, so that a turn which ends after the check wakes this task.
             self.session.set_starting(false);
             if !self.may_start() {
-                if self.is_handing_over && self.has_passed() {
-                    self.is_handing_over = false;
-                    self.passed.cancel();
-                }
-                if self.slice.is_spent() && !self.waiting.is_empty() {
-                    // Wakes this task after the runtime has polled its sockets and timers.
-                    let _ = pin!(yield_now()).poll(cx);
-                }
-                return progress;
+                break;
             }
             self.session.set_starting(true);
             while self.has_turn() {
                 let Some(request) = self.waiting.pop() else { break };
-                progress = true;
                 self.start_request(request, Instant::now(), cx);
             }
+        }
+        if !self.waiting.is_empty() || self.is_at_limit {
+            self.drop_expired(cx);
+            self.report_limit();
+            if self.slice.is_spent() {
+                // Wakes this task after the runtime has polled its sockets and timers.
+                let _ = pin!(yield_now()).poll(cx);
+            }
+        }
+        if self.is_handing_over && self.has_passed() {
+            self.is_handing_over = false;
+            self.passed.cancel();
         }
     }
 
@@ -310,10 +366,12 @@ impl Dispatch for Dispatcher {
     }
 }
 
+const EXPIRED: &str = "the deadline passed before the handler could start";
+
 /// The answer to a request whose deadline has passed, after a request of the method `last`.
 #[cold]
 fn expired(last: Option<&str>) -> Status {
-    let mut reason = "the deadline passed before the handler could start".to_owned();
+    let mut reason = EXPIRED.to_owned();
     if let Some(last) = last {
         let _ = write!(
             reason,

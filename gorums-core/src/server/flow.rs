@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use futures_util::stream::{Stream, try_unfold};
 use tokio::task::coop::consume_budget;
-use tokio::time::{sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Status;
 
 use crate::codec::Codec;
 use crate::codec::payload::Payload;
 use crate::id::MessageId;
-use crate::link::flow::handlers::{Flow, UPLOAD_WINDOW};
+use crate::link::flow::handlers::{Flow, UPLOAD_WINDOW, cancelled};
 use crate::server::active::Active;
 use crate::wire::signal::{Signal, cost};
 
@@ -36,14 +36,13 @@ const SHUTDOWN_PATIENCE: Duration = Duration::from_secs(1);
 pub struct Requests<Req: 'static> {
     codec: &'static Codec<Req>,
     handle: FlowHandle,
-    error: Option<Status>,
 }
 
 impl<Req> Requests<Req> {
     pub(super) fn new(codec: &'static Codec<Req>, request: &Arc<Active>) -> Self {
         let handle = FlowHandle::open(request, true);
         handle.signal(&Signal::DataCredit(UPLOAD_WINDOW as u64));
-        Self { codec, handle, error: None }
+        Self { codec, handle }
     }
 
     /// Waits for the next request. `None` means that the upload is complete. The first call
@@ -52,18 +51,23 @@ impl<Req> Requests<Req> {
     /// # Errors
     ///
     /// The upload broke, and every further call returns the same error: `CANCELLED` if the caller gave up or disconnected,
-    /// `DEADLINE_EXCEEDED`, or `DATA_LOSS` if a request was too long or could not be decoded.
+    /// `DEADLINE_EXCEEDED`, or `DATA_LOSS` if a request was too long or could not be decoded. The call then fails, even if
+    /// the handler returns `Ok`.
     ///
     /// # Cancel safety
     ///
     /// You can drop the future and call this again; no request is lost.
     pub async fn message(&mut self) -> Result<Option<Req>, Status> {
-        if let Some(error) = &self.error {
-            return Err(error.clone());
+        if let Some(end) = self.handle.flow.state.lock().last_read.clone() {
+            return end.map(|()| None);
         }
         self.handle.request.release();
         consume_budget().await;
-        self.receive().await.inspect_err(|error| self.error = Some(error.clone()))
+        let next = self.receive().await;
+        if !matches!(next, Ok(Some(_))) {
+            self.handle.flow.state.lock().last_read = Some(next.as_ref().map(drop).map_err(Status::clone));
+        }
+        next
     }
 
     /// The requests as a stream. If the upload breaks, its last item is the error.
@@ -177,8 +181,7 @@ impl FlowHandle {
             changed.await;
             return Ok(());
         };
-        let late = |_| Status::deadline_exceeded("the deadline passed before the stream was complete");
-        timeout_at(deadline, changed).await.map_err(late)
+        timeout_at(deadline, changed).await.map_err(|_| deadline_passed())
     }
 
     fn signal(&self, signal: &Signal) {
@@ -194,11 +197,13 @@ impl Drop for FlowHandle {
     }
 }
 
-/// Breaks the flow of a handler when that ends, however it does. The handler may have passed the flow to another task.
-pub(super) fn ending_flow<F: Future>(
-    request: &Active,
+/// Runs the handler of a streaming call or an upload. Its `Ok` becomes an error if it may have [stopped early](interruption).
+///
+/// Breaks its flow when it ends, however it does: it may have passed the flow to another task.
+pub(super) fn ending_flow<T, F: Future<Output = Result<T, Status>>>(
+    request: &Arc<Active>,
     handler: F,
-) -> impl Future<Output = F::Output> + use<F> {
+) -> impl Future<Output = F::Output> + use<T, F> {
     struct Guard(Arc<Flow>);
 
     impl Drop for Guard {
@@ -208,5 +213,27 @@ pub(super) fn ending_flow<F: Future>(
     }
 
     let guard = request.session().outbox().flows().get(request.facts().id.sequence()).map(Guard);
-    futures_util::FutureExt::inspect(handler, move |_| drop(guard))
+    let request = request.clone();
+    futures_util::FutureExt::map(handler, move |result| {
+        let last_read = guard.and_then(|guard| guard.0.state.lock().last_read.clone());
+        let reply = result?;
+        last_read.unwrap_or_else(|| interruption(&request)).map(|()| reply)
+    })
+}
+
+/// An error if the deadline of a request has passed, or if it was cancelled. Handlers are told to return then, so their `Ok`
+/// does not mean that they have sent or read everything.
+fn interruption(request: &Active) -> Result<(), Status> {
+    let (session, facts) = (request.session(), request.facts());
+    if facts.deadline.is_some_and(|deadline| Instant::now() >= deadline) {
+        Err(deadline_passed())
+    } else if session.is_closed() || session.is_cancelled(facts.id, facts.turn) {
+        Err(cancelled())
+    } else {
+        Ok(())
+    }
+}
+
+fn deadline_passed() -> Status {
+    Status::deadline_exceeded("the deadline passed before the stream was complete")
 }

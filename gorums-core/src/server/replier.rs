@@ -206,7 +206,7 @@ impl Replier {
 ///
 /// The stream of replies ends when the handler returns. If the handler waits for anything other than
 /// [`send`](Self::send), it should also wait for [`cancelled`](crate::ServerContext::cancelled), which resolves when
-/// the caller has gone or the server is shutting down.
+/// the caller has gone or the server is shutting down. Whatever it returns after that, the caller sees no regular end.
 ///
 /// ```
 /// # use std::sync::Arc;

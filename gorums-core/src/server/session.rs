@@ -27,7 +27,7 @@ use crate::server::registry::Registry;
 use crate::server::tasks::{Counted, Tasks};
 use crate::sync::Mutex;
 use crate::transport::{PeerCertificates, announces};
-use crate::wire;
+use crate::wire::{self, LoadReport};
 
 /// Who is at the other end of a stream.
 #[derive(Clone, Debug, Default)]
@@ -64,6 +64,8 @@ pub(crate) struct Session {
     supports_end: AtomicBool,
     /// The caller needs no method names in replies.
     supports_short: AtomicBool,
+    /// The caller understands reports of the load.
+    supports_load: AtomicBool,
     closed: CancellationToken,
     /// The same as `closed`, but cheaper to read, because it is read for every request.
     is_closed: AtomicBool,
@@ -87,6 +89,7 @@ impl Session {
         Arc::new(Self {
             supports_end: AtomicBool::new(false),
             supports_short: AtomicBool::new(false),
+            supports_load: AtomicBool::new(channel.is_local()),
             peer,
             channel,
             outbox,
@@ -106,6 +109,7 @@ impl Session {
     pub(crate) fn announced(&self, headers: &HeaderMap) {
         self.supports_end.store(announces(headers, wire::FEATURE_END), Relaxed);
         self.supports_short.store(announces(headers, wire::FEATURE_SHORT), Relaxed);
+        self.supports_load.store(announces(headers, wire::FEATURE_BACKLOG), Relaxed);
     }
 
     pub(crate) fn peer(&self) -> &Peer {
@@ -170,11 +174,15 @@ impl Session {
         self.running.load(Acquire)
     }
 
+    #[inline]
+    pub(crate) fn handler_limit(&self) -> usize {
+        self.channel().pool().options().transport.max_concurrent_requests
+    }
+
     /// Whether one more handler may run. Those that wait for calls of their own do not count, up to a limit.
     #[inline]
     pub(crate) fn has_room_for_handler(&self) -> bool {
-        let (running, limit) =
-            (self.running(), self.channel().pool().options().transport.max_concurrent_requests);
+        let (running, limit) = (self.running(), self.handler_limit());
         running < limit
             || running - self.waiting.load(Acquire).min(running) < limit
                 && running < limit.saturating_mul(MAX_NESTED)
@@ -183,14 +191,15 @@ impl Session {
     /// A handler waits for a call of its own, which makes room for another one.
     pub(crate) fn handler_waits(&self) {
         self.waiting.fetch_add(1, AcqRel);
-        if self.running() >= self.channel().pool().options().transport.max_concurrent_requests {
+        if self.running() >= self.handler_limit() {
             self.wake();
         }
     }
 
     /// A handler does not wait for calls any longer.
     pub(crate) fn handler_goes_on(&self) {
-        self.waiting.fetch_sub(1, AcqRel);
+        let before = self.waiting.fetch_sub(1, AcqRel);
+        debug_assert!(before > 0, "no handler was waiting");
     }
 
     /// Lets a handler that did not finish at once go on in a task of its own.
@@ -293,6 +302,14 @@ impl Session {
         }
     }
 
+    /// Sends a report to the caller, if it understands them.
+    pub(crate) fn report(&self, report: &LoadReport) {
+        if self.supports_load.load(Relaxed) {
+            let id = MessageId::new(self.channel.pool().pending().initiator(), 0);
+            self.outbox.push(|buf| report.write(id.to_wire(), buf));
+        }
+    }
+
     /// Tells the caller that a streaming call has ended well, if it wants to know.
     pub(crate) fn reply_end(&self, id: MessageId, method: &str) {
         if self.is_local() || self.supports_end.load(Relaxed) {
@@ -310,7 +327,8 @@ struct RunningGuard {
 impl Drop for RunningGuard {
     fn drop(&mut self) {
         self.session.forget_cancellation(self.id, self.turn);
-        self.session.running.fetch_sub(1, AcqRel);
+        let before = self.session.running.fetch_sub(1, AcqRel);
+        debug_assert!(before > 0, "no handler was running");
         self.session.wake();
     }
 }

@@ -4,6 +4,7 @@ use std::collections::{HashMap, VecDeque};
 use std::mem;
 
 use bytes::Bytes;
+use tokio::time::Instant;
 
 use crate::id::MessageId;
 use crate::link::serving::{Content, Request};
@@ -33,6 +34,8 @@ pub(crate) struct TurnQueue {
     wasted: usize,
     /// How many requests, from the first on, have memory of their own.
     owned: usize,
+    /// No waiting request expires before this. It may be the deadline of a request that has left.
+    earliest_deadline: Option<Instant>,
 }
 
 impl TurnQueue {
@@ -45,6 +48,16 @@ impl TurnQueue {
         self.bytes
     }
 
+    /// The size of the newest request.
+    pub(crate) fn newest_bytes(&self) -> usize {
+        let is_live = |request: &&Request| !matches!(request.content, Content::Cancelled);
+        self.requests.iter().rfind(is_live).map_or(0, |request| request.size)
+    }
+
+    pub(crate) fn earliest_deadline(&self) -> Option<Instant> {
+        self.earliest_deadline
+    }
+
     /// Whether further requests should wait elsewhere, if they can.
     pub(crate) fn is_crowded(&self) -> bool {
         self.requests.len() >= CROWD
@@ -53,6 +66,11 @@ impl TurnQueue {
     pub(crate) fn push(&mut self, request: Request) {
         if let Some(index) = &mut self.index {
             index.insert(request.id, self.left + self.requests.len() as u64);
+        }
+        if let Some(deadline) = request.deadline
+            && self.earliest_deadline.is_none_or(|earliest| deadline < earliest)
+        {
+            self.earliest_deadline = Some(deadline);
         }
         self.bytes += request.size;
         self.requests.push_back(request);
@@ -73,6 +91,7 @@ impl TurnQueue {
                 index.remove(&request.id);
             }
             if self.requests.is_empty() {
+                debug_assert_eq!((self.bytes, self.cancelled), (0, 0), "left over in an empty queue");
                 (self.wasted, self.index) = (0, None);
                 if self.requests.capacity() > MAX_KEPT {
                     self.requests = VecDeque::new();
@@ -91,22 +110,35 @@ impl TurnQueue {
         if matches!(request.content, Content::Cancelled) {
             return false;
         }
-        self.bytes -= request.size;
+        let size = vacate(request);
+        self.bytes -= size;
         self.cancelled += 1;
-        let size = mem::take(&mut request.size);
-        request.content = Content::Cancelled;
         self.note_unused_bytes(size);
         true
     }
 
-    /// So many bytes have come that are none of a request that waits.
+    /// Removes the requests whose deadlines have passed by `now`, except those for which `answer` returns false.
+    pub(crate) fn expire(&mut self, now: Instant, mut answer: impl FnMut(&Request) -> bool) {
+        let mut freed = 0;
+        for request in &mut self.requests {
+            if request.deadline.is_some_and(|deadline| deadline <= now) && answer(request) {
+                freed += vacate(request);
+                self.cancelled += 1;
+            }
+        }
+        self.bytes -= freed;
+        self.earliest_deadline = self.requests.iter().filter_map(|request| request.deadline).min();
+        self.note_unused_bytes(freed);
+    }
+
+    /// Records received bytes that belong to no waiting request.
     pub(crate) fn note_unused_bytes(&mut self, bytes: usize) {
         if self.requests.is_empty() {
             return;
         }
         self.wasted += bytes;
         let many = self.cancelled > MAX_SCANNED && 2 * self.cancelled > self.requests.len();
-        if many || self.wasted > MAX_WASTED + 4 * self.bytes {
+        if many || self.cancelled == self.requests.len() || self.wasted > MAX_WASTED + 4 * self.bytes {
             self.tidy_up();
         }
     }
@@ -121,6 +153,7 @@ impl TurnQueue {
         }
         self.requests.retain(|request| !matches!(request.content, Content::Cancelled));
         (self.owned, self.cancelled, self.wasted, self.index) = (self.requests.len(), 0, 0, None);
+        debug_assert_eq!(self.bytes, self.requests.iter().map(|request| request.size).sum::<usize>());
     }
 
     /// Forgets what is behind the last request of a kind.
@@ -145,11 +178,17 @@ impl TurnQueue {
     }
 }
 
+/// Drops the content of a request, which keeps its place for now. Returns the bytes that it counted for.
+fn vacate(request: &mut Request) -> usize {
+    (request.content, request.deadline) = (Content::Cancelled, None);
+    mem::take(&mut request.size)
+}
+
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
+    use std::time::Duration;
 
-    use tokio::time::Instant;
+    use proptest::prelude::*;
 
     use super::*;
     use crate::id::Initiator;
@@ -160,7 +199,13 @@ mod tests {
 
     fn request(number: u64) -> Request {
         let content = Content::Received(Bytes::new());
-        Request { id: id(number), content, size: number as usize % 7, received: Instant::now() }
+        Request {
+            id: id(number),
+            content,
+            size: number as usize % 7,
+            received: Instant::now(),
+            deadline: None,
+        }
     }
 
     #[derive(Clone, Debug)]
@@ -203,6 +248,20 @@ mod tests {
         assert!(!piece.is_unique());
         waiting.note_unused_bytes(2 << 20);
         assert!(piece.is_unique(), "requests of 100 bytes keep a mebibyte");
+    }
+
+    #[test]
+    fn expired_requests_leave_from_any_place_once_they_are_answered() {
+        let (mut waiting, start) = (TurnQueue::default(), Instant::now());
+        let at = |seconds| start + Duration::from_secs(seconds);
+        for (number, seconds) in [(1, None), (2, Some(9)), (3, Some(1)), (4, Some(2)), (5, Some(5))] {
+            waiting.push(Request { deadline: seconds.map(at), ..request(number) });
+        }
+        waiting.expire(at(2), |request| request.id == id(3));
+        assert_eq!((waiting.bytes(), waiting.earliest_deadline()), (1 + 2 + 4 + 5, Some(at(2))));
+        waiting.expire(at(5), |_| true);
+        assert_eq!((waiting.bytes(), waiting.earliest_deadline()), (1 + 2, Some(at(9))));
+        assert_eq!(std::iter::from_fn(|| Some(waiting.pop()?.id)).collect::<Vec<_>>(), [id(1), id(2)]);
     }
 
     proptest! {

@@ -18,7 +18,8 @@ const SEND_BUFFER: usize = 2 * MAX_FRAME as usize;
 
 /// Reads the body of the request.
 ///
-/// The host returns window for all that is read. So reading pauses while a window of requests waits for its turn.
+/// The host returns window for all that is read. So reading pauses while the stream keeps a whole window back, which it
+/// does only for a client without [credit for requests](crate::link::flow::requests).
 pub(super) struct Reader {
     body: tonic::body::Body,
     unreleased: usize,

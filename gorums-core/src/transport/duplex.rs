@@ -16,7 +16,7 @@ use crate::transport::body::{self, ResponseBody};
 use crate::transport::lean::LeanStream;
 use crate::transport::sink::Sink;
 use crate::transport::status::{read_error, write_status};
-use crate::transport::{Hop, MAX_FRAME, Traffic, TransportError};
+use crate::transport::{Hop, MAX_FRAME, STREAM_WINDOW, Traffic, TransportError};
 use crate::wire;
 
 /// `h2` makes a system call for each long frame. Below this length, it costs less to copy pieces into one.
@@ -247,6 +247,11 @@ impl Duplex {
                 data.map_ok(|data| data.map(Received::Data))
             }
         }
+    }
+
+    /// The size of the window that this end grants.
+    pub(crate) fn receive_window(&self) -> usize {
+        self.lean.as_ref().and_then(LeanStream::receive_window).unwrap_or(STREAM_WINDOW as usize)
     }
 
     /// The peer may send this many bytes more.

@@ -90,6 +90,11 @@ impl LeanStream {
         self.socket.with(|state| state.poll_receive(self.id, cx))
     }
 
+    /// The size of the window that this end grants, while the stream is open.
+    pub(super) fn receive_window(&self) -> Option<usize> {
+        self.socket.with(|state| state.receive_window(self.id))
+    }
+
     /// The peer may send this many bytes more.
     pub(super) fn release(&self, bytes: usize) {
         self.socket.with(|state| state.release(self.id, bytes));

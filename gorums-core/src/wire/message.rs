@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::encoding::{DecodeContext, WireType, check_wire_type, decode_key, decode_varint, skip_field};
 use prost::{DecodeError as Malformed, Message as _};
+use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
 
 use super::envelope::{self, DecodeError, Envelope, RpcStatus};
@@ -88,6 +89,15 @@ impl<'a> Message<'a> {
         }
     }
 
+    /// The method in the head of a message, if it follows the id and is there in full.
+    pub(crate) fn method_of_head(head: &[u8]) -> Option<&[u8]> {
+        let mut fields = Fields::of(head);
+        let (tag, wire_type) = fields.next().ok()??;
+        fields.skip(tag, wire_type).ok()?;
+        let (tag, wire_type) = fields.next().ok()?.filter(|(tag, _)| *tag == field::METHOD)?;
+        fields.content(tag, wire_type).ok()
+    }
+
     pub(crate) fn id(&self) -> u64 {
         self.id
     }
@@ -105,6 +115,12 @@ impl<'a> Message<'a> {
     /// The remaining time that the caller gives this request, if it says so.
     pub(crate) fn timeout(&self) -> Option<Duration> {
         self.timeout
+    }
+
+    /// The deadline of a request that was `received` at this time.
+    #[inline(always)]
+    pub(crate) fn deadline(&self, received: Instant) -> Option<Instant> {
+        received.checked_add(self.timeout()?)
     }
 
     /// What the metadata counts for, deadline included: its bytes, and 32 for each entry.

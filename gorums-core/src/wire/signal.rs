@@ -5,7 +5,7 @@
 use bytes::{Bytes, BytesMut};
 use prost::encoding::{decode_varint, encode_varint, encoded_len_varint};
 
-use super::{Message, Outline, encode};
+use super::{BACKLOG_CREDIT, Message, Outline, encode};
 
 /// The method of [`Signal::Data`].
 pub(crate) const DATA: &str = "gorums.Data";
@@ -19,6 +19,9 @@ const BLOCKED: &str = "gorums.Blocked";
 
 /// The credit with which a stream of replies starts. A stream of requests starts with none.
 pub(crate) const REPLY_CREDIT: usize = 4 << 20;
+
+/// The credit with which each end starts to send requests, with the feature [`backlog`](super::FEATURE_BACKLOG).
+pub(crate) const REQUEST_CREDIT: usize = 4 << 20;
 
 /// The credit that a payload of this length takes. A sender may send while it has any credit left.
 pub(crate) const fn cost(len: usize) -> usize {
@@ -42,6 +45,8 @@ pub(crate) enum Signal {
     DataCredit(u64),
     /// From the handler: it reads no more requests.
     DataStop,
+    /// From either end, for the whole stream: more credit for the requests of new calls, as a varint.
+    BacklogCredit(u64),
 }
 
 impl Signal {
@@ -57,6 +62,7 @@ impl Signal {
             DATA_BLOCKED => Self::DataBlocked,
             DATA_CREDIT => Self::DataCredit(credit()),
             DATA_STOP => Self::DataStop,
+            BACKLOG_CREDIT => Self::BacklogCredit(credit()),
             _ => return None,
         })
     }
@@ -64,7 +70,7 @@ impl Signal {
     pub(crate) fn write(&self, id: u64, buf: &mut BytesMut) {
         let outline = Outline::reply(id, self.method());
         match self {
-            Self::Credit(credit) | Self::DataCredit(credit) => {
+            Self::Credit(credit) | Self::DataCredit(credit) | Self::BacklogCredit(credit) => {
                 encode(buf, &outline, encoded_len_varint(*credit), |buf| encode_varint(*credit, buf));
             }
             Self::Data(payload) => encode(buf, &outline, payload.len(), |buf| buf.extend_from_slice(payload)),
@@ -84,6 +90,7 @@ impl Signal {
             Self::DataBlocked => DATA_BLOCKED,
             Self::DataCredit(_) => DATA_CREDIT,
             Self::DataStop => DATA_STOP,
+            Self::BacklogCredit(_) => BACKLOG_CREDIT,
         }
     }
 }

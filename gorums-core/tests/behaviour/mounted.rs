@@ -207,7 +207,7 @@ async fn the_response_promises_no_window_and_other_requests_are_turned_away() {
         mounted.clone().oneshot(request.body(tonic::body::Body::empty()).unwrap()).await.unwrap()
     };
     let accepted = ask("POST", "application/grpc").await;
-    assert_eq!(accepted.headers()[wire::FEATURES], "cancel,end,short,retire,credit");
+    assert_eq!(accepted.headers()[wire::FEATURES], "cancel,end,short,retire,credit,backlog");
     assert_eq!(ask("POST", "text/plain").await.status(), 415);
     assert_eq!(ask("GET", "application/grpc").await.status(), 405);
 }

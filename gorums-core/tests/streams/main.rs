@@ -1,6 +1,7 @@
 //! Streams of replies and of requests: flow control for each call, on every kind of link, in virtual time.
 #![allow(clippy::unwrap_used, missing_docs, unreachable_pub)]
 
+mod control;
 mod peers;
 mod replies;
 #[allow(dead_code, reason = "shared with the matrix")]

@@ -3,13 +3,13 @@
 use bytes::Bytes;
 use futures_util::StreamExt;
 use gorums_core::testing::Network;
-use gorums_core::wire::{self, Envelope, Messages};
-use gorums_core::{BoxedIo, Code, Configuration, NodeErrorKind, Server};
+use gorums_core::wire::{self, Entry, Envelope, Messages};
+use gorums_core::{BoxedIo, Code, Configuration, NodeErrorKind, Server, ServerBuilder};
 use h2::{RecvStream, SendStream};
 use prost::Message;
 use tokio::time::{sleep, timeout};
 
-use crate::world::{Blobs, GET, MIB, PUT, SECOND, get, part};
+use crate::world::{Blobs, GET, MIB, PING, PUT, SECOND, get, part};
 
 const OPENING: &[u8] = b"\x07gorums.Upload";
 
@@ -19,24 +19,45 @@ struct Peer {
     messages: Messages,
 }
 
+fn serve(server: ServerBuilder) -> (Network, Blobs) {
+    let (network, blobs) = (Network::new(), Blobs::default());
+    tokio::spawn(server.add_service(blobs.clone()).serve_with_incoming(network.listen("node:1")));
+    (network, blobs)
+}
+
 impl Peer {
     async fn client(features: &str) -> (Self, Blobs) {
-        let (network, blobs) = (Network::new(), Blobs::default());
-        tokio::spawn(
-            Server::builder().add_service(blobs.clone()).serve_with_incoming(network.listen("node:1")),
-        );
-        let io = gorums_core::Connector::connect(&network, "node:1".into()).await.unwrap();
+        let (network, blobs) = serve(Server::builder());
+        (Self::open(&network, wire::FEATURES, features).await.unwrap(), blobs)
+    }
+
+    /// A client whose upload takes the server's only place for a handler, so that all further requests wait.
+    async fn at_limit(features: &str) -> Self {
+        let (network, _) = serve(Server::builder().max_concurrent_requests(1));
+        let mut peer = Self::open(&network, wire::FEATURES, features).await.unwrap();
+        peer.send(1, PUT.name(), OPENING);
+        assert_eq!(peer.methods().await, ["gorums.DataCredit"]);
+        peer
+    }
+
+    async fn open(network: &Network, header: &str, value: &str) -> Result<Self, h2::Error> {
+        let io = gorums_core::Connector::connect(network, "node:1".into()).await.unwrap();
         let (mut streams, connection) = h2::client::handshake(io).await.unwrap();
         tokio::spawn(connection);
         let request = http::Request::post(format!("http://node{}", wire::NODE_STREAM));
-        let request = request.header("content-type", "application/grpc").header(wire::FEATURES, features);
+        let request = request.header("content-type", "application/grpc").header(header, value);
         let (response, output) = streams.send_request(request.body(()).unwrap(), false).unwrap();
-        let input = response.await.unwrap().into_body();
-        (Self { output, input, messages: Messages::new(usize::MAX) }, blobs)
+        let input = response.await?.into_body();
+        Ok(Self { output, input, messages: Messages::new(usize::MAX) })
     }
 
     fn send(&mut self, id: u64, method: &'static str, payload: impl Into<Bytes>) {
+        self.send_with(id, method, payload, Vec::new());
+    }
+
+    fn send_with(&mut self, id: u64, method: &'static str, payload: impl Into<Bytes>, entry: Vec<Entry>) {
         let message = Envelope {
+            entry,
             message_seq_no: id,
             method: method.into(),
             payload: payload.into(),
@@ -90,6 +111,63 @@ async fn credit_is_counted_in_bytes_and_cannot_overflow() {
         peer.send(1, "gorums.Credit", [&[0xff; 9][..], &[1]].concat());
     }
     assert_eq!(peer.methods().await.iter().filter(|method| method.is_empty()).count(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_grant_that_allows_no_reply_gets_no_answer() {
+    let (mut peer, _) = Peer::client("credit,short").await;
+    peer.send(1, GET.name(), part(7, MIB).encode_to_vec());
+    assert_eq!(peer.methods().await.last().unwrap(), "gorums.Blocked");
+    for credit in [0, 1, 0] {
+        peer.send(1, "gorums.Credit", vec![credit]);
+        assert_eq!(peer.methods().await, [""; 0]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn expired_requests_free_the_window_of_an_older_client() {
+    let mut peer = Peer::at_limit("credit").await;
+    for id in 2..8 {
+        let timeout = Entry { key: "grpc-timeout".into(), value: "500m".into() };
+        peer.send_with(id, PING.name(), part(0, MIB).encode_to_vec(), vec![timeout]);
+    }
+    peer.send(1, "gorums.DataEnd", "");
+    let answers = peer.receive().await;
+    let first = answers[0].status.as_ref().unwrap().to_status();
+    assert_eq!((answers[0].message_seq_no, first.code()), (2, Code::DeadlineExceeded));
+    assert!(first.message().contains("max_concurrent_requests"), "{first}");
+    assert!(answers.iter().any(|answer| answer.message_seq_no == 1 && answer.status.is_none()));
+    assert_eq!(answers.len(), 7);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_that_ignores_its_credit_for_requests_is_stopped_by_the_window() {
+    let (mut peer, len) = (Peer::at_limit("credit,backlog").await, 64 << 10);
+    let mut sent = 0;
+    for id in 2..1000 {
+        peer.output.reserve_capacity(len + 100);
+        sleep(SECOND / 100).await;
+        if peer.output.capacity() < len + 100 {
+            break;
+        }
+        peer.send(id, PING.name(), part(0, len).encode_to_vec());
+        sent += len;
+    }
+    assert!((5 * MIB..9 * MIB).contains(&sent), "{sent}");
+    assert_eq!(peer.methods().await, [""; 0]);
+}
+
+/// G1: a proxy may hold a stream up for longer than the next one lives.
+#[tokio::test(start_paused = true)]
+async fn a_stream_that_arrives_after_the_end_of_its_successor_is_refused() {
+    let (network, _) = serve(Server::builder());
+    drop(Peer::open(&network, wire::CLIENT, "name-2").await.unwrap());
+    sleep(500 * SECOND).await;
+    let refusal = Peer::open(&network, wire::CLIENT, "name-1").await.map(drop).unwrap_err();
+    assert_eq!(refusal.reason(), Some(h2::Reason::REFUSED_STREAM));
+    let mut peer = Peer::open(&network, wire::CLIENT, "name-3").await.unwrap();
+    peer.send(1, PING.name(), "");
+    assert_eq!(peer.methods().await, [PING.name()]);
 }
 
 #[tokio::test(start_paused = true)]

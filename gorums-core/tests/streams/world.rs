@@ -9,7 +9,7 @@ use futures_util::stream::{self, Stream};
 use gorums_core::codegen::prost;
 use gorums_core::testing::{Cluster, Network};
 use gorums_core::{
-    CallOptions, CallType, Code, Configuration, Method, Methods, Next, QuorumTarget, QuorumUpload,
+    CallOptions, CallType, Code, Configuration, Method, Methods, Next, Node, QuorumTarget, QuorumUpload,
     RequestStream, Requests, Server, ServerCall, ServerHandle, Service, Status, StreamingCall, UploadMethod,
 };
 use tokio::sync::watch;
@@ -146,6 +146,8 @@ pub const WAYS: &[Way] =
 /// One node.
 pub struct World {
     pub nodes: Configuration,
+    /// The same node, with the same order key.
+    pub node: Node,
     pub blobs: Blobs,
     pub front: Arc<Front>,
     pub server: ServerHandle,
@@ -154,9 +156,18 @@ pub struct World {
 
 impl World {
     pub async fn start(way: Way) -> Self {
+        Self::with_service(way, None::<Blobs>).await
+    }
+
+    /// With a further service, both ends offer it beside the blobs.
+    pub async fn with_service(way: Way, service: Option<impl Service + Clone>) -> Self {
         eprintln!("{way:?}");
         let (network, blobs) = (Network::new(), Blobs::default());
+        let methods = || service.iter().cloned().fold(Methods::from(blobs.clone()), Methods::add_service);
         let mut server = Server::builder().add_service(blobs.clone());
+        if let Some(service) = service.clone() {
+            server = server.add_service(service);
+        }
         if way == Way::Intercepted {
             server = server.interceptor(async |call: ServerCall, next: Next| {
                 tokio::task::yield_now().await;
@@ -173,8 +184,10 @@ impl World {
         let route = front.clone();
         let builder = Configuration::builder().connector(move |_: Arc<str>| route.clone().connect());
         let builder = match way {
-            Way::Local => builder.local_node(1, blobs.clone()),
-            Way::Back => builder.nodes(["front:1"]).serve_callbacks(blobs.clone()),
+            Way::Local => builder.local_node(1, methods()),
+            _ if way == Way::Back || service.is_some() => {
+                builder.nodes(["front:1"]).serve_callbacks(methods())
+            }
             _ => builder.nodes(["front:1"]),
         };
         let dialler = builder.connect_lazy().unwrap();
@@ -184,6 +197,7 @@ impl World {
             Way::OrderKey => dialler.with_options(CallOptions::new().order_key(3)),
             _ => dialler.clone(),
         };
-        Self { nodes, blobs, front, server, _dialler: dialler }
+        let node = nodes.nodes()[0].with_order_key(if way == Way::OrderKey { 3 } else { 0 });
+        Self { nodes, node, blobs, front, server, _dialler: dialler }
     }
 }

@@ -39,14 +39,14 @@ pub(crate) struct State {
     pub(crate) requests: VecDeque<Bytes>,
     /// Set when nothing more comes from the caller: `Ok` if its upload is complete.
     pub(crate) end: Option<Result<(), Status>>,
+    /// Set when the handler has read to the end of the upload, or has got an error instead.
+    pub(crate) last_read: Option<Result<(), Status>>,
 }
 
 impl Flows {
     pub(crate) fn open(&self, call: u64, is_upload: bool) -> Arc<Flow> {
-        let mut credit = Credit::default();
-        credit.add(REPLY_CREDIT as u64);
-        let state =
-            State { credit, window: Window::new(UPLOAD_WINDOW), requests: VecDeque::new(), end: None };
+        let (credit, window) = (Credit::new(REPLY_CREDIT), Window::new(UPLOAD_WINDOW));
+        let state = State { credit, window, requests: VecDeque::new(), end: None, last_read: None };
         let flow = Arc::new(Flow { is_upload, state: Mutex::new(state), changed: Notify::new() });
         let mut table = self.0.lock();
         let refusal = if table.has_ended {
@@ -69,6 +69,7 @@ impl Flows {
             table.uploads -= usize::from(flow.is_upload);
             table.flows.remove(&call);
         }
+        debug_assert!(table.uploads <= table.flows.len(), "more uploads than flows");
     }
 
     pub(crate) fn uploads(&self) -> usize {
@@ -105,7 +106,7 @@ impl Flow {
             Signal::DataEnd => state.end = Some(Ok(())),
             Signal::DataAbort => state.end = Some(Err(cancelled())),
             Signal::DataBlocked => state.window.blocked(),
-            Signal::Blocked | Signal::DataCredit(_) | Signal::DataStop => {}
+            Signal::Blocked | Signal::DataCredit(_) | Signal::DataStop | Signal::BacklogCredit(_) => {}
         }
         drop(state);
         self.changed.notify_one();
@@ -122,7 +123,7 @@ impl Flow {
     }
 }
 
-fn cancelled() -> Status {
+pub(crate) fn cancelled() -> Status {
     Status::cancelled("the call ended before its stream was complete")
 }
 

@@ -9,7 +9,7 @@ use crate::wire::{self, Message};
 impl MessageRouter {
     /// False if the message is no signal.
     #[cold]
-    pub(crate) fn signal(&self, message: &Message<'_>) -> bool {
+    pub(crate) fn signal(&mut self, message: &Message<'_>) -> bool {
         let Some(signal) = Signal::read(message) else { return false };
         let call = MessageId::from_wire(message.id()).sequence();
         let (id, channel) = (MessageId::new(self.own, call), &self.channel);
@@ -28,6 +28,7 @@ impl MessageRouter {
                 }
             }
             Signal::DataStop => channel.uploads().remove(id),
+            Signal::BacklogCredit(credit) => self.request_credit.add(credit),
             signal => {
                 if let Some(flow) = self.outbox.flows().get(call) {
                     flow.receive(signal);

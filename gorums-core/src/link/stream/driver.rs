@@ -33,7 +33,7 @@ pub(crate) trait Transport {
     fn receive(&mut self, router: &mut MessageRouter, cx: &mut Context<'_>) -> Result<bool, TransportError>;
 
     /// Sends what waits in the queue of the router's channel, as far as the peer has room.
-    fn send(&mut self, router: &MessageRouter, cx: &mut Context<'_>) -> Result<Next, TransportError>;
+    fn send(&mut self, router: &mut MessageRouter, cx: &mut Context<'_>) -> Result<Next, TransportError>;
 
     /// Closes the stream step by step, if one of its ends wants that. True when it is closed.
     fn close(&mut self, router: &mut MessageRouter) -> bool;
@@ -186,7 +186,7 @@ impl<T: Transport> Driver<T> {
         self.router.begin();
         let more_to_receive = self.transport.receive(&mut self.router, cx)?;
         self.router.start_requests(cx);
-        let next = self.transport.send(&self.router, cx)?;
+        let next = self.transport.send(&mut self.router, cx)?;
         // Replies that were sent make room for the replies of others.
         Ok(if more_to_receive || self.router.may_start() { Next::Now } else { next })
     }

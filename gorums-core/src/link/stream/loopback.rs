@@ -48,7 +48,8 @@ impl Transport for Loopback {
             let (id, size) = (request.id, request.len());
             if router.channel().mark_sent(&request, router.outbox().epoch()).is_some() {
                 let Body::Local(request) = request.body else { unreachable!("it is the own node's queue") };
-                router.request(Request { id, content: Content::Local(request), size, received: now }, cx);
+                let (deadline, content) = (request.deadline, Content::Local(request));
+                router.request(Request { id, content, size, received: now, deadline }, cx);
             }
         }
         if control.is_some() || router.outbox().has_uploads() {
@@ -58,7 +59,7 @@ impl Transport for Loopback {
     }
 
     /// Handlers give their replies to the calls themselves, and the next pass receives what is queued.
-    fn send(&mut self, router: &MessageRouter, cx: &mut Context<'_>) -> Result<Next, TransportError> {
+    fn send(&mut self, router: &mut MessageRouter, cx: &mut Context<'_>) -> Result<Next, TransportError> {
         Ok(router.channel().with_queue(|queue| {
             if (queue.is_empty() || router.is_crowded()) && !router.outbox().has_uploads() {
                 queue.park(cx.waker());

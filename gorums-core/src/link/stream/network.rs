@@ -17,13 +17,13 @@ use crate::link::stream::driver::{End, Next, Transport};
 use crate::link::stream::portion::Portions;
 use crate::link::stream::precedence::Precedence;
 use crate::transport::{Duplex, Received, Traffic, TransportError, announces};
-use crate::wire::{self, Cut, FrameError, Messages};
+use crate::wire::{self, Cut, Messages};
 
 /// The window that is requested from the stream for one batch, in bytes.
 const BATCH: usize = 1 << 20;
-/// The part of the stream's window that requests leave free for replies, in bytes. Without it, there could be a
-/// deadlock: requests that wait for their turn at the peer use up the window, while the handler that holds the turn
-/// waits for a reply from this end.
+/// The part of the stream's window that requests leave free for replies, in bytes, if the peer lacks the feature `backlog`.
+/// Requests that wait for their turn at such a peer use up the window, while the handler that holds the turn may wait for
+/// a reply from this end.
 const REPLY_RESERVE: usize = 1 << 20;
 /// How many frames are read in one pass.
 const MAX_READS: usize = 32;
@@ -35,6 +35,7 @@ pub(crate) struct Network {
     messages: Messages,
     /// Received bytes that were not yet returned to the peer as window.
     held: usize,
+    backlog: Backlog,
     batch: Batch,
     /// Bytes of the window that requests leave to replies.
     reserve: usize,
@@ -46,6 +47,17 @@ pub(crate) struct Network {
     check: Option<Check>,
     /// Reported after all that has arrived was read: replies, and the status with which the peer ended the stream.
     write_error: Option<TransportError>,
+}
+
+/// What stops the peer while its requests wait for their turn.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Backlog {
+    /// They keep their part of the window, which holds up all of its messages. For Go nodes and earlier releases.
+    HoldsWindow,
+    /// They keep only their [credit](crate::link::flow::requests).
+    HoldsCredit,
+    /// The same, and a grant is in the outbox. There is only one at a time, because the peer may not read.
+    GrantQueued,
 }
 
 type Check = Box<dyn FnOnce(&HeaderMap) -> Result<(), TransportError> + Send>;
@@ -66,6 +78,7 @@ impl Network {
             messages: Messages::new(channel.pool().options().transport.max_message_size),
             channel,
             held: 0,
+            backlog: Backlog::HoldsWindow,
             batch: Batch::new(router.outbox().epoch()),
             reserve: 0,
             precedence: Precedence::default(),
@@ -82,8 +95,10 @@ impl Network {
     pub(crate) fn announced(&mut self, router: &mut MessageRouter, headers: &HeaderMap) {
         router.announced(headers);
         // A proxy passes the header on, but has a window of its own.
-        if announces(headers, wire::FEATURE_WINDOW) && self.duplex.hop().has_full_window() && router.serves()
-        {
+        let has_full_window = announces(headers, wire::FEATURE_WINDOW) && self.duplex.hop().has_full_window();
+        if announces(headers, wire::FEATURE_BACKLOG) {
+            self.backlog = Backlog::HoldsCredit;
+        } else if has_full_window && router.serves() {
             self.reserve = REPLY_RESERVE;
         }
     }
@@ -187,9 +202,7 @@ impl Network {
             match self.messages.next_cut()? {
                 None => break,
                 Some(Cut::Message(message)) => router.route(&message, &message, now, cx)?,
-                Some(Cut::TooLong { head, len, limit }) => {
-                    router.too_long(&head, FrameError::TooLong { len, limit }, now, cx)?;
-                }
+                Some(Cut::TooLong { head, len, limit }) => router.too_long(&head, len, limit, now, cx)?,
             }
         }
         match self.messages.take_skipped() {
@@ -199,7 +212,8 @@ impl Network {
         Ok(())
     }
 
-    /// What waits to be written, beside so many bytes of `replies`. If no request waits, the queue will wake this task.
+    /// What waits to be written, beside so many bytes of `replies`. Requests count only if there is credit for them.
+    /// If no request waits, the queue will wake this task.
     fn waiting(&self, router: &MessageRouter, replies: usize, cx: &mut Context<'_>) -> Option<Load> {
         if !self.batch.is_empty() {
             // A batch that has been started is finished first.
@@ -208,6 +222,9 @@ impl Network {
         let mut load = Load { bytes: replies, requests: 0, has_replies: replies > 0 };
         if !router.is_retired() {
             self.channel.with_queue(|queue| {
+                if router.request_credit.available() == 0 {
+                    return queue.park_for_room(cx.waker());
+                }
                 if queue.is_empty() && replies == 0 {
                     queue.park(cx.waker());
                 }
@@ -221,12 +238,26 @@ impl Network {
         (load.has_replies || load.requests > 0).then_some(load)
     }
 
-    fn write(&mut self, router: &MessageRouter, cx: &mut Context<'_>) -> Result<Next, TransportError> {
+    /// Lets the peer send more, for all that has arrived and does not wait for its turn.
+    #[inline]
+    fn release(&mut self, router: &mut MessageRouter) {
         let waiting = router.waiting_bytes();
-        if self.held > waiting {
-            self.duplex.release(self.held - waiting);
-            self.held = waiting;
+        // The window still stops a peer that ignores its credit.
+        let kept =
+            if self.backlog == Backlog::HoldsWindow { waiting } else { router.bytes_beyond_credit(waiting) };
+        if self.held > kept {
+            self.duplex.release(self.held - kept);
+            self.held = kept;
         }
+        if self.backlog == Backlog::HoldsCredit
+            && router.grant_requests(waiting, || self.duplex.receive_window())
+        {
+            self.backlog = Backlog::GrantQueued;
+        }
+    }
+
+    fn write(&mut self, router: &mut MessageRouter, cx: &mut Context<'_>) -> Result<Next, TransportError> {
+        self.release(router);
         while !self.ended.output {
             let replies = router.outbox().len();
             let Some(load) = self.waiting(router, replies, cx) else {
@@ -257,9 +288,17 @@ impl Network {
                 }
                 if let Some(replies) = router.outbox().take() {
                     self.batch.push(replies.freeze());
+                    if self.backlog == Backlog::GrantQueued {
+                        self.backlog = Backlog::HoldsCredit;
+                        // More credit may have become free while that grant waited.
+                        self.release(router);
+                    }
                 }
                 if load.requests > 0 && room > self.reserve {
-                    self.batch.fill(&self.channel, room - self.reserve);
+                    let before = self.batch.len();
+                    self.batch
+                        .fill(&self.channel, (room - self.reserve).min(router.request_credit.available()));
+                    router.request_credit.spend(self.batch.len() - before);
                     self.precedence = Precedence::default();
                 } else if load.requests > 0 {
                     self.precedence.record_passed(self.batch.len());
@@ -321,7 +360,7 @@ impl Transport for Network {
         Ok(true)
     }
 
-    fn send(&mut self, router: &MessageRouter, cx: &mut Context<'_>) -> Result<Next, TransportError> {
+    fn send(&mut self, router: &mut MessageRouter, cx: &mut Context<'_>) -> Result<Next, TransportError> {
         let next = if self.write_error.is_some() {
             Next::Now
         } else {

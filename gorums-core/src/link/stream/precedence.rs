@@ -1,4 +1,4 @@
-//! Keeps replies from starving requests.
+//! Keeps replies from starving requests, on streams to peers without the feature `backlog`.
 //!
 //! Requests leave a part of the window to replies. So replies that fill the link would pass them for ever. After many bytes
 //! of such replies, further ones pause until that part of the window is free again. The pause has an end, because the window

@@ -301,6 +301,10 @@ impl State {
         }
     }
 
+    pub(super) fn receive_window(&self, id: u32) -> Option<usize> {
+        self.streams.get(&id).map(|stream| stream.size.bytes())
+    }
+
     pub(super) fn poll_room(&mut self, id: u32, above: usize, cx: &mut Context<'_>) -> Poll<(usize, usize)> {
         let Some(stream) = self.streams.get_mut(&id) else { return Poll::Pending };
         let has_turn = self.output.len() < self.frame.bytes || stream.sent_at <= self.written;

@@ -32,6 +32,10 @@ impl Default for WindowSize {
 }
 
 impl WindowSize {
+    pub(super) fn bytes(&self) -> usize {
+        MIN_WINDOW + self.extra
+    }
+
     /// The credit to grant for the bytes that were `consumed` since the last grant.
     pub(super) fn credit(&mut self, consumed: usize, round_trip: Duration, now: Instant) -> usize {
         let Some(since) = self.granted.replace(now) else { return consumed };

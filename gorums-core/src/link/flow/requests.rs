@@ -1,0 +1,156 @@
+//! Flow control for the requests of one stream, with the feature [`backlog`](crate::wire::FEATURE_BACKLOG). Pure.
+//!
+//! Requests that wait for their turn must not keep the window of the transport: the cancellations, credit, replies and
+//! chunks behind them may be what ends their wait. So the receiver returns that window at once, and limits requests by
+//! credit of their own.
+
+use super::{Credit, MIN_GRANT};
+use crate::wire::signal::REQUEST_CREDIT;
+
+/// The credit for the requests that this end sends.
+#[derive(Debug)]
+pub(crate) struct RequestCredit {
+    credit: Credit,
+    /// The peer grants credit. Until it has announced that, requests are counted but not limited.
+    is_enforced: bool,
+}
+
+impl Default for RequestCredit {
+    fn default() -> Self {
+        Self { credit: Credit::new(REQUEST_CREDIT), is_enforced: false }
+    }
+}
+
+impl RequestCredit {
+    pub(crate) fn enforce(&mut self) {
+        self.is_enforced = true;
+    }
+
+    /// How many bytes of requests may be sent. If this is not 0, one request of any length may.
+    #[inline]
+    pub(crate) fn available(&self) -> usize {
+        if self.is_enforced { self.credit.left() } else { usize::MAX }
+    }
+
+    #[inline]
+    pub(crate) fn spend(&mut self, bytes: usize) {
+        self.credit.spend(bytes);
+    }
+
+    pub(crate) fn add(&mut self, credit: u64) {
+        self.credit.add(credit);
+    }
+}
+
+/// How many bytes of requests the peer may have on their way or waiting here.
+#[derive(Debug)]
+pub(crate) struct RequestWindow {
+    size: usize,
+    /// Bytes of requests that have arrived, and whose credit was not returned yet.
+    unreturned: usize,
+}
+
+impl Default for RequestWindow {
+    fn default() -> Self {
+        Self { size: REQUEST_CREDIT, unreturned: 0 }
+    }
+}
+
+impl RequestWindow {
+    #[inline]
+    pub(crate) fn arrived(&mut self, bytes: usize) {
+        self.unreturned = self.unreturned.saturating_add(bytes);
+    }
+
+    /// Takes the credit for the requests that no longer wait, if it is worth a message.
+    ///
+    /// The window moves toward `link_window`, the size that suits the link. It grows only while the handlers keep up,
+    /// because it would otherwise become a standing queue.
+    #[inline]
+    pub(crate) fn grant(&mut self, waiting: usize, link_window: impl FnOnce() -> usize) -> Option<u64> {
+        debug_assert!(
+            waiting <= self.unreturned,
+            "{waiting} bytes wait, but only {} arrived",
+            self.unreturned
+        );
+        let freed = self.unreturned.saturating_sub(waiting);
+        if freed < MIN_GRANT {
+            return None;
+        }
+        let (before, keeps_up) = (self.size, waiting < self.size / 2);
+        let largest = if keeps_up { usize::MAX } else { before };
+        // Credit cannot be taken back, so the window shrinks by a part of what is returned.
+        let smallest = before.saturating_sub(freed / 2).max(REQUEST_CREDIT);
+        self.size = link_window().clamp(smallest, largest);
+        self.unreturned = waiting;
+        Some((freed + self.size - before) as u64)
+    }
+
+    /// How many of the `waiting` bytes the peer has sent without credit. The newest request may overdraw it.
+    #[inline]
+    pub(crate) fn excess(&self, waiting: usize, newest: impl FnOnce() -> usize) -> usize {
+        if waiting <= self.size { 0 } else { (waiting - self.size).saturating_sub(newest()) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::VecDeque;
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const MIB: usize = 1 << 20;
+
+    #[derive(Clone, Debug)]
+    enum Step {
+        Send(usize),
+        Start,
+        Grant { link_window: usize },
+    }
+
+    fn steps() -> impl Strategy<Value = Vec<Step>> {
+        let step = prop_oneof![
+            prop_oneof![1..1000_usize, 1..6 * MIB].prop_map(Step::Send),
+            Just(Step::Start),
+            (4 * MIB..32 * MIB).prop_map(|link_window| Step::Grant { link_window }),
+        ];
+        prop::collection::vec(step, 0..200)
+    }
+
+    #[test]
+    fn the_window_grows_only_while_handlers_keep_up() {
+        let mut window = RequestWindow::default();
+        window.arrived(4 * MIB);
+        assert_eq!(window.grant(3 * MIB, || 8 * MIB), Some(MIB as u64));
+        assert_eq!(window.grant(0, || 8 * MIB), Some(7 * MIB as u64));
+        window.arrived(2 * MIB);
+        assert_eq!(window.grant(0, || 4 * MIB), Some(MIB as u64));
+    }
+
+    proptest! {
+        #[test]
+        fn a_sender_that_keeps_to_its_credit_has_no_excess_and_is_never_stuck(steps in steps()) {
+            let (mut credit, mut window) = (RequestCredit::default(), RequestWindow::default());
+            credit.enforce();
+            let mut queue = VecDeque::new();
+            for step in steps {
+                match step {
+                    Step::Send(bytes) if credit.available() > 0 => {
+                        credit.spend(bytes);
+                        window.arrived(bytes);
+                        queue.push_back(bytes);
+                    }
+                    Step::Send(_) => {}
+                    Step::Start => drop(queue.pop_front()),
+                    Step::Grant { link_window } => {
+                        credit.add(window.grant(queue.iter().sum(), || link_window).unwrap_or(0));
+                        prop_assert!(credit.available() > 0 || !queue.is_empty());
+                    }
+                }
+                prop_assert_eq!(window.excess(queue.iter().sum(), || queue[queue.len() - 1]), 0);
+            }
+        }
+    }
+}

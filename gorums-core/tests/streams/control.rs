@@ -1,0 +1,188 @@
+//! Cancellations, credit, replies and chunks get through, whatever requests wait for their turn.
+
+use std::future::pending;
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
+use gorums_core::codegen::prost;
+use gorums_core::{
+    CallType, Code, Method, Methods, NodeError, NodeErrorKind, NodeTarget, QuorumTarget, Service,
+    UploadMethod,
+};
+use tokio::sync::Mutex;
+use tokio::time::{sleep, timeout};
+
+use crate::world::{MIB, PING, Part, REMOTE, SECOND, WAYS, Way, World, part, parts};
+
+/// Takes the lock for a moment, in its turn.
+static WRITE: Method<Part, ()> = Method::prost("test.Store.Write", CallType::Rpc);
+/// Keeps the turn until it is cancelled.
+static HOLD: Method<(), ()> = Method::prost("test.Store.Hold", CallType::Rpc);
+/// Calls its caller back after a second, in its turn.
+static ASK: Method<(), ()> = Method::prost("test.Store.Ask", CallType::Rpc);
+/// Sends so many MiB under the lock.
+static DUMP: Method<u64, Part> = Method::prost("test.Store.Dump", CallType::StreamingQuorumCall);
+/// Releases its turn, and returns `Ok` when it is cancelled.
+static WATCH: Method<(), ()> = Method::prost("test.Store.Watch", CallType::StreamingQuorumCall);
+/// Counts the parts under the lock. Returns `Ok` even if the upload breaks.
+static RESTORE: UploadMethod<Part, u64> =
+    UploadMethod::with_codecs("test.Store.Restore", CallType::QuorumUpload, prost(), prost());
+
+/// The default of `max_concurrent_requests`.
+const HANDLERS: usize = 1024;
+
+#[derive(Clone, Default)]
+struct Store(Arc<Mutex<()>>);
+
+impl Service for Store {
+    const NAME: &'static str = "test.Store";
+
+    fn register(self, methods: &mut Methods) {
+        methods.two_way(&WRITE, &self.0, async |lock, _context, _| {
+            drop(lock.lock().await);
+            Ok(())
+        });
+        methods.two_way(&HOLD, &self.0, async |_, context, ()| {
+            context.cancelled().await;
+            Ok(())
+        });
+        methods.two_way(&ASK, &self.0, async |_, context, ()| {
+            sleep(SECOND).await;
+            NodeTarget::rpc(context.caller().unwrap(), &PING, ()).await?;
+            Ok(())
+        });
+        methods.streaming(&DUMP, &self.0, async |lock, _context, count, mut updates| {
+            let _locked = lock.lock().await;
+            for number in 0..count {
+                updates.send(part(number, MIB)).await?;
+            }
+            Ok(())
+        });
+        methods.streaming(&WATCH, &self.0, async |_, context, (), _updates| {
+            context.release();
+            context.cancelled().await;
+            Ok(())
+        });
+        methods.upload(&RESTORE, &self.0, async |lock, _context, mut parts| {
+            let (_locked, mut count) = (lock.lock().await, 0);
+            while let Ok(Some(_)) = parts.message().await {
+                count += 1;
+            }
+            Ok(count)
+        });
+    }
+}
+
+async fn start(way: Way) -> World {
+    World::with_service(way, Some(Store::default())).await
+}
+
+/// Runs `work` while three windows of writes wait behind it. None of them has a deadline, and all have to end.
+async fn beside_writes<T>(world: &World, len: usize, work: impl Future<Output = T>) -> T {
+    let write = |_| NodeTarget::rpc(&world.node, &WRITE, part(0, len)).no_timeout().into_future();
+    let writes = async {
+        sleep(SECOND / 2).await;
+        join_all((0..12 * MIB / len).map(write)).await
+    };
+    let (output, writes) = timeout(60 * SECOND, async { tokio::join!(work, writes) }).await.expect("stuck");
+    assert!(writes.iter().all(Result::is_ok));
+    output
+}
+
+/// An upload of five parts that takes five seconds.
+async fn restore(world: &World) -> Result<u64, NodeError> {
+    let slow = parts(5, 1 << 10).then(async |part| {
+        sleep(SECOND).await;
+        part
+    });
+    NodeTarget::upload(&world.node, &RESTORE, slow).no_timeout().await
+}
+
+#[tokio::test(start_paused = true)]
+async fn chunks_pass_requests_that_wait_for_their_upload() {
+    for &way in WAYS {
+        let world = start(way).await;
+        for len in [16 << 10, 4 * MIB - 1000] {
+            assert_eq!(beside_writes(&world, len, restore(&world)).await.unwrap(), 5);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn chunks_pass_requests_that_wait_at_the_limit_of_handlers() {
+    for &way in WAYS {
+        let world = start(way).await;
+        let watch = |_| QuorumTarget::streaming_call(&world.nodes, &WATCH, ()).no_timeout().send();
+        let _watches: Vec<_> = (1..HANDLERS).map(watch).collect();
+        assert_eq!(beside_writes(&world, MIB, restore(&world)).await.unwrap(), 5);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cancellation_passes_the_requests_behind_its_handler() {
+    for &way in WAYS {
+        let world = start(way).await;
+        let hold = NodeTarget::rpc(&world.node, &HOLD, ()).no_timeout();
+        beside_writes(&world, MIB, timeout(5 * SECOND, hold)).await.unwrap_err();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn credit_passes_requests_that_wait_for_its_stream() {
+    for &way in WAYS {
+        let world = start(way).await;
+        let replies = QuorumTarget::streaming_call(&world.nodes, &DUMP, 10).no_timeout().send();
+        let read_later = async {
+            sleep(5 * SECOND).await;
+            replies.successes().count().await
+        };
+        assert_eq!(beside_writes(&world, MIB, read_later).await, 10);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_reply_to_a_call_back_passes_the_requests_behind_its_handler() {
+    for &way in REMOTE {
+        let world = start(way).await;
+        let ask = NodeTarget::rpc(&world.node, &ASK, ());
+        beside_writes(&world, 3 * MIB, ask.into_future()).await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_that_waits_at_the_limit_of_handlers_names_it() {
+    for &way in WAYS {
+        let world = start(way).await;
+        let node = &world.node;
+        let watch = |_| QuorumTarget::streaming_call(&world.nodes, &WATCH, ()).no_timeout().send();
+        let watches: Vec<_> = (0..HANDLERS).map(watch).collect();
+        let error = NodeTarget::rpc(node, &PING, ()).await.unwrap_err();
+        assert!(format!("{error:#}").contains("`max_concurrent_requests` of 1024"), "{error:#}");
+        drop(watches);
+        let _holding = NodeTarget::rpc(node, &HOLD, ()).no_timeout().send();
+        let error = NodeTarget::rpc(node, &PING, ()).await.unwrap_err();
+        assert!(!format!("{error:#}").contains("max_concurrent_requests"), "{error:#}");
+    }
+}
+
+fn is_late(error: &NodeError) -> bool {
+    matches!(error.kind(), NodeErrorKind::DeadlineExceeded)
+        || error.status().is_some_and(|status| status.code() == Code::DeadlineExceeded)
+}
+
+/// The caller looks only after the node has answered, and an answer wins over the deadline (I6).
+#[tokio::test(start_paused = true)]
+async fn an_ok_after_the_deadline_is_no_regular_end() {
+    for &way in WAYS {
+        let world = start(way).await;
+        let mut watch = QuorumTarget::streaming_call(&world.nodes, &WATCH, ()).timeout(SECOND).send();
+        let unfinished = parts(1, 10).chain(stream::once(pending()));
+        let upload = NodeTarget::upload(&world.node, &RESTORE, unfinished).timeout(SECOND);
+        let mut upload = Box::pin(upload.into_future());
+        timeout(SECOND / 2, &mut upload).await.unwrap_err();
+        sleep(2 * SECOND).await;
+        assert!(is_late(&watch.next().await.expect("a regular end").result.unwrap_err()));
+        assert!(is_late(&upload.await.unwrap_err()));
+    }
+}
