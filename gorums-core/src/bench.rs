@@ -11,11 +11,12 @@ use tokio::time::Instant;
 use crate::codec::payload::Payload;
 use crate::id::{Initiator, MessageId};
 use crate::link::entry::{Entry, Incoming, Look, Mode};
+use crate::link::ids::Epoch;
 use crate::link::members::Targets;
 use crate::link::node::Node;
 use crate::link::pending::PendingTable;
-use crate::link::pool::Spares;
 use crate::link::queue::{Awaits, Body, DEFAULT_LIMIT, Outgoing, Push, Queue};
+use crate::link::spares::Spares;
 use crate::quorum::tally::{Outcome, Quorum, Tally};
 use crate::wire::{self, Message, Outline};
 
@@ -98,7 +99,7 @@ impl Calls {
         let Some(id) = self.table.register(begin) else { return 0 };
         let ordinals = || self.targets.iter().map(|node| node.channel().ordinal());
         for ordinal in ordinals() {
-            self.table.sent(id, ordinal, 1);
+            self.table.sent(id, ordinal, Epoch(1));
         }
         self.table.look(id, Waker::noop());
         for ordinal in ordinals() {

@@ -2,22 +2,22 @@
 //!
 //! A generated method only describes a call. A terminal such as `majority()`, or `send()`, starts it: the
 //! request is encoded once, registered once, and offered to the queue of each node, without waiting. From
-//! then on a [`Call`](flight::Call) represents it. Dropping the `Call` removes the call everywhere.
+//! then on a [`Flight`](flight::Flight) represents it. Dropping the `Flight` removes the call everywhere.
 
-mod admission;
 mod choice;
 mod correctable;
-mod credit;
+mod decision;
 mod description;
+mod detach;
 mod each;
+mod expiry;
 mod feed;
 mod flight;
 mod future;
 mod intercept;
-mod leftovers;
 mod observed;
 mod oneway;
-mod overdue;
+mod prepared;
 mod quorum;
 mod replies;
 mod request;
@@ -25,15 +25,17 @@ mod retry;
 mod rpc;
 mod schedule;
 mod stage;
+mod start;
 mod streaming;
 mod terminal;
+mod typed;
 mod upload;
 
 pub(crate) use self::choice::Choice;
 pub use self::choice::{Decided, Undecided};
 pub use self::correctable::Correctable;
-pub(crate) use self::each::Peer;
 pub use self::each::{Clients, Each, EachFuture, Stragglers};
+pub(crate) use self::each::{Peer, Run};
 pub use self::future::QuorumFuture;
 pub use self::intercept::{CallInterceptor, NodeRequest};
 pub use self::oneway::{Multicast, Unicast};
@@ -41,6 +43,7 @@ pub use self::quorum::QuorumCall;
 pub use self::replies::Replies;
 pub use self::rpc::{Rpc, RpcFuture};
 pub use self::stage::Stage;
+pub(crate) use self::stage::WouldDecide;
 pub use self::streaming::StreamingCall;
 pub use self::upload::{QuorumUpload, RequestStream, Upload, UploadItem};
 

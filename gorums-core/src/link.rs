@@ -6,6 +6,7 @@
 //! Incoming requests are passed on through [`serving`]: the link knows neither servers nor handlers.
 
 pub(crate) mod admission;
+pub(crate) mod budget;
 pub(crate) mod channel;
 pub(crate) mod claims;
 pub(crate) mod dial;
@@ -13,7 +14,10 @@ pub(crate) mod directory;
 pub(crate) mod endpoint;
 pub(crate) mod entry;
 pub(crate) mod flow;
+pub(crate) mod functions;
 pub(crate) mod handling;
+pub(crate) mod ids;
+pub(crate) mod ledger;
 pub(crate) mod members;
 #[cfg(feature = "metrics")]
 pub(crate) mod metrics;
@@ -27,6 +31,7 @@ pub(crate) mod redial;
 pub(crate) mod roster;
 pub(crate) mod router;
 pub(crate) mod serving;
+pub(crate) mod spares;
 pub(crate) mod state;
 pub(crate) mod stats;
 pub(crate) mod stream;

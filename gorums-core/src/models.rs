@@ -16,12 +16,14 @@ use crate::Configuration;
 use crate::codec::payload::Payload;
 use crate::error::{Fault, NodeErrorKind};
 use crate::id::MessageId;
+use crate::link::budget::Detach;
 use crate::link::channel::Channel;
 use crate::link::entry::{Entry, Incoming, Look, Mode, Progress, RawReply};
+use crate::link::ids::{Epoch, Target};
 use crate::link::members::Targets;
 use crate::link::node::Node;
 use crate::link::pool::Pool;
-use crate::link::queue::{Awaits, Body, Leave, Left, Outgoing, Queue};
+use crate::link::queue::{Awaits, Body, Outgoing, Queue, Unsent};
 use crate::parts::{Part, Parts};
 use crate::sync::{AtomicUsize, Ordering::SeqCst};
 
@@ -38,8 +40,8 @@ struct Client {
     configuration: Configuration,
 }
 
-const FIRST_STREAM: u32 = 1;
-const SECOND_STREAM: u32 = 2;
+const FIRST_STREAM: Epoch = Epoch(1);
+const SECOND_STREAM: Epoch = Epoch(2);
 
 impl Client {
     fn new() -> Self {
@@ -76,7 +78,7 @@ impl Client {
         self.pool().pending().deliver(id, self.channel().ordinal(), || reply, Instant::now()).is_ok()
     }
 
-    fn sent(&self, id: MessageId, epoch: u32) -> bool {
+    fn sent(&self, id: MessageId, epoch: Epoch) -> bool {
         self.pool().pending().sent(id, self.channel().ordinal(), epoch)
     }
 
@@ -112,8 +114,8 @@ impl Client {
 
     /// What a caller does that fails. Returns whether the request was sent, as far as the caller knows.
     fn give_up(&self, id: MessageId) -> bool {
-        let is_withdrawn = self.channel().withdraw(id, 0);
-        let sent = |entry: &mut Entry| matches!(entry.progress(0), Progress::Sent(_));
+        let is_withdrawn = self.channel().withdraw(id, None);
+        let sent = |entry: &mut Entry| matches!(entry.progress(Target::at(0)), Progress::Sent(_));
         let sent = self.pool().pending().end(id, sent).unwrap_or(false);
         assert!(!sent || !is_withdrawn);
         sent
@@ -172,9 +174,9 @@ fn a_reply_is_taken_or_late() {
             Look::Reply(_) => 1,
             Look::Wait | Look::Done => 0,
         };
-        let last = |entry: &mut Entry| (entry.progress(0), entry.take_replies().len());
+        let last = |entry: &mut Entry| (entry.progress(Target::at(0)), entry.take_replies().len());
         let (progress, left) = client.pool().pending().end(id, last).unwrap();
-        let (settled, taken) = (progress == Progress::Settled, looked + left);
+        let (settled, taken) = (progress == Progress::Replied, looked + left);
         let delivered = reader.join().unwrap();
         assert_eq!((taken, settled), (usize::from(delivered), delivered));
     });
@@ -222,7 +224,7 @@ fn detaching_a_stream_leaves_the_next_one_alone() {
         client.give_up(old);
         let new = client.start();
         driver.join().unwrap();
-        let progress = client.pool().pending().with(new, |entry| entry.progress(0));
+        let progress = client.pool().pending().with(new, |entry| entry.progress(Target::at(0)));
         assert_eq!(progress, Some(Progress::Sent(SECOND_STREAM)));
         client.give_up(new);
     });
@@ -290,9 +292,10 @@ fn who_waits_for_room_hears_of_it() {
     explore(|| {
         let client = Client::new();
         client.channel().with_queue(|queue| *queue = Queue::new(1));
-        let left = |id| Left { id, place: 0, awaits: Awaits::NoLonger, needed: true, sent_before: false };
+        let started = Instant::now();
+        let unsent = |id| Unsent { id, place: None, awaits: Awaits::NoLonger, is_needed: true, started };
         let (first, second) = (client.start(), client.start());
-        assert_eq!(client.channel().leave(left(first), None), Leave::Goes);
+        assert_eq!(client.channel().detach(unsent(first), None), Detach::Accepted);
         let driver = thread::spawn({
             let client = client.clone();
             move || {
@@ -304,9 +307,9 @@ fn who_waits_for_room_hears_of_it() {
         let waker = Arc::new(AtomicWaker::new());
         block_on(poll_fn(|cx| {
             waker.register(cx.waker());
-            match client.channel().leave(left(second), Some(&waker)) {
-                Leave::Waits => Poll::Pending,
-                left => Poll::Ready(assert_eq!(left, Leave::Goes)),
+            match client.channel().detach(unsent(second), Some(&waker)) {
+                Detach::Blocked => Poll::Pending,
+                outcome => Poll::Ready(assert_eq!(outcome, Detach::Accepted)),
             }
         }));
         driver.join().unwrap();

@@ -11,8 +11,9 @@ use std::task::{Context, Poll, ready};
 use futures_util::FutureExt;
 use tokio::task::coop::unconstrained;
 
-use crate::call::future::failed;
+use crate::call::decision::Results;
 use crate::call::replies::Replies;
+use crate::call::stage::NO_RULE;
 use crate::error::{NodeError, QuorumError};
 
 /// A call whose result improves with each reply. The *level* is the number of successful replies so far, and
@@ -44,7 +45,7 @@ pub struct Correctable<Resp> {
 impl<Resp> Correctable<Resp> {
     pub(crate) fn new(replies: Replies<Resp>, target: usize) -> Self {
         // Interceptors have to see every reply.
-        if !replies.call().is_intercepted() {
+        if replies.call().interceptors.is_none() {
             replies.call().keep_newest();
         }
         Self { replies: Some(replies), target, level: 0, latest: None, failures: Vec::new(), error: None }
@@ -109,7 +110,7 @@ impl<Resp> Correctable<Resp> {
 
     /// Whether too many nodes have failed for this level.
     fn is_out_of_reach(&self, level: usize) -> bool {
-        let one_each = self.replies.as_ref().filter(|replies| !replies.call().is_streaming());
+        let one_each = self.replies.as_ref().filter(|replies| !replies.flight().is_streaming());
         one_each.is_some_and(|replies| replies.size() < self.failures.len() + level.min(self.target))
     }
 
@@ -121,19 +122,19 @@ impl<Resp> Correctable<Resp> {
             let Some(replies) = &mut self.replies else { return Poll::Ready(()) };
             let is_last = self.level >= self.target;
             if is_last {
-                ready!(replies.call_mut().poll_reached(cx));
+                ready!(replies.flight_mut().poll_succeed(cx));
             }
             if level.map_or(is_last, |level| self.level >= level) {
                 return Poll::Ready(());
             }
             if is_out_of_reach {
-                ready!(replies.poll_give_way(cx));
+                ready!(replies.poll_yield(cx));
             }
             if is_last || is_out_of_reach {
                 self.end(needed);
                 return Poll::Ready(());
             }
-            match replies.poll_received(cx) {
+            match replies.poll_received(NO_RULE, cx) {
                 Poll::Pending => return Poll::Pending,
                 Poll::Ready(Some((_, reply))) => self.take(reply),
                 Poll::Ready(None) => self.end(needed),
@@ -144,8 +145,9 @@ impl<Resp> Correctable<Resp> {
     fn take(&mut self, reply: Result<Resp, NodeError>) {
         match reply {
             Ok(value) => {
-                let dropped = self.replies.as_mut().filter(|replies| !replies.call().is_intercepted());
-                let replaced = dropped.map_or(0, |replies| replies.call_mut().take_dropped());
+                let unintercepted =
+                    self.replies.as_mut().filter(|replies| replies.call().interceptors.is_none());
+                let replaced = unintercepted.map_or(0, Replies::take_replaced);
                 self.level += 1 + replaced;
                 self.latest = Some(value);
             }
@@ -157,8 +159,8 @@ impl<Resp> Correctable<Resp> {
         let Some(mut replies) = self.replies.take() else { return };
         replies.close().for_each(|(_, reply)| self.take(reply));
         // Replies that were read before this was made do not count for its level, but for the call.
-        let before = replies.call().counts().0.saturating_sub(self.level);
-        self.error = Some(failed(&mut replies, before + needed, mem::take(&mut self.failures)));
+        let before = replies.flight().counts().0.saturating_sub(self.level);
+        self.error = Some(replies.fail(before + needed, mem::take(&mut self.failures)));
     }
 }
 

@@ -15,7 +15,8 @@ use tonic::Status;
 pub use self::clients::Clients;
 pub use self::future::{EachFuture, Stragglers};
 pub(crate) use self::peer::Peer;
-use self::run::{Options, Run};
+use self::run::Options;
+pub(crate) use self::run::Run;
 use crate::call::stage::Stage;
 use crate::error::{ErrorClass, Fault, NodeError, NodeErrorKind, QuorumError, Source};
 use crate::link::options::Retry;
@@ -89,8 +90,8 @@ impl<'a, T, E> Each<'a, T, E> {
 
     /// Limits how many stragglers of all calls run for one node; 1,024 by default. Lower it if each holds much memory.
     ///
-    /// At the limit, a call waits for its straggler for 100 ms, or as long as the quorum took. Then it drops the straggler,
-    /// and the node has [missed](crate::NodeStats::missed) the call. Later calls do not wait, until the node has caught up.
+    /// At the limit, calls wait for room while the node nearly keeps up. Otherwise it [lags](crate::NodeState::Lagging): its new
+    /// stragglers are dropped, and it [misses](crate::NodeStats::missed) these calls, until it has caught up.
     pub fn max_stragglers(mut self, limit: usize) -> Self {
         self.options.max_stragglers = limit;
         self
@@ -100,6 +101,10 @@ impl<'a, T, E> Each<'a, T, E> {
 impl<'a, T: 'static, E: Into<Box<dyn Error + Send + Sync>> + 'static> Each<'a, T, E> {
     /// Waits until a [rule](crate::quorum) has decided, and returns its output.
     pub fn decide<R: QuorumRule<T>>(self, rule: R) -> EachFuture<'a, T, R> {
+        EachFuture::new(self.into_run(), rule)
+    }
+
+    pub(crate) fn into_run(self) -> Run<'a, T> {
         let Self { peers, mut function, classify, options } = self;
         let function: Function<'a, T, Fault> = Box::new(move |target| {
             let running = function(target);
@@ -107,7 +112,7 @@ impl<'a, T: 'static, E: Into<Box<dyn Error + Send + Sync>> + 'static> Each<'a, T
                 move |error: E| fault(classify.map(|class| class(&error)), Source::from(error.into()));
             Box::pin(async move { running.await.map_err(failed) })
         });
-        EachFuture::new(Run::new(peers, function, options), rule)
+        Run::new(peers, function, options)
     }
 
     /// Waits for the first success.

@@ -1,4 +1,7 @@
-//! Feeds the requests of an upload to its nodes, as fast as they take them. It runs while the call is polled.
+//! Feeds the chunks of an upload to its nodes, as fast as they take them. It runs while the call is polled.
+//!
+//! Reading stops while one node is [`MAX_BACKLOG`] behind. If the other nodes could decide the call, that node is dropped
+//! when its [budget](crate::link::budget) is used up, or when it takes nothing of this upload for too long.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -9,21 +12,23 @@ use bytes::BytesMut;
 use futures_util::stream::{Stream, StreamExt};
 use smallvec::SmallVec;
 use sync_wrapper::SyncWrapper;
-use tokio::time::{Sleep, sleep};
+use tokio::time::{Instant, Sleep, sleep};
 use tonic::Status;
 
-use crate::call::request::fail;
+use crate::call::flight::Flight;
+use crate::call::stage::WouldDecide;
 use crate::codec::Codec;
 use crate::error::{Fault, NodeErrorKind, Source};
-use crate::id::MessageId;
-use crate::link::flow::uploads::Chunk;
+use crate::id::{MessageId, NodeId};
+use crate::link::budget::CHECK_INTERVAL;
+use crate::link::entry::RawReply;
+use crate::link::flow::uploads::{Chunk, MAX_BACKLOG, READ_AHEAD};
 use crate::link::node::Node;
 use crate::wire::{self, signal};
 
-/// How many bytes are read ahead of the fastest node.
-const READ_AHEAD: usize = 512 << 10;
-/// How many bytes are kept for the slowest node.
-const MAX_BACKLOG: usize = 8 << 20;
+/// How long a node may take nothing of an upload for which a quorum waits. The budget does not notice this if the node
+/// takes other uploads meanwhile.
+const DEFAULT_PATIENCE: Duration = Duration::from_secs(2);
 
 /// Polls the user's stream, and encodes its next request for the call with this id.
 pub(super) type Chunks = SyncWrapper<Box<PollChunk>>;
@@ -51,72 +56,102 @@ pub(super) fn chunks<Req>(
 struct Stalled(Duration);
 
 pub(super) struct Feed {
-    id: MessageId,
-    nodes: Vec<Node>,
-    /// Absent after the last request.
+    /// `None` after the last chunk.
     chunks: Option<Chunks>,
-    /// A node that stalls is dropped after `patience`, if this many others wait for it.
-    needed: usize,
-    patience: Duration,
-    stall: Option<Pin<Box<Sleep>>>,
+    /// The user's [patience](crate::QuorumUpload::patience), which replaces the budget.
+    patience: Option<Duration>,
+    /// The nodes that have replied successfully.
+    replied: SmallVec<[NodeId; 4]>,
+    last_read: Instant,
+    /// Since when a quorum has been waiting for slower nodes, and the timer of the next check.
+    blocked: Option<(Instant, Pin<Box<Sleep>>)>,
 }
 
 impl Feed {
-    pub(super) fn new(
-        id: MessageId,
-        nodes: Vec<Node>,
-        chunks: Chunks,
-        needed: usize,
-        patience: Duration,
-    ) -> Self {
-        Self { id, nodes, chunks: Some(chunks), needed, patience, stall: None }
+    pub(super) fn new(chunks: Chunks, patience: Option<Duration>, now: Instant) -> Self {
+        Self { chunks: Some(chunks), patience, replied: SmallVec::new(), last_read: now, blocked: None }
     }
 
-    /// A node has replied or failed.
-    pub(super) fn settled(&self, target: usize) {
-        self.nodes[target].channel().uploads().remove(self.id);
+    /// Stops feeding a node that has replied or failed.
+    pub(super) fn record_answer(&mut self, flight: &Flight, reply: &RawReply) {
+        let node = flight.node(reply.target);
+        if let Some(id) = flight.id() {
+            node.channel().uploads().remove(id);
+        }
+        if reply.result.is_ok() {
+            self.replied.push(node.id());
+        }
     }
 
-    /// `successes` is how many nodes have replied already.
-    pub(super) fn poll(&mut self, successes: usize, cx: &mut Context<'_>) {
-        if self.chunks.is_none() {
-            return;
+    /// Reads as many chunks as the nodes have room for, or drops the nodes that hold up a quorum.
+    pub(super) fn poll(&mut self, flight: &Flight, rule: WouldDecide<'_>, cx: &mut Context<'_>) {
+        let Some(id) = flight.id().filter(|_| self.chunks.is_some()) else { return };
+        let with_backlog = |node| Some((node, Node::channel(node).uploads().backlog(id, cx.waker())?));
+        let backlogs: SmallVec<[(&Node, usize); 8]> =
+            flight.targets.iter().filter_map(with_backlog).collect();
+        let sizes = || backlogs.iter().map(|(_, backlog)| *backlog);
+        let Some((least, most)) = sizes().min().zip(sizes().max()) else { return };
+        if most < MAX_BACKLOG || !self.has_waiting_quorum(flight, &backlogs, rule) {
+            self.blocked = None;
+            let room = READ_AHEAD.saturating_sub(least).min(MAX_BACKLOG.saturating_sub(most));
+            return self.read(id, flight.targets.nodes(), room, cx);
         }
-        let backlogs: SmallVec<[_; 8]> =
-            self.nodes.iter().map(|node| node.channel().uploads().backlog(self.id, cx.waker())).collect();
-        let open = || backlogs.iter().flatten().copied();
-        let Some((least, most)) = open().min().zip(open().max()) else { return };
-        if most < MAX_BACKLOG || successes + open().filter(|backlog| *backlog == 0).count() < self.needed {
-            self.stall = None;
-            return self.read(READ_AHEAD.saturating_sub(least).min(MAX_BACKLOG.saturating_sub(most)), cx);
-        }
-        if self.stall.get_or_insert_with(|| Box::pin(sleep(self.patience))).as_mut().poll(cx).is_ready() {
-            self.stall = None;
-            let fault = Fault::sent(NodeErrorKind::DeadlineExceeded, Some(Arc::new(Stalled(self.patience))));
-            for (node, _) in
-                self.nodes.iter().zip(backlogs).filter(|(_, backlog)| *backlog >= Some(MAX_BACKLOG))
-            {
-                node.counters().missed();
-                self.give_up(node, &fault);
+        let now = Instant::now();
+        let (since, timer) = self.blocked.get_or_insert_with(|| (now, Box::pin(sleep(Duration::ZERO))));
+        let waited = now - *since;
+        for (node, _) in backlogs.iter().filter(|(_, backlog)| *backlog >= MAX_BACKLOG) {
+            // The distance of a node is unknown until it is connected, so its budget does not apply before.
+            let has_budget = self.patience.is_none() && node.channel().is_up();
+            let is_lagging =
+                has_budget && node.channel().uploads().block_quorum(id, node.counters().round_trip());
+            if is_lagging || waited >= self.patience.unwrap_or(DEFAULT_PATIENCE) {
+                tracing::debug!(node = %node.id(), ?waited, is_lagging, "upload goes on without a slow node");
+                give_up(
+                    node,
+                    id,
+                    Fault::sent(NodeErrorKind::DeadlineExceeded, Some(Arc::new(Stalled(waited)))),
+                );
             }
         }
+        while timer.as_mut().poll(cx).is_ready() {
+            timer.set(sleep(
+                self.patience
+                    .map_or(CHECK_INTERVAL, |patience| patience.saturating_sub(waited).max(CHECK_INTERVAL)),
+            ));
+        }
     }
 
-    /// Reads up to `room` bytes of requests, and passes them to every node.
-    fn read(&mut self, mut room: usize, cx: &mut Context<'_>) {
-        let limit = self.nodes[0].channel().pool().options().transport.max_message_size;
+    /// Whether the nodes that have replied or wait for chunks could decide the call.
+    fn has_waiting_quorum(
+        &self,
+        flight: &Flight,
+        backlogs: &[(&Node, usize)],
+        rule: WouldDecide<'_>,
+    ) -> bool {
+        let is_ready = |id| {
+            self.replied.contains(&id)
+                || backlogs.iter().any(|(node, backlog)| node.id() == id && *backlog == 0)
+        };
+        // If the rule cannot tell, the user's patience says that any one node is worth going on for.
+        let by_patience = |ids: &[NodeId]| self.patience.is_some() && ids.iter().any(|id| is_ready(*id));
+        flight.targets.with_ids(|ids| rule(ids, &is_ready).unwrap_or_else(|| by_patience(ids)))
+    }
+
+    /// Reads up to `room` bytes of chunks, and pushes them to every node.
+    fn read(&mut self, id: MessageId, nodes: &[Node], mut room: usize, cx: &mut Context<'_>) {
+        let limit = nodes[0].channel().pool().options().transport.max_message_size;
         let mut read = Vec::new();
         while room > 0
             && let Some(chunks) = &mut self.chunks
-            && let Poll::Ready(next) = chunks.get_mut()(self.id, cx)
+            && let Poll::Ready(next) = chunks.get_mut()(id, cx)
         {
             match next {
                 None => self.chunks = None,
-                Some(Err(error)) => return self.abort(error),
+                Some(Err(error)) => return self.abort(id, nodes, error),
                 Some(Ok(chunk)) => {
                     let len = chunk.message.len() - wire::PREFIX;
                     if len > limit {
-                        return self.abort(Arc::new(wire::FrameError::TooLong { len, limit }));
+                        return self.abort(id, nodes, Arc::new(wire::FrameError::TooLong { len, limit }));
                     }
                     room = room.saturating_sub(chunk.cost);
                     read.push(chunk);
@@ -124,34 +159,26 @@ impl Feed {
             }
         }
         if !read.is_empty() || self.chunks.is_none() {
-            for node in &self.nodes {
-                node.channel().uploads().push(self.id, &read, self.chunks.is_none());
+            let started = std::mem::replace(&mut self.last_read, Instant::now());
+            for node in nodes {
+                node.channel().uploads().push(id, &read, self.chunks.is_none(), started);
             }
         }
     }
 
-    fn abort(&mut self, error: Source) {
+    /// Breaks the upload at every node, because the user's stream has failed.
+    fn abort(&mut self, id: MessageId, nodes: &[Node], error: Source) {
         self.chunks = None;
         let status = Status::cancelled(format!("the stream of requests failed at the caller: {error}"));
         let fault = Fault::sent(NodeErrorKind::Status(status), Some(error));
-        self.nodes.iter().for_each(|node| self.give_up(node, &fault));
-    }
-
-    /// Fails the call at a node, which wakes it.
-    fn give_up(&self, node: &Node, fault: &Fault) {
-        fail(node, self.id, fault.clone());
-        node.channel().give_up(self.id, 0);
+        for node in nodes {
+            give_up(node, id, fault.clone());
+        }
     }
 }
 
-impl Drop for Feed {
-    /// A call that failed has cancelled its uploads before. These are left of one that succeeded.
-    fn drop(&mut self) {
-        for channel in self.nodes.iter().map(Node::channel) {
-            for id in channel.uploads().leave(self.id, channel.pool().options().queue_limit) {
-                channel.counters().missed();
-                channel.cancel(id);
-            }
-        }
-    }
+/// Fails the upload at one node, which wakes the call, and stops the node's handler.
+fn give_up(node: &Node, id: MessageId, fault: Fault) {
+    node.channel().fail(id, fault);
+    node.channel().give_up(id, None);
 }

@@ -6,14 +6,13 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use tokio::time::{Sleep, sleep};
-
+use crate::call::decision::{Decision, Shortfall};
 use crate::call::description::Description;
-use crate::call::flight::Call;
+use crate::call::flight::Flight;
 use crate::call::replies::Replies;
 use crate::error::{NodeError, QuorumError};
 use crate::quorum::newest::Versioned;
-use crate::quorum::{FirstReply, NewestReply, QuorumRule, Verdict};
+use crate::quorum::{FirstReply, NewestReply, QuorumRule};
 
 /// The future of a quorum call. It resolves to the output of the call's [rule](QuorumRule): for `majority()`
 /// and the other counting terminals, the first reply.
@@ -50,11 +49,7 @@ pub struct QuorumFuture<Req: 'static, Resp: 'static, R = FirstReply<Resp>> {
     call: Lazy<Description<Req, Resp>, Replies<Resp>>,
     /// Taken when there is a result.
     rule: Option<R>,
-    /// The latest verdict of the rule; `None` until the rule has been given the nodes.
-    verdict: Option<Verdict>,
-    grace: Duration,
-    grace_ends: Option<Pin<Box<Sleep>>>,
-    errors: Vec<NodeError>,
+    decision: Decision,
 }
 
 impl<Req, Resp, R: QuorumRule<Resp>> QuorumFuture<Req, Resp, R> {
@@ -71,15 +66,18 @@ impl<Req, Resp, R: QuorumRule<Resp>> QuorumFuture<Req, Resp, R> {
 
     #[inline]
     fn with(call: Lazy<Description<Req, Resp>, Replies<Resp>>, rule: R, errors: Vec<NodeError>) -> Self {
-        Self { call, rule: Some(rule), verdict: None, grace: Duration::ZERO, grace_ends: None, errors }
+        let mut decision = Decision::default();
+        decision.errors = errors;
+        Self { call, rule: Some(rule), decision }
     }
 
     /// After the rule has decided, waits up to `grace` longer for the replies of other nodes. Late replies
     /// can only add to the result.
     ///
     /// The wait ends earlier when every node has replied or failed, or at the deadline of the call.
-    pub fn grace(self, grace: Duration) -> Self {
-        Self { grace, ..self }
+    pub fn grace(mut self, grace: Duration) -> Self {
+        self.decision.grace = grace;
+        self
     }
 
     /// Waits until the rule has decided. Returns the result together with the [`Replies`] of the *stragglers*.
@@ -114,75 +112,43 @@ impl<Req, Resp, R: QuorumRule<Resp>> QuorumFuture<Req, Resp, R> {
     ///
     /// Dropping this future cancels the call, as dropping the call itself does.
     pub async fn with_stragglers(mut self) -> Result<(R::Output, Replies<Resp>), QuorumError> {
-        let value = poll_fn(|cx| self.poll_output(cx, Call::poll_reached_early)).await?;
+        let value = poll_fn(|cx| self.poll_output(cx, Flight::poll_succeed_with_stragglers)).await?;
         let Lazy::Started(mut replies) = self.call else { unreachable!("a call that has a result was sent") };
-        self.errors.extend(replies.call_mut().take_left_behind().into_iter().map(|(_, error)| error));
-        Ok((value, replies.with_failures(self.errors)))
+        self.decision.errors.extend(replies.flight_mut().take_omitted().into_iter().map(|(_, error)| error));
+        Ok((value, replies.with_failures(self.decision.errors)))
     }
 
-    /// The result, once the call is over. `reached` then ends a successful call.
+    /// The result of the call. `succeed` ends the call if the rule has decided.
     fn poll_output(
         &mut self,
         cx: &mut Context<'_>,
-        reached: fn(&mut Call<Resp>, &mut Context<'_>) -> Poll<()>,
+        succeed: fn(&mut Flight, &mut Context<'_>) -> Poll<()>,
     ) -> Poll<Result<R::Output, QuorumError>> {
-        let Some(rule) = &mut self.rule else { return Poll::Pending };
-        let start = |description: &mut Description<Req, Resp>| {
+        let (Some(rule), decision) = (&mut self.rule, &mut self.decision) else { return Poll::Pending };
+        let replies = self.call.started(|description| {
             // During a grace period, every reply has to be reported.
-            Replies::new(description.start_deciding(rule.counts(), self.grace.is_zero(), &|nodes, has| {
-                rule.would_decide(nodes, has)
-            }))
-        };
-        let replies = self.call.started(start);
-        if self.verdict.is_none() {
-            self.verdict = Some(replies.call().targets.with_ids(|nodes| rule.begin(nodes)));
+            let wakes_once = decision.grace.is_zero();
+            Replies::new(
+                description
+                    .start_deciding(rule.counts(), wakes_once, &|nodes, has| rule.would_decide(nodes, has)),
+            )
+        });
+        if decision.verdict.is_none() {
+            decision.verdict = Some(replies.flight().targets.with_ids(|nodes| rule.begin(nodes)));
         }
-        loop {
-            let is_over = match self.verdict {
-                Some(Verdict::Impossible(_)) => {
-                    ready!(replies.poll_give_way(cx));
-                    true
-                }
-                Some(Verdict::Decided) => {
-                    self.grace.is_zero() || is_grace_over(replies, self.grace, &mut self.grace_ends, cx)
-                }
-                Some(Verdict::Undecided) | None => false,
-            };
-            if is_over {
-                break;
-            }
-            let (node, reply) = match replies.poll_received(cx) {
-                Poll::Ready(Some(next)) => next,
-                Poll::Ready(None) => break,
-                Poll::Pending => return Poll::Pending,
-            };
-            if let Err(error) = &reply {
-                error.clone().replace_in(&mut self.errors);
-                replies.call_mut().replace(&self.errors, &|nodes, has| rule.would_decide(nodes, has));
-            }
-            let verdict = rule.reply(node, reply);
-            if self.verdict == Some(Verdict::Undecided) {
-                self.verdict = Some(verdict);
-            }
-        }
+        ready!(decision.poll(rule, replies, cx));
         // A rule may take errors for a result, but a call that was refused has none.
-        let is_refused = !self.errors.is_empty() && replies.call().is_refused();
-        if self.verdict == Some(Verdict::Decided)
-            && !is_refused
-            && reached(replies.call_mut(), cx).is_pending()
-        {
-            return Poll::Pending;
+        let is_refused = !decision.errors.is_empty() && replies.flight().is_overloaded();
+        if decision.is_decided() && !is_refused {
+            ready!(succeed(replies.flight_mut(), cx));
         }
-        let reason = match self.verdict.take() {
-            Some(Verdict::Impossible(reason)) => Some(reason),
-            _ => None,
-        };
         let Some(rule) = self.rule.take() else { return Poll::Pending };
-        let needed = rule.counts().map_or(0, |quorum| quorum.needed(replies.size()));
-        match rule.output().filter(|_| reason.is_none() && !is_refused) {
-            Some(value) => Poll::Ready(Ok(value)),
-            None => Poll::Ready(Err(failed(replies, needed, mem::take(&mut self.errors)).because(reason))),
-        }
+        let Shortfall { needed, reason } = match decision.finish(rule, replies.size()) {
+            Ok(output) if !is_refused => return Poll::Ready(Ok(output)),
+            Ok(_) => Shortfall { needed: 0, reason: None },
+            Err(shortfall) => shortfall,
+        };
+        Poll::Ready(Err(replies.fail(needed, mem::take(&mut decision.errors)).because(reason)))
     }
 }
 
@@ -220,46 +186,11 @@ impl<Req, Resp: Versioned + Clone> QuorumFuture<Req, Resp, NewestReply<Resp>> {
         W: IntoFuture<Output = Result<T, E>>,
         E: From<QuorumError>,
     {
-        let Self { call, rule, verdict, grace, grace_ends, errors } = self;
+        let Self { call, rule, decision } = self;
         let rule = rule.map(NewestReply::with_holders);
-        let newest = QuorumFuture { call, rule, verdict, grace, grace_ends, errors }.await?;
+        let newest = QuorumFuture { call, rule, decision }.await?;
         newest.write_back(write).await
     }
-}
-
-/// Whether to stop waiting for more replies. The deadline ends the grace period too, but is no error: the call has
-/// succeeded.
-fn is_grace_over<Resp>(
-    replies: &mut Replies<Resp>,
-    grace: Duration,
-    ends: &mut Option<Pin<Box<Sleep>>>,
-    cx: &mut Context<'_>,
-) -> bool {
-    replies.call_mut().outlives_caller();
-    let (successes, failures) = replies.call().counts();
-    successes + failures >= replies.size()
-        || replies.call().is_late()
-        || ends.get_or_insert_with(|| Box::pin(sleep(grace))).as_mut().poll(cx).is_ready()
-}
-
-/// Ends a call that has no result.
-#[cold]
-pub(super) fn failed<Resp>(
-    replies: &mut Replies<Resp>,
-    needed: usize,
-    mut nodes: Vec<NodeError>,
-) -> QuorumError {
-    replies.close().filter_map(|(_, reply)| reply.err()).for_each(|error| error.replace_in(&mut nodes));
-    let (kind, rest) = replies.failure().given(&nodes);
-    let call = replies.call_mut();
-    let unsettled = call.unsettled(&rest).into_iter().map(|(_, error)| error);
-    let others: Vec<_> =
-        unsettled.filter(|error| nodes.iter().all(|known| known.node() != error.node())).collect();
-    nodes.extend(others);
-    let (successes, _) = call.counts();
-    let error = call.quorum_error(kind, (needed, successes), nodes);
-    call.end();
-    error
 }
 
 impl<Req, Resp, R> Unpin for QuorumFuture<Req, Resp, R> {}
@@ -268,11 +199,11 @@ impl<Req, Resp, R: QuorumRule<Resp>> Future for QuorumFuture<Req, Resp, R> {
     type Output = Result<R::Output, QuorumError>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        self.poll_output(cx, Call::poll_reached)
+        self.poll_output(cx, Flight::poll_succeed)
     }
 }
 
-impl_debug! { QuorumFuture<Req, Resp, R>, |call| verdict = call.verdict, grace = call.grace }
+impl_debug! { QuorumFuture<Req, Resp, R>, |call| verdict = call.decision.verdict, grace = call.decision.grace }
 
 /// A call that is first only described, and then started.
 pub(super) enum Lazy<D, F> {

@@ -67,19 +67,19 @@ pub struct NodeRequest<'a, Req> {
     node: &'a Node,
     shared: &'a Req,
     options: &'a CallOptions,
-    own: Own<Req>,
+    changes: Override<Req>,
 }
 
 /// How the request for one node differs from the one that all nodes get.
-pub(crate) struct Own<Req> {
+pub(crate) struct Override<Req> {
     pub(crate) message: Option<Req>,
     pub(crate) metadata: Option<Box<MetadataMap>>,
     pub(crate) skipped: bool,
 }
 
-impl<Req> Own<Req> {
-    /// Whether the node gets the same request as all others.
-    pub(crate) fn is_shared(&self) -> bool {
+impl<Req> Override<Req> {
+    /// Whether nothing differs.
+    pub(crate) fn is_empty(&self) -> bool {
         !self.skipped && self.message.is_none() && self.metadata.is_none()
     }
 }
@@ -92,23 +92,23 @@ impl<'a, Req> NodeRequest<'a, Req> {
 
     /// The request, as earlier interceptors have left it.
     pub fn message(&self) -> &Req {
-        self.own.message.as_ref().unwrap_or(self.shared)
+        self.changes.message.as_ref().unwrap_or(self.shared)
     }
 
     /// Replaces the request for this node.
     pub fn set_message(&mut self, message: Req) {
-        self.own.message = Some(message);
+        self.changes.message = Some(message);
     }
 
     /// The metadata for this node. You can change it.
     pub fn metadata_mut(&mut self) -> &mut MetadataMap {
         let shared = &self.options.metadata;
-        self.own.metadata.get_or_insert_with(|| shared.clone().unwrap_or_default())
+        self.changes.metadata.get_or_insert_with(|| shared.clone().unwrap_or_default())
     }
 
     /// Skips this node: nothing is sent to it, and its reply is the error [`NodeErrorKind::Skipped`].
     pub fn skip(&mut self) {
-        self.own.skipped = true;
+        self.changes.skipped = true;
     }
 }
 
@@ -117,7 +117,7 @@ impl<Req: fmt::Debug> fmt::Debug for NodeRequest<'_, Req> {
         f.debug_struct("NodeRequest")
             .field("node", &self.node)
             .field("message", self.message())
-            .field("skipped", &self.own.skipped)
+            .field("skipped", &self.changes.skipped)
             .finish_non_exhaustive()
     }
 }
@@ -147,15 +147,15 @@ impl<Req: 'static, Resp: 'static> Chain<Req, Resp> {
     }
 
     /// What is different about the request for `node`.
-    pub(crate) fn request(&mut self, node: &Node, shared: &Req, options: &CallOptions) -> Own<Req> {
-        let own = Own { message: None, metadata: None, skipped: false };
-        let mut request = NodeRequest { node, shared, options, own };
+    pub(crate) fn request(&mut self, node: &Node, shared: &Req, options: &CallOptions) -> Override<Req> {
+        let changes = Override { message: None, metadata: None, skipped: false };
+        let mut request = NodeRequest { node, shared, options, changes };
         for link in self.links.get_mut() {
-            if !request.own.skipped {
+            if !request.changes.skipped {
                 link.request(&mut request);
             }
         }
-        request.own
+        request.changes
     }
 }
 

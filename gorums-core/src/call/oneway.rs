@@ -7,118 +7,150 @@ use futures_util::future::BoxFuture;
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, timeout_at};
 
-use crate::call::description::{Description, Unwatched};
-use crate::call::future::failed;
-use crate::call::intercept::{Own, request_interceptors};
-use crate::call::leftovers::Leftovers;
+use crate::call::description::Description;
+use crate::call::detach::{Detaching, Work};
+use crate::call::flight::{Kind, Places};
+use crate::call::intercept::{Override, request_interceptors};
+use crate::call::observed::Observed;
 use crate::call::replies::Replies;
+use crate::call::request::Timing;
+use crate::call::stage::NO_RULE;
+use crate::call::start::Recipients;
 use crate::error::{Fault, NodeError, NodeErrorKind, QuorumError, QuorumErrorKind};
+use crate::id::MessageId;
+use crate::link::budget::Detach;
 use crate::link::entry::Mode;
 use crate::link::members::Targets;
 use crate::link::node::Node;
 use crate::link::options::common_options;
-use crate::link::queue::{Awaits, Leave, Left, Overflow};
+use crate::link::queue::{Awaits, Overflow, Unsent};
 use crate::method::Method;
 use crate::quorum::tally::{Quorum, Tally};
+
+/// A one-way message that was offered to the queues of its nodes, without an entry in the table of calls.
+struct Offered {
+    /// `None` if there are no nodes.
+    id: Option<MessageId>,
+    places: Places,
+    /// The errors of the nodes that have not queued it.
+    errors: Vec<NodeError>,
+    timing: Timing,
+    observed: Option<Box<Observed>>,
+}
 
 impl<Req> Description<Req, ()> {
     /// Queues the message, without waiting.
     fn send(&mut self, quorum: Quorum) -> Result<(), QuorumError> {
-        let own = self.prepare();
-        let started = self.start_unwatched(&own);
-        self.taken(quorum, started)
+        let overrides = self.prepare();
+        let offered = self.offer_unregistered(&overrides);
+        self.check_queued(quorum, offered)
     }
 
     /// Queues the message, and waits until there is room for it.
     async fn queued(&mut self, quorum: Quorum) -> Result<(), QuorumError> {
-        let own = self.prepare();
-        let started = self.start_unwatched(&own);
-        drop(own);
-        let queued = started.queued(&self.targets).await;
-        self.taken(quorum, queued)
+        let overrides = self.prepare();
+        let mut offered = self.offer_unregistered(&overrides);
+        drop(overrides);
+        offered.wait_for_room(&self.targets).await;
+        self.check_queued(quorum, offered)
     }
 
-    /// Ends a call that has to be queued for a quorum. `All` means all nodes that are not skipped.
-    fn taken(&self, quorum: Quorum, queued: Unwatched) -> Result<(), QuorumError> {
-        let size = self.size();
-        let skipped = queued.errors.iter().filter(|error| error.is_left_out()).count();
+    /// Offers the message to every node, without registering a call.
+    fn offer_unregistered(&mut self, overrides: &[Override<Req>]) -> Offered {
+        let now = Instant::now();
+        let (timing, mut errors) = (Timing::new(self.own_deadline(now), now), Vec::new());
+        let id = self.targets.iter().next().map(|node| node.channel().pool().pending().one_way_id());
+        let recipients = Recipients { targets: &self.targets, overrides, omitted: &[] };
+        let on_refusal = |node: &Node, fault: Fault| errors.push(fault.of(node));
+        let places =
+            id.map(|id| self.offer(id, Awaits::Nothing, timing, recipients, on_refusal)).unwrap_or_default();
+        Offered { id, places, errors, timing, observed: self.observed.take() }
+    }
+
+    /// Succeeds if a quorum of the nodes has queued the message; the others have then missed it. `All` means all nodes that
+    /// are not skipped.
+    fn check_queued(&self, quorum: Quorum, offered: Offered) -> Result<(), QuorumError> {
+        let (size, errors) = (self.size(), offered.errors);
+        let skipped = errors.iter().filter(|error| error.is_left_out()).count();
         let needed = quorum.needed(size) - if quorum == Quorum::All { skipped } else { 0 };
-        let taken = size - queued.errors.len();
-        let is_enough = taken >= needed;
-        if let Some(mut observed) = queued.observed {
-            observed.queued(&queued.errors, is_enough);
+        let queued = size - errors.len();
+        if let Some(mut observed) = offered.observed {
+            observed.queued(&errors, queued >= needed);
         }
-        if is_enough {
-            return Ok(());
+        if queued < needed {
+            let (kind, method) = (QuorumErrorKind::SendFailure, self.method.name());
+            return Err(QuorumError::new(kind, method, (needed, queued, size), errors));
         }
-        let (kind, method) = (QuorumErrorKind::SendFailure, self.method.name());
-        Err(QuorumError::new(kind, method, (needed, taken, size), queued.errors))
+        for error in errors.iter().filter(|error| !error.is_left_out()) {
+            let nodes = self.targets.iter().filter(|node| node.id() == error.node());
+            nodes.for_each(|node| node.channel().record_missed(error.kind()));
+        }
+        Ok(())
     }
 
     /// Starts the call and waits for the hand-over. A failure on one node does not keep the message from the others.
     async fn hand_over(mut self, quorum: Quorum) -> Result<(), QuorumError> {
-        let own = self.prepare();
-        let Some(quorum) = among_called(quorum, &own) else {
-            let started = self.start_unwatched(&own);
-            return self.taken(quorum, started);
+        let overrides = self.prepare();
+        let Some(quorum) = without_skipped(quorum, &overrides) else {
+            let offered = self.offer_unregistered(&overrides);
+            return self.check_queued(quorum, offered);
         };
         let (needed, tally) = (quorum.needed(self.size()), Tally::new(quorum, self.size()));
-        let mut replies = Replies::new(self.start(Mode::Handover(tally), &own));
-        drop((self, own));
-        let (mut taken, mut errors) = (0, Vec::new());
-        while taken < needed {
-            match poll_fn(|cx| replies.poll_received(cx)).await {
-                Some((_, Ok(()))) => taken += 1,
+        let mut replies = Replies::new(self.start(Kind::OneWay, Mode::Handover(tally), &overrides));
+        drop((self, overrides));
+        let (mut handed_over, mut errors) = (0, Vec::new());
+        while handed_over < needed {
+            match poll_fn(|cx| replies.poll_received(NO_RULE, cx)).await {
+                Some((_, Ok(()))) => handed_over += 1,
                 Some((_, Err(error))) => errors.push(error),
-                None => return Err(failed(&mut replies, needed, errors)),
+                None => return Err(replies.fail(needed, errors)),
             }
         }
-        poll_fn(|cx| replies.call_mut().poll_reached(cx)).await;
+        poll_fn(|cx| replies.flight_mut().poll_succeed(cx)).await;
         Ok(())
     }
 }
 
 /// The quorum of a one-way call that skips nodes: `All` means all nodes that are not skipped. `None` if all are
 /// skipped.
-fn among_called<Req>(quorum: Quorum, own: &[Own<Req>]) -> Option<Quorum> {
-    match own.iter().filter(|own| !own.skipped).count() {
-        called if called == own.len() || quorum != Quorum::All => Some(quorum),
+fn without_skipped<Req>(quorum: Quorum, overrides: &[Override<Req>]) -> Option<Quorum> {
+    match overrides.iter().filter(|changes| !changes.skipped).count() {
+        called if called == overrides.len() || quorum != Quorum::All => Some(quorum),
         0 => None,
         called => Some(Quorum::Threshold(called)),
     }
 }
 
-impl Unwatched {
-    /// Waits until the queues hold the message, or the deadline has passed.
-    async fn queued(mut self, targets: &Targets) -> Self {
-        let Some(id) = self.id else { return self };
-        let mut leftovers = None;
-        for (node, &place) in targets.iter().zip(&self.places).filter(|(_, place)| **place > 0) {
-            let left = Left { id, place, awaits: Awaits::Nothing, needed: true, sent_before: false };
-            if Leftovers::leave(&mut leftovers, node, left, None) == Leave::Missed {
+impl Offered {
+    /// Waits until the queues hold the message. Nodes without room before the deadline get an error.
+    async fn wait_for_room(&mut self, targets: &Targets) {
+        let (Some(id), Timing { deadline, now: started }) = (self.id, self.timing) else { return };
+        let mut detaching = None;
+        for (node, &place) in targets.iter().zip(&self.places).filter(|(_, place)| place.is_some()) {
+            let unsent = Unsent { id, place, awaits: Awaits::Nothing, is_needed: true, started };
+            if Detaching::begin(&mut detaching, node, Work::Request(unsent), None) == Detach::Dropped {
                 self.errors.push(node.gone());
             }
         }
         // While the queues have room, nothing above has waited. Let the tasks that send the messages run.
         consume_budget().await;
-        let Some(mut leftovers) = leftovers else { return self };
-        match self.deadline {
-            // Messages that still wait at the deadline are withdrawn.
-            Some(deadline) => timeout_at(deadline, &mut leftovers).await.unwrap_or_default(),
-            None => (&mut leftovers).await,
+        let Some(mut detaching) = detaching else { return };
+        let room = poll_fn(|cx| detaching.poll(cx));
+        match deadline {
+            Some(deadline) => timeout_at(deadline, room).await.unwrap_or_default(),
+            None => room.await,
         }
         let late = |node: &Node| Fault::unsent(NodeErrorKind::DeadlineExceeded, None).of(node);
         // The queue may notice first that the deadline has passed.
-        let is_late = self.deadline.is_some_and(|deadline| Instant::now() >= deadline);
-        let missed = leftovers.take_missed();
-        self.errors.extend(missed.iter().map(|(node, _)| if is_late { late(node) } else { node.gone() }));
-        self.errors.extend(leftovers.withdraw().map(|node| late(&node)));
-        self
+        let is_late = deadline.is_some_and(|deadline| Instant::now() >= deadline);
+        self.errors
+            .extend(detaching.dropped.iter().map(|node| if is_late { late(node) } else { node.gone() }));
+        self.errors.extend(detaching.withdraw().map(|node| late(&node)));
     }
 }
 
 /// The error of the only node that was called.
-fn only(error: QuorumError, node: &Node) -> NodeError {
+fn sole_error(error: QuorumError, node: &Node) -> NodeError {
     error.into_first().unwrap_or_else(|| Fault::unsent(NodeErrorKind::Unavailable, None).of(node))
 }
 
@@ -185,8 +217,8 @@ impl<Req> Unicast<Req> {
     /// The message was not queued: the queue is full, or the node is down or closed. If the connection breaks
     /// later, you get no error.
     pub fn send(self) -> Result<(), NodeError> {
-        let mut description = self.description.ahead();
-        description.send(Quorum::All).map_err(|error| only(error, description.targets.get(0)))
+        let mut description = self.description.sent_ahead();
+        description.send(Quorum::All).map_err(|error| sole_error(error, description.targets.get(0)))
     }
 
     /// Waits until there is room in the queue, and queues the message. Use it to send many messages as fast as
@@ -206,7 +238,7 @@ impl<Req> Unicast<Req> {
         self.description
             .queued(Quorum::All)
             .await
-            .map_err(|error| only(error, self.description.targets.get(0)))
+            .map_err(|error| sole_error(error, self.description.targets.get(0)))
     }
 }
 
@@ -217,7 +249,7 @@ impl<Req: Send + Sync + 'static> IntoFuture for Unicast<Req> {
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
             let node = self.description.targets.get(0).clone();
-            self.description.hand_over(Quorum::All).await.map_err(|error| only(error, &node))
+            self.description.hand_over(Quorum::All).await.map_err(|error| sole_error(error, &node))
         })
     }
 }
@@ -314,7 +346,7 @@ impl<Req> Multicast<Req> {
     /// [`QuorumErrorKind::SendFailure`] if the message could not be queued for as many nodes as the call needs. It
     /// still goes to the others. If a connection breaks later, you get no error.
     pub fn send(self) -> Result<(), QuorumError> {
-        self.description.ahead().send(self.quorum)
+        self.description.sent_ahead().send(self.quorum)
     }
 
     /// Waits until the queue of every node has room, and queues the message. Use it to send many messages as

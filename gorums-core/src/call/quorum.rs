@@ -164,7 +164,7 @@ impl<Req, Resp, Q> QuorumCall<Req, Resp, Q> {
     /// [`NodeErrorKind::QueueFull`](crate::NodeErrorKind::QueueFull).
     #[inline]
     pub fn send(self) -> Replies<Resp> {
-        Replies::new(self.description.ahead().start_each())
+        Replies::new(self.description.sent_ahead().start_unary())
     }
 
     /// Sends the request now, and returns a result that improves with each reply, up to `level` replies.

@@ -11,12 +11,16 @@ use futures_util::stream::{FusedStream, StreamExt};
 use tokio::task::coop::poll_proceed;
 
 use crate::call::correctable::Correctable;
-use crate::call::flight::Call;
+use crate::call::decision::{NodeResult, Results};
+use crate::call::flight::Flight;
 use crate::call::future::QuorumFuture;
+use crate::call::stage::{NO_RULE, WouldDecide};
 use crate::call::terminal::terminals;
-use crate::error::{NodeError, QuorumErrorKind};
+use crate::call::typed::Call;
+use crate::error::{NodeError, QuorumError, QuorumErrorKind};
 use crate::id::{AsNodeId, NodeId};
-use crate::link::entry::Look;
+use crate::link::entry::{Entry, Look};
+use crate::link::ids::Target;
 use crate::observe::CallOutcome;
 use crate::quorum::function::{FunctionRule, NodeReply, QuorumFunction};
 use crate::quorum::newest::Versioned;
@@ -54,30 +58,41 @@ use crate::quorum::{FirstReply, NewestReply, QuorumRule};
 #[must_use = "dropping the replies cancels the call"]
 pub struct Replies<Resp> {
     call: Call<Resp>,
-    /// Items to yield before anything else: the last replies and errors of a call that has ended, or failures
-    /// that a terminal took earlier.
-    next: std::vec::IntoIter<(NodeId, Result<Resp, NodeError>)>,
+    /// Results to yield before anything else: the last ones of a call that has ended, or failures that a terminal took earlier.
+    buffered: std::vec::IntoIter<NodeResult<Resp>>,
     /// The nodes whose first reply was read and was a success, for a terminal that is used afterwards.
     succeeded: Vec<NodeId>,
     /// The errors that were read, one for each node.
     failures: Vec<NodeError>,
+    /// How many streamed replies had been replaced by newer ones when the call was closed.
+    replaced: usize,
     /// Why the call had to end before all nodes had replied.
-    overdue: Option<QuorumErrorKind>,
+    expired: Option<QuorumErrorKind>,
+    /// Only the buffered results are left.
     ended: bool,
     /// Whether the call has let other tasks run, or has been charged for not doing so.
-    has_given_way: bool,
+    has_yielded: bool,
 }
 
 impl<Resp> Replies<Resp> {
     #[inline]
     pub(crate) fn new(call: Call<Resp>) -> Self {
-        let (next, succeeded, failures) = (Vec::new().into_iter(), Vec::new(), Vec::new());
-        Self { call, next, succeeded, failures, overdue: None, ended: false, has_given_way: false }
+        let (buffered, succeeded, failures) = (Vec::new().into_iter(), Vec::new(), Vec::new());
+        Self {
+            call,
+            buffered,
+            succeeded,
+            failures,
+            replaced: 0,
+            expired: None,
+            ended: false,
+            has_yielded: false,
+        }
     }
 
     /// How many nodes were called.
     pub fn size(&self) -> usize {
-        self.call.size()
+        self.call.flight.size()
     }
 
     /// Waits for the next reply; `None` after the last. The same as `next` of futures' `StreamExt`.
@@ -98,7 +113,7 @@ impl<Resp> Replies<Resp> {
     ///
     /// Dropping the future may cancel the call on nodes that have not answered.
     pub async fn detach(mut self) {
-        poll_fn(|cx| self.call.poll_reached(cx)).await;
+        poll_fn(|cx| self.call.flight.poll_succeed(cx)).await;
     }
 
     /// Only the successful replies, in order of arrival.
@@ -122,7 +137,7 @@ impl<Resp> Replies<Resp> {
         let mut successes = Vec::with_capacity(count.min(self.size()));
         while successes.len() < count {
             // Not `next`, which records how the call ended: that is up to `detach` below.
-            let Some(reply) = poll_fn(|cx| self.poll_reply(cx)).await else { return successes };
+            let Some(reply) = poll_fn(|cx| self.poll_reply(NO_RULE, cx)).await else { return successes };
             successes.extend(reply.result.ok().map(|value| (reply.node, value)));
         }
         self.detach().await;
@@ -143,34 +158,58 @@ impl<Resp> Replies<Resp> {
         replies
     }
 
-    /// Ends the call. Returns what has arrived and was not read; the caller has to account for it.
-    pub(crate) fn close(&mut self) -> impl Iterator<Item = (NodeId, Result<Resp, NodeError>)> + use<Resp> {
-        let mut all: Vec<_> = mem::take(&mut self.next).collect();
-        for reply in self.call.close() {
-            let node = self.call.node(reply.target);
+    /// Ends the call. Returns the results that have arrived and were not read.
+    pub(crate) fn close(&mut self) -> impl Iterator<Item = NodeResult<Resp>> + use<Resp> {
+        let mut all: Vec<_> = mem::take(&mut self.buffered).collect();
+        let (unread, replaced) = self.call.flight.close();
+        self.replaced += replaced;
+        for reply in unread {
+            let node = self.call.flight.node(reply.target).id();
             all.extend(self.call.receive(reply).map(|reply| (node, reply)));
         }
         all.into_iter()
     }
 
+    /// Ends a call that lacks the `needed` replies. Its error names the nodes of `errors`, and all that have not answered.
+    #[cold]
+    pub(super) fn fail(&mut self, needed: usize, mut errors: Vec<NodeError>) -> QuorumError {
+        self.close().filter_map(|(_, reply)| reply.err()).for_each(|error| error.replace_in(&mut errors));
+        let (kind, of_unanswered) = self.expired.unwrap_or(self.call.flight.failure()).given(&errors);
+        for (_, error) in self.call.take_unanswered(&of_unanswered) {
+            if errors.iter().all(|known| known.node() != error.node()) {
+                errors.push(error);
+            }
+        }
+        self.call.flight.quorum_error(kind, needed, errors)
+    }
+
     /// Yields the failures that a terminal took earlier once more, before all other items.
     pub(crate) fn with_failures(mut self, failures: Vec<NodeError>) -> Self {
         let failures = failures.into_iter().map(|error| (error.node(), Err(error)));
-        self.next = failures.chain(self.next).collect::<Vec<_>>().into_iter();
+        self.buffered = failures.chain(self.buffered).collect::<Vec<_>>().into_iter();
         self
     }
 
-    /// The kind of the error if the call ends without a result.
-    pub(crate) fn failure(&self) -> QuorumErrorKind {
-        self.overdue.unwrap_or_else(|| self.call.failure())
+    /// Returns how many streamed replies were replaced by newer ones since the last call of this method.
+    pub(super) fn take_replaced(&mut self) -> usize {
+        mem::take(&mut self.replaced) + self.flight().with_entry(Entry::take_replaced).unwrap_or_default()
     }
 
-    pub(crate) fn call(&self) -> &Call<Resp> {
+    /// Whether the call tries another node after this error.
+    pub(super) fn fails_over(&self, error: &NodeError) -> bool {
+        self.call.schedule.as_ref().is_some_and(|schedule| schedule.fails_over(error))
+    }
+
+    pub(super) fn call(&self) -> &Call<Resp> {
         &self.call
     }
 
-    pub(crate) fn call_mut(&mut self) -> &mut Call<Resp> {
-        &mut self.call
+    pub(crate) fn flight(&self) -> &Flight {
+        &self.call.flight
+    }
+
+    pub(crate) fn flight_mut(&mut self) -> &mut Flight {
+        &mut self.call.flight
     }
 
     terminals!(());
@@ -210,94 +249,101 @@ impl<Resp> Replies<Resp> {
     /// The next reply or error of a node, including those that interceptors have
     /// [left out](NodeError::was_left_out).
     #[inline(always)]
-    pub(crate) fn poll_received(
+    pub(super) fn poll_received(
         &mut self,
+        rule: WouldDecide<'_>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<(NodeId, Result<Resp, NodeError>)>> {
-        let Poll::Ready(next) = self.poll_call(cx) else {
-            self.has_given_way = true;
+    ) -> Poll<Option<NodeResult<Resp>>> {
+        let Poll::Ready(next) = self.poll_call(rule, cx) else {
+            self.has_yielded = true;
             return Poll::Pending;
         };
-        if !matches!(next, Some((_, Ok(_)))) && self.poll_give_way(cx).is_pending() {
-            self.next = next.into_iter().chain(mem::take(&mut self.next)).collect::<Vec<_>>().into_iter();
+        if !matches!(next, Some((_, Ok(_)))) && self.poll_yield(cx).is_pending() {
+            self.buffered =
+                next.into_iter().chain(mem::take(&mut self.buffered)).collect::<Vec<_>>().into_iter();
             return Poll::Pending;
         }
         Poll::Ready(next)
     }
 
-    /// Charges a call that fails without waiting to the budget of its task. Otherwise, a caller that repeats it at once
-    /// would keep timers and dialling from running.
-    pub(super) fn poll_give_way(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        if !mem::replace(&mut self.has_given_way, true) {
-            ready!(poll_proceed(cx)).made_progress();
-        }
-        Poll::Ready(())
-    }
-
     #[inline(always)]
-    fn poll_call(&mut self, cx: &mut Context<'_>) -> Poll<Option<(NodeId, Result<Resp, NodeError>)>> {
+    fn poll_call(&mut self, rule: WouldDecide<'_>, cx: &mut Context<'_>) -> Poll<Option<NodeResult<Resp>>> {
         loop {
-            if let Some(next) = self.next.next() {
+            if let Some(next) = self.buffered.next() {
                 return Poll::Ready(Some(next));
             }
             if self.ended {
                 return Poll::Ready(None);
             }
-            if self.call.is_streaming() && self.call.is_late() && self.call.is_open() {
+            let is_streaming = self.flight().is_streaming();
+            if is_streaming && self.flight().is_late() && self.flight().is_open() {
                 // A node may reply faster than the caller reads, so that there is always one more.
-                self.end(QuorumErrorKind::DeadlineExceeded);
+                self.expire(QuorumErrorKind::DeadlineExceeded);
                 continue;
             }
-            match self.call.look(cx.waker()) {
+            match self.call.look(rule, cx.waker()) {
                 Look::Reply(reply) => {
-                    if self.call.is_streaming() {
-                        self.call.read(&reply);
+                    if is_streaming {
+                        self.call.return_credit(&reply);
                     }
-                    let node = self.call.node(reply.target);
+                    let node = self.flight().node(reply.target).id();
                     if let Some(reply) = self.call.receive(reply) {
                         return Poll::Ready(Some((node, reply)));
                     }
                 }
                 Look::Done => {
-                    let left_behind = self.call.take_left_behind();
-                    self.next = self.pass(left_behind).into_iter();
-                    self.ended = true;
-                    // If too many nodes have failed, others may still be at work. The call stays open until the error has
+                    let omitted = self.call.flight.take_omitted();
+                    (self.buffered, self.ended) = (self.pass(omitted).into_iter(), true);
+                    // If too many nodes have failed, others may still be at work. The call stays open until its error has
                     // named them.
-                    if !self.call.is_open() {
-                        self.call.end();
+                    if !self.flight().is_open() {
+                        self.call.flight.end();
                     }
                 }
                 Look::Wait => {
-                    let overdue = ready!(self.call.poll_overdue(cx));
-                    self.end(overdue);
+                    let reason = ready!(self.call.flight.poll_expiry(cx));
+                    self.expire(reason);
                 }
             }
         }
     }
 
-    /// Ends a call that is overdue. Replies that have already arrived still count, so that none is lost between two
+    /// Ends a call whose time is up. Replies that have already arrived still count, so that none is lost between two
     /// polls (I6). Each node that has not answered has failed.
     #[cold]
-    fn end(&mut self, overdue: QuorumErrorKind) {
+    fn expire(&mut self, reason: QuorumErrorKind) {
         let mut last: Vec<_> = self.close().collect();
-        let (_, rest) = overdue.given(&[]);
-        let unsettled = self.call.unsettled(&rest);
-        last.extend(self.pass(unsettled));
-        self.call.end();
-        (self.next, self.overdue, self.ended) = (last.into_iter(), Some(overdue), true);
+        let unanswered = self.call.take_unanswered(&reason.given(&[]).1);
+        last.extend(self.pass(unanswered));
+        (self.buffered, self.expired, self.ended) = (last.into_iter(), Some(reason), true);
     }
 
     /// Passes the errors of nodes that have not answered through the interceptors.
-    fn pass(&mut self, errors: Vec<(usize, NodeError)>) -> Vec<(NodeId, Result<Resp, NodeError>)> {
-        let pass = |(target, error)| Some((self.call.node(target), self.call.pass(target, Err(error))?));
+    fn pass(&mut self, errors: Vec<(Target, NodeError)>) -> Vec<NodeResult<Resp>> {
+        let pass =
+            |(target, error): (_, NodeError)| Some((error.node(), self.call.pass(target, Err(error))?));
         errors.into_iter().filter_map(pass).collect()
     }
 
+    /// The next item of the stream. `rule` tells an upload which nodes it can do without.
+    pub(crate) fn poll_next_with(
+        &mut self,
+        rule: WouldDecide<'_>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<NodeReply<Resp>>> {
+        let reply = ready!(self.poll_reply(rule, cx));
+        if self.ended {
+            // Recorded now, because the caller may keep the replies for a long time. Terminals record their own
+            // outcome.
+            self.call.flight.record_outcome(CallOutcome::Ended);
+        }
+        Poll::Ready(reply)
+    }
+
     /// The next reply or error, without those that were left out.
-    fn poll_reply(&mut self, cx: &mut Context<'_>) -> Poll<Option<NodeReply<Resp>>> {
+    fn poll_reply(&mut self, rule: WouldDecide<'_>, cx: &mut Context<'_>) -> Poll<Option<NodeReply<Resp>>> {
         loop {
-            let Some((node, result)) = ready!(self.poll_received(cx)) else { return Poll::Ready(None) };
+            let Some((node, result)) = ready!(self.poll_received(rule, cx)) else { return Poll::Ready(None) };
             match &result {
                 Err(error) => error.clone().replace_in(&mut self.failures),
                 Ok(_) if self.succeeded.contains(&node) => {}
@@ -315,13 +361,33 @@ impl<Resp> Stream for Replies<Resp> {
     type Item = NodeReply<Resp>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<NodeReply<Resp>>> {
-        let reply = ready!(self.poll_reply(cx));
-        if self.ended {
-            // Recorded now, because the caller may keep the replies for a long time. Terminals record their own
-            // outcome.
-            self.call.record_outcome(CallOutcome::Ended);
+        self.poll_next_with(NO_RULE, cx)
+    }
+}
+
+impl<Resp> Results<Resp> for Replies<Resp> {
+    #[inline(always)]
+    fn poll_result(&mut self, rule: WouldDecide<'_>, cx: &mut Context<'_>) -> Poll<Option<NodeResult<Resp>>> {
+        self.poll_received(rule, cx)
+    }
+
+    fn replace_failed(&mut self, failed: &[NodeError], rule: WouldDecide<'_>) {
+        if let Some(schedule) = &mut self.call.schedule {
+            schedule.replace_failed(&self.call.flight, failed, rule);
         }
-        Poll::Ready(reply)
+    }
+
+    fn poll_yield(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if !mem::replace(&mut self.has_yielded, true) {
+            ready!(poll_proceed(cx)).made_progress();
+        }
+        Poll::Ready(())
+    }
+
+    fn continue_in_grace(&mut self) -> bool {
+        self.call.flight.expiry.outlive_handler();
+        let (successes, failures) = self.flight().counts();
+        successes + failures < self.size() && !self.flight().is_late()
     }
 }
 
@@ -329,7 +395,7 @@ impl<Resp> Unpin for Replies<Resp> {}
 
 impl<Resp> FusedStream for Replies<Resp> {
     fn is_terminated(&self) -> bool {
-        self.ended && self.next.len() == 0
+        self.ended && self.buffered.len() == 0
     }
 }
 

@@ -11,6 +11,7 @@ use tonic::metadata::MetadataMap;
 use crate::codec::payload::Payload;
 use crate::error::{Fault, NodeErrorKind, never_sent};
 use crate::id::MessageId;
+use crate::link::ids::Place;
 use crate::link::node::Node;
 use crate::link::options::CallOptions;
 use crate::link::queue::{Awaits, Body, LocalRequest, Outgoing, Overflow};
@@ -27,11 +28,15 @@ pub(crate) struct Template {
 }
 
 impl Template {
-    /// `is_ahead` says that the call is sent now, and awaited later or never.
+    /// `is_sent_ahead` says that the call is sent now, and awaited later or never.
     #[inline]
-    pub(super) fn new<Req, Resp>(method: &Method<Req, Resp>, options: &CallOptions, is_ahead: bool) -> Self {
+    pub(super) fn new<Req, Resp>(
+        method: &Method<Req, Resp>,
+        options: &CallOptions,
+        is_sent_ahead: bool,
+    ) -> Self {
         let overflow = match options.overflow.filter(|_| method.call_type().is_one_way()) {
-            None | Some(Overflow::Wait) if is_ahead => Overflow::Fail,
+            None | Some(Overflow::Wait) if is_sent_ahead => Overflow::Fail,
             overflow => overflow.unwrap_or_default(),
         };
         let wait_for_ready = options.wait_for_ready.unwrap_or_default();
@@ -94,7 +99,7 @@ pub(super) fn encode(
 #[derive(Clone, Copy)]
 pub(crate) struct Timing {
     pub(super) deadline: Option<Instant>,
-    now: Instant,
+    pub(super) now: Instant,
 }
 
 impl Timing {
@@ -110,17 +115,12 @@ impl Timing {
 
 /// Offers a request to one node. Returns its place in the queue.
 #[inline(always)]
-pub(super) fn offer(node: &Node, request: &mut Outgoing, now: Instant) -> Result<u64, Fault> {
+pub(super) fn offer(node: &Node, request: &mut Outgoing, now: Instant) -> Result<Option<Place>, Fault> {
     let limit = node.channel().pool().options().transport.max_message_size;
     match too_long(request.len() - wire::PREFIX, limit) {
         Some(fault) => Err(fault),
         None => node.channel().offer(request, now).map(|()| request.place),
     }
-}
-
-/// Fails the call at a node before the request was sent.
-pub(super) fn fail(node: &Node, id: MessageId, fault: Fault) {
-    node.channel().pool().pending().fail(id, node.channel().ordinal(), fault);
 }
 
 #[inline(always)]

@@ -7,109 +7,87 @@ use std::task::Context;
 use tokio::time::{Instant, Sleep, sleep_until};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
-use crate::call::description::Description;
-use crate::call::flight::Call;
-use crate::call::request::fail;
-use crate::call::schedule::Requests;
+use crate::call::flight::Flight;
+use crate::call::prepared::PreparedRequests;
 use crate::error::{Fault, NodeError, NodeErrorKind};
 use crate::link::entry::{Progress, RawReply};
+use crate::link::ids::Target;
+use crate::link::members::Targets;
 use crate::link::options::Retry;
 
-/// What is known of one node of a call that is retried.
-#[derive(Clone, Default)]
-struct Asked {
-    /// Attempts that were followed by another.
-    failures: u32,
-    last: Option<Fault>,
-    /// When it is asked again.
-    due: Option<Instant>,
-    /// When the current attempt is given up.
-    expires: Option<Instant>,
-    /// The node has replied to the last attempt, or its error was ambiguous.
-    may_have_run: bool,
-}
-
-/// When the nodes of a call are asked again.
+/// The retries of one call.
 pub(super) struct Retries {
-    retry: Retry,
-    nodes: Vec<Asked>,
-    /// Made when there is something to wait for.
+    policy: Retry,
+    requests: PreparedRequests,
+    /// By target.
+    attempts: Vec<Attempts>,
+    /// Created when there is something to wait for.
     alarm: Option<Alarm>,
     /// Only set in tests that must be reproducible.
     rng: Option<fastrand::Rng>,
 }
 
-/// What wakes the call: the time of the next attempt, or the closing of the nodes.
+/// The attempts at one node.
+#[derive(Clone, Default)]
+struct Attempts {
+    /// How many attempts have failed and were followed by another.
+    failures: u32,
+    last_fault: Option<Fault>,
+    /// When the next attempt begins.
+    due: Option<Instant>,
+    /// When the current attempt times out.
+    expires: Option<Instant>,
+    /// The node has replied to the last attempt, or its error was ambiguous.
+    may_have_run: bool,
+}
+
+/// Wakes the call when an attempt is due or times out, or when the nodes are closed.
 struct Alarm {
     timer: Pin<Box<Sleep>>,
     closing: Pin<Box<WaitForCancellationFutureOwned>>,
 }
 
-impl<Req, Resp> Description<Req, Resp> {
-    /// The state of the retries, if the call has any.
-    pub(super) fn retries(&self) -> Option<Retries> {
-        let retry = *self.options.retry.as_deref().filter(|retry| retry.has_effect() && self.size() > 0)?;
-        Some(Retries {
-            retry,
-            nodes: vec![
-                Asked { expires: retry.attempt_deadline(Instant::now()), ..Asked::default() };
-                self.size()
-            ],
-            alarm: None,
-            rng: self.targets.get(0).channel().pool().options().jitter_seed.map(fastrand::Rng::with_seed),
-        })
-    }
-}
-
 impl Retries {
-    /// Takes a reply. `None` if it is a failure after which the node is asked again.
-    pub(super) fn take<Resp>(
-        &mut self,
-        call: &Call<Resp>,
-        requests: &Requests,
-        reply: RawReply,
-    ) -> Option<RawReply> {
-        let (target, fault) = (reply.target, reply.result.as_ref().err());
-        let asked = &mut self.nodes[target];
-        (asked.expires, asked.may_have_run) = (None, fault.is_none_or(Fault::is_ambiguous));
-        let error = fault.map(|fault| fault.clone().of(call.target(target)));
-        error.is_none_or(|error| !self.again(call, requests, target, &error)).then_some(reply)
+    /// The retries of a call that starts now, and has at least one target.
+    pub(super) fn new(policy: Retry, targets: &Targets, requests: PreparedRequests) -> Self {
+        let first = Attempts { expires: policy.attempt_deadline(Instant::now()), ..Attempts::default() };
+        let rng = targets.get(0).channel().pool().options().jitter_seed.map(fastrand::Rng::with_seed);
+        Self { policy, requests, attempts: vec![first; targets.len()], alarm: None, rng }
     }
 
-    /// Schedules another attempt after this error, if one is wanted and safe.
-    pub(super) fn again<Resp>(
-        &mut self,
-        call: &Call<Resp>,
-        requests: &Requests,
-        target: usize,
-        error: &NodeError,
-    ) -> bool {
-        let asked = &mut self.nodes[target];
-        let tries_again = self.retry.follows(error, asked.failures + 1)
-            && (requests.template.idempotent || !asked.may_have_run)
-            && requests.has(target)
-            && !call.target(target).channel().pool().closing().is_cancelled();
-        if !tries_again || call.with(|entry| entry.reopen(target, asked.may_have_run)).is_none() {
+    /// Records the answer of a node. Returns true if it is a failure after which the node is asked again.
+    pub(super) fn record_answer(&mut self, flight: &Flight, reply: &RawReply) -> bool {
+        let (target, fault) = (reply.target, reply.result.as_ref().err());
+        let attempts = &mut self.attempts[target.index()];
+        (attempts.expires, attempts.may_have_run) = (None, fault.is_none_or(Fault::is_ambiguous));
+        fault.is_some_and(|fault| self.try_retry(flight, target, &fault.clone().of(flight.node(target))))
+    }
+
+    /// Schedules another attempt after this error, if one is wanted and safe. Returns whether it did.
+    pub(super) fn try_retry(&mut self, flight: &Flight, target: Target, error: &NodeError) -> bool {
+        let attempts = &mut self.attempts[target.index()];
+        let is_wanted = self.policy.follows(error, attempts.failures + 1)
+            && (self.requests.template.idempotent || !attempts.may_have_run)
+            && self.requests.contains(target)
+            && !flight.node(target).channel().pool().closing().is_cancelled();
+        if !is_wanted || flight.with_entry(|entry| entry.reopen(target, attempts.may_have_run)).is_none() {
             return false;
         }
-        asked.failures += 1;
+        attempts.failures += 1;
         let jitter = self.rng.as_mut().map_or_else(fastrand::f64, fastrand::Rng::f64);
-        let wait = self.retry.wait(asked.failures, jitter);
-        if let Some(observed) = &call.observed {
+        let wait = self.policy.wait(attempts.failures, jitter);
+        if let Some(observed) = &flight.observed {
             observed.retried(error, wait);
         }
-        asked.last = Some(error.fault().clone());
-        asked.due = Some(Instant::now() + wait);
+        attempts.last_fault = Some(error.fault().clone());
+        attempts.due = Some(Instant::now() + wait);
         true
     }
 
-    /// Asks the nodes that are due, and has the call polled again when the next one is due.
-    pub(super) fn poll<Resp>(&mut self, call: &mut Call<Resp>, requests: &Requests, cx: &mut Context<'_>) {
-        loop {
-            let Some(next) = self.nodes.iter().filter_map(|asked| asked.due.or(asked.expires)).min() else {
-                return;
-            };
-            let closing = || call.target(0).channel().pool().closing().clone();
+    /// Times out and begins the attempts that are due, and has the call polled again when the next one is.
+    pub(super) fn poll(&mut self, flight: &mut Flight, cx: &mut Context<'_>) {
+        while let Some(next) = self.attempts.iter().filter_map(|node| node.due.or(node.expires)).min() {
+            let closing = || flight.targets.get(0).channel().pool().closing().clone();
             let alarm = self.alarm.get_or_insert_with(|| Alarm {
                 timer: Box::pin(sleep_until(next)),
                 closing: Box::pin(closing().cancelled_owned()),
@@ -120,39 +98,37 @@ impl Retries {
                 return;
             }
             let now = Instant::now();
-            for target in 0..self.nodes.len() {
+            let is_due = |at: &mut Instant| is_closing || *at <= now;
+            for (target, attempts) in Target::all(flight.size()).zip(&mut self.attempts) {
                 // A node that closes ends its requests by itself.
-                if self.nodes[target].expires.take_if(|expires| is_closing || *expires <= now).is_some()
-                    && !is_closing
-                {
-                    give_up(call, target);
+                if attempts.expires.take_if(is_due).is_some() && !is_closing {
+                    time_out(flight, target);
                 }
-                if self.nodes[target].due.is_none_or(|due| !is_closing && due > now) {
+                if attempts.due.take_if(is_due).is_none() {
                     continue;
                 }
-                self.nodes[target].due = None;
-                let Some(id) = call.reopened(target, now) else { continue };
-                if is_closing {
-                    fail(call.target(target), id, Fault::unsent(NodeErrorKind::Closed, None));
-                } else {
-                    self.nodes[target].expires = self.retry.attempt_deadline(now);
-                    requests.offer(call, id, target, now);
+                if !is_closing {
+                    attempts.expires = self.policy.attempt_deadline(now);
+                    self.requests.release(flight, target, now);
+                } else if let Some(id) = flight.id() {
+                    flight.with_entry(|entry| entry.release(target, now));
+                    flight.node(target).channel().fail(id, Fault::unsent(NodeErrorKind::Closed, None));
                 }
             }
         }
     }
 
-    /// The last answer of a node that is to be asked again.
-    pub(super) fn last(&self, target: usize) -> Option<&Fault> {
-        self.nodes.get(target)?.last.as_ref()
+    /// The last failure of a node that is waiting for a retry.
+    pub(super) fn last_fault(&self, target: Target) -> Option<&Fault> {
+        self.attempts[target.index()].last_fault.as_ref()
     }
 }
 
-/// Ends an attempt that has taken too long.
-fn give_up<Resp>(call: &Call<Resp>, target: usize) {
-    let (Some(id), channel) = (call.id, call.target(target).channel()) else { return };
-    if matches!(call.with(|entry| entry.progress(target)), Some(Progress::Queued | Progress::Requeued)) {
-        channel.withdraw(id, call.place(target));
+/// Fails an attempt that has taken too long, and withdraws or cancels its request.
+fn time_out(flight: &Flight, target: Target) {
+    let (Some(id), channel) = (flight.id(), flight.node(target).channel()) else { return };
+    if flight.with_entry(|entry| entry.progress(target)) == Some(Progress::Queued) {
+        channel.withdraw(id, flight.place(target));
     }
     if channel.pool().pending().time_out(id, channel.ordinal()) {
         channel.cancel(id);

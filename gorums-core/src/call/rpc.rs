@@ -13,7 +13,7 @@ use crate::call::description::Description;
 use crate::call::future::Lazy;
 use crate::call::intercept::call_interceptors;
 use crate::call::replies::Replies;
-use crate::call::stage::{Stage, order};
+use crate::call::stage::{NO_RULE, Stage, order};
 use crate::error::{NodeError, never_sent};
 use crate::link::members::{Members, Targets};
 use crate::link::node::Node;
@@ -82,7 +82,7 @@ impl<Req, Resp> Rpc<Req, Resp> {
     /// node.
     pub fn send(self) -> RpcFuture<Resp> {
         match self.call {
-            Lazy::Described(description) => RpcFuture::new(&mut description.ahead()),
+            Lazy::Described(description) => RpcFuture::new(&mut description.sent_ahead()),
             Lazy::Started(call) => call,
         }
     }
@@ -142,7 +142,7 @@ pub struct RpcFuture<Resp> {
 
 impl<Resp> RpcFuture<Resp> {
     fn new<Req>(description: &mut Description<Req, Resp>) -> Self {
-        Self::of(Replies::new(description.start_each()))
+        Self::of(Replies::new(description.start_unary()))
     }
 
     #[inline]
@@ -156,11 +156,11 @@ impl<Resp> Future for RpcFuture<Resp> {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let result = loop {
-            match ready!(self.replies.poll_received(cx)) {
+            match ready!(self.replies.poll_received(NO_RULE, cx)) {
                 Some((_, Ok(reply))) => break Ok(reply),
                 Some((_, Err(error))) => {
                     let error = error.after(self.failed.take());
-                    if !self.replies.call().fails_over(&error) {
+                    if !self.replies.fails_over(&error) {
                         break Err(error);
                     }
                     self.failed = Some(error);
@@ -171,9 +171,9 @@ impl<Resp> Future for RpcFuture<Resp> {
                 },
             }
         };
-        let call = self.replies.call_mut();
-        call.record_outcome(result.as_ref().map_or_else(|error| error.kind().into(), |_| CallOutcome::Ok));
-        call.end();
+        let flight = self.replies.flight_mut();
+        flight.record_outcome(result.as_ref().map_or_else(|error| error.kind().into(), |_| CallOutcome::Ok));
+        flight.end();
         Poll::Ready(result)
     }
 }

@@ -16,13 +16,14 @@ use smallvec::SmallVec;
 use tokio::time::{Instant, Sleep, sleep};
 
 use self::selection::Order;
-pub(super) use self::selection::{Selection, WouldDecide};
-use crate::call::description::Description;
-use crate::call::flight::Call;
-use crate::call::schedule::{Plan, Requests, Schedule};
-use crate::error::NodeErrorKind;
+pub(crate) use self::selection::WouldDecide;
+pub(super) use self::selection::{NO_RULE, Selection};
+use crate::call::flight::Flight;
+use crate::call::prepared::PreparedRequests;
+use crate::error::{ErrorClass, NodeError, NodeErrorKind};
 use crate::id::NodeId;
-use crate::link::entry::Mode;
+use crate::link::ids::Target;
+use crate::link::members::Targets;
 use crate::link::node::Node;
 use crate::link::state::NodeState;
 use crate::link::stats::Counters;
@@ -122,21 +123,21 @@ impl Stage {
     pub(super) fn select(
         self,
         ids: &[NodeId],
-        standings: &[Standing],
+        ranks: &[Rank],
         has_request: impl Fn(usize) -> bool,
         (quorum, rule): (Option<Quorum>, WouldDecide<'_>),
     ) -> (Selection, Duration) {
         let mut order: Order = (0..ids.len()).filter(|target| has_request(*target)).collect();
         match (self.delay, self.in_order) {
             (Delay::Failover, _) => {}
-            (_, true) => order.sort_by_key(|target| standings[*target].is_unusable),
-            (_, false) => order.sort_by_key(|target| standings[*target]),
+            (_, true) => order.sort_by_key(|target| ranks[*target].is_unusable),
+            (_, false) => order.sort_by_key(|target| ranks[*target]),
         }
         let width = self.width(quorum, ids.len());
         let mut selection = Selection::new(order, ids.len(), width, self.size.unwrap_or(0).min(ids.len()));
         selection.is_counted = quorum.is_some();
         selection.fit(ids, &[], rule);
-        let delay = self.delay(selection.stages().0.iter().map(|target| standings[*target].latency));
+        let delay = self.delay(selection.stages().0.iter().map(|target| ranks[*target].latency));
         if delay.is_zero() {
             selection.widen(usize::MAX);
         }
@@ -162,15 +163,15 @@ impl Stage {
     }
 }
 
-/// What is known of a node. The least is asked first.
+/// The rank of a node for stages. Lower ranks are asked first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Standing {
+pub(super) struct Rank {
     is_unusable: bool,
     has_only_failed: bool,
     latency: Option<Duration>,
 }
 
-impl Standing {
+impl Rank {
     pub(super) fn of(node: &Node) -> Self {
         Self::new(matches!(node.state(), NodeState::Idle | NodeState::Connected), node.counters())
     }
@@ -187,88 +188,90 @@ impl Standing {
 /// The indices of nodes in the order in which a staged call asks them.
 pub(crate) fn order(nodes: &[Node]) -> Order {
     let mut order: Order = (0..nodes.len()).collect();
-    order.sort_by_cached_key(|index| Standing::of(&nodes[*index]));
+    order.sort_by_cached_key(|index| Rank::of(&nodes[*index]));
     order
 }
 
 /// The stages of a call over gorums' own links.
 pub(super) struct Stages {
     pub(super) selection: Selection,
-    /// When the delay ends, all nodes are asked. In a failover, only the next one is asked, with a new delay.
-    delay: Pin<Box<Sleep>>,
+    requests: PreparedRequests,
+    first_delay: Duration,
+    /// When it fires, all other nodes are asked. In a failover, only the next one is asked, and the timer restarts.
+    timer: Pin<Box<Sleep>>,
     is_failover: bool,
 }
 
-impl<Req, Resp> Description<Req, Resp> {
-    /// Starts a call that asks only its first stage.
-    pub(super) fn start_staged(
-        &mut self,
-        stage: Stage,
-        rule: (Option<Quorum>, WouldDecide<'_>),
-        requests: Requests,
-    ) -> Call<Resp> {
-        let standings: SmallVec<[_; 8]> = self.targets.iter().map(Standing::of).collect();
-        let (selection, delay) =
-            self.targets.with_ids(|ids| stage.select(ids, &standings, |target| requests.has(target), rule));
-        let now = Instant::now();
-        let mut call = self.register(Mode::Each, now, |entry| entry.hold(selection.stages().1));
-        call.places = SmallVec::from_elem(0, call.size());
-        let left = call.deadline.map_or(Duration::MAX, |deadline| deadline.saturating_duration_since(now));
-        let delay = Box::pin(sleep(delay.min(left / 2)));
-        let mut stages = Stages { selection, delay, is_failover: stage.delay == Delay::Failover };
-        if let Some(id) = call.id {
-            let skipped = (0..call.size()).filter(|target| !requests.has(*target));
-            for target in skipped.chain(stages.selection.take_due((0, 0)).iter().copied()) {
-                requests.offer(&mut call, id, target, now);
-            }
-            stages.asked(&call, &requests, now);
-        }
-        call.schedule = Some(Box::new(Schedule { requests, plan: Plan::Staged(stages) }));
-        call
-    }
-}
-
 impl Stages {
-    /// Asks as many nodes as have to be asked by now.
-    pub(super) fn poll<Resp>(&mut self, call: &mut Call<Resp>, requests: &Requests, cx: &mut Context<'_>) {
+    pub(super) fn new(
+        stage: Stage,
+        targets: &Targets,
+        requests: PreparedRequests,
+        quorum: Option<Quorum>,
+        rule: WouldDecide<'_>,
+    ) -> Self {
+        let ranks: SmallVec<[_; 8]> = targets.iter().map(Rank::of).collect();
+        let has_request = |index| requests.contains(Target::at(index));
+        let (selection, first_delay) =
+            targets.with_ids(|ids| stage.select(ids, &ranks, has_request, (quorum, rule)));
+        let (timer, is_failover) = (Box::pin(sleep(Duration::MAX)), stage.delay == Delay::Failover);
+        Self { selection, requests, first_delay, timer, is_failover }
+    }
+
+    /// The targets that are not in the first stage.
+    pub(super) fn later(&self) -> impl Iterator<Item = Target> {
+        self.selection.stages().1.iter().copied().map(Target::at)
+    }
+
+    /// Asks the first stage. Nodes without a request fail at once.
+    pub(super) fn start(&mut self, flight: &mut Flight) {
+        let now = flight.started;
+        let skipped = Target::all(flight.size()).filter(|target| !self.requests.contains(*target));
+        for target in skipped.chain(self.selection.take_due((0, 0)).iter().copied().map(Target::at)) {
+            self.requests.offer(flight, target, now);
+        }
+        let delay = if self.is_failover {
+            self.failover_delay(flight, now)
+        } else {
+            flight.deadline().map_or(self.first_delay, |deadline| self.first_delay.min((deadline - now) / 2))
+        };
+        self.timer.set(sleep(delay));
+    }
+
+    /// Asks the nodes that are due, and has the call polled again when more are.
+    pub(super) fn poll(&mut self, flight: &mut Flight, cx: &mut Context<'_>) {
         while self.selection.unasked() > 0 {
-            if self.delay.as_mut().poll(cx).is_ready() {
+            if self.timer.as_mut().poll(cx).is_ready() {
                 self.selection.widen(if self.is_failover { 1 } else { usize::MAX });
             }
-            let due = self.selection.take_due(call.counts());
+            let (due, now) = (self.selection.take_due(flight.counts()), Instant::now());
             if due.is_empty() {
                 return;
             }
-            let now = Instant::now();
-            for &target in due {
-                if let Some(id) = call.reopened(target, now) {
-                    requests.offer(call, id, target, now);
-                }
+            for &index in due {
+                self.requests.release(flight, Target::at(index), now);
             }
-            self.asked(call, requests, now);
-        }
-    }
-
-    /// Starts the delay of a failover anew.
-    fn asked<Resp>(&mut self, call: &Call<Resp>, requests: &Requests, now: Instant) {
-        if self.is_failover {
-            let patience = self.patience(call, requests, now);
-            self.delay.as_mut().set(sleep(patience));
+            if self.is_failover {
+                self.timer.set(sleep(self.failover_delay(flight, now)));
+            }
         }
     }
 
     /// How long a failover waits for a node before it also asks the next one: the node's share of the remaining time.
     /// If a request is not idempotent, no other node gets it while this node may still handle it.
-    fn patience<Resp>(&self, call: &Call<Resp>, requests: &Requests, now: Instant) -> Duration {
-        let to_come = self.selection.unasked() as u32;
-        match call.deadline.filter(|_| requests.template.idempotent) {
-            Some(deadline) => deadline.saturating_duration_since(now) / (to_come + 1),
+    fn failover_delay(&self, flight: &Flight, now: Instant) -> Duration {
+        match flight.deadline().filter(|_| self.requests.template.idempotent) {
+            Some(deadline) => (deadline - now) / (self.selection.unasked() as u32 + 1),
             None => Duration::MAX,
         }
     }
 
-    pub(super) fn is_failover(&self) -> bool {
-        self.is_failover
+    /// Whether the call is a failover that tries another node after this error.
+    pub(super) fn fails_over(&self, error: &NodeError) -> bool {
+        // Other nodes would say the same, unless this one lacks the method, as in a rolling upgrade.
+        let is_answer = error.status().is_some_and(|status| ErrorClass::of(status) == ErrorClass::Permanent)
+            && !error.fault().is_unhandled();
+        self.is_failover && !is_answer && (self.requests.template.idempotent || !error.is_ambiguous())
     }
 }
 

@@ -55,7 +55,7 @@ impl<Req, Resp> StreamingCall<Req, Resp> {
     /// Sends the request now. Read the replies as a stream, or use a terminal such as `majority()`, which
     /// counts the first reply of each node.
     pub fn send(self) -> Replies<Resp> {
-        Replies::new(self.description.ahead().start_streaming())
+        Replies::new(self.description.sent_ahead().start_streaming())
     }
 
     /// Sends the request now, and returns a result that improves with each reply, up to `level` replies. If you

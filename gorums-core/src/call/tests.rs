@@ -14,6 +14,7 @@ use crate::configuration::{Configuration, NodeTarget, QuorumTarget};
 use crate::error::{NodeErrorKind, QuorumErrorKind};
 use crate::id::MessageId;
 use crate::link::entry::Incoming;
+use crate::link::ids::Epoch;
 use crate::link::node::Node;
 use crate::link::queue::Queue;
 use crate::method::{CallType, Method};
@@ -27,7 +28,7 @@ const SECOND: Duration = Duration::from_secs(1);
 fn hand_over(nodes: &Configuration) -> MessageId {
     let mut ids = nodes.iter().filter_map(|node| {
         let request = node.channel().with_queue(Queue::pop)?;
-        assert!(nodes.pool().pending().sent(request.id, node.channel().ordinal(), 1));
+        assert!(nodes.pool().pending().sent(request.id, node.channel().ordinal(), Epoch(1)));
         Some(request.id)
     });
     let id = ids.next().unwrap();

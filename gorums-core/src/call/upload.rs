@@ -11,13 +11,15 @@ use tokio::time::Instant;
 use crate::call::choice::{Decided, Undecided};
 use crate::call::description::Description;
 use crate::call::feed::{Chunks, Feed, chunks};
+use crate::call::flight::Kind;
 use crate::call::future::{Lazy, QuorumFuture};
 use crate::call::replies::Replies;
 use crate::call::rpc::RpcFuture;
-use crate::call::schedule::{Plan, Schedule};
+use crate::call::schedule::Schedule;
 use crate::call::terminal::terminals;
 use crate::error::{NodeError, QuorumError};
 use crate::link::entry::Mode;
+use crate::link::ids::Target;
 use crate::link::members::Targets;
 use crate::link::options::common_options;
 use crate::method::UploadMethod;
@@ -25,8 +27,6 @@ use crate::quorum::function::{FunctionRule, QuorumFunction};
 use crate::quorum::newest::Versioned;
 use crate::quorum::tally::Quorum;
 use crate::quorum::{FirstReply, NewestReply, QuorumRule};
-
-const PATIENCE: Duration = Duration::from_secs(2);
 
 /// The requests of an upload: any [`Stream`] of `Req`, or of `Result<Req, E>`.
 ///
@@ -62,7 +62,7 @@ impl<Req, E: Into<Box<dyn Error + Send + Sync>>> UploadItem<Req> for Result<Req,
 /// Dropping it breaks the upload, unless all of it was sent.
 #[must_use = "a call does nothing until it is awaited"]
 pub struct Upload<Resp: 'static> {
-    call: Lazy<Unsent<Resp>, RpcFuture<Resp>>,
+    call: Lazy<Unstarted<Resp>, RpcFuture<Resp>>,
 }
 
 impl<Resp> Upload<Resp> {
@@ -71,12 +71,12 @@ impl<Resp> Upload<Resp> {
         method: &'static UploadMethod<Req, Resp>,
         requests: impl RequestStream<Req>,
     ) -> Self {
-        Self { call: Lazy::Described(Unsent::new(targets, method, requests)) }
+        Self { call: Lazy::Described(Unstarted::new(targets, method, requests)) }
     }
 
     fn describe(mut self, change: impl FnOnce(&mut Description<(), Resp>)) -> Self {
-        if let Lazy::Described(unsent) = &mut self.call {
-            change(&mut unsent.description);
+        if let Lazy::Described(upload) = &mut self.call {
+            change(&mut upload.description);
         }
         self
     }
@@ -90,17 +90,17 @@ impl<Resp> Future for Upload<Resp> {
     type Output = Result<Resp, NodeError>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        Pin::new(self.call.started(|unsent| RpcFuture::of(unsent.start(1, PATIENCE)))).poll(cx)
+        Pin::new(self.call.started(|upload| RpcFuture::of(upload.start(None)))).poll(cx)
     }
 }
 
 /// A stream of requests to all nodes of a configuration, each of which replies once.
 ///
 /// A terminal such as [`majority`](Self::majority) starts the handlers. The requests flow while you await it, at the pace
-/// of the slowest node that does not [stall](Self::patience). They are never retried or sent again.
+/// of the slowest node that does not [lag](crate::NodeState::Lagging). They are never retried or sent again.
 #[must_use = "a call does nothing until a terminal such as `majority()` is awaited"]
 pub struct QuorumUpload<Resp: 'static, Q = Undecided> {
-    unsent: Unsent<Resp>,
+    upload: Unstarted<Resp>,
     patience: Option<Duration>,
     quorum: Q,
 }
@@ -112,20 +112,26 @@ impl<Resp, Q> QuorumUpload<Resp, Q> {
         requests: impl RequestStream<Req>,
         quorum: Q,
     ) -> Self {
-        Self { unsent: Unsent::new(targets, method, requests), patience: None, quorum }
+        Self { upload: Unstarted::new(targets, method, requests), patience: None, quorum }
     }
 
     fn describe(mut self, change: impl FnOnce(&mut Description<(), Resp>)) -> Self {
-        change(&mut self.unsent.description);
+        change(&mut self.upload.description);
         self
+    }
+
+    pub(crate) fn description(&self) -> &Description<(), Resp> {
+        &self.upload.description
     }
 
     common_options!();
 
-    /// How long a quorum waits for a node that is 8 MiB behind and takes nothing; 2 s by default. Then the upload breaks
-    /// on that node, and goes on to the others.
+    /// How long a quorum waits for a node that is 8 MiB behind and takes nothing. Then the upload breaks on that node, and
+    /// goes on to the others. A node that takes anything in this time sets the pace.
     ///
-    /// With [`replies`](Self::replies), or a rule that does more than count, the size of a quorum is unknown. Such a call
+    /// By default, a node is dropped if it stays under three quarters of the others' pace, or takes nothing for 2 s.
+    ///
+    /// With [`replies`](Self::replies), or a rule that [cannot tell](QuorumRule::would_decide) its quorums, the call
     /// drops a node only if you set this, and then as soon as any other node has waited that long.
     pub fn patience(self, patience: Duration) -> Self {
         Self { patience: Some(patience), ..self }
@@ -145,22 +151,16 @@ impl<Resp, Q> QuorumUpload<Resp, Q> {
 
     /// Waits until a quorum rule has decided: one of the module [`quorum`](crate::quorum), or your own.
     pub fn decide<R: QuorumRule<Resp>>(self, rule: R) -> QuorumFuture<(), Resp, R> {
-        self.start(rule.counts()).decide(rule)
+        self.replies().decide(rule)
     }
 
     /// The reply or error of each node. The requests flow only while you wait for one.
-    pub fn replies(self) -> Replies<Resp> {
-        self.start(None)
+    pub fn replies(mut self) -> Replies<Resp> {
+        self.upload.start(self.patience)
     }
 
     fn reach(self, quorum: Quorum) -> QuorumFuture<(), Resp> {
         self.decide(FirstReply::new(quorum, Vec::new()))
-    }
-
-    fn start(mut self, quorum: Option<Quorum>) -> Replies<Resp> {
-        let quorum = quorum.unwrap_or(if self.patience.is_some() { Quorum::First } else { Quorum::All });
-        let needed = quorum.needed(self.unsent.description.size());
-        self.unsent.start(needed, self.patience.unwrap_or(PATIENCE))
     }
 }
 
@@ -174,13 +174,14 @@ impl<Resp> IntoFuture for QuorumUpload<Resp, Decided> {
     }
 }
 
-struct Unsent<Resp: 'static> {
+/// An upload that has not started yet.
+struct Unstarted<Resp: 'static> {
     /// The call that opens the upload, and gets its replies.
     description: Description<(), Resp>,
     chunks: Option<Chunks>,
 }
 
-impl<Resp> Unsent<Resp> {
+impl<Resp> Unstarted<Resp> {
     fn new<Req>(
         targets: Targets,
         method: &'static UploadMethod<Req, Resp>,
@@ -193,22 +194,22 @@ impl<Resp> Unsent<Resp> {
         }
     }
 
-    fn start(&mut self, needed: usize, patience: Duration) -> Replies<Resp> {
-        let own = self.description.prepare();
-        let (requests, now) = (self.description.requests(&own), Instant::now());
-        let mut call = self.description.register(Mode::Each, now, |_| {});
-        if let Some((id, chunks)) = call.id.zip(self.chunks.take()) {
-            call.places.resize(call.size(), 0);
-            for target in 0..call.size() {
-                call.target(target).channel().uploads().open(id, call.deadline);
-                requests.offer(&mut call, id, target, now);
+    /// Sends the opening requests. The chunks follow while the call is polled.
+    fn start(&mut self, patience: Option<Duration>) -> Replies<Resp> {
+        let overrides = self.description.prepare();
+        let (requests, now) = (self.description.prepare_requests(&overrides), Instant::now());
+        let mut call = self.description.register(Kind::Upload, Mode::Each, now, |_| {});
+        if let Some((id, chunks)) = call.flight.id().zip(self.chunks.take()) {
+            for target in Target::all(call.flight.size()) {
+                let node = call.flight.node(target);
+                node.channel().uploads().open(id, call.flight.deadline(), node.counters().round_trip());
+                requests.offer(&mut call.flight, target, now);
             }
-            let feed = Feed::new(id, call.targets.iter().cloned().collect(), chunks, needed, patience);
-            call.schedule = Some(Box::new(Schedule { requests, plan: Plan::Upload(feed) }));
+            call.schedule = Some(Box::new(Schedule::Upload(Feed::new(chunks, patience, now))));
         }
         Replies::new(call)
     }
 }
 
 impl_debug! { Upload<Resp> }
-impl_debug! { QuorumUpload<Resp, Q>, |call| description = call.unsent.description }
+impl_debug! { QuorumUpload<Resp, Q>, |call| description = call.upload.description }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::configuration::{Configuration, ConfigurationExt, NodeSpec, builder};
 use crate::error::{ConfigError, NodeError, NodeErrorKind, QuorumError};
-use crate::id::AsNodeId;
+use crate::id::{AsNodeId, NodeId};
 use crate::link::claims::Naming;
 use crate::link::node::Node;
 
@@ -127,6 +127,15 @@ impl Configuration {
         let members = self.with_nodes(builder::add_nodes(self.members().directory(), &[], specs.collect())?);
         members.set_naming(Naming::Member);
         Ok(members)
+    }
+
+    /// New nodes at these addresses, which accept a server with any id. Their connections close when they are dropped.
+    pub(crate) fn with_seeds<'a>(&self, addresses: impl IntoIterator<Item = &'a str>) -> Self {
+        let Some(directory) = self.members().directory() else { return self.with_nodes(Vec::new()) };
+        // From the top, so that no member has the same id, and takes such a node for its own.
+        let ids = (1..=u32::MAX).rev().filter_map(NodeId::new);
+        let open = |(id, address): (_, &str)| directory.open(id, address.into(), Naming::Seed, None);
+        self.with_nodes(ids.zip(addresses).map(open).collect())
     }
 
     /// Changes what the ids of these nodes say about their servers.

@@ -158,8 +158,8 @@ impl ConfigurationBuilder {
     ///
     /// - calls that have their quorum wait until there is room, so callers slow down to the pace of the nodes
     ///   that keep up;
-    /// - a node that does not keep up becomes [`Lagging`](crate::NodeState::Lagging) after 100 ms and three round trips: calls that do
-    ///   not need it continue without it, and it misses their requests;
+    /// - a node becomes [`Lagging`](crate::NodeState::Lagging) if it has under three quarters
+    ///   of their pace: calls that do not need it continue without it, and it misses their requests;
     /// - one-way messages wait or are dropped, depending on their [`Overflow`](crate::Overflow).
     pub fn queue_limit(mut self, bytes: usize) -> Self {
         self.options.queue_limit = bytes;

@@ -1,9 +1,13 @@
 //! Quorum calls that run a function for each node of a configuration.
 
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+
 use crate::call::{Each, Peer};
 use crate::configuration::ConfigurationExt;
 use crate::link::node::Node;
-use crate::link::options::Timeout;
+use crate::link::options::{CallOptions, Timeout};
 
 impl ConfigurationExt {
     /// Describes a quorum call that runs an async function for each node: several steps, or a call and a check of its reply.
@@ -21,7 +25,8 @@ impl ConfigurationExt {
     /// # Ok(()) }
     /// ```
     ///
-    /// Of [`with_options`](crate::Configuration::with_options), the timeout and the order key apply.
+    /// Of [`with_options`](crate::Configuration::with_options), the timeout applies to the whole call. The order key and
+    /// the metadata apply to the calls that the function makes on its node.
     pub fn each<'a, T, E, F>(&self, mut function: impl FnMut(Node) -> F + Send + 'a) -> Each<'a, T, E>
     where
         F: Future<Output = Result<T, E>> + Send + 'static,
@@ -35,6 +40,17 @@ impl ConfigurationExt {
         let key = options.and_then(|options| options.order_key);
         let members = key.map_or_else(|| self.members.clone(), |key| self.members.ordered_by(key));
         let peers = members.nodes().iter().cloned().map(Peer::Node).collect();
-        Each::new(peers, timeout, Box::new(move |target| Box::pin(function(members.nodes()[target].clone()))))
+        // The metadata has the epoch of a view, without which members could not fence the calls.
+        let with_metadata = options.and_then(|options| options.metadata.clone()).map(|metadata| {
+            let of_pool = members.pool().options().call_options.as_deref().cloned().unwrap_or_default();
+            Arc::new(CallOptions { metadata: Some(metadata), ..of_pool })
+        });
+        let start = move |index: usize| -> BoxFuture<'static, _> {
+            let node = &members.nodes()[index];
+            Box::pin(function(
+                with_metadata.clone().map_or_else(|| node.clone(), |options| node.with_call_options(options)),
+            ))
+        };
+        Each::new(peers, timeout, Box::new(start))
     }
 }

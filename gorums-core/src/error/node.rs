@@ -133,8 +133,8 @@ pub(crate) struct Fault {
     pub(crate) source: Option<Source>,
     /// The request may have reached the node.
     pub(crate) sent: bool,
-    /// The handler ran and replied, and the caller did not accept the reply.
-    pub(crate) answered: bool,
+    /// The handler may have done work, whatever the kind says: the caller rejected its reply, or it got chunks of an upload.
+    pub(crate) handled: bool,
     /// An earlier sending of the request, or attempt of the call, may have taken effect at the node.
     pub(crate) earlier: bool,
 }
@@ -142,12 +142,12 @@ pub(crate) struct Fault {
 impl Fault {
     /// A fault of a request that was never sent.
     pub(crate) fn unsent(kind: NodeErrorKind, source: Option<Source>) -> Self {
-        Self { kind, source, sent: false, answered: false, earlier: false }
+        Self { kind, source, sent: false, handled: false, earlier: false }
     }
 
     /// A fault of a request that may have reached the node.
     pub(crate) fn sent(kind: NodeErrorKind, source: Option<Source>) -> Self {
-        Self { kind, source, sent: true, answered: false, earlier: false }
+        Self { kind, source, sent: true, handled: false, earlier: false }
     }
 
     /// Whether the node has refused the request because its deadline had passed, or because it lacks the method.
@@ -159,12 +159,12 @@ impl Fault {
 
     /// Whether the node has certainly not handled the request, nor any earlier one of the call.
     pub(crate) fn is_missed(&self) -> bool {
-        !self.earlier && (!self.sent || self.is_unhandled())
+        !self.earlier && (!self.sent || !self.handled && self.is_unhandled())
     }
 
     /// Whether the request may have taken effect.
     pub(crate) fn is_ambiguous(&self) -> bool {
-        self.earlier || self.sent && (self.answered || self.kind.may_have_run())
+        self.earlier || self.sent && (self.handled || self.kind.may_have_run())
     }
 
     pub(crate) fn at(self, node: NodeId, address: Arc<str>) -> NodeError {
@@ -203,8 +203,13 @@ impl NodeError {
     pub(crate) fn in_place_of(mut self, replaced: Option<&Self>) -> Self {
         match replaced {
             // The node has handled the request all the same.
-            None => (self.fault.sent, self.fault.answered) = (true, true),
-            Some(replaced) => self.fault.earlier |= replaced.fault.earlier,
+            None => (self.fault.sent, self.fault.handled) = (true, true),
+            Some(replaced) => {
+                self.fault.earlier |= replaced.fault.earlier;
+                if replaced.is_ambiguous() && !self.is_ambiguous() {
+                    (self.fault.sent, self.fault.handled) = (true, true);
+                }
+            }
         }
         self
     }

@@ -25,10 +25,11 @@ use self::drops::DropLog;
 use crate::id::NodeId;
 use crate::link::endpoint::{Endpoint, SharedQueue};
 use crate::link::flow::uploads::Uploads;
+use crate::link::ids::{Epoch, Ordinal};
 use crate::link::outbox::Outbox;
 use crate::link::pool::Pool;
 use crate::link::queue::Queue;
-use crate::link::roster::{Roster, Target};
+use crate::link::roster::{Destination, Roster};
 use crate::link::state::{Connectivity, NodeState};
 use crate::link::stats::{Counters, NodeStats};
 use crate::sync::{CachePadded, Mutex};
@@ -38,7 +39,7 @@ pub(crate) struct Channel {
     endpoint: Arc<Endpoint>,
     key: u8,
     /// Numbers the channels of a pool, so that calls need not compare ids.
-    ordinal: u32,
+    ordinal: Ordinal,
     /// It leads to the handlers of this process.
     is_local: bool,
     /// The targets of a call on this channel alone.
@@ -151,16 +152,16 @@ impl Channel {
         self.is_local
     }
 
-    pub(crate) fn ordinal(&self) -> u32 {
+    pub(crate) fn ordinal(&self) -> Ordinal {
         self.ordinal
     }
 
-    pub(crate) fn target(&self) -> Target {
-        Target { ordinal: self.ordinal, endpoint: self.endpoint.clone() }
+    pub(crate) fn destination(&self) -> Destination {
+        Destination { ordinal: self.ordinal, endpoint: self.endpoint.clone() }
     }
 
     pub(crate) fn roster(&self) -> &Arc<Roster> {
-        self.roster.get_or_init(|| Roster::new(vec![self.target()]))
+        self.roster.get_or_init(|| Roster::new(vec![self.destination()]))
     }
 
     /// The counters of the node. Looks at all calls in flight.
@@ -170,7 +171,7 @@ impl Channel {
 
     /// Begins a stream that the peer has accepted. It takes the requests from now on.
     pub(crate) fn open_stream(&self) -> Arc<Outbox> {
-        let outbox = Arc::new(Outbox::new(self.epochs.fetch_add(1, Relaxed)));
+        let outbox = Arc::new(Outbox::new(Epoch(self.epochs.fetch_add(1, Relaxed))));
         self.streams.lock().push(outbox.clone());
         self.go_up();
         outbox
@@ -180,7 +181,9 @@ impl Channel {
         outbox.end();
         self.streams.lock().retain(|other| other.epoch() != outbox.epoch());
         let is_last = self.streams.lock().is_empty();
-        (0..self.uploads.end_stream(outbox, is_last)).for_each(|_| self.counters().missed());
+        for id in self.uploads.end_stream(outbox, is_last) {
+            self.give_up(id, None);
+        }
     }
 
     fn streams(&self) -> impl Iterator<Item = Arc<Outbox>> + use<> {

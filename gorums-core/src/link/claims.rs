@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use crate::identity::{ClusterId, NodeName, ServerIdentity, WrongServer, differ};
 use crate::link::channel::Channel;
 use crate::link::endpoint::Endpoint;
+use crate::link::ids::Ordinal;
 use crate::link::state::NodeState;
 use crate::sync::Mutex;
 
@@ -48,7 +49,7 @@ pub(crate) struct Claims {
 struct State {
     cluster: Option<ClusterId>,
     /// By the ordinal of the node's main channel.
-    nodes: BTreeMap<u32, Record>,
+    nodes: BTreeMap<Ordinal, Record>,
 }
 
 struct Record {
@@ -70,7 +71,7 @@ struct Use {
 /// The right of a node to send requests to a server.
 pub(crate) struct Claim {
     claims: Arc<Claims>,
-    ordinal: u32,
+    ordinal: Ordinal,
     server: ServerIdentity,
 }
 

@@ -62,7 +62,7 @@ struct Dialler {
 impl Dialler {
     fn new(channel: Arc<Channel>, remote: Arc<Remote>) -> Self {
         let options = channel.pool().options();
-        let seed = options.jitter_seed.map(|seed| seed.wrapping_add(u64::from(channel.ordinal())));
+        let seed = options.jitter_seed.map(|seed| seed.wrapping_add(u64::from(channel.ordinal().0)));
         Self {
             opener: Opener::new(channel.clone(), remote.clone()),
             redialling: Redialling::new(options.backoff),
@@ -117,7 +117,7 @@ impl Dialler {
 
     /// Runs a stream for as long as it takes the requests of the channel.
     async fn serve(&mut self, mut stream: Box<Dialled>) -> Result<(), TransportError> {
-        let (node, key, epoch) = (self.channel.id(), self.channel.key(), stream.driver.epoch());
+        let (node, key, epoch) = (self.channel.id(), self.channel.key(), stream.driver.epoch().0);
         tracing::debug!(%node, key, epoch, "stream accepted");
         self.redialling.connected(Instant::now());
         let mut served = stream.serve().await;

@@ -4,12 +4,15 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::id::NodeId;
+use crate::link::ids::Ordinal;
+use crate::link::ledger::Ledger;
 use crate::link::queue::{Queue, QueueCounts};
 use crate::link::state::{Connectivity, NodeState};
 use crate::link::stats::{Counters, NodeStats};
-use crate::sync::{CachePadded, Mutex};
+use crate::sync::{CachePadded, Mutex, MutexGuard};
 
 pub(crate) type SharedQueue = Arc<CachePadded<Mutex<Queue>>>;
 
@@ -17,13 +20,14 @@ pub(crate) struct Endpoint {
     pub(crate) id: NodeId,
     pub(crate) address: Arc<str>,
     pub(crate) counters: CachePadded<Counters>,
+    ledger: CachePadded<Mutex<Ledger>>,
     connectivity: watch::Sender<Connectivity>,
     keys: Mutex<BTreeMap<u8, Key>>,
 }
 
 /// What the channel of one order key adds to the state of its node.
 struct Key {
-    ordinal: u32,
+    ordinal: Ordinal,
     queue: SharedQueue,
     lags: bool,
 }
@@ -31,10 +35,16 @@ struct Key {
 impl Endpoint {
     pub(crate) fn new(id: NodeId, address: Arc<str>) -> Arc<Self> {
         let connectivity = watch::Sender::new(Connectivity::Waiting);
-        Arc::new(Self { id, address, counters: CachePadded::default(), connectivity, keys: Mutex::default() })
+        let (counters, ledger, keys) = Default::default();
+        Arc::new(Self { id, address, counters, ledger, connectivity, keys })
     }
 
-    pub(crate) fn add_key(&self, key: u8, ordinal: u32, queue: SharedQueue) {
+    #[inline]
+    pub(crate) fn ledger(&self) -> MutexGuard<'_, Ledger> {
+        self.ledger.lock()
+    }
+
+    pub(crate) fn add_key(&self, key: u8, ordinal: Ordinal, queue: SharedQueue) {
         self.keys.lock().insert(key, Key { ordinal, queue, lags: false });
     }
 
@@ -67,13 +77,18 @@ impl Endpoint {
     }
 
     /// How many calls the node owes a reply, given that number for each channel.
-    pub(crate) fn owes(&self, owed: &HashMap<u32, usize>) -> usize {
+    pub(crate) fn owes(&self, owed: &HashMap<Ordinal, usize>) -> usize {
         self.keys.lock().values().filter_map(|key| owed.get(&key.ordinal)).sum()
     }
 
     /// The counters, given how many calls the node owes a reply.
     pub(crate) fn stats(&self, pending: usize) -> NodeStats {
-        let (mut counts, mut missed) = (QueueCounts::default(), 0);
+        let mut counts = QueueCounts::default();
+        let mut missed = {
+            let mut ledger = self.ledger();
+            ledger.expire(Instant::now());
+            ledger.missed()
+        };
         for key in self.keys.lock().values() {
             let queue = key.queue.lock();
             counts = counts + queue.counts();

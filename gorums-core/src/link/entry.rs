@@ -1,62 +1,54 @@
-//! One call in flight: who still owes a reply, and the replies that the caller has not taken yet.
+//! The shared state of one call in flight: a [record](Record) for each node, and the replies that the caller has not taken yet.
 //!
 //! Pure: no lock, no clock, no I/O. The table in [`pending`](super::pending) keeps entries behind locks.
+
+mod record;
+mod staged;
+mod streamed;
 
 use std::collections::VecDeque;
 use std::mem;
 use std::sync::Arc;
 use std::task::Waker;
 
-use smallvec::SmallVec;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
+pub(crate) use self::record::{Doubt, Progress, Record, Records};
+pub(crate) use self::staged::Started;
+pub use self::streamed::MailboxOverflow;
 use crate::codec::payload::Payload;
 use crate::error::{Fault, NodeErrorKind};
 use crate::link::endpoint::Endpoint;
-use crate::link::roster::{Roster, Target};
+use crate::link::ids::{Epoch, Ordinal, Target};
+use crate::link::roster::{Destination, Roster};
 use crate::quorum::tally::{Outcome, Tally};
 
-/// A reply as it came from the target with this index.
+/// An entry keeps room for up to this many replies for its next call.
+const MAX_KEPT_CAPACITY: usize = 16;
+
+/// A reply or failure that has not been decoded yet.
 #[derive(Debug)]
 pub(crate) struct RawReply {
-    pub(crate) target: usize,
+    pub(crate) target: Target,
     pub(crate) result: Result<Payload, Fault>,
-}
-
-/// With more room than this for replies, an entry gives it back when its call has ended.
-const KEPT: usize = 16;
-
-/// How far the call has come with one target.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Progress {
-    /// Not offered to the node, so far, by a staged call.
-    Held,
-    /// Not handed to the transport.
-    Queued,
-    /// Handed to a connection that broke, and waiting for the next.
-    Requeued,
-    /// Handed to the connection with this number.
-    Sent(u32),
-    /// Nothing more is expected.
-    Settled,
 }
 
 /// What the caller waits for.
 #[derive(Debug)]
 pub(crate) enum Mode {
-    /// One reply from each target; the caller wants to know of each.
+    /// One reply from each target; the caller is woken for each.
     Each,
-    /// One reply from each target; the caller wants to know when the tally is decided.
+    /// One reply from each target; the caller is woken once, when the tally is decided.
     Counted(Tally),
-    /// No replies: a target is settled once the request was handed to its transport. The caller wants to know
-    /// when enough are, and else when all are settled: a failure at one target keeps nothing from the others.
+    /// No replies: a request ends when it is handed to the transport. The caller is woken when enough were, or when all
+    /// have ended. It does not fail earlier, because that would withdraw the message from the other nodes.
     Handover(Tally),
     /// Any number of replies from each target. Without a mailbox, the nodes wait for the caller.
     Streaming { mailbox: Option<(usize, MailboxOverflow)> },
 }
 
-/// What came from a target.
+/// An answer of a node.
 #[derive(Debug)]
 pub(crate) enum Incoming {
     Reply(Payload),
@@ -68,7 +60,7 @@ pub(crate) enum Incoming {
 }
 
 impl Incoming {
-    /// What the caller of a request gets for a status.
+    /// The answer for a status that a node has sent.
     pub(crate) fn of(status: Status) -> Self {
         if status.code() == Code::Ok {
             Self::End
@@ -78,101 +70,86 @@ impl Incoming {
     }
 }
 
-/// What the table has to do after a change.
+/// The result of a change to an entry.
 #[derive(Debug, Default)]
 pub(crate) struct Effect {
-    /// The change was taken; otherwise it came too late.
+    /// False if the change came too late, and was ignored.
     pub(crate) taken: bool,
-    /// Whom to wake, with no lock held.
+    /// The caller, to be woken once no lock is held.
     pub(crate) wake: Option<Waker>,
 }
 
 /// One call in flight, or the memory for one.
 ///
-/// Its fields are in the order in which they are used most: threads pass an entry to one another several times in a call,
-/// and each cache line of it that they look at costs them a tenth of a microsecond.
+/// The most used fields come first, because threads pass an entry back and forth, and pay for each cache line.
 #[derive(Debug)]
 #[repr(C)]
 pub(crate) struct Entry {
     roster: Option<Arc<Roster>>,
+    /// How many records are [open](Progress::is_open).
     open: u32,
-    overrun: bool,
-    progress: SmallVec<[Progress; 4]>,
+    /// The caller has not taken its streamed replies in time.
+    is_overrun: bool,
+    /// The clock of the pool has woken the caller, which now has its own timer for the deadline.
+    has_timer: bool,
+    records: Records,
     mode: Mode,
     waker: Option<Waker>,
-    /// When the caller wants to be woken, unless it has a timer for that.
     deadline: Option<Instant>,
     started: Started,
-    /// When the last reply came.
+    /// When the last answer arrived.
     pub(crate) answered: Option<Instant>,
     replies: VecDeque<RawReply>,
-    dropped: usize,
+    /// How many streamed replies were replaced by newer ones.
+    replaced: usize,
     /// The flow control of a streaming call.
     windows: Option<Box<streamed::Windows>>,
-    /// Targets at which an earlier sending may have taken effect.
-    in_doubt: Vec<usize>,
-    /// Targets that have certainly not got the request: they miss it if the call succeeds.
-    missed: SmallVec<[usize; 2]>,
-    /// Targets at which an attempt was cancelled.
-    cancelled: Vec<usize>,
 }
 
-/// Targets that have not come to an end, and how far a call has come with them.
-pub(crate) type OpenTargets = SmallVec<[(usize, Progress); 4]>;
-
-/// What of a call is left when it ends.
-#[derive(Debug, Default)]
-pub(crate) struct Ended {
-    pub(crate) open: OpenTargets,
-    /// The targets at which an earlier sending may have taken effect.
-    pub(crate) in_doubt: Vec<usize>,
-    pub(crate) answered: Option<Instant>,
-    pub(crate) is_staged: bool,
-    /// The call failed because its replies were not taken in time.
-    pub(crate) is_overrun: bool,
-}
-
-/// What the caller sees when it looks.
+/// What the caller finds in its entry.
 pub(crate) enum Look {
-    /// Nothing to report; the waker is kept.
+    /// Nothing yet. The waker was registered.
     Wait,
     /// The next reply, in order of arrival.
     Reply(RawReply),
-    /// Every target is settled and every reply was taken.
+    /// All replies were taken, and the call needs no more.
     Done,
 }
 
 impl Entry {
-    /// No call.
+    /// An entry without a call.
     pub(crate) fn vacant() -> Self {
         Self {
             roster: None,
-            progress: SmallVec::new(),
-            mode: Mode::Each,
-            replies: VecDeque::new(),
             open: 0,
-            dropped: 0,
-            windows: None,
-            in_doubt: Vec::new(),
-            missed: SmallVec::new(),
-            cancelled: Vec::new(),
-            overrun: false,
+            is_overrun: false,
+            has_timer: false,
+            records: Records::new(),
+            mode: Mode::Each,
+            waker: None,
             deadline: None,
             started: Started::at(Instant::now()),
             answered: None,
-            waker: None,
+            replies: VecDeque::new(),
+            replaced: 0,
+            windows: None,
         }
     }
 
-    /// Begins a call, in the memory of the one before it.
+    /// Begins a call, and reuses the memory of the previous one.
     #[inline(always)]
     pub(crate) fn begin(&mut self, roster: Option<Arc<Roster>>, mode: Mode, started: Instant) {
+        debug_assert!(
+            self.records.is_empty() && self.replies.is_empty(),
+            "the previous call was not cleared"
+        );
         self.roster = roster;
-        self.open = self.targets().len() as u32;
-        if self.targets().len() <= self.progress.inline_size() && !self.progress.spilled() {
-            self.progress = SmallVec::from_buf_and_len([Progress::Queued; 4], self.open as usize);
+        let size = self.destinations().len();
+        self.open = size as u32;
+        if size <= self.records.inline_size() && !self.records.spilled() {
+            self.records = Records::from_buf_and_len([Record::QUEUED; 4], size);
         } else {
-            self.progress.resize(self.open as usize, Progress::Queued);
+            self.records.resize(size, Record::QUEUED);
         }
         self.mode = mode;
         self.answered = None;
@@ -180,207 +157,162 @@ impl Entry {
         self.started.is_timed = !self.is_streaming();
     }
 
-    /// The call is made without this target.
-    pub(crate) fn leave_behind(&mut self, target: usize) {
-        self.close(target);
-        self.missed.push(target);
+    /// Ends the request to a lagging node before it is offered.
+    pub(crate) fn omit(&mut self, target: Target) {
+        self.end_request(target, Progress::Missed);
         if let Mode::Counted(tally) = &mut self.mode {
             tally.count(false);
         }
     }
 
-    /// The caller wants to be woken when the call has to end.
-    pub(crate) fn ends_at(&mut self, deadline: Option<Instant>) {
+    pub(crate) fn set_deadline(&mut self, deadline: Option<Instant>) {
         self.deadline = deadline;
     }
 
-    /// Whom to wake, if the deadline is not after `by`. The caller has a timer from then on.
-    pub(crate) fn due(&mut self, by: Instant) -> Option<Waker> {
-        self.deadline.take_if(|deadline| *deadline <= by)?;
+    pub(crate) fn is_late(&self, now: Instant) -> bool {
+        self.deadline.is_some_and(|deadline| now >= deadline)
+    }
+
+    /// The caller's waker if the deadline is at or before `by`. Returned only once, because the caller then sets a timer.
+    pub(crate) fn waker_if_due(&mut self, by: Instant) -> Option<Waker> {
+        (self.is_late(by) && !mem::replace(&mut self.has_timer, true)).then(|| self.waker()).flatten()
+    }
+
+    pub(crate) fn waker(&mut self) -> Option<Waker> {
         self.waker.clone()
     }
 
-    /// Whom to wake.
-    pub(crate) fn waiter(&mut self) -> Option<Waker> {
-        self.waker.clone()
-    }
-
-    /// Ends the call. Gives what is to be dropped with no lock held.
+    /// Makes the entry vacant. Drop the returned values with no lock held.
     #[inline(always)]
     pub(crate) fn clear(&mut self) -> impl Sized + use<> {
-        self.progress.clear();
-        self.in_doubt.clear();
-        self.missed.clear();
-        self.cancelled.clear();
+        debug_assert_eq!(
+            self.open as usize,
+            self.records.iter().filter(|one| one.progress.is_open()).count()
+        );
+        self.records.clear();
         self.windows = None;
-        (self.dropped, self.overrun, self.deadline) = (0, false, None);
-        // Values from this process and the sources of errors may be types of the user.
+        (self.replaced, self.is_overrun, self.has_timer, self.deadline) = (0, false, false, None);
+        // Only encoded replies are dropped here: local values and the sources of errors may run user code.
         while let Some(RawReply { result: Ok(Payload::Encoded(_)), .. }) = self.replies.front() {
             self.replies.pop_front();
         }
-        let gives_back = self.replies.capacity() > KEPT || !self.replies.is_empty();
-        let replies = gives_back.then(|| mem::take(&mut self.replies));
+        let frees_replies = self.replies.capacity() > MAX_KEPT_CAPACITY || !self.replies.is_empty();
+        let replies = frees_replies.then(|| mem::take(&mut self.replies));
         (self.roster.take(), replies, self.waker.take())
     }
 
     #[inline]
-    fn target(&self, target: usize) -> Option<&Target> {
-        self.targets().get(target)
+    fn destinations(&self) -> &[Destination] {
+        self.roster.as_ref().map_or(&[], |roster| roster.destinations())
+    }
+
+    /// The target that uses the channel with this ordinal.
+    #[inline]
+    pub(crate) fn target_of(&self, ordinal: Ordinal) -> Option<Target> {
+        self.roster.as_ref()?.target_of(ordinal)
     }
 
     #[inline]
-    fn targets(&self) -> &[Target] {
-        self.roster.as_ref().map_or(&[], |roster| roster.targets())
+    pub(crate) fn records(&self) -> &[Record] {
+        &self.records
     }
 
-    /// Whether the call waits for a reply on stream `epoch` of the channel with this ordinal.
-    pub(crate) fn was_sent_on(&self, ordinal: u32, epoch: u32) -> bool {
-        self.position(ordinal).is_some_and(|target| self.progress(target) == Progress::Sent(epoch))
-    }
-
-    /// Whether the call may count a reply that `open` has yet to give beside one that `other` gave up to `until`.
-    pub(crate) fn counts_both(&self, open: &Arc<Endpoint>, other: &Arc<Endpoint>, until: Instant) -> bool {
-        let find =
-            |endpoint| self.targets().iter().position(|target| Arc::ptr_eq(&target.endpoint, endpoint));
-        self.started.at <= until
-            && find(open).is_some()
-            && find(other).is_some_and(|other| {
-                self.progress(other) == Progress::Settled && !self.missed.contains(&other)
-            })
-            && (!matches!(self.mode, Mode::Streaming { .. })
-                || find(open).is_some_and(|open| self.owes(open)))
-    }
-
-    /// The index of the target with this ordinal.
     #[inline]
-    pub(crate) fn position(&self, ordinal: u32) -> Option<usize> {
-        self.roster.as_ref()?.position(ordinal)
+    pub(crate) fn progress(&self, target: Target) -> Progress {
+        self.records[target.index()].progress
     }
 
-    /// Whether a target was asked and has not replied.
-    pub(crate) fn owes(&self, target: usize) -> bool {
-        !matches!(self.progress(target), Progress::Settled | Progress::Held)
+    pub(crate) fn is_one_way(&self) -> bool {
+        matches!(self.mode, Mode::Handover(_))
     }
 
-    /// The ordinals of the nodes that were asked and have not replied.
-    pub(crate) fn owing(&self) -> impl Iterator<Item = u32> {
-        let nodes = self.targets().iter().enumerate();
-        nodes.filter(|(target, _)| self.owes(*target)).map(|(_, node)| node.ordinal)
-    }
-
-    /// The call has succeeded. Its caller still takes the replies of the other targets, which are given.
-    pub(crate) fn reached(&mut self) -> OpenTargets {
-        if matches!(self.mode, Mode::Counted(_)) {
-            self.mode = Mode::Each;
-        }
-        self.open_targets()
-    }
-
-    /// Whether there are targets that have not come to an end.
-    pub(crate) fn is_open(&mut self) -> bool {
+    /// Whether any request has yet to end.
+    pub(crate) fn is_open(&self) -> bool {
         self.open > 0
     }
 
-    /// The targets that have not come to an end, and how far the call has come with them.
+    /// Whether the call waits for a reply on the stream `epoch` of this channel.
+    pub(crate) fn was_sent_on(&self, ordinal: Ordinal, epoch: Epoch) -> bool {
+        self.target_of(ordinal).is_some_and(|target| self.progress(target) == Progress::Sent(epoch))
+    }
+
+    /// Whether the call could count a future answer of `open` together with one that `other` gave up to `until`.
+    pub(crate) fn counts_both(&self, open: &Arc<Endpoint>, other: &Arc<Endpoint>, until: Instant) -> bool {
+        let progress_at = |endpoint| {
+            let index = self.destinations().iter().position(|one| Arc::ptr_eq(&one.endpoint, endpoint))?;
+            Some(self.records[index].progress)
+        };
+        self.started.at <= until
+            && matches!(progress_at(other), Some(Progress::Replied | Progress::Failed))
+            && progress_at(open).is_some_and(|progress| !self.is_streaming() || progress.is_in_flight())
+    }
+
+    /// The channels on which the call waits for an answer.
+    pub(crate) fn channels_in_flight(&self) -> impl Iterator<Item = Ordinal> {
+        let requests = self.destinations().iter().zip(&self.records);
+        requests.filter(|(_, record)| record.progress.is_in_flight()).map(|(channel, _)| channel.ordinal)
+    }
+
+    /// The target of the only open request, if there is exactly one and it is in flight.
+    pub(crate) fn last_in_flight(&self) -> Option<Target> {
+        let in_flight = || self.records.iter().position(|record| record.progress.is_in_flight());
+        (self.open == 1).then(in_flight).flatten().map(Target::at)
+    }
+
+    /// Wakes the caller for each further reply, because it reads the stragglers of a call that has succeeded.
+    pub(crate) fn report_each_reply(&mut self) {
+        if matches!(self.mode, Mode::Counted(_)) {
+            self.mode = Mode::Each;
+        }
+    }
+
+    /// Records that the request is about to go out on the stream `epoch`.
     #[inline(always)]
-    pub(crate) fn open_targets(&self) -> OpenTargets {
-        let mut open = OpenTargets::new();
-        for (target, &progress) in self.progress.iter().enumerate() {
-            if progress != Progress::Settled {
-                open.push((target, progress));
+    pub(crate) fn sent(&mut self, target: Target, epoch: Epoch) -> Effect {
+        if !self.progress(target).is_in_flight() {
+            return Effect::default();
+        }
+        if self.is_one_way() {
+            return self.settle(target, Ok(Payload::default()));
+        }
+        self.records[target.index()].progress = Progress::Sent(epoch);
+        Effect { taken: true, wake: None }
+    }
+
+    /// Marks a request as queued again, because the stream `epoch` broke. Returns false if it was not in flight on that stream.
+    pub(crate) fn requeued(&mut self, target: Target, epoch: Epoch, may_have_run: bool) -> bool {
+        let is_on_stream = self.progress(target) == Progress::Sent(epoch);
+        if is_on_stream {
+            self.records[target.index()].progress = Progress::Queued;
+            if may_have_run {
+                self.add_doubt(target, Doubt::EarlierAttempt);
             }
         }
-        open
+        is_on_stream
     }
 
-    /// What is left of the call. If it has `succeeded`, what its targets have missed is counted.
+    /// Makes every later error at this target ambiguous.
+    pub(crate) fn add_doubt(&mut self, target: Target, doubt: Doubt) {
+        self.records[target.index()].add_doubt(doubt);
+    }
+
+    /// Takes an answer of a node. It is ignored unless the request was sent and has not ended.
     #[inline(always)]
-    pub(crate) fn ended(&mut self, succeeded: bool) -> Ended {
-        if succeeded && !self.missed.is_empty() {
-            self.count_missed();
-        }
-        let open = self.open_targets();
-        if self.is_staged() {
-            self.measure_unanswered(Instant::now());
-        }
-        let in_doubt = mem::take(&mut self.in_doubt);
-        Ended {
-            open,
-            in_doubt,
-            answered: self.answered,
-            is_staged: self.is_staged(),
-            is_overrun: self.overrun,
-        }
-    }
-
-    /// Of a staged call, nothing is missed: it need not reach every node.
-    #[cold]
-    fn count_missed(&self) {
-        let missed = self.missed.iter().filter(|_| !self.is_staged());
-        missed.filter_map(|target| self.target(*target)).for_each(|node| node.endpoint.counters.missed());
-    }
-
-    #[inline]
-    pub(crate) fn progress(&self, target: usize) -> Progress {
-        self.progress.get(target).copied().unwrap_or(Progress::Settled)
-    }
-
-    /// The only target that is not settled, if there is exactly one and it was asked.
-    pub(crate) fn only_open(&self) -> Option<usize> {
-        let open = || self.progress.iter().position(|progress| *progress != Progress::Settled);
-        (self.open == 1).then(open).flatten().filter(|&target| self.progress[target] != Progress::Held)
-    }
-
-    /// The request is about to be handed to the connection with number `epoch`.
-    #[inline(always)]
-    pub(crate) fn sent(&mut self, target: usize, epoch: u32) -> Effect {
-        match self.progress(target) {
-            Progress::Settled | Progress::Held => Effect::default(),
-            _ if matches!(self.mode, Mode::Handover(_)) => self.settle(target, Ok(Payload::default())),
-            _ => {
-                self.progress[target] = Progress::Sent(epoch);
-                Effect { taken: true, ..Effect::default() }
-            }
-        }
-    }
-
-    /// The request waits again for a connection, if it was handed to that with number `epoch`. False if not. `may_have_run`
-    /// tells whether it may have taken effect there.
-    pub(crate) fn requeued(&mut self, target: usize, epoch: u32, may_have_run: bool) -> bool {
-        let is_out = self.progress(target) == Progress::Sent(epoch);
-        if is_out && may_have_run {
-            self.progress[target] = Progress::Requeued;
-            self.doubt(target);
-        } else if is_out {
-            self.progress[target] = Progress::Queued;
-        }
-        is_out
-    }
-
-    /// Whatever ends the call at this target from now on, its request may have taken effect there.
-    fn doubt(&mut self, target: usize) {
-        if !self.in_doubt.contains(&target) {
-            self.in_doubt.push(target);
-        }
-    }
-
-    /// Something came from a target. A reply before the request was sent is nobody's.
-    #[inline(always)]
-    pub(crate) fn deliver(&mut self, target: usize, incoming: Incoming, now: Instant) -> Effect {
+    pub(crate) fn deliver(&mut self, target: Target, incoming: Incoming, now: Instant) -> Effect {
         if !matches!(self.progress(target), Progress::Sent(_)) {
             return Effect::default();
         }
-        if matches!(incoming, Incoming::Reply(_))
-            && self.started.is_timed
-            && let Some(node) = self.target(target)
-        {
+        if matches!(incoming, Incoming::Reply(_)) && self.started.is_timed {
+            let node = &self.destinations()[target.index()];
             node.endpoint.counters.replied_after(now - self.started.of(node.ordinal));
         }
         self.answered = Some(now);
         match (incoming, &self.mode) {
-            (Incoming::Failure(fault), _) if self.is_echo(target, &fault) => Effect::default(),
+            (Incoming::Failure(fault), _) if self.is_of_cancelled_attempt(target, &fault) => {
+                Effect::default()
+            }
             (Incoming::Failure(fault), _) => self.settle(target, Err(fault)),
-            (Incoming::End, Mode::Streaming { .. }) => self.end(target),
+            (Incoming::End, Mode::Streaming { .. }) => self.end_streamed(target),
             (Incoming::Reply(payload), Mode::Streaming { .. }) => self.push_streamed(target, payload, 0),
             (Incoming::Update(payload, len), Mode::Streaming { .. }) => {
                 self.push_streamed(target, payload, len)
@@ -390,24 +322,15 @@ impl Entry {
         }
     }
 
-    /// The call failed at a target that it was offered to, whatever its progress.
-    pub(crate) fn fail(&mut self, target: usize, fault: Fault) -> Effect {
-        match self.progress(target) {
-            Progress::Settled | Progress::Held => Effect::default(),
-            _ => self.settle(target, Err(fault)),
-        }
+    /// Fails a request that is queued or sent.
+    pub(crate) fn fail(&mut self, target: Target, fault: Fault) -> Effect {
+        if self.progress(target).is_in_flight() { self.settle(target, Err(fault)) } else { Effect::default() }
     }
 
-    /// Takes the next of what has come. With a tally, nothing is reported until that is decided.
+    /// Takes the next reply, or registers `waker` for it. With a tally, replies are held back until it is decided.
     #[inline]
     pub(crate) fn look(&mut self, waker: &Waker) -> Look {
-        let due = self.open == 0
-            || match &self.mode {
-                Mode::Counted(tally) => tally.outcome() != Outcome::Pending,
-                Mode::Handover(tally) => tally.outcome() == Outcome::Reached,
-                Mode::Each | Mode::Streaming { .. } => !self.replies.is_empty(),
-            };
-        if due {
+        if self.is_due() {
             return self.replies.pop_front().map_or(Look::Done, Look::Reply);
         }
         if !self.waker.as_ref().is_some_and(|kept| kept.will_wake(waker)) {
@@ -416,75 +339,64 @@ impl Entry {
         Look::Wait
     }
 
-    /// Takes what has come, decided or not.
+    /// Whether the caller has something to do.
+    #[inline(always)]
+    fn is_due(&self) -> bool {
+        self.open == 0
+            || match &self.mode {
+                Mode::Counted(tally) => tally.outcome() != Outcome::Pending,
+                Mode::Handover(tally) => tally.outcome() == Outcome::Reached,
+                Mode::Each | Mode::Streaming { .. } => !self.replies.is_empty(),
+            }
+    }
+
+    /// Takes all replies that have arrived, even if the tally is undecided.
     pub(crate) fn take_replies(&mut self) -> Vec<RawReply> {
         self.replies.drain(..).collect()
     }
 
-    /// A reply that was counted could not be decoded.
+    /// Recounts one success as a failure, because its reply could not be decoded.
     pub(crate) fn retract(&mut self) {
         if let Mode::Counted(tally) = &mut self.mode {
             tally.retract();
         }
     }
 
-    /// How many replies of a streaming call were replaced by newer ones before they were taken.
-    pub(crate) fn take_dropped(&mut self) -> usize {
-        mem::take(&mut self.dropped)
-    }
-
+    /// The only place where a request ends.
     #[inline]
-    fn close(&mut self, target: usize) {
-        self.progress[target] = Progress::Settled;
+    fn end_request(&mut self, target: Target, end: Progress) {
+        let progress = &mut self.records[target.index()].progress;
+        debug_assert!(progress.is_open() && !end.is_open(), "{progress:?} cannot end as {end:?}");
+        *progress = end;
         self.open -= 1;
     }
 
+    /// Ends a request, and passes its result to the caller.
     #[inline(always)]
-    fn settle(&mut self, target: usize, mut result: Result<Payload, Fault>) -> Effect {
-        self.close(target);
-        if let Err(fault) = &mut result {
-            self.failed(target, fault);
-        }
-        let due = match &mut self.mode {
-            Mode::Counted(tally) => {
-                tally.count(result.is_ok());
-                tally.outcome() != Outcome::Pending
-            }
-            Mode::Handover(tally) => {
-                tally.count(result.is_ok());
-                tally.outcome() == Outcome::Reached
-            }
-            Mode::Each | Mode::Streaming { .. } => true,
+    fn settle(&mut self, target: Target, mut result: Result<Payload, Fault>) -> Effect {
+        let end = match &mut result {
+            Ok(_) => Progress::Replied,
+            Err(fault) => self.record_fault(target, fault),
         };
-        self.replies.push_back(RawReply { target, result });
-        let wake = if due || self.open == 0 { self.waker.take() } else { None };
-        Effect { taken: true, wake }
-    }
-
-    #[cold]
-    fn failed(&mut self, target: usize, fault: &mut Fault) {
-        fault.earlier |= self.in_doubt.contains(&target);
-        if !matches!(fault.kind, NodeErrorKind::Skipped)
-            && let Some(node) = self.target(target)
-        {
-            node.endpoint.counters.failed(fault.kind.clone());
-            if fault.is_missed() {
-                self.missed.push(target);
-            }
+        self.end_request(target, end);
+        if let Mode::Counted(tally) | Mode::Handover(tally) = &mut self.mode {
+            tally.count(result.is_ok());
         }
+        self.replies.push_back(RawReply { target, result });
+        Effect { taken: true, wake: if self.is_due() { self.waker.take() } else { None } }
     }
 
-    fn end(&mut self, target: usize) -> Effect {
-        self.close(target);
-        let wake = if self.open == 0 { self.waker.take() } else { None };
-        Effect { taken: true, wake }
+    /// Adds the request's doubt to its fault, and notes the fault as the node's last error. Returns how the request ends.
+    #[cold]
+    fn record_fault(&self, target: Target, fault: &mut Fault) -> Progress {
+        if matches!(fault.kind, NodeErrorKind::Skipped) {
+            return Progress::Skipped;
+        }
+        self.records[target.index()].apply_doubt(fault);
+        self.destinations()[target.index()].endpoint.counters.failed(fault.kind.clone());
+        if fault.is_missed() { Progress::Missed } else { Progress::Failed }
     }
 }
 
-mod staged;
-mod streamed;
 #[cfg(test)]
 mod tests;
-
-pub(crate) use self::staged::Started;
-pub use self::streamed::MailboxOverflow;

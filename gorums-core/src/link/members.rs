@@ -36,7 +36,7 @@ impl Members {
         nodes: Vec<Node>,
         call_options: Option<Arc<CallOptions>>,
     ) -> Self {
-        let roster = Roster::new(nodes.iter().map(|node| node.channel().target()).collect());
+        let roster = Roster::new(nodes.iter().map(|node| node.channel().destination()).collect());
         let ids = nodes.iter().map(Node::id).collect();
         Self { pool, nodes, ids, roster, directory, call_options, ordered: Mutex::default() }
     }
@@ -127,7 +127,7 @@ impl Targets {
     pub(crate) fn call_options(&self) -> Option<&CallOptions> {
         match self {
             Self::Nobody => None,
-            Self::One(node) => node.channel().pool().options().call_options.as_deref(),
+            Self::One(node) => node.default_options(),
             Self::Many(members) => members.call_options().map(|options| &**options),
         }
     }

@@ -9,6 +9,7 @@ use dashmap::DashMap;
 use metrics::{Counter, Histogram, SharedString, counter, histogram};
 
 use crate::link::endpoint::Endpoint;
+use crate::link::ids::Ordinal;
 use crate::link::pending::PendingTable;
 use crate::link::state::NodeState;
 use crate::link::stats::NodeStats;
@@ -25,7 +26,7 @@ pub(crate) struct Metrics {
     methods: DashMap<&'static str, Arc<MethodMetrics>>,
     /// The nodes whose channel is there, by its ordinal: of two with the same labels, the newer has the last word. Held for
     /// a whole publication, so that nothing is counted twice, and nothing older is published after something newer.
-    nodes: Mutex<BTreeMap<u32, Published>>,
+    nodes: Mutex<BTreeMap<Ordinal, Published>>,
 }
 
 /// What was published of a node.
@@ -74,7 +75,7 @@ impl Metrics {
     }
 
     /// Records the latencies of a node, and publishes what is counted of it until its channel is [gone](Self::gone).
-    pub(crate) fn watch(&self, ordinal: u32, node: &Arc<Endpoint>) {
+    pub(crate) fn watch(&self, ordinal: Ordinal, node: &Arc<Endpoint>) {
         let gauges = Gauges::of(vec![
             ("configuration", self.name.clone()),
             ("node", node.id.to_string().into()),
@@ -96,7 +97,7 @@ impl Metrics {
     }
 
     /// A channel is dropped: nothing more is counted of it.
-    pub(crate) fn gone(&self, ordinal: u32) {
+    pub(crate) fn gone(&self, ordinal: Ordinal) {
         let gone = self.nodes.lock().remove(&ordinal);
         if let Some(mut node) = gone {
             node.count(&node.endpoint.stats(0));

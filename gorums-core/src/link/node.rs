@@ -17,6 +17,7 @@ use crate::id::NodeId;
 use crate::identity::ServerIdentity;
 use crate::link::channel::Channel;
 use crate::link::directory::Directory;
+use crate::link::options::CallOptions;
 use crate::link::state::{Connectivity, NodeState};
 use crate::link::stats::{Counters, NodeStats};
 use crate::sync::Mutex;
@@ -72,6 +73,8 @@ pub struct Handle {
     owner: Option<Box<Owner>>,
     /// The node itself, if this handle has an order key of its own.
     node: Option<Node>,
+    /// Replaces the options of the pool for calls on this handle.
+    call_options: Option<Arc<CallOptions>>,
 }
 
 impl Node {
@@ -80,7 +83,7 @@ impl Node {
         let serve = serve.map(|serve| (serve, runtime::Handle::current()));
         let owner = Box::new(Owner { directory, serve, others: Mutex::default() });
         owner.start(&channel);
-        Self { handle: Arc::new(Handle { channel, owner: Some(owner), node: None }) }
+        Self { handle: Arc::new(Handle { channel, owner: Some(owner), node: None, call_options: None }) }
     }
 
     pub(crate) fn downgrade(&self) -> Weak<Handle> {
@@ -89,7 +92,7 @@ impl Node {
 
     /// A node whose channel lives as long as its stream.
     pub(crate) fn borrowed(channel: Arc<Channel>) -> Self {
-        Self { handle: Arc::new(Handle { channel, owner: None, node: None }) }
+        Self { handle: Arc::new(Handle { channel, owner: None, node: None, call_options: None }) }
     }
 
     pub(crate) fn from_handle(handle: Arc<Handle>) -> Self {
@@ -121,7 +124,29 @@ impl Node {
             // If the peer made the connection, there is only one channel.
             _ => node.channel().clone(),
         };
-        Self { handle: Arc::new(Handle { channel, owner: None, node: Some(node.clone()) }) }
+        self.derive(channel, self.handle.call_options.clone())
+    }
+
+    /// The same node with the same order key, whose calls have these options.
+    pub(crate) fn with_call_options(&self, options: Arc<CallOptions>) -> Self {
+        self.derive(self.channel().clone(), Some(options))
+    }
+
+    fn derive(&self, channel: Arc<Channel>, call_options: Option<Arc<CallOptions>>) -> Self {
+        Self {
+            handle: Arc::new(Handle {
+                channel,
+                owner: None,
+                node: Some(self.itself().clone()),
+                call_options,
+            }),
+        }
+    }
+
+    /// The options of calls on this handle that do not set their own.
+    #[inline]
+    pub(crate) fn default_options(&self) -> Option<&CallOptions> {
+        self.handle.call_options.as_deref().or(self.channel().pool().options().call_options.as_deref())
     }
 
     /// The order key of this handle, if it has one of its own.

@@ -11,6 +11,7 @@ use tokio::sync::Notify;
 
 use crate::id::MessageId;
 use crate::link::flow::handlers::Flows;
+use crate::link::ids::Epoch;
 use crate::link::queue::Buffer;
 use crate::sync::Mutex;
 use crate::wire::signal::Signal;
@@ -19,7 +20,7 @@ use crate::wire::{self, LoadReport};
 #[derive(Default)]
 pub(crate) struct Outbox {
     /// The number of the stream among those of its channel.
-    epoch: u32,
+    epoch: Epoch,
     state: Mutex<State>,
     /// The length of the messages in `state`. Read for every request that is started.
     len: AtomicUsize,
@@ -47,11 +48,11 @@ struct State {
 }
 
 impl Outbox {
-    pub(crate) fn new(epoch: u32) -> Self {
+    pub(crate) fn new(epoch: Epoch) -> Self {
         Self { epoch, ..Self::default() }
     }
 
-    pub(crate) fn epoch(&self) -> u32 {
+    pub(crate) fn epoch(&self) -> Epoch {
         self.epoch
     }
 

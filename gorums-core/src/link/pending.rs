@@ -17,23 +17,24 @@ use tokio::time::Instant;
 use self::free::FreeSlots;
 use crate::error::Fault;
 use crate::id::{Initiator, MessageId};
-use crate::link::entry::{Effect, Entry, Incoming, Look, Progress, Started};
+use crate::link::entry::{Doubt, Effect, Entry, Incoming, Look, Progress, Started};
+use crate::link::ids::{Epoch, Ordinal, Target};
 use crate::sync::{AtomicU64, CachePadded, Mutex, MutexGuard};
 
 const SLOT_BITS: u32 = 20;
 const MAX_SLOTS: u32 = (1 << SLOT_BITS) - 1;
 /// The slot that no call has: ids of one-way calls, which nobody waits for.
 const NO_SLOT: u64 = MAX_SLOTS as u64;
-/// A model is explored the faster the fewer slots there are.
+/// The number of slots in the first segment. Models use one, so that they have fewer states to explore.
 const FIRST_SEGMENT: u32 = if cfg!(gorums_model) { 1 } else { 64 };
-/// With more calls in flight than this, one in so many is timed: that is enough for an average.
-const FEW_CALLS: usize = 8;
+/// With more calls in flight than this, only one call in this many is timed. That is enough for an average.
+const TIMING_SAMPLE: usize = 8;
 const SEGMENTS: usize = 15;
 
 #[derive(Debug)]
 pub(crate) struct PendingTable {
     initiator: Initiator,
-    /// No histogram needs the latency of every reply.
+    /// Only a sample of the calls is timed. False if metrics need the latency of every reply.
     samples_latency: bool,
     segments: [OnceLock<Segment>; SEGMENTS],
     free: CachePadded<Mutex<FreeSlots>>,
@@ -51,13 +52,17 @@ struct Slot {
     entry: Entry,
     /// When the call of the last generation started, for the latency of replies that come after its end.
     last_started: Option<Started>,
+    /// Bit `n` is set if the call `n + 1` generations ago was one-way. The highest bit stands for all older calls.
+    one_way_history: u64,
 }
 
-/// What came from a node was not taken: the call has ended, or was never made.
+/// An answer that no call has accepted: its call has ended, or was never made.
 #[derive(Debug, Default)]
 pub(crate) struct Late {
     /// When the node was asked, unless the slot of the call has been used several times since.
     pub(crate) asked: Option<Instant>,
+    /// The answer is the refusal of a one-way message.
+    pub(crate) is_one_way: bool,
 }
 
 impl PendingTable {
@@ -95,8 +100,8 @@ impl PendingTable {
         let mut slot = self.slot(index).lock();
         begin(&mut slot.entry);
         if self.samples_latency
-            && open > FEW_CALLS
-            && !(slot.generation + u64::from(index)).is_multiple_of(FEW_CALLS as u64)
+            && open > TIMING_SAMPLE
+            && !(slot.generation + u64::from(index)).is_multiple_of(TIMING_SAMPLE as u64)
         {
             slot.entry.skip_timing();
         }
@@ -110,17 +115,19 @@ impl PendingTable {
         MessageId::new(self.initiator, generation << SLOT_BITS | NO_SLOT)
     }
 
-    /// Ends a call: its entry is gone when this returns, after `last` has looked at it.
+    /// Removes the entry of a call. `last` runs on the entry just before, under its lock.
     #[inline(always)]
     pub(crate) fn end<T>(&self, id: MessageId, last: impl FnOnce(&mut Entry) -> T) -> Option<T> {
         let mut slot = self.lock(id)?;
         let result = last(&mut slot.entry);
         slot.last_started = slot.entry.take_started();
+        let oldest = slot.one_way_history & (1 << (u64::BITS - 1));
+        slot.one_way_history = oldest | slot.one_way_history << 1 | u64::from(slot.entry.is_one_way());
         let kept = slot.entry.clear();
         slot.is_open = false;
         slot.generation += 1;
         drop(slot);
-        // What other code may have a part in is dropped with no lock held.
+        // Dropping these values may run user code, so no lock may be held.
         drop(kept);
         self.free.lock().give_back(Self::index(id));
         Some(result)
@@ -128,7 +135,7 @@ impl PendingTable {
 
     /// Marks a request as handed to a connection. False if nobody waits for it any more at this node.
     #[inline(always)]
-    pub(crate) fn sent(&self, id: MessageId, ordinal: u32, epoch: u32) -> bool {
+    pub(crate) fn sent(&self, id: MessageId, ordinal: Ordinal, epoch: Epoch) -> bool {
         self.change(
             id,
             ordinal,
@@ -137,63 +144,75 @@ impl PendingTable {
         )
     }
 
-    /// Marks a request that was handed to the connection with number `epoch` as waiting for a connection again, and whether it
-    /// may have taken effect. False if it is not out there: the node has answered, and may be asked once more by another
-    /// request of the same id.
-    pub(crate) fn requeued(&self, id: MessageId, ordinal: u32, epoch: u32, may_have_run: bool) -> bool {
+    /// Marks a request of the broken stream `epoch` as queued again. Returns false if the call no longer waits for a reply on that
+    /// stream: the node has answered, or a later attempt with the same id is under way.
+    pub(crate) fn requeued(&self, id: MessageId, ordinal: Ordinal, epoch: Epoch, may_have_run: bool) -> bool {
         self.change(id, ordinal, |entry, target| {
             let taken = entry.requeued(target, epoch, may_have_run);
             Effect { taken, ..Effect::default() }
         })
     }
 
-    /// Delivers what came from a node.
+    /// Delivers an answer of a node to its call.
     #[inline(always)]
     pub(crate) fn deliver(
         &self,
         id: MessageId,
-        ordinal: u32,
+        ordinal: Ordinal,
         incoming: impl FnOnce() -> Incoming,
         now: Instant,
     ) -> Result<(), Late> {
-        let Some(mut slot) = self.slot_of(id).map(|slot| slot.lock()) else { return Err(Late::default()) };
-        let generation = id.sequence() >> SLOT_BITS;
-        if generation != slot.generation || !slot.is_open {
-            let last = slot.last_started.as_ref().filter(|_| generation == slot.generation - 1);
-            return Err(Late { asked: last.map(|started| started.of(ordinal)) });
+        let Some(mut slot) = self.slot_of(id).map(|slot| slot.lock()) else {
+            return Err(Late { asked: None, is_one_way: u64::from(Self::index(id)) == NO_SLOT });
+        };
+        let age = slot.generation.wrapping_sub(id.sequence() >> SLOT_BITS);
+        if age != 0 || !slot.is_open {
+            let asked = slot.last_started.as_ref().filter(|_| age == 1).map(|started| started.of(ordinal));
+            let bit = age.wrapping_sub(1).min(u64::from(u64::BITS - 1));
+            return Err(Late { asked, is_one_way: slot.one_way_history >> bit & 1 == 1 });
         }
-        let Some(target) = slot.position(ordinal) else { return Err(Late::default()) };
+        let Some(target) = slot.target_of(ordinal) else { return Err(Late::default()) };
         let effect = slot.entry.deliver(target, incoming(), now);
+        if !effect.taken {
+            return Err(Late { asked: None, is_one_way: slot.entry.is_one_way() });
+        }
         drop(slot);
-        let taken = effect.taken;
         wake(effect);
-        if taken { Ok(()) } else { Err(Late::default()) }
+        Ok(())
     }
 
     /// Whether a call still waits for a node.
-    pub(crate) fn is_open(&self, id: MessageId, ordinal: u32) -> bool {
+    pub(crate) fn is_open(&self, id: MessageId, ordinal: Ordinal) -> bool {
         let open = |entry: &mut Entry| {
-            entry.position(ordinal).is_some_and(|target| entry.progress(target) != Progress::Settled)
+            entry.target_of(ordinal).is_some_and(|target| entry.progress(target).is_open())
         };
         self.with(id, open).unwrap_or(false)
     }
 
     /// Fails a call at a node.
-    pub(crate) fn fail(&self, id: MessageId, ordinal: u32, fault: Fault) -> bool {
+    pub(crate) fn fail(&self, id: MessageId, ordinal: Ordinal, fault: Fault) -> bool {
         self.change(id, ordinal, |entry, target| entry.fail(target, fault))
     }
 
+    /// Records that the first chunk of an upload goes to a node. From now on, any error there is ambiguous.
+    pub(crate) fn chunks_sent(&self, id: MessageId, ordinal: Ordinal) {
+        self.change(id, ordinal, |entry, target| {
+            entry.add_doubt(target, Doubt::ChunksSent);
+            Effect::default()
+        });
+    }
+
     /// Gives up the current attempt at a node. True if its request was sent.
-    pub(crate) fn time_out(&self, id: MessageId, ordinal: u32) -> bool {
+    pub(crate) fn time_out(&self, id: MessageId, ordinal: Ordinal) -> bool {
         self.change(id, ordinal, Entry::time_out)
     }
 
     /// Fails the calls whose request was handed to connection `epoch` of a node.
-    pub(crate) fn fail_sent(&self, ordinal: u32, epoch: u32, fault: &Fault) {
-        let used = self.free.lock().known();
+    pub(crate) fn fail_sent(&self, ordinal: Ordinal, epoch: Epoch, fault: &Fault) {
+        let used = self.free.lock().ever_used();
         for index in used {
             let mut slot = self.slot(index).lock();
-            let Some(target) = slot.position(ordinal) else { continue };
+            let Some(target) = slot.target_of(ordinal) else { continue };
             if slot.entry.progress(target) == Progress::Sent(epoch) {
                 let effect = slot.entry.fail(target, fault.clone());
                 drop(slot);
@@ -204,30 +223,31 @@ impl PendingTable {
 
     /// How many calls each node still owes a reply, by ordinal, if it owes any: in one pass, whose cost does not depend on
     /// how many nodes there are.
-    pub(crate) fn owed_by_node(&self) -> HashMap<u32, usize> {
-        let used = self.free.lock().known();
+    pub(crate) fn owed_by_node(&self) -> HashMap<Ordinal, usize> {
+        let used = self.free.lock().ever_used();
         let mut owed = HashMap::new();
         for index in used {
             let slot = self.slot(index).lock();
             if slot.is_open {
-                slot.entry.owing().for_each(|ordinal| *owed.entry(ordinal).or_default() += 1);
+                slot.entry.channels_in_flight().for_each(|ordinal| *owed.entry(ordinal).or_default() += 1);
             }
         }
         owed
     }
 
-    /// Whether `holds` is true of any call in flight.
+    /// Whether `holds` is true of any call in flight. Calls past their deadlines do not count, even if their handles are kept.
     pub(crate) fn any(&self, holds: impl Fn(&Entry) -> bool) -> bool {
-        let used = self.free.lock().known();
-        used.map(|index| self.slot(index).lock()).any(|slot| slot.is_open && holds(&slot.entry))
+        let (used, now) = (self.free.lock().ever_used(), Instant::now());
+        let mut slots = used.map(|index| self.slot(index).lock());
+        slots.any(|slot| slot.is_open && !slot.entry.is_late(now) && holds(&slot.entry))
     }
 
-    /// Wakes the callers that `whom` gives for their calls.
-    pub(crate) fn wake(&self, whom: impl Fn(&mut Entry) -> Option<Waker>) {
-        let used = self.free.lock().known();
+    /// Calls `select` for each call in flight, and wakes the wakers that it returns.
+    pub(crate) fn wake(&self, select: impl Fn(&mut Entry) -> Option<Waker>) {
+        let used = self.free.lock().ever_used();
         for index in used {
             let mut slot = self.slot(index).lock();
-            let waker = if slot.is_open { whom(&mut slot.entry) } else { None };
+            let waker = if slot.is_open { select(&mut slot.entry) } else { None };
             drop(slot);
             if let Some(waker) = waker {
                 waker.wake();
@@ -235,7 +255,7 @@ impl PendingTable {
         }
     }
 
-    /// Takes the next of what has come for a call.
+    /// Takes the next reply of a call, or registers `waker` for it.
     #[inline(always)]
     pub(crate) fn look(&self, id: MessageId, waker: &Waker) -> Look {
         match self.lock(id) {
@@ -250,9 +270,14 @@ impl PendingTable {
     }
 
     #[inline(always)]
-    fn change(&self, id: MessageId, ordinal: u32, change: impl FnOnce(&mut Entry, usize) -> Effect) -> bool {
+    fn change(
+        &self,
+        id: MessageId,
+        ordinal: Ordinal,
+        change: impl FnOnce(&mut Entry, Target) -> Effect,
+    ) -> bool {
         let Some(mut slot) = self.lock(id) else { return false };
-        let Some(target) = slot.position(ordinal) else { return false };
+        let Some(target) = slot.target_of(ordinal) else { return false };
         let effect = change(&mut slot.entry, target);
         drop(slot);
         let taken = effect.taken;
@@ -277,13 +302,13 @@ impl PendingTable {
         if id.initiator() != self.initiator {
             return None;
         }
-        let (segment, offset) = place(Self::index(id));
+        let (segment, offset) = locate(Self::index(id));
         Some(self.segments[segment].get()?.get(offset)?)
     }
 
     #[inline]
     fn slot(&self, index: u32) -> &Mutex<Slot> {
-        let (segment, offset) = place(index);
+        let (segment, offset) = locate(index);
         let slots = self.segments[segment].get_or_init(|| {
             let len = FIRST_SEGMENT << segment;
             (0..len).map(|_| CachePadded(Mutex::new(Slot::new()))).collect()
@@ -301,13 +326,13 @@ impl PendingTable {
 impl Slot {
     fn new() -> Self {
         // Generations start at 1, so that no id is 0.
-        Self { generation: 1, is_open: false, entry: Entry::vacant(), last_started: None }
+        Self { generation: 1, is_open: false, entry: Entry::vacant(), last_started: None, one_way_history: 0 }
     }
 
     /// The target with this ordinal of the call that is here, if there is one.
     #[inline]
-    fn position(&self, ordinal: u32) -> Option<usize> {
-        if self.is_open { self.entry.position(ordinal) } else { None }
+    fn target_of(&self, ordinal: Ordinal) -> Option<Target> {
+        if self.is_open { self.entry.target_of(ordinal) } else { None }
     }
 }
 
@@ -319,12 +344,12 @@ fn wake(effect: Effect) {
     }
 }
 
-/// Segment `n` has the 64 * 2^n slots from 64 * (2^n - 1) on.
+/// The segment of a slot, and its offset there. Segment `n` has the 64 * 2^n slots from 64 * (2^n - 1) on.
 #[inline]
-fn place(index: u32) -> (usize, usize) {
-    let place = index + FIRST_SEGMENT;
-    let bit = place.ilog2();
-    ((bit - FIRST_SEGMENT.ilog2()) as usize, (place ^ (1 << bit)) as usize)
+fn locate(index: u32) -> (usize, usize) {
+    let shifted = index + FIRST_SEGMENT;
+    let bit = shifted.ilog2();
+    ((bit - FIRST_SEGMENT.ilog2()) as usize, (shifted ^ (1 << bit)) as usize)
 }
 
 #[cfg(test)]
@@ -347,20 +372,20 @@ mod tests {
     }
 
     fn reply(table: &PendingTable, id: MessageId, ordinal: u32) -> bool {
-        table.deliver(id, ordinal, || Incoming::Reply(Payload::default()), Instant::now()).is_ok()
+        table.deliver(id, Ordinal(ordinal), || Incoming::Reply(Payload::default()), Instant::now()).is_ok()
     }
 
     #[test]
     fn a_late_reply_finds_nothing_although_its_slot_is_in_use_again() {
         let table = PendingTable::new(Initiator::Client);
         let old = register(&table);
-        assert!(table.sent(old, 0, 1));
+        assert!(table.sent(old, Ordinal(0), Epoch(1)));
         assert!(reply(&table, old, 0));
         end(&table, old).unwrap();
         let new = register(&table);
         assert_eq!(PendingTable::index(old), PendingTable::index(new));
         assert_ne!(old, new);
-        assert!(table.sent(new, 1, 1));
+        assert!(table.sent(new, Ordinal(1), Epoch(1)));
         assert!(!reply(&table, old, 1));
         assert!(end(&table, old).is_none());
         assert!(reply(&table, new, 1));
@@ -371,7 +396,7 @@ mod tests {
     fn ids_that_were_never_given_find_nothing() {
         let table = PendingTable::new(Initiator::Client);
         let id = register(&table);
-        assert!(table.sent(id, 0, 1));
+        assert!(table.sent(id, Ordinal(0), Epoch(1)));
         for wrong in [
             MessageId::from_wire(0),
             MessageId::from_wire(u64::MAX),
@@ -389,9 +414,13 @@ mod tests {
     fn only_what_was_sent_on_the_stream_that_broke_fails() {
         let table = PendingTable::new(Initiator::Client);
         let [queued, sent, resent] = [(); 3].map(|()| register(&table));
-        assert!(table.sent(sent, 0, 1) && table.sent(resent, 0, 1) && table.sent(resent, 0, 2));
-        table.fail_sent(0, 1, &Fault::sent(crate::NodeErrorKind::ConnectionLost, None));
-        let failed = |id| !table.is_open(id, 0);
+        assert!(
+            table.sent(sent, Ordinal(0), Epoch(1))
+                && table.sent(resent, Ordinal(0), Epoch(1))
+                && table.sent(resent, Ordinal(0), Epoch(2))
+        );
+        table.fail_sent(Ordinal(0), Epoch(1), &Fault::sent(crate::NodeErrorKind::ConnectionLost, None));
+        let failed = |id| !table.is_open(id, Ordinal(0));
         assert_eq!([queued, sent, resent].map(failed), [false, true, false]);
     }
 
@@ -400,9 +429,13 @@ mod tests {
         let table = PendingTable::new(Initiator::Client);
         assert_eq!(table.owed_by_node(), HashMap::new());
         let [both, one, ended] = [(); 3].map(|()| register(&table));
-        assert!(table.sent(both, 0, 1) && table.sent(one, 1, 1) && reply(&table, one, 1));
+        assert!(
+            table.sent(both, Ordinal(0), Epoch(1))
+                && table.sent(one, Ordinal(1), Epoch(1))
+                && reply(&table, one, 1)
+        );
         end(&table, ended).unwrap();
-        assert_eq!(table.owed_by_node(), HashMap::from([(0, 2), (1, 1)]));
+        assert_eq!(table.owed_by_node(), HashMap::from([(Ordinal(0), 2), (Ordinal(1), 1)]));
     }
 
     /// I1: however many threads race, a call at a node ends exactly once.
@@ -411,12 +444,12 @@ mod tests {
         let table = PendingTable::new(Initiator::Client);
         for _ in 0..2_000 {
             let id = register(&table);
-            assert!(table.sent(id, 0, 1));
+            assert!(table.sent(id, Ordinal(0), Epoch(1)));
             let ended = AtomicUsize::new(0);
             std::thread::scope(|scope| {
                 scope.spawn(|| ended.fetch_add(usize::from(reply(&table, id, 0)), Relaxed));
                 let lost = Fault::sent(crate::NodeErrorKind::ConnectionLost, None);
-                scope.spawn(|| ended.fetch_add(usize::from(table.fail(id, 0, lost)), Relaxed));
+                scope.spawn(|| ended.fetch_add(usize::from(table.fail(id, Ordinal(0), lost)), Relaxed));
             });
             assert_eq!(ended.into_inner(), 1);
             assert_eq!(end(&table, id).unwrap().len(), 1);
@@ -428,12 +461,12 @@ mod tests {
     fn every_index_has_a_place_of_its_own() {
         let mut expected = (0, 0);
         for index in 0..MAX_SLOTS {
-            assert_eq!(place(index), expected);
+            assert_eq!(locate(index), expected);
             expected.1 += 1;
             if expected.1 == (FIRST_SEGMENT as usize) << expected.0 {
                 expected = (expected.0 + 1, 0);
             }
         }
-        assert!(place(MAX_SLOTS - 1).0 < SEGMENTS);
+        assert!(locate(MAX_SLOTS - 1).0 < SEGMENTS);
     }
 }

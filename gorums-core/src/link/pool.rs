@@ -1,7 +1,6 @@
 //! Owns what the nodes of related configurations share: the calls in flight, the options, the tasks.
 
 mod clock;
-mod spares;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
@@ -10,13 +9,14 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-pub(crate) use self::spares::Spares;
 use crate::id::Initiator;
 use crate::link::admission::Gates;
+use crate::link::ids::Ordinal;
 use crate::link::options::CallOptions;
 use crate::link::pending::PendingTable;
 use crate::link::queue;
 use crate::link::redial::Backoff;
+use crate::link::spares::Spares;
 use crate::observe::Propagator;
 use crate::transport::{ClientSecurity, Connector, TransportOptions};
 
@@ -135,8 +135,8 @@ impl Pool {
         self.metrics.as_ref()
     }
 
-    pub(crate) fn next_ordinal(&self) -> u32 {
-        self.ordinals.fetch_add(1, Relaxed)
+    pub(crate) fn next_ordinal(&self) -> Ordinal {
+        Ordinal(self.ordinals.fetch_add(1, Relaxed))
     }
 
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {

@@ -4,8 +4,7 @@
 
 mod backlog;
 mod buffer;
-mod lag;
-mod leaving;
+mod detach;
 mod request;
 
 use std::collections::VecDeque;
@@ -17,16 +16,16 @@ use tokio::time::Instant;
 
 use self::backlog::Backlog;
 pub(crate) use self::buffer::Buffer;
-pub(crate) use self::lag::CHECK;
-use self::lag::Lag;
-use self::leaving::Leaver;
-pub(crate) use self::leaving::{Leave, Left, wake_all};
+use self::detach::BlockedCall;
+pub(crate) use self::detach::{Unsent, wake_all};
 #[cfg(test)]
 pub(crate) use self::request::LARGE;
 pub(crate) use self::request::{Awaits, Body, Holder, LocalRequest, Outgoing, SHORT};
 pub use self::request::{Overflow, QueueCounts};
 use crate::error::{NodeErrorKind, Source};
 use crate::id::MessageId;
+use crate::link::budget::{Event, WaitBudget};
+use crate::link::ids::Place;
 
 /// The default limit of the queue, in bytes: how much memory waiting requests may take if no call holds them.
 pub(crate) const DEFAULT_LIMIT: usize = 16 << 20;
@@ -48,7 +47,7 @@ enum Admission {
 pub(crate) enum Push {
     /// It waits; wake the driver.
     Queued(Option<Waker>),
-    /// It was dropped by its policy, or others that are given here were dropped in its place.
+    /// The overflow policy has dropped these requests: the offered one, or older ones in its place.
     Dropped(Vec<Outgoing>, Option<Waker>),
     /// It was not taken.
     Refused(NodeErrorKind, Option<Source>),
@@ -66,43 +65,43 @@ pub(crate) struct Queue {
     /// The driver waits until the peer accepts more data. Another waker tells it, so further requests need not wake it.
     waits_for_room: bool,
     admission: Admission,
-    /// The [weight](Outgoing::weight) of the requests that it holds at the most: now, and usually.
+    /// The most [weight](Outgoing::weight) of requests that the queue [holds](Holder::Queue).
     limit: usize,
-    usual_limit: usize,
     counts: QueueCounts,
-    lag: Lag,
-    /// How many requests had been sent when the node began to lag.
-    sent_before_lag: u64,
-    lags_so_far: u32,
+    budget: WaitBudget,
     missed: u64,
-    /// In the order in which they came.
-    leavers: VecDeque<Leaver>,
-    /// How many of them no longer wait.
-    gone_leavers: usize,
-    /// Requests of leavers that will not be sent. Each stays here until its leaver has been told.
-    lost: Vec<(MessageId, u64)>,
+    /// The calls that wait for room, oldest first.
+    blocked: VecDeque<BlockedCall>,
+    /// How many of these calls do not need the node.
+    blocked_with_quorum: usize,
+    /// Roughly how many of these calls no longer wait.
+    stale_calls: usize,
+    /// Requests that have failed before their calls could [detach](Self::detach) them. Each stays until its call asks.
+    lost: Vec<(MessageId, Option<Place>)>,
     /// The driver has taken requests, and may not have marked them as sent yet.
     is_sending: bool,
-    /// What was withdrawn since then.
+    /// The requests whose withdrawal was attempted while `is_sending`.
     withdrawn: Vec<MessageId>,
 }
 
 impl Queue {
-    /// A queue that holds requests of so much [weight](Outgoing::weight) for which no call answers.
+    /// A queue for up to `limit` bytes of requests that no caller awaits.
     pub(crate) fn new(limit: usize) -> Self {
-        Self { limit, usual_limit: limit, ..Self::default() }
+        Self { limit, ..Self::default() }
     }
 
     pub(crate) fn counts(&self) -> QueueCounts {
         let queued = self.requests.len() as u64;
-        QueueCounts { queued, queued_bytes: self.bytes() as u64, ..self.counts }
+        let counts = QueueCounts { queued, queued_bytes: self.bytes() as u64, ..self.counts };
+        debug_assert_eq!(counts.offered, counts.sent + counts.dropped + counts.failed + counts.queued);
+        counts
     }
 
     pub(crate) fn dropped(&self) -> u64 {
         self.counts.dropped
     }
 
-    /// How many requests were dropped or expired without being withdrawn by a caller.
+    /// How many one-way messages were dropped by their policy, or expired without a record elsewhere.
     pub(crate) fn missed(&self) -> u64 {
         self.missed
     }
@@ -123,26 +122,30 @@ impl Queue {
         }
         if matches!(request.awaits, Awaits::Reply | Awaits::Replies) {
             let waits = self.bytes();
-            return waits == 0 || waits + request.len() <= self.usual_limit.saturating_mul(SENT_AHEAD);
+            return waits == 0 || waits + request.len() <= self.limit.saturating_mul(SENT_AHEAD);
         }
-        self.requests.can_hold(request.weight(), self.usual_limit)
+        self.requests.can_hold(request.weight(), self.limit)
     }
 
     #[inline(always)]
-    fn append(&mut self, request: &mut Outgoing) -> Option<Waker> {
+    fn append(&mut self, request: &mut Outgoing, now: Instant) -> Option<Waker> {
         let is_held =
             request.overflow == Overflow::Wait || matches!(request.awaits, Awaits::Reply | Awaits::Replies);
         request.holder = if is_held { Holder::Call } else { Holder::Queue };
         self.requests.append(request);
+        // The test saves the usual one-way message the cost of the update.
+        if !is_held && self.load().is_long() {
+            self.budget.update(Event::Added { work: request.weight(), started: now }, self.load(), now);
+        }
         if self.waits_for_room { None } else { self.driver.take() }
     }
 
-    /// Takes a request in, or applies its policy when there is no room. Requests whose deadline has passed by
-    /// `now` make room. What is left of a request that was taken can be offered to another queue, unless it is local.
+    /// Queues a request. Without room, it first removes expired requests, and then applies the overflow policy.
+    /// Unless the request is local, it can still be offered to another queue.
     #[inline(always)]
     pub(crate) fn push(&mut self, request: &mut Outgoing, now: Instant) -> Push {
         self.counts.offered += 1;
-        request.place = 0;
+        request.place = None;
         let refusal = match &self.admission {
             Admission::Open => None,
             Admission::Down(_) if request.wait_for_ready => None,
@@ -160,11 +163,11 @@ impl Queue {
             self.expire(now);
         }
         if self.fits(request) {
-            return Push::Queued(self.append(request));
+            return Push::Queued(self.append(request, now));
         }
         match request.overflow {
-            Overflow::DropNewest => self.dropped_for(vec![request.without_body()], None),
-            Overflow::DropOldest => self.replace_oldest(request),
+            Overflow::DropNewest => self.record_dropped(vec![request.without_body()], None),
+            Overflow::DropOldest => self.replace_oldest(request, now),
             Overflow::Fail | Overflow::Wait => {
                 self.counts.failed += 1;
                 Push::Refused(NodeErrorKind::QueueFull, None)
@@ -172,44 +175,43 @@ impl Queue {
         }
     }
 
-    fn replace_oldest(&mut self, request: &mut Outgoing) -> Push {
-        let mut dropped = self.requests.drop_oldest(request.weight(), self.usual_limit);
+    fn replace_oldest(&mut self, request: &mut Outgoing, now: Instant) -> Push {
+        let mut dropped = self.requests.drop_oldest(request.weight(), self.limit);
         let mut waker = None;
         if self.fits(request) {
-            waker = self.append(request);
+            waker = self.append(request, now);
         } else {
             dropped.push(request.without_body());
         }
-        self.dropped_for(dropped, waker)
+        self.record_dropped(dropped, waker)
     }
 
-    fn dropped_for(&mut self, dropped: Vec<Outgoing>, waker: Option<Waker>) -> Push {
+    fn record_dropped(&mut self, dropped: Vec<Outgoing>, waker: Option<Waker>) -> Push {
         self.counts.dropped += dropped.len() as u64;
         self.missed += dropped.len() as u64;
         Push::Dropped(dropped, waker)
     }
 
-    /// Requests that waited are not going to be sent.
-    fn failed(&mut self, requests: &[Outgoing]) {
+    /// Counts queued requests that will not be sent.
+    fn record_failed(&mut self, requests: &[Outgoing]) {
         self.counts.failed += requests.len() as u64;
-        // Their calls will ask what became of them.
+        // These calls have no entry that could take the error, so they learn of it from `detach`.
         let will_ask = |request: &&Outgoing| match request.holder {
-            Holder::Leaving => true,
+            Holder::BlockedCall => true,
             Holder::Call => !request.is_awaited(),
             Holder::Queue | Holder::Nobody => false,
         };
         self.lost.extend(requests.iter().filter(will_ask).map(|request| (request.id, request.place)));
     }
 
-    /// Requests are not going to be sent, as their deadlines have passed. Their callers know by themselves.
-    fn expired(&mut self, requests: &[Outgoing]) {
-        self.failed(requests);
-        let is_missed = |request: &&Outgoing| request.holder == Holder::Queue && !request.sent_before;
-        self.missed += requests.iter().filter(is_missed).count() as u64;
+    /// Counts requests whose deadlines have passed. Calls and the ledger notice deadlines by themselves.
+    fn record_expired(&mut self, requests: &[Outgoing]) {
+        self.record_failed(requests);
+        self.missed += requests.iter().filter(|request| request.is_unrecorded()).count() as u64;
     }
 
-    /// Whether a request of a leaver is not going to be sent. To be asked once.
-    fn is_lost(&mut self, id: MessageId, place: u64) -> bool {
+    /// Removes a request from `lost`. Returns whether it was there.
+    fn take_lost(&mut self, id: MessageId, place: Option<Place>) -> bool {
         let lost = self.lost.iter().position(|lost| *lost == (id, place));
         lost.is_some_and(|index| {
             self.lost.swap_remove(index);
@@ -220,8 +222,8 @@ impl Queue {
     /// Removes the requests whose deadlines have passed.
     pub(crate) fn expire(&mut self, now: Instant) {
         let expired = self.requests.expire(now);
-        self.expired(&expired);
-        self.lag.shrank(0, self.requests.held(), self.limit);
+        self.record_expired(&expired);
+        self.budget.update(Event::Other, self.load(), now);
     }
 
     /// The size of the requests that wait.
@@ -251,21 +253,24 @@ impl Queue {
     ) -> BytesMut {
         // What it had taken before was marked as sent.
         self.withdrawn.clear();
-        let (held, now) = (self.requests.held(), (!self.requests.is_empty()).then(now));
+        let has_backlog = self.requests.held() > 0;
+        let now = (!self.requests.is_empty()).then(now);
         let late = now.filter(|now| self.requests.may_be_late(*now));
         let copied = self.requests.take(room, taken);
-        if held > 0 {
-            let still_held = self.requests.held();
-            self.lag.shrank(held - still_held, still_held, self.limit);
-        }
         self.counts.sent += taken.len() as u64;
         self.is_sending = true;
         if let Some(now) = late {
             for request in taken.iter_mut().filter(|request| request.is_late(now)) {
                 self.counts.sent -= 1;
-                self.expired(std::slice::from_ref(request));
+                self.record_expired(std::slice::from_ref(request));
                 request.holder = Holder::Nobody;
             }
+        }
+        if let Some(now) = now.filter(|_| has_backlog) {
+            let is_backlog =
+                |request: &&Outgoing| matches!(request.holder, Holder::Queue | Holder::BlockedCall);
+            let work = taken.iter().filter(is_backlog).map(Outgoing::weight).sum();
+            self.budget.update(Event::Taken(work), self.load(), now);
         }
         copied
     }
@@ -279,8 +284,8 @@ impl Queue {
         Some(request)
     }
 
-    /// Whether a request that was taken has been withdrawn since. Then it counts as one that was not sent.
-    pub(crate) fn leaves_out(&mut self, id: MessageId) -> bool {
+    /// Whether a request was withdrawn after the driver took it. If so, it is recounted as failed.
+    pub(crate) fn take_withdrawn(&mut self, id: MessageId) -> bool {
         let is_withdrawn = self.withdrawn.contains(&id);
         if is_withdrawn {
             self.counts.sent -= 1;
@@ -289,24 +294,23 @@ impl Queue {
         is_withdrawn
     }
 
-    /// All that the driver has taken was sent, or will be sent again.
-    fn has_sent(&mut self) {
+    /// Notes that the driver has marked all requests that it took.
+    fn finish_sending(&mut self) {
         self.is_sending = false;
         self.withdrawn.clear();
     }
 
     /// Puts requests that were sent back in front of all others, in their order.
     pub(crate) fn requeue(&mut self, requests: impl Iterator<Item = Outgoing>) {
-        self.has_sent();
+        self.finish_sending();
         self.filled_at = None;
         self.counts.sent -= self.requests.requeue(requests) as u64;
     }
 
-    /// Withdraws a request that was not sent yet. `place` is its place in the queue, or 0 if unknown. False if the
-    /// request does not wait here.
-    pub(crate) fn withdraw(&mut self, id: MessageId, place: u64) -> bool {
+    /// Withdraws a request that was not sent yet. Returns false if it is not in the queue.
+    pub(crate) fn withdraw(&mut self, id: MessageId, place: Option<Place>) -> bool {
         let Some(index) = self.requests.find(id, place) else {
-            let is_lost = self.is_lost(id, place);
+            let is_lost = self.take_lost(id, place);
             if self.is_sending && !is_lost {
                 self.withdrawn.push(id);
             }
@@ -314,16 +318,16 @@ impl Queue {
         };
         let withdrawn = self.requests.withdraw_at(index);
         self.counts.failed += 1;
-        if withdrawn.holder == Holder::Leaving {
-            self.forget_leaver();
+        if withdrawn.holder == Holder::BlockedCall {
+            self.record_stale_call();
         }
         true
     }
 
-    /// Takes out some requests, wherever they are: they have failed.
+    /// Removes the requests for which `which` is true, and counts them as failed.
     fn fail(&mut self, which: impl Fn(&Outgoing) -> bool) -> Vec<Outgoing> {
         let failed = self.requests.take_out(which);
-        self.failed(&failed);
+        self.record_failed(&failed);
         failed
     }
 
@@ -332,7 +336,7 @@ impl Queue {
         if !self.is_closed() {
             self.admission = Admission::Down(source);
         }
-        self.lag.end();
+        self.budget = WaitBudget::default();
         self.fail(|request| !request.wait_for_ready)
     }
 
@@ -340,10 +344,9 @@ impl Queue {
         if let Admission::Closed(cause) = &self.admission { cause.clone() } else { None }
     }
 
-    /// There is a new connection, or soon will be.
+    /// Accepts all requests again, and resets the budget, because there is a new connection or soon will be.
     pub(crate) fn go_up(&mut self) {
-        self.lag.end();
-        self.limit = self.usual_limit;
+        self.budget = WaitBudget::default();
         if matches!(self.admission, Admission::Down(_)) {
             self.admission = Admission::Open;
         }
@@ -359,25 +362,25 @@ impl Queue {
 
     /// Takes out everything that waits: it is not going to be sent.
     pub(crate) fn clear(&mut self) -> Vec<Outgoing> {
-        self.has_sent();
+        self.finish_sending();
         self.fail(|_| true)
     }
 
-    /// The driver is at work and looks at the queue before it waits again: it need not be woken.
+    /// Notes that the driver is running. It needs no wake-up, because it checks the queue before it waits again.
     pub(crate) fn unpark(&mut self) {
         self.driver = None;
         self.waits_for_room = false;
     }
 
-    /// The driver waits until the peer takes more, and else to be woken for other things than requests.
+    /// Parks a driver that waits for the peer's window. New requests do not wake it, but other events do.
     pub(crate) fn park_for_room(&mut self, waker: &Waker) {
         self.park(waker);
         self.waits_for_room = true;
     }
 
-    /// The driver has nothing to do and waits to be woken.
+    /// Parks a driver that has nothing to send.
     pub(crate) fn park(&mut self, waker: &Waker) {
-        self.has_sent();
+        self.finish_sending();
         self.waits_for_room = false;
         if !self.driver.as_ref().is_some_and(|kept| kept.will_wake(waker)) {
             self.driver = Some(waker.clone());

@@ -6,11 +6,12 @@ use tokio::time::Instant;
 
 use crate::link::admission::{GateCache, Gates, Ticket};
 use crate::link::endpoint::Endpoint;
+use crate::link::ids::{Ordinal, Target};
 
 /// One channel that a call uses.
 #[derive(Clone, Debug)]
-pub(crate) struct Target {
-    pub(crate) ordinal: u32,
+pub(crate) struct Destination {
+    pub(crate) ordinal: Ordinal,
     pub(crate) endpoint: Arc<Endpoint>,
 }
 
@@ -20,16 +21,17 @@ pub(crate) struct Target {
 #[derive(Debug)]
 #[repr(align(128))]
 pub(crate) struct Roster {
-    targets: Vec<Target>,
-    /// Ordinals and the indices of their targets, sorted by ordinal.
-    by_ordinal: Vec<(u32, usize)>,
+    targets: Vec<Destination>,
+    /// Ordinals and their targets, sorted by ordinal.
+    by_ordinal: Vec<(Ordinal, Target)>,
     gates: GateCache,
 }
 
 impl Roster {
-    pub(crate) fn new(targets: Vec<Target>) -> Arc<Self> {
-        let mut by_ordinal: Vec<_> = targets.iter().map(|target| target.ordinal).zip(0..).collect();
-        by_ordinal.sort_unstable();
+    pub(crate) fn new(targets: Vec<Destination>) -> Arc<Self> {
+        let mut by_ordinal: Vec<_> =
+            targets.iter().map(|target| target.ordinal).zip(Target::all(targets.len())).collect();
+        by_ordinal.sort_unstable_by_key(|(ordinal, _)| *ordinal);
         Arc::new(Self { targets, by_ordinal, gates: GateCache::default() })
     }
 
@@ -42,21 +44,21 @@ impl Roster {
         now: Instant,
         deadline: Instant,
     ) -> Ticket {
-        let ordinals = || self.by_ordinal.iter().map(|(ordinal, _)| *ordinal).collect();
+        let ordinals = || self.by_ordinal.iter().map(|(ordinal, _)| ordinal.0).collect();
         self.gates.enter(gates, method, ordinals, now, deadline)
     }
 
     #[inline]
-    pub(crate) fn targets(&self) -> &[Target] {
+    pub(crate) fn destinations(&self) -> &[Destination] {
         &self.targets
     }
 
-    /// The index of the target with this ordinal.
+    /// The target that uses the channel with this ordinal.
     #[inline]
-    pub(crate) fn position(&self, ordinal: u32) -> Option<usize> {
+    pub(crate) fn target_of(&self, ordinal: Ordinal) -> Option<Target> {
         // The nodes of most configurations are the first ones of their pool.
-        if self.targets.get(ordinal as usize).is_some_and(|target| target.ordinal == ordinal) {
-            return Some(ordinal as usize);
+        if self.targets.get(ordinal.0 as usize).is_some_and(|target| target.ordinal == ordinal) {
+            return Some(Target::at(ordinal.0 as usize));
         }
         let found = self.by_ordinal.binary_search_by_key(&ordinal, |&(ordinal, _)| ordinal).ok()?;
         Some(self.by_ordinal[found].1)

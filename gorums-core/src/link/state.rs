@@ -20,8 +20,8 @@ pub enum NodeState {
     Idle,
     /// The node has accepted the stream. A connection to a proxy in front of it is not enough.
     Connected,
-    /// There is a connection, but the node does not keep up: it takes less than half of the requests sent to
-    /// it, and [too many](crate::ConfigurationBuilder::queue_limit) wait. Calls that do not need the node do
+    /// There is a connection, but the node does not keep up: it has under three quarters of the callers' pace,
+    /// and [too many](crate::ConfigurationBuilder::queue_limit) wait. Calls that do not need the node do
     /// not wait for it, and the requests that it [misses](crate::NodeStats::missed) are counted. Once it has
     /// caught up with every order key, it is `Connected` again.
     Lagging,

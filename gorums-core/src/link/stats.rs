@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::error::NodeErrorKind;
+use crate::link::functions::Functions;
 use crate::link::queue::QueueCounts;
 use crate::sync::{CachePadded, Mutex};
 
@@ -30,16 +31,15 @@ pub struct NodeStats {
     pub queue: QueueCounts,
     /// Calls that wait for a reply of the node.
     pub pending: usize,
-    /// Requests that the node certainly never got, although their calls succeeded: it was down, it
-    /// [lagged](crate::NodeState::Lagging), or the deadline passed while the request waited. One-way messages that were
-    /// queued and not sent count, too. [`with_stragglers`](crate::QuorumFuture::with_stragglers) tells which calls
-    /// these are. Requests of such a call are counted when its stragglers have ended or are dropped.
+    /// Calls that succeeded although the node did not confirm their request. If there were writes among them, the node may need
+    /// repair. [`with_stragglers`](crate::QuorumFuture::with_stragglers) tells which calls these are. Such a call is
+    /// counted when its stragglers have ended or are dropped.
     ///
-    /// Staged calls and failovers do not count, because they need not reach every node. Neither do requests that were
-    /// already sent when a connection broke, because the node may have handled them.
+    /// The node was down or [lagged](crate::NodeState::Lagging), it answered with an error, its connection broke before it
+    /// replied, or it has not replied 2 s after the deadline. In the last two cases, it may have handled the request.
     ///
-    /// A request counts if the node lacks its method, and a call of [`each`](crate::ConfigurationExt::each) if its function
-    /// did not succeed for the node.
+    /// A call of [`each`](crate::ConfigurationExt::each) counts if its function did not succeed for the node. A one-way
+    /// message counts if it was not sent, or the node refused it. Staged calls, failovers and streaming calls never count.
     pub missed: u64,
     /// Replies that arrived after their call had ended, or that belong to no call.
     pub late_replies: u64,
@@ -61,11 +61,9 @@ pub struct NodeStats {
 /// The live counters behind [`NodeStats`].
 #[derive(Default)]
 pub(crate) struct Counters {
-    /// Requests that the node has not got, of calls that have succeeded.
+    /// Missed requests, except those that the queues and the ledger of the node count.
     missed: StripedCounter,
-    /// How many functions of [`Each`](crate::Each) run on after their call, and whether one found no room.
-    pub(crate) stragglers: AtomicUsize,
-    pub(crate) drops_stragglers: AtomicBool,
+    pub(crate) functions: Functions,
     late_replies: AtomicU64,
     connections: AtomicU64,
     refused: AtomicU64,
@@ -102,15 +100,15 @@ impl StripedCounter {
 
 /// Each reply moves the average by this part of the difference, as TCP's smoothed round-trip time (RFC 6298).
 const SMOOTHING: u64 = 8;
-/// For so long after a failure, calls do not count on the node.
-const LATELY: Duration = Duration::from_secs(10);
+/// For this long after a failure, calls do not rely on the node to replace one that lags.
+const FAILURE_COOLDOWN: Duration = Duration::from_secs(10);
 
 impl Counters {
     pub(crate) fn late_reply(&self) {
         self.late_replies.fetch_add(1, Relaxed);
     }
 
-    /// A call has succeeded without the node, which has certainly not got its request.
+    /// Counts a request that the node has missed.
     pub(crate) fn missed(&self) {
         self.missed.increment();
     }
@@ -199,7 +197,7 @@ impl Counters {
             return false;
         }
         let last_error = self.last_error.lock();
-        let is_recent = last_error.as_ref().is_some_and(|(_, failed)| now < *failed + LATELY);
+        let is_recent = last_error.as_ref().is_some_and(|(_, failed)| now < *failed + FAILURE_COOLDOWN);
         self.may_have_failed.store(is_recent, Relaxed);
         is_recent
     }

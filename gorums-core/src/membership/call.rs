@@ -8,19 +8,20 @@ use futures_util::stream::{self, BoxStream, StreamExt, select_all};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-use crate::call::{QuorumCall, Replies};
+use crate::call::{Replies, WouldDecide};
 use crate::configuration::{Configuration, QuorumTarget};
 use crate::error::{NodeError, QuorumError, QuorumErrorKind, Reason};
 use crate::id::NodeId;
 use crate::membership::members::{Current, Members};
 use crate::membership::messages::{LEARN, Learned, refused_by};
+use crate::membership::request::{MemberRequest, Sent};
 use crate::membership::seeds::Offers;
 use crate::membership::view::View;
 use crate::quorum::function::NodeReply;
 use crate::quorum::tally::Quorum;
 use crate::quorum::{Newest, QuorumRule, Successes, Verdict, gather, newest_of};
 
-/// A quorum call on the members, made by [`Members::call`]. A terminal method such as `majority` sends it.
+/// A quorum call, an upload or an `each` on the members, made by [`Members::call`]. A terminal method such as `majority` sends it.
 ///
 /// ```
 /// # use gorums_core as gorums;
@@ -56,7 +57,8 @@ use crate::quorum::{Newest, QuorumRule, Successes, Verdict, gather, newest_of};
 /// still counts.
 ///
 /// A call of an *idempotent* method starts again instead, and asks all members, because earlier replies may be older than
-/// values that others have written since. So declare every method that reads stored data idempotent.
+/// values that others have written since. So declare every method that reads stored data idempotent. A call of `each` always
+/// starts again.
 ///
 /// # Errors
 ///
@@ -78,11 +80,11 @@ impl<'a, F> MembersCall<'a, F> {
     }
 }
 
-impl<Req, Resp, F> MembersCall<'_, F>
+impl<Resp, C, F> MembersCall<'_, F>
 where
-    Req: 'static,
     Resp: Clone + 'static,
-    F: FnMut(&Configuration) -> QuorumCall<Req, Resp>,
+    C: MemberRequest<Reply = Resp>,
+    F: FnMut(&Configuration) -> C,
 {
     /// Waits for successful replies from a majority of the members and, during a change, from a majority of the next
     /// members. Returns the first reply.
@@ -109,9 +111,8 @@ where
         rule: impl FnMut(&View) -> R,
     ) -> Result<R::Output, QuorumError> {
         let (output, asked) = self.reach(rule).await?;
-        for (_, replies) in asked.sent {
-            // The other nodes still get the request.
-            replies.first_n(0).await;
+        for (_, mut sent) in asked.sent {
+            sent.succeed(false).await;
         }
         Ok(output)
     }
@@ -127,27 +128,35 @@ where
     ) -> Result<(R::Output, BoxStream<'static, NodeReply<Resp>>), QuorumError>
     where
         Resp: Send,
+        C: 'static,
     {
         let (output, mut asked) = self.reach(rule).await?;
-        for (_, replies) in &mut asked.sent {
-            poll_fn(|cx| replies.call_mut().poll_reached_early(cx)).await;
+        for (_, sent) in &mut asked.sent {
+            sent.succeed(true).await;
         }
         let failures =
             asked.failures.into_iter().map(|error| NodeReply { node: error.node(), result: Err(error) });
-        let others = select_all(asked.sent.into_iter().map(|(_, replies)| replies));
+        let results = |(_, mut sent): (_, Sent<'static, Resp>)| {
+            stream::poll_fn(move |cx| sent.poll_next(&|_, _| None, cx))
+        };
+        let others = select_all(asked.sent.into_iter().map(results));
         Ok((output, Box::pin(stream::iter(failures).chain(others))))
     }
 
-    async fn reach<R: QuorumRule<Resp>>(
+    async fn reach<'c, R: QuorumRule<Resp>>(
         mut self,
         mut rule: impl FnMut(&View) -> R,
-    ) -> Result<(R::Output, Asked<Resp>), QuorumError> {
+    ) -> Result<(R::Output, Asked<'c, Resp>), QuorumError>
+    where
+        C: 'c,
+    {
         let mut views = self.members.subscribe();
         let mut asked = Asked::new();
         loop {
             let current = views.borrow_and_update().clone();
             let mut rule = rule(&current.view);
-            let mut verdict = rule.begin(&current.nodes.node_ids().collect::<Vec<_>>());
+            let ids = current.nodes.members().ids();
+            let mut verdict = rule.begin(ids);
             for NodeReply { node, result } in asked.enter(&current.view) {
                 verdict = rule.reply(node, result);
             }
@@ -160,9 +169,15 @@ where
                 }
             }
             while verdict != Verdict::Decided {
+                // By mutable reference, because a rule need not be `Sync`.
+                let (lent, from, early) = (&mut rule, &mut asked, &mut early);
+                let next_reply = poll_fn(move |cx| match early.next() {
+                    Some(reply) => Poll::Ready(Some((0, reply))),
+                    None => from.poll_next(&|_, has| lent.would_decide(ids, has), cx),
+                });
                 let next = tokio::select! {
                     biased;
-                    next = poll_fn(|cx| early.next().map_or_else(|| asked.poll_next(cx), |reply| Poll::Ready(Some((0, reply))))) => next,
+                    next = next_reply => next,
                     // Never an error, because `self.members` outlives the call.
                     _ = views.changed() => break,
                 };
@@ -178,6 +193,7 @@ where
                     }
                     None if views.has_changed().unwrap_or(false) => break,
                     None if asked.unconfirmed().any(|view| self.members.adopt_unchecked(&view)) => break,
+                    None if Box::pin(self.members.rediscover(&asked.failures, asked.deadline)).await => break,
                     None => return Err(asked.failed(current.nodes.len(), verdict)),
                 }
             }
@@ -195,13 +211,16 @@ where
 
     /// Sends the request to a node again in this view, if the node has not handled it and may accept it now. Otherwise the
     /// failure counts, until there is a newer view.
-    fn asks_again(
+    fn asks_again<'c>(
         &mut self,
-        asked: &mut Asked<Resp>,
+        asked: &mut Asked<'c, Resp>,
         current: &Current,
         epoch: u64,
         reply: &NodeReply<Resp>,
-    ) -> bool {
+    ) -> bool
+    where
+        C: 'c,
+    {
         let Err(error) = &reply.result else { return false };
         let known = refused_by(error).filter(|known| self.members.adopt(known).unwrap_or(false));
         let is_behind = known.is_some_and(|known| known.epoch < current.view.epoch);
@@ -229,12 +248,12 @@ impl<F> fmt::Debug for MembersCall<'_, F> {
 }
 
 /// The requests and replies of a call.
-struct Asked<Resp> {
+struct Asked<'c, Resp: 'static> {
     epoch: u64,
     /// The nodes that have been asked, and must not be asked again.
     nodes: Vec<NodeId>,
     /// The calls, with the epochs in which they were made.
-    sent: Vec<(u64, Replies<Resp>)>,
+    sent: Vec<(u64, Sent<'c, Resp>)>,
     /// Replies that also count in the next view; empty for idempotent methods.
     successes: Vec<NodeReply<Resp>>,
     failures: Vec<NodeError>,
@@ -248,7 +267,7 @@ struct Asked<Resp> {
     deadline: Option<Instant>,
 }
 
-impl<Resp: Clone + 'static> Asked<Resp> {
+impl<'c, Resp: Clone + 'static> Asked<'c, Resp> {
     fn new() -> Self {
         Self {
             epoch: 0,
@@ -276,7 +295,7 @@ impl<Resp: Clone + 'static> Asked<Resp> {
             let next = tokio::select! {
                 biased;
                 _ = views.changed() => return Ok(replies),
-                next = poll_fn(|cx| self.poll_next(cx)) => next,
+                next = poll_fn(|cx| self.poll_next(&|_, _| None, cx)) => next,
                 () = sleep_until(offers.until.unwrap_or_else(Instant::now)), if offers.until.is_some() => None,
             };
             let Some((_, reply)) = next else { break };
@@ -333,32 +352,33 @@ impl<Resp: Clone + 'static> Asked<Resp> {
     }
 
     /// Sends the request to the nodes that have not been asked.
-    fn ask<Req: 'static>(
+    fn ask<C: MemberRequest<Reply = Resp> + 'c>(
         &mut self,
         nodes: &Configuration,
-        make: &mut impl FnMut(&Configuration) -> QuorumCall<Req, Resp>,
+        make: &mut impl FnMut(&Configuration) -> C,
     ) {
         let rest = if self.nodes.is_empty() { nodes.clone() } else { nodes.without(&self.nodes) };
-        let mut call = make(&rest);
-        if let Some(deadline) = self.deadline {
-            call = call.timeout(deadline.saturating_duration_since(Instant::now()));
-        }
-        self.is_idempotent = call.description().method.is_idempotent();
-        self.order_key = call.description().options.order_key.unwrap_or(0);
-        let replies = call.send();
-        self.method = replies.call().method;
-        self.deadline = self.deadline.or(replies.call().deadline);
+        let sent = make(&rest).send_within(self.deadline.map(|deadline| deadline - Instant::now()));
+        (self.is_idempotent, self.order_key, self.method) =
+            (sent.is_repeatable, sent.order_key, sent.method());
+        self.deadline = self.deadline.or(sent.deadline());
         self.nodes.extend(rest.node_ids());
         // There is seldom a second one. Room for four is over 1 KiB, for which glibc first sorts all its free memory.
         self.sent.reserve_exact(1);
-        self.sent.push((self.epoch, replies));
+        self.sent.push((self.epoch, sent));
     }
 
     /// The next reply, and the epoch of its request; `None` when every node that was asked has answered or failed.
-    fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<(u64, NodeReply<Resp>)>> {
+    fn poll_next(
+        &mut self,
+        rule: WouldDecide<'_>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<(u64, NodeReply<Resp>)>> {
         let mut polled = Poll::Ready(None);
-        for (epoch, replies) in &mut self.sent {
-            match replies.poll_next_unpin(cx) {
+        // Nodes that have replied to an earlier part of the call count towards the quorum of an upload, too.
+        let has_replied = |node| self.successes.iter().any(|reply| reply.node == node);
+        for (epoch, sent) in &mut self.sent {
+            match sent.poll_next(&|nodes, has| rule(nodes, &|node| has(node) || has_replied(node)), cx) {
                 Poll::Ready(None) => {}
                 Poll::Pending => polled = Poll::Pending,
                 Poll::Ready(Some(reply)) => return Poll::Ready(Some((*epoch, reply))),

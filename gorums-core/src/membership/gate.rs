@@ -1,4 +1,4 @@
-//! Which requests a member handles: those of its cluster and, for quorum calls, of its epoch.
+//! Which requests a member handles: those of its cluster and, if they can be acknowledged, of its epoch.
 
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
@@ -29,17 +29,25 @@ pub(super) struct Caller {
 impl Caller {
     pub(super) fn of(call: &ServerCall) -> Self {
         let entry = |name| call.metadata().get(name).map(|value| value.to_str().unwrap_or_default());
-        let has_one_reply = matches!(call.call_type(), CallType::Rpc | CallType::QuorumCall);
         let has_view = [LEARN.name(), NAME.name()].contains(&call.method());
         let is_internal = has_view || [VOTE.name(), CHANGE.name()].contains(&call.method());
         let epoch = entry(EPOCH);
         Self {
             epoch: epoch.and_then(|epoch| epoch.parse().ok()),
             lineage: entry(LINEAGE).and_then(Lineage::decode),
-            is_fenced: epoch.is_some() && has_one_reply && !is_internal,
+            is_fenced: epoch.is_some() && is_acknowledged(call.call_type()) && !is_internal,
             is_internal,
             has_view,
         }
+    }
+}
+
+/// Whether a reply to this kind of call confirms its work to the caller. Such a call must be fenced by the view.
+fn is_acknowledged(call_type: CallType) -> bool {
+    match call_type {
+        CallType::Rpc | CallType::QuorumCall | CallType::Upload | CallType::QuorumUpload => true,
+        // A one-way message has no reply. A stream of replies may never end, and a change would wait for it for ever.
+        CallType::Unicast | CallType::Multicast | CallType::StreamingQuorumCall => false,
     }
 }
 

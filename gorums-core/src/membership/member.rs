@@ -55,8 +55,8 @@ type Transfer = Box<dyn Fn(Members) -> BoxFuture<'static, Result<(), BoxError>> 
 /// # Ok(()) }
 /// ```
 ///
-/// It applies to all services of the server, even those that you add later. They handle a quorum call on the
-/// [`Members`] only if the node knows the same epoch. They handle all other calls in any epoch: those to one
+/// It applies to all services of the server, even those that you add later. They handle a quorum call, an upload
+/// or the calls of `each` on the [`Members`] only if the node knows the same epoch. They handle all other calls in any epoch: those to one
 /// [`Node`](crate::Node), those of an ordinary [`Configuration`](crate::Configuration), one-way messages and streaming calls.
 ///
 /// Before the node takes part in a new view, it finishes the requests of older views. So a handler should stop when its call

@@ -1,5 +1,6 @@
 //! The handle with which callers reach the members.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -11,7 +12,6 @@ use tokio::time::{Instant, sleep};
 use tonic::metadata::{MetadataMap, MetadataValue};
 
 use crate::ClusterId;
-use crate::call::QuorumCall;
 use crate::configuration::{Configuration, QuorumTarget, latency};
 use crate::error::{ConfigError, ErrorClass, NodeError, QuorumError, QuorumErrorKind, Reason};
 use crate::identity::differ;
@@ -21,6 +21,8 @@ use crate::membership::change::Change;
 use crate::membership::lineage::Relation;
 use crate::membership::messages::{CHANGE, EPOCH, LINEAGE, TRANSFER, VIEW};
 use crate::membership::pace::Pace;
+use crate::membership::request::MakeCall;
+use crate::membership::seeds::{is_wrong_server, probe};
 use crate::membership::view::View;
 use crate::sync::Mutex;
 
@@ -58,6 +60,9 @@ struct Shared {
     /// Whether a [`Member`](crate::membership::Member) keeps the view up to date.
     is_of_member: AtomicBool,
     asks_for_id: Mutex<Pace>,
+    /// The ids and addresses with which the handle was created.
+    seeds: BTreeMap<u32, String>,
+    probes_seeds: Mutex<Pace>,
 }
 
 // No code of the user runs under the lock.
@@ -115,7 +120,7 @@ impl Members {
         seeds.set_naming(crate::link::claims::Naming::Seed);
         let view = View { epoch: 0, ..View::first(seeds.iter().map(|node| (node.id(), node.address()))) };
         let owns_pool = seeds.members().directory().is_some_and(|all| all.nodes().len() == seeds.len());
-        let shared = Shared { owns_pool, ..Shared::default() };
+        let shared = Shared { owns_pool, seeds: view.nodes(), ..Shared::default() };
         Self { current: Arc::new(watch::Sender::new(Current::new(view, &seeds))), shared: Arc::new(shared) }
     }
 
@@ -127,8 +132,8 @@ impl Members {
     /// The current members and, during a change, the next members. Use it for one-way messages, streaming calls, and calls
     /// to one node.
     ///
-    /// For quorum calls, use [`call`](Self::call) instead: on this configuration, they fail after a change, with an
-    /// error that is not [ambiguous](crate::NodeError::is_ambiguous). Nodes handle all other calls in any epoch. A call
+    /// For quorum calls, uploads and `each`, use [`call`](Self::call) instead: on this configuration, they fail after a change,
+    /// because nodes refuse their requests. Nodes handle all other calls in any epoch. A call
     /// to one [`Node`](crate::Node) does not carry an epoch, but a quorum call on [`only`](Configuration::only) one
     /// node does.
     pub fn configuration(&self) -> Configuration {
@@ -177,6 +182,25 @@ impl Members {
                 _ => Ok(()),
             },
         }
+    }
+
+    /// Looks for a newer view at the seeds, as a new handle would, because too few members were reached. Returns whether there
+    /// is one now. It asks only seeds that may be other nodes than the members, and only now and then.
+    pub(super) async fn rediscover(&self, failures: &[NodeError], deadline: Option<Instant>) -> bool {
+        let Current { view, nodes } = self.current();
+        let members = view.nodes();
+        let strangers =
+            self.shared.seeds.values().filter(|seed| members.values().all(|member| member != *seed));
+        let replaced = failures.iter().filter(|error| is_wrong_server(error)).map(NodeError::address);
+        let addresses: BTreeSet<&str> = strangers.map(String::as_str).chain(replaced).collect();
+        let is_due = view.epoch > 0 && !addresses.is_empty() && self.shared.probes_seeds.lock().try_begin();
+        if is_due {
+            for found in probe(&nodes, addresses, deadline).await {
+                // A view of another cluster changes nothing.
+                let _ = self.adopt(&found);
+            }
+        }
+        self.current().view.epoch > view.epoch
     }
 
     /// Asks for the cluster id in the background, now and then: it comes without a new epoch, so no node reports it.
@@ -248,14 +272,12 @@ impl Members {
         Err(QuorumError::new(kind.given(&errors).0, CHANGE.name(), (1, 0, nodes.len()), errors))
     }
 
-    /// Prepares a quorum call on the members. `make` gets the nodes to ask, and makes the call with a generated client.
-    /// Nothing is sent until you await a terminal method of [`MembersCall`].
+    /// Prepares a quorum call, an upload or an [`each`](crate::ConfigurationExt::each) on the members. `make` gets the nodes
+    /// to ask, and makes the call on them. Nothing is sent until you await a terminal method of [`MembersCall`].
     ///
-    /// If the members change during the call, `make` runs again, with the nodes that still have to be asked.
-    pub fn call<Req: 'static, Resp: 'static, F>(&self, make: F) -> MembersCall<'_, F>
-    where
-        F: FnMut(&Configuration) -> QuorumCall<Req, Resp>,
-    {
+    /// If the members change during the call, `make` runs again, with the nodes that still have to be asked. So it has to
+    /// create the stream of an upload anew each time, and **the function of `each` must be safe to repeat**.
+    pub fn call<Req: 'static, Resp: 'static, F: MakeCall<Req, Resp>>(&self, make: F) -> MembersCall<'_, F> {
         MembersCall::new(self, make)
     }
 

@@ -1,14 +1,19 @@
-//! How a caller that knows no view yet chooses one: the first answer may come from a node of another cluster.
+//! How a caller gets a view from its seeds: at first, and again if it has lost the members. Any answer may come from a node
+//! of another cluster.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
+use tonic::Code;
 
-use crate::configuration::Configuration;
+use crate::configuration::{Configuration, QuorumTarget};
+use crate::error::NodeError;
 use crate::id::NodeId;
 use crate::link::node::Node;
 use crate::membership::lineage::Relation;
+use crate::membership::messages::{VIEW, refused_by};
 use crate::membership::view::View;
+use crate::transport::TransportError;
 
 /// How long a caller waits for silent seeds once most seeds agree, and while they do not.
 const WITH_MAJORITY: Duration = Duration::from_millis(100);
@@ -79,4 +84,23 @@ impl Offers {
             elsewhere.join(", ")
         ))
     }
+}
+
+/// Whether the address of a member leads to another server, which may have replaced it.
+pub(super) fn is_wrong_server(error: &NodeError) -> bool {
+    error.stream_status().is_some_and(|status| status.code() == Code::FailedPrecondition)
+        || matches!(error.find_source(), Some(TransportError::WrongServer(_)))
+        || error.find_source::<NodeError>().is_some_and(is_wrong_server)
+}
+
+/// The views of the servers at these addresses, whatever their ids are. The calls have the options of `members`.
+pub(super) async fn probe<'a>(
+    members: &Configuration,
+    addresses: impl IntoIterator<Item = &'a str>,
+    deadline: Option<Instant>,
+) -> Vec<View> {
+    let left = deadline.map_or(Duration::MAX, |deadline| deadline.saturating_duration_since(Instant::now()));
+    let call = QuorumTarget::quorum_call(&members.with_seeds(addresses), &VIEW, ());
+    let replies = call.timeout(WITHOUT_MAJORITY.min(left / 2)).wait_for_ready(false).send().into_map().await;
+    replies.into_values().filter_map(|reply| reply.map_or_else(|error| refused_by(&error), Some)).collect()
 }

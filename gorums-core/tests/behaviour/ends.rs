@@ -260,7 +260,54 @@ async fn a_one_way_message_that_expires_at_a_node_is_missed() {
     cluster.finish().await;
 }
 
-/// A node has missed what it certainly never got of the calls that succeeded, each once, and nothing else.
+/// A request that was sent, and that the node does not confirm after its call has succeeded, is missed exactly once.
+#[tokio::test(start_paused = true)]
+async fn a_straggler_that_is_never_confirmed_is_missed_once() {
+    for (cause, request) in
+        [("late error", "fail:3"), ("broken stream", "x"), ("deadline", "x"), ("nothing", "x")]
+    {
+        let (mut cluster, _) = crate::common::faulty(crate::common::Transport::Memory, 3).await;
+        let configuration = cluster.configuration();
+        configuration.wait_connected().await.unwrap();
+        cluster.faults(3).set_both(Traffic::Hold);
+        let call = configuration.quorum_call(&ECHO, text(request));
+        let call = if cause == "deadline" { call.timeout(SECOND) } else { call.no_timeout() };
+        call.majority().await.unwrap();
+        let missed = || configuration.iter().map(|node| node.stats().missed).collect::<Vec<_>>();
+        assert_eq!(missed(), [0; 3], "{cause}");
+        match cause {
+            "broken stream" => cluster.faults(3).reset(),
+            "deadline" => {
+                tokio::time::sleep(4 * SECOND).await;
+                assert_eq!(missed(), [0, 0, 1]);
+            }
+            _ => {}
+        }
+        cluster.faults(3).set_both(Traffic::Forward);
+        tokio::time::sleep(30 * SECOND).await;
+        assert_eq!(missed(), [0, 0, u64::from(cause != "nothing")], "{cause}");
+    }
+}
+
+/// Errors that arrive before the quorum count too, but only if the call succeeds.
+#[tokio::test(start_paused = true)]
+async fn a_node_misses_only_calls_that_succeed() {
+    let (mut cluster, _) = crate::common::faulty(crate::common::Transport::Memory, 3).await;
+    let configuration = cluster.configuration();
+    let node = configuration.node(1).unwrap();
+    let busy = node.rpc(&ECHO, text("sleep:3000")).send();
+    configuration.quorum_call(&ECHO, text("x")).timeout(SECOND).all().await.unwrap_err();
+    busy.await.unwrap();
+    configuration.quorum_call(&ECHO, text("fail:1")).all().await.unwrap_err();
+    tokio::time::sleep(SECOND).await;
+    assert_eq!(node.stats().missed, 0);
+    let mut replies = configuration.quorum_call(&ECHO, text("fail:1")).send();
+    while replies.next().await.is_some() {}
+    replies.detach().await;
+    assert_eq!(node.stats().missed, 1);
+}
+
+/// A node has missed each call that succeeded without it, once, and nothing else.
 #[tokio::test(start_paused = true)]
 async fn a_node_that_is_down_misses_the_calls_that_succeed_without_it() {
     let (mut cluster, _) = crate::common::faulty(crate::common::Transport::Memory, 3).await;

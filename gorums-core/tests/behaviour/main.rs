@@ -26,6 +26,7 @@ mod errors;
 mod extend;
 mod faults;
 mod fence;
+mod fenced_calls;
 mod fifo;
 mod from_drpc;
 mod from_gorums;

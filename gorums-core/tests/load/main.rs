@@ -10,5 +10,6 @@
 mod deadlines;
 mod distance;
 mod overload;
+mod slow_minority;
 mod slow_node;
 mod world;

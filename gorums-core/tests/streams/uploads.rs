@@ -6,7 +6,10 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use futures_util::stream::{self, StreamExt};
 use gorums_core::codegen::prost;
 use gorums_core::testing::{Cluster, Direction, Traffic};
-use gorums_core::{CallType, Code, Method, NodeErrorKind, NodeTarget, QuorumError, Server, UploadMethod};
+use gorums_core::{
+    CallType, Code, Method, Methods, NodeErrorKind, NodeTarget, QuorumError, Server, Service, Status,
+    UploadMethod,
+};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -166,8 +169,9 @@ async fn an_upload_finishes_while_either_end_drains() {
 #[tokio::test(start_paused = true)]
 async fn a_far_node_gets_the_rest_after_the_quorum() {
     for count in [1, 30] {
-        let (cluster, nodes, blobs) = cluster::<3>().await;
+        let (mut cluster, _, blobs) = cluster::<3>().await;
         cluster.faults(3).set_both(Traffic::Delay(SECOND / 10));
+        let nodes = cluster.configure(|builder| builder).unwrap();
         assert_eq!(put(&nodes, parts(count, MIB)).majority().await.unwrap(), count);
         nodes.close().await;
         assert_eq!(blobs[2].ends().await, [Code::Ok]);
@@ -181,7 +185,7 @@ async fn a_stalled_node_is_dropped_only_if_a_quorum_is_left() {
     blobs[2].paused.send_replace(true);
     let start = Instant::now();
     assert_eq!(put(&nodes, parts(20, MIB)).majority().await.unwrap(), 20);
-    assert_eq!((start.elapsed().as_secs(), nodes.nodes()[2].stats().missed), (2, 1));
+    assert!(start.elapsed() < SECOND / 4 && nodes.nodes()[2].stats().missed == 1, "{:?}", start.elapsed());
     let replies = put(&nodes, parts(20, MIB)).patience(SECOND).replies().into_map().await;
     assert_eq!(replies.values().map(Result::is_ok).collect::<Vec<_>>(), [true, true, false]);
 
@@ -198,13 +202,85 @@ async fn a_stalled_node_is_dropped_only_if_a_quorum_is_left() {
 async fn short_uploads_leave_a_bounded_rest_for_a_hung_node() {
     let (cluster, nodes, blobs) = cluster::<3>().await;
     cluster.faults(3).set_both(Traffic::Hold);
+    let start = Instant::now();
     for _ in 0..40 {
-        timeout(SECOND / 10, put(&nodes, parts(1, MIB)).majority()).await.unwrap().unwrap();
+        put(&nodes, parts(1, MIB)).majority().await.unwrap();
     }
+    assert!(start.elapsed() < SECOND / 4, "they wait for the node once: {:?}", start.elapsed());
     cluster.faults(3).set_both(Traffic::Forward);
     let whole = blobs[2].ends().await.into_iter().filter(|end| *end == Code::Ok).count();
-    assert_eq!((whole, nodes.nodes()[2].stats().missed), (16, 24));
+    assert_eq!((whole, nodes.nodes()[2].stats().missed), (15, 25));
     cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_upload_that_a_node_does_not_finish_after_the_quorum_is_missed_once() {
+    for cause in ["deadline", "broken stream", "shutdown", "nothing"] {
+        // The node has received all of the short upload, and only a part of the long one.
+        for (count, len) in [(2, 10), (6, MIB)] {
+            let (mut cluster, nodes, blobs) = cluster::<3>().await;
+            blobs[2].paused.send_replace(true);
+            put(&nodes, parts(count, len)).timeout(20 * SECOND).majority().await.unwrap();
+            sleep(SECOND).await;
+            match cause {
+                "deadline" => {
+                    sleep(30 * SECOND).await;
+                    assert_eq!(nodes.nodes()[2].stats().missed, 1);
+                }
+                "broken stream" => cluster.faults(3).reset(),
+                "shutdown" => cluster.stop(3).await,
+                _ => {}
+            }
+            blobs[2].paused.send_replace(false);
+            sleep(60 * SECOND).await;
+            assert_eq!(nodes.nodes()[2].stats().missed, u64::from(cause != "nothing"), "{cause}, {len}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn any_error_is_ambiguous_once_the_node_has_got_a_chunk() {
+    /// Reads this many parts, and then refuses the upload with a status that usually denies any effect.
+    struct Refuses(u64);
+
+    impl Service for Refuses {
+        const NAME: &'static str = "test.Blobs";
+
+        fn register(self, methods: &mut Methods) {
+            methods.upload(&PUT, &Arc::new(self.0), async |count, _context, mut parts| {
+                for _ in 0..*count {
+                    parts.message().await?;
+                }
+                Err(Status::out_of_range("too much"))
+            });
+        }
+    }
+
+    for read in [0, 2] {
+        let mut cluster = Cluster::in_memory(1, move |_| Server::builder().add_service(Refuses(read))).await;
+        let error = put(&cluster.configuration(), parts(5, 10)).all().await.unwrap_err();
+        assert_eq!(
+            (error.is_ambiguous(), error.nodes()[0].status().unwrap().code()),
+            (read > 0, Code::OutOfRange)
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_kept_handle_past_its_deadline_does_not_keep_a_retired_stream() {
+    for &way in DIALLED {
+        let world = World::start(way).await;
+        world.blobs.paused.send_replace(true);
+        let mut upload = put(&world.nodes, parts(10, MIB)).timeout(SECOND).all();
+        timeout(SECOND / 2, &mut upload).await.unwrap_err();
+        let _replies = crate::world::get(&world.nodes, 100, MIB).timeout(SECOND).send();
+        sleep(SECOND / 4).await;
+        world.front.go_away();
+        world.blobs.paused.send_replace(false);
+        sleep(10 * SECOND).await;
+        ping(&world.nodes).await;
+        assert_eq!(world.front.connections(), [1, 1]);
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,12 +1,16 @@
 //! A node that functions run for, and the bound on its stragglers.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::task::Waker;
 use std::time::Duration;
 
-use crate::call::stage::Standing;
+use tokio::time::Instant;
+
+use crate::call::stage::Rank;
 use crate::error::{Fault, NodeError};
 use crate::id::NodeId;
+use crate::link::budget::Detach;
+use crate::link::functions::FunctionId;
 use crate::link::node::Node;
 use crate::link::stats::Counters;
 
@@ -31,10 +35,10 @@ impl Peer {
         }
     }
 
-    pub(super) fn standing(&self) -> Standing {
+    pub(super) fn rank(&self) -> Rank {
         match self {
-            Self::Node(node) => Standing::of(node),
-            Self::Client(_, counters) => Standing::new(!self.lags(), counters),
+            Self::Node(node) => Rank::of(node),
+            Self::Client(_, counters) => Rank::new(!counters.functions.is_lagging(), counters),
         }
     }
 
@@ -46,7 +50,7 @@ impl Peer {
     }
 
     /// Records the result of a function for a client. The calls to a node record theirs.
-    pub(super) fn measure(&self, fault: Option<&Fault>, took: Duration) {
+    pub(super) fn record_result(&self, fault: Option<&Fault>, took: Duration) {
         match (self, fault) {
             (Self::Node(_), _) => {}
             (Self::Client(_, counters), None) => counters.replied_after(took),
@@ -54,37 +58,40 @@ impl Peer {
         }
     }
 
-    /// Whether a straggler was dropped, and over half of the allowed ones have run ever since.
-    pub(super) fn lags(&self) -> bool {
-        self.counters().drops_stragglers.load(Relaxed)
+    /// Asks for room for the straggler of a call that began at `started`. `None` if the node lags.
+    pub(super) fn reserve(&self, limit: usize, started: Instant) -> Option<Permit> {
+        let id = self.counters().functions.add(limit, started, self.counters().round_trip())?;
+        Some(Permit { peer: self.clone(), id, has_succeeded: false })
     }
 
-    pub(super) fn dropped_straggler(&self) {
-        self.counters().drops_stragglers.store(true, Relaxed);
-    }
-
-    /// Takes the room for one more straggler, if fewer than `limit` run.
-    pub(super) fn reserve(&self, limit: usize) -> Option<Permit> {
-        let more = |running| (running < limit).then_some(running + 1);
-        self.counters()
-            .stragglers
-            .fetch_update(Relaxed, Relaxed, more)
-            .ok()
-            .map(|_| Permit { peer: self.clone(), limit })
+    /// Counts a call that has succeeded although its function did not for this node.
+    pub(super) fn record_missed(&self, cause: &str) {
+        self.counters().missed();
+        tracing::debug!(node = %self.id(), cause, "node missed a function of `each`");
     }
 }
 
-/// The room of one straggler.
+/// The room for one straggler, or its position among those that wait for room. Dropping it frees either.
 pub(super) struct Permit {
     peer: Peer,
-    limit: usize,
+    id: FunctionId,
+    has_succeeded: bool,
+}
+
+impl Permit {
+    /// Whether the straggler may run on without its call. If the call is blocked, `caller` is woken when there is room.
+    pub(super) fn poll(&self, caller: &Waker) -> Detach {
+        self.peer.counters().functions.poll(self.id, caller)
+    }
+
+    /// Frees the room of a straggler that has ended. A success counts as progress of the node.
+    pub(super) fn finish(mut self, has_succeeded: bool) {
+        self.has_succeeded = has_succeeded;
+    }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        let counters = self.peer.counters();
-        if counters.stragglers.fetch_sub(1, Relaxed) - 1 <= self.limit / 2 {
-            counters.drops_stragglers.store(false, Relaxed);
-        }
+        self.peer.counters().functions.remove(self.id, self.has_succeeded);
     }
 }

@@ -1,31 +1,31 @@
 //! Runs the function of a call for its nodes: in stages, again after failures, and on after the call has succeeded.
 
 use std::collections::VecDeque;
-use std::future::pending;
 use std::mem;
 use std::pin::Pin;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use tokio::runtime::Handle;
+use tokio::task::coop::poll_proceed;
 use tokio::time::{Instant, Sleep, sleep, timeout_at};
 use tracing::Instrument;
 
+use crate::call::decision::{NodeResult, Results};
 use crate::call::each::Function;
 use crate::call::each::peer::{Peer, Permit};
+use crate::call::expiry::Expiry;
 use crate::call::stage::{Selection, Stage, WouldDecide};
-use crate::error::{Fault, NodeError, NodeErrorKind, QuorumErrorKind};
+use crate::error::{Fault, NodeError, NodeErrorKind, QuorumError, QuorumErrorKind};
 use crate::id::NodeId;
+use crate::link::budget::{CHECK_INTERVAL, Detach};
 use crate::link::handling;
 use crate::link::options::Retry;
 use crate::quorum::function::NodeReply;
 use crate::quorum::tally::Quorum;
-
-/// The least time that a call waits for a straggler for which there is no room.
-const PATIENCE: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Options {
@@ -35,31 +35,33 @@ pub(super) struct Options {
     pub(super) max_stragglers: usize,
 }
 
-pub(super) struct Run<'a, T: 'static> {
+/// The functions of one call of `each`. Nodes are identified by their index.
+pub(crate) struct Run<'a, T: 'static> {
     function: Function<'a, T, Fault>,
     options: Options,
     pub(super) ids: Vec<NodeId>,
-    targets: Vec<Target>,
+    nodes: Vec<NodeRun>,
     attempts: FuturesUnordered<Attempt<T>>,
-    /// Each yields the node to ask again.
+    /// The pauses before retries. Each yields the index of the node to ask again.
     pauses: FuturesUnordered<BoxFuture<'static, usize>>,
+    /// The nodes of a staged call that were not asked yet, and the timer after which they are.
     stages: Option<(Selection, Pin<Box<Sleep>>)>,
     started: Instant,
-    deadline: Option<Instant>,
-    /// Resolves when nobody waits any more for the handler that made the call.
-    caller_gone: Option<BoxFuture<'static, ()>>,
-    timer: Option<Pin<Box<Sleep>>>,
+    expiry: Expiry,
+    /// The timer of the next check while the call waits for room for its stragglers.
+    next_check: Option<Pin<Box<Sleep>>>,
     /// Failures to yield before anything else.
-    pub(super) queued: VecDeque<NodeError>,
-    pub(super) successes: usize,
+    pub(super) unreported: VecDeque<NodeError>,
+    successes: usize,
     failures: usize,
     /// Why the call fails, if it ends without a result.
-    pub(super) failure: QuorumErrorKind,
+    failure: QuorumErrorKind,
     has_succeeded: bool,
     rng: fastrand::Rng,
 }
 
-struct Target {
+/// The state of the function for one node.
+struct NodeRun {
     peer: Peer,
     state: State,
     attempts: u32,
@@ -68,6 +70,7 @@ struct Target {
 
 enum State {
     Unasked,
+    /// An attempt has been running since this time.
     Running(Instant),
     /// Waits for its next attempt, after this failure.
     Paused(NodeError),
@@ -94,20 +97,19 @@ impl<'a, T> Run<'a, T> {
             Some(Peer::Node(node)) => node.channel().pool().options().jitter_seed,
             _ => None,
         };
-        let target = |peer| Target { peer, state: State::Unasked, attempts: 0, permit: None };
+        let target = |peer| NodeRun { peer, state: State::Unasked, attempts: 0, permit: None };
         Self {
             function,
             options: Options { retry: options.retry.filter(|_| options.stage.is_none()), ..options },
             ids: peers.iter().map(Peer::id).collect(),
-            targets: peers.into_iter().map(target).collect(),
+            nodes: peers.into_iter().map(target).collect(),
             attempts: FuturesUnordered::new(),
             pauses: FuturesUnordered::new(),
             stages: None,
             started: Instant::now(),
-            deadline: None,
-            caller_gone: None,
-            timer: None,
-            queued: VecDeque::new(),
+            expiry: Expiry::default(),
+            next_check: None,
+            unreported: VecDeque::new(),
             successes: 0,
             failures: 0,
             failure: QuorumErrorKind::Incomplete,
@@ -116,49 +118,47 @@ impl<'a, T> Run<'a, T> {
         }
     }
 
-    pub(super) fn start(&mut self, quorum: Option<Quorum>, rule: WouldDecide<'_>) {
+    /// Starts the function for all nodes, or for the first stage. `quorum` is set if the rule only counts successes.
+    pub(crate) fn start(&mut self, quorum: Option<Quorum>, rule: WouldDecide<'_>) {
         self.started = Instant::now();
-        self.deadline = self.options.timeout.and_then(|timeout| self.started.checked_add(timeout));
-        if let Some(handling::Inherited { deadline, cancellation, waits }) = handling::inherit(true) {
-            self.deadline = self.deadline.into_iter().chain(deadline).min();
-            self.caller_gone = Some(Box::pin(async move {
-                let _waits = waits;
-                match cancellation {
-                    Some(caller) => caller.cancelled().await,
-                    None => pending().await,
-                }
-            }));
-        }
-        let left = self.deadline.map(|deadline| deadline - self.started);
-        self.timer = left.map(|left| Box::pin(sleep(left)));
+        self.expiry =
+            Expiry::new(self.options.timeout.and_then(|timeout| self.started.checked_add(timeout)), true);
+        let left = self.deadline().map(|deadline| deadline - self.started);
         let Some(stage) = self.options.stage else {
-            return (0..self.targets.len()).for_each(|target| self.ask(target));
+            return (0..self.nodes.len()).for_each(|target| self.ask(target));
         };
-        let standings: Vec<_> = self.targets.iter().map(|target| target.peer.standing()).collect();
-        let (selection, delay) = stage.select(&self.ids, &standings, |_| true, (quorum, rule));
+        let ranks: Vec<_> = self.nodes.iter().map(|target| target.peer.rank()).collect();
+        let (selection, delay) = stage.select(&self.ids, &ranks, |_| true, (quorum, rule));
         self.stages = Some((selection, Box::pin(sleep(left.map_or(delay, |left| delay.min(left / 2))))));
     }
 
-    /// Has a staged call replace the nodes that have failed.
-    pub(super) fn replace(&mut self, failed: &[NodeError], rule: WouldDecide<'_>) {
-        if let Some((selection, _)) = &mut self.stages {
-            selection.fit(&self.ids, failed, rule);
+    /// The order key of the calls that the functions make on their nodes.
+    pub(crate) fn order_key(&self) -> u8 {
+        match self.nodes.first() {
+            Some(NodeRun { peer: Peer::Node(node), .. }) => node.channel().key(),
+            _ => 0,
         }
     }
 
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        self.expiry.deadline
+    }
+
+    /// Begins an attempt for a node.
     fn ask(&mut self, target: usize) {
-        let (now, Target { peer, state, attempts, .. }) = (Instant::now(), &mut self.targets[target]);
+        let (now, NodeRun { peer, state, attempts, .. }) = (Instant::now(), &mut self.nodes[target]);
         (*state, *attempts) = (State::Running(now), attempts.saturating_add(1));
         let limit = self.options.retry.and_then(|retry| retry.attempt_deadline(now));
         let (peer, running) = (peer.clone(), handling::detached(|| (self.function)(target)));
         let running = Box::pin(async move {
             let result = until(limit, running).await;
-            peer.measure(result.as_ref().err(), now.elapsed());
+            peer.record_result(result.as_ref().err(), now.elapsed());
             result
         });
         self.attempts.push(Attempt { target, running });
     }
 
+    /// Begins the retries and stages that are due.
     fn ask_due(&mut self, cx: &mut Context<'_>) {
         while let Poll::Ready(Some(target)) = self.pauses.poll_next_unpin(cx) {
             self.ask(target);
@@ -172,15 +172,15 @@ impl<'a, T> Run<'a, T> {
     }
 
     /// The last result of the next node; `None` when every node has one.
-    pub(super) fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<NodeReply<T>>> {
+    pub(crate) fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<NodeReply<T>>> {
         loop {
-            if let Some(error) = self.queued.pop_front() {
+            if let Some(error) = self.unreported.pop_front() {
                 return Poll::Ready(Some(NodeReply { node: error.node(), result: Err(error) }));
             }
-            if self.successes + self.failures == self.targets.len() {
+            if self.successes + self.failures == self.nodes.len() {
                 return Poll::Ready(None);
             }
-            if self.deadline.is_none_or(|deadline| Instant::now() < deadline) {
+            if self.deadline().is_none_or(|deadline| Instant::now() < deadline) {
                 self.ask_due(cx);
             }
             if let Poll::Ready(Some((target, result))) = self.attempts.poll_next_unpin(cx) {
@@ -188,7 +188,7 @@ impl<'a, T> Run<'a, T> {
                     return Poll::Ready(Some(NodeReply { node: self.ids[target], result }));
                 }
             } else {
-                self.failure = ready!(self.poll_overdue(cx));
+                self.failure = ready!(self.expiry.poll(None, cx));
                 self.stop(&self.failure.given(&[]).1);
             }
         }
@@ -196,9 +196,9 @@ impl<'a, T> Run<'a, T> {
 
     /// Takes the result of an attempt. `None` if another follows.
     fn settle(&mut self, target: usize, result: Result<T, Fault>) -> Option<Result<T, NodeError>> {
-        let Target { peer, state, attempts, permit } = &mut self.targets[target];
+        let NodeRun { peer, state, attempts, permit } = &mut self.nodes[target];
         let result = result.map_err(|fault| peer.error(fault));
-        *permit = None;
+        permit.take().into_iter().for_each(|permit| permit.finish(result.is_ok()));
         match (&result, self.options.retry) {
             (Ok(_), _) => (*state, self.successes) = (State::Succeeded, self.successes + 1),
             (Err(error), Some(retry)) if retry.follows(error, *attempts) => {
@@ -212,21 +212,14 @@ impl<'a, T> Run<'a, T> {
         Some(result)
     }
 
-    fn poll_overdue(&mut self, cx: &mut Context<'_>) -> Poll<QuorumErrorKind> {
-        if self.timer.as_mut().is_some_and(|timer| timer.poll_unpin(cx).is_ready()) {
-            return Poll::Ready(QuorumErrorKind::DeadlineExceeded);
-        }
-        let gone = self.caller_gone.as_mut().map_or(Poll::Pending, |gone| gone.poll_unpin(cx));
-        gone.map(|()| QuorumErrorKind::Cancelled)
-    }
-
-    /// Drops all that runs, and queues an error for each node without a result.
-    pub(super) fn stop(&mut self, kind: &NodeErrorKind) {
+    /// Drops the running functions, and fails each node without a result with an error of this kind.
+    fn stop(&mut self, kind: &NodeErrorKind) {
         self.attempts.clear();
         self.pauses.clear();
-        self.caller_gone = None;
-        for Target { peer, state, .. } in &mut self.targets {
-            self.queued.push_back(match state {
+        self.expiry.release_handler();
+        for NodeRun { peer, state, permit, .. } in &mut self.nodes {
+            *permit = None;
+            self.unreported.push_back(match state {
                 State::Succeeded | State::Failed => continue,
                 State::Unasked => peer.error(Fault::unsent(NodeErrorKind::Cancelled, None)),
                 State::Paused(error) => error.clone(),
@@ -242,25 +235,66 @@ impl<'a, T> Run<'a, T> {
         }
     }
 
-    /// From now on, the functions outlive the call. Returns how long to wait for [room](Self::has_room).
-    pub(super) fn succeed(&mut self) -> Duration {
-        (self.has_succeeded, self.caller_gone) = (true, None);
-        self.started.elapsed().max(PATIENCE)
+    /// Ends a call that lacks the `needed` successes. Its error names every node that has not succeeded.
+    pub(super) fn fail(&mut self, needed: usize) -> QuorumError {
+        self.stop(&self.failure.given(&[]).1);
+        let errors = mem::take(&mut self.unreported).into();
+        QuorumError::new(self.failure, "each", (needed, self.successes, self.ids.len()), errors)
     }
 
-    /// Reserves room for the stragglers. False while one has none, and its node does not lag.
-    pub(super) fn has_room(&mut self) -> bool {
-        let Options { stage, max_stragglers, .. } = self.options;
-        let mut running = self.targets.iter_mut().filter(|target| matches!(target.state, State::Running(_)));
-        stage.is_some()
-            || running.all(|Target { peer, permit, .. }| {
-                *permit = permit.take().or_else(|| peer.reserve(max_stragglers));
-                permit.is_some() || peer.lags()
-            })
+    /// Marks the call as a success. From now on, its functions outlive it.
+    pub(crate) fn record_success(&mut self) {
+        self.has_succeeded = true;
+        self.expiry.release_handler();
+    }
+
+    /// Ready when each straggler has room, has ended, or belongs to a node that lags. The functions keep running meanwhile.
+    pub(crate) fn poll_room(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        while self.options.stage.is_none() && self.is_blocked(cx.waker()) {
+            if self.poll_next(cx).is_pending() {
+                ready!(self.next_check.get_or_insert_with(|| Box::pin(sleep(CHECK_INTERVAL))).poll_unpin(cx));
+                self.next_check = None;
+            }
+        }
+        Poll::Ready(())
+    }
+
+    /// Asks for room for the running functions. Returns whether the call has to wait for any of them.
+    fn is_blocked(&mut self, caller: &Waker) -> bool {
+        let mut is_blocked = false;
+        for node in self.nodes.iter_mut().filter(|node| matches!(node.state, State::Running(_))) {
+            if node.permit.is_none() {
+                node.permit = node.peer.reserve(self.options.max_stragglers, self.started);
+            }
+            is_blocked |= node.permit.as_ref().is_some_and(|permit| permit.poll(caller) == Detach::Blocked);
+        }
+        is_blocked
+    }
+}
+
+impl<T> Results<T> for Run<'_, T> {
+    fn poll_result(&mut self, _: WouldDecide<'_>, cx: &mut Context<'_>) -> Poll<Option<NodeResult<T>>> {
+        self.poll_next(cx).map(|next| next.map(|reply| (reply.node, reply.result)))
+    }
+
+    fn replace_failed(&mut self, failed: &[NodeError], rule: WouldDecide<'_>) {
+        if let Some((selection, _)) = &mut self.stages {
+            selection.fit(&self.ids, failed, rule);
+        }
+    }
+
+    fn poll_yield(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        poll_proceed(cx).map(|budget| budget.made_progress())
+    }
+
+    fn continue_in_grace(&mut self) -> bool {
+        self.record_success();
+        self.successes + self.failures < self.nodes.len() || !self.unreported.is_empty()
     }
 }
 
 impl<T> Drop for Run<'_, T> {
+    /// After success, moves the stragglers that have room to tasks of their own. The other nodes without a success have missed the call.
     fn drop(&mut self) {
         if self.options.stage.is_some() {
             return self.stop(&NodeErrorKind::Cancelled);
@@ -268,29 +302,31 @@ impl<T> Drop for Run<'_, T> {
         if !self.has_succeeded {
             return;
         }
+        self.is_blocked(Waker::noop());
+        let deadline = self.deadline();
         for Attempt { target, running } in mem::take(&mut self.attempts) {
-            let Target { peer, state, permit, .. } = &mut self.targets[target];
-            let permit = permit.take().or_else(|| peer.reserve(self.options.max_stragglers));
+            let NodeRun { peer, permit, .. } = &mut self.nodes[target];
+            let permit = permit.take().filter(|permit| permit.poll(Waker::noop()) == Detach::Accepted);
             let Some((permit, runtime)) = permit.zip(Handle::try_current().ok()) else {
-                peer.dropped_straggler();
-                *state = State::Failed;
+                peer.record_missed("it has no room for more stragglers");
                 continue;
             };
-            let (peer, running) = (peer.clone(), until(self.deadline, running));
+            let (peer, running) = (peer.clone(), until(deadline, running));
             let straggler = async move {
-                let _permit = permit;
-                if running.await.is_err() {
-                    peer.counters().missed();
+                let has_succeeded = running.await.is_ok();
+                permit.finish(has_succeeded);
+                if !has_succeeded {
+                    peer.record_missed("its straggler failed");
                 }
             };
             runtime.spawn(straggler.in_current_span());
         }
-        let missed =
-            self.targets.iter().filter(|target| matches!(target.state, State::Failed | State::Paused(_)));
-        missed.for_each(|target| target.peer.counters().missed());
+        let failed = self.nodes.iter().filter(|node| matches!(node.state, State::Failed | State::Paused(_)));
+        failed.for_each(|node| node.peer.record_missed("its function failed"));
     }
 }
 
+/// Runs a function, and fails it at the deadline.
 async fn until<T>(
     deadline: Option<Instant>,
     running: BoxFuture<'static, Result<T, Fault>>,

@@ -8,13 +8,15 @@ use futures_util::FutureExt;
 use prost::Message;
 use tokio::time::advance;
 
-use super::*;
+use tokio::time::Instant;
+
 use crate::call::stage::Stage;
 use crate::codec::Encoding;
 use crate::codec::payload::Payload;
 use crate::configuration::{Configuration, QuorumTarget};
 use crate::id::MessageId;
 use crate::link::entry::Incoming;
+use crate::link::ids::Epoch;
 use crate::link::node::Node;
 use crate::link::queue::{Body, Queue};
 use crate::method::{CallType, Method};
@@ -28,7 +30,7 @@ fn hand_over(nodes: &Configuration) -> (Vec<u32>, Option<MessageId>) {
     let (mut got, mut id) = (Vec::new(), None);
     for node in nodes {
         if let Some(request) = node.channel().with_queue(Queue::pop) {
-            assert!(nodes.pool().pending().sent(request.id, node.channel().ordinal(), 1));
+            assert!(nodes.pool().pending().sent(request.id, node.channel().ordinal(), Epoch(1)));
             got.push(node.id().get());
             id = Some(request.id);
         }

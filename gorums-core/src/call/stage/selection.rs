@@ -13,6 +13,9 @@ pub(in crate::call) type Order = SmallVec<[usize; 8]>;
 /// [`QuorumRule::would_decide`](crate::quorum::QuorumRule::would_decide) of the rule of a call.
 pub(crate) type WouldDecide<'a> = &'a dyn Fn(&[NodeId], &dyn Fn(NodeId) -> bool) -> Option<bool>;
 
+/// For a caller without a rule: it cannot tell which nodes would decide its call.
+pub(in crate::call) const NO_RULE: WouldDecide<'static> = &|_, _| None;
+
 pub(in crate::call) struct Selection {
     /// The nodes that were asked, and then those to ask next.
     order: Order,

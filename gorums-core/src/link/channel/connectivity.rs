@@ -65,7 +65,7 @@ impl Channel {
     }
 
     /// Whether the node is connected, does not lag, and has just answered.
-    pub(crate) fn keeps_up(&self, now: Instant) -> bool {
+    pub(crate) fn is_responsive(&self, now: Instant) -> bool {
         let until =
             self.liveness.created + (Duration::from_millis(self.liveness.heard.load(Relaxed)) + JUST_NOW);
         self.liveness.state.load(Relaxed) == NodeState::Connected as u8

@@ -1,7 +1,11 @@
 //! The way of a request through its channel: it is offered, sent and answered, or it is withdrawn or fails.
+//!
+//! Each step updates the record of the request. That record is in the entry of its call or, if the call has already succeeded,
+//! in the [ledger](crate::link::ledger) of the node. Always look in this order, because records move from the first to the second.
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures_util::task::AtomicWaker;
 use tokio::time::Instant;
 
@@ -9,9 +13,12 @@ use super::{Channel, drops, lagging, wake};
 use crate::codec::payload::Payload;
 use crate::error::{Fault, NodeErrorKind, Source};
 use crate::id::MessageId;
+use crate::link::budget::Detach;
 use crate::link::entry::Incoming;
+use crate::link::ids::{Epoch, Place};
+use crate::link::outbox::Outbox;
 use crate::link::pending::Late;
-use crate::link::queue::{Awaits, Holder, Leave, Left, Outgoing, Push, Queue, wake_all};
+use crate::link::queue::{Awaits, Holder, Outgoing, Push, Queue, Unsent, wake_all};
 use crate::wire;
 use crate::wire::signal::Signal;
 
@@ -24,7 +31,7 @@ impl Channel {
             Push::Queued(waker) => wake(waker),
             Push::Dropped(dropped, waker) => {
                 wake(waker);
-                self.dropped(&dropped);
+                self.complete_dropped(&dropped);
                 drops::dropped(self);
             }
             Push::Refused(kind, source) => {
@@ -35,44 +42,70 @@ impl Channel {
         Ok(())
     }
 
-    /// Marks a request that was taken out of the queue as sent on the connection with number `epoch`. Returns whether a
-    /// caller waits for it, or `None` if it must not be sent: it comes too late, or was withdrawn at the last moment.
+    /// Records that a request from the queue goes out on the stream `epoch`. Returns whether a caller waits for it, or
+    /// `None` if it must not be sent: it has expired, or was withdrawn at the last moment.
     #[inline(always)]
-    pub(crate) fn mark_sent(&self, request: &Outgoing, epoch: u32) -> Option<bool> {
+    pub(crate) fn mark_sent(&self, request: &Outgoing, epoch: Epoch) -> Option<bool> {
         if request.holder == Holder::Nobody {
             return None;
         }
-        let waits = request.is_awaited() && self.pool.pending().sent(request.id, self.ordinal, epoch);
-        if request.is_awaited() && !waits && self.queue.lock().leaves_out(request.id) {
+        if request.is_awaited() && self.pool.pending().sent(request.id, self.ordinal, epoch) {
+            return Some(true);
+        }
+        if request.is_awaited() && self.queue.lock().take_withdrawn(request.id) {
             return None;
         }
-        Some(waits)
+        if request.awaits != Awaits::Nothing {
+            self.endpoint.ledger().mark_sent(request.id, epoch);
+        }
+        Some(false)
     }
 
-    /// Gives up a request of a call. If it was not sent, it is withdrawn from its `place` in the queue (0 if unknown).
-    /// Otherwise, the node is told.
-    pub(crate) fn give_up(&self, id: MessageId, place: u64) {
+    /// Takes the next chunks of an upload that can go out on `stream`.
+    #[cold]
+    pub(crate) fn take_chunks(&self, stream: &Outbox) -> Vec<Bytes> {
+        let (pieces, begun) = self.uploads.take(stream);
+        if let Some(id) = begun {
+            self.pool.pending().chunks_sent(id, self.ordinal);
+        }
+        pieces
+    }
+
+    /// Withdraws a request if it is still queued, and otherwise cancels it at the node.
+    pub(crate) fn give_up(&self, id: MessageId, place: Option<Place>) {
         if !self.withdraw(id, place) {
             self.cancel(id);
         }
     }
 
-    /// Tells the node that a request which was sent is given up. A stream that has not carried it ignores this.
+    /// Tells the node to stop working on a request. Streams that have not carried the request ignore this.
     pub(crate) fn cancel(&self, id: MessageId) {
         self.uploads.remove(id);
+        self.miss_straggler(id, &"it was cancelled");
         self.streams()
             .filter(|stream| stream.supports_cancel())
             .for_each(|stream| stream.control(id, wire::CANCEL));
     }
 
-    /// Lets the node send more replies to a streaming call. A stream that has not carried the call ignores this.
+    /// Removes a request from the queue. Returns false if it is no longer there. If the driver has just taken it, it is sent
+    /// only if the driver marks it as sent before its call ends.
+    pub(crate) fn withdraw(&self, id: MessageId, place: Option<Place>) -> bool {
+        self.uploads.remove(id);
+        let is_withdrawn = self.queue.lock().withdraw(id, place);
+        if is_withdrawn {
+            self.miss_straggler(id, &"it was withdrawn");
+        }
+        is_withdrawn
+    }
+
+    /// Lets the node send more replies to a streaming call. Streams that have not carried the call ignore this.
     pub(crate) fn grant(&self, id: MessageId, credit: u64) {
         self.streams()
             .filter(|stream| stream.supports_credit())
             .for_each(|stream| stream.signal(id, &Signal::Credit(credit)));
     }
 
-    /// Removes the waiting requests whose deadlines have passed.
+    /// Removes the queued requests whose deadlines have passed.
     pub(crate) fn expire(&self, now: Instant) {
         wake_all(&self.with_queue(|queue| {
             queue.expire(now);
@@ -80,88 +113,120 @@ impl Channel {
         }));
     }
 
-    /// Withdraws a request from its `place` in the queue (0 if unknown). False if it does not wait there any more. If the
-    /// driver has just taken it out, it is sent only if it is marked as sent before its call ends.
-    pub(crate) fn withdraw(&self, id: MessageId, place: u64) -> bool {
-        self.uploads.remove(id);
-        self.queue.lock().withdraw(id, place)
-    }
-
-    /// Called when a call has succeeded without this request. The queue holds the request from now on, if it has room.
-    /// Otherwise, `waker` is woken when there is room, or when the node lags.
-    pub(crate) fn leave(&self, left: Left, waker: Option<&Arc<AtomicWaker>>) -> Leave {
-        self.queue.lock().leave(left, waker, Instant::now)
-    }
-
-    /// Checks whether the node lags. Called when calls have waited for room.
-    pub(crate) fn judge(self: &Arc<Self>) {
+    /// Has the queue take over a request from its call. If the call is blocked, `waker` is woken when it should try again.
+    pub(crate) fn detach(self: &Arc<Self>, unsent: Unsent, waker: Option<&Arc<AtomicWaker>>) -> Detach {
         let now = Instant::now();
-        let (lags, admitted) = self.with_queue(|queue| {
-            queue.excuse(self.counters().round_trip(), now);
-            (queue.judge(now), queue.make_room(now))
+        let (outcome, released) = self.with_queue(|queue| {
+            queue.set_round_trip(self.counters().round_trip());
+            let outcome = queue.detach(unsent, waker, now);
+            (outcome, (outcome == Detach::Blocked).then(|| queue.try_begin_lag(now)).flatten())
         });
-        wake_all(&admitted);
-        if let Some(waiting) = lags {
+        if let Some(released) = released {
             lagging::begin(self);
-            wake_all(&waiting);
+            wake_all(&released);
         }
+        if outcome == Detach::Dropped {
+            self.fail(unsent.id, Fault::unsent(NodeErrorKind::Lagging, None));
+        }
+        outcome
     }
 
-    /// Delivers a reply or failure from the node. False if nobody waits for it.
+    /// Removes expired requests, so that blocked calls which need the node get room.
+    pub(crate) fn make_room(&self) {
+        wake_all(&self.with_queue(|queue| queue.make_room(Instant::now())));
+    }
+
+    /// Delivers a reply or failure from the node. Returns false if no call waits for it.
     pub(crate) fn deliver(&self, id: MessageId, incoming: Incoming, now: Instant) -> bool {
-        if matches!(incoming, Incoming::Failure(_)) {
+        let fault = if let Incoming::Failure(fault) = &incoming { Some(fault.clone()) } else { None };
+        if fault.is_some() {
             self.uploads.remove(id);
         }
-        let is_unhandled = matches!(&incoming, Incoming::Failure(fault) if fault.is_unhandled());
-        self.delivered(&self.pool.pending().deliver(id, self.ordinal, || incoming, now), is_unhandled, now)
+        let delivered = self.pool.pending().deliver(id, self.ordinal, || incoming, now);
+        delivered.map_err(|late| self.record_late_answer(id, &late, fault.as_ref(), now)).is_ok()
     }
 
-    /// The same for a reply, which is only taken out of the received data if a call waits for it.
+    /// Like [`deliver`](Self::deliver) for a reply. `reply` is only called if a call waits for it.
     #[inline(always)]
     pub(crate) fn deliver_reply(&self, id: MessageId, reply: impl FnOnce() -> Payload, now: Instant) -> bool {
-        self.delivered(
-            &self.pool.pending().deliver(id, self.ordinal, || Incoming::Reply(reply()), now),
-            false,
-            now,
-        )
+        let delivered = self.pool.pending().deliver(id, self.ordinal, || Incoming::Reply(reply()), now);
+        delivered.map_err(|late| self.record_late_answer(id, &late, None, now)).is_ok()
     }
 
+    /// Accounts for a reply, or for a `fault`, that has arrived after the end of its call.
     #[inline(always)]
-    fn delivered(&self, delivered: &Result<(), Late>, is_unhandled: bool, now: Instant) -> bool {
-        if let Err(Late { asked }) = delivered {
-            self.counters().late_reply();
-            if is_unhandled {
-                self.counters().missed();
-            } else if let Some(asked) = asked {
-                self.counters().replied_after(now - *asked);
-            }
+    fn record_late_answer(&self, id: MessageId, late: &Late, fault: Option<&Fault>, now: Instant) {
+        self.counters().late_reply();
+        match fault {
+            None => self.endpoint.ledger().confirm(id),
+            Some(fault) if self.miss_straggler(id, &fault.kind) => {}
+            // A one-way message has no record once it is sent.
+            Some(fault) if late.is_one_way && fault.is_unhandled() => self.record_missed(&fault.kind),
+            Some(_) => {}
         }
-        delivered.is_ok()
+        if let Some(asked) = late.asked.filter(|_| !fault.is_some_and(Fault::is_unhandled)) {
+            self.counters().replied_after(now - asked);
+        }
     }
 
-    /// Fails requests that were taken out of the queue, but not sent on this stream. Requests that no call waits for
-    /// any more count as missed by the node.
+    /// Ends a request with a fault: its call gets the error or, if the call has already succeeded, the node has missed it.
+    pub(crate) fn fail(&self, id: MessageId, fault: Fault) {
+        self.uploads.remove(id);
+        let kind = fault.kind.clone();
+        if !self.pool.pending().fail(id, self.ordinal, fault) {
+            self.miss_straggler(id, &kind);
+        }
+    }
+
+    /// Fails the unanswered requests of the stream `epoch`, which has ended.
+    pub(crate) fn fail_sent(&self, epoch: Epoch, fault: &Fault) {
+        // This looks at every slot of the table.
+        if self.pool.pending().open() > 0 {
+            self.pool.pending().fail_sent(self.ordinal, epoch, fault);
+        }
+        let missed = self.endpoint.ledger().end_stream(self.ordinal, epoch);
+        if missed > 0 {
+            tracing::debug!(node = %self.id(), missed, "stream ended before the node confirmed its stragglers");
+        }
+    }
+
+    /// Fails requests that were removed from the queue, and will not be sent.
     pub(crate) fn fail_unsent(&self, requests: Vec<Outgoing>, kind: &NodeErrorKind, source: Option<&Source>) {
         for request in requests {
-            self.uploads.remove(request.id);
-            let fault = if request.sent_before {
-                Fault::sent(NodeErrorKind::ConnectionLost, source.cloned())
+            if request.is_unrecorded() {
+                self.record_missed(kind);
+            } else if request.sent_before {
+                self.fail(request.id, Fault::sent(NodeErrorKind::ConnectionLost, source.cloned()));
             } else {
-                Fault::unsent(kind.clone(), source.cloned())
-            };
-            let is_told = request.is_awaited() && self.pool.pending().fail(request.id, self.ordinal, fault);
-            if !is_told && !request.sent_before && request.holder == Holder::Queue {
-                self.counters().missed();
+                self.fail(request.id, Fault::unsent(kind.clone(), source.cloned()));
             }
         }
         let admitted = self.with_queue(Queue::admit);
         wake_all(&admitted);
     }
 
-    /// Tells callers that wait for the hand-over of a dropped message that it is done.
-    fn dropped(&self, requests: &[Outgoing]) {
+    /// Counts a request without a record in the ledger as missed.
+    pub(crate) fn record_missed(&self, cause: &dyn std::fmt::Display) {
+        self.counters().missed();
+        tracing::debug!(node = %self.id(), %cause, "node missed a request");
+    }
+
+    /// Counts a request as missed if it is in the ledger. Returns whether it was.
+    #[cold]
+    fn miss_straggler(&self, id: MessageId, cause: &dyn std::fmt::Display) -> bool {
+        let is_straggler = self.endpoint.ledger().miss(id);
+        if is_straggler {
+            tracing::debug!(node = %self.id(), %id, %cause, "node missed a request");
+        }
+        is_straggler
+    }
+
+    /// Ends one-way messages that the overflow policy has dropped. Their calls succeed, and the queue has counted them as missed.
+    fn complete_dropped(&self, requests: &[Outgoing]) {
         for request in requests.iter().filter(|request| request.awaits == Awaits::Handover) {
-            self.pool.pending().sent(request.id, self.ordinal, 0);
+            if !self.pool.pending().sent(request.id, self.ordinal, Epoch::default()) {
+                self.endpoint.ledger().confirm(request.id);
+            }
         }
     }
 }

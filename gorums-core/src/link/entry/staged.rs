@@ -1,17 +1,18 @@
-//! Calls that are not offered to all of their targets at once.
+//! The parts of an entry for stages and retries, which ask some nodes later than others.
 
 use tokio::time::Instant;
 use tonic::Code;
 
-use super::{Effect, Entry, Progress};
+use super::{Doubt, Effect, Entry, Progress};
 use crate::error::{Fault, NodeErrorKind};
+use crate::link::ids::{Ordinal, Target};
 
 /// When a call started.
 #[derive(Clone, Debug)]
 pub(crate) struct Started {
     pub(super) at: Instant,
-    /// The ordinals of the nodes that were asked later, and when that was done last.
-    later: Vec<(u32, Instant)>,
+    /// The channels that were asked after the start, each with the time of its last attempt.
+    later: Vec<(Ordinal, Instant)>,
     is_staged: bool,
     /// The replies count for the latencies of their nodes.
     pub(super) is_timed: bool,
@@ -25,68 +26,63 @@ impl Started {
 
     /// When the node with this ordinal was asked.
     #[inline]
-    pub(crate) fn of(&self, ordinal: u32) -> Instant {
+    pub(crate) fn of(&self, ordinal: Ordinal) -> Instant {
         let later = self.later.iter().find(|(later, _)| *later == ordinal);
         later.map_or(self.at, |&(_, at)| at)
     }
 }
 
 impl Entry {
-    /// Makes the call a staged one, which holds its request back from these targets until it is
-    /// [offered](Self::offered) to them.
-    pub(crate) fn hold(&mut self, targets: &[usize]) {
+    /// Makes the call a staged one. These targets are held back until they are [released](Self::release).
+    pub(crate) fn hold(&mut self, targets: impl IntoIterator<Item = Target>) {
         self.started.is_staged = true;
-        for &target in targets {
-            self.progress[target] = Progress::Held;
+        for target in targets {
+            self.records[target.index()].progress = Progress::Held;
         }
     }
 
-    /// The request is about to be offered to a target from which it was held back. False if it was not.
-    pub(crate) fn offered(&mut self, target: usize, now: Instant) -> bool {
-        let held = self.progress(target) == Progress::Held;
-        let ordinal = self.target(target).map(|node| node.ordinal);
-        if let (true, Some(ordinal)) = (held, ordinal) {
-            self.progress[target] = Progress::Queued;
-            self.missed.retain(|missed| *missed != target);
-            let later = &mut self.started.later;
-            match later.iter_mut().find(|(asked, _)| *asked == ordinal) {
-                Some((_, at)) => *at = now,
-                None => later.push((ordinal, now)),
-            }
+    /// Records that a held request is about to be offered to its node. Returns false if it was not held.
+    pub(crate) fn release(&mut self, target: Target, now: Instant) -> bool {
+        if self.progress(target) != Progress::Held {
+            return false;
         }
-        held
+        self.records[target.index()].progress = Progress::Queued;
+        let ordinal = self.destinations()[target.index()].ordinal;
+        let later = &mut self.started.later;
+        match later.iter_mut().find(|(asked, _)| *asked == ordinal) {
+            Some((_, at)) => *at = now,
+            None => later.push((ordinal, now)),
+        }
+        true
     }
 
-    /// Undoes the failure of a target, so that it can be asked again: the request is held back until it is
-    /// [offered](Self::offered) again. `may_have_run` says whether the failed request may have taken effect.
-    pub(crate) fn reopen(&mut self, target: usize, may_have_run: bool) {
-        if self.progress(target) == Progress::Settled {
-            self.progress[target] = Progress::Held;
+    /// Holds a request that has ended for another attempt. `may_have_run` says whether the last attempt may have taken effect.
+    pub(crate) fn reopen(&mut self, target: Target, may_have_run: bool) {
+        if !self.progress(target).is_open() {
+            self.records[target.index()].progress = Progress::Held;
             self.open += 1;
             if may_have_run {
-                self.doubt(target);
+                self.add_doubt(target, Doubt::EarlierAttempt);
             }
         }
     }
 
-    /// Gives up the current attempt at a target. The effect is taken if its request was sent, and has to be cancelled.
-    pub(crate) fn time_out(&mut self, target: usize) -> Effect {
+    /// Fails the current attempt at a target. [`Effect::taken`] is true if its request was sent, and has to be cancelled.
+    pub(crate) fn time_out(&mut self, target: Target) -> Effect {
         let sent = matches!(self.progress(target), Progress::Sent(_));
-        if sent && !self.cancelled.contains(&target) {
-            self.cancelled.push(target);
-        }
+        self.records[target.index()].was_cancelled |= sent;
         let fault = Fault { sent, ..Fault::unsent(NodeErrorKind::DeadlineExceeded, None) };
         Effect { taken: sent, ..self.fail(target, fault) }
     }
 
-    /// Whether a failure may be the echo of an attempt that was given up. All attempts have the same id.
+    /// Whether a failure may be the answer to an attempt that was cancelled. All attempts have the same id.
     #[cold]
-    pub(super) fn is_echo(&self, target: usize, fault: &Fault) -> bool {
-        self.cancelled.contains(&target)
+    pub(super) fn is_of_cancelled_attempt(&self, target: Target, fault: &Fault) -> bool {
+        self.records[target.index()].was_cancelled
             && matches!(&fault.kind, NodeErrorKind::Status(status) if status.code() == Code::Cancelled)
     }
 
-    /// When a call that ends had started, if its replies tell of the latency: those of a streaming call do not.
+    /// Takes the start times of a call that ends, for the latency of late replies. `None` if the call is not timed.
     #[inline]
     pub(crate) fn take_started(&mut self) -> Option<Started> {
         let started = Started { later: std::mem::take(&mut self.started.later), ..self.started };
@@ -109,8 +105,8 @@ impl Entry {
         if self.started.later.is_empty() {
             return;
         }
-        for (target, node) in self.targets().iter().enumerate() {
-            if self.owes(target) {
+        for (node, record) in self.destinations().iter().zip(&self.records) {
+            if record.progress.is_in_flight() {
                 node.endpoint.counters.took_at_least(now - self.started.of(node.ordinal));
             }
         }
@@ -125,6 +121,7 @@ mod tests {
 
     use super::*;
     use crate::link::entry::{Incoming, Mode};
+    use crate::link::ids::Epoch;
     use crate::link::members::Targets;
     use crate::link::node::Node;
 
@@ -134,16 +131,16 @@ mod tests {
     fn staged(start: Instant) -> Entry {
         let mut entry = Entry::vacant();
         entry.begin(Targets::Many(Node::detached(3).members().clone()).roster(), Mode::Each, start);
-        entry.hold(&[1, 2]);
+        entry.hold([1, 2].map(Target::at));
         entry
     }
 
     fn owed(entry: &Entry) -> [bool; 3] {
-        [0, 1, 2].map(|target| entry.owes(target))
+        [0, 1, 2].map(|target| entry.progress(Target::at(target)).is_in_flight())
     }
 
     fn latencies(entry: &Entry) -> [Option<Duration>; 3] {
-        [0, 1, 2].map(|target| entry.target(target).unwrap().endpoint.counters.latency())
+        [0, 1, 2].map(|target| entry.destinations()[target].endpoint.counters.latency())
     }
 
     #[test]
@@ -152,20 +149,30 @@ mod tests {
         let mut entry = staged(start);
         assert_eq!(owed(&entry), [true, false, false]);
         let fault = Fault::unsent(NodeErrorKind::Closed, None);
-        assert!(!entry.fail(1, fault).taken && !entry.sent(1, 1).taken);
-        assert!(entry.offered(1, start) && !entry.offered(1, start) && !entry.offered(0, start));
+        assert!(!entry.fail(Target::at(1), fault).taken && !entry.sent(Target::at(1), Epoch(1)).taken);
+        assert!(
+            entry.release(Target::at(1), start)
+                && !entry.release(Target::at(1), start)
+                && !entry.release(Target::at(0), start)
+        );
         assert_eq!(owed(&entry), [true, true, false]);
         let _ = entry.clear();
-        assert_eq!(owed(&entry), [false; 3]);
+        assert_eq!(entry.channels_in_flight().count(), 0);
     }
 
     #[test]
     fn the_latency_of_a_node_starts_when_it_is_asked() {
         let start = Instant::now();
         let mut entry = staged(start);
-        assert!(entry.sent(0, 1).taken && entry.offered(1, start + 40 * MS) && entry.sent(1, 1).taken);
+        assert!(
+            entry.sent(Target::at(0), Epoch(1)).taken
+                && entry.release(Target::at(1), start + 40 * MS)
+                && entry.sent(Target::at(1), Epoch(1)).taken
+        );
         for target in [0, 1] {
-            assert!(entry.deliver(target, Incoming::Reply(Payload::default()), start + 50 * MS).taken);
+            assert!(
+                entry.deliver(Target::at(target), Incoming::Reply(Payload::default()), start + 50 * MS).taken
+            );
         }
         assert_eq!(latencies(&entry), [Some(50 * MS), Some(10 * MS), None]);
     }
@@ -176,8 +183,8 @@ mod tests {
         let mut entry = staged(start);
         entry.measure_unanswered(start + 50 * MS);
         assert_eq!(latencies(&entry), [None; 3], "nobody was asked in its stead");
-        assert!(entry.offered(1, start + 40 * MS));
-        entry.target(1).unwrap().endpoint.counters.replied_after(20 * MS);
+        assert!(entry.release(Target::at(1), start + 40 * MS));
+        entry.destinations()[1].endpoint.counters.replied_after(20 * MS);
         entry.measure_unanswered(start + 50 * MS);
         assert_eq!(latencies(&entry), [Some(50 * MS), Some(20 * MS), None], "20 ms may still be right");
     }

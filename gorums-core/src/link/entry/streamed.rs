@@ -6,6 +6,7 @@ use super::{Effect, Entry, Mode, Progress, RawReply};
 use crate::codec::payload::Payload;
 use crate::error::{Fault, NodeErrorKind};
 use crate::link::flow::{MAX_WINDOW, Window};
+use crate::link::ids::{Ordinal, Target};
 use crate::wire::signal::{REPLY_CREDIT, cost};
 
 /// What happens when the [mailbox](crate::StreamingCall::mailbox) of a streaming call is full.
@@ -45,6 +46,22 @@ impl Entry {
         matches!(self.mode, Mode::Streaming { .. })
     }
 
+    /// Whether the call has failed because its replies were not taken in time.
+    pub(crate) fn is_overrun(&self) -> bool {
+        self.is_overrun
+    }
+
+    /// Returns how many replies were replaced by newer ones since the last call of this method.
+    pub(crate) fn take_replaced(&mut self) -> usize {
+        std::mem::take(&mut self.replaced)
+    }
+
+    /// Ends the replies of one node without an error.
+    pub(super) fn end_streamed(&mut self, target: Target) -> Effect {
+        self.end_request(target, Progress::Replied);
+        Effect { taken: true, wake: if self.open == 0 { self.waker.take() } else { None } }
+    }
+
     /// From now on only the newest reply of each target is kept. To be followed by a [`grant`](Self::grant) to each.
     pub(crate) fn keep_newest(&mut self) {
         if let Mode::Streaming { mailbox } = &mut self.mode {
@@ -53,56 +70,56 @@ impl Entry {
     }
 
     /// The caller has taken a reply of this target. Returns the credit to grant.
-    pub(crate) fn read(&mut self, target: usize) -> Option<u64> {
+    pub(crate) fn read(&mut self, target: Target) -> Option<u64> {
         let Mode::Streaming { mailbox: None } = self.mode else { return None };
         let windows = self.windows();
-        windows.of_targets[target].read(windows.costs.pop_front()?);
+        windows.of_targets[target.index()].read(windows.costs.pop_front()?);
         self.grant(target)
     }
 
     /// The node with this ordinal has run out of credit. Returns the credit to grant.
-    pub(crate) fn blocked(&mut self, ordinal: u32) -> Option<u64> {
-        let target = self.position(ordinal)?;
-        self.windows().of_targets[target].blocked();
+    pub(crate) fn blocked(&mut self, ordinal: Ordinal) -> Option<u64> {
+        let target = self.target_of(ordinal)?;
+        self.windows().of_targets[target.index()].blocked();
         self.grant(target)
     }
 
     /// Takes the credit that is due to a target. A call with a mailbox lets no node wait.
-    pub(crate) fn grant(&mut self, target: usize) -> Option<u64> {
-        let (owes, open) = (self.owes(target), self.open as usize);
-        let window = &mut self.windows.as_mut()?.of_targets[target];
+    pub(crate) fn grant(&mut self, target: Target) -> Option<u64> {
+        let (is_in_flight, open) = (self.progress(target).is_in_flight(), self.open as usize);
+        let window = &mut self.windows.as_mut()?.of_targets[target.index()];
         let credit = if let Mode::Streaming { mailbox: None } = self.mode {
             window.grant(open)
         } else {
             window.lift()
         };
-        credit.filter(|_| owes)
+        credit.filter(|_| is_in_flight)
     }
 
     fn windows(&mut self) -> &mut Windows {
-        let of_targets = || vec![Window::new(REPLY_CREDIT); self.progress.len()];
+        let of_targets = || vec![Window::new(REPLY_CREDIT); self.records.len()];
         self.windows
             .get_or_insert_with(|| Box::new(Windows { of_targets: of_targets(), costs: VecDeque::new() }))
     }
 
     /// `local_len` is the length that a payload from this process would have if it were encoded.
     #[inline(never)]
-    pub(super) fn push_streamed(&mut self, target: usize, mut payload: Payload, local_len: usize) -> Effect {
+    pub(super) fn push_streamed(&mut self, target: Target, mut payload: Payload, local_len: usize) -> Effect {
         match self.mode {
             Mode::Streaming { mailbox: Some((limit, _)) } if self.replies.len() < limit.max(1) => {}
             Mode::Streaming { mailbox: Some((_, MailboxOverflow::Fail)) } => {
-                return self.overrun(0..self.progress.len());
+                return self.overrun(Target::all(self.records.len()));
             }
             Mode::Streaming { mailbox: Some((_, MailboxOverflow::KeepNewest)) } => {
                 let older = self.replies.iter().position(|old| old.target == target && old.result.is_ok());
                 if let Some(older) = older {
                     self.replies.remove(older);
-                    self.dropped += 1;
+                    self.replaced += 1;
                 }
             }
             _ => {
                 let Windows { of_targets, costs } = self.windows();
-                let (window, mut len) = (&mut of_targets[target], local_len);
+                let (window, mut len) = (&mut of_targets[target.index()], local_len);
                 // Only a node that ignores credit gets this far.
                 if window.unread() >= MAX_WINDOW {
                     return self.overrun([target]);
@@ -119,11 +136,11 @@ impl Entry {
         Effect { taken: true, wake: self.waker.take() }
     }
 
-    fn overrun(&mut self, targets: impl IntoIterator<Item = usize>) -> Effect {
-        self.overrun = true;
+    fn overrun(&mut self, targets: impl IntoIterator<Item = Target>) -> Effect {
+        self.is_overrun = true;
         for target in targets {
-            if self.progress[target] != Progress::Settled {
-                self.close(target);
+            if self.progress(target).is_open() {
+                self.end_request(target, Progress::Failed);
                 let result = Err(Fault::sent(NodeErrorKind::Overrun, None));
                 self.replies.push_back(RawReply { target, result });
             }

@@ -48,8 +48,8 @@ fn majority(size: usize) -> Mode {
 }
 
 fn send(entry: &mut Entry) {
-    for target in 0..entry.progress.len() {
-        assert!(entry.sent(target, 1).taken);
+    for target in Target::all(entry.records.len()) {
+        assert!(entry.sent(target, Epoch(1)).taken);
     }
 }
 
@@ -60,18 +60,18 @@ fn wake(effect: Effect) -> bool {
 }
 
 fn reply(entry: &mut Entry, target: usize, payload: &'static str) -> bool {
-    wake(entry.deliver(target, Incoming::Reply(Payload::Encoded(payload.into())), Instant::now()))
+    wake(entry.deliver(Target::at(target), Incoming::Reply(Payload::Encoded(payload.into())), Instant::now()))
 }
 
 fn fail(entry: &mut Entry, target: usize) -> bool {
     let fault = Fault::sent(NodeErrorKind::Status(Status::aborted("")), None);
-    wake(entry.deliver(target, Incoming::Failure(fault), Instant::now()))
+    wake(entry.deliver(Target::at(target), Incoming::Failure(fault), Instant::now()))
 }
 
 /// All that there is to report.
 fn replies(entry: &mut Entry) -> Vec<(usize, bool)> {
     let next = || match entry.look(Waker::noop()) {
-        Look::Reply(reply) => Some((reply.target, reply.result.is_ok())),
+        Look::Reply(reply) => Some((reply.target.index(), reply.result.is_ok())),
         Look::Wait | Look::Done => None,
     };
     std::iter::from_fn(next).collect()
@@ -110,9 +110,9 @@ fn a_reply_is_taken_once_and_only_after_the_request_was_sent() {
     assert!(reply(&mut entry, 0, "first"));
     assert!(!reply(&mut entry, 0, "again"));
     assert!(!fail(&mut entry, 0));
-    assert!(!entry.owes(0) && entry.owes(1));
+    assert!(!entry.progress(Target::at(0)).is_in_flight() && entry.progress(Target::at(1)).is_in_flight());
     let _ = entry.clear();
-    assert!(!entry.owes(1));
+    assert_eq!(entry.channels_in_flight().count(), 0);
 }
 
 #[test]
@@ -134,10 +134,10 @@ fn a_one_way_call_ends_with_the_hand_over() {
     let caller = Caller::new();
     let mut entry = entry(2, |size| Mode::Handover(Tally::new(Quorum::All, size)));
     assert!(matches!(entry.look(&caller.waker), Look::Wait));
-    assert!(wake(entry.sent(0, 1)));
-    assert!(wake(entry.sent(1, 1)));
+    assert!(wake(entry.sent(Target::at(0), Epoch(1))));
+    assert!(wake(entry.sent(Target::at(1), Epoch(1))));
     assert_eq!(caller.times_woken(), 1);
-    assert!(!entry.sent(1, 2).taken);
+    assert!(!entry.sent(Target::at(1), Epoch(2)).taken);
 }
 
 #[test]
@@ -148,7 +148,7 @@ fn a_full_mailbox_fails_the_call_everywhere() {
         reply(&mut entry, 0, "update");
     }
     assert!(!reply(&mut entry, 1, "too late"));
-    assert!(!entry.owes(0) && !entry.owes(1));
+    assert!(!entry.progress(Target::at(0)).is_in_flight() && !entry.progress(Target::at(1)).is_in_flight());
     let outcomes = replies(&mut entry);
     assert_eq!(outcomes, [(0, true), (0, true), (0, false), (1, false)]);
 }
@@ -164,10 +164,10 @@ fn keep_newest_replaces_what_was_not_taken() {
     let kept: Vec<_> = entry
         .take_replies()
         .into_iter()
-        .map(|reply| (reply.target, reply.result.unwrap().into_bytes().unwrap()))
+        .map(|reply| (reply.target.index(), reply.result.unwrap().into_bytes().unwrap()))
         .collect();
     assert_eq!(kept, [(0, Bytes::from("3")), (1, Bytes::from("3"))]);
-    assert_eq!(entry.take_dropped(), 4);
+    assert_eq!(entry.take_replaced(), 4);
 }
 
 #[test]
@@ -176,9 +176,9 @@ fn a_streaming_call_is_done_when_every_node_has_ended() {
     let mut entry = entry(2, |_| Mode::Streaming { mailbox: Some((8, MailboxOverflow::Fail)) });
     send(&mut entry);
     assert!(matches!(entry.look(&caller.waker), Look::Wait));
-    wake(entry.deliver(0, Incoming::End, Instant::now()));
+    wake(entry.deliver(Target::at(0), Incoming::End, Instant::now()));
     assert_eq!(caller.times_woken(), 0);
-    wake(entry.deliver(1, Incoming::End, Instant::now()));
+    wake(entry.deliver(Target::at(1), Incoming::End, Instant::now()));
     assert_eq!(caller.times_woken(), 1);
     assert!(matches!(entry.look(&caller.waker), Look::Done));
 }

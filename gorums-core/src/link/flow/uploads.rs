@@ -1,28 +1,34 @@
-//! The uploads on one channel: calls put their requests in, and drivers take them out as far as there is credit.
+//! The uploads on one channel. Calls push their chunks, and drivers take them as far as there is credit.
 //!
 //! An upload is opened by an ordinary request. It belongs to the stream on which its first credit arrives, and stays
-//! there when that stream retires.
+//! there when that stream retires. All uploads of a channel share one [budget](crate::link::budget).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 use std::task::Waker;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use tokio::time::Instant;
 
 use super::Credit;
 use crate::id::MessageId;
+use crate::link::budget::{Detach, Event, Load, WaitBudget};
 use crate::link::outbox::Outbox;
 use crate::sync::Mutex;
 use crate::wire::signal::Signal;
 
+/// How many bytes of an upload are read ahead of its fastest node.
+pub(crate) const READ_AHEAD: usize = 512 << 10;
+/// How many bytes of a running upload are kept for its slowest node.
+pub(crate) const MAX_BACKLOG: usize = 8 << 20;
 /// How many bytes of one upload are written before other calls have their turn.
 const PORTION: usize = 256 << 10;
-/// Shorter messages are copied into one piece.
-const JOINED: usize = 32 << 10;
-/// What an upload that has outlived its call counts for, beside its requests.
-const WEIGHT: usize = 4 << 10;
+/// Chunks shorter than this are copied into one piece, which is cheaper to write.
+const MAX_JOINED: usize = 32 << 10;
+/// Bytes that a detached upload counts for besides its chunks, so that the number of such uploads is bounded too.
+const LANE_OVERHEAD: usize = 4 << 10;
 
 /// One encoded request, which all nodes of the call share.
 #[derive(Clone)]
@@ -37,31 +43,50 @@ pub(crate) struct Uploads(Mutex<Table>);
 #[derive(Default)]
 struct Table {
     lanes: BTreeMap<MessageId, Lane>,
-    /// The upload that was served last.
-    last: Option<MessageId>,
+    /// The upload that was served last. Uploads take turns.
+    last_served: Option<MessageId>,
+    /// When a call last pushed chunks.
+    last_push: Option<Instant>,
+    budget: WaitBudget,
 }
 
 /// One upload to one node.
 #[derive(Default)]
 struct Lane {
     chunks: VecDeque<Chunk>,
-    /// The cost of `chunks`.
+    /// The total cost of `chunks`.
     backlog: usize,
+    /// The call has pushed its last chunk.
     is_complete: bool,
+    has_sent_chunks: bool,
     credit: Credit,
     stream: Option<Arc<Outbox>>,
     caller: Option<Waker>,
     deadline: Option<Instant>,
-    /// When the call succeeded without this node.
-    left: Option<Instant>,
+    state: State,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum State {
+    /// The call is running.
+    #[default]
+    Running,
+    /// The call is running, and a quorum of other nodes waits because this backlog is full.
+    BlocksQuorum,
+    /// The call has succeeded, and waits until there is room to detach the rest of the upload.
+    BlocksCaller,
+    /// The call has ended, and the rest of the upload goes on without it.
+    Detached,
 }
 
 impl Uploads {
-    pub(crate) fn open(&self, id: MessageId, deadline: Option<Instant>) {
-        self.0.lock().lanes.insert(id, Lane { deadline, ..Lane::default() });
+    pub(crate) fn open(&self, id: MessageId, deadline: Option<Instant>, round_trip: Duration) {
+        let mut table = self.0.lock();
+        table.budget.set_round_trip(round_trip);
+        table.lanes.insert(id, Lane { deadline, ..Lane::default() });
     }
 
-    /// How much waits to be sent, or `None` if the node takes no more. `caller` is woken when that changes.
+    /// How many bytes wait to be sent, or `None` if the node takes no more. `caller` is woken when that changes.
     pub(crate) fn backlog(&self, id: MessageId, caller: &Waker) -> Option<usize> {
         let mut table = self.0.lock();
         let lane = table.lanes.get_mut(&id)?;
@@ -69,28 +94,33 @@ impl Uploads {
         Some(lane.backlog)
     }
 
-    pub(crate) fn push(&self, id: MessageId, chunks: &[Chunk], is_complete: bool) {
-        self.change(id, |lane| {
-            lane.backlog += chunks.iter().map(|chunk| chunk.cost).sum::<usize>();
+    /// Appends chunks, for which the call has waited since `started`.
+    pub(crate) fn push(&self, id: MessageId, chunks: &[Chunk], is_complete: bool, started: Instant) {
+        let work = chunks.iter().map(|chunk| chunk.cost).sum();
+        self.change(id, Event::Added { work, started }, |lane| {
+            lane.backlog += work;
             lane.chunks.extend(chunks.iter().cloned());
-            lane.is_complete = is_complete;
+            (lane.is_complete, lane.state) = (is_complete, State::Running);
         });
     }
 
-    /// Credit has arrived on `stream`. False if there is no such upload.
+    /// Adds credit that has arrived on `stream`. Returns false if there is no such upload.
     pub(crate) fn grant(&self, id: MessageId, credit: u64, stream: &Arc<Outbox>) -> bool {
-        self.change(id, |lane| {
+        self.change(id, Event::Other, |lane| {
             if Arc::ptr_eq(lane.stream.get_or_insert_with(|| stream.clone()), stream) {
                 lane.credit.add(credit);
             }
         })
     }
 
-    fn change(&self, id: MessageId, change: impl FnOnce(&mut Lane)) -> bool {
+    /// Changes a lane, and wakes its driver if the lane can now go on. Returns false if there is no such lane.
+    fn change(&self, id: MessageId, event: Event, change: impl FnOnce(&mut Lane)) -> bool {
         let mut table = self.0.lock();
         let Some(lane) = table.lanes.get_mut(&id) else { return false };
         change(lane);
-        if let Some(stream) = lane.stream.clone().filter(|_| lane.is_ready()) {
+        let stream = lane.stream.clone().filter(|_| lane.is_ready());
+        table.update_budget(event);
+        if let Some(stream) = stream {
             stream.set_has_uploads(true);
             drop(table);
             stream.wake();
@@ -98,52 +128,74 @@ impl Uploads {
         true
     }
 
-    /// Takes a portion of the next upload that can go on over `stream`.
-    #[cold]
-    pub(crate) fn take(&self, stream: &Outbox) -> Vec<Bytes> {
+    /// Takes a portion of the next upload that can go on over `stream`. Also returns its id if these are its first chunks.
+    pub(crate) fn take(&self, stream: &Outbox) -> (Vec<Bytes>, Option<MessageId>) {
         let mut table = self.0.lock();
         let is_ready = |lane: &Lane| lane.is_on(stream) && lane.is_ready();
-        let behind = table.lanes.range((table.last.map_or(Unbounded, Excluded), Unbounded));
-        table.last = behind.chain(&table.lanes).find(|(_, lane)| is_ready(lane)).map(|(id, _)| *id);
-        let (mut pieces, mut caller) = (Vec::new(), None);
-        if let Some(id) = table.last
+        let behind = table.lanes.range((table.last_served.map_or(Unbounded, Excluded), Unbounded));
+        table.last_served = behind.chain(&table.lanes).find(|(_, lane)| is_ready(lane)).map(|(id, _)| *id);
+        let (mut pieces, mut begun, mut callers) = (Vec::new(), None, Vec::new());
+        if let Some(id) = table.last_served
             && let Some(lane) = table.lanes.get_mut(&id)
         {
-            (pieces, caller) = (lane.take(id), lane.caller.take());
+            let before = lane.backlog;
+            pieces = lane.take(id);
+            let work = before - lane.backlog;
+            begun = (work > 0 && !std::mem::replace(&mut lane.has_sent_chunks, true)).then_some(id);
+            callers.extend(lane.caller.take());
             if lane.is_complete && lane.chunks.is_empty() {
                 table.lanes.remove(&id);
             }
+            table.update_budget(Event::Taken(work));
+            let blocked = table.lanes.values_mut().filter(|lane| lane.state == State::BlocksCaller);
+            callers.extend(blocked.filter_map(|lane| lane.caller.take()));
         }
         stream.set_has_uploads(table.lanes.values().any(is_ready));
         drop(table);
-        caller.into_iter().for_each(Waker::wake);
-        pieces
+        callers.into_iter().for_each(Waker::wake);
+        (pieces, begun)
     }
 
-    /// Drops what is left of an upload.
+    /// Drops the unsent chunks of an upload, and wakes its call.
     pub(crate) fn remove(&self, id: MessageId) {
-        let lane = self.0.lock().lanes.remove(&id);
-        lane.and_then(|lane| lane.caller).into_iter().for_each(Waker::wake);
+        let mut table = self.0.lock();
+        let Some(lane) = table.lanes.remove(&id) else { return };
+        table.update_budget(Event::Other);
+        drop(table);
+        lane.caller.into_iter().for_each(Waker::wake);
     }
 
-    /// The call has ended. A complete upload still goes to the node, and older ones do up to `limit` bytes. Returns the
-    /// uploads that have to be given up.
-    pub(crate) fn leave(&self, id: MessageId, limit: usize) -> Vec<MessageId> {
+    /// Records that a quorum of other nodes waits for this upload. Returns whether the node lags, and should be dropped.
+    pub(crate) fn block_quorum(&self, id: MessageId, round_trip: Duration) -> bool {
+        let mut table = self.0.lock();
+        table.budget.set_round_trip(round_trip);
+        let Some(lane) = table.lanes.get_mut(&id) else { return false };
+        lane.state = State::BlocksQuorum;
+        table.check_lag()
+    }
+
+    /// Takes over the rest of an upload whose call has succeeded, if at most `limit` bytes are detached then.
+    /// If the call is blocked, `caller` is woken when it should try again.
+    pub(crate) fn detach(&self, id: MessageId, limit: usize, caller: &Waker) -> Detach {
         let (mut table, now) = (self.0.lock(), Instant::now());
-        match table.lanes.get_mut(&id) {
-            None => return Vec::new(),
-            Some(lane) if lane.is_complete => lane.left = Some(now),
-            Some(_) => return vec![id],
+        // The time that the quorum needed for the last chunks is part of the callers' pace.
+        if let Some(started) = table.last_push.take() {
+            table.update_budget(Event::Added { work: 0, started });
         }
-        let mut older: Vec<_> =
-            table.lanes.iter().filter(|(other, lane)| **other != id && lane.left.is_some()).collect();
-        older.sort_by_key(|(_, lane)| lane.left);
-        let mut kept = 0;
-        let excess = older.into_iter().rev().filter(|(_, lane)| {
-            kept += lane.backlog + WEIGHT;
-            kept > limit || lane.is_late(now)
-        });
-        excess.map(|(id, _)| *id).collect()
+        table.lanes.retain(|_, lane| lane.state != State::Detached || !lane.is_late(now));
+        let detached = table.lanes.values().filter(|lane| lane.state == State::Detached);
+        let (held, is_lagging) = (detached.map(Lane::weight).sum::<usize>(), table.budget.is_lagging());
+        let Some(lane) = table.lanes.get_mut(&id) else { return Detach::Accepted };
+        if !lane.is_complete || lane.is_late(now) || is_lagging {
+            return Detach::Dropped;
+        }
+        if held == 0 || held + lane.weight() <= limit {
+            (lane.state, lane.caller) = (State::Detached, None);
+            table.update_budget(Event::Other);
+            return Detach::Accepted;
+        }
+        (lane.state, lane.caller) = (State::BlocksCaller, Some(caller.clone()));
+        if table.check_lag() { Detach::Dropped } else { Detach::Blocked }
     }
 
     /// Whether an upload needs `stream`. One without credit so far may need the current stream.
@@ -152,19 +204,50 @@ impl Uploads {
         self.0.lock().lanes.values().any(|lane| needs(lane) && !lane.is_late(Instant::now()))
     }
 
-    /// Drops the uploads of a stream that has ended. Returns how many of them had no call that learns of it.
-    pub(crate) fn end_stream(&self, stream: &Outbox, is_last: bool) -> usize {
-        let mut missed = 0;
-        self.0.lock().lanes.retain(|_, lane| {
-            let is_gone = lane.is_on(stream) || is_last && lane.left.is_some();
-            missed += usize::from(is_gone && lane.left.is_some());
-            !is_gone
-        });
-        missed
+    /// Drops the uploads of a stream that has ended.
+    ///
+    /// If no other stream is left, this also returns the detached uploads that have no stream yet. They have to be given up,
+    /// because their opening requests may be lost.
+    pub(crate) fn end_stream(&self, stream: &Outbox, is_last: bool) -> Vec<MessageId> {
+        let mut table = self.0.lock();
+        table.lanes.retain(|_, lane| !lane.is_on(stream));
+        table.update_budget(Event::Other);
+        let orphans = table.lanes.iter().filter(|(_, lane)| is_last && lane.state == State::Detached);
+        orphans.map(|(id, _)| *id).collect()
+    }
+}
+
+impl Table {
+    fn update_budget(&mut self, event: Event) {
+        let (mut load, now) = (Load { limit: MAX_BACKLOG, ..Load::default() }, Instant::now());
+        for lane in self.lanes.values().filter(|lane| !lane.is_late(now)) {
+            load.is_blocked |= matches!(lane.state, State::BlocksQuorum | State::BlocksCaller);
+            load.backlog += match lane.state {
+                // Even the fastest node has this much waiting.
+                State::Running | State::BlocksQuorum => lane.backlog.saturating_sub(READ_AHEAD),
+                State::BlocksCaller | State::Detached => lane.weight(),
+            };
+        }
+        if matches!(event, Event::Added { work: 1.., .. }) {
+            self.last_push = Some(now);
+        }
+        self.budget.update(event, load, now);
+        self.budget.try_end_lag(now);
+    }
+
+    /// Charges the time that calls have been blocked. Returns whether the node lags.
+    fn check_lag(&mut self) -> bool {
+        self.update_budget(Event::Other);
+        self.budget.try_begin_lag(Instant::now());
+        self.budget.is_lagging()
     }
 }
 
 impl Lane {
+    fn weight(&self) -> usize {
+        self.backlog + LANE_OVERHEAD
+    }
+
     fn is_on(&self, stream: &Outbox) -> bool {
         self.stream.as_ref().is_some_and(|own| own.epoch() == stream.epoch())
     }
@@ -173,6 +256,7 @@ impl Lane {
         self.deadline.is_some_and(|deadline| now >= deadline)
     }
 
+    /// Whether the lane has something that it may send now.
     fn is_ready(&self) -> bool {
         if self.chunks.is_empty() { self.is_complete } else { self.credit.is_left() }
     }
@@ -185,7 +269,7 @@ impl Lane {
         {
             self.credit.spend(cost);
             self.backlog -= cost;
-            if message.len() < JOINED {
+            if message.len() < MAX_JOINED {
                 joined.extend_from_slice(&message);
             } else {
                 pieces.extend([joined.split().freeze(), message]);
@@ -196,6 +280,7 @@ impl Lane {
         } else if self.credit.report_blocked() {
             Signal::DataBlocked.write(id.to_wire(), &mut joined);
         }
+        debug_assert!(!self.chunks.is_empty() || self.backlog == 0);
         pieces.push(joined.freeze());
         pieces.retain(|piece| !piece.is_empty());
         pieces

@@ -5,7 +5,7 @@
 //! whose deadlines are near. These then set timers. Calls on another runtime than the clock always set timers, because
 //! the clock's runtime may not be running.
 //!
-//! The clock also gives up [spare memory](super::Spares) that is no longer used, and runs until there is none.
+//! The clock also gives up [spare memory](crate::link::spares) that is no longer used, and runs until there is none.
 
 use std::hash::{Hash, Hasher};
 use std::sync::atomic::Ordering::Relaxed;
@@ -82,7 +82,7 @@ async fn tick(clock: Stopping) {
         }
         let Some(pool) = clock.0.upgrade() else { return };
         let near = Instant::now() + NEAR;
-        pool.pending.wake(|entry| entry.due(near));
+        pool.pending.wake(|entry| entry.waker_if_due(near));
         if pool.spares.age() == 0 && pool.pending.open() == 0 {
             return;
         }
@@ -98,7 +98,7 @@ impl Drop for Stopping {
         if let Some(pool) = self.0.upgrade() {
             pool.spares.close();
             pool.clock.store(0, Relaxed);
-            pool.pending.wake(Entry::waiter);
+            pool.pending.wake(Entry::waker);
         }
     }
 }

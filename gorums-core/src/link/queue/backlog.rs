@@ -1,7 +1,7 @@
-//! The requests that wait: in order, and most of them copied one behind the other.
+//! The requests of a queue, in order. Short ones are copied into one contiguous buffer.
 //!
-//! A request that is withdrawn keeps its place until there are as many of them as others behind the first one. So what a
-//! request costs does not depend on how many wait.
+//! A withdrawn request leaves a tombstone. Tombstones are removed in bulk, so the cost of a withdrawal does not depend on the
+//! length of the queue.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -13,39 +13,38 @@ use tokio::time::Instant;
 use super::buffer::Buffer;
 use super::request::{Body, Holder, Outgoing};
 use crate::id::MessageId;
+use crate::link::ids::Place;
 
-/// While so many bytes wait one behind the other, further requests wait each on its own: the memory of one that is withdrawn
-/// is free at once.
-const COPIED: usize = 256 << 10;
-/// With fewer withdrawn requests than this, it is not worth while to tidy up.
-const FEW: usize = 64;
-/// All requests are searched for expired ones at most this often.
-const SEARCHES: Duration = Duration::from_millis(10);
+/// The most bytes in the contiguous buffer. Further requests get an allocation each, which a withdrawal frees at once.
+const MAX_COPIED: usize = 256 << 10;
+/// Up to this many tombstones are not worth removing.
+const MAX_TOMBSTONES: usize = 64;
+/// The queue is searched for expired requests at most this often.
+const EXPIRY_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Debug, Default)]
 #[repr(C)]
 pub(super) struct Backlog {
     requests: VecDeque<Outgoing>,
-    /// The requests that were copied, one behind the other.
+    /// The messages of the copied requests, in queue order.
     copied: Buffer,
     bytes: usize,
     /// The [weight](Outgoing::weight) of the requests that the queue holds.
     held: usize,
-    /// How many requests were taken in so far.
-    taken: u64,
+    /// How many requests have got a place so far.
+    accepted: u64,
     /// No request that waits expires before this.
     pub(super) earliest: Option<Instant>,
-    /// Requests that were withdrawn and still have their place, and the first such place.
-    withdrawn: usize,
-    first_withdrawn: u64,
+    tombstones: usize,
+    first_tombstone: Option<Place>,
     /// No request before this place is [droppable](Outgoing::is_droppable).
-    first_droppable: u64,
-    searched: Option<Instant>,
+    first_droppable: Option<Place>,
+    last_expiry: Option<Instant>,
 }
 
 impl Backlog {
     pub(super) fn len(&self) -> usize {
-        self.requests.len() - self.withdrawn
+        self.requests.len() - self.tombstones
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -66,7 +65,7 @@ impl Backlog {
         self.requests.iter().filter(|request| request.holder != Holder::Nobody)
     }
 
-    /// The requests, with those that were withdrawn and still have their place.
+    /// The requests, including tombstones.
     #[cfg(test)]
     pub(super) fn places(&self) -> &VecDeque<Outgoing> {
         &self.requests
@@ -82,12 +81,12 @@ impl Backlog {
         self.held == 0 || self.held + weight <= limit
     }
 
-    /// Takes a request in, behind all others. What is left of it can be offered to another queue, unless it is local.
+    /// Appends a copy of the request. Unless it is local, the original can still be offered to another queue.
     #[inline(always)]
     pub(super) fn append(&mut self, request: &mut Outgoing) {
-        if request.place == 0 {
-            self.taken += 1;
-            request.place = self.taken;
+        if request.place.is_none() {
+            request.place = Some(Place::after(self.accepted));
+            self.accepted += 1;
         }
         self.bytes += request.len();
         if request.holder == Holder::Queue {
@@ -99,7 +98,7 @@ impl Backlog {
             self.earliest = Some(deadline);
         }
         let body = match &mut request.body {
-            Body::Short(message) if self.copied.bytes.len() < COPIED => {
+            Body::Short(message) if self.copied.bytes.len() < MAX_COPIED => {
                 self.copied.tail().extend_from_slice(message);
                 Body::Copied(message.len())
             }
@@ -109,23 +108,22 @@ impl Backlog {
         self.requests.push_back(Outgoing { body, ..*request });
     }
 
-    /// Where a request is that got this place; 0 if that is not known. `None` if it does not wait here.
-    pub(super) fn find(&self, id: MessageId, place: u64) -> Option<usize> {
+    /// The index of a request, if it is queued. Without its `place`, the whole queue is searched.
+    pub(super) fn find(&self, id: MessageId, place: Option<Place>) -> Option<usize> {
         let is_it = |request: &Outgoing| request.id == id && request.holder != Holder::Nobody;
-        if place == 0 {
+        if place.is_none() {
             return self.requests.iter().rposition(is_it);
         }
         let index = self.index_of(place);
         self.requests.get(index).is_some_and(is_it).then_some(index)
     }
 
-    /// The index of the first request that has this place or a later one. Places rise, as what is sent again keeps its own.
+    /// The index of the first request at or after this place.
     ///
-    /// Behind it there are at most as many requests as were taken in since, so that the search is short for those that
-    /// came lately, however many wait.
+    /// The search covers only as many requests as were accepted since, so it is short for recent places.
     #[inline]
-    fn index_of(&self, place: u64) -> usize {
-        let since = (self.taken + 1).saturating_sub(place) as usize;
+    fn index_of(&self, place: Option<Place>) -> usize {
+        let since = self.accepted.saturating_sub(place.map_or(0, Place::earlier)) as usize;
         let (mut low, mut high) = (self.requests.len().saturating_sub(since), self.requests.len());
         while low < high {
             let middle = usize::midpoint(low, high);
@@ -154,44 +152,43 @@ impl Backlog {
         }
     }
 
-    /// Takes the request at this index back.
+    /// Replaces the request at this index by a tombstone, and returns it.
     pub(super) fn withdraw_at(&mut self, index: usize) -> Outgoing {
         let request = &mut self.requests[index];
         let copied = Body::Copied(request.copied_len());
         let withdrawn = Outgoing { body: mem::replace(&mut request.body, copied), ..*request };
         request.holder = Holder::Nobody;
-        if self.withdrawn == 0 || request.place < self.first_withdrawn {
-            self.first_withdrawn = request.place;
+        if self.tombstones == 0 || request.place < self.first_tombstone {
+            self.first_tombstone = request.place;
         }
-        self.withdrawn += 1;
-        self.leaves(&withdrawn);
-        if self.withdrawn > FEW
-            && 2 * self.withdrawn > self.requests.len() - self.index_of(self.first_withdrawn)
+        self.tombstones += 1;
+        self.subtract(&withdrawn);
+        if self.tombstones > MAX_TOMBSTONES
+            && 2 * self.tombstones > self.requests.len() - self.index_of(self.first_tombstone)
         {
-            self.tidy_up();
+            self.remove_tombstones();
         }
         withdrawn
     }
 
-    /// A request no longer waits.
-    fn leaves(&mut self, request: &Outgoing) {
+    /// Removes a request from the totals.
+    fn subtract(&mut self, request: &Outgoing) {
         self.bytes -= request.len();
         if request.holder == Holder::Queue {
             self.held -= request.weight();
         }
     }
 
-    /// Gives the places of withdrawn requests up.
-    fn tidy_up(&mut self) {
-        self.take_out_from(self.index_of(self.first_withdrawn), |_| false);
+    fn remove_tombstones(&mut self) {
+        self.take_out_from(self.index_of(self.first_tombstone), |_| false);
     }
 
-    /// Takes out some requests, wherever they are.
+    /// Removes and returns the requests for which `which` is true.
     pub(super) fn take_out(&mut self, which: impl Fn(&Outgoing) -> bool) -> Vec<Outgoing> {
         self.take_out_from(0, which)
     }
 
-    /// Takes out some requests from this index on, and gives the places of withdrawn ones up.
+    /// Like [`take_out`](Self::take_out), from this index on. Also removes the tombstones there.
     fn take_out_from(&mut self, index: usize, which: impl Fn(&Outgoing) -> bool) -> Vec<Outgoing> {
         let behind = self.requests.split_off(index);
         let mut copied = self.copied.take_back(behind.iter().map(Outgoing::copied_len).sum());
@@ -199,9 +196,9 @@ impl Backlog {
         for request in behind {
             let bytes = copied.split_to(request.copied_len());
             if request.holder == Holder::Nobody {
-                self.withdrawn -= 1;
+                self.tombstones -= 1;
             } else if which(&request) {
-                self.leaves(&request);
+                self.subtract(&request);
                 taken.push(request);
             } else {
                 self.copied.bytes.unsplit(bytes);
@@ -211,20 +208,20 @@ impl Backlog {
         taken
     }
 
-    /// Whether a request may wait whose deadline has passed.
+    /// Whether the deadline of some queued request may have passed.
     pub(super) fn may_be_late(&self, now: Instant) -> bool {
         self.earliest.is_some_and(|earliest| now >= earliest)
     }
 
     /// Takes out the requests whose deadlines have passed, unless that was done a moment ago.
     pub(super) fn expire(&mut self, now: Instant) -> Vec<Outgoing> {
-        let was_searched = self.searched.is_some_and(|searched| now < searched + SEARCHES);
+        let was_searched = self.last_expiry.is_some_and(|searched| now < searched + EXPIRY_INTERVAL);
         if was_searched || !self.may_be_late(now) {
             return Vec::new();
         }
         let expired = self.take_out(|request| request.is_late(now));
         self.earliest = self.requests.iter().filter_map(|request| request.deadline).min();
-        self.searched = Some(now);
+        self.last_expiry = Some(now);
         expired
     }
 
@@ -234,7 +231,7 @@ impl Backlog {
         while !self.can_hold(weight, limit) {
             let from = self.index_of(self.first_droppable);
             let Some(index) = self.requests.range(from..).position(Outgoing::is_droppable) else {
-                self.first_droppable = self.taken + 1;
+                self.first_droppable = Some(Place::after(self.accepted));
                 break;
             };
             self.first_droppable = self.requests[from + index].place;
@@ -243,12 +240,12 @@ impl Backlog {
         dropped
     }
 
-    /// Takes the requests at the front that are at most `room` long in all; the first even if it is longer, if none
-    /// was taken before. Gives the bytes of those that were copied.
+    /// Takes the requests at the front that are at most `room` long in all, and at least one if `taken` is empty.
+    /// Returns the messages of the copied ones.
     #[inline]
     pub(super) fn take(&mut self, room: usize, taken: &mut VecDeque<Outgoing>) -> BytesMut {
-        if self.withdrawn > 0 {
-            self.tidy_up();
+        if self.tombstones > 0 {
+            self.remove_tombstones();
         }
         if self.bytes <= room && taken.is_empty() {
             mem::swap(&mut self.requests, taken);
@@ -265,6 +262,7 @@ impl Backlog {
             taken.extend(self.requests.pop_front());
         }
         self.bytes -= bytes;
+        debug_assert!(!self.requests.is_empty() || (self.bytes, self.held) == (0, 0));
         self.copied.bytes.split_to(copied)
     }
 
@@ -280,13 +278,13 @@ impl Backlog {
         Some(request)
     }
 
-    /// Puts requests that were sent in front of all others, in their order. Gives how many there are.
+    /// Puts requests that were sent in front of all others, in their order. Returns their number.
     pub(super) fn requeue(&mut self, requests: impl Iterator<Item = Outgoing>) -> usize {
         let (waiting, copied) = (mem::take(&mut self.requests), self.copied.take());
         for mut request in requests {
             request.sent_before = true;
-            if request.holder == Holder::Leaving {
-                // Its call was told that it goes.
+            if request.holder == Holder::BlockedCall {
+                // The call stopped waiting when the request was sent.
                 request.holder = Holder::Call;
             }
             self.append(&mut request);

@@ -1,4 +1,4 @@
-//! A request that waits to be written, and what may be said of queues.
+//! A queued request, and the public types that describe queues.
 
 use std::cell::Cell;
 use std::ops::Add;
@@ -10,7 +10,8 @@ use tonic::metadata::MetadataMap;
 
 use crate::codec::payload::Payload;
 use crate::id::MessageId;
-use crate::link::pool::Spares;
+use crate::link::ids::Place;
+use crate::link::spares::Spares;
 
 /// What happens to a one-way message for which a node's queue has [no room](crate::ConfigurationBuilder::queue_limit).
 ///
@@ -40,40 +41,40 @@ pub enum Overflow {
     DropOldest,
 }
 
-/// Who waits for what becomes of a request.
+/// What the caller of a request waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Awaits {
-    /// A caller, for the reply.
+    /// One reply.
     Reply,
-    /// A caller, for any number of replies.
+    /// Any number of replies.
     Replies,
-    /// A caller, for the hand-over to the transport.
+    /// The hand-over of a one-way message to the transport.
     Handover,
-    /// Nobody.
+    /// Nothing: it is a one-way message without an entry in the table of calls.
     Nothing,
-    /// Nobody any longer: the call has succeeded without this node. The request still goes.
+    /// Nothing any more: the call has succeeded without this node. The request is still sent.
     NoLonger,
 }
 
-/// Who answers for the memory of a request that waits.
+/// Whose memory limit a queued request counts against.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Holder {
-    /// Its call, which holds it for as long as it lives: there is always room for it.
+    /// Its call, which is still running. The queue always has room for such a request.
     Call,
-    /// Its call, which has succeeded, and waits until the queue has room for what it leaves behind.
-    Leaving,
+    /// Its call, which has succeeded and waits until the queue has room to take the request over.
+    BlockedCall,
     /// The queue, up to its limit.
     Queue,
-    /// Nobody: it was withdrawn or comes too late, and is not sent.
+    /// Nobody: the request was withdrawn or has expired, and is not sent.
     Nobody,
 }
 
-/// A message from this length on is never copied, so it is no part of the memory of a batch.
+/// Messages of at least this length are never copied into a batch.
 pub(crate) const LARGE: usize = 128 << 10;
-/// A message whose content is not longer is encoded in memory that the thread keeps, and copied for each node: that needs no
-/// count of users that threads share.
+/// Payloads up to this length are encoded in a buffer of the thread, and copied for each node. That is cheaper than a reference
+/// count that threads share.
 pub(crate) const SHORT: usize = 4 << 10;
-/// Room for what is in front of the content of a usual message.
+/// Bytes to reserve for the envelope in front of a payload.
 const HEAD: usize = 128;
 
 thread_local! {
@@ -81,19 +82,19 @@ thread_local! {
     static SCRATCH: Cell<Option<BytesMut>> = const { Cell::new(None) };
 }
 
-/// What a request says: the message with its prefix.
+/// The message of a request, with its length prefix.
 #[derive(Clone, Debug)]
 pub(crate) enum Body {
     Short(BytesMut),
     Shared(Bytes),
-    /// So many bytes that the queue has copied.
+    /// The length of a message that was copied into the buffer of the queue.
     Copied(usize),
     /// For a handler of this process.
     Local(Box<LocalRequest>),
 }
 
 impl Body {
-    /// The message that `encode` writes around a content that is `len` long.
+    /// Has `encode` write a message whose payload has `len` bytes.
     #[inline]
     pub(crate) fn encode(len: usize, spares: &Spares, encode: impl FnOnce(&mut BytesMut)) -> Self {
         if len >= LARGE {
@@ -110,7 +111,7 @@ impl Body {
         Self::Short(scratch)
     }
 
-    /// What a queue keeps of a message that it does not copy.
+    /// Returns a body for a queue: a shared message is cloned, and a local one is moved out.
     pub(crate) fn share(&mut self) -> Self {
         match self {
             Self::Shared(message) => Self::Shared(message.clone()),
@@ -136,7 +137,7 @@ pub(crate) struct LocalRequest {
     pub(crate) payload: Payload,
     pub(crate) deadline: Option<Instant>,
     pub(crate) metadata: Option<Arc<MetadataMap>>,
-    /// How long it would be if it were encoded: it counts as much as any other.
+    /// Its length if it were encoded, so that it counts against limits like any other request.
     pub(crate) len: usize,
 }
 
@@ -145,7 +146,6 @@ pub(crate) struct LocalRequest {
 pub(crate) struct Outgoing {
     pub(crate) id: MessageId,
     pub(crate) body: Body,
-    /// When it is no longer of use, if ever.
     pub(crate) deadline: Option<Instant>,
     pub(crate) awaits: Awaits,
     pub(crate) overflow: Overflow,
@@ -156,8 +156,8 @@ pub(crate) struct Outgoing {
     /// Was sent before, on a stream that broke.
     pub(crate) sent_before: bool,
     pub(crate) holder: Holder,
-    /// Its place among all that the queue has ever taken; 0 as long as it has none.
-    pub(crate) place: u64,
+    /// `None` until a queue has accepted it.
+    pub(crate) place: Option<Place>,
 }
 
 impl Outgoing {
@@ -174,7 +174,7 @@ impl Outgoing {
             wait_for_ready: false,
             sent_before: false,
             holder: Holder::Call,
-            place: 0,
+            place: None,
         }
     }
 
@@ -189,7 +189,7 @@ impl Outgoing {
         }
     }
 
-    /// The memory that it takes while it waits: also that of short messages is bounded.
+    /// The memory that the request takes in a queue: its message and its bookkeeping.
     pub(crate) fn weight(&self) -> usize {
         self.len() + size_of::<Self>()
     }
@@ -199,13 +199,13 @@ impl Outgoing {
         if let Body::Copied(len) = self.body { len } else { 0 }
     }
 
-    /// The same request, of which only the facts are needed any more.
+    /// A copy without the message.
     pub(crate) fn without_body(&self) -> Self {
         Self { body: Body::Copied(0), ..*self }
     }
 
-    /// Gives it memory of its own. A large message has that already, and shares it with other nodes.
-    pub(crate) fn detach(&mut self) {
+    /// Copies the message, so that it does not keep a whole batch alive. Large messages are never part of a batch.
+    pub(crate) fn unshare(&mut self) {
         if let Body::Shared(message) = &self.body
             && message.len() < LARGE
         {
@@ -213,17 +213,22 @@ impl Outgoing {
         }
     }
 
-    /// Whether it comes too late: its caller has given it up.
+    /// Whether its deadline has passed.
     pub(crate) fn is_late(&self, now: Instant) -> bool {
         self.deadline.is_some_and(|deadline| now >= deadline)
     }
 
-    /// Whether it may give way to a newer one.
+    /// Whether [`Overflow::DropOldest`] may drop it.
     pub(crate) fn is_droppable(&self) -> bool {
         self.holder == Holder::Queue && matches!(self.awaits, Awaits::Handover | Awaits::Nothing)
     }
 
-    /// Whether somebody waits for what becomes of it.
+    /// Whether it is a one-way message that neither a call nor the ledger accounts for.
+    pub(crate) fn is_unrecorded(&self) -> bool {
+        self.holder == Holder::Queue && self.awaits == Awaits::Nothing
+    }
+
+    /// Whether a caller waits for its reply or its hand-over.
     pub(crate) fn is_awaited(&self) -> bool {
         !matches!(self.awaits, Awaits::Nothing | Awaits::NoLonger)
     }

@@ -1,13 +1,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::lag::PATIENCE;
 use futures_util::task::AtomicWaker;
 use proptest::prelude::*;
 
 use super::*;
 use crate::id::Initiator;
-use crate::link::pool::Spares;
+use crate::link::budget::{CHECK_INTERVAL, Detach};
+use crate::link::spares::Spares;
 
 /// A one-way message, which the queue holds.
 fn request(id: u64, len: usize) -> Outgoing {
@@ -41,9 +41,24 @@ fn push(queue: &mut Queue, mut request: Outgoing) -> bool {
     matches!(queue.push(&mut request, Instant::now()), Push::Queued(_))
 }
 
-fn leave(queue: &mut Queue, id: u64, waker: Option<&Arc<AtomicWaker>>) -> Leave {
-    let left = Left { id: client(id), place: 0, awaits: Awaits::NoLonger, needed: false, sent_before: false };
-    queue.leave(left, waker, Instant::now)
+fn unsent(id: u64, is_needed: bool) -> Unsent {
+    let awaits = if is_needed { Awaits::Nothing } else { Awaits::NoLonger };
+    Unsent { id: client(id), place: None, awaits, is_needed, started: Instant::now() }
+}
+
+fn leave(queue: &mut Queue, id: u64, waker: Option<&Arc<AtomicWaker>>) -> Detach {
+    queue.detach(unsent(id, false), waker, Instant::now())
+}
+
+/// Checks the budget as a blocked call does, until the node lags. Returns when that was, and how many calls were woken.
+fn wait_until_lagging(queue: &mut Queue, mut now: Instant) -> (Instant, usize) {
+    for _ in 0..1_000 {
+        now += CHECK_INTERVAL;
+        if let Some(woken) = queue.try_begin_lag(now) {
+            return (now, woken.len());
+        }
+    }
+    panic!("the node does not lag");
 }
 
 #[test]
@@ -57,7 +72,7 @@ fn one_oversized_request_is_taken_when_nothing_waits() {
 fn drop_oldest_spares_what_calls_have_left() {
     let mut queue = room_for(3);
     assert!(push(&mut queue, call(1)));
-    assert_eq!(leave(&mut queue, 1, None), Leave::Goes);
+    assert_eq!(leave(&mut queue, 1, None), Detach::Accepted);
     assert!(push(&mut queue, request(2, 1)) && push(&mut queue, request(3, 1)));
     let newest = |id| Outgoing { overflow: Overflow::DropOldest, ..request(id, 1) };
     for (id, oldest) in [(4, 2), (5, 3)] {
@@ -73,7 +88,7 @@ fn drop_oldest_spares_what_calls_have_left() {
 fn drop_oldest_drops_itself_when_nothing_else_may_go() {
     let mut queue = room_for(1);
     assert!(push(&mut queue, call(1)));
-    assert_eq!(leave(&mut queue, 1, None), Leave::Goes);
+    assert_eq!(leave(&mut queue, 1, None), Detach::Accepted);
     let mut newest = Outgoing { overflow: Overflow::DropOldest, ..request(2, 1) };
     assert!(
         matches!(queue.push(&mut newest, Instant::now()), Push::Dropped(dropped, _) if dropped[0].id == client(2))
@@ -87,9 +102,9 @@ fn drop_oldest_finds_what_has_waited_for_room() {
     let mut queue = room_for(2);
     let waits = Outgoing { overflow: Overflow::Wait, awaits: Awaits::Handover, ..request(2, 1) };
     assert!(push(&mut queue, request(1, 1)) && push(&mut queue, waits) && push(&mut queue, request(3, 1)));
-    let left = Left { id: client(2), place: 2, awaits: Awaits::Nothing, needed: true, sent_before: false };
+    let left = unsent(2, true);
     let waker = Arc::new(AtomicWaker::new());
-    assert_eq!(queue.leave(left, Some(&waker), Instant::now), Leave::Waits);
+    assert_eq!(queue.detach(left, Some(&waker), Instant::now()), Detach::Blocked);
     let drops = |queue: &mut Queue, id| {
         let mut newest = Outgoing { overflow: Overflow::DropOldest, ..request(id, 1) };
         let Push::Dropped(dropped, _) = queue.push(&mut newest, Instant::now()) else {
@@ -98,7 +113,7 @@ fn drop_oldest_finds_what_has_waited_for_room() {
         dropped[0].id.sequence()
     };
     assert_eq!([4, 5].map(|id| drops(&mut queue, id)), [1, 3]);
-    assert!(queue.withdraw(client(4), 0));
+    assert!(queue.withdraw(client(4), None));
     assert_eq!(queue.admit().len(), 1);
     assert_eq!(drops(&mut queue, 6), 2);
 }
@@ -108,21 +123,21 @@ fn drop_oldest_finds_what_has_waited_for_room() {
 fn what_calls_leave_behind_waits_for_room() {
     let mut queue = room_for(1);
     assert!((1..=5).all(|id| push(&mut queue, call(id))));
-    assert_eq!(leave(&mut queue, 1, None), Leave::Goes);
+    assert_eq!(leave(&mut queue, 1, None), Detach::Accepted);
     let wakers = [2, 3, 4, 5].map(|id| {
         let waker = Arc::new(AtomicWaker::new());
-        assert_eq!(leave(&mut queue, id, Some(&waker)), Leave::Waits);
+        assert_eq!(leave(&mut queue, id, Some(&waker)), Detach::Blocked);
         waker
     });
     assert!(queue.admit().is_empty());
     // One is given up, and one is sent; the next has its room.
-    assert!(queue.withdraw(client(2), 0));
+    assert!(queue.withdraw(client(2), None));
     assert_eq!(queue.pop().unwrap().id, client(1));
     let admitted = queue.admit();
     assert_eq!(admitted.len(), 2);
     assert!(Arc::ptr_eq(&admitted[1], &wakers[1]));
-    assert_eq!(leave(&mut queue, 3, Some(&wakers[1])), Leave::Goes);
-    assert_eq!(leave(&mut queue, 4, Some(&wakers[2])), Leave::Waits);
+    assert_eq!(leave(&mut queue, 3, Some(&wakers[1])), Detach::Accepted);
+    assert_eq!(leave(&mut queue, 4, Some(&wakers[2])), Detach::Blocked);
     assert_eq!(ids(&mut queue), [3, 4, 5]);
     assert_eq!(queue.admit().len(), 2);
     assert_eq!((queue.counts().failed, queue.missed()), (1, 0));
@@ -134,21 +149,20 @@ fn a_node_that_lags_is_left_behind() {
     let mut queue = room_for(1);
     let now = Instant::now();
     assert!((1..=4).all(|id| push(&mut queue, call(id))));
-    assert_eq!(leave(&mut queue, 1, None), Leave::Goes);
+    assert_eq!(leave(&mut queue, 1, None), Detach::Accepted);
     let waker = Arc::new(AtomicWaker::new());
-    assert_eq!(leave(&mut queue, 2, Some(&waker)), Leave::Waits);
-    assert!(queue.judge(now + PATIENCE / 2).is_none() && !queue.lags());
-    assert_eq!(queue.judge(now + 2 * PATIENCE).unwrap().len(), 1);
-    assert!(queue.lags() && queue.judge(now + 4 * PATIENCE).is_none());
-    assert_eq!(leave(&mut queue, 2, Some(&waker)), Leave::Missed);
-    assert_eq!(leave(&mut queue, 3, None), Leave::Missed);
+    assert_eq!(leave(&mut queue, 2, Some(&waker)), Detach::Blocked);
+    let (since, woken) = wait_until_lagging(&mut queue, now);
+    assert!(woken == 1 && queue.is_lagging() && queue.try_begin_lag(since + CHECK_INTERVAL).is_none());
+    assert_eq!(leave(&mut queue, 2, Some(&waker)), Detach::Dropped);
+    assert_eq!(leave(&mut queue, 3, None), Detach::Dropped);
     let later = now + Duration::from_secs(60);
-    assert!(!queue.catches_up(later));
+    assert!(!queue.try_end_lag(later));
     assert_eq!(queue.pop().unwrap().id, client(1));
     assert_eq!(queue.admit().len(), 1, "the one that has gone on");
-    assert!(!queue.catches_up(now + 3 * PATIENCE), "a moment ago");
-    assert!(queue.catches_up(later) && !queue.lags());
-    assert_eq!(leave(&mut queue, 4, None), Leave::Goes);
+    assert!(!queue.try_end_lag(since + CHECK_INTERVAL), "a moment ago");
+    assert!(queue.try_end_lag(later) && !queue.is_lagging());
+    assert_eq!(leave(&mut queue, 4, None), Detach::Accepted);
     assert_eq!(ids(&mut queue), [4]);
 }
 
@@ -157,14 +171,13 @@ fn a_node_that_lags_is_left_behind() {
 fn a_node_that_stops_between_two_calls_is_left_behind() {
     let (mut queue, now, waker) = (room_for(4), Instant::now(), Arc::new(AtomicWaker::new()));
     assert!((1..=10).all(|id| push(&mut queue, call(id))));
-    assert!((1..=4).all(|id| leave(&mut queue, id, None) == Leave::Goes));
-    assert!((5..=10).all(|id| leave(&mut queue, id, Some(&waker)) == Leave::Waits));
+    assert!((1..=4).all(|id| leave(&mut queue, id, None) == Detach::Accepted));
+    assert!((5..=10).all(|id| leave(&mut queue, id, Some(&waker)) == Detach::Blocked));
     let mut taken = VecDeque::new();
     queue.take(3 * call(1).len(), &mut taken, || now);
     assert_eq!((taken.len(), queue.admit().len()), (3, 3));
-    assert!(queue.judge(now + PATIENCE).is_none(), "it has just taken some");
-    assert_eq!(queue.judge(now + 2 * PATIENCE).unwrap().len(), 3);
-    assert!(queue.lags());
+    assert_eq!(wait_until_lagging(&mut queue, now).1, 3);
+    assert!(queue.is_lagging());
 }
 
 /// One-way messages fill its queue again as soon as it has taken some.
@@ -172,30 +185,30 @@ fn a_node_that_stops_between_two_calls_is_left_behind() {
 fn a_node_catches_up_behind_a_stream_of_one_way_messages() {
     let (mut queue, now, waker) = (room_for(4), Instant::now(), Arc::new(AtomicWaker::new()));
     assert!((1..=5).all(|id| push(&mut queue, call(id))));
-    assert!((1..=4).all(|id| leave(&mut queue, id, None) == Leave::Goes));
-    assert_eq!(leave(&mut queue, 5, Some(&waker)), Leave::Waits);
-    assert_eq!(queue.judge(now + 2 * PATIENCE).unwrap().len(), 1);
+    assert!((1..=4).all(|id| leave(&mut queue, id, None) == Detach::Accepted));
+    assert_eq!(leave(&mut queue, 5, Some(&waker)), Detach::Blocked);
+    assert_eq!(wait_until_lagging(&mut queue, now).1, 1);
     let (mut taken, later) = (VecDeque::new(), now + Duration::from_secs(60));
     for id in 6..=9 {
-        assert!(!queue.catches_up(later), "{} taken", taken.len());
+        assert!(!queue.try_end_lag(later), "{} taken", taken.len());
         let mut next = VecDeque::new();
         queue.take(call(1).len(), &mut next, || now);
         taken.extend(next);
         assert!(push(&mut queue, request(id, 1)));
     }
-    assert!(taken.len() == 4 && queue.catches_up(later));
+    assert!(taken.len() == 4 && queue.try_end_lag(later));
 }
 
-/// `missed` counts what a node has certainly not got.
+/// The ledger counts the requests of calls, so the queue must not count them again.
 #[test]
-fn what_was_sent_before_is_not_missed() {
+fn an_expired_straggler_is_not_counted_as_missed_by_the_queue() {
     let (mut queue, now) = (room_for(4), Instant::now());
     assert!((1..=2).all(|id| push(&mut queue, call(id))));
     let sent = queue.pop().unwrap();
     queue.requeue([sent].into_iter());
-    assert!((1..=2).all(|id| leave(&mut queue, id, None) == Leave::Goes));
+    assert!((1..=2).all(|id| leave(&mut queue, id, None) == Detach::Accepted));
     queue.expire(now + Duration::from_secs(60));
-    assert_eq!((queue.counts().failed, queue.missed()), (2, 1));
+    assert_eq!((queue.counts().failed, queue.missed()), (2, 0));
 }
 
 /// Who sends a message and waits for room learns that it is gone, although it was so before that.
@@ -204,8 +217,11 @@ fn a_message_that_fails_before_it_is_left_behind_is_missed() {
     let mut queue = room_for(4);
     assert!(push(&mut queue, Outgoing { overflow: Overflow::Wait, ..request(1, 1) }));
     queue.go_down(None);
-    let left = Left { id: client(1), place: 1, awaits: Awaits::Nothing, needed: true, sent_before: false };
-    assert_eq!([(); 2].map(|()| queue.leave(left, None, Instant::now)), [Leave::Missed, Leave::Goes]);
+    let left = Unsent { place: Some(Place::after(0)), ..unsent(1, true) };
+    assert_eq!(
+        [(); 2].map(|()| queue.detach(left, None, Instant::now())),
+        [Detach::Dropped, Detach::Accepted]
+    );
 }
 
 /// Although the node takes nothing meanwhile.
@@ -216,18 +232,18 @@ fn calls_that_no_longer_wait_for_room_are_forgotten() {
     for id in 2..=10_000 {
         let waker = Arc::new(AtomicWaker::new());
         assert!(push(&mut queue, call(id)));
-        assert_eq!(leave(&mut queue, id, Some(&waker)), Leave::Waits);
-        assert!(queue.withdraw(client(id), 0));
+        assert_eq!(leave(&mut queue, id, Some(&waker)), Detach::Blocked);
+        assert!(queue.withdraw(client(id), None));
     }
-    assert!(queue.leavers.len() < 200, "{}", queue.leavers.len());
+    assert!(queue.blocked.len() < 200, "{}", queue.blocked.len());
 }
 
 #[test]
 fn requests_that_come_too_late_make_room_for_calls_that_need_the_node() {
     let (mut queue, now, waker) = (room_for(1), Instant::now(), Arc::new(AtomicWaker::new()));
     assert!(push(&mut queue, request(1, 1)) && push(&mut queue, Outgoing { deadline: None, ..call(2) }));
-    let left = Left { id: client(2), place: 0, awaits: Awaits::Nothing, needed: true, sent_before: false };
-    assert_eq!(queue.leave(left, Some(&waker), || now), Leave::Waits);
+    let left = unsent(2, true);
+    assert_eq!(queue.detach(left, Some(&waker), now), Detach::Blocked);
     assert!(queue.make_room(now).is_empty());
     assert_eq!(queue.make_room(now + Duration::from_secs(2)).len(), 1);
     assert_eq!(ids(&mut queue), [2]);
@@ -242,7 +258,7 @@ fn withdrawn_requests_leave_no_trace() {
     }
     for id in 10_001..=200_000 {
         assert!(push(&mut queue, call(id)) && push(&mut queue, call(id + 1_000_000)));
-        assert!(queue.withdraw(client(id), 0) && queue.withdraw(client(id + 1_000_000), 0));
+        assert!(queue.withdraw(client(id), None) && queue.withdraw(client(id + 1_000_000), None));
     }
     assert!(queue.requests.places().len() < 10_200, "{}", queue.requests.places().len());
     assert_eq!(ids(&mut queue), (1..=10_000).collect::<Vec<_>>());
@@ -402,7 +418,7 @@ proptest! {
                     if unsent {
                         // Their calls end at this moment.
                         for request in &taken {
-                            prop_assert!(!queue.withdraw(request.id, request.place) && queue.leaves_out(request.id));
+                            prop_assert!(!queue.withdraw(request.id, request.place) && queue.take_withdrawn(request.id));
                         }
                     } else if requeue {
                         requeued |= taken.iter().any(|request| request.holder == Holder::Queue);
@@ -410,23 +426,23 @@ proptest! {
                     }
                 }
                 Step::Withdraw(id) => {
-                    queue.withdraw(client(id), 0);
+                    queue.withdraw(client(id), None);
                 }
                 Step::Leave { id, waits, needed } => {
                     let mut waiting = queue.requests.requests();
-                    let place = waiting.find(|request| request.id == client(id)).map_or(0, |request| request.place);
+                    let place = waiting.find(|request| request.id == client(id)).and_then(|request| request.place);
                     drop(waiting);
-                    let left = Left { id: client(id), place, awaits: Awaits::NoLonger, needed, sent_before: false };
-                    let left = queue.leave(left, waits.then_some(&waker), || now);
-                    prop_assert!(left != Leave::Missed || !needed);
+                    let left = Unsent { place, awaits: Awaits::NoLonger, ..unsent(id, needed) };
+                    let left = queue.detach(left, waits.then_some(&waker), now);
+                    prop_assert!(left != Detach::Dropped || !needed);
                 }
                 Step::Judge => {
-                    now += PATIENCE;
-                    queue.judge(now);
+                    now += 5 * CHECK_INTERVAL;
+                    queue.try_begin_lag(now);
                 }
                 Step::CatchUp => {
                     now += Duration::from_secs(1);
-                    queue.catches_up(now);
+                    queue.try_end_lag(now);
                 }
                 Step::Down => drop(queue.go_down(None)),
                 Step::Up => queue.go_up(),

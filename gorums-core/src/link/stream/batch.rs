@@ -8,6 +8,7 @@ use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use crate::link::channel::Channel;
+use crate::link::ids::Epoch;
 use crate::link::queue::{Body, Outgoing, SHORT, wake_all};
 use crate::link::stream::resend::{self, Resend};
 use crate::wire;
@@ -20,7 +21,7 @@ pub(crate) const RESTAMP_GROWTH: usize = 7;
 /// Short requests are one piece: the buffer into which callers copied them. A longer one is a piece that all nodes share.
 pub(crate) struct Batch {
     /// The number of the connection.
-    epoch: u32,
+    epoch: Epoch,
     pieces: VecDeque<Bytes>,
     len: usize,
     /// Empty between calls; kept to reuse its memory.
@@ -29,7 +30,7 @@ pub(crate) struct Batch {
 }
 
 impl Batch {
-    pub(crate) fn new(epoch: u32) -> Self {
+    pub(crate) fn new(epoch: Epoch) -> Self {
         Self { epoch, pieces: VecDeque::new(), len: 0, taken: VecDeque::new(), resend: Resend::default() }
     }
 
@@ -131,7 +132,7 @@ impl Batch {
             }
             if awaited && resend::is_repeatable(&request) {
                 let mut request = Outgoing { body: Body::Shared(message), ..request };
-                request.detach();
+                request.unshare();
                 let len = request.len();
                 self.resend.remember(std::iter::once(request), len, channel);
             }
@@ -228,7 +229,7 @@ mod tests {
             expected.extend(message);
             now = Instant::now();
         }
-        let mut batch = Batch::new(1);
+        let mut batch = Batch::new(Epoch(1));
         batch.fill(channel, 1 << 20);
         assert_eq!(batch.len(), expected.len());
         let mut written = Vec::new();
@@ -249,7 +250,7 @@ mod tests {
         let message = Bytes::from(vec![7; 16 << 10]);
         let mut request = request(channel, Body::Shared(message.clone()), false);
         assert!(channel.offer(&mut request, Instant::now()).is_ok());
-        let mut batch = Batch::new(1);
+        let mut batch = Batch::new(Epoch(1));
         batch.fill(channel, 1 << 20);
         assert_eq!(batch.next(usize::MAX).last().unwrap().as_ptr_range().end, message.as_ptr_range().end);
     }
@@ -259,7 +260,7 @@ mod tests {
     fn what_may_be_sent_again_keeps_little_memory() {
         let nodes = Node::detached(1);
         let (channel, pending) = (nodes.nodes()[0].channel(), nodes.pool().pending());
-        let (mut batch, now) = (Batch::new(1), Instant::now());
+        let (mut batch, now) = (Batch::new(Epoch(1)), Instant::now());
         let mut written = Vec::new();
         for _ in 0..100 {
             let targets = Targets::Many(nodes.members().clone());
@@ -290,11 +291,11 @@ mod tests {
             assert!(channel.offer(&mut Outgoing::new(id, body, Awaits::Reply), now).is_ok());
             (id, ended)
         });
-        let mut batch = Batch::new(1);
+        let mut batch = Batch::new(Epoch(1));
         let mut copied = channel.with_queue(|queue| queue.take(1 << 20, &mut batch.taken, || now));
         for (id, ended) in calls {
             if ended == Some(false) {
-                assert!(!channel.withdraw(id, 0), "it is in the batch");
+                assert!(!channel.withdraw(id, None), "it is in the batch");
             }
             if ended.is_some() {
                 pending.end(id, |_| {}).unwrap();

@@ -15,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::error::{Fault, NodeErrorKind, Source};
 use crate::link::channel::Channel;
+use crate::link::ids::Epoch;
 use crate::link::queue::{Outgoing, Queue};
 use crate::link::router::MessageRouter;
 use crate::link::serving::Dispatch;
@@ -82,7 +83,7 @@ impl<T: Transport> Driver<T> {
         &mut self.transport
     }
 
-    pub(crate) fn epoch(&self) -> u32 {
+    pub(crate) fn epoch(&self) -> Epoch {
         self.router.outbox().epoch()
     }
 
@@ -222,7 +223,7 @@ impl<T: Transport> Driver<T> {
 
     /// Fails the calls on this stream, and ends the channel unless another stream follows.
     fn fail_calls(&self, lost: Option<Source>) {
-        let (channel, pending) = (self.channel(), self.channel().pool().pending());
+        let channel = self.channel();
         if !self.router.is_retired() {
             channel.end(lost.as_ref());
         }
@@ -231,10 +232,7 @@ impl<T: Transport> Driver<T> {
         } else {
             Fault::sent(NodeErrorKind::ConnectionLost, lost)
         };
-        // This looks at every call in flight.
-        if pending.open() > 0 {
-            pending.fail_sent(channel.ordinal(), self.epoch(), &fault);
-        }
+        channel.fail_sent(self.epoch(), &fault);
     }
 }
 

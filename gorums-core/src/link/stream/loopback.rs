@@ -84,7 +84,7 @@ impl Transport for Loopback {
 fn route_control(router: &mut MessageRouter, control: Option<BytesMut>) -> Result<(), TransportError> {
     let mut messages = Messages::new(usize::MAX);
     for piece in
-        router.channel().uploads().take(router.outbox()).into_iter().chain(control.map(BytesMut::freeze))
+        router.channel().take_chunks(router.outbox()).into_iter().chain(control.map(BytesMut::freeze))
     {
         messages.add(piece);
         while let Some(message) = messages.next_message()? {

@@ -304,7 +304,7 @@ impl Network {
                     self.precedence.record_passed(self.batch.len());
                 }
                 if router.outbox().has_uploads() {
-                    for piece in self.channel.uploads().take(router.outbox()) {
+                    for piece in self.channel.take_chunks(router.outbox()) {
                         self.batch.push(piece);
                     }
                 }

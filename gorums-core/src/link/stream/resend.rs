@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 
 use crate::error::{Fault, NodeErrorKind};
 use crate::link::channel::Channel;
+use crate::link::ids::Epoch;
 use crate::link::queue::{Awaits, Outgoing};
 use crate::transport::TransportError;
 
@@ -15,7 +16,7 @@ pub(super) fn is_repeatable(request: &Outgoing) -> bool {
 
 /// Settles the requests that were sent on a broken stream: they are sent again if their method allows it, and fail
 /// otherwise.
-pub(super) fn settle(channel: &Channel, epoch: u32, sent: Vec<Outgoing>, error: &TransportError) {
+pub(super) fn settle(channel: &Channel, epoch: Epoch, sent: Vec<Outgoing>, error: &TransportError) {
     let pool = channel.pool();
     let ordinal = channel.ordinal();
     // Newest first: a call that has asked this node more than once waits for the last of its requests.
@@ -33,7 +34,7 @@ pub(super) fn settle(channel: &Channel, epoch: u32, sent: Vec<Outgoing>, error: 
     } else {
         Fault::unsent(NodeErrorKind::Unavailable, Some(source))
     };
-    pool.pending().fail_sent(ordinal, epoch, &fault);
+    channel.fail_sent(epoch, &fault);
     let places: Vec<_> = again.iter().map(|request| (request.id, request.place)).collect();
     channel.with_queue(|queue| queue.requeue(again.into_iter()));
     // A call that ended before its request was back in the queue could not withdraw it.
@@ -83,7 +84,7 @@ impl Resend {
             old -= usize::from(is_old);
             let is_open = channel.pool().pending().is_open(request.id, channel.ordinal());
             if is_open && is_old {
-                request.detach();
+                request.unshare();
             }
             is_open
         });

@@ -54,19 +54,19 @@ impl Spares {
         None
     }
 
-    pub(super) fn open(&self) {
+    pub(crate) fn open(&self) {
         self.0.lock().get_or_insert_default();
     }
 
     /// Gives up those that no request has taken since this was last called. Returns how many are left.
-    pub(super) fn age(&self) -> usize {
+    pub(crate) fn age(&self) -> usize {
         self.0.lock().as_mut().map_or(0, |spares| {
             spares.retain_mut(|spare| std::mem::take(&mut spare.is_recent));
             spares.len()
         })
     }
 
-    pub(super) fn close(&self) {
+    pub(crate) fn close(&self) {
         *self.0.lock() = None;
     }
 }

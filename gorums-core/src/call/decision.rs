@@ -1,0 +1,109 @@
+//! The loop that feeds a quorum rule with the results of the nodes. Calls and [`each`](crate::Each) share it.
+
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use tokio::time::{Sleep, sleep};
+
+use crate::call::stage::WouldDecide;
+use crate::error::NodeError;
+use crate::id::NodeId;
+use crate::quorum::{QuorumRule, Verdict};
+
+/// The reply or error of one node.
+pub(super) type NodeResult<T> = (NodeId, Result<T, NodeError>);
+
+/// Where a [`Decision`] gets the results of the nodes from.
+pub(super) trait Results<T> {
+    /// The next result; `None` after the last. `rule` tells which sets of nodes could decide the call.
+    fn poll_result(&mut self, rule: WouldDecide<'_>, cx: &mut Context<'_>) -> Poll<Option<NodeResult<T>>>;
+
+    /// Has a staged call choose other nodes in place of those that have failed.
+    fn replace_failed(&mut self, failed: &[NodeError], rule: WouldDecide<'_>);
+
+    /// Lets other tasks run before a call fails. Otherwise, a caller that repeats it at once could starve them.
+    fn poll_yield(&mut self, cx: &mut Context<'_>) -> Poll<()>;
+
+    /// Notes that the rule has decided, and that its grace period runs. Returns whether more results can still arrive.
+    fn continue_in_grace(&mut self) -> bool;
+}
+
+/// The state of the loop. The rule itself stays with the future, which may replace it before the start.
+#[derive(Default)]
+pub(super) struct Decision {
+    /// `None` until the rule has been given the nodes.
+    pub(super) verdict: Option<Verdict>,
+    /// The latest error of each node that has failed.
+    pub(super) errors: Vec<NodeError>,
+    /// How long to take further results after the rule has decided.
+    pub(super) grace: Duration,
+    grace_timer: Option<Pin<Box<Sleep>>>,
+}
+
+impl Decision {
+    /// Ready when the verdict is final and the grace period is over, or when there are no more results.
+    #[inline(always)]
+    pub(super) fn poll<T>(
+        &mut self,
+        rule: &mut impl QuorumRule<T>,
+        results: &mut impl Results<T>,
+        cx: &mut Context<'_>,
+    ) -> Poll<()> {
+        debug_assert!(self.verdict.is_some(), "the rule has not been given its nodes");
+        loop {
+            match self.verdict {
+                Some(Verdict::Impossible(_)) => return results.poll_yield(cx),
+                Some(Verdict::Decided) => {
+                    if self.grace.is_zero() || !results.continue_in_grace() || self.poll_grace(cx).is_ready()
+                    {
+                        return Poll::Ready(());
+                    }
+                }
+                Some(Verdict::Undecided) | None => {}
+            }
+            let would_decide: WouldDecide<'_> = &|nodes, has| rule.would_decide(nodes, has);
+            let Some((node, result)) = ready!(results.poll_result(would_decide, cx)) else {
+                return Poll::Ready(());
+            };
+            if let Err(error) = &result {
+                error.clone().replace_in(&mut self.errors);
+                results.replace_failed(&self.errors, would_decide);
+            }
+            let verdict = rule.reply(node, result);
+            if !self.is_decided() {
+                self.verdict = Some(verdict);
+            }
+        }
+    }
+
+    fn poll_grace(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        self.grace_timer.get_or_insert_with(|| Box::pin(sleep(self.grace))).as_mut().poll(cx)
+    }
+
+    #[inline]
+    pub(super) fn is_decided(&self) -> bool {
+        matches!(self.verdict, Some(Verdict::Decided))
+    }
+
+    /// The output of a rule for `size` nodes, or why it has none.
+    #[inline]
+    pub(super) fn finish<T, R: QuorumRule<T>>(
+        &mut self,
+        rule: R,
+        size: usize,
+    ) -> Result<R::Output, Shortfall> {
+        let needed = rule.counts().map_or(0, |quorum| quorum.needed(size));
+        match self.verdict.take() {
+            Some(Verdict::Impossible(reason)) => Err(Shortfall { needed, reason: Some(reason) }),
+            _ => rule.output().ok_or(Shortfall { needed, reason: None }),
+        }
+    }
+}
+
+/// What the error of a call says about its rule.
+pub(super) struct Shortfall {
+    /// How many replies the rule needs; 0 if it does more than count.
+    pub(super) needed: usize,
+    pub(super) reason: Option<crate::error::Reason>,
+}

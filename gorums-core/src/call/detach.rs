@@ -1,0 +1,121 @@
+//! Detaches the unsent work of a successful call, so that slower nodes still get it after the call has returned.
+//!
+//! A node has room for only so much of such work. Without room, the call waits for as long as the
+//! [budget](crate::link::budget) of the node lasts.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker, ready};
+
+use futures_util::task::AtomicWaker;
+use smallvec::SmallVec;
+use tokio::time::{Instant, Sleep, sleep_until};
+
+use crate::error::{Fault, NodeErrorKind};
+use crate::id::MessageId;
+use crate::link::budget::{CHECK_INTERVAL, Detach};
+use crate::link::node::Node;
+use crate::link::queue::Unsent;
+
+/// What a call has yet to send to one node.
+#[derive(Clone, Copy)]
+pub(super) enum Work {
+    /// A request in the queue of the node.
+    Request(Unsent),
+    /// The remaining chunks of the upload with this id.
+    Upload(MessageId),
+}
+
+impl Work {
+    /// Tries to detach the work. A blocked request registers `waker`, and a blocked upload `task`.
+    fn detach(self, node: &Node, waker: Option<&Arc<AtomicWaker>>, task: &Waker) -> Detach {
+        let channel = node.channel();
+        match self {
+            Self::Request(unsent) => channel.detach(unsent, waker),
+            Self::Upload(id) => {
+                let outcome = channel.uploads().detach(id, channel.pool().options().queue_limit, task);
+                if outcome == Detach::Dropped {
+                    self.give_up(node);
+                }
+                outcome
+            }
+        }
+    }
+
+    fn give_up(self, node: &Node) {
+        match self {
+            Self::Request(unsent) => node.channel().give_up(unsent.id, unsent.place),
+            Self::Upload(id) => {
+                node.channel().fail(id, Fault::sent(NodeErrorKind::Lagging, None));
+                node.channel().give_up(id, None);
+            }
+        }
+    }
+}
+
+/// The work of one call for which nodes have no room yet. Dropping it gives that work up.
+#[derive(Default)]
+pub(super) struct Detaching {
+    blocked: SmallVec<[(Node, Work); 2]>,
+    /// The nodes whose work was dropped while the call waited.
+    pub(super) dropped: SmallVec<[Node; 2]>,
+    waker: Arc<AtomicWaker>,
+    next_check: Option<Pin<Box<Sleep>>>,
+    deadline: Option<Instant>,
+}
+
+impl Detaching {
+    /// Detaches `work` at once if the node has room. Otherwise adds it to `detaching`, which the call then has to poll.
+    #[inline]
+    pub(super) fn begin(
+        detaching: &mut Option<Box<Self>>,
+        node: &Node,
+        work: Work,
+        deadline: Option<Instant>,
+    ) -> Detach {
+        let outcome = work.detach(node, None, Waker::noop());
+        if outcome == Detach::Blocked {
+            tracing::debug!(node = %node.id(), "call waits for room in the node's backlog");
+            let detaching = detaching.get_or_insert_default();
+            detaching.blocked.push((node.clone(), work));
+            detaching.deadline = deadline;
+        }
+        outcome
+    }
+
+    /// Ready when all work was accepted or dropped.
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        self.waker.register(cx.waker());
+        loop {
+            self.blocked.retain(|(node, work)| {
+                let outcome = work.detach(node, Some(&self.waker), cx.waker());
+                if outcome == Detach::Dropped {
+                    self.dropped.push(node.clone());
+                }
+                outcome == Detach::Blocked
+            });
+            if self.blocked.is_empty() {
+                return Poll::Ready(());
+            }
+            let next_check = self.next_check.get_or_insert_with(|| {
+                let check = Instant::now() + CHECK_INTERVAL;
+                Box::pin(sleep_until(self.deadline.map_or(check, |deadline| deadline.min(check))))
+            });
+            ready!(next_check.as_mut().poll(cx));
+            self.next_check = None;
+            self.blocked.iter().for_each(|(node, _)| node.channel().make_room());
+        }
+    }
+
+    /// Withdraws the requests that still have no room. Returns their nodes.
+    pub(super) fn withdraw(&mut self) -> impl Iterator<Item = Node> {
+        let is_withdrawn = |(node, work): &(Node, Work)| matches!(work, Work::Request(unsent) if node.channel().withdraw(unsent.id, unsent.place));
+        std::mem::take(&mut self.blocked).into_iter().filter(is_withdrawn).map(|(node, _)| node)
+    }
+}
+
+impl Drop for Detaching {
+    fn drop(&mut self) {
+        self.blocked.iter().for_each(|(node, work)| work.give_up(node));
+    }
+}

@@ -1,0 +1,73 @@
+//! When a call has to end without its replies: at its deadline, or when the caller of the handler that made it has gone.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use tokio::time::{Instant, Sleep, sleep_until};
+use tokio_util::sync::WaitForCancellationFutureOwned;
+
+use crate::error::QuorumErrorKind;
+use crate::link::handling::{self, WaitsForOthers};
+use crate::link::pool::Pool;
+
+#[derive(Default)]
+pub(super) struct Expiry {
+    pub(super) deadline: Option<Instant>,
+    /// Created when the deadline is near.
+    timer: Option<Pin<Box<Sleep>>>,
+    /// Set if a handler has made the call.
+    handler: Option<Box<Handler>>,
+}
+
+/// The ties between a call and the handler that made it.
+struct Handler {
+    /// Resolves when the caller of the handler has gone.
+    caller_gone: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
+    _waits: WaitsForOthers,
+}
+
+impl Expiry {
+    /// The expiry of a call that starts now. A call `with_replies` inherits the deadline and the cancellation of the
+    /// current handler (G8).
+    #[inline(always)]
+    pub(super) fn new(deadline: Option<Instant>, with_replies: bool) -> Self {
+        let Some(inherited) = handling::inherit(with_replies) else {
+            return Self { deadline, ..Self::default() };
+        };
+        let caller_gone = inherited.cancellation.map(|caller| Box::pin(caller.cancelled_owned()));
+        Self {
+            deadline: deadline.into_iter().chain(inherited.deadline).min(),
+            timer: None,
+            handler: Some(Box::new(Handler { caller_gone, _waits: inherited.waits })),
+        }
+    }
+
+    /// Lets a successful call go on even if the caller of its handler goes away.
+    pub(super) fn outlive_handler(&mut self) {
+        if let Some(handler) = &mut self.handler {
+            handler.caller_gone = None;
+        }
+    }
+
+    /// Notes that the handler no longer waits for the call.
+    #[inline]
+    pub(super) fn release_handler(&mut self) {
+        self.handler = None;
+    }
+
+    /// Ready, with the reason, when the call has to end. If the call has an entry in `pool`, the clock of the pool saves it a timer.
+    #[inline]
+    pub(super) fn poll(&mut self, pool: Option<&Arc<Pool>>, cx: &mut Context<'_>) -> Poll<QuorumErrorKind> {
+        if let Some(deadline) = self.deadline
+            && (self.timer.is_some() || !pool.is_some_and(|pool| pool.wakes_before(deadline)))
+            && self.timer.get_or_insert_with(|| Box::pin(sleep_until(deadline))).as_mut().poll(cx).is_ready()
+        {
+            return Poll::Ready(QuorumErrorKind::DeadlineExceeded);
+        }
+        match self.handler.as_mut().and_then(|handler| handler.caller_gone.as_mut()) {
+            Some(gone) => gone.as_mut().poll(cx).map(|()| QuorumErrorKind::Cancelled),
+            None => Poll::Pending,
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! How a call begins: [admission control](crate::link::admission) refuses it, or it gets an entry in the table of calls.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::{CLOCK_TOLERANCE, Flight, Kind, Phase, Refusal};
+use crate::error::NodeErrorKind;
+use crate::link::admission::Ticket;
+use crate::link::entry::{Entry, Mode};
+use crate::link::ids::Target;
+
+impl Flight {
+    /// Puts the call into the table, unless it is refused. `prepare` changes its new entry.
+    #[inline(always)]
+    pub(in crate::call) fn admit(&mut self, mode: Mode, prepare: impl FnOnce(&mut Entry)) {
+        let Some(pool) = self.targets.iter().next().map(|node| node.channel().pool()) else { return };
+        let (roster, now, deadline) = (self.targets.roster(), self.started, self.deadline());
+        let is_controlled = match self.kind {
+            Kind::Unary => pool.options().admission_control,
+            // Their durations say nothing about a queue.
+            Kind::Streaming | Kind::Upload | Kind::OneWay => false,
+        };
+        if let (true, Some(roster), Some(deadline)) = (is_controlled, &roster, deadline)
+            && self.ticket.insert(roster.admit(&pool.gates, self.method, now, deadline)).is_refused()
+        {
+            self.targets.iter().for_each(|node| node.counters().refused());
+            return self.refuse(NodeErrorKind::Overloaded, Some(Ticket::pause(deadline - now)));
+        }
+        let registered = pool.pending().register(|entry| {
+            entry.begin(roster, mode, now);
+            entry.set_deadline(deadline);
+            prepare(entry);
+        });
+        match registered {
+            Some(id) => self.phase = Phase::Running(id),
+            None => self.refuse(NodeErrorKind::QueueFull, None),
+        }
+    }
+
+    /// Fails the call at every node, after a pause if one is given.
+    #[cold]
+    fn refuse(&mut self, kind: NodeErrorKind, pause: Option<Duration>) {
+        // `send` may be called outside of a runtime.
+        let pause = pause.filter(|_| tokio::runtime::Handle::try_current().is_ok());
+        self.omitted = Target::all(self.size()).collect();
+        self.phase = Phase::Refused(Box::new(Refusal { kind, pause: pause.map(sleep).map(Box::pin) }));
+    }
+
+    /// Reports the end of the call to admission control. Its last reply came at `answered`, and `is_complete` says that it
+    /// needed no more.
+    #[inline(always)]
+    pub(super) fn end_ticket(&mut self, answered: Option<Instant>, is_complete: bool) {
+        let (Some(ticket), Some(deadline)) = (self.ticket.take(), self.deadline()) else { return };
+        if is_complete && self.counts.successes > 0 {
+            return ticket.end(answered, deadline);
+        }
+        let now = Instant::now();
+        if now + CLOCK_TOLERANCE >= deadline {
+            ticket.end(Some(deadline), deadline);
+        } else if !is_complete && self.counts() == (0, 0) {
+            ticket.abandon(now, deadline);
+        } else {
+            ticket.end(answered, deadline);
+        }
+    }
+}

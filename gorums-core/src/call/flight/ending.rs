@@ -1,0 +1,261 @@
+//! How a call ends, and what that means for each of its requests.
+//!
+//! | the request is | after success | otherwise |
+//! |---|---|---|
+//! | replied or skipped | nothing | nothing |
+//! | failed, missed, or held for a retry | counted as missed | nothing |
+//! | queued | moves to the node's [ledger](crate::link::ledger), and is detached | withdrawn |
+//! | sent | moves to the ledger; the rest of an upload is detached | cancelled |
+//!
+//! Staged calls need not reach every node: they count nothing, and withdraw what is queued. Streaming calls are always cancelled.
+
+use std::task::{Context, Poll, ready};
+
+use tokio::time::Instant;
+
+use super::{Flight, Kind, Phase, Summary};
+use crate::call::detach::{Detaching, Work};
+use crate::error::{Fault, NodeError, NodeErrorKind};
+use crate::id::MessageId;
+use crate::link::entry::{Entry, Progress, RawReply, Record, Records};
+use crate::link::handling;
+use crate::link::ids::Target;
+use crate::link::ledger::Straggler;
+use crate::link::queue::{Awaits, Unsent};
+use crate::observe::CallOutcome;
+
+impl Flight {
+    /// Ends the call as a success. Ready when slower nodes have room for their requests, or lag.
+    #[inline(always)]
+    pub(crate) fn poll_succeed(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        self.record_success();
+        self.expiry.release_handler();
+        self.end();
+        self.poll_detached(cx)
+    }
+
+    /// Like [`poll_succeed`](Self::poll_succeed), but the call keeps its entry, so that the caller can read its stragglers.
+    pub(crate) fn poll_succeed_with_stragglers(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let was_running = matches!(self.phase, Phase::Running(_));
+        self.record_success();
+        let snapshot = |entry: &mut Entry| {
+            entry.report_each_reply();
+            (Records::from_slice(entry.records()), entry.answered)
+        };
+        if let Some(id) = self.id().filter(|_| was_running)
+            && let Some((records, answered)) = self.with_entry(snapshot)
+        {
+            self.expiry.outlive_handler();
+            self.end_ticket(answered, true);
+            for (target, _) in by_target(&records).filter(|(_, progress)| *progress == Progress::Queued) {
+                self.detach_request(id, target, Awaits::Reply);
+            }
+        }
+        self.poll_detached(cx)
+    }
+
+    #[inline(always)]
+    fn record_success(&mut self) {
+        self.record_outcome(CallOutcome::Ok);
+        match &mut self.phase {
+            Phase::Running(id) => self.phase = Phase::Succeeded(*id),
+            // The call has ended first: all nodes have answered, or the deadline has passed during a grace period.
+            Phase::Closed(summary) if summary.counts_on_success => {
+                summary.counts_on_success = false;
+                let records = summary.records.clone();
+                by_target(&records).for_each(|(target, progress)| self.count_missed(target, progress));
+            }
+            Phase::Succeeded(_) | Phase::Closed(_) | Phase::Refused(_) | Phase::Finished => {}
+        }
+    }
+
+    #[inline]
+    fn poll_detached(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let Some(detaching) = &mut self.detaching else { return Poll::Ready(()) };
+        ready!(detaching.poll(cx));
+        self.detaching = None;
+        Poll::Ready(())
+    }
+
+    /// Ends the call, and discards the replies that the caller has not taken.
+    #[inline]
+    pub(crate) fn end(&mut self) {
+        if let Some(id) = self.id() {
+            self.remove_entry(id, None);
+        }
+    }
+
+    /// Ends a call whose errors will be reported. Returns the replies that the caller has not taken, and how many more were
+    /// replaced by newer ones.
+    pub(in crate::call) fn close(&mut self) -> (Vec<RawReply>, usize) {
+        let mut unread = (Vec::new(), 0);
+        let Some(id) = self.id() else { return unread };
+        // Withdraw while the entry exists. Then a request that is still marked as queued is never sent, as its error will say.
+        let records = self.with_entry(|entry| Records::from_slice(entry.records())).unwrap_or_default();
+        for (target, _) in by_target(&records).filter(|(_, progress)| *progress == Progress::Queued) {
+            self.node(target).channel().withdraw(id, self.place(target));
+        }
+        self.remove_entry(id, Some(&mut unread));
+        unread
+    }
+
+    /// Removes the entry, and applies the table above. `unread` is given by [`close`](Self::close).
+    fn remove_entry(&mut self, id: MessageId, unread: Option<&mut (Vec<RawReply>, usize)>) {
+        let has_succeeded = matches!(self.phase, Phase::Succeeded(_));
+        let (goes_on, is_closing) = (has_succeeded && self.kind.outlives_success(), unread.is_some());
+        let summarize = |entry: &mut Entry| {
+            if let Some(unread) = unread {
+                *unread = (entry.take_replies(), entry.take_replaced());
+            }
+            if entry.is_staged() {
+                entry.measure_unanswered(Instant::now());
+            } else if goes_on {
+                // Under the lock of the entry, so that a reply always finds the record in one of the two places.
+                self.move_to_ledgers(id, entry.records(), is_closing);
+            }
+            (Records::from_slice(entry.records()), entry.answered, entry.is_staged(), entry.is_overrun())
+        };
+        let removed = self.pool().and_then(|pool| pool.pending().end(id, summarize));
+        debug_assert!(removed.is_some(), "only its flight removes the entry of a call");
+        self.phase = Phase::Finished;
+        let Some((records, answered, is_staged, is_overrun)) = removed else { return };
+        self.end_ticket(answered, has_succeeded || records.iter().all(|record| !record.progress.is_open()));
+        let needs_every_node = goes_on && !is_staged;
+        for (target, progress) in by_target(&records) {
+            let channel = self.node(target).channel();
+            match progress {
+                // A broken stream may have put it back since `close` withdrew it.
+                Progress::Queued if is_closing => _ = channel.withdraw(id, self.place(target)),
+                Progress::Queued if needs_every_node => {
+                    self.detach_request(id, target, Awaits::NoLonger);
+                    self.detach_upload(id, target);
+                    continue;
+                }
+                Progress::Queued => channel.give_up(id, self.place(target)),
+                Progress::Sent(_) if goes_on => {
+                    self.detach_upload(id, target);
+                    continue;
+                }
+                Progress::Sent(_) => channel.cancel(id),
+                // Nodes keep replying to an overrun call until they are told to stop.
+                _ if is_overrun => channel.cancel(id),
+                _ if self.kind == Kind::Upload => channel.uploads().remove(id),
+                Progress::Held
+                | Progress::Replied
+                | Progress::Failed
+                | Progress::Missed
+                | Progress::Skipped => {}
+            }
+            if needs_every_node {
+                self.count_missed(target, progress);
+            }
+        }
+        let counts_on_success = !has_succeeded && !is_staged && self.kind.outlives_success();
+        if is_closing
+            || counts_on_success && records.iter().any(|record| record.progress != Progress::Replied)
+        {
+            self.phase = Phase::Closed(Box::new(Summary { records, counts_on_success }));
+        }
+    }
+
+    /// Enters the requests that are still in flight into the ledgers of their nodes.
+    #[inline(always)]
+    fn move_to_ledgers(&self, id: MessageId, records: &[Record], is_closing: bool) {
+        for (node, record) in self.targets.iter().zip(records) {
+            let sent_on = match record.progress {
+                Progress::Sent(epoch) => Some(epoch),
+                Progress::Queued if !is_closing => None,
+                _ => continue,
+            };
+            let (channel, is_one_way) = (node.channel(), self.kind == Kind::OneWay);
+            let straggler =
+                Straggler { channel: channel.ordinal(), sent_on, deadline: self.deadline(), is_one_way };
+            channel.endpoint().ledger().insert(id, straggler, Instant::now);
+        }
+    }
+
+    /// Counts a request of a successful call as missed, unless the node has replied to it or was skipped.
+    #[inline]
+    fn count_missed(&self, target: Target, progress: Progress) {
+        if !matches!(progress, Progress::Replied | Progress::Skipped) {
+            self.node(target)
+                .channel()
+                .record_missed(&format_args!("its call succeeded while it was {progress:?}"));
+        }
+    }
+
+    fn detach_request(&mut self, id: MessageId, target: Target, awaits: Awaits) {
+        let unsent =
+            Unsent { id, place: self.place(target), awaits, is_needed: false, started: self.started };
+        self.detach(target, Work::Request(unsent));
+    }
+
+    #[inline]
+    fn detach_upload(&mut self, id: MessageId, target: Target) {
+        if self.kind == Kind::Upload {
+            self.detach(target, Work::Upload(id));
+        }
+    }
+
+    fn detach(&mut self, target: Target, work: Work) {
+        Detaching::begin(&mut self.detaching, self.targets.get(target.index()), work, self.expiry.deadline);
+    }
+
+    /// Takes an error for each node that had not answered when the call was [closed](Self::close) for the reason `kind`.
+    /// `last_fault` returns the last failure of a node that was waiting for a retry.
+    pub(in crate::call) fn take_unanswered(
+        &mut self,
+        kind: &NodeErrorKind,
+        last_fault: impl Fn(Target) -> Option<Fault>,
+    ) -> Vec<(Target, NodeError)> {
+        let mut errors = self.take_omitted();
+        let Phase::Closed(summary) = &mut self.phase else { return errors };
+        let records = summary.records.clone();
+        for record in summary.records.iter_mut().filter(|record| record.progress.is_open()) {
+            record.progress = Progress::Failed;
+        }
+        for (target, record) in Target::all(records.len()).zip(records) {
+            let mut fault = match record.progress {
+                Progress::Held => last_fault(target).unwrap_or(Fault::unsent(NodeErrorKind::Cancelled, None)),
+                Progress::Queued => self.unanswered_fault(target, kind, false),
+                Progress::Sent(_) => self.unanswered_fault(target, kind, true),
+                Progress::Replied | Progress::Failed | Progress::Missed | Progress::Skipped => continue,
+            };
+            record.apply_doubt(&mut fault);
+            errors.push((target, self.error(target, fault)));
+        }
+        errors
+    }
+
+    /// The fault of a request that was in flight when its call ended, with the most helpful cause that is known.
+    fn unanswered_fault(&self, target: Target, kind: &NodeErrorKind, sent: bool) -> Fault {
+        let channel = self.node(target).channel();
+        let down = channel.down_because();
+        let (kind, source) = match kind {
+            NodeErrorKind::DeadlineExceeded => {
+                channel.counters().failed(kind.clone());
+                (kind.clone(), handling::turn_held(channel).or(down))
+            }
+            // "No connection" says more than "the call ended".
+            NodeErrorKind::Cancelled if !sent && down.is_some() => (NodeErrorKind::Unavailable, down),
+            _ => (kind.clone(), None),
+        };
+        Fault { sent, ..Fault::unsent(kind, source) }
+    }
+}
+
+impl Drop for Flight {
+    fn drop(&mut self) {
+        if self.observed.is_some() {
+            let outcome = if self.is_open() { CallOutcome::Dropped } else { CallOutcome::Ended };
+            self.record_outcome(outcome);
+        }
+        self.end();
+        self.end_ticket(None, false);
+    }
+}
+
+#[inline]
+fn by_target(records: &[Record]) -> impl Iterator<Item = (Target, Progress)> {
+    Target::all(records.len()).zip(records.iter().map(|record| record.progress))
+}

@@ -1,0 +1,68 @@
+//! The encoded requests of a call that asks some nodes later, or more than once.
+
+use bytes::{Bytes, BytesMut};
+use tokio::time::Instant;
+use tonic::metadata::MetadataMap;
+
+use crate::call::flight::Flight;
+use crate::call::request::{Template, Timing, encode, offer};
+use crate::codec::payload::Payload;
+use crate::error::Fault;
+use crate::link::ids::Target;
+
+pub(super) struct PreparedRequests {
+    pub(super) template: Template,
+    pub(super) shared: Result<Prepared, Fault>,
+    /// For each target, the request that interceptors have made for it, if any. Empty without interceptors.
+    pub(super) overrides: Vec<Option<Result<Prepared, Fault>>>,
+}
+
+/// An encoded request without its envelope, which depends on the time that is left.
+pub(super) struct Prepared {
+    pub(super) encoded: Bytes,
+    /// The request itself, if one of the nodes is in this process.
+    pub(super) local: Option<Payload>,
+    pub(super) metadata: Option<Box<MetadataMap>>,
+}
+
+impl PreparedRequests {
+    /// The request for a node, or why there is none.
+    fn get(&self, target: Target) -> &Result<Prepared, Fault> {
+        self.overrides.get(target.index()).and_then(Option::as_ref).unwrap_or(&self.shared)
+    }
+
+    /// Whether there is a request that can be sent to a node.
+    pub(super) fn contains(&self, target: Target) -> bool {
+        self.get(target).is_ok()
+    }
+
+    /// Offers a request that the call has held back. Does nothing if it is no longer held.
+    pub(super) fn release(&self, flight: &mut Flight, target: Target, now: Instant) {
+        if flight.with_entry(|entry| entry.release(target, now)) == Some(true) {
+            tracing::debug!(node = %flight.node(target).id(), method = flight.method, "call asks a node that it held back");
+            self.offer(flight, target, now);
+        }
+    }
+
+    /// Offers its request to a node, with the time that is left. If there is none, the call fails there.
+    pub(super) fn offer(&self, flight: &mut Flight, target: Target, now: Instant) {
+        let (Some(id), node) = (flight.id(), flight.node(target)) else { return };
+        let Prepared { encoded, local, metadata } = match self.get(target) {
+            Ok(request) => request,
+            Err(fault) => return node.channel().fail(id, fault.clone()),
+        };
+        let (timing, metadata) = (Timing::new(flight.deadline(), now), metadata.as_deref());
+        let outline = self.template.outline(id, timing, metadata);
+        let body = if let Some(payload) = local.as_ref().filter(|_| node.channel().is_local()) {
+            self.template.local(payload.clone(), timing, metadata, outline.encoded_len(encoded.len()))
+        } else {
+            encode(node, &outline, encoded.len(), |buf: &mut BytesMut| buf.extend_from_slice(encoded))
+        };
+        let mut request = self.template.outgoing(id, body, flight.kind.awaits(), timing);
+        if let Err(fault) = offer(node, &mut request, now) {
+            node.channel().fail(id, fault);
+        }
+        flight.places.resize(flight.size(), None);
+        flight.places[target.index()] = request.place;
+    }
+}

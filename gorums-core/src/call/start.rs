@@ -1,0 +1,241 @@
+//! How a call starts: it is registered, and its request is encoded and offered to the queue of each node. None of this waits.
+
+use std::mem;
+use std::time::Duration;
+
+use smallvec::SmallVec;
+use tokio::time::Instant;
+
+use crate::call::description::Description;
+use crate::call::expiry::Expiry;
+use crate::call::flight::{Counts, Flight, Kind, Phase, Places};
+use crate::call::intercept::{Override, ReplyChain};
+use crate::call::observed::{Observed, inject_context};
+use crate::call::request::{Timing, offer};
+use crate::call::retry::Retries;
+use crate::call::schedule::Schedule;
+use crate::call::stage::{Stages, WouldDecide};
+use crate::call::typed::Call;
+use crate::error::Fault;
+use crate::id::MessageId;
+use crate::link::entry::{Entry, Mode};
+use crate::link::ids::Target;
+use crate::link::members::Targets;
+use crate::link::node::Node;
+use crate::link::options::Timeout;
+use crate::link::queue::Awaits;
+use crate::quorum::tally::{Quorum, Tally};
+
+impl<Req, Resp> Description<Req, Resp> {
+    /// Starts a call with one reply from each node, and reports each reply as it arrives.
+    #[inline]
+    pub(crate) fn start_unary(&mut self) -> Call<Resp> {
+        self.start_deciding(None, false, &|_, _| None)
+    }
+
+    /// Starts a call with one reply from each node. `quorum` is set if the rule only counts successes. If `wakes_once` is
+    /// set too, no reply is reported before the call is decided.
+    #[inline(always)]
+    pub(crate) fn start_deciding(
+        &mut self,
+        quorum: Option<Quorum>,
+        wakes_once: bool,
+        rule: WouldDecide<'_>,
+    ) -> Call<Resp> {
+        let overrides = self.prepare();
+        if (self.stage.is_some() || self.options.retry.is_some())
+            && let Some(call) = self.start_scheduled(&overrides, quorum, rule)
+        {
+            return call;
+        }
+        let takes_replies = self.interceptors.as_ref().is_some_and(|chain| chain.takes_replies());
+        let mode = match quorum.filter(|_| wakes_once && !takes_replies) {
+            Some(quorum) => Mode::Counted(Tally::new(quorum, self.size())),
+            None => Mode::Each,
+        };
+        self.start(Kind::Unary, mode, &overrides)
+    }
+
+    /// Starts a call with stages or retries. `None` if it needs neither.
+    #[inline(never)]
+    fn start_scheduled(
+        &mut self,
+        overrides: &[Override<Req>],
+        quorum: Option<Quorum>,
+        rule: WouldDecide<'_>,
+    ) -> Option<Call<Resp>> {
+        if let Some(stage) = self.stage.take() {
+            let mut stages =
+                Stages::new(*stage, &self.targets, self.prepare_requests(overrides), quorum, rule);
+            let mut call =
+                self.register(Kind::Unary, Mode::Each, Instant::now(), |entry| entry.hold(stages.later()));
+            stages.start(&mut call.flight);
+            call.schedule = Some(Box::new(Schedule::Staged(stages)));
+            return Some(call);
+        }
+        let retry = *self.options.retry.as_deref().filter(|retry| retry.has_effect() && self.size() > 0)?;
+        let retries = Retries::new(retry, &self.targets, self.prepare_requests(overrides));
+        let mut call = self.start(Kind::Unary, Mode::Each, overrides);
+        call.schedule = Some(Box::new(Schedule::Retried(retries)));
+        Some(call)
+    }
+
+    /// Starts a call with any number of replies from each node.
+    pub(crate) fn start_streaming(mut self) -> Call<Resp> {
+        let overrides = self.prepare();
+        self.start(Kind::Streaming, Mode::Streaming { mailbox: self.options.mailbox }, &overrides)
+    }
+
+    /// Applies the order key, begins to observe the call, and runs the interceptors of its request. Returns their changes for
+    /// each node; nothing if there are no interceptors.
+    ///
+    /// Must be called before the call is registered, because interceptors are code of the user.
+    #[inline]
+    pub(super) fn prepare(&mut self) -> Vec<Override<Req>> {
+        if let Some(key) = self.options.order_key {
+            self.targets = self.targets.ordered_by(key);
+        }
+        self.observed = Observed::of(&self.targets, self.method);
+        inject_context(&self.targets, self.observed.as_deref(), &mut self.options.metadata);
+        let Some(chain) = &mut self.interceptors else { return Vec::new() };
+        self.targets.iter().map(|node| chain.request(node, &self.request, &self.options)).collect()
+    }
+
+    /// Registers a [prepared](Self::prepare) call, and offers its request to its nodes.
+    #[inline]
+    pub(super) fn start(&mut self, kind: Kind, mode: Mode, overrides: &[Override<Req>]) -> Call<Resp> {
+        let now = Instant::now();
+        let omitted = match &mode {
+            Mode::Counted(tally) => self.lagging_to_omit(tally.needed(), overrides, now),
+            Mode::Each | Mode::Handover(_) | Mode::Streaming { .. } => SmallVec::new(),
+        };
+        let mut call =
+            self.register(kind, mode, now, |entry| omitted.iter().for_each(|target| entry.omit(*target)));
+        let flight = &mut call.flight;
+        if let Some(id) = flight.id() {
+            let recipients = Recipients { targets: &flight.targets, overrides, omitted: &omitted };
+            let on_refusal = |node: &Node, fault| node.channel().fail(id, fault);
+            flight.places =
+                self.offer(id, kind.awaits(), Timing::new(flight.deadline(), now), recipients, on_refusal);
+            flight.omitted = omitted;
+        }
+        call
+    }
+
+    /// The lagging nodes, if at least `needed` other nodes are responsive. Otherwise none, so that all nodes are asked.
+    #[inline]
+    fn lagging_to_omit(
+        &self,
+        needed: usize,
+        overrides: &[Override<Req>],
+        now: Instant,
+    ) -> SmallVec<[Target; 2]> {
+        let (mut lagging, mut responsive) = (SmallVec::new(), 0);
+        if !self.targets.iter().any(|node| node.channel().is_lagging()) {
+            return lagging;
+        }
+        for (index, node) in self.targets.iter().enumerate() {
+            if overrides.get(index).is_some_and(|changes| changes.skipped) {
+                continue;
+            }
+            if node.channel().is_lagging() {
+                lagging.push(Target::at(index));
+            } else if node.channel().is_responsive(now) && !node.counters().has_failed_lately(now) {
+                responsive += 1;
+            }
+        }
+        if responsive < needed { SmallVec::new() } else { lagging }
+    }
+
+    /// The deadline of a call that starts now, by its own options.
+    pub(super) fn own_deadline(&self, now: Instant) -> Option<Instant> {
+        let timeout = match self.options.timeout {
+            None => {
+                let node = self.targets.iter().next();
+                node.map_or(Duration::ZERO, |node| node.channel().pool().options().timeout)
+            }
+            Some(Timeout::After(timeout)) => timeout,
+            Some(Timeout::Never) => return None,
+        };
+        now.checked_add(timeout)
+    }
+
+    /// Turns the description into a call, which takes over its targets. `prepare` changes the new entry. Nothing is sent yet.
+    #[inline(always)]
+    pub(super) fn register(
+        &mut self,
+        kind: Kind,
+        mode: Mode,
+        now: Instant,
+        prepare: impl FnOnce(&mut Entry),
+    ) -> Call<Resp> {
+        let chain = self.interceptors.take().filter(|chain| chain.takes_replies());
+        let mut call = Call {
+            flight: Flight {
+                phase: Phase::Finished,
+                kind,
+                expiry: Expiry::new(self.own_deadline(now), kind != Kind::OneWay),
+                targets: mem::take(&mut self.targets),
+                method: self.method.name(),
+                started: now,
+                counts: Counts::default(),
+                places: Places::new(),
+                omitted: SmallVec::new(),
+                detaching: None,
+                ticket: None,
+                observed: self.observed.take(),
+            },
+            decode: self.method.response.open,
+            interceptors: chain.map(|chain| chain as Box<dyn ReplyChain<Resp>>),
+            schedule: None,
+        };
+        call.flight.admit(mode, prepare);
+        call
+    }
+
+    /// Offers the request to its recipients. Returns its places in their queues. Nodes without an override share one encoding.
+    pub(super) fn offer(
+        &self,
+        id: MessageId,
+        awaits: Awaits,
+        timing: Timing,
+        Recipients { targets, overrides, omitted }: Recipients<'_, Req>,
+        mut on_refusal: impl FnMut(&Node, Fault),
+    ) -> Places {
+        let (template, now) = (self.template(), timing.now);
+        let outgoing = |body| template.outgoing(id, body, awaits, timing);
+        let mut shared = None;
+        let mut offer_to = |index: usize, node: &Node| {
+            let changes = overrides.get(index).filter(|changes| !changes.is_empty());
+            if changes.is_some() || node.channel().is_local() {
+                return offer(node, &mut outgoing(self.separate_body(id, timing, node, changes)?), now);
+            }
+            let request = match &mut shared {
+                Some(shared) => shared,
+                None => shared.insert(outgoing(self.encoded_body(id, timing, node, None)?)),
+            };
+            offer(node, request, now)
+        };
+        let mut places = Places::from_elem(None, targets.len());
+        for (index, (node, place)) in targets.iter().zip(&mut places).enumerate() {
+            if omitted.is_empty() || !omitted.contains(&Target::at(index)) {
+                match offer_to(index, node) {
+                    Ok(given) => *place = given,
+                    Err(fault) => on_refusal(node, fault),
+                }
+            }
+        }
+        if let Some(shared) = shared {
+            shared.body.recycle();
+        }
+        places
+    }
+}
+
+/// The nodes to which a request is offered.
+pub(super) struct Recipients<'a, Req> {
+    pub(super) targets: &'a Targets,
+    pub(super) overrides: &'a [Override<Req>],
+    /// Targets that get no request because they lag.
+    pub(super) omitted: &'a [Target],
+}

@@ -1,0 +1,113 @@
+//! A call in flight together with the type of its replies: it decodes them, and passes them through interceptors and retries.
+
+use std::sync::Arc;
+use std::task::{Context, Waker};
+
+use crate::call::flight::Flight;
+use crate::call::intercept::ReplyChain;
+use crate::call::schedule::Schedule;
+use crate::call::stage::WouldDecide;
+use crate::codec::MessageError;
+use crate::codec::payload::Payload;
+use crate::error::{Fault, NodeError, NodeErrorKind};
+use crate::link::entry::{Entry, Look, RawReply};
+use crate::link::ids::Target;
+
+pub(crate) struct Call<Resp> {
+    pub(crate) flight: Flight,
+    pub(super) decode: fn(Payload) -> Result<Resp, MessageError>,
+    pub(super) interceptors: Option<Box<dyn ReplyChain<Resp>>>,
+    /// Set if the call sends more after its start: later stages, retries, or the chunks of an upload.
+    pub(super) schedule: Option<Box<Schedule>>,
+}
+
+impl<Resp> Call<Resp> {
+    /// Takes the next reply, or registers `waker` for it. While it waits, it sends what the schedule says is due.
+    #[inline(always)]
+    pub(super) fn look(&mut self, rule: WouldDecide<'_>, waker: &Waker) -> Look {
+        match &mut self.schedule {
+            Some(schedule) => schedule.look(&mut self.flight, rule, &mut Context::from_waker(waker)),
+            None => self.flight.look(waker),
+        }
+    }
+
+    /// Decodes a reply and [passes](Self::pass) it on.
+    #[inline(always)]
+    pub(super) fn receive(
+        &mut self,
+        RawReply { target, result }: RawReply,
+    ) -> Option<Result<Resp, NodeError>> {
+        let reply = match result.map(self.decode) {
+            Ok(Ok(response)) => Ok(response),
+            Ok(Err(error)) => Err(self.undecodable(target, error)),
+            Err(fault) => Err(self.flight.error(target, fault)),
+        };
+        if let Some(observed) = &mut self.flight.observed {
+            observed.reply(self.flight.targets.get(target.index()), reply.as_ref().err());
+        }
+        self.pass(target, reply)
+    }
+
+    #[cold]
+    fn undecodable(&self, target: Target, error: MessageError) -> NodeError {
+        // The entry has counted the reply as a success.
+        self.flight.with_entry(Entry::retract);
+        let node = self.flight.node(target);
+        node.counters().failed(NodeErrorKind::Decode);
+        Fault::sent(NodeErrorKind::Decode, Some(Arc::new(error.of(self.flight.method)))).of(node)
+    }
+
+    /// Passes a reply or error through the interceptors, and counts the result. `None` if more may follow from this node, because
+    /// an interceptor has left a streamed reply out or the node is asked again.
+    #[inline(always)]
+    pub(super) fn pass(
+        &mut self,
+        target: Target,
+        mut reply: Result<Resp, NodeError>,
+    ) -> Option<Result<Resp, NodeError>> {
+        if let Some(chain) = &mut self.interceptors {
+            reply = chain.receive(self.flight.node(target), reply, !self.flight.is_streaming())?;
+            if let (Err(error), Some(schedule)) = (&reply, &mut self.schedule)
+                && schedule.try_retry(&self.flight, target, error)
+            {
+                return None;
+            }
+        }
+        self.flight.count(target, reply.is_ok());
+        Some(reply)
+    }
+
+    /// Takes an error for each node that had not answered when the call was closed for the reason `kind`.
+    pub(super) fn take_unanswered(&mut self, kind: &NodeErrorKind) -> Vec<(Target, NodeError)> {
+        self.flight.take_unanswered(kind, |target| self.schedule.as_ref()?.last_fault(target).cloned())
+    }
+
+    /// Returns credit to a node, because the caller has taken this streamed reply.
+    #[inline(never)]
+    pub(super) fn return_credit(&self, reply: &RawReply) {
+        match (&reply.result, self.flight.id()) {
+            (Ok(_), _) => self.grant(reply.target, Entry::read),
+            (Err(fault), Some(id)) if matches!(fault.kind, NodeErrorKind::Overrun) => {
+                self.flight.node(reply.target).channel().cancel(id);
+            }
+            (Err(_), _) => {}
+        }
+    }
+
+    /// Of the streamed replies that the caller has not taken, keeps only the newest of each node from now on.
+    pub(super) fn keep_newest(&self) {
+        if self.flight.is_streaming() {
+            self.flight.with_entry(Entry::keep_newest);
+            Target::all(self.flight.size()).for_each(|target| self.grant(target, Entry::grant));
+        }
+    }
+
+    /// Sends a node the credit that `due` takes from the entry, if any.
+    fn grant(&self, target: Target, due: fn(&mut Entry, Target) -> Option<u64>) {
+        if let Some((id, credit)) =
+            self.flight.id().zip(self.flight.with_entry(|entry| due(entry, target)).flatten())
+        {
+            self.flight.node(target).channel().grant(id, credit);
+        }
+    }
+}

@@ -1,0 +1,284 @@
+//! The rule for a slow minority (G2): how long calls that have their quorum may wait for another node.
+//!
+//! Work that a node has yet to take is its *backlog*: queued requests, chunks of uploads, or functions of `each`. When the
+//! backlog is at its limit, calls are *blocked* until there is room. The node pays for that time from a budget:
+//!
+//! - While its backlog is long, each second costs a second.
+//! - Work that it takes earns the time that the same work would take at [`LEAST_PACE`] of the callers' pace.
+//!
+//! So a node that nearly keeps up never runs out. A node that does run out *lags*: calls go on without it until it has worked
+//! off its backlog. The budget is already spent while the backlog grows, so a slow node is mostly found out before any call waits.
+//!
+//! Pure: no lock and no clock.
+
+mod pace;
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use self::pace::Pace;
+
+/// The share of the callers' pace at which a node earns as much as it spends. G2 promises to keep a node at 0.9, and to
+/// keep callers above 0.5. This lies between the two, with a margin for noise on both sides.
+const LEAST_PACE: f64 = 0.75;
+/// The budget of a node without distance. It covers bursts, and pauses of a scheduler or garbage collector.
+const BASE_BUDGET: Duration = Duration::from_millis(200);
+/// Round trips that are added to the budget, because the windows of a distant node need that long to grow.
+const ROUND_TRIPS: u32 = 6;
+/// A node takes work in batches. The budget also covers the time for a batch of the limit divided by this.
+const BATCHES_PER_LIMIT: usize = 4;
+/// A backlog is long if it exceeds the limit divided by this. Healthy nodes often have a shorter one.
+const LONG_BACKLOG_DIVISOR: usize = 8;
+/// While the backlog is short, the budget refills by the elapsed time divided by this. That bounds the share of their
+/// time that callers lose to a slow node which is taken back again and again.
+const REFILL_DIVISOR: u32 = 8;
+/// The shortest time for which a node lags, so that its state does not flap.
+const LEAST_LAG: Duration = Duration::from_millis(500);
+/// How often blocked calls check the budget. A node also keeps this much of its budget until a call is blocked.
+pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(20);
+
+/// What happens to the unfinished work of a call that has succeeded without the node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Detach {
+    /// The work goes on without its call.
+    Accepted,
+    /// The backlog is full, so the call has to wait.
+    Blocked,
+    /// The node misses the work, because it lags or is gone.
+    Dropped,
+}
+
+/// The current state of a backlog. Sizes are in any one unit, such as bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Load {
+    pub(crate) backlog: usize,
+    pub(crate) limit: usize,
+    /// At least one call waits for room although it does not need the node.
+    pub(crate) is_blocked: bool,
+}
+
+impl Load {
+    #[inline]
+    pub(crate) fn is_long(self) -> bool {
+        self.is_blocked || self.backlog > self.limit / LONG_BACKLOG_DIVISOR
+    }
+}
+
+/// Why the budget is updated.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Event {
+    /// A caller has added `work`, which it began at `started`.
+    Added { work: usize, started: Instant },
+    /// The node has taken this much work.
+    Taken(usize),
+    /// Time has passed, or work was removed that the node did not take.
+    Other,
+}
+
+/// The wait budget of one backlog.
+#[derive(Debug, Default)]
+pub(crate) struct WaitBudget {
+    spent: Duration,
+    load: Load,
+    updated: Option<Instant>,
+    /// When the first call was blocked. Cleared when the backlog is short again.
+    throttled_since: Option<Instant>,
+    pace: Pace,
+    /// The size of the work that was added last.
+    last_work: usize,
+    round_trip: Duration,
+    lag: Option<Lag>,
+}
+
+#[derive(Debug)]
+struct Lag {
+    since: Instant,
+    /// What the node has yet to take of the backlog that it had when it began to lag.
+    backlog: usize,
+}
+
+impl WaitBudget {
+    #[inline]
+    pub(crate) fn is_lagging(&self) -> bool {
+        self.lag.is_some()
+    }
+
+    pub(crate) fn set_round_trip(&mut self, round_trip: Duration) {
+        self.round_trip = round_trip;
+    }
+
+    /// Records an event, and the load that results from it.
+    #[inline]
+    pub(crate) fn update(&mut self, event: Event, load: Load, now: Instant) {
+        let is_idle = !load.is_long() && !self.load.is_long() && self.spent.is_zero();
+        if !is_idle || matches!(event, Event::Added { .. }) {
+            self.apply(event, load, now);
+        }
+    }
+
+    fn apply(&mut self, event: Event, load: Load, now: Instant) {
+        let elapsed = self.updated.map_or(Duration::ZERO, |updated| now - updated);
+        self.updated = self.updated.max(Some(now));
+        if let Some(lag) = &mut self.lag {
+            if let Event::Taken(work) = event {
+                lag.backlog = lag.backlog.saturating_sub(work);
+            }
+            self.load = load;
+            return;
+        }
+        self.charge(elapsed);
+        match event {
+            Event::Added { work, started } => {
+                if work > 0 {
+                    self.last_work = work;
+                }
+                match self.throttled_since {
+                    Some(since) if started >= since => {
+                        self.pace.record_throttled(work, started..now, load.limit)
+                    }
+                    _ if self.load.is_long() => self.pace.record(work, started..now, load.limit),
+                    _ => self.pace.record_recent(work, started..now),
+                }
+            }
+            Event::Taken(work) => {
+                self.spent = self.spent.saturating_sub(self.pace.time_for(work).div_f64(LEAST_PACE));
+            }
+            Event::Other => {}
+        }
+        self.set_load(load);
+    }
+
+    /// Records a load that has changed at the time of the last [`update`](Self::update).
+    pub(crate) fn set_load(&mut self, load: Load) {
+        self.load = load;
+        if load.is_blocked {
+            self.throttled_since = self.throttled_since.or(self.updated);
+        } else if !load.is_long() {
+            self.throttled_since = None;
+        }
+    }
+
+    /// Accounts for `elapsed` time under the current load.
+    fn charge(&mut self, elapsed: Duration) {
+        self.spent = if self.load.is_blocked {
+            // Blocked calls check regularly. A longer gap means that this process was paused, which is not the node's fault.
+            self.spent + elapsed.min(2 * CHECK_INTERVAL)
+        } else if self.throttled_since.is_some() {
+            self.spent + elapsed
+        } else if self.load.is_long() {
+            (self.spent + elapsed).min(self.total().saturating_sub(CHECK_INTERVAL))
+        } else {
+            self.spent
+                .min(self.fixed_part().saturating_sub(CHECK_INTERVAL))
+                .saturating_sub(elapsed / REFILL_DIVISOR)
+        };
+    }
+
+    /// The size of the whole budget.
+    fn total(&self) -> Duration {
+        let batch = (self.load.limit / BATCHES_PER_LIMIT).max(self.last_work);
+        self.fixed_part() + self.pace.time_for(batch)
+    }
+
+    /// The part of the budget that does not depend on the load.
+    fn fixed_part(&self) -> Duration {
+        BASE_BUDGET + ROUND_TRIPS * self.round_trip
+    }
+
+    /// Makes the node lag if calls are blocked and the budget is used up. Returns whether the lag has just begun.
+    pub(crate) fn try_begin_lag(&mut self, now: Instant) -> bool {
+        let begins = self.lag.is_none() && self.load.is_blocked && self.spent >= self.total();
+        if begins {
+            self.lag = Some(Lag { since: now, backlog: self.load.backlog });
+        }
+        begins
+    }
+
+    /// Ends the lag if the node has worked off its backlog. Returns whether the lag has just ended.
+    ///
+    /// The budget stays spent, so a node that is still too slow lags again as soon as a call is blocked.
+    pub(crate) fn try_end_lag(&mut self, now: Instant) -> bool {
+        let is_short = !self.load.is_long();
+        let ends = self.lag.take_if(|lag| now >= lag.since + LEAST_LAG && (is_short || lag.backlog == 0));
+        if ends.is_some() {
+            (self.updated, self.throttled_since) = (Some(now), None);
+        }
+        ends.is_some()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MS: Duration = Duration::from_millis(1);
+    const LIMIT: usize = 10_000;
+
+    /// One caller that needs a millisecond for each 100 units of work, and a node.
+    struct Model {
+        budget: WaitBudget,
+        now: Instant,
+        backlog: usize,
+    }
+
+    impl Model {
+        fn new() -> Self {
+            Self { budget: WaitBudget::default(), now: Instant::now(), backlog: 0 }
+        }
+
+        fn update(&mut self, event: Event) {
+            let load = Load { backlog: self.backlog, limit: LIMIT, is_blocked: self.backlog > LIMIT };
+            self.budget.update(event, load, self.now);
+        }
+
+        /// Runs for `millis`, in each of which the node takes `taken`. Returns how many calls were made, and how many it missed.
+        fn run(&mut self, millis: usize, taken: usize) -> (usize, usize) {
+            let (mut calls, mut missed) = (0, 0);
+            for _ in 0..millis {
+                let started = self.now;
+                self.now += MS;
+                if self.budget.is_lagging() {
+                    (calls, missed) = (calls + 1, missed + 1);
+                } else if self.backlog <= LIMIT {
+                    (calls, self.backlog) = (calls + 1, self.backlog + 100);
+                    self.update(Event::Added { work: 100, started });
+                }
+                let taken = taken.min(self.backlog);
+                self.backlog -= taken;
+                self.update(Event::Taken(taken));
+                self.budget.try_begin_lag(self.now);
+                self.budget.try_end_lag(self.now);
+            }
+            (calls, missed)
+        }
+    }
+
+    #[test]
+    fn a_node_is_kept_above_three_quarters_of_the_pace_and_costs_little_below() {
+        for taken in 0..=110 {
+            let (calls, missed) = Model::new().run(10_000, taken);
+            assert!(taken < 78 || missed == 0, "{taken}: {missed} missed");
+            assert!(calls >= if taken < 50 { 9_000 } else { 7_000 }, "{taken}: {calls} calls");
+        }
+    }
+
+    #[test]
+    fn a_node_that_has_set_the_pace_lags_when_it_slows_down_and_is_kept_when_it_recovers() {
+        let mut model = Model::new();
+        assert_eq!(model.run(5_000, 90).1, 0);
+        assert!(model.run(5_000, 30).0 > 4_500);
+        model.run(1_000, 90);
+        assert_eq!(model.run(5_000, 90).1, 0);
+    }
+
+    #[test]
+    fn a_pause_of_this_process_is_not_charged_to_the_node() {
+        let mut model = Model::new();
+        model.run(5_000, 90);
+        model.backlog = LIMIT + 1;
+        model.update(Event::Other);
+        model.now += 10_000 * MS;
+        assert_eq!(model.run(1_000, 90).1, 0);
+    }
+}

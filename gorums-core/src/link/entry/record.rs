@@ -1,0 +1,78 @@
+//! What has become of the request of one call at one node.
+
+use smallvec::SmallVec;
+
+use crate::error::Fault;
+use crate::link::ids::Epoch;
+
+/// The records of a call, by target.
+pub(crate) type Records = SmallVec<[Record; 4]>;
+
+/// The state of one request. The last four states are its possible ends. Only a retry leaves an end, for a new attempt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Progress {
+    /// Held back by the call, for a later stage or attempt.
+    Held,
+    /// In the queue of the node.
+    Queued,
+    /// Handed to the stream with this epoch.
+    Sent(Epoch),
+    /// The node has replied successfully. A one-way message ends like this when it is sent.
+    Replied,
+    /// The request has failed after it may have reached a handler.
+    Failed,
+    /// The request has certainly not reached a handler.
+    Missed,
+    /// The caller has no request for this node.
+    Skipped,
+}
+
+impl Progress {
+    /// Whether the request has yet to end.
+    #[inline]
+    pub(crate) fn is_open(self) -> bool {
+        self == Self::Held || self.is_in_flight()
+    }
+
+    /// Whether the node was asked, and has yet to answer.
+    #[inline]
+    pub(crate) fn is_in_flight(self) -> bool {
+        matches!(self, Self::Queued | Self::Sent(_))
+    }
+}
+
+/// Why a request may have taken effect, whatever error ends it. It never decreases.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Doubt {
+    None,
+    /// The handler of an upload may have read some of its chunks.
+    ChunksSent,
+    /// The request was sent before: on a stream that broke, or in an earlier attempt.
+    EarlierAttempt,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Record {
+    pub(crate) progress: Progress,
+    doubt: Doubt,
+    /// An earlier attempt was cancelled, so a status `CANCELLED` may belong to that attempt.
+    pub(super) was_cancelled: bool,
+}
+
+impl Record {
+    pub(super) const QUEUED: Self =
+        Self { progress: Progress::Queued, doubt: Doubt::None, was_cancelled: false };
+
+    pub(super) fn add_doubt(&mut self, doubt: Doubt) {
+        self.doubt = self.doubt.max(doubt);
+    }
+
+    /// Makes a fault of this request ambiguous, if the request is in doubt.
+    pub(crate) fn apply_doubt(self, fault: &mut Fault) {
+        match self.doubt {
+            Doubt::None => {}
+            Doubt::ChunksSent => (fault.sent, fault.handled) = (true, true),
+            Doubt::EarlierAttempt => fault.earlier = true,
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! Limits how many functions of [`each`](crate::Each) keep running for one node after their calls have succeeded.
+//!
+//! At the limit, calls are blocked for as long as the [budget](super::budget) of the node lasts.
+
+use std::collections::BTreeMap;
+use std::task::Waker;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::link::budget::{Detach, Event, Load, WaitBudget};
+use crate::sync::Mutex;
+
+#[derive(Default)]
+pub(crate) struct Functions(Mutex<State>);
+
+/// Identifies a function that is running on its own, or whose call is blocked.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct FunctionId(u64);
+
+#[derive(Default)]
+struct State {
+    /// How many functions were accepted and have not ended.
+    running: usize,
+    /// The limit of the latest call.
+    limit: usize,
+    /// The wakers of the blocked calls, oldest first.
+    blocked: BTreeMap<FunctionId, Waker>,
+    last_id: FunctionId,
+    budget: WaitBudget,
+}
+
+impl Functions {
+    /// Registers the function of a call that began at `started`; `None` if the node lags. [`poll`](Self::poll) says whether it is
+    /// accepted. It must be [removed](Self::remove) in any case.
+    pub(crate) fn add(&self, limit: usize, started: Instant, round_trip: Duration) -> Option<FunctionId> {
+        let mut state = self.0.lock();
+        if limit == 0 || state.is_lagging() {
+            return None;
+        }
+        (state.last_id, state.limit) = (FunctionId(state.last_id.0 + 1), limit);
+        let id = state.last_id;
+        if state.running < limit {
+            state.running += 1;
+        } else {
+            state.blocked.insert(id, Waker::noop().clone());
+        }
+        state.budget.set_round_trip(round_trip);
+        state.update_budget(Event::Added { work: 1, started });
+        Some(id)
+    }
+
+    /// Whether a function may go on without its call. If the call is blocked, `caller` is woken when there is room.
+    pub(crate) fn poll(&self, id: FunctionId, caller: &Waker) -> Detach {
+        let mut state = self.0.lock();
+        let Some(waker) = state.blocked.get_mut(&id) else { return Detach::Accepted };
+        waker.clone_from(caller);
+        state.update_budget(Event::Other);
+        state.budget.try_begin_lag(Instant::now());
+        if state.budget.is_lagging() { Detach::Dropped } else { Detach::Blocked }
+    }
+
+    /// Removes a function that has ended or was dropped, and gives its room to the oldest blocked call.
+    pub(crate) fn remove(&self, id: FunctionId, has_succeeded: bool) {
+        let mut state = self.0.lock();
+        let mut admitted = None;
+        if state.blocked.remove(&id).is_none() {
+            debug_assert!(state.running > 0, "a function was removed twice");
+            admitted = state.blocked.pop_first();
+            state.running -= usize::from(admitted.is_none());
+        }
+        state.update_budget(if has_succeeded { Event::Taken(1) } else { Event::Other });
+        drop(state);
+        if let Some((_, caller)) = admitted {
+            caller.wake();
+        }
+    }
+
+    pub(crate) fn is_lagging(&self) -> bool {
+        self.0.lock().is_lagging()
+    }
+}
+
+impl State {
+    fn update_budget(&mut self, event: Event) {
+        let load = Load { backlog: self.running, limit: self.limit, is_blocked: !self.blocked.is_empty() };
+        let now = Instant::now();
+        self.budget.update(event, load, now);
+        self.budget.try_end_lag(now);
+    }
+
+    fn is_lagging(&mut self) -> bool {
+        self.budget.is_lagging() && !self.budget.try_end_lag(Instant::now())
+    }
+}

@@ -1,0 +1,51 @@
+//! The numbers by which a link identifies its channels, streams, targets and queued requests.
+
+use std::num::NonZeroU64;
+
+/// Identifies a channel within its pool.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct Ordinal(pub(crate) u32);
+
+/// Identifies a stream within its channel. Each new stream has a higher epoch.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Epoch(pub(crate) u32);
+
+/// Identifies a node within one call: its index among the nodes of that call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Target(u32);
+
+impl Target {
+    #[inline]
+    pub(crate) const fn at(index: usize) -> Self {
+        Self(index as u32)
+    }
+
+    /// The targets of a call to `size` nodes, in order.
+    #[inline]
+    pub(crate) fn all(size: usize) -> impl Iterator<Item = Self> {
+        (0..size).map(Self::at)
+    }
+
+    #[inline]
+    pub(crate) fn index(self) -> usize {
+        self.0 as usize
+    }
+}
+
+/// Identifies a request within its queue. Places rise in queue order, and a request keeps its place when it is resent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Place(NonZeroU64);
+
+impl Place {
+    /// The place of a request that a queue accepts after `earlier` others.
+    #[inline]
+    pub(crate) fn after(earlier: u64) -> Self {
+        Self(NonZeroU64::MIN.saturating_add(earlier))
+    }
+
+    /// How many requests the queue had accepted before this one.
+    #[inline]
+    pub(crate) fn earlier(self) -> u64 {
+        self.0.get() - 1
+    }
+}

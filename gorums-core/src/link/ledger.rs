@@ -1,0 +1,187 @@
+//! The stragglers of one node: requests whose calls have succeeded before the node answered.
+//!
+//! When such a call ends, the record of its request moves here from the call's [entry](super::entry). It leaves exactly once:
+//! the node confirms the request, or the request counts as missed.
+//!
+//! Pure: no lock and no clock. The [endpoint](super::endpoint) keeps it behind a lock.
+
+use std::collections::HashMap;
+use std::hash::{BuildHasherDefault, Hasher};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::id::MessageId;
+use crate::link::ids::{Epoch, Ordinal};
+
+/// How long after its deadline the reply to a sent request may still arrive. The node measures the timeout from the
+/// arrival of the request, and its handler may finish a little late.
+const REPLY_GRACE: Duration = Duration::from_secs(2);
+/// Further stragglers count as missed at once. Only calls without a deadline, to a node that never replies, get this far.
+const MAX_STRAGGLERS: usize = 1 << 20;
+/// With room for no more stragglers than this, the ledger neither looks for expired ones on insertion nor shrinks.
+const SMALL: usize = 1 << 10;
+
+#[derive(Debug, Default)]
+pub(crate) struct Ledger {
+    stragglers: HashMap<MessageId, Straggler, BuildHasherDefault<IdHasher>>,
+    /// How many stragglers were left after the last search for expired ones.
+    len_after_expiry: usize,
+    missed: u64,
+}
+
+/// The record of one request.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Straggler {
+    pub(crate) channel: Ordinal,
+    /// The stream that has carried it; `None` while it is queued.
+    pub(crate) sent_on: Option<Epoch>,
+    pub(crate) deadline: Option<Instant>,
+    /// No reply will come, so the request is done once it is sent.
+    pub(crate) is_one_way: bool,
+}
+
+impl Ledger {
+    /// How many stragglers the node has missed.
+    pub(crate) fn missed(&self) -> u64 {
+        self.missed
+    }
+
+    #[inline]
+    pub(crate) fn insert(&mut self, id: MessageId, straggler: Straggler, now: impl FnOnce() -> Instant) {
+        if self.stragglers.len() > SMALL + 2 * self.len_after_expiry {
+            self.expire(now());
+        }
+        if self.stragglers.len() >= MAX_STRAGGLERS {
+            self.missed += 1;
+            return;
+        }
+        let replaced = self.stragglers.insert(id, straggler);
+        debug_assert!(replaced.is_none(), "call {id} has ended twice");
+    }
+
+    /// Records that a queued straggler goes out on this stream.
+    pub(crate) fn mark_sent(&mut self, id: MessageId, epoch: Epoch) {
+        match self.stragglers.get_mut(&id) {
+            Some(straggler) if straggler.is_one_way => self.confirm(id),
+            Some(straggler) => straggler.sent_on = Some(epoch),
+            None => {}
+        }
+    }
+
+    /// Removes a straggler to which the node has replied successfully.
+    #[inline]
+    pub(crate) fn confirm(&mut self, id: MessageId) {
+        self.stragglers.remove(&id);
+        if self.stragglers.is_empty() && self.stragglers.capacity() > SMALL {
+            self.shrink();
+        }
+    }
+
+    /// Counts a straggler as missed. Returns false if the request is no straggler, or has already left the ledger.
+    pub(crate) fn miss(&mut self, id: MessageId) -> bool {
+        let is_known = self.stragglers.remove(&id).is_some();
+        self.missed += u64::from(is_known);
+        is_known
+    }
+
+    /// Counts the stragglers that a stream has carried as missed, because it has ended. Returns their number.
+    pub(crate) fn end_stream(&mut self, channel: Ordinal, epoch: Epoch) -> usize {
+        self.miss_all(|straggler| straggler.channel == channel && straggler.sent_on == Some(epoch))
+    }
+
+    /// Counts the stragglers as missed that can no longer be sent or answered in time.
+    pub(crate) fn expire(&mut self, now: Instant) {
+        self.miss_all(|straggler| {
+            let grace = if straggler.sent_on.is_some() { REPLY_GRACE } else { Duration::ZERO };
+            straggler.deadline.is_some_and(|deadline| now >= deadline && now - deadline >= grace)
+        });
+        self.len_after_expiry = self.stragglers.len();
+    }
+
+    fn miss_all(&mut self, is_missed: impl Fn(&Straggler) -> bool) -> usize {
+        let before = self.stragglers.len();
+        self.stragglers.retain(|_, straggler| !is_missed(straggler));
+        let missed = before - self.stragglers.len();
+        self.missed += missed as u64;
+        if self.stragglers.is_empty() {
+            self.shrink();
+        }
+        missed
+    }
+
+    #[cold]
+    fn shrink(&mut self) {
+        self.stragglers.shrink_to(SMALL / 2);
+        self.len_after_expiry = 0;
+    }
+}
+
+/// A cheap hash for message ids. This process chooses the ids that are inserted, so a peer cannot make them collide.
+#[derive(Default)]
+struct IdHasher(u64);
+
+impl Hasher for IdHasher {
+    fn write(&mut self, bytes: &[u8]) {
+        for byte in bytes {
+            self.write_u64(u64::from(*byte));
+        }
+    }
+
+    #[inline]
+    fn write_u64(&mut self, id: u64) {
+        /// 2^64 divided by the golden ratio, as in Knuth's multiplicative hashing.
+        const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
+        let product = (self.0 ^ id).wrapping_mul(MULTIPLIER);
+        self.0 = product ^ (product >> 32);
+    }
+
+    #[inline]
+    fn finish(&self) -> u64 {
+        self.0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[test]
+    fn a_straggler_is_missed_once_whatever_ends_it() {
+        let (now, id) = (Instant::now(), MessageId::from_wire(1));
+        let (channel, deadline) = (Ordinal(0), Some(now + SECOND));
+        let ends: [&dyn Fn(&mut Ledger); 3] =
+            [&|ledger| _ = ledger.miss(id), &|ledger| _ = ledger.end_stream(channel, Epoch(1)), &|ledger| {
+                ledger.expire(now + SECOND + REPLY_GRACE);
+            }];
+        for (first, is_confirmed) in ends.iter().flat_map(|end| [(end, false), (end, true)]) {
+            let mut ledger = Ledger::default();
+            ledger.insert(id, Straggler { channel, sent_on: None, deadline, is_one_way: false }, || now);
+            ledger.mark_sent(id, Epoch(1));
+            ledger.end_stream(channel, Epoch(2));
+            ledger.end_stream(Ordinal(1), Epoch(1));
+            ledger.expire(now + SECOND);
+            assert_eq!(ledger.missed(), 0);
+            if is_confirmed {
+                ledger.confirm(id);
+            }
+            first(&mut ledger);
+            assert_eq!(ledger.missed(), u64::from(!is_confirmed));
+            for end in ends {
+                end(&mut ledger);
+            }
+            assert_eq!(ledger.missed(), u64::from(!is_confirmed));
+        }
+    }
+
+    #[test]
+    fn expired_stragglers_are_removed_although_nobody_reads_the_counters() {
+        let (mut ledger, now) = (Ledger::default(), Instant::now());
+        let late = Straggler { channel: Ordinal(0), sent_on: None, deadline: Some(now), is_one_way: false };
+        (0..10_000).for_each(|id| ledger.insert(MessageId::from_wire(id), late, || now));
+        assert!(ledger.stragglers.len() <= SMALL + 1);
+        assert_eq!(ledger.missed() + ledger.stragglers.len() as u64, 10_000);
+    }
+}

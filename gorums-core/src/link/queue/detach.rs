@@ -1,0 +1,165 @@
+//! Takes over the queued requests of calls that have succeeded without the node.
+//!
+//! The queue holds such requests up to its limit. When it is full, their calls are blocked, for as long as the
+//! [budget](crate::link::budget) of the node lasts.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::task::AtomicWaker;
+use tokio::time::Instant;
+
+use super::{Admission, Awaits, Holder, Queue};
+use crate::id::MessageId;
+use crate::link::budget::{Detach, Event, Load};
+use crate::link::ids::Place;
+
+/// The entries of dropped calls are removed from the list of blocked calls once there are more than this.
+const MAX_STALE: usize = 64;
+
+/// A queued request that its call no longer wants to hold.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Unsent {
+    pub(crate) id: MessageId,
+    pub(crate) place: Option<Place>,
+    /// Who waits for the request from now on.
+    pub(crate) awaits: Awaits,
+    /// The call needs this node, so it waits for room even if the node lags.
+    pub(crate) is_needed: bool,
+    /// When the call started.
+    pub(crate) started: Instant,
+}
+
+/// A call that waits until the queue has room for its request.
+#[derive(Debug)]
+pub(super) struct BlockedCall {
+    id: MessageId,
+    place: Option<Place>,
+    is_needed: bool,
+    /// Dead once the call has been dropped.
+    waker: Weak<AtomicWaker>,
+}
+
+impl Queue {
+    /// Takes over a request from its call, if there is room. Otherwise, `waker` is woken when there is room or the node lags.
+    ///
+    /// Most calls find room, so they first try without a waker.
+    pub(crate) fn detach(
+        &mut self,
+        unsent: Unsent,
+        waker: Option<&Arc<AtomicWaker>>,
+        now: Instant,
+    ) -> Detach {
+        let Unsent { id, place, awaits, is_needed, started } = unsent;
+        let Some(index) = self.requests.find(id, place) else {
+            return if self.take_lost(id, place) { Detach::Dropped } else { Detach::Accepted };
+        };
+        let request = self.requests.request(index);
+        if request.holder == Holder::Queue {
+            return Detach::Accepted;
+        }
+        request.awaits = awaits;
+        let (work, is_new, is_late) =
+            (request.weight(), request.holder == Holder::Call, request.is_late(now));
+        let is_lagging = !is_needed && self.budget.is_lagging();
+        let is_down = !matches!(self.admission, Admission::Open);
+        let outcome = if !is_lagging && self.blocked.is_empty() && self.requests.can_hold(work, self.limit) {
+            self.requests.hold(index);
+            Detach::Accepted
+        } else if is_lagging || !is_needed && (is_down || is_late) {
+            self.withdraw(id, place);
+            return Detach::Dropped;
+        } else {
+            let Some(waker) = waker else { return Detach::Blocked };
+            if is_new {
+                self.requests.request(index).holder = Holder::BlockedCall;
+                self.blocked.push_back(BlockedCall { id, place, is_needed, waker: Arc::downgrade(waker) });
+                self.blocked_with_quorum += usize::from(!is_needed);
+            }
+            Detach::Blocked
+        };
+        if is_new {
+            self.budget.update(Event::Added { work, started }, self.load(), now);
+        }
+        outcome
+    }
+
+    /// Takes over the requests of blocked calls, in order, as far as there is room. Returns the wakers of these calls.
+    #[inline]
+    pub(crate) fn admit(&mut self) -> Vec<Arc<AtomicWaker>> {
+        if self.blocked.is_empty() { Vec::new() } else { self.admit_blocked() }
+    }
+
+    #[cold]
+    fn admit_blocked(&mut self) -> Vec<Arc<AtomicWaker>> {
+        let mut admitted = Vec::new();
+        while let Some(&BlockedCall { id, place, is_needed, .. }) = self.blocked.front() {
+            if let Some(index) = self.requests.find(id, place) {
+                let weight = self.requests.request(index).weight();
+                if !self.requests.can_hold(weight, self.limit) {
+                    break;
+                }
+                self.requests.hold(index);
+            }
+            self.blocked_with_quorum -= usize::from(!is_needed);
+            admitted.extend(self.blocked.pop_front().and_then(|call| call.waker.upgrade()));
+        }
+        debug_assert!(self.blocked_with_quorum <= self.blocked.len());
+        self.budget.set_load(self.load());
+        admitted
+    }
+
+    /// Notes that a blocked call has withdrawn its request. Such entries are removed in bulk.
+    pub(super) fn record_stale_call(&mut self) {
+        self.stale_calls += 1;
+        if self.stale_calls > MAX_STALE && 2 * self.stale_calls > self.blocked.len() {
+            self.blocked.retain(|call| call.waker.strong_count() > 0);
+            self.blocked_with_quorum = self.blocked.iter().filter(|call| !call.is_needed).count();
+            self.stale_calls = 0;
+        }
+    }
+
+    #[inline]
+    pub(super) fn load(&self) -> Load {
+        Load { backlog: self.requests.held(), limit: self.limit, is_blocked: self.blocked_with_quorum > 0 }
+    }
+
+    pub(crate) fn set_round_trip(&mut self, round_trip: Duration) {
+        self.budget.set_round_trip(round_trip);
+    }
+
+    /// Makes room for calls that need the node, by removing expired requests. Returns the wakers of the admitted calls.
+    ///
+    /// Does nothing while other calls are blocked: expiry would let them go on at a crawl, and hide that the node lags.
+    pub(crate) fn make_room(&mut self, now: Instant) -> Vec<Arc<AtomicWaker>> {
+        if self.blocked.iter().any(|call| !call.is_needed && call.waker.strong_count() > 0) {
+            return Vec::new();
+        }
+        self.expire(now);
+        self.admit()
+    }
+
+    /// Makes the node lag if its budget is used up. Then returns the wakers of all blocked calls.
+    pub(crate) fn try_begin_lag(&mut self, now: Instant) -> Option<Vec<Arc<AtomicWaker>>> {
+        self.budget.update(Event::Other, self.load(), now);
+        let wakers = || self.blocked.iter().filter_map(|call| call.waker.upgrade()).collect();
+        self.budget.try_begin_lag(now).then(wakers)
+    }
+
+    /// Ends the lag if the node has caught up. Returns whether it has just ended.
+    pub(crate) fn try_end_lag(&mut self, now: Instant) -> bool {
+        self.budget.update(Event::Other, self.load(), now);
+        self.budget.try_end_lag(now)
+    }
+
+    pub(crate) fn is_lagging(&self) -> bool {
+        self.budget.is_lagging()
+    }
+}
+
+/// Wakes the calls that the queue has [admitted](Queue::admit). Call it with no lock held.
+pub(crate) fn wake_all(wakers: &[Arc<AtomicWaker>]) {
+    for waker in wakers {
+        waker.wake();
+    }
+}

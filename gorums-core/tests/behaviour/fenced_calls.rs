@@ -1,0 +1,185 @@
+//! Members fence uploads and `each` like quorum calls, and callers find members that were all replaced.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+use gorums_core::codegen::prost;
+use gorums_core::membership::{Change, Member, Members, Memory, View};
+use gorums_core::quorum::gather;
+use gorums_core::testing::Network;
+use gorums_core::{
+    CallType, Configuration, Method, Methods, NodeTarget, Quorum, QuorumCall, QuorumError, QuorumTarget,
+    QuorumUpload, RequestStream, Server, ServerHandle, Service, UploadMethod,
+};
+use tokio::time::sleep;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+static READ: Method<(), u64> = Method::prost("test.Register.Read", CallType::QuorumCall).idempotent();
+static WRITE: Method<u64, ()> = Method::prost("test.Register.Write", CallType::QuorumCall).idempotent();
+/// Writes the sum of its parts.
+static PUT: UploadMethod<u64, ()> =
+    UploadMethod::with_codecs("test.Register.Put", CallType::QuorumUpload, prost(), prost());
+
+/// Keeps the highest value.
+struct Register(Arc<AtomicU64>);
+
+impl Service for Register {
+    const NAME: &'static str = "test.Register";
+
+    fn register(self, methods: &mut Methods) {
+        methods.two_way(&READ, &self.0, async |value, _, ()| Ok(value.load(SeqCst)));
+        methods.two_way(&WRITE, &self.0, async |value, _, new| {
+            value.fetch_max(new, SeqCst);
+            Ok(())
+        });
+        methods.upload(&PUT, &self.0, async |value, _, mut parts| {
+            let mut sum = 0;
+            while let Some(part) = parts.message().await? {
+                sum += part;
+            }
+            value.fetch_max(sum, SeqCst);
+            Ok(())
+        });
+    }
+}
+
+fn put(nodes: &Configuration, parts: impl RequestStream<u64>) -> QuorumUpload<()> {
+    QuorumTarget::quorum_upload(nodes, &PUT, parts)
+}
+
+fn write(nodes: &Configuration, value: u64) -> QuorumCall<u64, ()> {
+    QuorumTarget::quorum_call(nodes, &WRITE, value)
+}
+
+async fn read(members: &Members) -> Result<u64, QuorumError> {
+    // The generic parameters are named, as programs may have done since the first release.
+    let call = members.call::<(), u64, _>(|nodes| QuorumTarget::quorum_call(nodes, &READ, ()));
+    Ok(call.newest(|value| *value).await?.value)
+}
+
+async fn transfer(members: Members) -> Result<(), QuorumError> {
+    let value = read(&members).await?;
+    members.call(|nodes| write(nodes, value)).majority().await
+}
+
+fn address(place: u32) -> String {
+    format!("node{place}:1")
+}
+
+#[derive(Default)]
+struct World {
+    network: Network,
+    values: Vec<Arc<AtomicU64>>,
+    servers: Vec<ServerHandle>,
+}
+
+impl World {
+    /// Starts nodes 1 to `size`, of which the first three are the members.
+    fn start(size: u32) -> Self {
+        let mut world = Self::default();
+        (1..=size).for_each(|id| world.run(id, id));
+        world
+    }
+
+    fn run(&mut self, id: u32, place: u32) {
+        let first = if id <= 3 { View::first((1..=3).map(|id| (id, address(id)))) } else { View::default() };
+        let member = Member::open(id, self.members(), Memory::default(), first).unwrap().transfer(transfer);
+        let value = Arc::<AtomicU64>::default();
+        let server = Server::builder().add_service(Register(value.clone())).add_service(member);
+        let server = server.with_incoming(self.network.listen(address(place)));
+        self.values.push(value);
+        self.servers.push(server.handle());
+        tokio::spawn(server.serve());
+    }
+
+    fn members(&self) -> Members {
+        let seeds = Configuration::builder().nodes((1..=3).map(address)).connector(self.network.clone());
+        Members::new(seeds.jitter_seed(1).connect_lazy().unwrap())
+    }
+
+    /// Replaces nodes 1 and 2 by nodes 4 and 5.
+    async fn replace_two(&self) {
+        for id in [1, 2] {
+            self.members().change(Change::replace(id, id + 3, address(id + 3)), 60 * SECOND).await.unwrap();
+        }
+    }
+
+    /// How many of the nodes 3 to 5 have this value.
+    fn holders(&self, value: u64) -> usize {
+        self.values[2..].iter().filter(|held| held.load(SeqCst) == value).count()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_kind_of_write_succeeds_in_an_old_view() {
+    let world = World::start(5);
+    let members = world.members();
+    members.refresh().await.unwrap();
+    let old = members.configuration();
+    world.replace_two().await;
+    assert!(!write(&old, 1).majority().await.unwrap_err().is_ambiguous());
+    assert!(!put(&old, stream::iter([2])).majority().await.unwrap_err().is_ambiguous());
+    old.each(|node| NodeTarget::rpc(&node, &WRITE, 3)).majority().await.unwrap_err();
+    old.each(|node| NodeTarget::rpc(&node.with_order_key(1), &WRITE, 4)).majority().await.unwrap_err();
+    old.each(|node| NodeTarget::upload(&node, &PUT, stream::iter([5]))).majority().await.unwrap_err();
+    assert!(world.values.iter().all(|value| value.load(SeqCst) == 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_upload_that_overlaps_a_change_reaches_the_new_members() {
+    let world = World::start(5);
+    let members = world.members();
+    members.refresh().await.unwrap();
+    let parts = stream::iter([1; 20]).then(async |part| (sleep(SECOND / 10).await, part).1);
+    let (written, ()) = tokio::join!(put(&members.configuration(), parts).majority(), async {
+        sleep(SECOND / 5).await;
+        world.replace_two().await;
+    });
+    written.unwrap();
+    assert!(world.holders(20) >= 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn uploads_and_functions_on_the_members_continue_in_the_new_view() {
+    let world = World::start(5);
+    let [uploader, runner, fresh] = [(); 3].map(|()| world.members());
+    uploader.refresh().await.unwrap();
+    runner.refresh().await.unwrap();
+    world.replace_two().await;
+    let upload = async move { uploader.call(|nodes| put(nodes, stream::iter([1, 2]))).majority().await };
+    tokio::spawn(upload).await.unwrap().unwrap();
+    assert!(world.holders(3) >= 2);
+    let functions = async move {
+        let value = 4;
+        runner.call(|nodes| nodes.each(|node| NodeTarget::rpc(&node, &WRITE, value))).majority().await
+    };
+    tokio::spawn(functions).await.unwrap().unwrap();
+    assert!(world.holders(4) >= 2);
+    let call = fresh.call(|nodes| nodes.each(|node| NodeTarget::rpc(&node, &WRITE, 5)));
+    let (_, stragglers) =
+        call.decide_with_stragglers(|view| gather(view.quorums(Quorum::Majority))).await.unwrap();
+    assert!(stragglers.all(async |reply| reply.result.is_ok()).await);
+    assert_eq!(world.holders(5), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_caller_finds_members_that_were_all_replaced_at_the_same_addresses() {
+    let mut world = World::start(3);
+    let (operator, idle) = (world.members(), world.members());
+    idle.call(|nodes| write(nodes, 7)).majority().await.unwrap();
+    sleep(10 * SECOND).await;
+    idle.refresh().await.unwrap();
+    for place in 1..=3 {
+        operator.change(Change::leave(place), 60 * SECOND).await.unwrap();
+        world.servers[place as usize - 1].shutdown().await;
+        sleep(5 * SECOND).await;
+        world.run(place + 3, place);
+        operator.change(Change::join(place + 3, address(place)), 60 * SECOND).await.unwrap();
+        sleep(60 * SECOND).await;
+    }
+    assert_eq!(read(&idle).await.unwrap(), 7);
+    assert_eq!(idle.view().epoch(), operator.view().epoch());
+}

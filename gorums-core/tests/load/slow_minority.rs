@@ -1,0 +1,267 @@
+//! G2: a slow minority costs the callers little, and a node that nearly keeps up misses nothing.
+//!
+//! Scenarios are drawn from seeds. `GORUMS_SEEDS=100..300` tries others.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::stream;
+use gorums_core::codegen::prost;
+use gorums_core::quorum::matching;
+use gorums_core::testing::Network;
+use gorums_core::{
+    CallType, Configuration, Method, Methods, NodeTarget, QuorumCall, QuorumTarget, Server, Service,
+    UploadMethod,
+};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::world::{self, Log, MS, Outcome, SECOND, World};
+
+static WRITE: Method<Bytes, ()> = Method::prost("load.Disk.Write", CallType::QuorumCall);
+static PUT: UploadMethod<Bytes, ()> =
+    UploadMethod::with_codecs("load.Disk.Put", CallType::QuorumUpload, prost(), prost());
+
+/// Writes one block after the other, or any number at once.
+struct Disk {
+    micros_per_block: AtomicU64,
+    is_concurrent: bool,
+    idle_at: std::sync::Mutex<Instant>,
+    completed: AtomicU64,
+}
+
+impl Disk {
+    async fn write(&self) {
+        let time = Duration::from_micros(self.micros_per_block.load(Relaxed));
+        if self.is_concurrent {
+            return sleep(time).await;
+        }
+        let done = {
+            let mut idle_at = self.idle_at.lock().unwrap();
+            // Timers round up to a millisecond, which must not slow the disk down.
+            *idle_at = (*idle_at).max(Instant::now() - MS) + time;
+            *idle_at
+        };
+        sleep_until(done).await;
+    }
+}
+
+struct Served(Arc<Disk>);
+
+impl Service for Served {
+    const NAME: &'static str = "load.Disk";
+
+    fn register(self, methods: &mut Methods) {
+        methods.two_way(&WRITE, &self.0, async |disk, ctx, _| {
+            if disk.is_concurrent {
+                ctx.release();
+            }
+            disk.write().await;
+            disk.completed.fetch_add(1, Relaxed);
+            Ok(())
+        });
+        methods.upload(&PUT, &self.0, async |disk, _ctx, mut blocks| {
+            while blocks.message().await?.is_some() {
+                disk.write().await;
+            }
+            disk.completed.fetch_add(1, Relaxed);
+            Ok(())
+        });
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Kind {
+    Call,
+    /// A call with a rule that does more than count.
+    Matching,
+    Each,
+    /// An upload of this many blocks.
+    Upload(usize),
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Scenario {
+    kind: Kind,
+    nodes: usize,
+    len: usize,
+    callers: usize,
+    /// The time that the majority needs for a block.
+    block_time: Duration,
+    /// The pace of the minority, as a share of the majority's.
+    speed: f64,
+    /// The minority is slow by its link, and not by its disk.
+    by_link: bool,
+    /// The disks of the majority work on all requests at once, so that their latency limits the callers.
+    is_concurrent: bool,
+    /// When the minority gets its speed. Until then, it has 0.9.
+    slows_after: Duration,
+}
+
+impl Scenario {
+    fn draw(seed: u64) -> Self {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let kind = rng.choice([Kind::Call, Kind::Call, Kind::Matching, Kind::Each, Kind::Upload(0)]).unwrap();
+        let len: usize = rng.choice([100, 16 << 10, 64 << 10, 256 << 10, 1 << 20, (4 << 20) - 200]).unwrap();
+        // At most 20 MB/s and 250 blocks a second, which keeps the test cheap.
+        let block_time = (MS * (len / 20_000) as u32).max(4 * MS);
+        let kind = if kind == Kind::Upload(0) {
+            Kind::Upload((rng.usize(1..40) << 20).div_ceil(len.max(1 << 16)))
+        } else {
+            kind
+        };
+        let is_upload = matches!(kind, Kind::Upload(_));
+        let most_callers =
+            if is_upload { 2 } else { (SECOND.as_millis() / block_time.as_millis()).min(64) as usize };
+        let speed =
+            rng.choice([0.001, 0.05, rng.clone().f64() / 2.0, 0.45, 0.55, 0.7, 0.9, 0.9, 1.0]).unwrap();
+        Self {
+            kind,
+            nodes: rng.choice([3, 5]).unwrap(),
+            len,
+            callers: rng.usize(1..=most_callers),
+            block_time,
+            speed: speed.max(0.001),
+            by_link: len > 1_000 && rng.bool(),
+            is_concurrent: !is_upload && rng.bool(),
+            slows_after: if speed < 0.9 && rng.bool() { 5 * SECOND } else { Duration::ZERO },
+        }
+    }
+
+    async fn write(self, nodes: &Configuration, block: Bytes) {
+        let (needed, timeout) = (self.nodes / 2 + 1, 60 * SECOND);
+        let call = |block| -> QuorumCall<_, _> { QuorumTarget::quorum_call(nodes, &WRITE, block) };
+        match self.kind {
+            Kind::Call => call(block).majority().await,
+            Kind::Matching => call(block).decide(matching(needed)).await.map(drop),
+            Kind::Each => {
+                let write = |node| NodeTarget::rpc(&node, &WRITE, block.clone());
+                nodes.each(write).max_stragglers(((16 << 20) / self.len).min(1_024)).majority().await
+            }
+            Kind::Upload(count) => {
+                let blocks = stream::iter(std::iter::repeat_n(block, count));
+                let upload: gorums_core::QuorumUpload<_> = QuorumTarget::quorum_upload(nodes, &PUT, blocks);
+                upload.timeout(timeout).decide(matching(needed)).await.map(drop)
+            }
+        }
+        .unwrap_or_else(|error| panic!("{self:?}: {error:#}"));
+    }
+
+    /// Runs for about 30 s. Returns the callers' share of the majority's pace, and how many calls the slow nodes have missed.
+    async fn run(self) -> (f64, u64) {
+        let (network, majority) = (Network::new(), self.nodes / 2 + 1);
+        let (mut disks, mut links, mut servers) = (Vec::new(), Vec::new(), JoinSet::new());
+        for index in 0..self.nodes {
+            let is_concurrent = self.is_concurrent && (index < majority || self.by_link);
+            // Concurrent disks take as long as the callers need to reach the same pace.
+            let time = if is_concurrent { self.block_time * self.callers as u32 } else { self.block_time };
+            let (micros_per_block, idle_at) = ((time.as_micros() as u64).into(), Instant::now().into());
+            disks.push(Arc::new(Disk { micros_per_block, is_concurrent, idle_at, completed: 0.into() }));
+            let listener = network.listen(index.to_string());
+            links.push(listener.faults());
+            servers.spawn(
+                Server::builder().add_service(Served(disks[index].clone())).serve_with_incoming(listener),
+            );
+        }
+        let builder =
+            Configuration::builder().nodes(0..self.nodes).connector(network).admission_control(false);
+        let nodes = builder.jitter_seed(1).connect().await.unwrap();
+        let set_speed = |speed: f64| {
+            let time = self.block_time.div_f64(speed);
+            for (disk, link) in disks.iter().zip(&links).skip(majority) {
+                if self.by_link {
+                    link.set_link(MS, (8.0 * self.len as f64 / time.as_secs_f64()) as u64);
+                } else {
+                    disk.micros_per_block.store(time.as_micros() as u64, Relaxed);
+                }
+            }
+        };
+        set_speed(if self.slows_after.is_zero() { self.speed } else { 0.9 });
+        let (start, mut callers) = (Instant::now(), JoinSet::new());
+        for _ in 0..self.callers {
+            let (nodes, block) = (nodes.clone(), Bytes::from(vec![0; self.len]));
+            callers.spawn(async move {
+                let mut calls = 0;
+                while start.elapsed() < 30 * SECOND {
+                    self.write(&nodes, block.clone()).await;
+                    calls += 1;
+                }
+                calls
+            });
+        }
+        sleep(self.slows_after).await;
+        set_speed(self.speed);
+        let calls: u64 = callers.join_all().await.into_iter().sum();
+        let blocks = calls * if let Kind::Upload(count) = self.kind { count as u64 } else { 1 };
+        let share = self.block_time.as_secs_f64() * blocks as f64 / start.elapsed().as_secs_f64();
+        sleep(65 * SECOND).await;
+        let mut all_missed = 0;
+        for (node, disk) in nodes.iter().zip(&disks) {
+            let (has, missed) = (disk.completed.load(Relaxed), node.stats().missed);
+            assert!(
+                has + missed >= calls && missed <= calls,
+                "{self:?}: {node} has {has} of {calls}, missed {missed}"
+            );
+            all_missed += missed;
+        }
+        nodes.abort().await;
+        (share, all_missed)
+    }
+
+    /// What is wrong with the outcome, if anything.
+    async fn check(self) -> Option<String> {
+        let (share, missed) = self.run().await;
+        let outcome = format!("{share:.2} of the pace, {missed} missed: {self:?}");
+        eprintln!("{outcome}");
+        let is_right = share >= if self.speed < 0.5 { 0.8 } else { 0.5 } && (self.speed < 0.9 || missed == 0);
+        (!is_right).then_some(outcome)
+    }
+}
+
+fn seeds() -> Range<u64> {
+    let Ok(seeds) = std::env::var("GORUMS_SEEDS") else { return 0..8 };
+    let (first, end) = seeds.split_once("..").expect("a range such as 0..100");
+    first.parse().unwrap()..end.parse().unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn callers_keep_the_pace_of_the_majority_and_a_node_that_nearly_has_it_misses_nothing() {
+    let mut faults = Vec::new();
+    for seed in seeds() {
+        faults.extend(Scenario::draw(seed).check().await.map(|fault| format!("seed {seed}: {fault}")));
+    }
+    assert!(faults.is_empty(), "{faults:#?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_disk_that_is_twenty_times_slower_is_left_behind_by_every_kind_of_call() {
+    for kind in [Kind::Call, Kind::Each, Kind::Upload(128)] {
+        let scenario = Scenario {
+            kind,
+            nodes: 3,
+            len: 256 << 10,
+            callers: if kind == Kind::Upload(128) { 1 } else { 8 },
+            block_time: 20 * MS,
+            speed: 0.05,
+            by_link: false,
+            is_concurrent: false,
+            slows_after: Duration::ZERO,
+        };
+        let (share, _) = scenario.run().await;
+        assert!(share > 0.9, "{kind:?}: {share}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_narrow_link_among_long_ones_does_not_show_in_the_latency() {
+    let world = World::linked([80; 3], 1_000);
+    world.links[2].set_link(80 * MS, 10_000_000);
+    let (nodes, log) = (world.client().await, Log::new());
+    log.offer(10e6 / 65_536.0, 30, None, || world::call(&nodes, &world::SERIAL, 0, 64 << 10)).await;
+    let latencies = log.latencies(Outcome::Ok, 0..99);
+    let p99 = latencies[latencies.len() * 99 / 100];
+    assert!(p99 < 130 * MS && log.counts(0..99)[1..] == [0, 0], "{p99:?}, {:?}", log.counts(0..99));
+}
