@@ -154,7 +154,7 @@ async fn a_client_that_ignores_its_credit_for_requests_is_stopped_by_the_window(
         sent += len;
     }
     assert!((5 * MIB..9 * MIB).contains(&sent), "{sent}");
-    assert_eq!(peer.methods().await, [""; 0]);
+    assert_eq!(peer.methods().await, [wire::LOAD], "no credit");
 }
 
 /// G1: a proxy may hold a stream up for longer than the next one lives.
