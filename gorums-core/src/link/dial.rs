@@ -62,7 +62,7 @@ struct Dialler {
 impl Dialler {
     fn new(channel: Arc<Channel>, remote: Arc<Remote>) -> Self {
         let options = channel.pool().options();
-        let seed = options.jitter_seed.map(|seed| seed.wrapping_add(u64::from(channel.ordinal())));
+        let seed = options.jitter_seed.map(|seed| seed.wrapping_add(u64::from(channel.ordinal().0)));
         Self {
             opener: Opener::new(channel.clone(), remote.clone()),
             redialling: Redialling::new(options.backoff),
@@ -117,7 +117,7 @@ impl Dialler {
 
     /// Runs a stream for as long as it takes the requests of the channel.
     async fn serve(&mut self, mut stream: Box<Dialled>) -> Result<(), TransportError> {
-        let (node, key, epoch) = (self.channel.id(), self.channel.key(), stream.driver.epoch());
+        let (node, key, epoch) = (self.channel.id(), self.channel.key(), stream.driver.epoch().0);
         tracing::debug!(%node, key, epoch, "stream accepted");
         self.redialling.connected(Instant::now());
         let mut served = stream.serve().await;
@@ -128,6 +128,9 @@ impl Dialler {
             served = Box::pin(stream.retire()).await;
         }
         let has_answered = stream.driver.transport().traffic().received > 0;
+        if has_answered && !matches!(&served, Err(End::Lost(TransportError::WrongServer(_)))) {
+            self.opener.tcp.confirm();
+        }
         // A node that answers pings but refuses the stream is treated like one that is down.
         if has_answered || !matches!(&served, Err(End::Lost(error)) if error.is_refusal()) {
             self.redialling.answered(Instant::now(), has_answered);
@@ -181,6 +184,7 @@ impl Dialler {
 
     /// Decides how to go on after a failure, and gives the pause before the next attempt.
     fn lost(&mut self, error: TransportError, jitter: f64) -> Duration {
+        self.opener.tcp.record_failure();
         if error.is_too_many_pings() {
             self.opener.ping_policy.complained();
         }

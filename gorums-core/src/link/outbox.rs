@@ -11,15 +11,16 @@ use tokio::sync::Notify;
 
 use crate::id::MessageId;
 use crate::link::flow::handlers::Flows;
+use crate::link::ids::Epoch;
 use crate::link::queue::Buffer;
 use crate::sync::Mutex;
-use crate::wire;
 use crate::wire::signal::Signal;
+use crate::wire::{self, LoadReport};
 
 #[derive(Default)]
 pub(crate) struct Outbox {
     /// The number of the stream among those of its channel.
-    epoch: u32,
+    epoch: Epoch,
     state: Mutex<State>,
     /// The length of the messages in `state`. Read for every request that is started.
     len: AtomicUsize,
@@ -32,6 +33,8 @@ pub(crate) struct Outbox {
     /// An upload can go on over this stream. Written under the lock of the channel's uploads.
     has_uploads: AtomicBool,
     flows: Flows,
+    /// The last report of the peer.
+    peer_load: Mutex<LoadReport>,
 }
 
 #[derive(Default)]
@@ -45,11 +48,11 @@ struct State {
 }
 
 impl Outbox {
-    pub(crate) fn new(epoch: u32) -> Self {
+    pub(crate) fn new(epoch: Epoch) -> Self {
         Self { epoch, ..Self::default() }
     }
 
-    pub(crate) fn epoch(&self) -> u32 {
+    pub(crate) fn epoch(&self) -> Epoch {
         self.epoch
     }
 
@@ -80,6 +83,14 @@ impl Outbox {
 
     pub(crate) fn flows(&self) -> &Flows {
         &self.flows
+    }
+
+    pub(crate) fn set_peer_load(&self, report: LoadReport) {
+        *self.peer_load.lock() = report;
+    }
+
+    pub(crate) fn peer_load<T>(&self, read: impl FnOnce(&LoadReport) -> T) -> T {
+        read(&self.peer_load.lock())
     }
 
     pub(crate) fn set_has_uploads(&self, has_uploads: bool) {

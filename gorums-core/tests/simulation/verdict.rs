@@ -10,16 +10,7 @@ const WHOLE_SWEEP: u64 = 200;
 const SHOWN: usize = 8;
 
 /// The rules that gorums is known to break. A whole sweep fails if it no longer breaks one of them.
-pub const KNOWN_FAULTS: &[&str] = &[
-    crate::oracle::STUCK,
-    crate::oracle::INCOMPLETE_STREAM,
-    crate::oracle::UPLOAD_NOT_COUNTED,
-    crate::oracle::WRITE_NOT_COUNTED,
-    crate::oracle::BLOCKED_CALL_BACK,
-    crate::oracle::UPLOAD_DENIES_EFFECT,
-    crate::membership::UNFENCED_WRITE,
-    crate::pace::SLOW_MINORITY,
-];
+pub const KNOWN_FAULTS: &[&str] = &[];
 
 #[derive(Default)]
 pub struct Verdict {

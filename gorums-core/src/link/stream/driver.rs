@@ -15,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::error::{Fault, NodeErrorKind, Source};
 use crate::link::channel::Channel;
+use crate::link::ids::Epoch;
 use crate::link::queue::{Outgoing, Queue};
 use crate::link::router::MessageRouter;
 use crate::link::serving::Dispatch;
@@ -33,7 +34,7 @@ pub(crate) trait Transport {
     fn receive(&mut self, router: &mut MessageRouter, cx: &mut Context<'_>) -> Result<bool, TransportError>;
 
     /// Sends what waits in the queue of the router's channel, as far as the peer has room.
-    fn send(&mut self, router: &MessageRouter, cx: &mut Context<'_>) -> Result<Next, TransportError>;
+    fn send(&mut self, router: &mut MessageRouter, cx: &mut Context<'_>) -> Result<Next, TransportError>;
 
     /// Closes the stream step by step, if one of its ends wants that. True when it is closed.
     fn close(&mut self, router: &mut MessageRouter) -> bool;
@@ -82,7 +83,7 @@ impl<T: Transport> Driver<T> {
         &mut self.transport
     }
 
-    pub(crate) fn epoch(&self) -> u32 {
+    pub(crate) fn epoch(&self) -> Epoch {
         self.router.outbox().epoch()
     }
 
@@ -186,7 +187,7 @@ impl<T: Transport> Driver<T> {
         self.router.begin();
         let more_to_receive = self.transport.receive(&mut self.router, cx)?;
         self.router.start_requests(cx);
-        let next = self.transport.send(&self.router, cx)?;
+        let next = self.transport.send(&mut self.router, cx)?;
         // Replies that were sent make room for the replies of others.
         Ok(if more_to_receive || self.router.may_start() { Next::Now } else { next })
     }
@@ -222,7 +223,7 @@ impl<T: Transport> Driver<T> {
 
     /// Fails the calls on this stream, and ends the channel unless another stream follows.
     fn fail_calls(&self, lost: Option<Source>) {
-        let (channel, pending) = (self.channel(), self.channel().pool().pending());
+        let channel = self.channel();
         if !self.router.is_retired() {
             channel.end(lost.as_ref());
         }
@@ -231,10 +232,7 @@ impl<T: Transport> Driver<T> {
         } else {
             Fault::sent(NodeErrorKind::ConnectionLost, lost)
         };
-        // This looks at every call in flight.
-        if pending.open() > 0 {
-            pending.fail_sent(channel.ordinal(), self.epoch(), &fault);
-        }
+        channel.fail_sent(self.epoch(), &fault);
     }
 }
 

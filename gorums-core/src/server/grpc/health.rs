@@ -146,6 +146,7 @@ impl Watcher {
             }
             let stopped = pin!(self.told.stopping.cancelled());
             tokio::select! {
+                biased;
                 () = stopped => {}
                 // Never an error, as `told` holds the sender.
                 _ = self.changes.changed() => {}
