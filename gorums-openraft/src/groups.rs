@@ -1,6 +1,10 @@
 //! The Raft groups of one process, with messages that serde encodes.
 
+mod append;
 mod connections;
+mod packing;
+mod progress;
+mod route;
 mod service;
 mod snapshot;
 mod transport;
@@ -14,6 +18,8 @@ use openraft::storage::RaftStateMachine;
 use openraft::{Raft, RaftTypeConfig};
 
 use self::connections::Connections;
+pub use self::packing::{Unsendable, check_command};
+use self::route::Route;
 use self::service::{RaftService, Replica, Replicas};
 pub use self::snapshot::SnapshotData;
 pub use self::transport::GroupTransport;
@@ -43,6 +49,8 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Gro
 
     /// The same, with options for all connections, such as TLS. Admission control is always off, because it could refuse
     /// heartbeats. A peer that is down is dialled at least twice a second, unless you set `backoff`.
+    ///
+    /// If the certificate of a peer names a node, as in `gorums://node/2`, that number has to be the peer's Raft id.
     pub fn with_connections(
         address: impl Fn(&C::Node) -> String + Send + Sync + 'static,
         options: impl Fn(ConfigurationBuilder) -> ConfigurationBuilder + Send + Sync + 'static,
@@ -54,8 +62,14 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Gro
     /// The network of a group, for `Raft::new`. The group needs the same id in all processes.
     pub fn network(&self, group: GroupId) -> Network<C, GroupTransport<C, SM::SnapshotData>> {
         let (address, connections) = (self.address.clone(), self.connections.clone());
+        // The replicas own their networks.
+        let replicas = Arc::downgrade(&self.replicas);
         Network::new(move |target: &C::NodeId, node| {
-            Ok(GroupTransport::new(connections.node(&address(node))?, group, target.clone()))
+            let (first, address, replicas, id) =
+                (address(node), address.clone(), replicas.clone(), target.clone());
+            let current = move || Some(address(&replicas.upgrade()?.member(group, &id)?));
+            let route = Route::new(connections.clone(), target, &first, current)?;
+            Ok(GroupTransport::new(route, group, target.clone()))
         })
     }
 

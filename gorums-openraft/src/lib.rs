@@ -11,7 +11,7 @@ mod turn;
 
 pub use crate::client::Client;
 #[cfg(feature = "serde")]
-pub use crate::groups::{GroupId, GroupTransport, Groups, SnapshotData};
+pub use crate::groups::{GroupId, GroupTransport, Groups, SnapshotData, Unsendable, check_command};
 pub use crate::network::Network;
 pub use crate::transport::{Call, Lane, Transport, rpc_error};
 pub use crate::turn::in_turn;

@@ -35,6 +35,9 @@ impl<C: RaftTypeConfig, T: Transport<C>> Network<C, T> {
 
     /// Sets how long an append may take; 10 s by default. openraft would allow one heartbeat interval, but an append waits
     /// for the link and for the peer's disk.
+    ///
+    /// With `Groups`, this is the time without progress: it starts again while the peer answers earlier appends of any group,
+    /// and a long append gets it once for each 256 KiB.
     #[must_use]
     pub fn append_timeout(mut self, timeout: Duration) -> Self {
         self.append_timeout = timeout;

@@ -56,12 +56,13 @@ pub(crate) fn pipeline<C: RaftTypeConfig, T: Transport<C>>(
     }))
 }
 
-/// Splits an append into parts of at most `BYTES_PER_APPEND` or one entry, each with its size.
+/// Splits an append into parts of limited size, or of one entry, each with its size.
 fn split<C: RaftTypeConfig>(
     request: AppendEntriesRequest<C>,
     transport: &impl Transport<C>,
 ) -> Vec<(AppendEntriesRequest<C>, usize)> {
     let AppendEntriesRequest { vote, mut prev_log_id, entries: all, leader_commit } = request;
+    let limit = BYTES_PER_APPEND.min(transport.max_append_size());
     let mut parts = Vec::with_capacity(1);
     let mut push = |entries: Vec<C::Entry>, size| {
         let prev_log_id = mem::replace(&mut prev_log_id, entries.last().map(RaftEntry::log_id));
@@ -71,7 +72,7 @@ fn split<C: RaftTypeConfig>(
     let (mut entries, mut size) = (Vec::with_capacity(all.len()), 0);
     for entry in all {
         let more = transport.entry_size(&entry);
-        if size + more > BYTES_PER_APPEND && !entries.is_empty() {
+        if size + more > limit && !entries.is_empty() {
             push(mem::take(&mut entries), mem::take(&mut size));
         }
         entries.push(entry);

@@ -28,6 +28,11 @@ pub trait Transport<C: RaftTypeConfig>: Send + Sync + 'static {
     /// About how many bytes an entry takes on the wire.
     fn entry_size(&self, entry: &C::Entry) -> usize;
 
+    /// How many bytes of entries an append may have, if that is less than 1 MiB. A longer entry is sent alone.
+    fn max_append_size(&self) -> usize {
+        usize::MAX
+    }
+
     /// Sends entries, or a heartbeat. Start the call before you await anything else, so that appends keep their order.
     fn append(
         &self,

@@ -9,7 +9,7 @@ use std::io;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use futures_util::StreamExt;
-use gorums::{Methods, Requests, ServerContext, Service, Status};
+use gorums::{Code, Methods, Requests, ServerContext, Service, Status};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::entry::RaftEntry;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
@@ -19,7 +19,7 @@ use openraft::vote::{RaftLeaderId, RaftVote};
 use openraft::{Raft, RaftTypeConfig};
 
 use super::snapshot::SnapshotData;
-use super::wire::{GroupId, RaftMethods, Recipient, Shared, SnapshotPart};
+use super::wire::{GroupId, PackedAppend, RaftMethods, Recipient, SnapshotPart};
 use crate::turn::in_turn;
 
 pub(super) struct RaftService<R>(pub(super) Arc<R>);
@@ -32,7 +32,25 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Ser
     fn register(self, methods: &mut Methods) {
         let replicas = &self.0;
         methods.two_way(RaftMethods::<C>::APPEND, replicas, |replicas, ctx, (to, request)| async move {
+            let request =
+                Arc::into_inner(request.0).ok_or_else(|| Status::internal("the append was not encoded"))?;
             replicas.append(&ctx, &to, request).await
+        });
+        methods.two_way(
+            RaftMethods::<C>::APPEND_PACKED,
+            replicas,
+            |replicas, ctx, (to, packed)| async move {
+                replicas.append(&ctx, &to, packed.unpack().map_err(undecodable)?).await
+            },
+        );
+        methods.upload(RaftMethods::<C>::APPEND_LONG, replicas, |replicas, ctx, mut chunks| async move {
+            let mut bytes = Vec::new();
+            while let Some(chunk) = chunks.message().await? {
+                bytes.extend_from_slice(&chunk.0);
+            }
+            let (to, packed): (_, PackedAppend<C>) = postcard::from_bytes(&bytes).map_err(undecodable)?;
+            drop(bytes);
+            replicas.append(&ctx, &to, packed.unpack().map_err(undecodable)?).await
         });
         methods.two_way(RaftMethods::<C>::VOTE, replicas, |replicas, ctx, (to, request)| async move {
             answer(&ctx, &to, replicas.find(&to)?.raft.vote(request)).await
@@ -80,6 +98,12 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Rep
         self.0.write().unwrap_or_else(PoisonError::into_inner).remove(&group)
     }
 
+    /// A node in the current membership of a group.
+    pub(super) fn member(&self, group: GroupId, id: &C::NodeId) -> Option<C::Node> {
+        let metrics = self.get(group)?.raft.server_metrics();
+        metrics.borrow_watched().membership_config.membership().get_node(id).cloned()
+    }
+
     fn find(&self, to: &Recipient<C>) -> Result<Arc<Replica<C, SM>>, Status> {
         let Recipient { group, node } = to;
         let replica = self.get(*group).ok_or_else(|| {
@@ -98,10 +122,8 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Rep
         &self,
         ctx: &ServerContext,
         to: &Recipient<C>,
-        request: Shared<AppendEntriesRequest<C>>,
+        request: AppendEntriesRequest<C>,
     ) -> Result<AppendEntriesResponse<C>, Status> {
-        let request =
-            Arc::into_inner(request.0).ok_or_else(|| Status::internal("the append was not encoded"))?;
         if !is_well_formed(&request) {
             let group = to.group;
             return Err(Status::invalid_argument(format!(
@@ -116,8 +138,11 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Rep
         ctx: &ServerContext,
         mut parts: Requests<SnapshotPart<C>>,
     ) -> Result<VoteOf<C>, Status> {
-        let Some(SnapshotPart::Header { to, vote, last_log_id, last_membership }) = parts.message().await?
-        else {
+        let header = match parts.message().await? {
+            Some(SnapshotPart::PackedHeader(packed)) => Some(packed.unpack().map_err(undecodable)?),
+            first => first,
+        };
+        let Some(SnapshotPart::Header { to, vote, last_log_id, last_membership }) = header else {
             return Err(Status::invalid_argument("a snapshot has to begin with its header"));
         };
         if !vote.is_committed() {
@@ -134,15 +159,24 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Rep
         }
         let chunks = parts.into_stream().map(|part| match part {
             Ok(SnapshotPart::Chunk(chunk)) => Ok(chunk.0),
-            Ok(SnapshotPart::Header { .. }) => Err(io::Error::other("it has a second header")),
+            Ok(_) => Err(io::Error::other("it has a second header")),
             Err(status) => Err(io::Error::other(status)),
         });
         let data = SM::SnapshotData::from_chunks(&replica.destination, chunks).await.map_err(|error| {
-            Status::internal(format!("could not receive a snapshot of group {}: {error}", to.group))
+            // The code tells the sender if a chunk was too long.
+            let code =
+                error.get_ref().and_then(|cause| cause.downcast_ref()).map_or(Code::Internal, Status::code);
+            Status::new(code, format!("could not receive a snapshot of group {}: {error}", to.group))
         })?;
         let snapshot = Snapshot { meta: SnapshotMeta { last_log_id, last_membership }, snapshot: data };
         Ok(answer(ctx, &to, replica.raft.install_full_snapshot(vote, snapshot)).await?.vote)
     }
+}
+
+fn undecodable(reason: impl Display) -> Status {
+    Status::invalid_argument(format!(
+        "could not decode the request: {reason}; do all nodes have the same types?"
+    ))
 }
 
 /// Whether an append is what openraft assumes without checking: from an elected leader, with ascending ids and no gap.

@@ -1,37 +1,40 @@
 //! The calls of one group to one peer.
 
 use std::marker::PhantomData;
-use std::sync::Arc;
 
-use bytes::Bytes;
 use futures_util::future::ready;
-use futures_util::stream::{self, Stream, StreamExt, TryStreamExt};
-use gorums::{Method, Node, NodeTarget};
+use futures_util::stream::{self, StreamExt, TryStreamExt};
+use gorums::wire::FrameError;
+use gorums::{Code, Method, NodeError, NodeTarget};
 use openraft::RaftTypeConfig;
-use openraft::errors::RPCError;
+use openraft::errors::{NetworkError, RPCError, Unreachable};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
 
+use super::connections::Connection;
+use super::route::Route;
 use super::snapshot::SnapshotData;
-use super::wire::{Chunk, GroupId, RaftMethods, Recipient, Shared, SnapshotPart};
+use super::wire::{Chunk, GroupId, RaftMethods, Recipient, SnapshotPart};
+use super::{append, packing};
 use crate::transport::{Call, Transport, rpc_error};
 
+/// Large enough that the cost of a message does not matter, and small enough that other lanes get their turn.
 const CHUNK_SIZE: usize = 256 << 10;
 
 /// The transport of [`Groups`](crate::Groups), for snapshot data `D`.
 #[derive(Debug)]
 pub struct GroupTransport<C: RaftTypeConfig, D> {
-    node: Arc<Node>,
+    route: Route,
     to: Recipient<C>,
     snapshot_data: PhantomData<fn(D)>,
 }
 
 impl<C: RaftTypeConfig, D> GroupTransport<C, D> {
-    pub(super) fn new(node: Arc<Node>, group: GroupId, target: C::NodeId) -> Self {
-        Self { node, to: Recipient { group, node: target }, snapshot_data: PhantomData }
+    pub(super) fn new(route: Route, group: GroupId, target: C::NodeId) -> Self {
+        Self { route, to: Recipient { group, node: target }, snapshot_data: PhantomData }
     }
 
     async fn rpc<Request, Reply>(
@@ -40,7 +43,7 @@ impl<C: RaftTypeConfig, D> GroupTransport<C, D> {
         request: Request,
         call: Call,
     ) -> Result<Reply, RPCError<C>> {
-        let rpc = NodeTarget::rpc(&*self.node, method, (self.to.clone(), request));
+        let rpc = NodeTarget::rpc(&self.route.connection()?.node, method, (self.to.clone(), request));
         rpc.options(call.options()).await.map_err(|error| rpc_error(&error))
     }
 }
@@ -49,8 +52,11 @@ impl<C: RaftTypeConfig, D: SnapshotData> Transport<C> for GroupTransport<C, D> {
     type SnapshotData = D;
 
     fn entry_size(&self, entry: &C::Entry) -> usize {
-        // If the entry cannot be encoded, its append says why.
-        postcard::experimental::serialized_size(entry).unwrap_or(0)
+        packing::size(entry)
+    }
+
+    fn max_append_size(&self) -> usize {
+        self.route.last().safe_size()
     }
 
     async fn append(
@@ -58,7 +64,7 @@ impl<C: RaftTypeConfig, D: SnapshotData> Transport<C> for GroupTransport<C, D> {
         request: AppendEntriesRequest<C>,
         call: Call,
     ) -> Result<AppendEntriesResponse<C>, RPCError<C>> {
-        self.rpc(RaftMethods::APPEND, Shared(Arc::new(request)), call).await
+        append::send(&*self.route.connection()?, &self.to, request, call).await
     }
 
     async fn vote(&self, request: VoteRequest<C>, call: Call) -> Result<VoteResponse<C>, RPCError<C>> {
@@ -83,24 +89,38 @@ impl<C: RaftTypeConfig, D: SnapshotData> Transport<C> for GroupTransport<C, D> {
         snapshot: SnapshotOf<C, D>,
         call: Call,
     ) -> Result<SnapshotResponse<C>, RPCError<C>> {
-        let header = SnapshotPart::Header {
-            to: self.to.clone(),
-            vote,
-            last_log_id: snapshot.meta.last_log_id,
-            last_membership: snapshot.meta.last_membership,
-        };
-        let chunks = snapshot.snapshot.into_chunks().map_ok(pieces).try_flatten();
-        let parts = stream::once(ready(Ok(header))).chain(chunks);
-        let upload = NodeTarget::upload(&*self.node, RaftMethods::<C>::SNAPSHOT, parts);
+        let connection = self.route.connection()?;
+        let header = SnapshotPart::header(self.to.clone(), vote, snapshot.meta);
+        let (header, size) = (header.map_err(|error| Unreachable::new(&error))?, chunk_size(&connection));
+        let split = move |data| stream::iter(Chunk::split(data, size).map(SnapshotPart::Chunk).map(Ok));
+        let chunks = snapshot.snapshot.into_chunks().map_ok(split).try_flatten();
+        let parts = stream::once(ready(Ok::<_, std::io::Error>(header))).chain(chunks);
+        let upload = NodeTarget::upload(&connection.node, RaftMethods::<C>::SNAPSHOT, parts);
         // No timeout fits every size, and a retry would start over. Keepalive detects a dead peer.
-        let vote = upload.order_key(call.lane.order_key()).no_timeout().await;
-        vote.map(SnapshotResponse::new).map_err(|error| rpc_error(&error))
+        match upload.order_key(call.lane.order_key()).no_timeout().await {
+            Ok(vote) => Ok(SnapshotResponse::new(vote)),
+            Err(error) if is_too_long(&error) => Err(shorten(&connection, size, &error)),
+            Err(error) => Err(rpc_error(&error)),
+        }
     }
 }
 
-/// Cuts data of any length into messages.
-fn pieces<C: RaftTypeConfig>(data: Bytes) -> impl Stream<Item = std::io::Result<SnapshotPart<C>>> {
-    stream::iter((0..data.len()).step_by(CHUNK_SIZE).map(move |start| {
-        Ok(SnapshotPart::Chunk(Chunk(data.slice(start..data.len().min(start + CHUNK_SIZE)))))
-    }))
+/// The size of the chunks of an upload.
+pub(super) fn chunk_size(connection: &Connection) -> usize {
+    CHUNK_SIZE.min(connection.safe_size())
+}
+
+/// Whether a request, or a chunk of an upload, has exceeded `max_message_size` at either end.
+pub(super) fn is_too_long(error: &NodeError) -> bool {
+    matches!(error.status().map(gorums::Status::code), Some(Code::OutOfRange | Code::DataLoss))
+        || matches!(error.find_source(), Some(FrameError::TooLong { .. }))
+}
+
+/// Lowers the size of messages after one was too long. If that may help, the error makes openraft retry at once.
+pub(super) fn shorten<C: RaftTypeConfig>(
+    connection: &Connection,
+    size: usize,
+    error: &NodeError,
+) -> RPCError<C> {
+    if connection.record_too_long(size) { NetworkError::new(error).into() } else { rpc_error(error) }
 }

@@ -12,9 +12,11 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
     VoteResponse,
 };
-use openraft::type_config::alias::{LogIdOf, StoredMembershipOf, VoteOf};
+use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, StoredMembershipOf, VoteOf};
 use serde::de::{self, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use super::packing::{Packed, Unsendable};
 
 /// The id of a Raft group.
 pub type GroupId = u64;
@@ -26,6 +28,11 @@ type Rpc<C, Request, Reply> = &'static Method<(Recipient<C>, Request), Reply>;
 impl<C: RaftTypeConfig> RaftMethods<C> {
     pub(super) const APPEND: Rpc<C, Shared<AppendEntriesRequest<C>>, AppendEntriesResponse<C>> =
         &Method::postcard("openraft.Raft.Append", CallType::Rpc).idempotent();
+    pub(super) const APPEND_PACKED: Rpc<C, PackedAppend<C>, AppendEntriesResponse<C>> =
+        &Method::postcard("openraft.Raft.AppendPacked", CallType::Rpc).idempotent();
+    /// The chunks make up a request of [`APPEND_PACKED`](Self::APPEND_PACKED).
+    pub(super) const APPEND_LONG: &'static UploadMethod<Chunk, AppendEntriesResponse<C>> =
+        &UploadMethod::with_codecs("openraft.Raft.AppendLong", CallType::Upload, postcard(), postcard());
     pub(super) const VOTE: Rpc<C, VoteRequest<C>, VoteResponse<C>> =
         &Method::postcard("openraft.Raft.Vote", CallType::Rpc).idempotent().concurrent();
     pub(super) const PRE_VOTE: Rpc<C, VoteRequest<C>, VoteResponse<C>> =
@@ -45,6 +52,33 @@ pub(super) struct Recipient<C: RaftTypeConfig> {
     pub(super) node: C::NodeId,
 }
 
+/// An append in which each entry has an encoding of its own.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(bound = "")]
+pub(super) struct PackedAppend<C: RaftTypeConfig> {
+    vote: VoteOf<C>,
+    prev_log_id: Option<LogIdOf<C>>,
+    pub(super) entries: Vec<Packed>,
+    leader_commit: Option<LogIdOf<C>>,
+}
+
+impl<C: RaftTypeConfig> PackedAppend<C> {
+    pub(super) fn new(request: &AppendEntriesRequest<C>) -> Result<Self, Unsendable> {
+        Ok(Self {
+            vote: request.vote.clone(),
+            prev_log_id: request.prev_log_id.clone(),
+            entries: request.entries.iter().map(Packed::new).collect::<Result<_, _>>()?,
+            leader_commit: request.leader_commit.clone(),
+        })
+    }
+
+    pub(super) fn unpack(self) -> Result<AppendEntriesRequest<C>, String> {
+        let Self { vote, prev_log_id, entries, leader_commit } = self;
+        let entries = entries.iter().map(Packed::unpack).collect::<Result<_, _>>()?;
+        Ok(AppendEntriesRequest { vote, prev_log_id, entries, leader_commit })
+    }
+}
+
 /// A snapshot is a header, and then any number of chunks.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(bound = "")]
@@ -56,11 +90,33 @@ pub(super) enum SnapshotPart<C: RaftTypeConfig> {
         last_membership: StoredMembershipOf<C>,
     },
     Chunk(Chunk),
+    /// A `Header` whose nodes postcard cannot carry. Release da4abf2 does not know it.
+    PackedHeader(Packed),
+}
+
+impl<C: RaftTypeConfig> SnapshotPart<C> {
+    pub(super) fn header(
+        to: Recipient<C>,
+        vote: VoteOf<C>,
+        meta: SnapshotMetaOf<C>,
+    ) -> Result<Self, Unsendable> {
+        let header =
+            Self::Header { to, vote, last_log_id: meta.last_log_id, last_membership: meta.last_membership };
+        let packed = Packed::new(&header)?;
+        Ok(if packed.is_postcard() { header } else { Self::PackedHeader(packed) })
+    }
 }
 
 /// Bytes that serde copies at once, not one by one.
 #[derive(Clone)]
 pub(super) struct Chunk(pub(super) Bytes);
+
+impl Chunk {
+    /// Cuts data into chunks of at most `size` bytes.
+    pub(super) fn split(data: Bytes, size: usize) -> impl Iterator<Item = Self> {
+        (0..data.len()).step_by(size).map(move |start| Self(data.slice(start..data.len().min(start + size))))
+    }
+}
 
 impl Serialize for Chunk {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {

@@ -5,12 +5,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use gorums::testing::{Faults, Network};
-use gorums::{Server, ServerHandle};
+use gorums::{ConfigurationBuilder, Server, ServerBuilder, ServerHandle};
 use gorums_openraft::GroupId;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{BasicNode, Config, ServerState};
 
 use crate::SECOND;
+use crate::command::Command;
 use crate::store::{Store, Types};
 
 pub(crate) type Raft = openraft::Raft<Types, Store>;
@@ -72,7 +73,7 @@ impl Replica {
 
     /// Returns the index of the write.
     pub(crate) async fn write(&self, value: impl Into<String>) -> u64 {
-        self.raft.client_write(value.into()).await.unwrap().log_id.index
+        self.raft.client_write(Command(value.into())).await.unwrap().log_id.index
     }
 
     pub(crate) async fn applied(&self, index: u64) {
@@ -94,20 +95,28 @@ impl Replica {
 }
 
 pub(crate) struct Cluster {
-    network: Network,
+    pub(crate) network: Network,
     nodes: Vec<(Groups, ServerHandle)>,
 }
 
 impl Cluster {
     pub(crate) fn new() -> Self {
+        Self::with(|_, server| server, |_, builder| builder)
+    }
+
+    /// With options for the server and for the connections of each node.
+    pub(crate) fn with(
+        server: impl Fn(u64, ServerBuilder) -> ServerBuilder,
+        options: impl Fn(u64, ConfigurationBuilder) -> ConfigurationBuilder + Clone + Send + Sync + 'static,
+    ) -> Self {
         let network = Network::new();
         let nodes = (1..=3).map(|id| {
-            let connector = network.from(&member(id).addr);
+            let (connector, options) = (network.from(&member(id).addr), options.clone());
             let groups = Groups::with_connections(
                 |node| node.addr.clone(),
-                move |builder| builder.connector(connector.clone()).jitter_seed(id),
+                move |builder| options(id, builder.connector(connector.clone()).jitter_seed(id)),
             );
-            let server = Server::builder().add_service(groups.service());
+            let server = server(id, Server::builder()).add_service(groups.service());
             let server = server.with_incoming(network.listen(member(id).addr));
             let handle = server.handle();
             tokio::spawn(server.serve());

@@ -2,7 +2,10 @@
 #![allow(clippy::unwrap_used, reason = "a test")]
 
 mod cluster;
+mod command;
+mod entries;
 mod groups;
+mod peers;
 mod pipeline;
 mod releases;
 mod scale;

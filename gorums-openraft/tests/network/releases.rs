@@ -10,7 +10,9 @@ use std::sync::{Arc, Mutex};
 use futures_util::{TryStreamExt, stream};
 use gorums::codegen::postcard;
 use gorums::testing::Network;
-use gorums::{CallType, Configuration, Method, Methods, Node, NodeTarget, Server, Service, UploadMethod};
+use gorums::{
+    CallType, Configuration, Method, Methods, Node, NodeTarget, Server, ServerHandle, Service, UploadMethod,
+};
 use openraft::network::{RPCOption, RaftNetworkV2};
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
 use openraft::{EntryPayload, Membership, RaftNetworkFactory, SnapshotMeta, StoredMembership};
@@ -46,7 +48,7 @@ async fn record() {
 async fn conversation() -> String {
     let network = Network::new();
     let serving = Groups::new(|node| node.addr.clone());
-    let transcript = serve_as_release(&network, 2, &serving);
+    let (transcript, _) = serve_as_release(&network, 2, &serving);
     let replica = Replica::start(&serving, 7, 2, config(), Store::default()).await;
     let calling = Groups::with_connections(|node| node.addr.clone(), move |b| b.connector(network.clone()));
     let (mut client, option) =
@@ -88,15 +90,22 @@ async fn conversation() -> String {
     std::mem::take(&mut transcript.lock().unwrap())
 }
 
-/// Serves `groups` at the address of member `id`, with only the methods of da4abf2. Returns the messages that pass.
-pub(crate) fn serve_as_release(network: &Network, id: u64, groups: &Groups) -> Arc<Mutex<String>> {
+/// Serves `groups` at the address of member `id`, with only the methods of da4abf2. Returns the messages that pass,
+/// and the server.
+pub(crate) fn serve_as_release(
+    network: &Network,
+    id: u64,
+    groups: &Groups,
+) -> (Arc<Mutex<String>>, ServerHandle) {
     let inner = format!("inner{id}:1");
     tokio::spawn(Server::builder().add_service(groups.service()).serve_with_incoming(network.listen(&inner)));
     let behind = Configuration::builder().nodes([inner]).connector(network.clone()).connect_lazy().unwrap();
     let transcript = Arc::<Mutex<String>>::default();
     let relay = Relay { node: behind.nodes()[0].clone(), transcript: transcript.clone() };
-    tokio::spawn(Server::builder().add_service(relay).serve_with_incoming(network.listen(member(id).addr)));
-    transcript
+    let server = Server::builder().add_service(relay).with_incoming(network.listen(member(id).addr));
+    let handle = server.handle();
+    tokio::spawn(server.serve());
+    (transcript, handle)
 }
 
 static RPCS: [Method<Raw, Raw>; 4] = [

@@ -14,7 +14,9 @@ use openraft::type_config::alias::{
 use openraft::{EntryPayload, LogState, RaftLogReader, RaftSnapshotBuilder};
 use tokio::sync::watch;
 
-openraft::declare_raft_types!(pub Types: R = ());
+use crate::command::Command;
+
+openraft::declare_raft_types!(pub(crate) Types: D = Command, R = ());
 
 pub(crate) type Entry = EntryOf<Types>;
 pub(crate) type LogId = LogIdOf<Types>;
@@ -127,7 +129,7 @@ impl RaftStateMachine<Types> for Store {
             state.applied.last_log_id = Some(entry.log_id);
             match entry.payload {
                 EntryPayload::Blank => {}
-                EntryPayload::Normal(value) => state.value = value.into(),
+                EntryPayload::Normal(value) => state.value = value.0.into(),
                 EntryPayload::Membership(members) => {
                     state.applied.last_membership =
                         StoredMembershipOf::<Types>::new(Some(entry.log_id), members);

@@ -1,0 +1,102 @@
+//! Sends an append in a form that its peer can receive.
+//!
+//! | the append | its method | release da4abf2 has it |
+//! |---|---|---|
+//! | fits in a message, and postcard can carry it | `Append` | yes |
+//! | fits in a message | `AppendPacked` | no |
+//! | is longer | `AppendLong`, an upload | no |
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::stream;
+use gorums::{CallOptions, Code, NodeError, NodeTarget, Status};
+use openraft::RaftTypeConfig;
+use openraft::errors::{NetworkError, RPCError, Unreachable};
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+
+use super::connections::Connection;
+use super::packing::Packed;
+use super::transport::{chunk_size, is_too_long, shorten};
+use super::wire::{Chunk, PackedAppend, RaftMethods, Recipient, Shared};
+use crate::transport::{Call, Lane, rpc_error};
+
+/// Sends an append. It starts before the first wait, so that appends keep their order.
+pub(super) async fn send<C: RaftTypeConfig>(
+    connection: &Connection,
+    to: &Recipient<C>,
+    request: AppendEntriesRequest<C>,
+    call: Call,
+) -> Result<AppendEntriesResponse<C>, RPCError<C>> {
+    let packed = PackedAppend::new(&request).map_err(|error| {
+        tracing::error!("group {} cannot replicate its log: {error}", to.group);
+        Unreachable::new(&error)
+    })?;
+    let size = packed.entries.iter().map(Packed::len).sum();
+    let (fits, chunk) = (connection.may_fit(size), chunk_size(connection));
+    // In the log lane, `Progress` keeps the time.
+    let options = if call.lane == Lane::Log { call.options().no_timeout() } else { call.options() };
+    let sending = async {
+        if fits {
+            send_whole(connection, to, request, packed, options).await
+        } else {
+            send_long(connection, to, &packed, chunk, options).await
+        }
+    };
+    let result = match call.lane {
+        Lane::Log => connection.progress.watch(size, call.timeout, sending).await,
+        _ => Some(sending.await),
+    };
+    let address = connection.node.address();
+    match result {
+        Some(Ok(response)) => Ok(response),
+        Some(Err(error)) if is_too_long(&error) => Err(shorten(connection, if fits { size } else { chunk }, &error)),
+        Some(Err(error)) if has_code(&error, Code::Unimplemented) => Err(Unreachable::from_string(format!(
+            "{error}; upgrade that node: release da4abf2 takes only entries that postcard can read, within `max_message_size`"
+        ))
+        .into()),
+        Some(Err(error)) => Err(rpc_error(&error)),
+        None => {
+            let reason = format!("appends to node {} ({address}) made no progress for {:?}", to.node, call.timeout);
+            Err(NetworkError::from_string(reason).into())
+        }
+    }
+}
+
+async fn send_whole<C: RaftTypeConfig>(
+    connection: &Connection,
+    to: &Recipient<C>,
+    request: AppendEntriesRequest<C>,
+    packed: PackedAppend<C>,
+    options: CallOptions,
+) -> Result<AppendEntriesResponse<C>, NodeError> {
+    let (node, mut refusal) = (&connection.node, None);
+    if packed.entries.iter().all(Packed::is_postcard) {
+        let rpc = NodeTarget::rpc(node, RaftMethods::APPEND, (to.clone(), Shared(Arc::new(request))));
+        match rpc.options(options.clone()).await {
+            // The codec of gorums has limits of its own, such as the depth of a value.
+            Err(error) if has_code(&error, Code::InvalidArgument) => refusal = Some(error),
+            result => return result,
+        }
+    }
+    let rpc = NodeTarget::rpc(node, RaftMethods::APPEND_PACKED, (to.clone(), packed));
+    rpc.options(options).await.map_err(|error| refusal.filter(|_| !is_too_long(&error)).unwrap_or(error))
+}
+
+async fn send_long<C: RaftTypeConfig>(
+    connection: &Connection,
+    to: &Recipient<C>,
+    packed: &PackedAppend<C>,
+    chunk: usize,
+    options: CallOptions,
+) -> Result<AppendEntriesResponse<C>, NodeError> {
+    let node = &connection.node;
+    let bytes = postcard::to_allocvec(&(to, packed));
+    let bytes = bytes.map_err(|error| NodeError::from_status(node, Status::internal(error.to_string())))?;
+    let chunks = stream::iter(Chunk::split(Bytes::from(bytes), chunk));
+    NodeTarget::upload(node, RaftMethods::<C>::APPEND_LONG, chunks).options(options).await
+}
+
+fn has_code(error: &NodeError, code: Code) -> bool {
+    error.status().is_some_and(|status| status.code() == code)
+}

@@ -1,0 +1,61 @@
+//! The command of the tests: a text, which may bring along a value that postcard cannot read back.
+
+use std::fmt;
+
+use serde::de::{Error, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde_json::Value;
+
+/// In postcard, a plain text has the bytes of a `String`. One that starts with `{` is followed by the JSON that it spells.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Command(pub(crate) String);
+
+impl Command {
+    fn json(&self) -> Option<Value> {
+        self.0.starts_with('{').then(|| self.0.parse().unwrap())
+    }
+}
+
+impl From<&str> for Command {
+    fn from(text: &str) -> Self {
+        Self(text.to_owned())
+    }
+}
+
+impl fmt::Display for Command {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} bytes", self.0.len())
+    }
+}
+
+impl Serialize for Command {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match self.json() {
+            Some(json) => (&self.0, json).serialize(serializer),
+            None => (&self.0, ()).serialize(serializer),
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for Command {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_tuple(2, Self::default())
+    }
+}
+
+impl<'de> Visitor<'de> for Command {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a command")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut parts: A) -> Result<Self, A::Error> {
+        let command = Self(parts.next_element()?.ok_or_else(|| Error::missing_field("text"))?);
+        match command.json() {
+            Some(json) => assert_eq!(parts.next_element()?, Some(json)),
+            None => assert_eq!(parts.next_element()?, Some(())),
+        }
+        Ok(command)
+    }
+}

@@ -1,0 +1,146 @@
+//! Every entry that is in the leader's log reaches the followers: whatever its type and size, the limits, and the link.
+
+use futures_util::future::join_all;
+use gorums::Server;
+use gorums::testing::Network;
+use openraft::Config;
+use openraft::RaftNetworkFactory;
+use openraft::network::{RPCOption, RaftNetworkV2};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::cluster::{Cluster, Groups, Replica, config, member, pattern};
+use crate::pipeline::append;
+use crate::releases::serve_as_release;
+use crate::store::Store;
+use crate::{MS, SECOND};
+
+fn json(size: usize) -> String {
+    format!(r#"{{"a":[1,null,"{}"]}}"#, "x".repeat(size))
+}
+
+#[tokio::test(start_paused = true)]
+async fn any_command_commits_and_so_does_the_next() {
+    let cluster = Cluster::new();
+    let replicas = cluster.group(0, 1, config()).await;
+    for value in [json(1), "x".repeat(5 << 20), json(3 << 20), "small".to_owned()] {
+        let index = timeout(SECOND, replicas[0].write(&value)).await.unwrap();
+        for replica in &replicas {
+            replica.applied(index).await;
+            assert!(replica.store.value() == value && replica.term() == 1);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_burst_of_mixed_commands_keeps_its_order() {
+    let cluster = Cluster::with(|_, server| server.max_message_size(4 << 10), |_, builder| builder);
+    let replicas = cluster.group(0, 1, Config { max_payload_entries: 3, ..config() }).await;
+    cluster.link(1, 2).set_link(10 * MS, 100_000_000);
+    let values = (0..60).map(|number| match number % 3 {
+        0 => json(number),
+        1 => "x".repeat(number * 200),
+        _ => number.to_string(),
+    });
+    let last = join_all(values.map(|value| replicas[0].write(value))).await[59];
+    for replica in &replicas {
+        replica.applied(last).await;
+        assert_eq!(replica.store.value(), "59");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn batches_and_chunks_follow_the_limit_of_either_end() {
+    const LIMIT: usize = 40 << 10;
+    for (server, client) in [(LIMIT, LIMIT), (LIMIT, 4 << 20), (4 << 20, LIMIT)] {
+        for by_snapshot in [false, true] {
+            let cluster = Cluster::with(
+                |_, builder| builder.max_message_size(server),
+                move |_, builder| builder.max_message_size(client),
+            );
+            let leader = cluster.replica(0, 1, Store::with_value(pattern(300 << 10))).await;
+            let learner = cluster.replica(0, 2, Store::default()).await;
+            if by_snapshot {
+                leader.lead_compacted(member(1)).await;
+            } else {
+                leader.lead([(1, member(1))]).await;
+                join_all((0..40).map(|_| leader.write("x".repeat(8 << 10)))).await;
+            }
+            let begun = Instant::now();
+            learner.applied(leader.raft.add_learner(2, member(2), false).await.unwrap().log_id.index).await;
+            assert!(learner.store.value() == leader.store.value());
+            assert!(begun.elapsed() < 2 * SECOND, "{server} {client} {by_snapshot}: {:?}", begun.elapsed());
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn many_groups_catch_up_in_about_the_time_of_their_bytes() {
+    // Each group alone would be in time. 2.4 MiB take 20 s.
+    let (cluster, mut pairs) = (Cluster::new(), Vec::new());
+    for group in 0..12 {
+        let leader = cluster.replica(group, 1, Store::default()).await;
+        leader.lead([(1, member(1))]).await;
+        join_all((0..4).map(|_| leader.write("x".repeat(50 << 10)))).await;
+        pairs.push((leader, cluster.replica(group, 2, Store::default()).await));
+    }
+    cluster.link(1, 2).set_link(40 * MS, 1_000_000);
+    let begun = Instant::now();
+    join_all(pairs.iter().map(async |(leader, learner)| {
+        leader.replicated(2, leader.raft.add_learner(2, member(2), false).await.unwrap().log_id.index).await;
+        learner.applied(5).await;
+    }))
+    .await;
+    assert!(begun.elapsed() < 23 * SECOND, "{:?}", begun.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_append_may_take_longer_than_the_timeout() {
+    let cluster = Cluster::new();
+    let (leader, learner) =
+        (cluster.replica(0, 1, Store::default()).await, cluster.replica(0, 2, Store::default()).await);
+    leader.lead([(1, member(1))]).await;
+    leader.raft.add_learner(2, member(2), true).await.unwrap();
+    sleep(SECOND).await;
+    cluster.link(1, 2).set_link(40 * MS, 1_000_000);
+    let (begun, index) = (Instant::now(), leader.write("x".repeat(2 << 20)).await);
+    leader.replicated(2, index).await;
+    learner.applied(index).await;
+    assert!(begun.elapsed() < 20 * SECOND, "{:?}", begun.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_append_that_makes_no_progress_times_out() {
+    let cluster = Cluster::new();
+    let stalled = cluster.replica(0, 2, Store::default()).await;
+    stalled.store.stall(true);
+    let mut client = cluster.groups(1).network(0).append_timeout(3 * SECOND).new_client(2, &member(2)).await;
+    let (begun, mut request) = (Instant::now(), append(0, 1));
+    (request.prev_log_id, request.entries[0].log_id.index) = (None, 0);
+    let error = client.append_entries(request, RPCOption::new(SECOND)).await.unwrap_err();
+    assert!(error.to_string().contains("made no progress for 3s"), "{error}");
+    assert!((3 * SECOND..4 * SECOND).contains(&begun.elapsed()), "{:?}", begun.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_of_da4abf2_follows_until_an_entry_needs_its_upgrade() {
+    let network = Network::new();
+    let connector = network.clone();
+    let new = Groups::with_connections(|node| node.addr.clone(), move |b| b.connector(connector.clone()));
+    let old = Groups::new(|node| node.addr.clone());
+    let (_, relay) = serve_as_release(&network, 2, &old);
+    let leader = Replica::start(&new, 0, 1, config(), Store::default()).await;
+    let learner = Replica::start(&old, 0, 2, config(), Store::default()).await;
+    leader.lead([(1, member(1))]).await;
+    leader.raft.add_learner(2, member(2), true).await.unwrap();
+    learner.applied(leader.write("plain").await).await;
+    let index = leader.write(json(1)).await;
+    sleep(5 * SECOND).await;
+    assert_eq!(learner.store.value(), "plain");
+
+    relay.abort().await;
+    tokio::spawn(
+        Server::builder().add_service(old.service()).serve_with_incoming(network.listen(member(2).addr)),
+    );
+    learner.applied(index).await;
+    assert_eq!(learner.store.value(), json(1));
+}

@@ -1,0 +1,89 @@
+//! Whom a group dials: addresses that change, and certificates that name nodes.
+
+use std::collections::BTreeMap;
+
+use gorums::{ClientTls, NodeId, Server, ServerTls};
+use openraft::{BasicNode, ChangeMembers};
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, SanType};
+use tokio::time::sleep;
+
+use crate::SECOND;
+use crate::cluster::{Cluster, Replica, config, member};
+use crate::store::Store;
+
+/// Mutual TLS, with certificates that name the nodes.
+fn certified() -> Cluster {
+    let mut params = CertificateParams::default();
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.distinguished_name.push(rcgen::DnType::CommonName, "ca");
+    let ca = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
+    let ends = [1, 2, 3].map(|id| {
+        let (mut params, key) =
+            (CertificateParams::new([format!("node{id}")]).unwrap(), KeyPair::generate().unwrap());
+        params.subject_alt_names.push(SanType::URI(format!("gorums://node/{id}").try_into().unwrap()));
+        let (pem, key) = (params.signed_by(&key, &ca).unwrap().pem(), key.serialize_pem());
+        let server = ServerTls::from_pem(&pem, &key).unwrap().client_ca_pem(ca.pem()).unwrap();
+        (server, ClientTls::from_ca_pem(ca.pem()).unwrap().identity_pem(&pem, &key).unwrap())
+    });
+    let clients = ends.clone().map(|(_, client)| client);
+    Cluster::with(
+        |id, server| server.tls(ends[id as usize - 1].0.clone()),
+        move |id, builder| builder.tls(clients[id as usize - 1].clone()),
+    )
+}
+
+async fn set_address(leader: &Replica, id: u64, node: BasicNode) {
+    leader.raft.change_membership(ChangeMembers::SetNodes(BTreeMap::from([(id, node)])), true).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn certificates_may_name_the_nodes() {
+    let cluster = certified();
+    let replicas = cluster.group(0, 2, config()).await;
+    let index = replicas[1].write("value").await;
+    for replica in &replicas {
+        replica.applied(index).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_wrong_address_in_one_group_does_not_keep_another_from_its_node() {
+    let cluster = certified();
+    let (wrong, right) =
+        (cluster.replica(0, 1, Store::default()).await, cluster.replica(1, 1, Store::default()).await);
+    let impostor = Replica::start(cluster.groups(3), 0, 2, config(), Store::default()).await;
+    wrong.lead([(1, member(1))]).await;
+    wrong.raft.add_learner(2, member(3), false).await.unwrap();
+    sleep(5 * SECOND).await;
+    assert_eq!(impostor.term(), 0, "its certificate names node 3");
+
+    let learner = cluster.replica(1, 3, Store::default()).await;
+    right.lead([(1, member(1))]).await;
+    learner.applied(right.raft.add_learner(3, member(3), false).await.unwrap().log_id.index).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn raft_ids_need_not_be_those_of_the_server() {
+    let cluster = Cluster::with(|_, server| server.node_id(NodeId::new(77).unwrap()), |_, builder| builder);
+    for (group, id) in [(0, 0), (1, 5), (2, u64::MAX), (3, u32::MAX.into())] {
+        let leader = cluster.replica(group, 1, Store::default()).await;
+        let learner = Replica::start(cluster.groups(2), group, id, config(), Store::default()).await;
+        leader.lead([(1, member(1))]).await;
+        learner.applied(leader.raft.add_learner(id, member(2), false).await.unwrap().log_id.index).await;
+    }
+    assert_eq!(cluster.server(2).stats().connections, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_group_follows_a_changed_address() {
+    let cluster = Cluster::new();
+    let replicas = cluster.group(0, 1, config()).await;
+    cluster.server(2).shutdown().await;
+    set_address(&replicas[0], 2, BasicNode::new("typo:1")).await;
+    let moved = Server::builder().add_service(cluster.groups(2).service());
+    tokio::spawn(moved.serve_with_incoming(cluster.network.listen("moved:1")));
+    set_address(&replicas[0], 2, BasicNode::new("moved:1")).await;
+    replicas[1].applied(replicas[0].write("moved").await).await;
+    sleep(10 * SECOND).await;
+    assert_eq!(replicas[1].term(), 1, "the heartbeats follow, too");
+}
