@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-use futures_util::{Stream, stream};
+use futures_util::stream::FuturesUnordered;
+use futures_util::{Stream, StreamExt, stream};
 use tokio::time::{Instant, sleep};
 use tonic::metadata::{MetadataMap, MetadataValue};
 
@@ -24,6 +25,9 @@ use crate::membership::request::MakeCall;
 use crate::membership::seeds::{is_wrong_server, probe};
 use crate::membership::view::View;
 use crate::sync::{Mutex, watch};
+
+/// How long a member may take to begin a change before the next one is asked, too. Beginning takes a few round trips and syncs.
+const CHANGE_PATIENCE: Duration = Duration::from_secs(3);
 
 /// A handle for calls to the current members of a system.
 ///
@@ -215,7 +219,8 @@ impl Members {
 
     /// Changes the members. Returns the view after the change.
     ///
-    /// The member with the lowest latency makes the change. If it fails, the next one continues. If all have failed, a
+    /// The member with the lowest latency makes the change. If it fails, the next one continues. If it has not begun within
+    /// 3 s, as when its disk hangs, the next one is asked as well. If all have failed, a
     /// [`Retry`] policy of the configuration starts over, and so does `wait_for_ready` while members are down. Concurrent
     /// changes are made one after the other.
     ///
@@ -242,17 +247,29 @@ impl Members {
         let (mut errors, mut may_have_run, mut kind) = (Vec::new(), false, QuorumErrorKind::Incomplete);
         'rounds: for round in 1.. {
             may_have_run |= errors.drain(..).any(|error: NodeError| error.is_ambiguous());
-            for node in &nodes.sorted_by(latency) {
-                let call = QuorumTarget::quorum_call(&nodes.only([node.id()]), &CHANGE, change.clone());
-                match call.timeout(left()).first().await {
-                    Ok(view) => {
+            let order = nodes.sorted_by(latency);
+            let (mut unasked, mut asked) = (order.nodes().iter(), FuturesUnordered::new());
+            loop {
+                if let Some(node) = unasked.next() {
+                    let call = QuorumTarget::quorum_call(&nodes.only([node.id()]), &CHANGE, change.clone());
+                    asked.push(call.timeout(left()).first());
+                }
+                let answer = tokio::select! {
+                    biased;
+                    answer = asked.next() => answer,
+                    () = self.change_has_not_begun(), if unasked.len() > 0 => continue,
+                };
+                match answer {
+                    Some(Ok(view)) => {
                         // The node has already checked the ids and addresses in this view.
                         let _ = self.adopt(&view);
                         return Ok(view);
                     }
-                    Err(error) => errors.extend(error.nodes().iter().cloned()),
+                    Some(Err(error)) => errors.extend(error.nodes().iter().cloned()),
+                    None => break,
                 }
                 if errors.iter().any(is_permanent) {
+                    may_have_run |= !asked.is_empty();
                     break 'rounds;
                 }
             }
@@ -269,6 +286,16 @@ impl Members {
             errors = errors.into_iter().map(NodeError::after_earlier).collect();
         }
         Err(QuorumError::new(kind.given(&errors).0, CHANGE.name(), (1, 0, nodes.len()), errors))
+    }
+
+    /// Resolves when no change is under way after some patience. One that is may copy data for hours, and one copy is enough.
+    async fn change_has_not_begun(&self) {
+        loop {
+            sleep(CHANGE_PATIENCE).await;
+            if self.refresh().await.is_ok_and(|view| !view.is_changing()) {
+                return;
+            }
+        }
     }
 
     /// Prepares a quorum call, an upload or an [`each`](crate::ConfigurationExt::each) on the members. `make` gets the nodes

@@ -59,6 +59,13 @@ impl View {
         self.cluster.as_slice().try_into().ok().map(ClusterId::from_bytes)
     }
 
+    /// The same view with this cluster id. [Adopt](crate::membership::Members::adopt) it to give a member without an id that of
+    /// its cluster, if you can prove which one that is and gorums cannot.
+    #[must_use]
+    pub fn with_cluster_id(self, id: ClusterId) -> Self {
+        Self { cluster: id.to_bytes().to_vec(), ..self }
+    }
+
     /// The number of the view. Of two views, the one with the higher epoch is the newer.
     pub fn epoch(&self) -> u64 {
         self.epoch

@@ -10,8 +10,8 @@ use gorums_core::membership::{Change, File, Member, Members, Memory, Storage, Vi
 use gorums_core::quorum::{QuorumRule, Verdict, gather};
 use gorums_core::testing::{Faults, Network, Traffic};
 use gorums_core::{
-    CallOptions, CallType, Configuration, Method, Methods, NodeError, NodeId, Quorum, QuorumErrorKind, Retry,
-    Server, Service, System,
+    CallOptions, CallType, Configuration, Method, Methods, Next, NodeError, NodeId, Quorum, QuorumErrorKind,
+    Retry, Server, ServerCall, Service, System,
 };
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep};
@@ -353,6 +353,28 @@ async fn a_member_that_is_down_does_not_hold_up_a_change() {
         world.join(4);
         let view = operator.change(Change::replace(down, 4, address(4)), SECOND).await.unwrap();
         assert_eq!(ids(&view), (1..=4).filter(|id| *id != down).collect::<Vec<_>>());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_that_answers_but_never_begins_does_not_hold_up_a_change() {
+    for stuck in 1..=3 {
+        let mut world = World::start();
+        world.crash(stuck);
+        sleep(SECOND).await;
+        let member = Member::open(stuck, world.members(), Memory::default(), founders()).unwrap();
+        let server = Server::builder().interceptor(|call: ServerCall, next: Next| async move {
+            if call.method() == "gorums.Membership.Change" {
+                call.context().release();
+                std::future::pending::<()>().await;
+            }
+            next.run(call).await
+        });
+        tokio::spawn(server.add_service(member).serve_with_incoming(world.network.listen(address(stuck))));
+        let operator = operator_with(&world, CallOptions::new()).await;
+        world.join(4);
+        let view = operator.change(Change::replace(stuck, 4, address(4)), 5 * SECOND).await.unwrap();
+        assert!(!ids(&view).contains(&stuck));
     }
 }
 
