@@ -18,8 +18,9 @@ use self::read_only::ReadOnly;
 /// The size of the page cache of a database.
 const CACHE_BYTES: usize = 64 << 20;
 /// The free space that a node needs to start, in bytes. Without this check, a node with a full disk would fail at its first
-/// write, and its supervisor would restart it again and again, which disturbs the other nodes.
-const ROOM: usize = 16 << 20;
+/// write, and its supervisor would restart it again and again, which disturbs the other nodes. It is well within
+/// the reserve, so that a node which refuses new values can start again.
+const ROOM: usize = crate::monitor::RESERVE as usize / 4;
 
 /// Opens or creates a file. Reads all of it and verifies the checksums. Later reads are verified, too.
 ///
@@ -56,7 +57,7 @@ pub fn on(disk: impl StorageBackend) -> Result<Database, DatabaseError> {
 ///
 /// # Errors
 ///
-/// Less than 16 MiB are free, or the directory cannot be written.
+/// Less than 4 MiB are free, or the directory cannot be written.
 pub fn check_room(directory: &Path) -> io::Result<()> {
     let path = directory.join("room");
     let (mut file, block) = (File::create(&path)?, vec![1; 1 << 20]);

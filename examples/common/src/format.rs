@@ -13,6 +13,7 @@ use redb::{
 };
 
 use crate::database::{self, Deferred};
+use crate::monitor::Monitor;
 
 const MARK: TableDefinition<&str, u32> = TableDefinition::new("format");
 
@@ -128,6 +129,7 @@ fn prepare(
 pub struct Unchecked {
     database: Database,
     disk: Deferred,
+    monitor: Monitor,
 }
 
 impl Unchecked {
@@ -144,7 +146,14 @@ impl Unchecked {
     /// Opens or creates a database on another kind of storage, with the errors of [`database::on`].
     pub fn on(disk: impl StorageBackend) -> Result<Self, DatabaseError> {
         let disk = Deferred::new(disk);
-        Ok(Self { database: database::on(disk.clone())?, disk })
+        Ok(Self { database: database::on(disk.clone())?, disk, monitor: Monitor::default() })
+    }
+
+    /// Lets a monitor watch the file.
+    #[must_use]
+    pub fn monitored(self, monitor: &Monitor) -> Self {
+        monitor.add_file(self.disk.activity.clone());
+        Self { monitor: monitor.clone(), ..self }
     }
 
     /// The database, for further checks.
@@ -182,13 +191,14 @@ impl Unchecked {
     }
 
     /// Checks the database, and opens it for writing. Unless it has the current version, `migrate` creates or changes its
-    /// tables. The mark is written in the same transaction, so a crash leaves the old version or the new one.
+    /// tables. The mark is written in the same transaction, so a crash leaves the old version or the new one. If space is
+    /// low, the file gives that of deleted data back.
     ///
     /// # Errors
     ///
     /// Those of [`check`](Self::check), of `migrate`, and of the disk.
     pub fn accept(
-        self,
+        mut self,
         format: &Format<'_>,
         migrate: impl FnOnce(&WriteTransaction, Found) -> Result<(), redb::Error>,
     ) -> Result<Database, Error> {
@@ -200,10 +210,17 @@ impl Unchecked {
                 migrate(&transaction, found)?;
                 transaction.open_table(MARK)?.insert(format.name, format.version)?;
                 transaction.commit()?;
+                if found != Found::Empty {
+                    tracing::info!("migrated a file of {} to format {}", format.name, format.version);
+                }
             }
             Ok::<_, redb::Error>(())
         };
         write()?;
+        if self.monitor.is_low() {
+            tracing::info!("the disk is nearly full: compacting a file of {}", format.name);
+            self.database.compact().map_err(redb::Error::from)?;
+        }
         Ok(self.database)
     }
 

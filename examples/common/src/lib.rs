@@ -3,12 +3,14 @@
 //! The programs exit with 0 on success, 1 on failure, 2 on an invalid command line, and 3 if a change failed but may still
 //! take effect.
 
+pub mod addresses;
 pub mod database;
 pub mod descriptors;
 mod directory;
 pub mod format;
 pub mod http;
 pub mod load;
+pub mod monitor;
 pub mod options;
 pub mod output;
 pub mod processes;

@@ -233,7 +233,9 @@ fn seconds(text: &str) -> Result<f64, String> {
         "ms" => 0.001,
         "" | "s" => 1.0,
         "m" | "min" => 60.0,
-        other => return Err(format!("`{other}` is not a unit of time: use `s`, `ms` or `m`")),
+        "h" => 3_600.0,
+        "d" => 86_400.0,
+        other => return Err(format!("`{other}` is not a unit of time: use `s`, `ms`, `m`, `h` or `d`")),
     };
     let seconds: f64 = number.trim().parse().map_err(|_| "write it as `2s`, `500ms` or `0.5`".to_owned())?;
     Ok(seconds * unit)
@@ -314,7 +316,7 @@ mod tests {
         for (text, millis) in [("2s", 2_000), ("500ms", 500), ("0.5", 500), ("1", 1_000), (" 1 m ", 60_000)] {
             assert_eq!(duration(text), Ok(Duration::from_millis(millis)), "{text}");
         }
-        for text in ["", "s", "1h", "-1s", "0", "nan", "inf", "1e400", "1s1"] {
+        for text in ["", "s", "1y", "-1s", "0", "nan", "inf", "1e400", "1s1"] {
             assert!(duration(text).is_err(), "{text}");
         }
     }

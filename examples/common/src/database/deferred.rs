@@ -9,12 +9,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use redb::{BackendError, StorageBackend};
 
+use crate::monitor::Activity;
+
 /// Clones share the disk.
 #[derive(Clone, Debug)]
 pub(crate) struct Deferred {
     disk: Arc<dyn StorageBackend>,
     /// Oldest first; `None` after the release.
     changes: Arc<Mutex<Option<Vec<Change>>>>,
+    pub(crate) activity: Arc<Activity>,
 }
 
 #[derive(Debug)]
@@ -26,7 +29,11 @@ enum Change {
 
 impl Deferred {
     pub(crate) fn new(disk: impl StorageBackend) -> Self {
-        Self { disk: Arc::new(disk), changes: Arc::new(Mutex::new(Some(Vec::new()))) }
+        Self {
+            disk: Arc::new(disk),
+            changes: Arc::new(Mutex::new(Some(Vec::new()))),
+            activity: Arc::default(),
+        }
     }
 
     /// Makes the changes in their order, syncs included, so that a crash leaves a state that redb expects. Later changes go
@@ -97,12 +104,16 @@ impl StorageBackend for Deferred {
         if self.defer(|| Change::Write(offset, data.to_vec())) {
             Ok(())
         } else {
-            self.disk.write(offset, data)
+            self.activity.during(|| self.disk.write(offset, data))
         }
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        if self.defer(|| Change::SetLen(len)) { Ok(()) } else { self.disk.set_len(len) }
+        if self.defer(|| Change::SetLen(len)) {
+            Ok(())
+        } else {
+            self.activity.during(|| self.disk.set_len(len))
+        }
     }
 
     fn len(&self) -> io::Result<u64> {
@@ -110,7 +121,7 @@ impl StorageBackend for Deferred {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        if self.defer(|| Change::Sync) { Ok(()) } else { self.disk.sync_data() }
+        if self.defer(|| Change::Sync) { Ok(()) } else { self.activity.during(|| self.disk.sync_data()) }
     }
 
     fn close(&self) -> io::Result<()> {

@@ -1,0 +1,269 @@
+//! Watches the disk of a node: whether it hangs, and whether it has room.
+
+use std::fmt::Write;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+/// The free space that new values leave for deletions, votes and the next start, in bytes.
+pub const RESERVE: u64 = 16 << 20;
+/// A value takes up to twice its length, because pages come in powers of two.
+const OVERHEAD: u64 = 2;
+/// How often the files are looked at within the time that they may take.
+const CHECKS: u32 = 10;
+
+/// The state of a node's disk. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub struct Monitor(Arc<Shared>);
+
+#[derive(Debug, Default)]
+struct Shared {
+    directory: Option<PathBuf>,
+    /// Replaces what the directory says, in tests.
+    pretended: Mutex<Option<Usage>>,
+    files: Mutex<Vec<Arc<Activity>>>,
+    /// For how long the disk has hung, when that was noticed.
+    hung: watch::Sender<Option<Duration>>,
+    /// The space for values that were admitted and are not written yet.
+    reserved: AtomicU64,
+    was_full: AtomicBool,
+}
+
+/// The space of a directory, in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Usage {
+    /// What its files take.
+    pub size: u64,
+    /// What is left on their file system.
+    pub free: u64,
+}
+
+/// The disk has no room for new values.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[error(
+    "the disk is full: {} MiB are free, and {} MiB are kept for deletions. Enlarge it, or delete keys and then restart the \
+     nodes one at a time, which gives their space back",
+    .free >> 20,
+    RESERVE >> 20
+)]
+pub struct Full {
+    free: u64,
+}
+
+impl Monitor {
+    /// Watches the space of a directory. The default monitor has none, and is never full.
+    pub fn of(directory: &Path) -> Self {
+        Self(Arc::new(Shared { directory: Some(directory.to_owned()), ..Shared::default() }))
+    }
+
+    /// Checks the [monitored](crate::format::Unchecked::monitored) files until it is dropped. The disk counts as hung while a
+    /// write or sync takes longer than `limit`.
+    pub async fn run(self, limit: Duration) {
+        let files = self.0.files.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut stuck = vec![(0, 0); files.len()];
+        loop {
+            sleep(limit / CHECKS).await;
+            for (file, (ended, checks)) in files.iter().zip(&mut stuck) {
+                let now = file.ended.load(Relaxed);
+                *checks = if now == *ended && file.begun.load(Relaxed) > now { *checks + 1 } else { 0 };
+                *ended = now;
+            }
+            let is_hung = stuck.iter().any(|(_, checks)| *checks >= CHECKS);
+            if is_hung != self.0.hung.borrow().is_some() {
+                self.0.hung.send_replace(is_hung.then_some(limit));
+                match self.check() {
+                    Ok(()) => tracing::info!("the disk answers again"),
+                    Err(reason) => tracing::error!("{reason}: repair it, or replace the node"),
+                }
+            }
+        }
+    }
+
+    /// Fails with the reason while the disk hangs.
+    pub fn check(&self) -> Result<(), String> {
+        self.0.hung.borrow().map_or(Ok(()), |limit| Err(hang(limit)))
+    }
+
+    /// Waits until the disk hangs, and returns the reason.
+    pub async fn hung(&self) -> String {
+        let mut hung = self.0.hung.subscribe();
+        hang(hung.wait_for(Option::is_some).await.ok().and_then(|limit| *limit).unwrap_or_default())
+    }
+
+    /// Reserves room for new values of this length until the result is dropped. With `is_urgent`, half of the [`RESERVE`] may
+    /// be used: for values that a read or a deletion has to write first.
+    pub fn admit(&self, bytes: usize, is_urgent: bool) -> Result<Reservation, Full> {
+        let bytes = bytes as u64 * OVERHEAD;
+        let needed = self.0.reserved.fetch_add(bytes, Relaxed) + bytes;
+        let reservation = Reservation { monitor: self.clone(), bytes };
+        let Some(free) = self.free().filter(|_| bytes > 0) else { return Ok(reservation) };
+        if free >= needed + if is_urgent { RESERVE / 2 } else { RESERVE } {
+            // Short values still fit when long ones do not. That is no news for the log.
+            if free >= 2 * RESERVE && self.0.was_full.swap(false, Relaxed) {
+                tracing::info!("the disk has room again");
+            }
+            return Ok(reservation);
+        }
+        if !self.0.was_full.swap(true, Relaxed) {
+            tracing::warn!("refusing new values: {}", Full { free });
+        }
+        Err(Full { free })
+    }
+
+    /// Whether less than twice the [`RESERVE`] is free, so that values may soon be refused.
+    pub fn is_low(&self) -> bool {
+        self.free().is_some_and(|free| free < 2 * RESERVE)
+    }
+
+    /// The space of the directory, if there is one and the system tells.
+    pub fn usage(&self) -> Option<Usage> {
+        self.pretended().or_else(|| {
+            let files =
+                self.0.directory.as_ref()?.read_dir().ok()?.filter_map(|file| file.ok()?.metadata().ok());
+            Some(Usage { size: files.map(|file| allocated(&file)).sum(), free: self.free()? })
+        })
+    }
+
+    /// The state as gauges whose names start with `prefix`, in the text format of `OpenMetrics`, without the end mark.
+    pub fn metrics(&self, prefix: &str) -> String {
+        let usage = self.usage();
+        let mut text = String::new();
+        for (name, help, value) in [
+            ("hung", "1 while the disk does not answer", Some(self.check().is_err().into())),
+            ("size_bytes", "What the files of the node take", usage.map(|usage| usage.size)),
+            ("free_bytes", "What is free on their file system", usage.map(|usage| usage.free)),
+        ] {
+            let (name, Some(value)) = (format!("{prefix}_disk_{name}"), value) else { continue };
+            // Writing to a string cannot fail.
+            let _ = writeln!(text, "# HELP {name} {help}.\n# TYPE {name} gauge\n{name} {value}");
+        }
+        text
+    }
+
+    /// Reports this usage from now on.
+    #[cfg(feature = "testing")]
+    pub fn pretend(&self, usage: Usage) {
+        *self.0.pretended.lock().unwrap_or_else(PoisonError::into_inner) = Some(usage);
+    }
+
+    pub(crate) fn add_file(&self, activity: Arc<Activity>) {
+        self.0.files.lock().unwrap_or_else(PoisonError::into_inner).push(activity);
+    }
+
+    fn pretended(&self) -> Option<Usage> {
+        *self.0.pretended.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn free(&self) -> Option<u64> {
+        self.pretended().map(|usage| usage.free).or_else(|| free_space(self.0.directory.as_ref()?))
+    }
+}
+
+/// Room that is promised to a write.
+#[derive(Debug)]
+#[must_use = "the room is given back when this is dropped"]
+pub struct Reservation {
+    monitor: Monitor,
+    bytes: u64,
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.monitor.0.reserved.fetch_sub(self.bytes, Relaxed);
+    }
+}
+
+/// Counts the writes and syncs of one file.
+#[derive(Debug, Default)]
+pub(crate) struct Activity {
+    begun: AtomicU64,
+    ended: AtomicU64,
+}
+
+impl Activity {
+    pub(crate) fn during<T>(&self, operation: impl FnOnce() -> T) -> T {
+        self.begun.fetch_add(1, Relaxed);
+        let result = operation();
+        self.ended.fetch_add(1, Relaxed);
+        result
+    }
+}
+
+fn hang(limit: Duration) -> String {
+    format!("the disk hangs: a write has taken more than {limit:?}")
+}
+
+#[cfg(unix)]
+fn free_space(directory: &Path) -> Option<u64> {
+    // Some file systems do not count their blocks.
+    let space = rustix::fs::statvfs(directory).ok().filter(|space| space.f_blocks > 0)?;
+    Some(space.f_bavail.saturating_mul(space.f_frsize))
+}
+
+#[cfg(not(unix))]
+fn free_space(_: &Path) -> Option<u64> {
+    None
+}
+
+/// A database file has holes, so its length says too much.
+fn allocated(file: &std::fs::Metadata) -> u64 {
+    #[cfg(unix)]
+    return std::os::unix::fs::MetadataExt::blocks(file) * 512;
+    #[cfg(not(unix))]
+    file.len()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[tokio::test(start_paused = true)]
+    async fn one_file_that_hangs_is_noticed_beside_a_busy_one() {
+        let (monitor, [stuck, busy]) = (Monitor::default(), <[Arc<Activity>; 2]>::default());
+        monitor.add_file(stuck.clone());
+        monitor.add_file(busy.clone());
+        tokio::spawn(monitor.clone().run(10 * SECOND));
+        busy.begun.fetch_add(1, Relaxed);
+        for second in 0..40 {
+            if second == 15 {
+                stuck.begun.fetch_add(1, Relaxed);
+            } else if second == 30 {
+                stuck.ended.fetch_add(1, Relaxed);
+            }
+            busy.during(|| ());
+            sleep(SECOND + Duration::from_millis(1)).await;
+            assert_eq!(monitor.check().is_err(), (24..30).contains(&second), "after {second} s");
+        }
+    }
+
+    #[test]
+    fn values_in_flight_count_and_leave_the_reserve() {
+        let monitor = Monitor::default();
+        *monitor.0.pretended.lock().unwrap() = Some(Usage { size: 0, free: RESERVE + 300 });
+        let first = monitor.admit(100, false).unwrap();
+        monitor.admit(100, false).unwrap_err();
+        drop(monitor.admit(100, true).unwrap());
+        monitor.admit(RESERVE as usize / 4 + 100, true).unwrap_err();
+        drop(first);
+        drop(monitor.admit(100, false).unwrap());
+    }
+
+    #[test]
+    #[cfg(unix)]
+    fn a_directory_tells_its_size_and_free_space() {
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::File::create(directory.path().join("hole")).unwrap().set_len(1 << 30).unwrap();
+        let monitor = Monitor::of(directory.path());
+        assert!(monitor.usage().is_some_and(|usage| usage.size < 1 << 20 && usage.free > 0));
+        assert!(
+            monitor.metrics("x").contains("\nx_disk_hung 0\n")
+                && monitor.metrics("x").contains("\nx_disk_free_bytes ")
+        );
+    }
+}
