@@ -57,7 +57,11 @@ fn log(verbose: u8) {
         2 => (Level::DEBUG, Level::DEBUG, Level::INFO),
         _ => (Level::TRACE, Level::TRACE, Level::DEBUG),
     };
-    let levels = Targets::new().with_default(others).with_target("raft", own).with_target("openraft", engine);
+    let levels = Targets::new()
+        .with_default(others)
+        .with_target("raft", own)
+        .with_target("common", own)
+        .with_target("openraft", engine);
     let lines = tracing_subscriber::fmt::layer()
         .with_ansi(std::io::stderr().is_terminal())
         .with_writer(std::io::stderr);

@@ -4,11 +4,13 @@ mod admission;
 mod inbound;
 mod outbound;
 mod peers;
+mod standing;
 
 pub(crate) use self::admission::Admission;
 pub(crate) use self::inbound::PeerService;
 pub(crate) use self::outbound::network;
 pub(crate) use self::peers::{Connect, Peers, Release};
+pub(crate) use self::standing::Standing;
 
 /// The order key of calls that are forwarded to the leader. No lane uses it.
 pub(crate) const FORWARDED: u8 = 3;

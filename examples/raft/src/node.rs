@@ -4,12 +4,14 @@ mod breaker;
 mod budget;
 mod calls;
 mod cluster;
+mod disk;
 mod forward;
 mod leadership;
 mod membership;
 mod meters;
 mod proposals;
 mod reads;
+pub(crate) mod roster;
 mod routines;
 mod service;
 mod status;
@@ -19,13 +21,14 @@ use std::future::Future;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use common::monitor::Monitor;
 use gorums::{ClusterId, NodeId, ServerBuilder};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::storage::RaftLogReader;
 use openraft::{Config, SnapshotPolicy};
 use openraft_rt::deterministic_rng::DeterministicRng;
 use openraft_rt_tokio::TokioRuntime;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -39,12 +42,13 @@ pub use self::leadership::Leadership;
 use self::meters::Meters;
 use self::proposals::Proposals;
 use self::reads::ReadRounds;
+use self::roster::{Enrolment, RosterService};
 pub use self::routines::LeaderContext;
 use crate::error::Error;
-use crate::network::{Admission, Connect, PeerService, Peers, network};
+use crate::network::{Admission, Connect, PeerService, Peers, Standing, network};
 use crate::node::service::{AdminService, IdentityService, KvService};
 use crate::options::{Defect, Options};
-use crate::proto::{AdminServer, IdentityServer, KvServer, PeerServer};
+use crate::proto::{AdminServer, IdentityServer, KvServer, PeerServer, RosterServer};
 use crate::sessions::Sessions;
 use crate::storage::{Application, Raft, Stage, StateReader, Storage};
 
@@ -62,12 +66,17 @@ struct Inner {
     raft: Raft,
     reader: StateReader,
     stage: Stage,
+    monitor: Monitor,
     /// A leader may rely until then on what this node acknowledged before it was restarted.
     votes_from: Instant,
     /// Leadership is to be handed over, and until when that may happen.
     handing_over: Mutex<Option<Instant>>,
     peers: Arc<Peers>,
     admission: Admission,
+    standing: Standing,
+    /// The random number of this directory.
+    disk: u64,
+    enrolments: mpsc::Sender<Enrolment>,
     /// The applied id, for the server.
     cluster_id: watch::Sender<Option<ClusterId>>,
     leadership: watch::Receiver<Leadership>,
@@ -100,12 +109,15 @@ impl Node {
     ) -> Result<Self, Error> {
         let config = config(&options).validate().map_err(|error| Error::Invalid(error.to_string()))?;
         let storage = if options.has(Defect::UnsyncedLog) { storage.unsynced() } else { storage };
+        let monitor = storage.monitor.clone();
         let (mut log, machine) = storage
             .open(options.id, Arc::new(application))
             .map_err(|error| Error::Invalid(error.to_string()))?;
         let (reader, stage) = (machine.reader(), machine.stage());
         let (knowledge, has_new_data) = (machine.knowledge(), machine.has_new_data());
         let is_new = log.read_vote().await?.is_none();
+        let (summary, disks, roster_log) = (log.summary()?, log.open_disks().await?, log.clone());
+        let (enrolments, requests) = mpsc::channel(1);
         let votes_from = Instant::now() + if is_new { Duration::ZERO } else { options.election_timeout };
         let connect: Connect = Arc::new(connect);
         let peers = Arc::new(Peers::new(connect, options.heartbeat_interval, knowledge.clone()));
@@ -119,6 +131,9 @@ impl Node {
             calls: Semaphore::new(options.max_calls.max(1)),
             forwarder: Forwarder::new(peers.clone(), leadership.clone()),
             admission: Admission::new(raft.clone(), peers.clone()),
+            standing: Standing::new(options.id, !summary.is_used),
+            disk: summary.identity.unwrap_or_default(),
+            enrolments,
             cluster_id: watch::Sender::new(knowledge.borrow().applied),
             proposals: Proposals::default(),
             reads: ReadRounds::default(),
@@ -130,6 +145,7 @@ impl Node {
             raft,
             reader,
             stage,
+            monitor,
             votes_from,
             handing_over: Mutex::default(),
             peers,
@@ -137,7 +153,9 @@ impl Node {
         });
         let node = Self { inner };
         node.spawn_parts(observed);
+        node.spawn(node.clone().keep_roster(roster_log, disks, requests));
         node.on_leadership("cluster id", move |leader| leader.node().clone().assign_cluster_id(has_new_data));
+        node.on_leadership("disk", |leader| leader.node().clone().leave_bad_disk());
         Ok(node)
     }
 
@@ -154,6 +172,8 @@ impl Node {
         self.spawn(self.inner.stage.clone().delete_aside());
         self.spawn(self.clone().publish_cluster_id());
         self.spawn(self.clone().purge_withheld());
+        self.spawn(self.disk().clone().run(timeout * disk::TIMEOUTS_UNTIL_HUNG));
+        self.spawn(self.clone().save_space());
         self.spawn(self.inner.admission.clone().ask_members(timeout));
     }
 
@@ -165,12 +185,19 @@ impl Node {
     /// has the certificate of a node is served as a peer. The server gets the ids of the node and of its cluster.
     #[must_use]
     pub fn add_services(&self, server: ServerBuilder, certified: bool) -> ServerBuilder {
-        let Inner { raft, stage, admission, cluster_id, votes_from, .. } = &*self.inner;
+        let Inner { raft, stage, admission, standing, enrolments, cluster_id, votes_from, .. } = &*self.inner;
         let server = match NodeId::try_from(self.id()) {
             Ok(id) => server.node_id(id),
             Err(_) => server,
         };
-        let peer = PeerService::new(raft.clone(), stage.clone(), admission.clone(), *votes_from, certified);
+        let peer = PeerService::new(
+            raft.clone(),
+            stage.clone(),
+            admission.clone(),
+            standing.clone(),
+            *votes_from,
+            certified,
+        );
         // Calls beyond the limit are to be refused by their name, and not to wait unseen.
         let requests = self.inner.options.max_calls.saturating_add(1024);
         server
@@ -178,6 +205,11 @@ impl Node {
             .max_concurrent_requests(requests)
             .add_service(IdentityServer::new(IdentityService(self.clone())))
             .add_service(PeerServer::new(peer))
+            .add_service(RosterServer::new(RosterService {
+                requests: enrolments.clone(),
+                disk: self.disk().clone(),
+                certified,
+            }))
             .add_service(KvServer::new(KvService::new(self.clone())))
             .add_service(AdminServer::new(AdminService::new(self.clone())))
     }
@@ -237,8 +269,16 @@ impl Node {
         peers.close();
     }
 
-    /// Waits until the engine stops by itself, because it could not read or write its disk, and says why.
+    /// Waits until the node cannot go on, and says why: it could not read or write its disk, or has lost its directory.
     pub async fn failed(&self) -> String {
+        tokio::select! {
+            biased;
+            reason = self.inner.standing.lost() => reason,
+            reason = self.engine_failed() => reason,
+        }
+    }
+
+    async fn engine_failed(&self) -> String {
         let mut metrics = self.inner.raft.metrics();
         loop {
             if let Err(fatal) = &metrics.borrow_watched().running_state {

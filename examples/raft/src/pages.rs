@@ -26,16 +26,19 @@ impl std::fmt::Debug for Extras {
 }
 
 /// The pages of a node: `/health` is good on the leader alone, if the application serves; `/ready` is good while the node
-/// takes part; `/metrics` has those of the application and those of the node.
+/// takes part; neither is while the disk hangs. `/metrics` has those of the application and those of the node.
 pub fn pages(node: &Node, Extras { metrics, serving }: Extras) -> Pages {
     let [health, ready, numbers] = [(); 3].map(|()| node.clone());
     let said =
         |good: bool, yes: &str, no: &str| if good { Ok(format!("{yes}\n")) } else { Err(no.to_owned()) };
     Pages {
         health: Box::new(move || {
+            health.disk().check()?;
             said(health.leadership().borrow().is_leading() && serving(), "leader", "not the leader")
         }),
-        ready: Box::new(move || said(ready.is_ready(), "ready", "not ready")),
+        ready: Box::new(move || {
+            ready.disk().check().and_then(|()| said(ready.is_ready(), "ready", "not ready"))
+        }),
         metrics: Box::new(move || match numbers.metrics() {
             Ok(text) => Ok(metrics() + &text),
             Err(error) => Err(error.to_string()),

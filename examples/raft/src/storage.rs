@@ -27,11 +27,13 @@ use std::sync::Arc;
 
 use common::database;
 use common::format::{Unchecked, prepare_directory};
+use common::monitor::Monitor;
 use openraft::type_config::alias::SnapshotOf;
 use redb::{DatabaseError, StorageBackend, StorageError};
 
 pub use self::application::{Application, ApplicationState, NoApplication};
 use self::format::{LOG_FILE, STATE_FILE};
+pub(crate) use self::identity::REPLACE;
 pub(crate) use self::log_store::LogStore;
 use self::log_tables::LogTables;
 pub(crate) use self::reader::{StateReader, Updated};
@@ -49,6 +51,7 @@ pub(crate) type Raft = openraft::Raft<Types, StateMachine>;
 pub struct Storage {
     log: Unchecked,
     state: Unchecked,
+    pub(crate) monitor: Monitor,
     /// Whether reads and writes take place in the calling task, as a simulation needs it, and not in threads.
     inline: bool,
     synced: bool,
@@ -60,7 +63,7 @@ impl Storage {
     /// # Errors
     ///
     /// The directory or the files cannot be used, or belong to another program or to a process that runs; a file was altered; or
-    /// the disk has less than 16 MiB left.
+    /// the disk has less than 4 MiB left.
     pub fn in_directory(directory: impl AsRef<Path>) -> io::Result<Self> {
         let directory = directory.as_ref();
         prepare_directory(directory, &[LOG_FILE, STATE_FILE])?;
@@ -72,7 +75,7 @@ impl Storage {
                 error => io::Error::other(format!("{name}: {error}")),
             })
         };
-        let storage = Self { log: open(LOG_FILE)?, state: open(STATE_FILE)?, inline: false, synced: true };
+        let storage = Self::new(open(LOG_FILE)?, open(STATE_FILE)?, Monitor::of(directory), false);
         database::check_room(directory)?;
         Ok(storage)
     }
@@ -95,7 +98,11 @@ impl Storage {
     pub fn on(log: impl StorageBackend, state: impl StorageBackend) -> io::Result<Self> {
         let log = Unchecked::on(log).map_err(io::Error::other)?;
         let state = Unchecked::on(state).map_err(io::Error::other)?;
-        Ok(Self { log, state, inline: true, synced: true })
+        Ok(Self::new(log, state, Monitor::default(), true))
+    }
+
+    fn new(log: Unchecked, state: Unchecked, monitor: Monitor, inline: bool) -> Self {
+        Self { log: log.monitored(&monitor), state: state.monitored(&monitor), monitor, inline, synced: true }
     }
 
     /// Reads and writes in threads of their own, as on disks that take time.

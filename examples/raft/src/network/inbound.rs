@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::convert::{self, Malformed};
 use crate::network::admission::Admission;
+use crate::network::standing::Standing;
 use crate::proto::{
     AppendReply, AppendRequest, Ballot, Peer, SnapshotChunk, SnapshotReply, TransferReply, TransferRequest,
     VoteReply, VoteRequest,
@@ -23,6 +24,7 @@ pub(crate) struct PeerService {
     raft: Raft,
     stage: Stage,
     admission: Admission,
+    standing: Standing,
     /// Before this, the node votes only if the leader itself has asked for the election.
     votes_from: Instant,
     /// Whether peers have to show by their certificates that they are nodes.
@@ -34,19 +36,23 @@ impl PeerService {
         raft: Raft,
         stage: Stage,
         admission: Admission,
+        standing: Standing,
         votes_from: Instant,
         certified: bool,
     ) -> Self {
-        Self { raft, stage, admission, votes_from, certified }
+        Self { raft, stage, admission, standing, votes_from, certified }
     }
 
     /// With TLS, whoever has a certificate of the CA may be a client, but only a node may be a peer; and only one of this cluster.
-    fn check(&self, ctx: &ServerContext, sender: Option<Ballot>) -> Result<(), Status> {
+    fn check(&self, ctx: &ServerContext, sender: Option<Ballot>, needs_log: bool) -> Result<(), Status> {
         let is_node = || ctx.peer_certificates().is_some_and(|shown| !shown.node_ids().is_empty());
         if self.certified && !is_node() {
             return Err(Status::permission_denied("only nodes may call this: the certificate names none"));
         }
-        self.admission.check(ctx, sender.unwrap_or_default().node)
+        self.standing.check(ctx, needs_log)?;
+        self.admission.check(ctx, sender.unwrap_or_default().node)?;
+        self.standing.join();
+        Ok(())
     }
 }
 
@@ -68,14 +74,14 @@ fn disk(error: &io::Error) -> Status {
 
 impl Peer for PeerService {
     async fn append(&self, ctx: &ServerContext, request: AppendRequest) -> Result<AppendReply, Status> {
-        self.check(ctx, request.leader)?;
+        self.check(ctx, request.leader, false)?;
         let request = request.try_into().map_err(malformed)?;
         let response = in_turn(ctx, self.raft.append_entries(request)).await;
         response.map(Into::into).map_err(|error| stopped(&error))
     }
 
     async fn request_vote(&self, ctx: &ServerContext, request: VoteRequest) -> Result<VoteReply, Status> {
-        self.check(ctx, request.candidate)?;
+        self.check(ctx, request.candidate, request.last.is_some_and(|last| last.index > 0))?;
         ctx.release();
         if !request.transfer {
             // If it were refused, the candidate would wait for another election timeout before it asks again.
@@ -92,7 +98,7 @@ impl Peer for PeerService {
         ctx: &ServerContext,
         chunk: SnapshotChunk,
     ) -> Result<SnapshotReply, Status> {
-        self.check(ctx, chunk.leader)?;
+        self.check(ctx, chunk.leader, false)?;
         ctx.release();
         let SnapshotChunk { leader, transfer, sequence, records, meta } = chunk;
         let leader = convert::vote(leader).map_err(malformed)?;
@@ -117,7 +123,7 @@ impl Peer for PeerService {
         ctx: &ServerContext,
         request: TransferRequest,
     ) -> Result<TransferReply, Status> {
-        self.check(ctx, request.from)?;
+        self.check(ctx, request.from, true)?;
         ctx.release();
         let request = request.try_into().map_err(malformed)?;
         let response = self.raft.handle_transfer_leader(request).await;

@@ -17,6 +17,7 @@ use crate::cluster_id::Assignment;
 use crate::convert::{self, Malformed, vote_request};
 use crate::network::admission::introduction;
 use crate::network::peers::{Peers, Release};
+use crate::network::standing::mark_veteran;
 use crate::options::{Defect, Options};
 use crate::proto::{PeerNodeClient, SnapshotChunk, TransferRequest};
 use crate::storage::{Position, Snapshot, SnapshotData};
@@ -67,7 +68,11 @@ impl PeerTransport {
         if let Some(turn) = &self.turn {
             (_turn, call.timeout) = (turn.acquire().await.ok(), WITHOUT_LIMITS);
         }
-        let rpc = rpc.options(call.options()).metadata(introduction(&self.peers.knowledge));
+        let mut metadata = introduction(&self.peers.knowledge);
+        if self.peers.veterans.borrow().contains(&self.target) {
+            mark_veteran(&mut metadata);
+        }
+        let rpc = rpc.options(call.options()).metadata(metadata);
         rpc.await.map_err(|error| rpc_error(&error))
     }
 

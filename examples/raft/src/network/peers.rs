@@ -1,6 +1,6 @@
 //! The connections to the other nodes: one to each, on which what is for different purposes does not wait for one another.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -33,6 +33,8 @@ pub(crate) struct Peers {
     pub(crate) knowledge: SharedKnowledge,
     /// The index of the last entry that was kept from a peer of an old release.
     pub(crate) withheld: watch::Sender<u64>,
+    /// The voters that are known to have taken part, and so must have a log.
+    pub(crate) veterans: watch::Sender<BTreeSet<Id>>,
 }
 
 struct Link {
@@ -48,6 +50,7 @@ impl Peers {
             heartbeat_interval,
             knowledge,
             withheld: watch::Sender::new(0),
+            veterans: watch::Sender::default(),
         }
     }
 

@@ -246,6 +246,7 @@ impl Node {
             let opened = if session.opened == 0 { self.session_index() } else { session.opened };
             let session = Session { opened, ..session };
             let operation = Operation { session: Some(session), change: Some(write.change.clone()) };
+            let _room = self.reserve_room(&write.change)?;
             let result = self.inner.proposals.enqueue(operation);
             match timeout_at(deadline, result).await {
                 Ok(Ok(result)) => result,

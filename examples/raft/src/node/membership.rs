@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use common::addresses::warn_of_undialable;
+use common::options::node_list;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{InitializeError, RaftError};
 use openraft::{ChangeMembers, Instant as _, LogIdOptionExt, RaftMetrics};
@@ -21,12 +23,39 @@ impl Node {
     /// Makes the first cluster of these nodes, by their ids and addresses, if the node does not belong to one yet. Every
     /// node of it may be told so, with the same members. Call it before the node serves: until then, it follows any leader.
     ///
+    /// A node with an empty storage may have lost its data. So it takes part only once enough of the others have confirmed that
+    /// it is new, which happens in the background. If it is not, it [fails](Self::failed).
+    ///
     /// # Errors
     ///
     /// The node itself is not a member, or has stopped.
     pub async fn initialize(&self, members: BTreeMap<Id, String>) -> Result<(), Error> {
+        warn_of_undialable(members.iter().map(|(id, address)| (*id, address.as_str())));
         let members: BTreeMap<_, _> =
             members.into_iter().map(|(id, address)| (id, Member { address })).collect();
+        let standing = &self.inner.standing;
+        // The engine says what is wrong if this node is no member.
+        let has_peers = members.len() > 1 && members.contains_key(&self.id());
+        if has_peers && standing.begin_enrolling() {
+            self.spawn(self.clone().found_once_enrolled(members));
+        } else if !has_peers || standing.takes_part() {
+            self.found(members).await?;
+            standing.join();
+        }
+        Ok(())
+    }
+
+    async fn found_once_enrolled(self, members: BTreeMap<Id, Member>) {
+        if !self.enrol(&members).await {
+            return self.inner.standing.fail_enrolling();
+        }
+        // If this fails, the engine has stopped, and `failed` says why.
+        if self.found(members).await.is_ok() {
+            self.inner.standing.finish_enrolling();
+        }
+    }
+
+    async fn found(&self, members: BTreeMap<Id, Member>) -> Result<(), Error> {
         match self.inner.raft.initialize(members).await {
             Ok(()) => {
                 // Calls of peers are checked against the members in the metrics, which follow a moment later.
@@ -51,6 +80,7 @@ impl Node {
             let error = format!("node {id} is a member already, at {}: remove it first", known.address);
             return Err(Error::Invalid(error));
         }
+        warn_of_undialable([(self.id(), self.inner.options.address.as_str()), (id, &address)]);
         let added = self.inner.raft.add_learner(id, Member { address }, false).await;
         let added = added.map_err(|error| self.refused(error))?.log_id;
         // The engine has an idea of its own of who has caught up: whoever gets no snapshot any more. The node is a member by now,
@@ -217,7 +247,7 @@ impl<'m> PeersSeen<'m> {
     }
 }
 
-/// Closes the connections to nodes that leave the cluster.
+/// Logs each change of the members, and closes the connections to nodes that leave the cluster.
 pub(crate) async fn forget_former(raft: Raft, peers: Arc<Peers>) {
     let mut metrics = raft.server_metrics();
     let mut last = None;
@@ -225,6 +255,11 @@ pub(crate) async fn forget_former(raft: Raft, peers: Arc<Peers>) {
         let membership = metrics.borrow_watched().membership_config.clone();
         if last.as_ref() != Some(&membership) {
             peers.retain(|id| membership.membership().get_node(&id).is_some());
+            if membership.nodes().next().is_some() {
+                let members = node_list(membership.nodes().map(|(id, member)| (id, &member.address)));
+                let voters = membership.membership().get_joint_config();
+                tracing::info!("the members are {members}; the voters are {voters:?}");
+            }
             last = Some(membership);
         }
         if metrics.changed().await.is_err() {

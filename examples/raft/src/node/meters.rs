@@ -82,7 +82,7 @@ impl Node {
             overloaded.clone(),
         );
         registry.register_collector(Box::new(State(self.clone())));
-        let mut text = String::new();
+        let mut text = self.disk().metrics("raft");
         prometheus_client::encoding::text::encode(&mut text, &registry)?;
         Ok(text)
     }

@@ -11,7 +11,8 @@ use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::cluster_id::{Assignment, SharedKnowledge};
-use crate::storage::log_tables::LogTables;
+use crate::proto::Disks;
+use crate::storage::log_tables::{LogTables, Summary};
 use crate::storage::tail::Tail;
 use crate::types::{Entry, LogId, Types, Vote};
 
@@ -52,6 +53,25 @@ impl LogStore {
         let shared = Arc::new(Shared { tail: Mutex::new(Tail::new(last, purged)), tables });
         let jobs = if inline { None } else { Some(start(shared.clone())?) };
         Ok(Self { shared, knowledge, jobs })
+    }
+
+    pub(crate) fn summary(&self) -> io::Result<Summary> {
+        self.shared.tables.summary()
+    }
+
+    /// What this node knows of the disks of the others. A new log starts with an empty list, so a used one without a list
+    /// is of an earlier release.
+    pub(crate) async fn open_disks(&self) -> io::Result<Disks> {
+        if let Some(disks) = self.shared.tables.disks()? {
+            return Ok(disks);
+        }
+        let disks = Disks { is_upgraded: self.summary()?.is_used, ..Disks::default() };
+        self.save_disks(&disks).await.map(|()| disks)
+    }
+
+    pub(crate) async fn save_disks(&self, disks: &Disks) -> io::Result<()> {
+        let disks = disks.clone();
+        self.perform(move |tables| tables.save_disks(&disks)).await
     }
 
     async fn submit(&self, job: Job) -> io::Result<()> {

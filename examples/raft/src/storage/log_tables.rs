@@ -17,6 +17,8 @@ pub(crate) const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta
 
 const NODE: &str = "node";
 const IDENTITY: &str = "identity";
+/// Release da4abf2 ignores it.
+const DISKS: &str = "disks";
 const VOTE: &str = "vote";
 const PURGED: &str = "purged";
 const COMMITTED: &str = "committed";
@@ -109,6 +111,18 @@ impl LogTables {
 
     pub(crate) fn save_vote(&self, vote: &Vote) -> io::Result<()> {
         self.put_meta(true, VOTE, &proto::Ballot::from(vote).encode_to_vec())
+    }
+
+    pub(crate) fn summary(&self) -> io::Result<Summary> {
+        summary(&self.database)
+    }
+
+    pub(crate) fn disks(&self) -> io::Result<Option<proto::Disks>> {
+        message(&self.database, DISKS)
+    }
+
+    pub(crate) fn save_disks(&self, disks: &proto::Disks) -> io::Result<()> {
+        self.put_meta(true, DISKS, &disks.encode_to_vec())
     }
 
     pub(crate) fn committed(&self) -> io::Result<Option<LogId>> {

@@ -122,6 +122,15 @@ impl Cluster {
 
     /// Starts a node on what is on its disks.
     pub async fn start(&mut self, id: Id) -> Node {
+        self.start_as(id, &[]).await
+    }
+
+    /// Starts a node as one of these founders, as the program does.
+    pub async fn found(&mut self, id: Id, founders: &[Id]) -> Node {
+        self.start_as(id, founders).await
+    }
+
+    async fn start_as(&mut self, id: Id, founders: &[Id]) -> Node {
         let (log, state) = &self.disks[&id];
         let storage = Storage::on(log.backend(), state.backend()).expect("the disks are good");
         let storage = if self.threads { storage.with_threads() } else { storage };
@@ -132,6 +141,10 @@ impl Cluster {
             move |builder: gorums::ConfigurationBuilder| builder.connector(links.from(id)).jitter_seed(seed);
         let node = Node::start((self.adjust)(options), storage, connect, NoApplication).await;
         let node = node.expect("the node starts");
+        if !founders.is_empty() {
+            let members = founders.iter().map(|id| (*id, Links::address(*id))).collect();
+            node.initialize(members).await.expect("the members are good");
+        }
         let bound = node
             .add_services((self.server)(id, Server::builder()), false)
             .with_incoming(self.links.listen(id));
@@ -161,6 +174,12 @@ impl Cluster {
         serving.abort();
         let _ = serving.await;
         node.shutdown().await;
+    }
+
+    /// Kills a node, and replaces its disks with empty ones.
+    pub async fn wipe(&mut self, id: Id) {
+        self.kill(id).await;
+        self.disks.insert(id, Default::default());
     }
 
     /// The disk with the log of a node.

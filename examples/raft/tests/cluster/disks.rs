@@ -1,0 +1,72 @@
+//! Disks that are full or hang.
+
+use ::common::monitor::{RESERVE, Usage};
+use raft::testing::Cluster;
+use raft::{Consistency, Extras, Options};
+use tokio::time::{sleep, timeout};
+
+use crate::common::{MS, SECOND};
+
+const FULL: Usage = Usage { size: 1 << 30, free: RESERVE - 1 };
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_with_a_full_disk_hands_over_to_a_node_with_room() {
+    let cluster = Cluster::builder(3).start().await;
+    let leader = cluster.leader().await;
+    let (also_full, roomy) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    for id in [leader, also_full] {
+        cluster.node(id).disk().pretend(FULL);
+    }
+    sleep(5 * SECOND).await;
+    assert_eq!(cluster.leader().await, roomy);
+    cluster.client().put("k", "v").await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn full_disks_refuse_values_and_go_on_with_reads_and_deletions() {
+    let cluster = Cluster::builder(3).start().await;
+    let client = cluster.client();
+    for key in ["a", "b"] {
+        client.put(key, "old").await.unwrap();
+    }
+    let term = cluster.node(1).status().term;
+    cluster.nodes().for_each(|node| node.disk().pretend(FULL));
+    let swapped = client.compare_and_swap("a", Some("old".into()), Some("new".into())).await;
+    for error in [client.put("a", "new").await.unwrap_err(), swapped.unwrap_err()] {
+        assert!(error.to_string().contains("the disk is full") && !error.is_ambiguous(), "{error}");
+    }
+    assert_eq!(client.get("a", Consistency::Linearizable).await.unwrap().value.unwrap(), "old");
+    assert!(client.delete("a").await.unwrap().done);
+    assert!(client.compare_and_swap("b", Some("old".into()), None).await.unwrap().done);
+    sleep(5 * SECOND).await;
+    for node in cluster.nodes() {
+        let status = node.status();
+        assert_eq!((status.term, status.purged), (term, status.applied), "the log keeps no deleted value");
+        assert!(node.metrics().unwrap().contains(&format!("raft_disk_free_bytes {}\n", FULL.free)));
+        node.disk().pretend(Usage { free: 1 << 30, ..FULL });
+    }
+    client.put("a", "new").await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_whose_disk_hangs_says_so_and_is_followed_by_another() {
+    let quick = |mut options: Options| {
+        (options.heartbeat_interval, options.election_timeout) = (30 * MS, 200 * MS);
+        options
+    };
+    let mut cluster = Cluster::builder(3).threads().options(quick).start().await;
+    let (client, hung) = (cluster.client(), cluster.leader().await);
+    cluster.log_disk(hung).hold_syncs();
+    let works = async {
+        while cluster.node(hung).disk().check().is_ok() {
+            let _ = timeout(100 * MS, client.put("k", "v")).await;
+        }
+        while client.put("k", "v").await.is_err() || cluster.leader().await == hung {}
+    };
+    timeout(60 * SECOND, works).await.unwrap();
+    let pages = raft::pages(cluster.node(hung), Extras::default());
+    for page in [pages.health, pages.ready] {
+        assert!(page().unwrap_err().contains("the disk hangs"));
+    }
+    cluster.kill(hung).await;
+}
