@@ -78,6 +78,11 @@ impl Allocator {
     /// [`Error::NotServing`] and [`Error::Poisoned`] if it does not serve, [`Error::Exhausted`] if the window has less, and
     /// [`Error::ClockBehind`].
     pub fn grant(&self, count: u32, now_ms: u64) -> Result<Grant, Error> {
+        self.grant_within(count, now_ms, self.max_ahead)
+    }
+
+    /// The same, with another limit for how far timestamps may be ahead of the clock.
+    pub(crate) fn grant_within(&self, count: u32, now_ms: u64, max_ahead: Duration) -> Result<Grant, Error> {
         let mut window = self.window();
         let Some(window) = &mut *window else { return Err(self.refusal()) };
         // Whatever the clock says, nothing goes back.
@@ -88,7 +93,7 @@ impl Allocator {
         let next = first.checked_add(u64::from(count)).filter(|next| *next <= window.end);
         let next = next.ok_or(Error::Exhausted)?;
         let ahead = Duration::from_millis((first >> LOGICAL_BITS).saturating_sub(now_ms));
-        if ahead > self.max_ahead {
+        if ahead > max_ahead {
             return Err(Error::ClockBehind { ahead });
         }
         window.next = next;

@@ -59,6 +59,7 @@ fn log(verbose: u8) {
         .with_default(others)
         .with_target("tso", own)
         .with_target("raft", own)
+        .with_target("common", own)
         .with_target("openraft", engine);
     let lines = tracing_subscriber::fmt::layer()
         .with_ansi(std::io::stderr().is_terminal())

@@ -21,7 +21,9 @@ pub enum Error {
     #[error("the leader has no timestamps to grant at this moment")]
     Exhausted,
     /// The clock of the leader is so far behind what was granted that timestamps would lie about the time.
-    #[error("timestamps are {ahead:?} ahead of the leader's clock: has it been set back?")]
+    #[error(
+        "timestamps are {ahead:?} ahead of the leader's clock: correct it, or if it is right, restart the node with a larger --max-ahead"
+    )]
     ClockBehind {
         /// How far.
         ahead: Duration,

@@ -19,6 +19,7 @@ mod node;
 mod oracle;
 #[allow(missing_docs, unreachable_pub, clippy::pedantic)]
 pub mod proto;
+mod shared_clock;
 mod store;
 mod timestamp;
 

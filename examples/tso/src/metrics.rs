@@ -1,11 +1,11 @@
 //! Metrics, in the text format of `OpenMetrics`.
 
+use std::time::Duration;
+
 use prometheus_client::encoding::text;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-
-use crate::allocator::Phase;
 
 /// What is counted.
 #[derive(Clone, Debug, Default)]
@@ -20,7 +20,7 @@ pub(crate) struct Meters {
 
 impl Meters {
     /// As text, without the end mark: the metrics of the node follow.
-    pub(crate) fn text(&self, phase: &Phase) -> String {
+    pub(crate) fn text(&self, is_serving: bool, ahead: Duration) -> String {
         let mut registry = Registry::with_prefix("tso");
         let Self { granted, calls, refused, fences, extensions, transient } = self.clone();
         registry.register("timestamps_granted", "Timestamps that were granted", granted);
@@ -30,8 +30,11 @@ impl Meters {
         registry.register("extensions", "Extensions of the window", extensions);
         registry.register("transient_failures", "Accesses to the mark that failed for a moment", transient);
         let serving = Gauge::<i64>::default();
-        serving.set(i64::from(matches!(phase, Phase::Serving { .. })));
+        serving.set(i64::from(is_serving));
         registry.register("serving", "1 if this node serves timestamps", serving);
+        let lead = Gauge::<i64>::default();
+        lead.set(ahead.as_secs().cast_signed());
+        registry.register("ahead_seconds", "How far the next timestamp is ahead of the clock", lead);
         let mut text = String::new();
         if let Err(error) = text::encode_registry(&mut text, &registry) {
             tracing::warn!("metrics: {error}");

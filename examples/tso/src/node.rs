@@ -19,7 +19,8 @@ use crate::mark::MarkMachine;
 use crate::metrics::Meters;
 use crate::node::service::TsoService;
 use crate::oracle::{Defect, Options, Oracle};
-use crate::proto::{FaultsServer, TsoServer};
+use crate::proto::{ClocksServer, FaultsServer, TsoServer};
+use crate::shared_clock::{ClocksService, ComparingStore, SharedClock};
 use crate::store::RaftStore;
 use crate::timestamp::Timestamp;
 
@@ -31,7 +32,10 @@ const ACCESS: Duration = Duration::from_secs(1);
 pub struct TsoNode {
     raft: raft::Node,
     allocator: Arc<Allocator>,
-    clock: Arc<SystemClock>,
+    clock: Arc<SharedClock>,
+    /// The clock that faults shift.
+    system_clock: Arc<SystemClock>,
+    max_ahead: Duration,
     failures: Arc<AtomicU32>,
     meters: Meters,
     oracle: AbortHandle,
@@ -50,15 +54,39 @@ impl TsoNode {
         options: Options,
         defect: Option<Defect>,
     ) -> Result<Self, raft::Error> {
-        let raft = raft::Node::start(raft, storage, connect, MarkMachine).await?;
-        let (clock, failures) = (Arc::new(SystemClock::default()), Arc::<AtomicU32>::default());
-        let allocator = Arc::new(Allocator::new(options.max_ahead));
-        let meters = Meters::default();
-        let store = FaultyStore { store: RaftStore::new(raft.clone(), ACCESS), failures: failures.clone() };
+        let clock = Arc::new(SystemClock::default());
+        let node = Self::start_with_clock(raft, storage, connect, options, defect, clock.clone()).await?;
+        Ok(Self { system_clock: clock, ..node })
+    }
+
+    /// The same with another clock than the system's, as in a simulation.
+    ///
+    /// # Errors
+    ///
+    /// Those of the Raft node.
+    pub async fn start_with_clock(
+        raft: raft::Options,
+        storage: Storage,
+        connect: impl Fn(ConfigurationBuilder) -> ConfigurationBuilder + Send + Sync + 'static,
+        options: Options,
+        defect: Option<Defect>,
+        clock: Arc<dyn Clock>,
+    ) -> Result<Self, raft::Error> {
+        let connect = Arc::new(connect);
+        let of_raft = connect.clone();
+        let raft = raft::Node::start(raft, storage, move |builder| of_raft(builder), MarkMachine).await?;
+        let (clock, failures) =
+            (Arc::new(SharedClock::new(clock, raft.clone(), connect)), Arc::<AtomicU32>::default());
+        let watched = clock.clone();
+        raft.on_leadership("clock", move |_| watched.clone().watch());
+        let (max_ahead, meters) = (options.max_ahead, Meters::default());
+        let allocator = Arc::new(Allocator::new(max_ahead));
+        let store = ComparingStore { store: RaftStore::new(raft.clone(), ACCESS), clock: clock.clone() };
+        let store = FaultyStore { store, failures: failures.clone() };
         let oracle = Oracle::new(store, clock.clone(), allocator.clone(), options);
         let oracle = oracle.with(meters.clone(), defect).run(raft.leadership());
         let oracle = tokio::spawn(oracle).abort_handle();
-        Ok(Self { raft, allocator, clock, failures, meters, oracle })
+        Ok(Self { raft, allocator, clock, system_clock: Arc::default(), max_ahead, failures, meters, oracle })
     }
 
     /// Offers the services of this node, those of the Raft node among them; and with `faults`, a service that orders faults,
@@ -67,10 +95,11 @@ impl TsoNode {
     pub fn add_services(&self, server: ServerBuilder, certified: bool, faults: bool) -> ServerBuilder {
         let server = self.raft.add_services(server, certified);
         let server = server.add_service(TsoServer::new(TsoService(self.clone())));
+        let server = server.add_service(ClocksServer::new(ClocksService(self.clock.clone())));
         if !faults {
             return server;
         }
-        let (failures, clock) = (self.failures.clone(), self.clock.clone());
+        let (failures, clock) = (self.failures.clone(), self.system_clock.clone());
         server.add_service(FaultsServer::new(FaultsService { failures, clock }))
     }
 
@@ -92,7 +121,9 @@ impl TsoNode {
     /// moment, as a process that was stopped and does not know yet that another one leads.
     pub fn grant(&self, count: u32) -> Result<Grant, Error> {
         let granted = if self.raft.is_confirmed() {
-            self.allocator.grant(count, self.clock.now_ms())
+            // If other clocks confirm the time, a mark that is far ahead is the trace of an earlier fault, and no reason to stop.
+            let max_ahead = if self.clock.is_compared() { Duration::MAX } else { self.max_ahead };
+            self.allocator.grant_within(count, self.clock.now_ms(), max_ahead)
         } else {
             let leader =
                 self.raft.leadership().borrow().other().map(|(_, leader)| crate::store::hint(leader));
@@ -108,13 +139,30 @@ impl TsoNode {
         granted
     }
 
+    /// Whether calls get timestamps here: the fence is up, and the clock does not stop them.
+    pub fn is_serving(&self) -> bool {
+        matches!(*self.allocator.phase().borrow(), Phase::Serving { .. }) && self.clock_error().is_none()
+    }
+
+    /// The error that calls get because of the clock.
+    pub(crate) fn clock_error(&self) -> Option<Error> {
+        let ahead = self.ahead();
+        (ahead > self.max_ahead && !self.clock.is_compared()).then_some(Error::ClockBehind { ahead })
+    }
+
+    /// How far the next timestamp is ahead of the clock.
+    fn ahead(&self) -> Duration {
+        let next = self.bounds().map_or(0, |(next, _)| next.physical());
+        Duration::from_millis(next.saturating_sub(self.clock.now_ms()))
+    }
+
     pub(crate) fn bounds(&self) -> Option<(Timestamp, Timestamp)> {
         self.allocator.bounds()
     }
 
     /// The metrics of the oracle, in the text format of `OpenMetrics`, without the end mark: those of the node follow.
     pub fn metrics(&self) -> String {
-        self.meters.text(&self.allocator.phase().borrow())
+        self.meters.text(self.is_serving(), self.ahead())
     }
 
     /// Stops serving, and then the Raft node.

@@ -49,7 +49,8 @@ pub struct Options {
     pub window_ahead: Duration,
     /// How much the fence grants to begin with; 1 s.
     pub failover_advance: Duration,
-    /// How far timestamps may be ahead of the clock before they are refused; 60 s.
+    /// How far timestamps may be ahead of the clock before they are refused; 60 s. A [`TsoNode`](crate::TsoNode) refuses them
+    /// only if no other node can confirm its clock.
     pub max_ahead: Duration,
 }
 
@@ -186,6 +187,10 @@ impl<S: MarkStore, C: Clock> Oracle<S, C> {
         // The + 1 is what the safety rests on: all of the millisecond of the mark may have been granted.
         let above = prior.map_or(0, |prior| prior.physical + 1);
         let floor = above.max(self.clock.now_ms());
+        let ahead = Duration::from_millis(floor.saturating_sub(self.clock.now_ms()));
+        if ahead > self.options.max_ahead {
+            tracing::warn!("the mark is {ahead:?} ahead of the clock, so timestamps will not tell the time");
+        }
         let mark = mark_ahead(term, floor, self.options.failover_advance)?;
         self.raise(mark).await?;
         self.meters.fences.inc();

@@ -125,6 +125,9 @@ pub(crate) struct Serve {
     /// How far ahead of the clock the log reserves timestamps.
     #[arg(long, value_parser = duration, value_name = "TIME", default_value = "3s")]
     pub(crate) window_ahead: Duration,
+    /// How far timestamps may be ahead of a clock that no other node can confirm, such as `400d`.
+    #[arg(long, value_parser = duration, value_name = "TIME", default_value = "60s")]
+    pub(crate) max_ahead: Duration,
     /// Stop when stdin closes: a node of `local` must not outlive it.
     #[arg(long, hide = true)]
     pub(crate) until_stdin_closes: bool,

@@ -43,6 +43,7 @@ pub(crate) async fn status(connection: &Connection) -> Result<ExitCode, Failure>
                             line(next)
                         )
                     }
+                    "behind" => format!("leads, and refuses calls: {}", status.reason),
                     "poisoned" => format!("stopped for good: {}", status.reason),
                     _ => status.leader.map_or("idle".to_owned(), |leader| {
                         format!("idle; node {} leads in term {}", leader.node, leader.epoch)

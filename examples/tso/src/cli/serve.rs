@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use common::{Tls, descriptors, http, output, terminate};
 use gorums::Server;
 use raft::{Extras, Storage, pages};
-use tso::{Defect, Options, Phase, TsoNode};
+use tso::{Defect, Options, TsoNode};
 
 use crate::cli::args::{Connection, Serve};
 use crate::cli::failure::Failure;
@@ -26,7 +26,8 @@ pub(crate) async fn run(options: Serve, connection: Connection) -> Result<ExitCo
     let mut raft = raft::Options::new(options.id, address.clone());
     raft.heartbeat_interval = options.heartbeat;
     raft.election_timeout = options.election_timeout;
-    let how = Options { window_ahead: options.window_ahead, ..Options::default() };
+    let how =
+        Options { window_ahead: options.window_ahead, max_ahead: options.max_ahead, ..Options::default() };
     let defect = options.below_the_floor.then_some(Defect::BelowTheFloor);
     let node = TsoNode::start(raft, storage, connect, how, defect).await;
     let node = node.map_err(|error| cannot_start(error.to_string()))?;
@@ -52,10 +53,10 @@ pub(crate) async fn run(options: Serve, connection: Connection) -> Result<ExitCo
     output::result(&format!("listening on {}", bound.local_addr()));
     let serving = tokio::spawn(bound.serve());
     if let Some(listener) = http {
-        let (oracle, phase) = (node.clone(), node.phase());
+        let [oracle, health] = [(); 2].map(|()| node.clone());
         let extras = Extras {
             metrics: Box::new(move || oracle.metrics()),
-            serving: Box::new(move || matches!(*phase.borrow(), Phase::Serving { .. })),
+            serving: Box::new(move || health.is_serving()),
         };
         tokio::spawn(http::serve(listener, pages(node.raft(), extras)));
     }

@@ -1,7 +1,9 @@
 //! The oracle in Raft nodes, in one process on a paused clock.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use crate::clocks::TestClock;
 use common::testing::length;
 use gorums::testing::Traffic;
 use gorums::{Configuration, ConfigurationBuilder, Server};
@@ -13,31 +15,38 @@ use tso::{Client, Options, Phase, TsoNode};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-struct Running {
-    node: TsoNode,
+pub(crate) struct Running {
+    pub(crate) node: TsoNode,
     serving: JoinHandle<()>,
 }
 
 /// Nodes, and the disks that outlive them.
-struct Cluster {
+pub(crate) struct Cluster {
+    pub(crate) clocks: Vec<Arc<TestClock>>,
     links: Links,
     disks: Vec<(Disk, Disk)>,
-    running: Vec<Option<Running>>,
+    pub(crate) running: Vec<Option<Running>>,
     seed: u64,
 }
 
 impl Cluster {
-    async fn start(seed: u64) -> Self {
+    pub(crate) async fn start(seed: u64) -> Self {
         let disks = (0..3).map(|_| <(Disk, Disk)>::default()).collect();
         let running = (0..3).map(|_| None).collect();
-        let mut cluster = Self { links: Links::new(3), disks, running, seed };
+        let mut cluster = Self {
+            clocks: (0..3).map(|_| Arc::default()).collect(),
+            links: Links::new(3),
+            disks,
+            running,
+            seed,
+        };
         for id in 1..=3 {
             cluster.spawn(id).await;
         }
         cluster
     }
 
-    async fn spawn(&mut self, id: u32) {
+    pub(crate) async fn spawn(&mut self, id: u32) {
         let index = id as usize - 1;
         let (log, state) = &self.disks[index];
         let storage = Storage::on(log.backend(), state.backend()).unwrap();
@@ -46,7 +55,16 @@ impl Cluster {
         let (links, seed) = (self.links.clone(), raft.seed);
         let connect =
             move |builder: ConfigurationBuilder| builder.connector(links.from(id)).jitter_seed(seed);
-        let node = TsoNode::start(raft, storage, connect, Options::default(), None).await.unwrap();
+        let node = TsoNode::start_with_clock(
+            raft,
+            storage,
+            connect,
+            Options::default(),
+            None,
+            self.clocks[index].clone(),
+        )
+        .await
+        .unwrap();
         let bound = node.add_services(Server::builder(), false, false).with_incoming(self.links.listen(id));
         let serving = tokio::spawn(async move { drop(bound.serve().await) });
         let members = (1..=3).map(|id| (id, Links::address(id))).collect();
@@ -55,7 +73,7 @@ impl Cluster {
     }
 
     /// As if its power was cut.
-    async fn kill(&mut self, id: u32) {
+    pub(crate) async fn kill(&mut self, id: u32) {
         let index = id as usize - 1;
         let Running { node, serving } = self.running[index].take().unwrap();
         self.disks[index].0.lose_power();
@@ -64,17 +82,17 @@ impl Cluster {
         node.shutdown().await;
     }
 
-    fn client(&self) -> Client {
+    pub(crate) fn client(&self) -> Client {
         let connections = Configuration::builder().connector(self.links.from(0)).jitter_seed(self.seed);
         let nodes = (1..=3).map(|id| (id, Links::address(id)));
         Client::builder().nodes(nodes).timeout(20 * SECOND).connections(connections).build().unwrap()
     }
 
-    async fn leader(&self) -> u32 {
+    pub(crate) async fn leader(&self) -> u32 {
         self.leader_other_than(0).await
     }
 
-    async fn leader_other_than(&self, other: u32) -> u32 {
+    pub(crate) async fn leader_other_than(&self, other: u32) -> u32 {
         let others = self.running.iter().flatten().filter(|running| running.node.raft().id() != other);
         let waiting = others.map(|running| {
             let (id, mut phase) = (running.node.raft().id(), running.node.phase());

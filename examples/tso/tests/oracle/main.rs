@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod client;
+mod clocks;
 mod embedded;
 mod fence;
 mod identity;

@@ -1,0 +1,201 @@
+//! The time that a majority of the voters share.
+//!
+//! The leader compares the clocks of all voters before its fence, and then twice a second. In between, it follows its own
+//! clock only as long as that keeps pace with the monotonic one. So a jump of one clock never reaches a timestamp.
+
+mod verdict;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use gorums::{Code, Configuration, ConfigurationBuilder, ServerContext, Status};
+use tokio::time::{Instant, sleep};
+
+use self::verdict::{Readings, TOLERANCE_MS, Verdict};
+use crate::clock::Clock;
+use crate::mark::Mark;
+use crate::proto::{Clocks, ClocksClient, Time, TimeRequest};
+use crate::store::{MarkStore, Trouble};
+
+const COMPARE_EVERY: Duration = Duration::from_millis(500);
+/// A reading is wrong by at most half its round trip, so this keeps it within half the tolerance.
+const READING_TIMEOUT: Duration = Duration::from_millis(TOLERANCE_MS);
+
+type Connect = Arc<dyn Fn(ConfigurationBuilder) -> ConfigurationBuilder + Send + Sync>;
+
+/// The clock from which a node grants timestamps.
+pub(crate) struct SharedClock {
+    own: Arc<dyn Clock>,
+    raft: raft::Node,
+    connect: Connect,
+    started: Instant,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The time at `started` in ms, by the last comparison.
+    origin: Option<i64>,
+    /// Whether other clocks took part in it.
+    is_compared: bool,
+    /// The other voters, and the connections to them.
+    peers: Option<(BTreeMap<u32, String>, Configuration)>,
+}
+
+impl SharedClock {
+    pub(crate) fn new(own: Arc<dyn Clock>, raft: raft::Node, connect: Connect) -> Self {
+        Self { own, raft, connect, started: Instant::now(), state: Mutex::default() }
+    }
+
+    /// Whether the time rests on more clocks than this node's.
+    pub(crate) fn is_compared(&self) -> bool {
+        self.state().is_compared
+    }
+
+    /// Compares the clocks for as long as this node leads, and hands leadership over if its own clock is the odd one.
+    pub(crate) async fn watch(self: Arc<Self>) {
+        let mut was_shared = true;
+        loop {
+            sleep(COMPARE_EVERY).await;
+            let Ok(verdict) = self.compare().await else { continue };
+            let is_shared = verdict == Verdict::Own;
+            match verdict {
+                Verdict::Others { nodes, off_ms, .. } => {
+                    if was_shared {
+                        tracing::warn!(
+                            "the clock of this node is {off_ms:+} ms from those of nodes {nodes:?}: correct it"
+                        );
+                    }
+                    for node in nodes {
+                        if self.raft.transfer(node).await.is_ok() {
+                            tracing::warn!("handing leadership over to node {node}, whose clock is right");
+                            break;
+                        }
+                    }
+                }
+                Verdict::Split { .. } if was_shared => {
+                    tracing::warn!(
+                        "no majority of the clocks agrees: following no jump until they are corrected"
+                    );
+                }
+                Verdict::Own if !was_shared => {
+                    tracing::info!("a majority shares the clock of this node again");
+                }
+                _ => {}
+            }
+            was_shared = is_shared;
+        }
+    }
+
+    /// Reads the clocks of the voters, and sets the time by them.
+    async fn compare(&self) -> Result<Verdict, Trouble> {
+        let peers = self.peers()?;
+        let mut readings = Readings::new(
+            self.origin_by(self.own.now_ms(), Instant::now()),
+            peers.as_ref().map_or(0, Configuration::len),
+        );
+        if let Some(peers) = peers {
+            let sent = Instant::now();
+            let mut replies = peers.read_clock(TimeRequest {}).timeout(READING_TIMEOUT).send();
+            while !readings.is_own_shared()
+                && let Some(reply) = replies.next().await
+            {
+                match reply.result {
+                    Ok(time) => {
+                        readings.add(reply.node.get(), self.origin_by(time.ms, sent + sent.elapsed() / 2));
+                    }
+                    Err(error)
+                        if error.status().is_some_and(|status| status.code() == Code::Unimplemented) =>
+                    {
+                        readings.leave_out_old_node();
+                    }
+                    Err(_) => {}
+                }
+            }
+        }
+        let verdict =
+            readings.verdict().ok_or_else(|| Trouble::Transient("no majority has told its time".into()))?;
+        let mut state = self.state();
+        state.origin = match verdict {
+            Verdict::Own => Some(readings.own()),
+            Verdict::Others { origin, .. } => Some(origin),
+            // Timestamps that are behind catch up by themselves. Those that are ahead never come back.
+            Verdict::Split { earliest } => state.origin.or(Some(earliest)),
+        };
+        state.is_compared = readings.has_others();
+        Ok(verdict)
+    }
+
+    /// The connections to the other voters; `None` if there are none.
+    fn peers(&self) -> Result<Option<Configuration>, Trouble> {
+        let voters = self.raft.status().peers.into_iter().filter(|peer| peer.voter);
+        let voters: BTreeMap<_, _> = voters.map(|peer| (peer.node, peer.address)).collect();
+        if voters.is_empty() {
+            return Ok(None);
+        }
+        if let Some((_, peers)) = self.state().peers.as_ref().filter(|(known, _)| *known == voters) {
+            return Ok(Some(peers.clone()));
+        }
+        let backoff = gorums::Backoff { initial: COMPARE_EVERY / 10, max: COMPARE_EVERY };
+        let builder =
+            Configuration::builder().node_map(voters.clone()).admission_control(false).backoff(backoff);
+        let peers = (self.connect)(builder.keepalive(READING_TIMEOUT, READING_TIMEOUT)).connect_lazy();
+        let peers = peers.map_err(|error| Trouble::Transient(error.to_string()))?;
+        self.state().peers = Some((voters, peers.clone()));
+        Ok(Some(peers))
+    }
+
+    /// The time at `started`, by a clock that showed `ms` at an instant.
+    fn origin_by(&self, ms: u64, at: Instant) -> i64 {
+        i64::try_from(ms).unwrap_or(i64::MAX) - (at - self.started).as_millis() as i64
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Clock for SharedClock {
+    fn now_ms(&self) -> u64 {
+        let own = self.own.now_ms();
+        let Some(origin) = self.state().origin else { return own };
+        let shared = (self.started.elapsed().as_millis() as u64).saturating_add_signed(origin);
+        if own.abs_diff(shared) <= TOLERANCE_MS { own } else { shared }
+    }
+}
+
+impl fmt::Debug for SharedClock {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SharedClock").field("now_ms", &self.now_ms()).finish_non_exhaustive()
+    }
+}
+
+/// A store that compares the clocks before it reads the mark, which is the first step of a fence.
+#[derive(Debug)]
+pub(crate) struct ComparingStore<S> {
+    pub(crate) store: S,
+    pub(crate) clock: Arc<SharedClock>,
+}
+
+impl<S: MarkStore> MarkStore for ComparingStore<S> {
+    async fn load(&self) -> Result<Option<Mark>, Trouble> {
+        self.clock.compare().await?;
+        self.store.load().await
+    }
+
+    async fn persist(&self, mark: Mark) -> Result<(), Trouble> {
+        self.store.persist(mark).await
+    }
+}
+
+/// Tells the leader the time on this node's own clock.
+#[derive(Debug)]
+pub(crate) struct ClocksService(pub(crate) Arc<SharedClock>);
+
+impl Clocks for ClocksService {
+    async fn read_clock(&self, _: &ServerContext, _: TimeRequest) -> Result<Time, Status> {
+        Ok(Time { ms: self.0.own.now_ms() })
+    }
+}

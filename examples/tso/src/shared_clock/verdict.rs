@@ -1,0 +1,100 @@
+//! Which clocks agree. There is no I/O here.
+
+use std::collections::BTreeMap;
+
+/// Clocks agree if they differ by at most this. NTP keeps them far closer.
+pub(super) const TOLERANCE_MS: u64 = 1_000;
+
+/// What the clocks of the voters showed at one instant, in ms.
+#[derive(Debug)]
+pub(super) struct Readings {
+    own: i64,
+    others: BTreeMap<u32, i64>,
+    /// The voters that can tell their time, this one included.
+    voters: usize,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    /// A majority agrees with this node.
+    Own,
+    /// These nodes are a majority, and agree on `origin`. This node is `off_ms` ahead of it.
+    Others { nodes: Vec<u32>, origin: i64, off_ms: i64 },
+    /// No majority agrees.
+    Split { earliest: i64 },
+}
+
+impl Readings {
+    pub(super) fn new(own: i64, other_voters: usize) -> Self {
+        Self { own, others: BTreeMap::new(), voters: other_voters + 1 }
+    }
+
+    pub(super) fn add(&mut self, node: u32, reading: i64) {
+        self.others.insert(node, reading);
+    }
+
+    /// Notes a voter of a release that does not tell its time.
+    pub(super) fn leave_out_old_node(&mut self) {
+        self.voters -= 1;
+    }
+
+    pub(super) fn own(&self) -> i64 {
+        self.own
+    }
+
+    pub(super) fn has_others(&self) -> bool {
+        !self.others.is_empty()
+    }
+
+    pub(super) fn is_own_shared(&self) -> bool {
+        self.is_majority(1 + self.agreeing(self.own).len())
+    }
+
+    /// `None` if no majority has been read.
+    pub(super) fn verdict(&self) -> Option<Verdict> {
+        if self.is_own_shared() {
+            return Some(Verdict::Own);
+        }
+        let mut candidates = self.others.values().map(|origin| (*origin, self.agreeing(*origin)));
+        if let Some((origin, nodes)) = candidates.find(|(_, nodes)| self.is_majority(nodes.len())) {
+            return Some(Verdict::Others { nodes, origin, off_ms: self.own.saturating_sub(origin) });
+        }
+        let earliest = self.others.values().copied().fold(self.own, i64::min);
+        self.is_majority(1 + self.others.len()).then_some(Verdict::Split { earliest })
+    }
+
+    fn agreeing(&self, reading: i64) -> Vec<u32> {
+        let near = self.others.iter().filter(|(_, other)| other.abs_diff(reading) <= TOLERANCE_MS);
+        near.map(|(node, _)| *node).collect()
+    }
+
+    fn is_majority(&self, count: usize) -> bool {
+        2 * count > self.voters
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_majority_decides() {
+        let others =
+            |nodes: &[u32], off_ms| Some(Verdict::Others { nodes: nodes.to_vec(), origin: 0, off_ms });
+        for (own, read, other_voters, old, expected) in [
+            (5_000, &[][..], 0, 0, Some(Verdict::Own)),
+            (1_000, &[0], 2, 0, Some(Verdict::Own)),
+            (0, &[0, 9_000], 2, 0, Some(Verdict::Own)),
+            (-9_000, &[0, 900], 2, 0, others(&[2, 3], -9_000)),
+            (9_000, &[9_000, 0, 0, 0], 4, 0, others(&[3, 4, 5], 9_000)),
+            (9_000, &[0], 2, 0, Some(Verdict::Split { earliest: 0 })),
+            (9_000, &[], 2, 0, None),
+            (9_000, &[], 2, 2, Some(Verdict::Own)),
+        ] {
+            let mut readings = Readings::new(own, other_voters);
+            (2..).zip(read).for_each(|(node, reading)| readings.add(node, *reading));
+            (0..old).for_each(|_| readings.leave_out_old_node());
+            assert_eq!(readings.verdict(), expected, "{readings:?}");
+        }
+    }
+}

@@ -1,0 +1,113 @@
+//! Wrong clocks in a cluster.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
+use std::time::Duration;
+
+use common::testing::SECOND;
+use raft::Storage;
+use tokio::time::{Instant, sleep};
+use tso::{Client, Clock, Error, Options, Timestamp, TsoNode};
+
+use crate::embedded::Cluster;
+
+pub(crate) const YEAR_MS: i64 = 365 * 86_400_000;
+
+/// Follows Tokio's clock, and can be shifted.
+pub(crate) struct TestClock {
+    started: Instant,
+    shift_ms: AtomicI64,
+}
+
+impl TestClock {
+    pub(crate) fn shift(&self, ms: i64) {
+        self.shift_ms.store(ms, Relaxed);
+    }
+
+    pub(crate) fn true_ms(&self) -> u64 {
+        50 * YEAR_MS.cast_unsigned() + self.started.elapsed().as_millis() as u64
+    }
+}
+
+impl Default for TestClock {
+    fn default() -> Self {
+        Self { started: Instant::now(), shift_ms: AtomicI64::new(0) }
+    }
+}
+
+impl Clock for TestClock {
+    fn now_ms(&self) -> u64 {
+        self.true_ms().saturating_add_signed(self.shift_ms.load(Relaxed))
+    }
+}
+
+/// Gets timestamps for five seconds. They have to grow, and be this far from the true time, give or take a window.
+async fn assert_served(cluster: &Cluster, client: &Client, last: &mut Timestamp, ahead_ms: i64) {
+    for _ in 0..20 {
+        let stamp = client.get().await.unwrap();
+        let expected = cluster.clocks[0].true_ms().saturating_add_signed(ahead_ms);
+        assert!(stamp > *last && stamp.physical().abs_diff(expected) < 30_000, "{stamp} after {last}");
+        *last = stamp;
+        sleep(SECOND / 4).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_with_the_odd_clock_hands_over_and_follows_no_jump() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client();
+    let mut last = client.get().await.unwrap();
+    for shift in [YEAR_MS, -600_000, -YEAR_MS] {
+        let leader = cluster.leader().await;
+        cluster.clocks[leader as usize - 1].shift(shift);
+        assert_served(&cluster, &client, &mut last, 0).await;
+        assert_ne!(cluster.leader().await, leader);
+        cluster.clocks[leader as usize - 1].shift(0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_wrong_clock_and_one_dead_node_stop_nothing() {
+    for (shift, wrong) in [(YEAR_MS, 1), (YEAR_MS, 2), (-YEAR_MS, 1), (-YEAR_MS, 2)] {
+        let mut cluster = Cluster::start(2).await;
+        let client = cluster.client();
+        let (mut last, leader) = (client.get().await.unwrap(), cluster.leader().await);
+        cluster.clocks[(leader as usize - 1 + wrong) % 3].shift(shift);
+        cluster.kill(leader).await;
+        assert_served(&cluster, &client, &mut last, 0).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cluster_serves_on_after_all_its_clocks_were_far_ahead() {
+    let mut cluster = Cluster::start(3).await;
+    let client = cluster.client();
+    let mut last = client.get().await.unwrap();
+    for shift in [YEAR_MS, 0] {
+        cluster.clocks.iter().for_each(|clock| clock.shift(shift));
+        sleep(SECOND).await;
+        assert_served(&cluster, &client, &mut last, YEAR_MS).await;
+    }
+    cluster.kill(cluster.leader().await).await;
+    assert_served(&cluster, &client, &mut last, YEAR_MS).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_single_node_says_that_its_clock_stops_it_unless_it_may_be_that_far_ahead() {
+    for (max_ahead, serves) in [(60 * SECOND, false), (Duration::from_secs(3_600), true)] {
+        let (clock, options) = (Arc::new(TestClock::default()), Options { max_ahead, ..Options::default() });
+        let (raft, storage) = (raft::Options::new(1, "node1:1"), Storage::in_memory().unwrap());
+        let node = TsoNode::start_with_clock(raft, storage, |builder| builder, options, None, clock.clone());
+        let node = node.await.unwrap();
+        node.raft().initialize([(1, "node1:1".to_owned())].into()).await.unwrap();
+        sleep(5 * SECOND).await;
+        let first = node.grant(1).unwrap().first;
+        clock.shift(-600_000);
+        sleep(SECOND).await;
+        assert_eq!(node.is_serving(), serves);
+        match node.grant(1) {
+            Ok(grant) => assert!(serves && grant.first > first),
+            Err(error) => assert!(!serves && matches!(error, Error::ClockBehind { .. }), "{error}"),
+        }
+    }
+}
