@@ -5,7 +5,7 @@
 mod file;
 
 use std::fs::File;
-use std::io;
+use std::io::{self, Read, Write};
 use std::path::Path;
 use std::time::Duration;
 
@@ -41,6 +41,26 @@ impl Size {
     }
 }
 
+/// Where a backup goes.
+#[non_exhaustive]
+pub enum Destination<'a> {
+    /// A file. An earlier backup stays until the new one is whole, and stays for good if the new one would have no keys.
+    File(&'a Path),
+    /// A file, which replaces any earlier backup.
+    ForcedFile(&'a Path),
+    /// A stream, such as a pipe. After a failure it has a part, which a restore refuses.
+    Stream(&'a mut (dyn Write + Send)),
+}
+
+impl std::fmt::Debug for Destination<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::File(path) | Self::ForcedFile(path) => path.fmt(f),
+            Self::Stream(_) => f.write_str("a stream"),
+        }
+    }
+}
+
 /// How far a backup or a restore is.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
@@ -69,6 +89,11 @@ pub enum BackupError {
          node, or choose another name"
     )]
     WouldLose,
+    /// A store without keys would replace an earlier backup that has some.
+    #[error(
+        "the store is empty, and this backup is not: restore it, choose another name, or replace it with --force"
+    )]
+    EmptyStore,
     /// The file is of another kind.
     #[error("this is not a file that `storage backup` wrote")]
     NoBackup,
@@ -96,15 +121,28 @@ pub enum BackupError {
 }
 
 /// Writes all keys of a running store to a file. It has every write that was acknowledged before the call; like a
-/// [scan](Store::scan), it is not a snapshot. An earlier backup of that name stays until the new one is whole.
+/// [scan](Store::scan), it is not a snapshot. An earlier backup of that name stays until the new one is whole, and
+/// is not replaced from an empty store.
 pub async fn save(store: &Store, path: &Path, report: impl Fn(Progress<'_>)) -> Result<Size, BackupError> {
+    save_to(store, Destination::File(path), report).await
+}
+
+/// Like [`save`], to any destination.
+pub async fn save_to(
+    store: &Store,
+    to: Destination<'_>,
+    report: impl Fn(Progress<'_>),
+) -> Result<Size, BackupError> {
     let store = store.clone().read_quorum(Quorum::Majority);
-    let (mut file, mut next) = (Writer::create(path)?, Some(Bytes::new()));
+    let (mut file, mut next) = (Writer::create(to)?, Some(Bytes::new()));
     while let Some(start) = next {
         let page = persist(&report, || store.scan("", start.clone())).await?;
         page.entries.iter().try_for_each(|(key, value)| file.add(key, value))?;
         report(Progress::Copied(file.size, None));
         next = page.next;
+    }
+    if file.endangers_earlier && file.size.keys == 0 {
+        return Err(BackupError::EmptyStore);
     }
     Ok(file.finish()?)
 }
@@ -117,11 +155,19 @@ pub fn save_directory(
     path: &Path,
     report: impl Fn(Progress<'_>),
 ) -> Result<Size, BackupError> {
-    let (mut file, mut written) = (Writer::create(path)?, Ok(()));
-    let has_earlier = path.metadata().is_ok_and(|earlier| earlier.len() > 0);
+    save_directory_to(directory, Destination::File(path), report)
+}
+
+/// Like [`save_directory`], to any destination.
+pub fn save_directory_to(
+    directory: &Path,
+    to: Destination<'_>,
+    report: impl Fn(Progress<'_>),
+) -> Result<Size, BackupError> {
+    let (mut file, mut written) = (Writer::create(to)?, Ok(()));
     read_stopped(directory, |disk, is_member| {
         let (keys, deleted) = tables::count(disk, tables::DELETED)?;
-        if has_earlier && (!is_member || keys == 0) {
+        if file.endangers_earlier && (!is_member || keys == deleted) {
             written = Err(BackupError::WouldLose);
             return Ok(false);
         }
@@ -140,7 +186,27 @@ pub fn save_directory(
 /// Fills a new store from a file. Before it writes, it checks the whole file, and that the store has nothing but keys and values
 /// of the file, and has never deleted a key. So an interrupted restore can be run again. Other clients must not write meanwhile.
 pub async fn restore(store: &Store, path: &Path, report: impl Fn(Progress<'_>)) -> Result<Size, BackupError> {
-    let (store, file) = (store.clone().read_quorum(Quorum::Majority), File::open(path)?);
+    let file = File::open(path)?;
+    if file.metadata()?.is_file() {
+        restore_file(store, file, report).await
+    } else {
+        restore_from(store, file, report).await
+    }
+}
+
+/// Like [`restore`], from a stream such as a pipe. It is copied to a temporary file first, because it is read several times.
+pub async fn restore_from(
+    store: &Store,
+    mut stream: impl Read,
+    report: impl Fn(Progress<'_>),
+) -> Result<Size, BackupError> {
+    let mut file = tempfile::tempfile()?;
+    io::copy(&mut stream, &mut file)?;
+    restore_file(store, file, report).await
+}
+
+async fn restore_file(store: &Store, file: File, report: impl Fn(Progress<'_>)) -> Result<Size, BackupError> {
+    let store = store.clone().read_quorum(Quorum::Majority);
     let mut reader = Reader::new(&file)?;
     while reader.next()?.is_some() {
         report(Progress::Checked(reader.size));

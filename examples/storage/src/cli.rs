@@ -11,6 +11,7 @@ mod interceptors;
 mod local;
 mod logging;
 mod metrics;
+mod operations;
 mod output;
 mod serve;
 
@@ -39,7 +40,7 @@ fn run(mut args: Args) -> Result<ExitCode, Failure> {
     // A node also logs what it does; the other commands log only warnings and errors.
     let is_node = matches!(command, Some(Command::Serve(_))) || args.compat.listen.is_some();
     let usual = if is_node { 3 } else { 2 };
-    let logs = Logs::start(log_level(usual, args.verbose, args.quiet));
+    let logs = Logs::start(log_level(usual, args.verbose, args.quiet), is_node);
     match command {
         None if args.compat.are_used() => runtime.block_on(compat::run(&args)),
         Some(_) if args.compat.are_used() => Err(Failure::usage(
@@ -56,8 +57,16 @@ fn run(mut args: Args) -> Result<ExitCode, Failure> {
             runtime.block_on(serve::run(options, args.connection, &args.interceptors))
         }
         Some(Command::Cluster(options)) => runtime.block_on(cluster::run(options, &args)),
-        Some(Command::Backup { file, from: None }) => runtime.block_on(backup::save(&args.connection, &file)),
-        Some(Command::Backup { file, from: Some(directory) }) => backup::save_directory(&directory, &file),
+        Some(Command::Backup { file, force, from: None }) => {
+            runtime.block_on(backup::save(&args.connection, &file, force))
+        }
+        Some(Command::Backup { file, force, from: Some(directory) }) => {
+            backup::save_directory(&directory, &file, force)
+        }
+        Some(Command::PutFile { key, file }) => {
+            runtime.block_on(client::put_file(&args.connection, key, &file))
+        }
+        Some(Command::Health) => runtime.block_on(client::health(&args.connection)),
         Some(Command::Restore { file }) => runtime.block_on(backup::restore(&args.connection, &file)),
         Some(Command::Bench(options)) => runtime.block_on(client::bench(options, &args.connection)),
         Some(Command::Top { every }) => runtime.block_on(client::top(&args.connection, every)),

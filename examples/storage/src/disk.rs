@@ -13,6 +13,7 @@ use std::thread::{self, JoinHandle};
 
 use common::database;
 use common::format::{self, Found, Unchecked};
+use common::monitor::Monitor;
 use gorums::membership::View;
 use gorums::{NodeId, Status};
 use redb::backends::InMemoryBackend;
@@ -38,6 +39,7 @@ pub struct Disk {
 
 struct Inner {
     shared: Arc<Shared>,
+    monitor: Monitor,
     /// If this is `None`, each write runs in the task of its caller.
     thread: Option<(mpsc::Sender<Job>, JoinHandle<()>)>,
 }
@@ -82,7 +84,8 @@ impl Disk {
                 return Err(failed(format!("this is the data of node {owner}, not of node {node}")));
             }
         }
-        let database = accept(file, node).map_err(|error| failed(error.to_string()))?;
+        let monitor = Monitor::of(directory);
+        let database = accept(file.monitored(&monitor), node).map_err(|error| failed(error.to_string()))?;
         database::check_room(directory).map_err(|error| failed(error.to_string()))?;
         let shared = Shared::new(database);
         let (jobs, queue) = mpsc::channel(QUEUE);
@@ -95,7 +98,7 @@ impl Disk {
             }
         });
         let thread = thread.map_err(|error| failed(error.to_string()))?;
-        Ok(Self { inner: Arc::new(Inner { shared, thread: Some((jobs, thread)) }) })
+        Ok(Self { inner: Arc::new(Inner { shared, monitor, thread: Some((jobs, thread)) }) })
     }
 
     /// Creates a disk in memory.
@@ -116,7 +119,13 @@ impl Disk {
         let failed = |reason| DiskError { path: "disk".into(), reason };
         let file = Unchecked::on(disk).map_err(|error| failed(reason(error)))?;
         let database = accept(file, node).map_err(|error| failed(error.to_string()))?;
-        Ok(Self { inner: Arc::new(Inner { shared: Shared::new(database), thread: None }) })
+        Ok(Self {
+            inner: Arc::new(Inner {
+                shared: Shared::new(database),
+                monitor: Monitor::default(),
+                thread: None,
+            }),
+        })
     }
 
     /// Waits until the disk fails, and returns the reason. After that, all writes fail.
@@ -128,6 +137,11 @@ impl Disk {
         let mut failure = self.inner.shared.failure.subscribe();
         let failure = failure.wait_for(Option::is_some).await;
         failure.ok().and_then(|failure| failure.clone()).unwrap_or_default()
+    }
+
+    /// Whether the disk hangs, and how much room it has.
+    pub fn monitor(&self) -> &Monitor {
+        &self.inner.monitor
     }
 
     /// Whether writes may block for long.

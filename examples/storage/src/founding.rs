@@ -57,6 +57,13 @@ impl Founders {
         self.nodes.iter().filter(|node| node.disk == 0).map(|node| node.id).collect()
     }
 
+    /// Whether both have started one store: they know the same disks.
+    pub(crate) fn has_disks_of(&self, other: &Self) -> bool {
+        let disks =
+            |founders: &Self| founders.nodes.iter().map(|node| (node.id, node.disk)).collect::<Vec<_>>();
+        !self.nodes.is_empty() && self.missing().is_empty() && disks(self) == disks(other)
+    }
+
     /// Whether the node `id` has one address in both lists.
     fn agrees_on(&self, other: &Self, id: u32) -> bool {
         self.nodes.iter().any(|own| {

@@ -20,6 +20,7 @@ pub mod proto {
 mod relocation;
 mod replica;
 mod room;
+mod spelling;
 mod store;
 mod tables;
 

@@ -3,9 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures_util::StreamExt;
+use common::monitor::Monitor;
+use common::options::node_list;
+use futures_util::{FutureExt, StreamExt};
 use gorums::membership::{Member, Members, View};
-use gorums::{Configuration, Methods, NodeId, Quorum, Service, Status};
+use gorums::{Configuration, Methods, Next, NodeId, Quorum, ServerCall, Service, Status};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -15,10 +18,16 @@ use crate::founding::{check_disk, choose_founders, found};
 use crate::proto::{NodeStatus, RegistersServer};
 use crate::replica::Replica;
 use crate::replica::repair::{keep_up, reports, send_hints, transfer};
+use crate::spelling::{NAMING, is_anonymous, join_founders};
 use crate::tables::{self, ALONE, READY};
 
 /// How often a node asks all others for the newest view, in case one of them has missed a change.
 const REFRESH: Duration = Duration::from_secs(10);
+
+/// The disk hangs if a write takes longer.
+const DISK_LIMIT: Duration = Duration::from_secs(10);
+/// The method with which a member is asked to make a change.
+const CHANGE: &str = "gorums.Membership.Change";
 
 /// Options for the repairs of a node.
 #[derive(Clone, Copy, Debug)]
@@ -104,6 +113,10 @@ impl Node {
         }
 
         let mut tasks = JoinSet::new();
+        let (naming, may_name) = watch::channel(!is_anonymous(&replica.members().view()));
+        tasks.spawn(join_founders(replica.clone(), nodes.clone(), naming));
+        tasks.spawn(disk.monitor().clone().run(DISK_LIMIT).map(Ok));
+        tasks.spawn(log_changes(replica.clone()));
         tasks.spawn(found(replica.clone(), nodes));
         tasks.spawn(collect(replica.clone(), options.forget_every));
         tasks.spawn(look_after_others(replica.clone()));
@@ -119,7 +132,7 @@ impl Node {
                     .await;
             }
         });
-        Ok((Self { replica: replica.clone(), tasks }, Services { replica, member }))
+        Ok((Self { replica: replica.clone(), tasks }, Services { replica, member, may_name }))
     }
 
     /// Waits until the node is a member and ready.
@@ -137,6 +150,11 @@ impl Node {
     /// The members, as this node knows them.
     pub fn members(&self) -> &Members {
         self.replica.members()
+    }
+
+    /// Whether the disk of the node hangs, and how much room it has.
+    pub fn monitor(&self) -> &Monitor {
+        self.replica.disk().monitor()
     }
 
     /// Waits until the node has failed, and returns the reason.
@@ -168,15 +186,48 @@ impl Node {
 struct Services {
     replica: Replica,
     member: Member,
+    /// Whether the members may agree on a cluster id: see [`spelling`](crate::spelling).
+    may_name: watch::Receiver<bool>,
 }
 
 impl Service for Services {
     const NAME: &'static str = RegistersServer::<Replica>::NAME;
 
     fn register(self, methods: &mut Methods) {
+        let (monitor, may_name) = (self.replica.disk().monitor().clone(), self.may_name);
+        *methods = std::mem::take(methods).interceptor(move |call: ServerCall, next: Next| {
+            let is_held = call.method() == NAMING && !*may_name.borrow();
+            let monitor = (call.method() == CHANGE).then(|| monitor.clone());
+            async move {
+                if is_held {
+                    return Err(Status::unavailable("a founder of this store has to be upgraded first"));
+                }
+                let Some(monitor) = monitor else { return next.run(call).await };
+                // The caller goes on with the next member.
+                tokio::select! {
+                    biased;
+                    reason = monitor.hung() => Err(Status::unavailable(reason)),
+                    reply = next.run(call) => reply,
+                }
+            }
+        });
         self.member.register(methods);
         RegistersServer::new(self.replica).register(methods);
     }
+}
+
+async fn log_changes(replica: Replica) -> Result<(), Status> {
+    let mut views = replica.members().changes();
+    while let Some(view) = views.next().await {
+        let (id, epoch, members) = (replica.id(), view.epoch(), node_list(view.members()));
+        if view.is_changing() {
+            let next = node_list(view.next_members());
+            tracing::info!("node {id}: in epoch {epoch}, the members change from {members} to {next}");
+        } else if epoch > 0 {
+            tracing::info!("node {id}: in epoch {epoch}, the members are {members}");
+        }
+    }
+    Ok(())
 }
 
 /// Repairs the other members, and this node with their help. Follows changes of the members, and deletes the hints for nodes

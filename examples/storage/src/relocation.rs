@@ -4,6 +4,7 @@
 
 use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
 
+use common::addresses::is_local_only;
 use common::options::node_list;
 use gorums::membership::View;
 use gorums::{NodeId, Status};
@@ -32,6 +33,15 @@ impl Disk {
                 "this directory was relocated to {before}, where no store has started, and --nodes differs: start each node \
                  with --relocate and the same --nodes"
             ));
+        }
+        if saved.is_corrected_by(nodes) {
+            return self.relocate(own, listen, nodes);
+        }
+        if let Some(given) = saved.other_address_in(nodes) {
+            tracing::warn!(
+                "node {own}: its store knows the members as {before}. If {given} is the right address of this node, run `storage \
+                 join {own}={given}`"
+            );
         }
         if !saved.has_begun() || saved.is_at(listen) || saved.is_named_in(nodes) {
             return Ok(());
@@ -152,6 +162,22 @@ impl Saved {
         own.any(|was| {
             was == listen || listen.ip().is_unspecified() && was.port() == listen.port() && is_local(was)
         })
+    }
+
+    /// The address of this node in `nodes`, if it is a member that has saved another.
+    fn other_address_in<'n>(&self, nodes: &'n View) -> Option<&'n str> {
+        let (_, given) = nodes.members().find(|(id, _)| *id == self.own)?;
+        let (_, was) = self.view.members().find(|(id, _)| *id == self.own)?;
+        let is_alias = || resolve(was).iter().any(|was| resolve(given).contains(was));
+        (self.has_begun() && was != given && !is_alias()).then_some(given)
+    }
+
+    /// Whether this is a store of one node that no other machine could dial, and `nodes` has another address for it.
+    fn is_corrected_by(&self, nodes: &View) -> bool {
+        self.is_member()
+            && ids(nodes) == [self.own.get()]
+            && self.addresses().all(|(id, was)| id == self.own && is_local_only(was))
+            && self.other_address_in(nodes).is_some()
     }
 
     /// Whether `nodes` has a member at its saved address.

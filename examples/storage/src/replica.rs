@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use common::monitor::Reservation;
 use futures_util::StreamExt;
 use gorums::membership::{Members, Storage, View};
 use gorums::{NodeId, ServerContext, Status};
@@ -27,6 +28,9 @@ use crate::tables::{self, ALONE, DELETED, FOUNDERS, GENERATION, MEMBERSHIP, READ
 /// The maximum lengths of keys and values, in bytes. A page with such entries fits into a message.
 pub(crate) const MAX_KEY: usize = 1 << 10;
 pub(crate) const MAX_VALUE: usize = 2 << 20;
+
+/// The metadata of a write that a read or a deletion depends on. It may use a part of the disk's reserve.
+pub(crate) const WRITE_BACK: &str = "storage-write-back";
 
 /// How long requests without a deadline wait for the node to be ready.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -162,12 +166,23 @@ impl Replica {
     /// Stores newer entries from another node, and adopts its generation if it is higher.
     pub(crate) async fn copy(&self, part: Part) -> Result<(), Status> {
         self.check_generation(part.generation).await?;
+        let _room = self.reserve_room(&part.entries, false)?;
         self.inner.copied.fetch_add(part.entries.len() as u64, Relaxed);
         let copied = self.inner.disk.write(move |disk| {
             tables::raise(disk, GENERATION, part.generation)?;
             tables::put(disk, &part.entries, part.generation)
         });
         in_time(copied.await?)
+    }
+
+    /// Refuses values for which the disk has no room. Deletions need none.
+    fn reserve_room(&self, entries: &[Entry], is_urgent: bool) -> Result<Reservation, Status> {
+        let bytes =
+            entries.iter().filter_map(|entry| Some(entry.key.len() + entry.value.as_ref()?.len())).sum();
+        self.disk()
+            .monitor()
+            .admit(bytes, is_urgent)
+            .map_err(|full| Status::resource_exhausted(full.to_string()))
     }
 
     /// The status of the node.
@@ -272,6 +287,7 @@ impl Registers for Replica {
     async fn write(&self, ctx: &ServerContext, request: WriteRequest) -> Result<(), Status> {
         self.take_part(ctx).await?;
         request.entries.iter().try_for_each(check)?;
+        let _room = self.reserve_room(&request.entries, ctx.metadata().contains_key(WRITE_BACK))?;
         self.inner.writes.fetch_add(request.entries.len() as u64, Relaxed);
         let written =
             self.inner.disk.write(move |disk| tables::put(disk, &request.entries, request.generation));
@@ -354,6 +370,7 @@ impl Registers for Replica {
     }
 
     async fn report(&self, _: &ServerContext, (): ()) -> Result<NodeStatus, Status> {
+        self.disk().monitor().check().map_err(Status::unavailable)?;
         self.status()
     }
 }

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures_util::stream::{BoxStream, StreamExt};
 use gorums::membership::{Members, View};
 use gorums::quorum::{Newest, QuorumRule, QuorumSystem, gather, newest_of};
-use gorums::{NodeId, NodeReply, Quorum, QuorumError};
+use gorums::{MetadataMap, MetadataValue, NodeId, NodeReply, Quorum, QuorumError};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -21,6 +21,7 @@ use tokio_util::task::TaskTracker;
 use crate::proto::{
     Entry, Held, HintRequest, Range, ReadRequest, RegistersClient, RegistersNodeClient, Version, WriteRequest,
 };
+use crate::replica::WRITE_BACK;
 use crate::room::{Room, after};
 
 /// How long a store that closes waits for nodes that have not stored a write yet. Then they count as having missed it, and get a
@@ -237,7 +238,7 @@ impl Store {
         let unsafe_ones = newest.values().filter(|(_, holders)| !is_safe(holders));
         let unsafe_ones: Vec<_> = unsafe_ones.map(|(entry, _)| entry.clone()).collect();
         if !unsafe_ones.is_empty() {
-            self.write(unsafe_ones, generation, self.after_read()).await.map_err(Error::Read)?;
+            self.write_back(unsafe_ones, generation, self.after_read()).await?;
         }
         let entries: Vec<_> = newest.into_values().map(|(entry, _)| entry).collect();
         let next = has_more.then(|| after(&entries));
@@ -256,7 +257,9 @@ impl Store {
         let generation = self.generation().await?;
         let version = Some(self.version_after(newest, generation));
         let entries = page.iter().cloned().map(|(key, value)| Entry { key, version, value: Some(value) });
-        self.write(entries.collect(), generation, self.after_write()).await.map_err(Error::Write)
+        self.write(entries.collect(), generation, self.after_write(), MetadataMap::new())
+            .await
+            .map_err(Error::Write)
     }
 
     /// Finishes repairs, or hands them over to nodes, for at most a second. Then closes the connections.
@@ -304,7 +307,7 @@ impl Store {
             let entry = Entry { key, version: held.version, value: held.value.clone() };
             if newest.needs_write_back {
                 // This writes to all nodes, so it also repairs them.
-                self.write(vec![entry], held.generation, holders).await.map_err(Error::Read)?;
+                self.write_back(vec![entry], held.generation, holders).await?;
             } else if newest.holders.len() < self.members.configuration().len() {
                 self.repair(entry, held.generation, stragglers);
             }
@@ -316,7 +319,9 @@ impl Store {
     async fn change(&self, key: Bytes, value: Option<Bytes>, before: &Held) -> Result<(), Error> {
         let version = self.version_after(before.version.unwrap_or_default(), before.generation);
         let entry = Entry { key, version: Some(version), value };
-        self.write(vec![entry], before.generation, self.after_write()).await.map_err(Error::Write)
+        self.write(vec![entry], before.generation, self.after_write(), MetadataMap::new())
+            .await
+            .map_err(Error::Write)
     }
 
     fn version_after(&self, before: Version, generation: u64) -> Version {
@@ -328,16 +333,29 @@ impl Store {
         }
     }
 
+    /// Writes entries that a read has found on too few nodes. Nodes take them even if they refuse new values.
+    async fn write_back(
+        &self,
+        entries: Vec<Entry>,
+        generation: u64,
+        holders: impl Holders,
+    ) -> Result<(), Error> {
+        let mut metadata = MetadataMap::new();
+        metadata.insert(WRITE_BACK, MetadataValue::from_static("1"));
+        self.write(entries, generation, holders, metadata).await.map_err(Error::Read)
+    }
+
     /// Writes entries until the `holders` have them. Then leaves hints for the nodes that have missed them.
     async fn write(
         &self,
         entries: Vec<Entry>,
         generation: u64,
         holders: impl Holders,
+        metadata: MetadataMap,
     ) -> Result<(), QuorumError> {
         let missed = entries.iter().map(|entry| Entry { value: None, ..entry.clone() }).collect();
         let request = WriteRequest { entries, generation };
-        let call = self.members.call(|nodes| nodes.write(request.clone()));
+        let call = self.members.call(|nodes| nodes.write(request.clone()).metadata(metadata.clone()));
         let (holders, stragglers) = call.decide_with_stragglers(|view| gather(view.quorums(holders))).await?;
         let (members, late) = (self.members.clone(), self.is_late());
         self.repairs.spawn(async move {

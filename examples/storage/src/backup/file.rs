@@ -14,31 +14,57 @@ use bytes::Bytes;
 use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use tempfile::NamedTempFile;
 
-use crate::backup::{BackupError, Size};
+use crate::backup::{BackupError, Destination, Size};
 use crate::replica::{MAX_KEY, MAX_VALUE};
 
 const NAME: &[u8] = b"gorums storage backup\n";
 const VERSION: u32 = 1;
 const END: u32 = u32::MAX;
+/// The length of a backup without keys.
+const EMPTY: usize = NAME.len() + 2 * size_of::<u32>() + SHA256_OUTPUT_LEN;
 
-/// Writes a backup. The file gets its name only once it is whole and on disk.
-pub(super) struct Writer {
-    file: BufWriter<NamedTempFile>,
-    path: PathBuf,
+/// Writes a backup.
+pub(super) struct Writer<'a> {
+    sink: Sink<'a>,
     hash: Context,
     pub(super) size: Size,
+    /// Whether it would replace an earlier backup with keys, and was not told to.
+    pub(super) endangers_earlier: bool,
 }
 
-impl Writer {
-    pub(super) fn create(path: &Path) -> Result<Self, BackupError> {
-        let path = path.canonicalize().or_else(|_| std::path::absolute(path))?;
-        if path.exists() && !may_replace(&path)? {
-            return Err(BackupError::WouldOverwrite);
+enum Sink<'a> {
+    /// The file gets its name only once it is whole and on disk.
+    File(BufWriter<NamedTempFile>, PathBuf),
+    Stream(BufWriter<&'a mut (dyn Write + Send)>),
+}
+
+impl Sink<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+        match self {
+            Self::File(file, _) => file.write_all(bytes),
+            Self::Stream(stream) => stream.write_all(bytes),
         }
-        let file =
-            tempfile::Builder::new().prefix("backup-").suffix(".partial").tempfile_in(folder(&path))?;
-        let mut this =
-            Self { file: BufWriter::new(file), path, hash: Context::new(&SHA256), size: Size::default() };
+    }
+}
+
+impl<'a> Writer<'a> {
+    pub(super) fn create(to: Destination<'a>) -> Result<Self, BackupError> {
+        let endangers_earlier = matches!(to, Destination::File(path) if path.metadata().is_ok_and(|earlier| earlier.len() > EMPTY as u64));
+        let sink = match to {
+            Destination::File(path) | Destination::ForcedFile(path) => {
+                let path = path.canonicalize().or_else(|_| std::path::absolute(path))?;
+                if path.exists() && !may_replace(&path)? {
+                    return Err(BackupError::WouldOverwrite);
+                }
+                let file = tempfile::Builder::new()
+                    .prefix("backup-")
+                    .suffix(".partial")
+                    .tempfile_in(folder(&path))?;
+                Sink::File(BufWriter::new(file), path)
+            }
+            Destination::Stream(stream) => Sink::Stream(BufWriter::new(stream)),
+        };
+        let mut this = Self { sink, hash: Context::new(&SHA256), size: Size::default(), endangers_earlier };
         this.write(NAME)?;
         this.write(&VERSION.to_be_bytes())?;
         Ok(this)
@@ -46,7 +72,7 @@ impl Writer {
 
     fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.hash.update(bytes);
-        self.file.write_all(bytes)
+        self.sink.write(bytes)
     }
 
     pub(super) fn add(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
@@ -60,12 +86,17 @@ impl Writer {
 
     pub(super) fn finish(mut self) -> io::Result<Size> {
         self.write(&END.to_be_bytes())?;
-        self.file.write_all(self.hash.finish().as_ref())?;
-        let file = self.file.into_inner()?;
-        file.as_file().sync_all()?;
-        file.persist(&self.path)?;
-        #[cfg(unix)]
-        File::open(folder(&self.path))?.sync_all()?;
+        self.sink.write(self.hash.finish().as_ref())?;
+        match self.sink {
+            Sink::File(file, path) => {
+                let file = file.into_inner()?;
+                file.as_file().sync_all()?;
+                file.persist(&path)?;
+                #[cfg(unix)]
+                File::open(folder(&path))?.sync_all()?;
+            }
+            Sink::Stream(mut stream) => stream.flush()?,
+        }
         Ok(self.size)
     }
 }

@@ -102,13 +102,29 @@ pub(crate) enum Command {
     Cluster(Cluster),
     /// Write all keys to a file, while the store is in use.
     Backup {
+        /// A file, or `-` for stdout.
         file: PathBuf,
+        /// Replace an earlier backup even if the new one has no keys.
+        #[arg(long)]
+        force: bool,
         /// Read the directory of one stopped node instead, if the majority is lost; writes that it has missed are missing.
         #[arg(long, value_name = "DIRECTORY")]
         from: Option<PathBuf>,
     },
     /// Fill a new store from a backup. If it is interrupted, run it again.
-    Restore { file: PathBuf },
+    Restore {
+        /// A file, or `-` for stdin.
+        file: PathBuf,
+    },
+    /// Set the value of a key to the bytes of a file.
+    PutFile {
+        /// A key.
+        key: String,
+        /// A file, or `-` for stdin.
+        file: PathBuf,
+    },
+    /// Exit with 0 if a majority of the members answers and can use its disks, and otherwise with 1.
+    Health,
     /// Measure the throughput and latency of reads and writes.
     Bench(Load),
     /// Show the status of the nodes, and keep it up to date.

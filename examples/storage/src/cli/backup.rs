@@ -1,12 +1,13 @@
 //! The commands `backup` and `restore`.
 
 use std::cell::Cell;
+use std::io::{self, IsTerminal, Stdout};
 use std::path::Path;
 use std::process::ExitCode;
 
 use common::terminate;
 use gorums::membership::View;
-use storage::backup::{self, BackupError, Progress, Size};
+use storage::backup::{self, BackupError, Destination, Progress, Size};
 use storage::proto::RegistersClient;
 
 use crate::cli::args::Connection;
@@ -14,12 +15,29 @@ use crate::cli::client::render;
 use crate::cli::failure::Failure;
 use crate::cli::output::{self, ProgressBar};
 
-pub(crate) async fn save(connection: &Connection, file: &Path) -> Result<ExitCode, Failure> {
+/// Whether the name of a file stands for stdin or stdout.
+pub(crate) fn is_standard_stream(file: &Path) -> bool {
+    file == Path::new("-")
+}
+
+fn destination<'a>(file: &'a Path, force: bool, stdout: &'a mut Stdout) -> Result<Destination<'a>, Failure> {
+    if !is_standard_stream(file) {
+        return Ok(if force { Destination::ForcedFile(file) } else { Destination::File(file) });
+    }
+    if stdout.is_terminal() {
+        return Err(Failure::usage("a backup is not for a terminal: redirect it, or name a file"));
+    }
+    Ok(Destination::Stream(stdout))
+}
+
+pub(crate) async fn save(connection: &Connection, file: &Path, force: bool) -> Result<ExitCode, Failure> {
+    let mut stdout = io::stdout();
+    let to = destination(file, force, &mut stdout)?;
     let (store, interrupted) = (connection.store()?, terminate::requested()?);
     // If this fails, so does the backup, with the reason.
     let status = store.members().call(|nodes| nodes.report(())).majority().await.unwrap_or_default();
     let saved = tokio::select! {
-        saved = backup::save(&store, file, bar(status.keys.saturating_sub(status.deleted))) => saved,
+        saved = backup::save_to(&store, to, bar(status.keys.saturating_sub(status.deleted))) => saved,
         // This deletes the partial file.
         () = interrupted => Err(BackupError::File(std::io::ErrorKind::Interrupted.into())),
     };
@@ -27,8 +45,9 @@ pub(crate) async fn save(connection: &Connection, file: &Path) -> Result<ExitCod
     finish("saved", file, saved, &store.members().view())
 }
 
-pub(crate) fn save_directory(directory: &Path, file: &Path) -> Result<ExitCode, Failure> {
-    let code = finish("saved", file, backup::save_directory(directory, file, bar(0)), &View::default())?;
+pub(crate) fn save_directory(directory: &Path, file: &Path, force: bool) -> Result<ExitCode, Failure> {
+    let saved = backup::save_directory_to(directory, destination(file, force, &mut io::stdout())?, bar(0));
+    let code = finish("saved", file, saved, &View::default())?;
     output::notice(
         "warning: this is one node's copy. Acknowledged writes and deletions are missing if this node was down, cut off or \
          behind, and writes that failed may be there.",
@@ -38,7 +57,11 @@ pub(crate) fn save_directory(directory: &Path, file: &Path) -> Result<ExitCode, 
 
 pub(crate) async fn restore(connection: &Connection, file: &Path) -> Result<ExitCode, Failure> {
     let store = connection.store()?;
-    let restored = backup::restore(&store, file, bar(0)).await;
+    let restored = if is_standard_stream(file) {
+        backup::restore_from(&store, io::stdin(), bar(0)).await
+    } else {
+        backup::restore(&store, file, bar(0)).await
+    };
     store.close().await;
     finish("restored", file, restored, &store.members().view())
 }
@@ -57,7 +80,8 @@ fn finish(
             has_written: matches!(error, BackupError::Unfinished(_)),
         },
     })?;
-    output::done(&format!("{verb} {} keys, {} bytes", size.keys, size.bytes));
+    let print = if is_standard_stream(file) { output::notice } else { output::done };
+    print(&format!("{verb} {} keys, {} bytes", size.keys, size.bytes));
     Ok(ExitCode::SUCCESS)
 }
 

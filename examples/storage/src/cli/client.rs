@@ -14,21 +14,31 @@ mod session;
 mod status;
 
 use std::env;
-use std::io::{self, IsTerminal};
+use std::fs::File;
+use std::io::{self, IsTerminal, Read};
+use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use bytes::Bytes;
 use common::load::Load;
+use gorums::Quorum;
+use gorums::quorum::gather;
+use storage::Store;
+use storage::proto::{NodeStatus, RegistersClient};
 use tokio::runtime::Runtime;
 
-use self::run::Runner;
+use self::run::{CallFailure, Runner};
 use self::session::Session;
 use crate::cli::args::{Args, Connection, StoreCommand};
+use crate::cli::backup::is_standard_stream;
 use crate::cli::failure::Failure;
 use crate::cli::local::LocalCluster;
 use crate::cli::logging::Logs;
 use crate::cli::output;
+
+/// The longest value that nodes accept.
+const MAX_VALUE: u64 = 2 << 20;
 
 /// Runs commands until there are no more.
 pub(crate) fn run(runtime: &Runtime, args: Args, logs: &Logs) -> Result<ExitCode, Failure> {
@@ -88,8 +98,52 @@ pub(crate) async fn operation(
     command: StoreCommand,
     json: bool,
 ) -> Result<ExitCode, Failure> {
+    with_store(connection, async |store| run::store(store, command, json).await).await
+}
+
+/// Sets a key to the bytes of a file, or of stdin.
+pub(crate) async fn put_file(connection: &Connection, key: String, file: &Path) -> Result<ExitCode, Failure> {
+    let read = || -> io::Result<_> {
+        let source: Box<dyn Read> =
+            if is_standard_stream(file) { Box::new(io::stdin()) } else { Box::new(File::open(file)?) };
+        let mut value = Vec::new();
+        if source.take(MAX_VALUE + 1).read_to_end(&mut value)? as u64 > MAX_VALUE {
+            return Err(io::Error::other("it is longer than 2 MiB, the limit for a value"));
+        }
+        Ok(value)
+    };
+    let value = read().map_err(|error| Failure::Read { path: file.to_owned(), error })?;
+    with_store(connection, async |store| {
+        store.put(key, value).await?;
+        output::done("OK");
+        Ok(())
+    })
+    .await
+}
+
+/// Succeeds if the members that are ready make a quorum. A node whose disk hangs does not report.
+pub(crate) async fn health(connection: &Connection) -> Result<ExitCode, Failure> {
+    let if_ready = |reply: Result<NodeStatus, gorums::NodeError>, node: &gorums::Node| match reply {
+        Ok(status) if !status.ready => {
+            Err(gorums::NodeError::from_status(node, gorums::Status::unavailable("it is not ready")))
+        }
+        reply => reply,
+    };
+    with_store(connection, async |store| {
+        let call = store.members().call(|nodes| nodes.report(()).map_reply(if_ready));
+        call.decide(|view| gather(view.quorums(Quorum::Majority))).await?;
+        output::result("a majority of the members is ready");
+        Ok(())
+    })
+    .await
+}
+
+async fn with_store(
+    connection: &Connection,
+    operation: impl AsyncFnOnce(&Store) -> Result<(), CallFailure>,
+) -> Result<ExitCode, Failure> {
     let store = connection.store()?;
-    let code = match run::store(&store, command, json).await {
+    let code = match operation(&store).await {
         Ok(()) => output::exit_code(),
         Err(failure) => {
             output::notice(&format!("error: {}", render::failure(&failure, &store.members().view())));

@@ -104,7 +104,7 @@ async fn serve(address: &str, args: &Args) -> Result<ExitCode, Failure> {
     tokio::select! {
         () = requested => {}
         () = terminate::stdin_closed(), if args.compat.until_stdin_closes => {}
-        () = report_peers(&system) => {}
+        () = report_peers(&system, futures_util::stream::pending()) => {}
     }
     tracing::info!("stopping");
     system.stop().await?;

@@ -27,6 +27,8 @@ pub(crate) enum Failure {
     Addresses { path: PathBuf, reason: String },
     #[error("{}: {reason}", .path.display())]
     Backup { path: PathBuf, reason: String, has_written: bool },
+    #[error("cannot read {}: {error}", .path.display())]
+    Read { path: PathBuf, error: io::Error },
     /// The node in this process has failed.
     #[error("the node has stopped: {0}")]
     Stopped(String),

@@ -26,19 +26,16 @@ pub(crate) struct Logs {
 }
 
 impl Logs {
-    /// Starts to log to stderr.
-    pub(crate) fn start(level: LevelFilter) -> Self {
+    /// Starts to log to stderr. The lines of a node, which runs for long, have their time.
+    pub(crate) fn start(level: LevelFilter, is_node: bool) -> Self {
         let target = Target::default();
         let (filter, handle) = reload::Layer::new(level);
         let stderr = io::stderr();
         let colours =
             stderr.is_terminal() && anstream::AutoStream::choice(&stderr) != anstream::ColorChoice::Never;
         let writer = target.clone();
-        let lines = fmt::layer()
-            .without_time()
-            .with_target(false)
-            .with_ansi(colours)
-            .with_writer(move || writer.clone());
+        let lines = fmt::layer().with_target(false).with_ansi(colours).with_writer(move || writer.clone());
+        let lines = if is_node { lines.boxed() } else { lines.without_time().boxed() };
         // This fails only if there already is a subscriber, and nothing else sets one.
         let _ = tracing_subscriber::registry().with(filter).with(lines).try_init();
         Self { level: handle, target }

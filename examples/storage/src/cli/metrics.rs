@@ -7,8 +7,10 @@ use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
 use storage::proto::NodeStatus;
 
+use crate::cli::operations::Operations;
+
 /// Formats the metrics as `OpenMetrics` text.
-pub(crate) fn text(status: &NodeStatus) -> String {
+pub(crate) fn text(status: &NodeStatus, operations: &Operations) -> String {
     let mut registry = Registry::with_prefix("storage");
     let comparing = status.comparison.map_or(0, |comparison| u64::from(comparison.node));
     for (name, help, value) in [
@@ -35,6 +37,7 @@ pub(crate) fn text(status: &NodeStatus) -> String {
     }
     registry.register("peer_connected", "1 if the peer is connected", connected);
     registry.register("peer_hints", "Keys that the peer has missed and this node will send to it", hints);
+    operations.register(&mut registry);
     let mut text = String::new();
     // Writing to a string cannot fail.
     let _ = text::encode(&mut text, &registry);
@@ -50,7 +53,8 @@ mod tests {
     #[test]
     fn the_names_are_those_of_the_releases() {
         let peers = vec![PeerStatus { node: 2, connected: true, hints: 7 }];
-        let text = text(&NodeStatus { keys: 3, syncs: 4, peers, ..NodeStatus::default() });
+        let text =
+            text(&NodeStatus { keys: 3, syncs: 4, peers, ..NodeStatus::default() }, &Operations::default());
         let samples: Vec<_> = text.lines().filter_map(|line| line.strip_prefix("storage_")).collect();
         assert_eq!(
             samples.join(", "),

@@ -3,9 +3,10 @@
 use std::future::pending;
 use std::process::ExitCode;
 
+use common::addresses::warn_of_undialable;
 use common::http::{self, Pages};
 use common::{descriptors, terminate};
-use futures_util::StreamExt;
+use futures_util::{Stream, StreamExt};
 use gorums::membership::View;
 use gorums::{Configuration, NodeId, Server, Status, System};
 use storage::proto::key_value_server::KeyValueServer;
@@ -15,6 +16,7 @@ use crate::cli::args::{Connection, Serve};
 use crate::cli::failure::Failure;
 use crate::cli::interceptors::{self, Interceptor};
 use crate::cli::local::{Member, listen};
+use crate::cli::operations::{MeasuredStore, Operations};
 use crate::cli::{metrics, output};
 
 /// Serves until the process is asked to stop, or the disk fails.
@@ -45,6 +47,7 @@ pub(crate) async fn run(
         members.retain(|(_, other)| *other != known_as && other != listen_on);
     }
     members.push((options.id, known_as));
+    warn_of_undialable(connection.members().iter().map(|(id, address)| (*id, address.as_str())));
     // A node that is not in --nodes joins an existing store.
     let founders = if own.is_some() { View::first(members.clone()) } else { View::default() };
 
@@ -54,7 +57,11 @@ pub(crate) async fn run(
     let check = if options.relocate { Disk::relocate } else { Disk::check_addresses };
     check(&disk, id, address, &listed).map_err(|status| Failure::Stopped(status.message().to_owned()))?;
     let server = Server::builder().max_connections(descriptors::max_connections());
-    let server = server.add_grpc_service(KeyValueServer::new(store.clone()));
+    let operations = Operations::default();
+    let server =
+        server.add_grpc_service(KeyValueServer::new(MeasuredStore(store.clone(), operations.clone())));
+    // Without --http, nobody would see the numbers.
+    let server = if options.http.is_some() { server.interceptor(operations.interceptor()) } else { server };
     let mut server = interceptors::add(server, interceptors);
     let mut configuration = Configuration::builder().timeout(connection.timeout);
     if let Some(tls) = tls {
@@ -66,13 +73,13 @@ pub(crate) async fn run(
     if options.data.is_none() {
         tracing::warn!("node {id}: the data is only in memory; set --data to store it on disk");
     }
-    let http = http(options.http.as_deref(), &member).await?;
+    let http = http(options.http.as_deref(), &member, operations).await?;
     // Other programs wait for this line, and read the address from it.
     output::result(&format!("listening on {address}"));
     let failure = tokio::select! {
         () = requested => None,
         () = terminate::stdin_closed(), if options.until_stdin_closes => None,
-        () = report_peers(&member.system) => None,
+        () = report_peers(&member.system, sizes(&member)) => None,
         () = follow(&store, &member) => None,
         () = http => None,
         reason = member.node.failed() => Some(Failure::Stopped(reason)),
@@ -95,7 +102,11 @@ async fn follow(store: &Store, member: &Member) {
 }
 
 /// Serves health and metrics, if there is an address for them.
-async fn http(address: Option<&str>, member: &Member) -> Result<impl Future<Output = ()> + use<>, Failure> {
+async fn http(
+    address: Option<&str>,
+    member: &Member,
+    operations: Operations,
+) -> Result<impl Future<Output = ()> + use<>, Failure> {
     let listener = match address {
         Some(address) => {
             let failed = |error| Failure::Listen { address: address.to_owned(), error };
@@ -105,14 +116,21 @@ async fn http(address: Option<&str>, member: &Member) -> Result<impl Future<Outp
     };
     let [health, ready, metrics] = [(); 3].map(|()| member.node.reporter());
     let failed = |status: Status| status.message().to_owned();
+    let [of_health, of_ready, disk] = [(); 3].map(|()| member.node.monitor().clone());
     let pages = Pages {
-        health: Box::new(move || health().map(|_| "serving\n".to_owned()).map_err(failed)),
+        health: Box::new(move || {
+            of_health.check()?;
+            health().map(|_| "serving\n".to_owned()).map_err(failed)
+        }),
         ready: Box::new(move || {
+            of_ready.check()?;
             let is_ready = ready().map_err(failed)?.ready;
             let waits = || "the node is not a member".to_owned();
             is_ready.then(|| "ready\n".to_owned()).ok_or_else(waits)
         }),
-        metrics: Box::new(move || metrics().map(|status| metrics::text(&status)).map_err(failed)),
+        metrics: Box::new(move || {
+            Ok(disk.metrics("storage") + &metrics::text(&metrics().map_err(failed)?, &operations))
+        }),
     };
     Ok(async {
         match listener {
@@ -122,15 +140,29 @@ async fn http(address: Option<&str>, member: &Member) -> Result<impl Future<Outp
     })
 }
 
-/// Logs which nodes are connected, whenever that changes.
-pub(crate) async fn report_peers(system: &System) {
-    let (size, mut changes) = (system.configuration().len(), system.peer_changes());
-    while let Some(peers) = changes.next().await {
-        if size > 1 {
-            let ids: Vec<_> = peers.node_ids().map(|id| id.to_string()).collect();
-            let (id, count, ids) = (system.id(), ids.len(), ids.join(", "));
-            tracing::info!("node {id}: {count} of {size} nodes are connected: {ids}");
+/// The number of members, and that after each change. During a change, it includes the next members.
+fn sizes(member: &Member) -> impl Stream<Item = usize> + Unpin + use<> {
+    let members = member.node.members().clone();
+    members.changes().map(move |_| members.configuration().len())
+}
+
+/// Logs which nodes are connected, whenever that or the number of nodes changes.
+pub(crate) async fn report_peers(system: &System, mut sizes: impl Stream<Item = usize> + Unpin) {
+    let (mut size, mut changes, mut logged) =
+        (system.configuration().len(), system.peer_changes(), String::new());
+    loop {
+        tokio::select! {
+            biased;
+            Some(now) = sizes.next() => size = now,
+            Some(_) = changes.next() => {}
+            else => pending().await,
+        }
+        let ids: Vec<_> = system.peers().node_ids().map(|id| id.to_string()).collect();
+        let line = format!("{} of {size} nodes are connected: {}", ids.len(), ids.join(", "));
+        // The server learns of a change a moment later, and may still count a node that has left.
+        if size > 1 && ids.len() <= size && line != logged {
+            tracing::info!("node {}: {line}", system.id());
+            logged = line;
         }
     }
-    pending::<()>().await;
 }

@@ -38,12 +38,21 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// Sends a peer the writes that it has missed, whenever it is connected.
 pub(crate) async fn send_hints(replica: Replica, peer: Node) -> Result<(), Status> {
     let (list, mut hints) = (missed_by(peer.id().get()), replica.inner.hints.subscribe());
-    let mut round_trip = Duration::ZERO;
+    let (mut round_trip, mut delivered, mut logged) = (Duration::ZERO, 0, None::<Instant>);
     loop {
         wait_until(&peer, true).await;
         let (begun, most) = (Instant::now(), portion(replica.inner.repair_rate, round_trip));
         let missed = replica.disk().read(|disk| tables::listed(disk, &list, &[], most))?;
         if missed.entries.is_empty() {
+            // Under load, a slow peer misses a few writes all the time.
+            if delivered > 0 && logged.is_none_or(|at| at.elapsed() > LONG) {
+                tracing::info!(
+                    "node {}: sent node {} the {delivered} writes that it had missed",
+                    replica.id(),
+                    peer.id()
+                );
+                (delivered, logged) = (0, Some(Instant::now()));
+            }
             // Never an error, because the replica holds the sender.
             let _ = hints.changed().await;
             continue;
@@ -55,6 +64,7 @@ pub(crate) async fn send_hints(replica: Replica, peer: Node) -> Result<(), Statu
         match replica.members().configuration().only([peer.id()]).write(request).all().await {
             Ok(()) => {
                 let list = list.clone();
+                delivered += sent.len();
                 let bytes = sent.chunks(1).map(size).sum();
                 replica.disk().write(move |disk| tables::remove(disk, &list, &sent)).await?;
                 round_trip = begun.elapsed();
@@ -75,8 +85,7 @@ pub(crate) async fn keep_up(replica: Replica, peer: Node) -> Result<(), Status> 
         // If others cannot send their hints, the comparison replaces them.
         let _ = timeout(LONG, all_hints(&replica)).await;
         match compare(&replica, &peer).await {
-            Ok(copied) => {
-                tracing::debug!("copied {copied} entries from node {}", peer.id());
+            Ok(()) => {
                 // Waits for whichever comes first.
                 let _ = timeout(COMPARE_EVERY, long_absence(&replica, &peer)).await;
             }
@@ -157,7 +166,7 @@ pub(crate) async fn copy_from_members(replica: &Replica, sources: &[u32]) -> Res
             break;
         }
         match compare(replica, peer).await {
-            Ok(_) => copied += 1,
+            Ok(()) => copied += 1,
             Err(error) => failure = format!("node {}: {error}", peer.id()),
         }
     }
@@ -167,13 +176,16 @@ pub(crate) async fn copy_from_members(replica: &Replica, sources: &[u32]) -> Res
     Err(Status::unavailable(format!("cannot copy from enough members: {failure}")))
 }
 
-/// Compares all keys, range by range. If the hashes of a range differ, copies the newer entries. Returns the number of copied
-/// entries.
-async fn compare(replica: &Replica, peer: &Node) -> Result<usize, Error> {
+/// Compares all keys, range by range. If the hashes of a range differ, copies the newer entries.
+async fn compare(replica: &Replica, peer: &Node) -> Result<(), Error> {
     // It is never closed.
     let _turn = replica.inner.turn.acquire().await;
     let _shown = Shown(replica);
-    compare_all(replica, peer).await
+    let copied = compare_all(replica, peer).await?;
+    if copied > 0 {
+        tracing::info!("node {}: copied {copied} entries from node {}", replica.id(), peer.id());
+    }
+    Ok(())
 }
 
 /// The comparison that the status of the node shows, until it ends or is given up.

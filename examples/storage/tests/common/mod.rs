@@ -50,11 +50,16 @@ pub fn on(servers: &[&str], commands: &str) -> Run {
 
 /// Runs commands from stdin on four servers in the process.
 pub fn script(script: &[u8]) -> Run {
+    piped(&[], script).into()
+}
+
+/// Runs the program with these bytes on its stdin.
+pub fn piped(arguments: &[&str], input: &[u8]) -> Output {
     let mut program = program();
-    program.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    program.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = program.spawn().unwrap();
-    child.stdin.take().unwrap().write_all(script).unwrap();
-    child.wait_with_output().unwrap().into()
+    child.stdin.take().unwrap().write_all(input).unwrap();
+    child.wait_with_output().unwrap()
 }
 
 /// A process that is killed when the test ends.

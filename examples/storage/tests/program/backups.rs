@@ -11,7 +11,7 @@ use tempfile::tempdir;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
-use crate::common::{Cluster, Server, on, run};
+use crate::common::{Cluster, Server, on, piped, refused, run};
 use crate::world::{SECOND, World};
 
 const FORMAT_1: &[u8] = include_bytes!("../releases/backup-1");
@@ -140,4 +140,32 @@ fn the_commands_save_a_store_or_one_stopped_node() {
     let new = Server::alone();
     assert_eq!(run(&["--nodes", &new.address, "restore", &online]).out, "restored 1 keys, 2 bytes\n");
     assert_eq!(on(&[&new.address], "scan").out, "a = 1\n");
+}
+
+#[test]
+fn values_and_backups_go_through_pipes() {
+    let (old, new) = (Server::alone(), Server::alone());
+    let value = b"\xff\0\\n\r\n";
+    assert!(piped(&["--nodes", &old.address, "put-file", "k", "-"], value).status.success());
+    let saved = piped(&["--nodes", &old.address, "backup", "-"], b"");
+    assert_eq!(String::from_utf8_lossy(&saved.stderr), "saved 1 keys, 7 bytes\n");
+    let cut = piped(&["--nodes", &new.address, "restore", "-"], &saved.stdout[..40]);
+    refused(&cut.into(), "its end is missing");
+    for source in ["-", "/dev/stdin"] {
+        assert!(piped(&["--nodes", &new.address, "restore", source], &saved.stdout).status.success());
+    }
+    assert_eq!(piped(&["--nodes", &new.address, "get", "k"], b"").stdout, [&value[..], b"\n"].concat());
+    refused(&run(&["--nodes", &new.address, "put-file", "k", "/dev/zero"]), "longer than 2 MiB");
+}
+
+#[test]
+fn an_empty_store_replaces_a_backup_only_when_asked() {
+    let (empty, directory) = (Server::alone(), tempdir().unwrap());
+    let file = directory.path().join("nightly");
+    fs::write(&file, FORMAT_1).unwrap();
+    let backup = ["--nodes", &empty.address, "backup", file.to_str().unwrap()];
+    refused(&run(&backup), "--force");
+    assert_eq!(contents(&directory), [(file.clone(), FORMAT_1.to_vec())].into());
+    assert_eq!(run(&[&backup[..], &["--force"]].concat()).out, "saved 0 keys, 0 bytes\n");
+    assert_eq!(run(&backup).code, Some(0), "the earlier one is empty, too");
 }

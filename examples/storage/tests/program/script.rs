@@ -202,3 +202,28 @@ fn data_that_is_kept_is_there_the_next_time() {
     let reason = format!("error: cannot listen on {}", addresses(&second)[5]);
     assert!(third.code == Some(1) && third.err.contains(&reason), "{third:?}");
 }
+
+#[test]
+fn a_backslash_that_escapes_nothing_special_is_dropped_with_a_warning() {
+    for (word, stored, warns) in [
+        (r"'C:\new'", "C:new", true),
+        (r#"'\"x\"'"#, "\"x\"", true),
+        (r"'C:\\new'", r"C:\new", false),
+        (r#"a\ b\;\'"\"""#, "a b;'\"", false),
+    ] {
+        let run = script(format!("qc write k {word}\nqc read k").as_bytes());
+        assert_eq!((run.out, run.code), (format!("Write OK\nk = {stored}\n"), Some(0)));
+        assert_eq!(
+            run.err.contains("line 1: the backslash") && run.err.contains(r"write \\ to"),
+            warns,
+            "{word}"
+        );
+    }
+}
+
+#[test]
+fn lines_that_end_with_cr_are_refused() {
+    let run = script(b"# a comment\rput a 1\r\nput\rb 2\r\nput c '\r'\r\nscan\r\n");
+    assert_eq!((run.out.as_str(), run.code), ("OK\nc = \r\n", Some(5)));
+    assert_eq!(run.err.matches("lines end with CR").count(), 2, "{run:?}");
+}

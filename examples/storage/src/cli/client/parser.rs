@@ -11,6 +11,10 @@ pub(crate) struct Line {
     pub(crate) commands: Vec<Vec<Word>>,
     /// The quote or escape that is not complete at the end of the line.
     pub(crate) open: Option<Open>,
+    /// The first character after a backslash that needs none. The writer probably meant to keep that backslash.
+    pub(crate) needlessly_escaped: Option<char>,
+    /// Whether a carriage return separates words. It was probably meant to end a line.
+    pub(crate) has_bare_return: bool,
 }
 
 /// A word, without its quotes and backslashes.
@@ -56,12 +60,18 @@ struct Cutter {
     word: Option<Word>,
     quote: Option<char>,
     escaped: bool,
+    needlessly_escaped: Option<char>,
+    has_bare_return: bool,
 }
 
 impl Cutter {
     fn take(&mut self, at: usize, c: char) {
         if self.escaped {
             self.escaped = false;
+            let is_special = self.quote.map_or(c.is_whitespace() || ";'\"".contains(c), |quote| c == quote);
+            if !is_special && c != '\\' {
+                self.needlessly_escaped.get_or_insert(c);
+            }
             self.word(at).push(c);
             return;
         }
@@ -76,7 +86,10 @@ impl Cutter {
                 self.word(at);
             }
             (None, ';') => self.end_command(),
-            (None, _) if c.is_whitespace() => self.end_word(),
+            (None, _) if c.is_whitespace() => {
+                self.has_bare_return |= c == '\r';
+                self.end_word();
+            }
             _ => self.word(at).push(c),
         }
     }
@@ -98,7 +111,8 @@ impl Cutter {
     fn end(mut self) -> Line {
         self.end_command();
         let open = if self.escaped { Some(Open::Escape) } else { self.quote.map(Open::Quote) };
-        Line { commands: self.commands, open }
+        let Self { commands, needlessly_escaped, has_bare_return, .. } = self;
+        Line { commands, open, needlessly_escaped, has_bare_return }
     }
 }
 

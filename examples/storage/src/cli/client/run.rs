@@ -3,6 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use common::addresses::warn_of_undialable;
 use common::options::node_list;
 use gorums::membership::{Change, View};
 use gorums::{Configuration, Node, NodeError, NodeId, QuorumError, Versioned};
@@ -255,6 +256,7 @@ async fn change(store: &Store, change: Change) -> Result<(), CallFailure> {
         view = store.members().change(change, DAY) => view.map_err(CallFailure::Change)?,
         never = status::tell_progress(store) => match never {},
     };
+    warn_of_undialable(view.members().map(|(id, address)| (id.get(), address)));
     output::done(&format!("the members are {}", node_list(view.members())));
     Ok(())
 }

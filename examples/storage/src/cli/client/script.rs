@@ -5,6 +5,7 @@ use std::io::{self, BufRead};
 
 use tokio::runtime::Runtime;
 
+use crate::cli::client::parser::Line;
 use crate::cli::client::run::Next;
 use crate::cli::client::session::{Session, Source};
 
@@ -42,7 +43,18 @@ pub(crate) fn run_stdin(runtime: &Runtime, session: &mut Session) {
 }
 
 fn run_line(runtime: &Runtime, session: &mut Session, line: &str, source: Source) -> Next {
-    if line.trim_start().starts_with('#') {
+    let (text, is_comment) = (line.trim(), line.trim_start().starts_with('#'));
+    // A file with such line ends is one long line, or one long comment.
+    if text.contains('\r') && (is_comment || Line::cut(text).has_bare_return) {
+        let first = text.split('\r').next().unwrap_or_default();
+        session.fail(
+            source,
+            first,
+            "lines end with CR here: convert them to LF or CRLF, as with tr '\\r' '\\n'",
+        );
+        return Next::Continue;
+    }
+    if is_comment {
         return Next::Continue;
     }
     // Ctrl-C ends the process.

@@ -53,6 +53,13 @@ impl Session {
             self.fail(source, line.trim(), &open.to_string());
             return Next::Continue;
         }
+        if let Some(next) = cut.needlessly_escaped.map(char::escape_debug) {
+            let place =
+                if let Source::Script(number) = source { format!("line {number}: ") } else { String::new() };
+            output::notice(&format!(
+                "warning: {place}the backslash before `{next}` is dropped, also within quotes: write \\\\ to keep a backslash"
+            ));
+        }
         for words in cut.commands {
             let words: Vec<_> = words.into_iter().map(|word| word.text).collect();
             // A command may have started another node.

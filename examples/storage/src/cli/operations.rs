@@ -1,0 +1,93 @@
+//! The latency and the errors of the calls that a node serves.
+
+use std::time::Instant;
+
+use gorums::{Code, Interceptor, Next, ServerCall, Status};
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
+use prometheus_client::registry::Registry;
+use storage::Store;
+use storage::proto::key_value_server::KeyValue;
+use storage::proto::{DeleteRequest, GetReply, GetRequest, PutRequest, ScanReply, ScanRequest};
+use tonic::{Request, Response};
+
+type Labels<const N: usize> = [(&'static str, String); N];
+
+/// Counts calls by their method. Clones share the counts.
+#[derive(Clone, Debug)]
+pub(crate) struct Operations {
+    seconds: Family<Labels<1>, Histogram, fn() -> Histogram>,
+    errors: Family<Labels<2>, Counter>,
+}
+
+impl Default for Operations {
+    fn default() -> Self {
+        // From 250 µs to 8 s, as in the Raft example.
+        let histogram: fn() -> Histogram = || Histogram::new(exponential_buckets(0.000_25, 2.0, 16));
+        Self { seconds: Family::new_with_constructor(histogram), errors: Family::default() }
+    }
+}
+
+impl Operations {
+    pub(crate) fn register(&self, registry: &mut Registry) {
+        registry.register("call_seconds", "How long this node took for calls", self.seconds.clone());
+        registry.register("call_errors", "Calls that failed at this node", self.errors.clone());
+    }
+
+    /// Measures this node's part in the operations of clients.
+    pub(crate) fn interceptor(&self) -> impl Interceptor + use<> {
+        let operations = self.clone();
+        move |call: ServerCall, next: Next| {
+            let method = call.method().strip_prefix("storage.Registers.");
+            let measured = method.map(|method| (operations.clone(), method));
+            async move {
+                match measured {
+                    Some((operations, method)) => operations.measure(method, next.run(call)).await,
+                    None => next.run(call).await,
+                }
+            }
+        }
+    }
+
+    async fn measure<T>(
+        &self,
+        method: &str,
+        call: impl Future<Output = Result<T, Status>>,
+    ) -> Result<T, Status> {
+        let begun = Instant::now();
+        let result = call.await;
+        self.record(method, begun, result.as_ref().err().map(Status::code));
+        result
+    }
+
+    fn record(&self, method: &str, begun: Instant, error: Option<Code>) {
+        let method = || ("method", method.to_owned());
+        self.seconds.get_or_create(&[method()]).observe(begun.elapsed().as_secs_f64());
+        if let Some(code) = error {
+            self.errors.get_or_create(&[method(), ("code", format!("{code:?}"))]).inc();
+        }
+    }
+}
+
+/// Measures the whole operations that this node makes for gRPC clients.
+pub(crate) struct MeasuredStore(pub(crate) Store, pub(crate) Operations);
+
+#[tonic::async_trait]
+impl KeyValue for MeasuredStore {
+    async fn get(&self, request: Request<GetRequest>) -> Result<Response<GetReply>, Status> {
+        self.1.measure("Get", KeyValue::get(&self.0, request)).await
+    }
+
+    async fn put(&self, request: Request<PutRequest>) -> Result<Response<()>, Status> {
+        self.1.measure("Put", KeyValue::put(&self.0, request)).await
+    }
+
+    async fn delete(&self, request: Request<DeleteRequest>) -> Result<Response<()>, Status> {
+        self.1.measure("Delete", KeyValue::delete(&self.0, request)).await
+    }
+
+    async fn scan(&self, request: Request<ScanRequest>) -> Result<Response<ScanReply>, Status> {
+        self.1.measure("Scan", KeyValue::scan(&self.0, request)).await
+    }
+}

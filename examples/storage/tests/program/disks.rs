@@ -1,0 +1,121 @@
+//! Disks that are full or hang.
+
+use std::process::Command;
+
+use ::common::monitor::{RESERVE, Usage};
+use ::common::testing::{http, report};
+use gorums::testing::Traffic;
+use storage::Options;
+
+use crate::common::{Cluster, Process, Server, free_addresses, refused, run};
+use crate::world::World;
+
+#[tokio::test(start_paused = true)]
+async fn full_disks_refuse_puts_and_go_on_with_gets_and_deletes() {
+    let mut world = World::start(3, Options::default()).await;
+    let store = world.client(1);
+    // Node 3 misses these, so a later read has to write them back.
+    world.link(1, 3).set_both(Traffic::Drop);
+    for key in ["a", "b"] {
+        store.put(key, "old").await.unwrap();
+    }
+    let set_free =
+        |world: &World, free| [2, 3].map(|id| world.node(id).monitor().pretend(Usage { size: 0, free }));
+    set_free(&world, RESERVE - 1);
+    world.kill(1).await;
+    let store = world.client(2);
+    let error = store.put("c", "new").await.unwrap_err();
+    assert!(format!("{:#}", error.cause()).contains("the disk is full"), "{error}");
+    assert_eq!(store.get("a").await.unwrap().unwrap(), "old");
+    store.delete("b").await.unwrap();
+    assert_eq!(store.scan("", "").await.unwrap().entries, [("a".into(), "old".into())]);
+    set_free(&world, 2 * RESERVE);
+    store.put("c", "new").await.unwrap();
+}
+
+/// On a file system of its own, which needs root.
+#[test]
+fn deleting_and_restarting_makes_room_on_a_real_disk() {
+    let script = r#"mount -t tmpfs -o size=40m none "$1" || exit 77
+        exec 3<&0; serve() { "$0" serve -qq --until-stdin-closes --id 1 --data "$1" <&3 >/dev/null & }
+        until_up() { until "$0" health 2>/dev/null; do kill -0 $! || exit 1; sleep 0.1; done; }
+        put() { head -c 1000000 /dev/zero | "$0" put-file "$1" -; }
+        serve "$1"; until_up
+        n=0; while put $n; do n=$((n + 1)); done
+        [ $n -gt 9 ] && kill -9 $! || exit 2
+        wait; serve "$1"; until_up
+        for key in 0 1 2 3 4 5 6 7 8; do "$0" delete $key || exit 3; done
+        kill $!; wait; serve "$1"; until_up
+        put again && put and-again && [ "$("$0" get 9 | wc -c)" = 1000001 ]"#;
+    let (directory, mut shell) = (tempfile::tempdir().unwrap(), Command::new("unshare"));
+    if !Command::new("unshare").args(["-m", "true"]).output().is_ok_and(|run| run.status.success()) {
+        return report("skipped", "it may not mount a file system");
+    }
+    shell.args(["-m", "sh", "-c", script, env!("CARGO_BIN_EXE_storage")]).arg(directory.path());
+    shell.env("STORAGE_NODES", &free_addresses(1)[0]).env("STORAGE_TIMEOUT", "20s");
+    let mut shell = Process::spawn(shell);
+    // The node runs until this is closed.
+    let _stdin = shell.child.stdin.take();
+    match shell.wait().code() {
+        Some(77) => report("skipped", "it may not mount a file system"),
+        code => assert_eq!(code, Some(0)),
+    }
+}
+
+#[test]
+fn metrics_have_the_disk_and_the_calls_and_health_needs_a_majority() {
+    let (cluster, pages) = (Cluster::new("measured"), free_addresses(1).remove(0));
+    let (nodes, data) = (cluster.addresses.join(","), cluster.data.join("1").display().to_string());
+    let _first = Server::start(&["-q", "--id", "1", "--nodes", &nodes, "--data", &data, "--http", &pages]);
+    refused(&cluster.run(&["health"]), "no quorum");
+    let others = [2, 3].map(|id| cluster.start(id, "true"));
+    cluster.ok(&["--write-quorum", "all", "put", "k", "v"]);
+    refused(&cluster.run(&["put", &"k".repeat(2_000), "v"]), "");
+    cluster.ok(&["health"]);
+    let metrics = http(&pages, "/metrics").unwrap().1;
+    for name in
+        ["disk_size_bytes ", "disk_free_bytes ", "disk_hung 0", "call_seconds_count{method=\"Write\"}"]
+    {
+        assert!(metrics.contains(&format!("\nstorage_{name}")), "{name} in {metrics}");
+    }
+    drop(others);
+    refused(&run(&["--nodes", &nodes, "health"]), "no quorum");
+}
+
+mod sustained {
+    use super::*;
+
+    #[test]
+    #[ignore = "runs for a fixed time"]
+    fn a_node_whose_disk_hangs_says_so_and_is_replaced() {
+        if !Command::new("strace").arg("true").output().is_ok_and(|run| run.status.success()) {
+            return report("skipped", "strace is missing, or may not trace");
+        }
+        let (cluster, pages) = (Cluster::new("hung"), free_addresses(1).remove(0));
+        let (nodes, data) = (cluster.addresses.join(","), cluster.data.join("1").display().to_string());
+        let mut hung = Server::start(&["--id", "1", "--nodes", &nodes, "--data", &data, "--http", &pages]);
+        let _others = [2, 3].map(|id| cluster.start(id, "true"));
+        cluster.ok(&["--write-quorum", "all", "put", "k", "v"]);
+        let mut strace = Command::new("strace");
+        strace.args([
+            "-f",
+            "-o",
+            "/dev/null",
+            "-e",
+            "trace=fdatasync",
+            "-e",
+            "inject=fdatasync:delay_enter=300s",
+            "-p",
+        ]);
+        strace.arg(hung.process.child.id().to_string());
+        let mut strace = Process::spawn(strace);
+        strace.wait_for_log("attached");
+        cluster.ok(&["put", "k", "w"]);
+        hung.process.wait_for_log("the disk hangs");
+        let (code, page) = http(&pages, "/health").unwrap();
+        assert!(code == 503 && page.contains("the disk hangs"), "{page}");
+        let new = Server::start(&["-q", "--id", "4", "--nodes", &nodes, "--listen", "127.0.0.1:0"]);
+        cluster.ok(&["replace", "1", &format!("4={}", new.address)]);
+        assert_eq!(cluster.ok(&["--read-quorum", "all", "get", "k"]), "w\n");
+    }
+}
