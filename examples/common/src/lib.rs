@@ -21,3 +21,9 @@ mod tls;
 
 pub use directory::Directory;
 pub use tls::{Tls, TlsOptions};
+
+/// A random number that is not 0. In a simulation it follows from the seed, so that a run can be repeated.
+pub fn unique_number() -> u64 {
+    let bits = u128::from_be_bytes(gorums::ClusterId::random().to_bytes());
+    ((bits >> 64) as u64 ^ bits as u64).max(1)
+}

@@ -2,7 +2,9 @@
 #![allow(clippy::unwrap_used)]
 
 mod disk;
+mod faults;
 pub mod fixtures;
+pub mod model;
 #[cfg(target_os = "linux")]
 pub mod namespace;
 mod served;
@@ -17,6 +19,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 pub use self::disk::{Disk, DiskBackend};
+pub use self::faults::{disk_faults, exit_if_disk_failed};
 pub use self::served::Served;
 #[cfg(target_os = "linux")]
 pub use self::storm::{Figures, Storm};

@@ -3,10 +3,10 @@
 #![allow(dead_code, unreachable_pub, reason = "other tests share its modules")]
 #![allow(clippy::unwrap_used, reason = "a test fails by a panic")]
 
-#[path = "simulation/history.rs"]
-mod history;
 #[path = "faults/load.rs"]
 mod load;
+#[path = "simulation/operation.rs"]
+mod operation;
 
 use std::process::{Command, Stdio};
 use std::sync::atomic::Ordering::Relaxed;
@@ -56,11 +56,9 @@ async fn behind(kind: Kind) {
     load.read_back(&patient).await;
 
     let history = &load.history;
-    if let Err(key) = history.check() {
-        panic!("{kind:?}: what was seen of key {key} is not linearizable:\n{}", history.of(key));
-    }
+    history.check().unwrap_or_else(|error| panic!("{kind:?}: {error}"));
     assert!(gap < 10 * SECOND, "{kind:?}: no write from one reload to the next");
-    let (operations, unknown) = (history.operations(), history.unknown());
+    let (operations, unknown) = (history.len(), history.ambiguous());
     let figures = format!(
         "{operations} operations, {unknown} of unknown outcome, all linearizable; {gap:?} without a write"
     );

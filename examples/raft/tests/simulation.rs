@@ -1,74 +1,156 @@
-//! Whole clusters on a simulated network: leaders are killed, links cut, nodes paused and restarted with what was on their
-//! disks, and what clients saw has to be linearizable.
+//! Whole clusters in simulations: nodes lose power, pause and lose their disks, and links are cut or slow, most often at the
+//! leader. What clients see has to be linearizable.
 //!
-//! `GORUMS_SEEDS=1000 cargo test --release -p raft --test simulation` runs that many; a seed that fails is told, and
-//! `GORUMS_SEED=<seed>` runs it alone. The seed decides faults, delays and what clients do. The tasks of a node are not all
-//! scheduled by it: a rerun may differ by a few milliseconds.
+//! `GORUMS_SEEDS=1000 cargo test --release -p raft --test simulation` runs that many seeds.
 #![allow(missing_docs, unreachable_pub, clippy::unwrap_used)]
 
-mod common;
+#[path = "simulation/operation.rs"]
+mod operation;
 
-#[path = "simulation/client.rs"]
-mod client;
-#[path = "simulation/history.rs"]
-mod history;
-#[path = "simulation/plan.rs"]
-mod plan;
-#[path = "simulation/world.rs"]
-mod world;
+use std::rc::Rc;
+use std::time::Duration;
 
-use std::time::Instant;
+use common::testing::model::{Answer, History, Op};
+use common::testing::{MS, SECOND, report};
+use gorums::Configuration;
+use gorums::testing::sim::{Host, Nemesis, Result, Sim, Simulation, chance, count, elapsed, random};
+use raft::testing::Simulated;
+use raft::{Client, Consistency, Defect, NoApplication, Node};
+use tokio::time::sleep;
 
-use crate::common::{length, report};
-use plan::Plan;
-use raft::Defect;
-use world::Outcome;
+use crate::operation::record;
 
-fn number(name: &str) -> Option<u64> {
-    std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is not a number")))
-}
-
-/// The seeds to run.
-fn seeds(short: u64) -> Vec<u64> {
-    match number("GORUMS_SEED") {
-        Some(seed) => vec![seed],
-        None => (0..number("GORUMS_SEEDS").unwrap_or(short)).collect(),
-    }
-}
+/// Faults happen until then.
+const FAULTS_END: Duration = Duration::from_secs(6);
 
 #[test]
 fn what_clients_see_is_linearizable() {
-    let begun = Instant::now();
-    let seeds = seeds(length(10, 1_000));
-    let (mut operations, mut unknown, mut elections) = (0, 0, 0);
-    for seed in &seeds {
-        let Outcome { history, terms, error } = world::run(Plan::from_seed(*seed), None);
-        assert_eq!(error, None, "seed {seed}");
-        if let Err(key) = history.check() {
-            panic!("seed {seed}: what was seen of key {key} is not linearizable:\n{}", history.of(key));
-        }
-        operations += history.operations();
-        unknown += history.unknown();
-        elections += terms;
-    }
-    report(
-        "simulations",
-        &format!(
-            "{} seeds in {:?}: {operations} operations, of which {unknown} have an unknown outcome; {elections} terms",
-            seeds.len(),
-            begun.elapsed()
-        ),
-    );
-    assert!(operations > 50 * seeds.len(), "{operations} operations");
-    assert!(seeds.len() < 10 || unknown > 0, "no outcome was unknown: the faults do too little");
+    let totals = Simulation::new().seeds(4).must_reach(["unknown outcomes"]).run(async |sim| {
+        let (cluster, history) = (cluster(&sim, None), sim.history());
+        let load = Load { keys: random(3..=6), operations: random(25..=40) as u32, only_reads: false };
+        (1..=random(3..=5)).for_each(|number| load.add_client(&sim, number, &history));
+        sleep(700 * MS).await;
+        sim.nemesis(cluster.nemesis(FAULTS_END.saturating_sub(elapsed()))).await;
+        sim.join_clients().await;
+        count("operations", history.len() as u64);
+        count("unknown outcomes", history.ambiguous() as u64);
+    });
+    report("simulations", &totals.to_string());
+    assert!(totals.count("operations") > 50 * totals.seeds(), "{totals}");
+}
+
+/// One node's disk is wiped, fails, fills up or hangs. No write is lost, and the others make progress meanwhile.
+#[test]
+fn one_bad_disk_stops_nothing() {
+    Simulation::new().seeds(2).run(async |sim| {
+        let (cluster, history) = (cluster(&sim, None), sim.history());
+        let writer = history.clone();
+        sim.client("writer", async move |host| {
+            // A new leader takes two election timeouts, and is tried for longer than a fault can hide it.
+            let store = client(&host, 4 * SECOND)?;
+            for value in (0..).take_while(|_| elapsed() < FAULTS_END + SECOND) {
+                // A leader with a full disk refuses values until it has handed over.
+                let begun = elapsed();
+                while let Err(error) =
+                    record(&writer, &store, value % 3, Op::Set(Some(value)), Consistency::Linearizable).await
+                {
+                    assert!(elapsed() < begun + 4 * SECOND, "no progress: {error}");
+                    sleep(100 * MS).await;
+                }
+                record(&writer, &store, random(0..3), Op::Get, Consistency::Linearizable).await?;
+                sleep(200 * MS).await;
+            }
+            Ok(())
+        });
+        let victim = cluster.settled_victim().await;
+        sim.nemesis(cluster.disk_faults(Nemesis::during(FAULTS_END).only([]).among([&victim]))).await;
+    });
 }
 
 /// The red proof: a leader that answers reads without asking a quorum is caught when it is deposed.
 #[test]
 fn reads_without_read_index_are_caught() {
-    let Outcome { history, error, .. } = world::run(Plan::deposed_leader(), None);
-    assert_eq!(error, None);
-    assert!(history.check().is_ok(), "with ReadIndex:\n{}", history.of(0));
-    let Outcome { history, .. } = world::run(Plan::deposed_leader(), Some(Defect::ReadsWithoutReadIndex));
-    assert!(history.check().is_err(), "without it, a deposed leader goes on answering:\n{}", history.of(0));
+    let depose_leader = |defect| {
+        Simulation::new().fixed_seeds(1..2).shrink(false).try_run(async move |sim| {
+            let (cluster, history) = (cluster(&sim, defect), sim.history());
+            for number in 1..=4 {
+                Load { keys: 1, operations: 40, only_reads: number <= 2 }.add_client(&sim, number, &history);
+            }
+            sleep(1_500 * MS).await;
+            // Clients still reach all nodes.
+            let leader = cluster.leader().expect("a leader");
+            sim.partition([&leader], cluster.hosts().iter().filter(|host| **host != leader));
+            sleep(3_500 * MS).await;
+            sim.heal();
+        })
+    };
+    depose_leader(None).unwrap();
+    let failure = depose_leader(Some(Defect::ReadsWithoutReadIndex)).unwrap_err();
+    assert!(failure.reason().contains("not linearizable"), "{failure}");
+}
+
+fn cluster(sim: &Sim, defect: Option<Defect>) -> Rc<Simulated> {
+    Simulated::start(sim, 3, async move |machine| {
+        let options = defect.into_iter().fold(machine.options(), raft::Options::with_defect);
+        let node = Node::start(options, machine.storage()?, machine.connect(), NoApplication).await?;
+        machine.serve(&node, node.add_services(machine.server(), false)).await
+    })
+}
+
+fn client(host: &Host, timeout: Duration) -> Result<Client> {
+    let connections = Configuration::builder().connector(host.clone()).connect_timeout(200 * MS);
+    let nodes = host.nodes().into_iter().map(|(id, address)| (id.get(), address));
+    let store = Client::builder().nodes(nodes).connections(connections.keepalive(300 * MS, 300 * MS));
+    Ok(store.timeout(timeout).seed(random(..)).build()?)
+}
+
+/// What a client does.
+#[derive(Clone, Copy)]
+struct Load {
+    keys: u64,
+    operations: u32,
+    /// It reads from the leader that it knows, as long as that answers.
+    only_reads: bool,
+}
+
+impl Load {
+    fn add_client(self, sim: &Sim, number: u64, history: &History) {
+        let history = history.clone();
+        sim.client(format!("client{number}"), async move |host| {
+            let store = client(&host, Duration::from_millis(random(400..1_500)))?;
+            self.run(&store, number, &history).await;
+            // When all is well again, everything can be read.
+            sleep((FAULTS_END + 6 * SECOND).saturating_sub(elapsed())).await;
+            for key in 0..self.keys {
+                let read = record(&history, &store, key, Op::Get, Consistency::Linearizable).await;
+                read.map_err(|error| format!("after the faults: {error}"))?;
+            }
+            store.close().await;
+            Ok(())
+        });
+    }
+
+    async fn run(self, store: &Client, number: u64, history: &History) {
+        let mut last_seen = vec![None; self.keys as usize];
+        for value in (number * 1_000..).take(self.operations as usize) {
+            let key = random(0..self.keys);
+            let op = match random(0..10) {
+                _ if self.only_reads => Op::Get,
+                0..4 => Op::Get,
+                4..7 => Op::Set(Some(value)),
+                7 => Op::Delete,
+                _ => Op::Swap(last_seen[key as usize], value),
+            };
+            let reads =
+                if chance(0.3) && !self.only_reads { Consistency::Lease } else { Consistency::Linearizable };
+            match record(history, store, key, op, reads).await {
+                Ok(Answer::Found(found)) => last_seen[key as usize] = found,
+                Ok(Answer::Done) => last_seen[key as usize] = (op != Op::Delete).then_some(value),
+                Err(_) => {}
+            }
+            // Spread over the time of the faults, and a while after.
+            let pace = (FAULTS_END + SECOND) / self.operations;
+            sleep(pace * random(0..150) as u32 / 100).await;
+        }
+    }
 }

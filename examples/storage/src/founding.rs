@@ -12,7 +12,6 @@
 //! voted, and learns that it is a member next to others, it has lost its disk. If it is started again with all members in
 //! `--nodes`, it takes the others for founders. But all of them answer that they know none, because they joined later.
 
-use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
 use common::options::node_list;
@@ -31,7 +30,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 impl Founders {
     /// The founders of a store, with a number for the new disk of node `own`.
     pub(crate) fn of(first: &View, own: u32) -> Self {
-        let disk = RandomState::new().hash_one(own).max(1);
+        let disk = common::unique_number();
         let founder = |(id, address): (gorums::NodeId, &str)| Founder {
             id: id.get(),
             address: address.to_owned(),
@@ -210,7 +209,7 @@ mod tests {
         all.learn(1, from_ref(&two)).unwrap();
         assert_eq!(all.missing(), [3]);
         all.learn(1, &[two.clone(), three]).unwrap();
-        assert_eq!(all.missing(), []);
+        assert!(all.missing().is_empty());
         let mut late = two;
         late.learn(2, from_ref(&all)).unwrap();
         assert_eq!(late, all);

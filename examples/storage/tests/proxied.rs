@@ -3,12 +3,13 @@
 #![allow(unreachable_pub, clippy::unwrap_used, reason = "helpers of tests")]
 
 mod common;
-#[path = "program/history.rs"]
-mod history;
+#[path = "program/operation.rs"]
+mod operation;
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::time::Duration;
 
+use ::common::testing::model::History;
 use ::common::testing::report;
 use futures_util::future::join_all;
 use gorums::Configuration;
@@ -18,10 +19,10 @@ use storage::Store;
 use tokio::time::sleep;
 
 use crate::common::{Server, store};
-use crate::history::{Event, Operation, is_linearizable};
+use crate::operation::{get, set};
 
 const CLIENTS: u64 = 4;
-const KEYS: usize = 3;
+const KEYS: u64 = 3;
 
 #[tokio::test]
 #[ignore = "takes two minutes for each proxy"]
@@ -50,23 +51,17 @@ async fn behind(kind: Kind) {
     }
     store(&addresses).put("up", "v").await.unwrap();
 
-    let (clock, is_done) = (Cell::new(0), Cell::new(false));
-    let histories = RefCell::new([const { Vec::new() }; KEYS]);
-    let tick = || clock.replace(clock.get() + 1);
+    let (history, is_done) = (History::new(), Cell::new(false));
     let client = async |client: u64| {
         // With the default options: retries would hide failures.
         let store =
             Store::new(Members::new(Configuration::builder().nodes(&addresses).connect().await.unwrap()));
         for step in (client * 1_000_001..).take_while(|_| !is_done.get()) {
-            let (key, from) = (step as usize % KEYS, tick());
-            let operation = if step % 2 == 0 {
-                store.put(format!("k{key}"), step.to_string()).await.unwrap();
-                Operation::Write(Some(step))
+            if step % 2 == 0 {
+                set(&history, &store, step % KEYS, Some(step)).await.unwrap();
             } else {
-                let value = store.get(format!("k{key}")).await.unwrap();
-                Operation::Read(value.map(|value| str::from_utf8(&value).unwrap().parse().unwrap()))
-            };
-            histories.borrow_mut()[key].push(Event { operation, from, to: tick() });
+                get(&history, &store, step % KEYS).await.unwrap();
+            }
             sleep(Duration::from_millis(30)).await;
         }
     };
@@ -74,8 +69,7 @@ async fn behind(kind: Kind) {
         keep_reloading(&mut proxies).await;
         is_done.set(true);
     });
-    for history in histories.take() {
-        assert!(history.len() > 100 && is_linearizable(&history), "{kind:?}: {history:?}");
-    }
-    report(&format!("{kind:?}"), &format!("{} operations, none failed, all linearizable", clock.get() / 2));
+    history.check().unwrap_or_else(|error| panic!("{kind:?}: {error}"));
+    assert!(history.len() as u64 > 100 * KEYS, "{kind:?}: {history:?}");
+    report(&format!("{kind:?}"), &format!("{} operations, none failed, all linearizable", history.len()));
 }

@@ -1,129 +1,93 @@
 //! The register is atomic.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::rc::Rc;
 
 use gorums::Server;
-use gorums::testing::TurmoilIncoming;
-use protocols::abd::{Client, RegisterServer, Replica, Tagged};
-use rand::RngExt;
-use tokio::time::sleep;
+use gorums::testing::sim::{Model, Nemesis, Simulation, chance, elapsed, reached};
+use protocols::abd::{Client, RegisterServer, Replica, Tagged, Timestamp};
 
-use crate::world::{self, HEALED, MS, PORT, client_name, node_name};
+use crate::{HEALED, impatient, pause};
 
-const NODES: u32 = 3;
-const CLIENTS: u32 = 4;
-
-/// An operation that succeeded.
-#[derive(Debug)]
-struct Done {
-    /// Their order among all events.
-    from: usize,
-    to: usize,
-    is_write: bool,
-    got: Tagged,
+#[derive(Clone, Debug)]
+enum Op {
+    Read,
+    Write(u64),
 }
 
-#[derive(Debug, Default)]
-struct History {
-    events: usize,
-    /// When each value was first tried to be written.
-    tried: BTreeMap<u64, usize>,
-    done: Vec<Done>,
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+struct Register(u64);
+
+impl Model for Register {
+    type Op = Op;
+    type Output = u64;
+
+    fn apply(&mut self, op: &Op) -> u64 {
+        if let Op::Write(value) = op {
+            self.0 = *value;
+        }
+        self.0
+    }
 }
 
-impl History {
-    fn event(&mut self) -> usize {
-        self.events += 1;
-        self.events
+/// The results so far. Their timestamps are the order in which the operations took effect (Lynch, "Distributed Algorithms",
+/// lemma 13.16).
+#[derive(Default)]
+struct Timestamps(RefCell<BTreeMap<Timestamp, u64>>);
+
+impl Timestamps {
+    fn newest(&self) -> Option<Timestamp> {
+        self.0.borrow().keys().next_back().copied()
+    }
+
+    /// Adds the result of an operation that began when `before` was the newest timestamp.
+    fn add(&self, op: &Op, before: Option<Timestamp>, Tagged { timestamp, value }: Tagged) {
+        assert_eq!(
+            *self.0.borrow_mut().entry(timestamp).or_insert(value),
+            value,
+            "two values of {timestamp:?}"
+        );
+        let is_same_read = Some(timestamp) == before && matches!(op, Op::Read);
+        assert!(Some(timestamp) > before || is_same_read, "{op:?} has {timestamp:?} after {before:?}");
     }
 }
 
 #[test]
 fn a_register_is_atomic() {
-    let (mut reads, mut writes) = (0, 0);
-    for seed in world::seeds() {
-        let history = run(seed);
-        check(seed, &history);
-        writes += history.done.iter().filter(|done| done.is_write).count();
-        reads += history.done.iter().filter(|done| !done.is_write).count();
-    }
-    assert!(reads > 0 && writes > 0, "{reads} reads and {writes} writes");
-}
-
-fn run(seed: u64) -> History {
-    let mut simulation = world::simulation(seed);
-    let history = Arc::new(Mutex::new(History::default()));
-    for node in 1..=NODES {
-        let replica = Replica::default();
-        simulation.host(node_name(node), move || {
-            let server = Server::builder().add_service(RegisterServer::new(replica.clone()));
-            async move {
-                server.serve_with_incoming(TurmoilIncoming::bind(("0.0.0.0", PORT)).await?).await?;
-                Ok(())
-            }
-        });
-    }
-    for number in 1..=CLIENTS {
-        let history = history.clone();
-        simulation.client(client_name(number), async move {
-            let nodes = world::options(seed, number).node_map(world::addresses(NODES)).connect_lazy()?;
-            let mut client = Client::new(number, nodes);
-            let mut rng = world::rng(seed, number);
-            for step in 0.. {
-                let value = u64::from(number) * 1_000 + step;
-                let is_write = rng.random_bool(0.4);
-                let from = {
-                    let mut history = history.lock().unwrap();
-                    let from = history.event();
-                    if is_write {
-                        history.tried.insert(value, from);
+    Simulation::new().seeds(14).must_reach(["a read", "a write"]).run(async |sim| {
+        let (history, timestamps) = (sim.history::<Register>(), Rc::new(Timestamps::default()));
+        for id in 1..=3 {
+            let replica = Replica::default();
+            sim.node(id, async move |host| {
+                host.serve(Server::builder().add_service(RegisterServer::new(replica.clone()))).await
+            });
+        }
+        for number in 1..=4 {
+            let (history, timestamps) = (history.clone(), timestamps.clone());
+            sim.client(format!("client{number}"), async move |host| {
+                let mut client = Client::new(number, impatient(host.configuration()).connect_lazy()?);
+                for value in u64::from(number) * 1_000.. {
+                    let (op, before) =
+                        (if chance(0.4) { Op::Write(value) } else { Op::Read }, timestamps.newest());
+                    let operation = async {
+                        let got = match op {
+                            Op::Read => client.read().await?,
+                            Op::Write(_) => Tagged { timestamp: client.write(value).await?, value },
+                        };
+                        reached(if matches!(op, Op::Read) { "a read" } else { "a write" });
+                        timestamps.add(&op, before, got.clone());
+                        Ok::<_, gorums::QuorumError>(got.value)
+                    };
+                    // The last one succeeds, when all is well.
+                    if history.record(op.clone(), operation).await.is_ok() && elapsed() > HEALED {
+                        break;
                     }
-                    from
-                };
-                let result = if is_write {
-                    client.write(value).await.map(|timestamp| Tagged { timestamp, value })
-                } else {
-                    client.read().await
-                };
-                let is_done = result.is_ok();
-                if let Ok(got) = result {
-                    let mut history = history.lock().unwrap();
-                    let to = history.event();
-                    history.done.push(Done { from, to, is_write, got });
+                    pause(60).await;
                 }
-                // The last one succeeds, when all is well.
-                if is_done && turmoil::elapsed() > HEALED {
-                    break;
-                }
-                sleep(MS * rng.random_range(0..60)).await;
-            }
-            Ok(())
-        });
-    }
-    world::run(seed, NODES, CLIENTS, &mut simulation);
-    drop(simulation);
-    Arc::into_inner(history).unwrap().into_inner().unwrap()
-}
-
-/// After Lynch, "Distributed Algorithms", lemma 13.16: the order by timestamps, writes before the reads of them, is one
-/// in which the operations could have happened one at a time.
-fn check(seed: u64, history: &History) {
-    let mut values = BTreeMap::new();
-    for done in &history.done {
-        let Tagged { timestamp, value } = &done.got;
-        assert_eq!(
-            values.entry(timestamp).or_insert(value),
-            &value,
-            "seed {seed}: two values of {timestamp:?}"
-        );
-        if timestamp.number > 0 {
-            assert!(history.tried[value] < done.to, "seed {seed}: {done:?} got what nobody had written");
+                Ok(())
+            });
         }
-        for later in history.done.iter().filter(|later| later.from > done.to) {
-            let is_newer = later.got.timestamp > *timestamp;
-            let is_same = later.got.timestamp == *timestamp && !later.is_write;
-            assert!(is_newer || is_same, "seed {seed}: {later:?} came after {done:?}");
-        }
-    }
+        sim.nemesis(Nemesis::during(HEALED)).await;
+    });
 }

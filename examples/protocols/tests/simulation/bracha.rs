@@ -1,50 +1,71 @@
-//! All correct nodes deliver the same, although node 4 of four lies.
+//! All correct nodes deliver the same, although node 4 of four lies: as twins, or by forging messages.
 
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::rc::Rc;
 
-use gorums::testing::TurmoilIncoming;
-use gorums::{Configuration, Node as Member, Server, System};
+use gorums::testing::sim::{Host, Nemesis, Result, Sim, Simulation, chance, random, reached};
+use gorums::{BoundSystem, Configuration, Server};
 use protocols::bracha::{BroadcastNodeClient, BroadcastServer, Memory, Message, Node};
-use rand::RngExt;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
-use crate::world::{self, HEALED, MS, PORT, client_name, node_name};
+use crate::{HEALED, MS, impatient, pause};
 
-const NODES: u32 = 4;
 const LIAR: u32 = 4;
 /// Broadcasts of each node.
 const BROADCASTS: u64 = 3;
+const LIE: &str = "a broadcast of the liar was delivered";
+const SILENCE: &str = "a broadcast of the liar was not delivered";
 
-/// What each correct node has delivered, by origin and number.
-type Delivered = BTreeMap<u32, BTreeMap<(u32, u64), u64>>;
+/// What a node keeps across crashes.
+#[derive(Default)]
+struct Disk {
+    memory: Memory,
+    has_broadcast: Cell<bool>,
+    /// By origin and number.
+    delivered: RefCell<BTreeMap<(u32, u64), u64>>,
+}
 
+/// Both copies of the liar follow the protocol, but broadcast different values, each to the nodes that it reaches.
 #[test]
-fn correct_nodes_deliver_the_same() {
-    let (mut lies, mut silence) = (0, 0);
-    for seed in world::seeds() {
-        let delivered = run(seed);
-        let first = &delivered[&1];
-        for (node, messages) in &delivered {
-            assert_eq!(messages, first, "seed {seed}: node {node} has delivered something else than node 1");
-            for origin in (1..=NODES).filter(|origin| *origin != LIAR) {
-                for number in 0..BROADCASTS {
-                    let value = messages.get(&(origin, number));
-                    assert_eq!(
-                        value,
-                        Some(&value_of(origin, number)),
-                        "seed {seed}: {origin}'s {number} at {node}"
-                    );
-                }
-            }
-        }
-        let of_liar = first.keys().filter(|(origin, _)| *origin == LIAR).count();
-        lies += of_liar;
-        silence += usize::try_from(BROADCASTS).unwrap() - of_liar;
+fn correct_nodes_deliver_the_same_beside_twins() {
+    Simulation::new().seeds(7).must_reach([LIE]).run(async |sim| {
+        let disks = [Disk::default(), Disk::default()];
+        sim.twins(LIAR, async move |host| take_part(&host, &disks[usize::from(host.is_twin())]).await);
+        correct_nodes_deliver_the_same(&sim).await;
+    });
+}
+
+/// Twins never claim that another node has sent something, or skip a step.
+#[test]
+fn correct_nodes_deliver_the_same_beside_a_forger() {
+    Simulation::new().seeds(7).must_reach([LIE, SILENCE]).run(async |sim| {
+        sim.node(LIAR, async |host| forge(&host).await);
+        correct_nodes_deliver_the_same(&sim).await;
+    });
+}
+
+async fn correct_nodes_deliver_the_same(sim: &Sim) {
+    let disks = [1, 2, 3].map(|id| {
+        let disk = Rc::new(Disk::default());
+        let own = disk.clone();
+        sim.node(id, async move |host| take_part(&host, &own).await);
+        disk
+    });
+    sim.nemesis(Nemesis::during(HEALED)).await;
+    // What any correct node delivers is on its way once the liar has stopped.
+    sim.hosts().iter().filter(|host| host.id() == LIAR).for_each(Host::crash);
+    sleep(6_000 * MS).await;
+    let first = disks[0].delivered.borrow();
+    for (id, disk) in (1..).zip(&disks) {
+        assert_eq!(*disk.delivered.borrow(), *first, "node {id} has delivered something else than node 1");
     }
-    if world::seeds().count() >= 20 {
-        assert!(lies > 0 && silence > 0, "{lies} lies were delivered, {silence} were not");
+    for number in 0..BROADCASTS {
+        for origin in 1..LIAR {
+            assert_eq!(first.get(&(origin, number)), Some(&value_of(origin, number)), "{origin}'s {number}");
+        }
+        reached(if first.contains_key(&(LIAR, number)) { LIE } else { SILENCE });
     }
 }
 
@@ -52,84 +73,52 @@ fn value_of(origin: u32, number: u64) -> u64 {
     u64::from(origin) * 100 + number
 }
 
-fn run(seed: u64) -> Delivered {
-    let mut simulation = world::simulation(seed);
-    let delivered = Arc::new(Mutex::new(Delivered::new()));
-    for id in (1..=NODES).filter(|id| *id != LIAR) {
-        let (memory, delivered) = (Memory::default(), delivered.clone());
-        delivered.lock().unwrap().insert(id, BTreeMap::new());
-        let has_broadcast = Arc::new(Mutex::new(false));
-        simulation.host(node_name(id), move || {
-            let (memory, delivered, has_broadcast) =
-                (memory.clone(), delivered.clone(), has_broadcast.clone());
-            async move {
-                let bound =
-                    system(seed, id).with_incoming(TurmoilIncoming::bind(("0.0.0.0", PORT)).await?)?;
-                let (sender, mut receiver) = mpsc::unbounded_channel::<Message>();
-                let node = Node::start(bound.configuration().clone(), memory, sender);
-                let _system = bound.add_service(BroadcastServer::new(node.clone())).serve();
-                if !std::mem::replace(&mut *has_broadcast.lock().unwrap(), true) {
-                    for number in 0..BROADCASTS {
-                        node.broadcast(Message { origin: id, number, value: value_of(id, number) });
-                    }
-                }
-                while let Some(Message { origin, number, value }) = receiver.recv().await {
-                    let again =
-                        delivered.lock().unwrap().entry(id).or_default().insert((origin, number), value);
-                    assert_eq!(again, None, "node {id} has delivered {number} of {origin} twice");
-                }
-                Ok(())
-            }
-        });
-    }
-    simulation.host(node_name(LIAR), move || async move {
-        let bound = system(seed, LIAR).with_incoming(TurmoilIncoming::bind(("0.0.0.0", PORT)).await?)?;
-        let configuration = bound.configuration().clone();
-        let _system = bound.serve();
-        lie(seed, configuration).await;
-        Ok(())
-    });
-    // A simulation is over when its clients are: this one waits until everything has been delivered that will be.
-    simulation.client(client_name(1), async {
-        sleep(HEALED + 3_000 * MS).await;
-        Ok(())
-    });
-    world::run(seed, NODES, 1, &mut simulation);
-    drop(simulation);
-    Arc::into_inner(delivered).unwrap().into_inner().unwrap()
+fn member(host: &Host) -> Result<BoundSystem> {
+    let (server, peers) =
+        (Server::builder().keepalive(200 * MS, 200 * MS), impatient(Configuration::builder()));
+    Ok(host.system_with(|system| system.server(server).configuration(peers))?)
 }
 
-fn system(seed: u64, id: u32) -> gorums::SystemBuilder {
-    System::builder()
-        .own(id)
-        .node_map(world::addresses(NODES))
-        .server(Server::builder().keepalive(200 * MS, 200 * MS))
-        .configuration(world::options(seed, id))
+async fn take_part(host: &Host, disk: &Disk) -> Result {
+    let (bound, (sender, mut receiver)) = (member(host)?, mpsc::unbounded_channel());
+    let node = Node::start(bound.configuration().clone(), disk.memory.clone(), sender);
+    let _system = bound.add_service(BroadcastServer::new(node.clone())).serve();
+    let origin = host.id().get();
+    for number in (0..BROADCASTS).filter(|_| !disk.has_broadcast.get()) {
+        node.broadcast(Message {
+            origin,
+            number,
+            value: value_of(origin, number) + 50 * u64::from(host.is_twin()),
+        });
+    }
+    disk.has_broadcast.set(true);
+    while let Some(Message { origin, number, value }) = receiver.recv().await {
+        let again = disk.delivered.borrow_mut().insert((origin, number), value);
+        assert_eq!(again, None, "{host} has delivered {number} of {origin} twice");
+    }
+    Ok(())
 }
 
 /// Tells different nodes different things, of its own broadcasts and of those of others, again and again.
-async fn lie(seed: u64, nodes: Configuration) {
-    let mut rng = world::rng(seed, LIAR);
+async fn forge(host: &Host) -> Result {
+    let system = member(host)?.serve();
     // Sometimes it tells nearly everybody the same, so that its broadcast is delivered.
-    let bias = rng.random_range(0.0..1.0);
+    let bias = random(0..100);
     loop {
-        let members: Vec<Member> = nodes.iter().filter(|node| node.id() != LIAR).cloned().collect();
-        for member in members {
-            // Also what it says others have begun.
-            let origin = if rng.random_bool(0.5) { LIAR } else { rng.random_range(1..=NODES) };
-            let number = rng.random_range(0..BROADCASTS);
-            let value = if rng.random_bool(bias) { 7 } else { 8 };
-            let message = Message { origin, number, value };
-            let kind = rng.random_range(0..3);
+        for member in &system.configuration().without([LIAR]) {
+            let member = member.clone();
+            let origin = if chance(0.5) { LIAR } else { random(1..=LIAR.into()) as u32 };
+            let value = if random(0..100) < bias { 7 } else { 8 };
+            let (message, kind) = (Message { origin, number: random(0..BROADCASTS), value }, random(0..3));
+            // Whether it arrives is of no concern.
             tokio::spawn(async move {
-                // Whether it arrives is of no concern.
-                let _ = match kind {
+                match kind {
                     0 => member.initial(message).await,
                     1 => member.echo(message).await,
                     _ => member.ready(message).await,
-                };
+                }
             });
         }
-        sleep(MS * rng.random_range(1..40)).await;
+        pause(40).await;
     }
 }

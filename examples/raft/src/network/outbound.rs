@@ -156,7 +156,7 @@ impl Transport<Types> for PeerTransport {
         let SnapshotData::View(view) = snapshot.snapshot else {
             return Err(NetworkError::from_string("a snapshot that was just received is not sent on").into());
         };
-        let (transfer, mut sequence, mut position) = (rand::random(), 0, Position::default());
+        let (transfer, mut sequence, mut position) = (common::unique_number(), 0, Position::default());
         loop {
             let chunk = view.chunk(position, self.snapshot_chunk).await;
             let (records, next) = chunk.map_err(|error| NetworkError::new(&error))?;

@@ -22,12 +22,12 @@ pub(crate) fn check(log: Option<&Database>, state: Option<&Database>, node: Id) 
     let no_log = || lost("the log (log.redb) is missing or empty, and the state (state.redb) is there");
     let no_state = || lost("the state (state.redb) is missing or empty, and the log (log.redb) is there");
     let Some(log) = log.map(log_tables::summary).transpose()? else {
-        return if state.is_some() { no_log() } else { Ok(rand::random()) };
+        return if state.is_some() { no_log() } else { Ok(common::unique_number()) };
     };
     if let Some(other) = log.node.filter(|other| *other != node) {
         return Err(io::Error::other(format!("this is the data of node {other}, not of node {node}")));
     }
-    let identity = log.identity.unwrap_or_else(rand::random);
+    let identity = log.identity.unwrap_or_else(common::unique_number);
     let Some(state) = state else {
         // Its first start may have ended between the two files.
         return if log.is_used { no_state() } else { Ok(identity) };

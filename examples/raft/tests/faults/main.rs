@@ -7,9 +7,9 @@
 mod cluster;
 #[path = "../common/mod.rs"]
 mod common;
-#[path = "../simulation/history.rs"]
-mod history;
 mod load;
+#[path = "../simulation/operation.rs"]
+mod operation;
 
 mod sustained {
     mod black_hole;

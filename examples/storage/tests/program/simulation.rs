@@ -1,237 +1,208 @@
 //! Each key is linearizable despite failures of nodes, disks and links, and while members join and leave.
 //!
-//! `GORUMS_SEEDS=2000` runs that many seeds, and `GORUMS_SEED=17` one. If reads do not write back, if a change needs only the old
-//! or only the new members, or if nodes accept requests of older epochs, one of the first 30 seeds fails.
+//! `GORUMS_SEEDS=2000` runs that many seeds, and `GORUMS_SEED=17` one.
 
-use std::collections::BTreeMap;
-use std::ops::Range;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
-use std::thread;
+use std::cell::RefCell;
+use std::rc::Rc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use gorums::Quorum;
-use gorums::membership::{Change, Members};
-use gorums::testing::{Direction, Traffic};
-use rand::rngs::SmallRng;
-use rand::{RngExt, SeedableRng};
-use storage::{Error, Options, Store};
-use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use ::common::monitor::Monitor;
+use ::common::testing::model::{Answer, History, Op};
+use ::common::testing::{Disk as Power, disk_faults, exit_if_disk_failed};
+use gorums::membership::{Change, Members, View};
+use gorums::testing::sim::{Host, Nemesis, Result, Sim, Simulation, chance, count, elapsed, random, reached};
+use gorums::{Configuration, Next, Quorum, Server, ServerCall};
+use storage::{Disk, Node, Options, Store};
+use tokio::time::sleep;
 
-use crate::history::{Event, Operation, Value, is_linearizable};
-use crate::world::{MS, SECOND, World, address};
+use crate::operation::{get, set};
+use crate::world::{MS, SECOND};
 
-const FOUNDERS: u32 = 3;
-const NODES: u32 = 6;
-const CLIENTS: u32 = 5;
-const KEYS: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
+const FOUNDERS: usize = 3;
+const NODES: u64 = 6;
+const CLIENTS: u64 = 5;
+const KEYS: u64 = 8;
+/// The founders are ready by then.
+const BEGUN: Duration = Duration::from_millis(300);
 /// The time after which all faults are healed.
-const HEALED: Duration = Duration::from_millis(300);
-
-/// The events of each key, in the order in which they were seen.
-#[derive(Default)]
-struct History {
-    events: usize,
-    keys: BTreeMap<&'static str, Vec<Event>>,
-}
-
-type Shared = Arc<Mutex<History>>;
-
-fn begin(history: &Shared) -> usize {
-    let mut history = history.lock().unwrap();
-    history.events += 1;
-    history.events
-}
-
-fn end(history: &Shared, key: &'static str, operation: Operation, from: usize, is_certain: bool) {
-    let now = begin(history);
-    let event = Event { operation, from, to: if is_certain { now } else { usize::MAX } };
-    history.lock().unwrap().keys.entry(key).or_default().push(event);
-}
-
-fn value_of(bytes: Option<Bytes>) -> Value {
-    bytes.map(|bytes| std::str::from_utf8(&bytes).unwrap().parse().unwrap())
-}
-
-/// Runs a client until all faults are healed.
-async fn client(mut store: Store, history: Shared, seed: u64, number: u32) {
-    let (mut rng, begun) = (SmallRng::seed_from_u64(seed << 8 | u64::from(number)), Instant::now());
-    // A scan finds a lost write of any key, but it also repairs all keys. So half of the seeds have few keys and no scans.
-    let (keys, scans) = if seed.is_multiple_of(2) { (&KEYS[..], 30) } else { (&KEYS[..2], 0) };
-    for step in 0.. {
-        if rng.random_bool(0.05) {
-            // Another client, which knows the same nodes, but not the epoch.
-            let first = u64::from(number) << 32 | (step + 1) << 16;
-            store = Store::numbered(Members::new(store.members().configuration()), first);
-        }
-        // Too small a write quorum must do no harm.
-        store = store.write_quorum(if number.is_multiple_of(2) { Quorum::First } else { Quorum::Majority });
-        let key = keys[rng.random_range(0..keys.len())];
-        let from = begin(&history);
-        let choice = rng.random_range(0..100);
-        match choice {
-            _ if choice < scans => {
-                if let Ok(page) = store.scan("", "").await {
-                    for key in KEYS {
-                        let got = page.entries.iter().find(|(found, _)| found == key);
-                        let got = value_of(got.map(|(_, value)| value.clone()));
-                        end(&history, key, Operation::Read(got), from, true);
-                    }
-                }
-            }
-            ..65 => {
-                if let Ok(got) = store.get(key).await {
-                    end(&history, key, Operation::Read(value_of(got)), from, true);
-                }
-            }
-            _ => {
-                let value = (choice < 97).then(|| u64::from(number) * 10_000 + step);
-                let written = match value {
-                    Some(value) => store.put(key, value.to_string()).await,
-                    None => store.delete(key).await,
-                };
-                // A write with an unambiguous error never takes effect.
-                if written.as_ref().err().is_none_or(Error::is_ambiguous) {
-                    end(&history, key, Operation::Write(value), from, written.is_ok());
-                }
-            }
-        }
-        if begun.elapsed() > HEALED {
-            break;
-        }
-        sleep(MS * rng.random_range(0..3)).await;
-    }
-    // The nodes recover some time after the faults.
-    while let Err(error) = store.get(KEYS[0]).await {
-        assert!(begun.elapsed() < 30 * SECOND, "seed {seed}: all is well, and reads fail: {error}");
-        sleep(10 * MS).await;
-    }
-    store.close().await;
-}
-
-/// Makes nodes join, leave and replace others, one after the other, and takes back some of the changes that take long.
-async fn change_members(store: Store, seed: u64) -> usize {
-    let (mut rng, begun, mut changes) = (SmallRng::seed_from_u64(seed << 8 | 255), Instant::now(), 0);
-    while begun.elapsed() < HEALED {
-        let _ = store.members().refresh().await;
-        let members: Vec<_> = store.members().view().members().map(|(id, _)| id.get()).collect();
-        let (old, new) = (members[rng.random_range(0..members.len())], rng.random_range(1..=NODES));
-        let change = match members.len() {
-            4.. => Change::leave(old),
-            3 if rng.random_bool(0.2) => Change::leave(old),
-            _ if members.contains(&new) => continue,
-            3 if rng.random_bool(0.8) => Change::replace(old, new, address(new)),
-            _ => Change::join(new, address(new)),
-        };
-        if store.members().change(change, MS * rng.random_range(50..200)).await.is_ok() {
-            changes += 1;
-        } else if rng.random() {
-            let _ = store.members().change(Change::replace(new, old, address(old)), 200 * MS).await;
-        }
-    }
-    changes
-}
-
-/// Injects faults into nodes and links, and heals all of them at the end.
-async fn break_things(world: &mut World, seed: u64) {
-    let (mut rng, begun) = (SmallRng::seed_from_u64(seed << 8), Instant::now());
-    world.delay_requests(Some(seed));
-    while begun.elapsed() < HEALED {
-        let (client, node) = (rng.random_range(1..=CLIENTS), rng.random_range(1..=NODES));
-        match rng.random_range(0..30) {
-            0 => world.kill(node).await,
-            1 => world.restart(node).await,
-            2 => world.isolate(node, Traffic::Hold),
-            3 => world.isolate(node, Traffic::Delay(20 * MS)),
-            4 => world.link(client, node).set_both(Traffic::Drop),
-            5 => world.link(client, node).set(Direction::ToClient, Traffic::Hold),
-            _ => heal(world),
-        }
-        sleep(MS * rng.random_range(5..40)).await;
-    }
-    heal(world);
-    world.delay_requests(None);
-}
-
-fn heal(world: &mut World) {
-    for node in 1..=NODES {
-        world.start_node(node);
-        world.isolate(node, Traffic::Forward);
-        (1..=CLIENTS).for_each(|client| world.link(client, node).set_both(Traffic::Forward));
-    }
-}
-
-/// The result of a seed.
-struct Outcome {
-    operations: usize,
-    changes: usize,
-    /// The key that was not linearizable, if there is one.
-    wrong: Option<String>,
-}
-
-fn run(seed: u64) -> Outcome {
-    let runtime =
-        tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
-    let history = Shared::default();
-    let changes = runtime.block_on(async {
-        let options = Options { forget_every: 310 * MS, ..Options::default() };
-        let mut world = World::start(FOUNDERS, options).await;
-        (FOUNDERS + 1..=NODES).for_each(|node| world.start_node(node));
-        let mut clients = JoinSet::new();
-        let first = world.client(1);
-        let changes = tokio::spawn(change_members(first.clone(), seed));
-        clients.spawn(client(first, history.clone(), seed, 1));
-        for number in 2..=CLIENTS {
-            clients.spawn(client(world.client(number), history.clone(), seed, number));
-        }
-        break_things(&mut world, seed).await;
-        clients.join_all().await;
-        changes.await.unwrap()
-    });
-    let history = history.lock().unwrap();
-    let wrong = history.keys.iter().find(|(_, events)| !is_linearizable(events));
-    Outcome {
-        operations: history.keys.values().map(Vec::len).sum(),
-        changes,
-        wrong: wrong.map(|(key, events)| format!("{key}: {events:#?}")),
-    }
-}
-
-fn seeds(count: u64) -> Range<u64> {
-    let number = |name| std::env::var(name).ok().map(|text: String| text.parse::<u64>().unwrap());
-    match (number("GORUMS_SEED"), number("GORUMS_SEEDS")) {
-        (Some(seed), _) => seed..seed + 1,
-        (None, seeds) => 1..seeds.unwrap_or(count) + 1,
-    }
-}
-
-/// Runs seeds until one fails. Returns it, with the total numbers of operations and changes.
-fn search(seeds: &Range<u64>) -> (Option<String>, usize, usize) {
-    let (next, found) = (AtomicU64::new(0), Mutex::new((None, 0, 0)));
-    thread::scope(|scope| {
-        for _ in 0..thread::available_parallelism().map_or(1, usize::from) {
-            scope.spawn(|| {
-                while let Some(seed) = seeds.clone().nth(next.fetch_add(1, Relaxed) as usize) {
-                    let Outcome { operations, changes, wrong } = run(seed);
-                    let mut found = found.lock().unwrap();
-                    (found.1, found.2) = (found.1 + operations, found.2 + changes);
-                    if let Some(wrong) = wrong {
-                        found.0 = Some(format!("seed {seed}: {wrong}"));
-                        next.store(u64::from(u32::MAX), Relaxed);
-                    }
-                }
-            });
-        }
-    });
-    found.into_inner().unwrap()
-}
+const HEALED: Duration = Duration::from_millis(700);
 
 #[test]
 fn every_key_is_linearizable() {
-    let seeds = seeds(6);
-    let (wrong, operations, changes) = search(&seeds);
-    assert_eq!(wrong, None);
-    assert!(operations > 30 * seeds.clone().count() && changes > seeds.count(), "nothing happens");
+    let totals = Simulation::new().seeds(5).latency(Duration::ZERO..=MS).run(async |sim| {
+        let history = sim.history();
+        (1..=NODES).for_each(|id| drop(Machine::start(&sim, id)));
+        sleep(BEGUN).await;
+        sim.client("operator", async |host| change_members(&Members::new(founders(&host)?)).await);
+        for number in 1..=CLIENTS {
+            let (history, has_scans) = (history.clone(), sim.seed().is_multiple_of(2));
+            sim.client(format!("client{number}"), async move |host| {
+                client(&host, number, has_scans, &history).await
+            });
+        }
+        sim.nemesis(Nemesis::during(HEALED.saturating_sub(BEGUN)).longest(80 * MS)).await;
+        sim.join_clients().await;
+        count("operations", history.returned() as u64);
+    });
+    let seeds = totals.seeds();
+    assert!(
+        totals.count("operations") > 30 * seeds && totals.count("changes") > seeds,
+        "nothing happens: {totals}"
+    );
+}
+
+/// One node's disk is wiped, fails, fills up or hangs. No write is lost, and no operation fails.
+#[test]
+fn one_bad_disk_stops_nothing() {
+    Simulation::new().seeds(2).run(async |sim| {
+        let nodes = [1, 2, 3].map(|id| Machine::start(&sim, id));
+        let (history, (victim, machine)) = (sim.history(), nodes[random(0..3) as usize].clone());
+        sleep(SECOND).await;
+        sim.client("client", async move |host| {
+            let store = Store::numbered(Members::new(founders_within(&host, 2 * SECOND)?), 1 << 32);
+            for value in (0..).take_while(|_| elapsed() < 4 * SECOND) {
+                set(&history, &store, random(0..3), chance(0.9).then_some(value)).await?;
+                get(&history, &store, random(0..3)).await?;
+                sleep(40 * MS).await;
+            }
+            Ok(())
+        });
+        let [wiped, failing] = [machine.clone(), machine.clone()];
+        let nemesis = disk_faults(
+            Nemesis::during(2 * SECOND).only([]).among([&victim]),
+            move |_| drop(wiped.disk.take()),
+            move |_| failing.disk.borrow().clone(),
+            move |_| machine.monitor.borrow().clone(),
+        );
+        sim.nemesis(nemesis).await;
+    });
+}
+
+/// What outlives the program of a node.
+#[derive(Default)]
+struct Machine {
+    disk: RefCell<Power>,
+    monitor: RefCell<Option<Monitor>>,
+}
+
+impl Machine {
+    fn start(sim: &Sim, id: u64) -> (Host, Rc<Self>) {
+        let machine = Rc::new(Self::default());
+        let own = machine.clone();
+        (sim.node(id as u32, async move |host| exit_if_disk_failed(&host, own.serve(&host).await)), machine)
+    }
+
+    /// Serves until the node fails. If it is not a founder, it waits until it becomes a member.
+    async fn serve(&self, host: &Host) -> Result {
+        let (id, power) = (host.id(), self.disk.borrow().clone());
+        let backend = power.backend();
+        host.on_crash(move || power.lose_power());
+        let disk = Disk::on(backend, id)?;
+        let first = View::first(host.nodes().into_iter().take(FOUNDERS));
+        let first = if id.get() as usize <= FOUNDERS { first } else { View::default() };
+        let options = Options { forget_every: 310 * MS, ..Options::default() };
+        let (node, services) = Node::start(id, disk, founders(host)?, &first, options)?;
+        self.monitor.replace(Some(node.monitor().clone()));
+        tokio::select! {
+            biased;
+            reason = node.failed() => {
+                assert!(reason.contains("has lost its disk") || reason.contains("power"), "{reason}");
+                reached("a node exits");
+                host.crash();
+                Ok(())
+            }
+            served = host.serve(Server::builder().interceptor(delay).add_service(services)) => served,
+        }
+    }
+}
+
+/// Lets many writes reach some nodes long before others, and overtake each other.
+async fn delay(call: ServerCall, next: Next) -> std::result::Result<gorums::Reply, gorums::Status> {
+    let is_slow = call.method() == "storage.Registers.Write" && chance(0.5);
+    let ms = if is_slow { random(5..50) } else { random(0..4) };
+    if ms > 0 && (BEGUN..HEALED).contains(&elapsed()) {
+        sleep(Duration::from_millis(ms)).await;
+    }
+    next.run(call).await
+}
+
+fn founders(host: &Host) -> Result<Configuration> {
+    founders_within(host, 300 * MS)
+}
+
+fn founders_within(host: &Host, timeout: Duration) -> Result<Configuration> {
+    let founders =
+        Configuration::builder().node_map(host.nodes().into_iter().take(FOUNDERS)).connector(host.clone());
+    Ok(founders.connect_timeout(100 * MS).keepalive(SECOND, SECOND).timeout(timeout).connect_lazy()?)
+}
+
+/// Runs until all faults are healed. A scan finds a lost write of any key, but it also repairs all keys. So a client without scans
+/// has few keys.
+async fn client(host: &Host, number: u64, has_scans: bool, history: &History) -> Result {
+    let mut store = Store::numbered(Members::new(founders(host)?), number << 32);
+    for step in (1..).take_while(|_| elapsed() < HEALED) {
+        if chance(0.05) {
+            // Another client, which knows the same nodes, but not the epoch.
+            store = Store::numbered(Members::new(store.members().configuration()), number << 32 | step << 16);
+        }
+        // Too small a write quorum must do no harm.
+        store = store.write_quorum(if number.is_multiple_of(2) { Quorum::First } else { Quorum::Majority });
+        let key = random(0..if has_scans { KEYS } else { 2 });
+        // The history has the failures.
+        let _ = match random(0..100) {
+            ..30 if has_scans => scan(history, &store).await,
+            ..65 => get(history, &store, key).await,
+            choice => set(history, &store, key, (choice < 97).then_some(number * 10_000 + step)).await,
+        };
+        sleep(Duration::from_millis(random(0..3))).await;
+    }
+    // The nodes recover some time after the faults.
+    while let Err(error) = get(history, &store, 0).await {
+        assert!(elapsed() < 30 * SECOND, "all is well, and reads fail: {error}");
+        sleep(10 * MS).await;
+    }
+    store.close().await;
+    Ok(())
+}
+
+/// Records a scan as a read of each key.
+async fn scan(history: &History, store: &Store) -> std::result::Result<(), storage::Error> {
+    let reads: Vec<_> = (0..KEYS).map(|key| (key.to_string(), history.invoke((key, Op::Get)))).collect();
+    let page = store.scan("", "").await;
+    for (key, read) in reads {
+        match &page {
+            Ok(page) => read.returned(Answer::found(
+                page.entries.iter().find(|entry| entry.0 == key).map(|entry| entry.1.clone()),
+            )),
+            Err(error) => read.failed(error),
+        }
+    }
+    page.map(drop)
+}
+
+/// Makes nodes join, leave and replace others, one after the other, and takes back some of the changes that take long.
+async fn change_members(members: &Members) -> Result {
+    let address = |id| format!("node{id}:9000");
+    while elapsed() < HEALED {
+        let _ = members.refresh().await;
+        let ids: Vec<_> = members.view().members().map(|(id, _)| id.get()).collect();
+        let (old, new) = (ids[random(0..ids.len() as u64) as usize], random(1..=NODES) as u32);
+        let change = match ids.len() {
+            4.. => Change::leave(old),
+            3 if chance(0.2) => Change::leave(old),
+            _ if ids.contains(&new) => {
+                sleep(MS).await;
+                continue;
+            }
+            3 if chance(0.8) => Change::replace(old, new, address(new)),
+            _ => Change::join(new, address(new)),
+        };
+        if members.change(change, Duration::from_millis(random(50..200))).await.is_ok() {
+            reached("changes");
+        } else if chance(0.5) {
+            let _ = members.change(Change::replace(new, old, address(old)), 200 * MS).await;
+        }
+        sleep(MS).await;
+    }
+    Ok(())
 }

@@ -4,8 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::clocks::TestClock;
-use common::testing::length;
-use gorums::testing::Traffic;
 use gorums::{Configuration, ConfigurationBuilder, Server};
 use raft::Storage;
 use raft::testing::{Disk, Links};
@@ -102,45 +100,6 @@ impl Cluster {
         });
         let serving = timeout(30 * SECOND, futures_util::future::select_ok(waiting)).await;
         serving.unwrap().unwrap().0
-    }
-}
-
-/// The smoke test: a failover by a crash and one by a partition, and timestamps that grow through both.
-async fn failover(seed: u64) {
-    let mut cluster = Cluster::start(seed).await;
-    let client = cluster.client();
-    let mut last = client.get().await.unwrap();
-    let mut next = async |cluster: &Cluster| {
-        let stamps = cluster.client().get_batch(4).await.unwrap();
-        assert!(stamps.first() > last, "seed {seed}: {} after {last}", stamps.first());
-        last = stamps.last();
-        let stamp = client.get().await.unwrap();
-        assert!(stamp > last, "seed {seed}: {stamp} after {last}");
-        last = stamp;
-    };
-    let leader = cluster.leader().await;
-    cluster.kill(leader).await;
-    next(&cluster).await;
-    cluster.spawn(leader).await;
-    next(&cluster).await;
-    let leader = cluster.leader().await;
-    cluster.links.set_around(leader, Traffic::Drop);
-    cluster.leader_other_than(leader).await;
-    let old = &cluster.running[leader as usize - 1].as_ref().unwrap().node;
-    assert!(old.grant(1).is_err(), "seed {seed}: it is not confirmed any more");
-    next(&cluster).await;
-    cluster.links.set_around(leader, Traffic::Forward);
-    next(&cluster).await;
-    for running in cluster.running.into_iter().flatten() {
-        running.serving.abort();
-        running.node.shutdown().await;
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn many_failovers_in_a_row() {
-    for seed in 1..=length(15, 100) {
-        timeout(600 * SECOND, failover(seed)).await.unwrap_or_else(|_| panic!("seed {seed} hangs"));
     }
 }
 

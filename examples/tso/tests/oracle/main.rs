@@ -7,3 +7,4 @@ mod embedded;
 mod fence;
 mod identity;
 mod releases;
+mod simulation;

@@ -207,10 +207,8 @@ async fn what_clients_see_of_killed_processes_is_linearizable() {
         client.await.unwrap();
     }
     load.read_back(&client(&cluster, 20 * SECOND)).await;
-    if let Err(key) = history.check() {
-        panic!("what was seen of key {key} is not linearizable:\n{}", history.of(key));
-    }
-    let (operations, unknown) = (history.operations(), history.unknown());
+    history.check().unwrap();
+    let (operations, unknown) = (history.len(), history.ambiguous());
     report(
         "processes that are killed",
         &format!(

@@ -48,10 +48,8 @@ async fn storm() {
     load.read_back(&patient).await;
 
     let history = &load.history;
-    if let Err(key) = history.check() {
-        panic!("{figures}: what was seen of key {key} is not linearizable:\n{}", history.of(key));
-    }
-    let (operations, unknown) = (history.operations(), history.unknown());
+    history.check().unwrap_or_else(|error| panic!("{figures}: {error}"));
+    let (operations, unknown) = (history.len(), history.ambiguous());
     report(
         "partitions",
         &format!(

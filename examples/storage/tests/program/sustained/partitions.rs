@@ -3,11 +3,11 @@
 //!
 //! `GORUMS_SEED=<seed>` replays the faults of a run. Their times depend on the speed of the machine.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use ::common::testing::model::History;
 use ::common::testing::namespace::{self, Hosts};
 use ::common::testing::{MS, SECOND, Served, Storm, length, report};
 use gorums::membership::{Change, Members};
@@ -19,7 +19,7 @@ use tokio::runtime::Handle;
 use tokio::task::{JoinSet, block_in_place};
 use tokio::time::sleep;
 
-use crate::history::{Event, Operation, is_linearizable};
+use crate::operation::{get, set};
 
 const CLIENTS: u64 = 16;
 /// The number of keys in use at the same time. Every two seconds, clients go on to other keys, so that the history of each is
@@ -63,16 +63,12 @@ async fn storm() {
     });
     load.done.store(true, Relaxed);
     clients.join_all().await;
-    let keys: Vec<_> = load.history.lock().unwrap().keys.keys().copied().collect();
-    for key in keys {
+    for key in 0..load.first_key() + KEYS {
         load.call(&admin, key, Choice::Get).await;
     }
 
-    let history = load.history.lock().unwrap();
-    for (key, events) in &history.keys {
-        assert!(is_linearizable(events), "{figures}: key {key} is not linearizable: {events:#?}");
-    }
-    let (operations, longest) = (history.keys.values().map(Vec::len).sum::<usize>(), history.longest);
+    load.history.check().unwrap_or_else(|error| panic!("{figures}: {error}"));
+    let (operations, longest) = (load.history.len(), *load.longest.lock().unwrap());
     report(
         "replaced nodes",
         &format!(
@@ -101,15 +97,8 @@ struct Load {
     begun: Instant,
     done: Arc<AtomicBool>,
     served: Served,
-    history: Arc<Mutex<History>>,
-}
-
-#[derive(Default)]
-struct History {
-    /// The number of starts and ends of operations so far.
-    events: usize,
-    keys: BTreeMap<u64, Vec<Event>>,
-    longest: Duration,
+    history: History,
+    longest: Arc<Mutex<Duration>>,
 }
 
 impl Load {
@@ -118,37 +107,26 @@ impl Load {
             begun: Instant::now(),
             done: Arc::default(),
             served: Served::default(),
-            history: Arc::default(),
+            history: History::new(),
+            longest: Arc::default(),
         }
     }
 
-    fn next_event(&self) -> usize {
-        let mut history = self.history.lock().unwrap();
-        history.events += 1;
-        history.events
+    /// The first of the keys that are in use now.
+    fn first_key(&self) -> u64 {
+        self.begun.elapsed().as_secs() / 2 * KEYS
     }
 
     async fn call(&self, store: &Store, key: u64, choice: Choice) {
-        let (from, called, name) = (self.next_event(), Instant::now(), format!("k{key}"));
-        let operation = match choice {
-            Choice::Get => {
-                let found = store.get(name).await.unwrap();
-                Operation::Read(found.map(|value| std::str::from_utf8(&value).unwrap().parse().unwrap()))
-            }
-            Choice::Put(value) => {
-                store.put(name, value.to_string()).await.unwrap();
-                Operation::Write(Some(value))
-            }
-            Choice::Delete => {
-                store.delete(name).await.unwrap();
-                Operation::Write(None)
-            }
-        };
+        let called = Instant::now();
+        match choice {
+            Choice::Get => get(&self.history, store, key).await.unwrap(),
+            Choice::Put(value) => set(&self.history, store, key, Some(value)).await.unwrap(),
+            Choice::Delete => set(&self.history, store, key, None).await.unwrap(),
+        }
         self.served.note();
-        let to = self.next_event();
-        let mut history = self.history.lock().unwrap();
-        history.keys.entry(key).or_default().push(Event { operation, from, to });
-        history.longest = history.longest.max(called.elapsed());
+        let mut longest = self.longest.lock().unwrap();
+        *longest = called.elapsed().max(*longest);
     }
 }
 
@@ -158,7 +136,7 @@ async fn client(store: Store, number: u64, load: Load) {
         if load.done.load(Relaxed) {
             break;
         }
-        let key = load.begun.elapsed().as_secs() / 2 * KEYS + rng.random_range(0..KEYS);
+        let key = load.first_key() + rng.random_range(0..KEYS);
         let choice = match rng.random_range(0..10) {
             0..5 => Choice::Get,
             5..9 => Choice::Put(number * 1_000_000 + step),

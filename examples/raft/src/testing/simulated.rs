@@ -1,0 +1,152 @@
+//! Nodes on the hosts of a [simulation](gorums::testing::sim), with disks that lose power and go bad.
+
+use std::cell::RefCell;
+use std::io;
+use std::rc::Rc;
+use std::time::Duration;
+
+use common::testing::{Disk, MS, disk_faults, exit_if_disk_failed};
+use gorums::testing::sim::{Host, Nemesis, Result, Sim, chance, random, reached};
+use gorums::{ConfigurationBuilder, Server, ServerBuilder};
+use tokio::time::sleep;
+
+use crate::node::Node;
+use crate::options::Options;
+use crate::storage::Storage;
+
+/// The nodes of a simulated cluster.
+#[derive(Debug)]
+pub struct Simulated {
+    hosts: Vec<Host>,
+    kept: Vec<Rc<Kept>>,
+}
+
+/// What outlives the program of a node.
+#[derive(Debug, Default)]
+struct Kept {
+    disks: RefCell<[Disk; 2]>,
+    /// The node, while it serves.
+    node: RefCell<Option<Node>>,
+}
+
+/// What the program of a node gets each time that it starts.
+#[derive(Debug)]
+pub struct Machine {
+    host: Host,
+    kept: Rc<Kept>,
+}
+
+impl Simulated {
+    /// Adds the nodes from 1 to `size`. `program` starts a node on its machine, and [serves](Machine::serve) it.
+    pub fn start(sim: &Sim, size: u32, program: impl AsyncFn(Machine) -> Result + 'static) -> Rc<Self> {
+        let (program, kept) =
+            (Rc::new(program), (0..size).map(|_| Rc::<Kept>::default()).collect::<Vec<_>>());
+        let hosts = (1..=size).zip(kept.clone()).map(|(id, kept)| {
+            let program = program.clone();
+            sim.node(id, async move |host| {
+                exit_if_disk_failed(&host, program(Machine { host: host.clone(), kept: kept.clone() }).await)
+            })
+        });
+        Rc::new(Self { hosts: hosts.collect(), kept })
+    }
+
+    /// The hosts of the nodes.
+    pub fn hosts(&self) -> &[Host] {
+        &self.hosts
+    }
+
+    /// The host whose node leads, confirmed by a quorum.
+    pub fn leader(&self) -> Option<Host> {
+        self.hosts
+            .iter()
+            .find(|host| self.node(host).is_some_and(|node| node.leadership().borrow().is_leading()))
+            .cloned()
+    }
+
+    /// All faults of hosts and links for this long, most of them at the leader.
+    pub fn nemesis(self: &Rc<Self>, duration: Duration) -> Nemesis {
+        let cluster = self.clone();
+        Nemesis::during(duration).aim(move || cluster.leader())
+    }
+
+    /// Waits until all nodes take part, and then draws one: the leader at least half of the time.
+    pub async fn settled_victim(&self) -> Host {
+        while !self.hosts.iter().all(|host| self.node(host).is_some_and(|node| node.cluster_id().is_some())) {
+            sleep(50 * MS).await;
+        }
+        let any = self.hosts[random(0..self.hosts.len() as u64) as usize].clone();
+        self.leader().filter(|_| chance(0.5)).unwrap_or(any)
+    }
+
+    /// Adds disks that are wiped, fail, fill up or hang. Give the nemesis only a minority: a wiped node never comes back.
+    pub fn disk_faults(self: &Rc<Self>, nemesis: Nemesis) -> Nemesis {
+        let [wiped, failing, full] = [(); 3].map(|()| self.clone());
+        disk_faults(
+            nemesis,
+            move |host| *wiped.kept(host).disks.borrow_mut() = Default::default(),
+            move |host| failing.kept(host).disks.borrow()[0].clone(),
+            move |host| full.node(host).map(|node| node.disk().clone()),
+        )
+    }
+
+    fn kept(&self, host: &Host) -> &Kept {
+        &self.kept[host.id().get() as usize - 1]
+    }
+
+    fn node(&self, host: &Host) -> Option<Node> {
+        self.kept(host).node.borrow().clone().filter(|_| host.is_up())
+    }
+}
+
+impl Machine {
+    /// The host of the node.
+    pub fn host(&self) -> &Host {
+        &self.host
+    }
+
+    /// Options with short timeouts, and a log that is compacted often.
+    pub fn options(&self) -> Options {
+        let mut options = Options::new(self.host.id().get(), self.host.address());
+        (options.heartbeat_interval, options.election_timeout, options.call_timeout) =
+            (50 * MS, 300 * MS, 1_000 * MS);
+        (options.compact_every, options.keep_entries, options.seed) = (40, 5, random(..));
+        options
+    }
+
+    /// The disks of the node. They lose what is not synced when the host crashes.
+    pub fn storage(&self) -> io::Result<Storage> {
+        self.kept.node.take();
+        let disks = self.kept.disks.borrow().clone();
+        let storage = Storage::on(disks[0].backend(), disks[1].backend());
+        self.host.on_crash(move || disks.iter().for_each(Disk::lose_power));
+        storage
+    }
+
+    /// Connects from this host.
+    pub fn connect(&self) -> impl Fn(ConfigurationBuilder) -> ConfigurationBuilder + Send + Sync + use<> {
+        let host = self.host.clone();
+        move |builder| builder.connector(host.clone())
+    }
+
+    /// A server that soon notices dead clients.
+    pub fn server(&self) -> ServerBuilder {
+        Server::builder().keepalive(300 * MS, 300 * MS)
+    }
+
+    /// Founds the cluster of all nodes, and serves until the node fails, as the program does.
+    pub async fn serve(&self, node: &Node, server: ServerBuilder) -> Result {
+        node.initialize(self.host.nodes().into_iter().map(|(id, address)| (id.get(), address)).collect())
+            .await?;
+        self.kept.node.replace(Some(node.clone()));
+        tokio::select! {
+            biased;
+            reason = node.failed() => {
+                reached(if reason.contains("data is gone") { "a wiped node exits" } else { "a node exits" });
+                assert!(reason.contains("data is gone") || reason.contains("power"), "{reason}");
+                self.host.crash();
+                Ok(())
+            }
+            ended = self.host.serve(server) => ended,
+        }
+    }
+}

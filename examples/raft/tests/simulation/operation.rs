@@ -1,0 +1,34 @@
+//! An operation of a client, recorded in a history.
+
+use ::common::testing::model::{Answer, History, Op, text};
+use raft::{Client, Consistency, Error};
+
+pub async fn record(
+    history: &History,
+    store: &Client,
+    key: u64,
+    op: Op,
+    reads: Consistency,
+) -> Result<Answer, Error> {
+    let (invoked, key) = (history.invoke((key, op)), format!("k{key}"));
+    let result = match op {
+        Op::Get => store.get(key, reads).await.map(|found| Answer::found(found.value)),
+        Op::Set(value) => {
+            store.put(key, text(value.expect("it deletes with `Delete`"))).await.map(|_| Answer::Done)
+        }
+        Op::Delete => store
+            .delete(key)
+            .await
+            .map(|deleted| if deleted.done { Answer::Done } else { Answer::Found(None) }),
+        Op::Swap(expected, value) => {
+            let written = store.compare_and_swap(key, expected.map(text), Some(text(value))).await;
+            written.map(|written| if written.done { Answer::Done } else { Answer::found(written.found) })
+        }
+    };
+    match &result {
+        Ok(answer) => invoked.returned(*answer),
+        Err(error) if error.is_ambiguous() => invoked.ambiguous(error),
+        Err(error) => invoked.failed(error),
+    }
+    result
+}

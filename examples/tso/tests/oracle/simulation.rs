@@ -1,0 +1,175 @@
+//! Timestamps only grow, whatever happens to nodes, links, disks and clocks. `GORUMS_SEEDS=2000` runs that many seeds.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
+use std::time::Duration;
+
+use common::testing::{MS, SECOND};
+use gorums::Configuration;
+use gorums::testing::sim::{Host, Nemesis, Result, Sim, Simulation, elapsed, random};
+use raft::testing::Simulated;
+use tokio::time::sleep;
+use tso::{Client, Clock, Error, Options, Phase, TsoNode};
+
+use crate::clocks::YEAR_MS;
+
+const FAULTS_END: Duration = Duration::from_secs(6);
+
+/// A failover by a crash and one by a partition, and timestamps that grow through both.
+#[test]
+fn many_failovers_in_a_row() {
+    Simulation::new().seeds(2).run(async |sim| {
+        let oracle = Oracle::start(&sim);
+        let asked = Rc::new(Cell::new(0));
+        let next = async || {
+            let (oracle, name) = (oracle.clone(), format!("client{}", asked.replace(asked.get() + 1)));
+            sim.client(name, async move |host| Ok(oracle.get(&client(&host, 20 * SECOND)?, 4).await?))
+                .finished()
+                .await;
+        };
+        oracle.add_client(&sim, "steady", 20 * SECOND, 2 * SECOND);
+        next().await;
+        let leader = oracle.serving(None).await;
+        leader.crash();
+        next().await;
+        leader.start();
+        next().await;
+        let leader = oracle.serving(None).await;
+        sim.partition([&leader], oracle.cluster.hosts().iter().filter(|host| **host != leader));
+        oracle.serving(Some(&leader)).await;
+        let old = oracle.nodes[leader.id().get() as usize - 1].borrow().clone().unwrap();
+        assert!(
+            leader.spawn(async move { old.grant(1).is_err() }).await.unwrap(),
+            "it is not confirmed any more"
+        );
+        next().await;
+        sim.heal();
+        next().await;
+    });
+}
+
+#[test]
+fn timestamps_grow_under_all_faults_of_hosts_and_links() {
+    Simulation::new().seeds(1).run(async |sim| {
+        let oracle = Oracle::start(&sim);
+        for name in ["first", "second"] {
+            oracle.add_client(&sim, name, FAULTS_END + 20 * SECOND, FAULTS_END);
+        }
+        sim.nemesis(oracle.cluster.nemesis(FAULTS_END)).await;
+    });
+}
+
+#[test]
+fn one_bad_disk_or_clock_stops_nothing() {
+    Simulation::new().seeds(1).run(async |sim| {
+        let oracle = Oracle::start(&sim);
+        let victim = oracle.cluster.settled_victim().await;
+        oracle.add_client(&sim, "client", 4 * SECOND, FAULTS_END + 2 * SECOND);
+        let clocks = oracle.clocks.clone();
+        let nemesis = Nemesis::during(FAULTS_END).only([]).among([&victim]).custom(
+            "a wrong clock",
+            async move |host, lasts| {
+                let shift = &clocks[host.id().get() as usize - 1].0;
+                shift.store([YEAR_MS, -YEAR_MS, 5_000, -600_000][random(0..4) as usize], Relaxed);
+                sleep(lasts).await;
+                shift.store(0, Relaxed);
+            },
+        );
+        sim.nemesis(oracle.cluster.disk_faults(nemesis)).await;
+    });
+}
+
+/// The virtual time, and a shift in ms.
+#[derive(Default)]
+struct ShiftedClock(AtomicI64);
+
+impl Clock for ShiftedClock {
+    fn now_ms(&self) -> u64 {
+        true_ms().saturating_add_signed(self.0.load(Relaxed))
+    }
+}
+
+fn true_ms() -> u64 {
+    50 * YEAR_MS.cast_unsigned() + elapsed().as_millis() as u64
+}
+
+struct Oracle {
+    cluster: Rc<Simulated>,
+    clocks: [Arc<ShiftedClock>; 3],
+    nodes: Rc<[RefCell<Option<TsoNode>>; 3]>,
+    /// The timestamps that clients have got.
+    granted: RefCell<BTreeSet<u64>>,
+}
+
+impl Oracle {
+    fn start(sim: &Sim) -> Rc<Self> {
+        let (clocks, nodes): ([Arc<ShiftedClock>; 3], Rc<[RefCell<_>; 3]>) = Default::default();
+        let (own_clocks, running) = (clocks.clone(), nodes.clone());
+        let cluster = Simulated::start(sim, 3, async move |machine| {
+            let (place, storage) = (machine.host().id().get() as usize - 1, machine.storage()?);
+            let (options, clock) = (Options::default(), own_clocks[place].clone());
+            let node = TsoNode::start_with_clock(
+                machine.options(),
+                storage,
+                machine.connect(),
+                options,
+                None,
+                clock,
+            )
+            .await?;
+            running[place].replace(Some(node.clone()));
+            machine.serve(node.raft(), node.add_services(machine.server(), false, false)).await
+        });
+        Rc::new(Self { cluster, clocks, nodes, granted: RefCell::default() })
+    }
+
+    /// Waits until a node serves, other than `not`.
+    async fn serving(&self, not: Option<&Host>) -> Host {
+        loop {
+            for (host, node) in self.cluster.hosts().iter().zip(&*self.nodes) {
+                let serves = |node: &TsoNode| matches!(*node.phase().borrow(), Phase::Serving { .. });
+                if host.is_up() && Some(host) != not && node.borrow().as_ref().is_some_and(serves) {
+                    return host.clone();
+                }
+            }
+            sleep(10 * MS).await;
+        }
+    }
+
+    /// Adds a client that gets timestamps until a time. Each of its calls has to succeed within the timeout.
+    fn add_client(self: &Rc<Self>, sim: &Sim, name: &str, timeout: Duration, until: Duration) {
+        let oracle = self.clone();
+        sim.client(name, async move |host| {
+            let client = client(&host, timeout)?;
+            while elapsed() < until {
+                oracle.get(&client, random(1..=4) as u32).await?;
+                sleep(Duration::from_millis(random(0..200))).await;
+            }
+            Ok(())
+        });
+    }
+
+    /// Gets timestamps. They have to be new, above all that any client had before, and near the true time.
+    async fn get(&self, client: &Client, count: u32) -> std::result::Result<(), Error> {
+        let (before, asked_ms) = (self.granted.borrow().last().copied(), true_ms());
+        for stamp in client.get_batch(count).await?.iter() {
+            assert!(Some(stamp.raw()) > before, "{stamp} after {before:?}");
+            assert!(self.granted.borrow_mut().insert(stamp.raw()), "{stamp} was granted twice");
+            // Each failover may skip a window.
+            assert!(
+                (asked_ms - 2_000..true_ms() + 30_000).contains(&stamp.physical()),
+                "{stamp} at {asked_ms} ms"
+            );
+        }
+        Ok(())
+    }
+}
+
+fn client(host: &Host, timeout: Duration) -> Result<Client> {
+    let connections = Configuration::builder().connector(host.clone()).keepalive(300 * MS, 300 * MS);
+    let nodes = host.nodes().into_iter().map(|(id, address)| (id.get(), address));
+    Ok(Client::builder().nodes(nodes).timeout(timeout).connections(connections).build()?)
+}
