@@ -1,7 +1,8 @@
 //! Whole clusters in simulations: nodes lose power, pause and lose their disks, and links are cut or slow, most often at the
 //! leader. What clients see has to be linearizable.
 //!
-//! `GORUMS_SEEDS=1000 cargo test --release -p raft --test simulation` runs that many seeds.
+//! `GORUMS_SEEDS=1000 cargo test --release -p raft --test simulation` runs that many seeds. A seed repeats only with
+//! `RUSTFLAGS="--cfg tokio_unstable"`, because of openraft. Even then, traces list the members of a message in any order.
 #![allow(missing_docs, unreachable_pub, clippy::unwrap_used)]
 
 #[path = "simulation/operation.rs"]

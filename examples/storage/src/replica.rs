@@ -351,6 +351,7 @@ impl Registers for Replica {
         let (mut views, goes_on) =
             (self.members().changes(), |view: View| view.is_changing() && self.is_in(&view));
         tokio::select! {
+            biased;
             copied = copy_from_members(self, &request.sources) => copied,
             () = ctx.cancelled() => Err(Status::cancelled("the caller no longer waits for the copy")),
             () = async { while views.next().await.is_some_and(goes_on) {} } => {

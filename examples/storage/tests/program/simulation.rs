@@ -1,6 +1,7 @@
 //! Each key is linearizable despite failures of nodes, disks and links, and while members join and leave.
 //!
-//! `GORUMS_SEEDS=2000` runs that many seeds, and `GORUMS_SEED=17` one.
+//! `GORUMS_SEEDS=2000` runs that many seeds, and `GORUMS_SEED=17` one. A seed repeats only with
+//! `RUSTFLAGS="--cfg tokio_unstable"`, because the nodes wait on `watch` channels.
 
 use std::cell::RefCell;
 use std::rc::Rc;

@@ -3,9 +3,9 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use common::unique_number;
 use gorums::{ClusterId, Configuration, ErrorClass, Node, NodeId};
 use raft::ClusterBinding;
-use rand::RngExt;
 use tokio::time::{Instant, sleep};
 
 use crate::client::Timestamps;
@@ -39,7 +39,7 @@ impl Route {
     pub(crate) fn new(configuration: Configuration, timeout: Duration) -> Self {
         let binding = ClusterBinding::new(configuration.clone(), timeout);
         // Clients that begin at once do not all ask the same node.
-        let next = rand::rng().random_range(0..1024);
+        let next = (unique_number() % 1024) as usize;
         Self { binding, known: Mutex::new(Known { configuration, leader: None, epoch: 0, next }) }
     }
 
@@ -81,7 +81,7 @@ impl Route {
             if followed {
                 continue;
             }
-            let rest = pause.mul_f64(rand::rng().random_range(0.5..1.0));
+            let rest = pause * (512 + (unique_number() % 512) as u32) / 1024;
             pause = (pause * 2).min(LONGEST_PAUSE);
             if Instant::now() + rest >= deadline {
                 return Err(error);

@@ -1,4 +1,5 @@
 //! Timestamps only grow, whatever happens to nodes, links, disks and clocks. `GORUMS_SEEDS=2000` runs that many seeds.
+//! A seed repeats only with `RUSTFLAGS="--cfg tokio_unstable"`, because of openraft.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
