@@ -18,6 +18,7 @@ pub mod codegen;
 mod compat;
 mod configuration;
 mod error;
+mod essential;
 mod id;
 mod identity;
 mod link;

@@ -24,7 +24,9 @@ mod callbacks;
 mod expiry;
 mod handshake;
 mod identity;
+mod limit;
 mod listen;
+mod load;
 mod memory;
 #[cfg(feature = "metrics")]
 pub(crate) mod metrics;
@@ -32,6 +34,7 @@ pub(crate) mod metrics;
 pub(crate) mod mount;
 mod opening;
 mod refusals;
+mod reporter;
 mod stream;
 mod time_slice;
 

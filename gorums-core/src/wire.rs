@@ -50,9 +50,13 @@ pub const FEATURE_BACKLOG: &str = "backlog";
 /// The method of the message that grants credit for requests, as a varint. Its sequence number is 0.
 pub const BACKLOG_CREDIT: &str = "gorums.BacklogCredit";
 
-/// The method of the message in which an end says why requests wait there; `wire/load.rs` has its fields. Its sequence
+/// The method of the message in which an end says how long requests wait there, and why; `wire/load.rs` has its fields. Its sequence
 /// number is 0.
 pub const LOAD: &str = "gorums.Load";
+
+/// The header of a response with the content of a first [`LOAD`] in base64, if the server is overloaded. So a client knows that
+/// before its first call.
+pub const LOAD_HEADER: &str = "gorums-load-bin";
 
 /// The feature `short`: this end finds the call of a reply by its id alone, so replies need not repeat the method.
 pub const FEATURE_SHORT: &str = "short";

@@ -97,7 +97,7 @@ impl Client {
         let newest = self.nodes.query(()).newest().await?;
         self.highest = self.highest.max(newest.timestamp.number) + 1;
         let timestamp = Timestamp { number: self.highest, writer: self.id };
-        self.nodes.store(Tagged { timestamp, value }).majority().await?;
+        self.nodes.store(Tagged { timestamp, value }).essential(true).majority().await?;
         Ok(timestamp)
     }
 

@@ -113,7 +113,7 @@ impl Proposer {
         let ballot = self.ballot;
         let promised = self.nodes.prepare(ballot).decide(majority().map(latest)).await?;
         let value = promised.map_or(own, |proposal| proposal.value);
-        self.nodes.accept(Proposal { ballot, value }).majority().await?;
+        self.nodes.accept(Proposal { ballot, value }).essential(true).majority().await?;
         Ok(value)
     }
 }

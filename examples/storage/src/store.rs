@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures_util::stream::{BoxStream, StreamExt};
 use gorums::membership::{Members, View};
 use gorums::quorum::{Newest, QuorumRule, QuorumSystem, gather, newest_of};
-use gorums::{MetadataMap, MetadataValue, NodeId, NodeReply, Quorum, QuorumError};
+use gorums::{CallOptions, MetadataMap, MetadataValue, NodeId, NodeReply, Quorum, QuorumError};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -355,7 +355,9 @@ impl Store {
     ) -> Result<(), QuorumError> {
         let missed = entries.iter().map(|entry| Entry { value: None, ..entry.clone() }).collect();
         let request = WriteRequest { entries, generation };
-        let call = self.members.call(|nodes| nodes.write(request.clone()).metadata(metadata.clone()));
+        // A write-back completes a read that was admitted. Other writes stay refusable: only they wait for the disks.
+        let options = CallOptions::new().essential(metadata.contains_key(WRITE_BACK)).metadata(metadata);
+        let call = self.members.call(|nodes| nodes.write(request.clone()).options(options.clone()));
         let (holders, stragglers) = call.decide_with_stragglers(|view| gather(view.quorums(holders))).await?;
         let (members, late) = (self.members.clone(), self.is_late());
         self.repairs.spawn(async move {

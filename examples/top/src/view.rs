@@ -13,7 +13,7 @@ use crate::history::History;
 
 /// Values that are kept for the bars.
 const KEPT: usize = 120;
-const COLUMNS: [(&str, Constraint); 12] = [
+const COLUMNS: [(&str, Constraint); 13] = [
     ("node", Constraint::Length(4)),
     ("address", Constraint::Min(14)),
     ("state", Constraint::Length(11)),
@@ -24,6 +24,7 @@ const COLUMNS: [(&str, Constraint); 12] = [
     ("queue", Constraint::Length(12)),
     ("missed", Constraint::Length(7)),
     ("refused", Constraint::Length(7)),
+    ("wait", Constraint::Length(9)),
     ("dials", Constraint::Length(5)),
     ("last error", Constraint::Fill(2)),
 ];
@@ -93,6 +94,7 @@ fn row<'a>(node: &NodeReport, history: &History, longest: Duration) -> Row<'a> {
     } else {
         format!("{} ({})", queue.queued, bytes(queue.queued_bytes))
     };
+    let wait = Some(node.stats.wait).filter(|wait| !wait.is_zero());
     let worry = |bad: bool| if bad { Style::from(Color::Red) } else { Style::new() };
     Row::new([
         Cell::from(node.id.to_string()),
@@ -105,6 +107,7 @@ fn row<'a>(node: &NodeReport, history: &History, longest: Duration) -> Row<'a> {
         Cell::from(waiting).style(worry(queue.queued > 0)),
         Cell::from(node.stats.missed.to_string()).style(worry(node.stats.missed > 0)),
         Cell::from(node.stats.refused.to_string()).style(worry(node.stats.refused > 0)),
+        Cell::from(wait.map_or_else(|| "-".to_owned(), time)).style(worry(wait.is_some())),
         Cell::from(node.stats.connections.to_string()),
         Cell::from(node.last_error.as_ref().map_or_else(|| "-".to_owned(), ToString::to_string)),
     ])
@@ -149,6 +152,7 @@ mod tests {
         stats.nodes[0].state = NodeState::Connected;
         stats.nodes[0].stats.ping = Some(Duration::from_micros(80));
         stats.nodes[0].stats.latency = Some(Duration::from_micros(120));
+        stats.nodes[0].stats.wait = Duration::from_millis(750);
         stats.nodes[1].state = NodeState::Unreachable;
         stats.nodes[1].stats.queue.queued = 17;
         stats.nodes[1].stats.queue.queued_bytes = 2_120;
@@ -165,9 +169,9 @@ mod tests {
         for _ in 0..3 {
             view.look(&stats(&configuration));
         }
-        let screen = drawn(&view, 160, 6);
+        let screen = drawn(&view, 170, 6);
         assert!(screen[0].contains("gorums 1 of 2 nodes connected, 7 calls in flight"), "{screen:#?}");
-        for text in ["1    10.0.0.1:80", "connected", "120 µs", "███ "] {
+        for text in ["1    10.0.0.1:80", "connected", "120 µs", "███ ", "750.0 ms"] {
             assert!(screen[2].contains(text), "{text}: {screen:#?}");
         }
         for text in ["2    10.0.0.2:80", "unreachable", "17 (2 KiB)", " 3 ", "the connection broke after"] {

@@ -1,5 +1,6 @@
 //! A quorum over any async function: it runs once for each node, and a rule decides on its results.
 
+mod admission;
 mod clients;
 mod future;
 mod peer;
@@ -12,6 +13,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tonic::Status;
 
+pub(crate) use self::admission::Admission;
 pub use self::clients::Clients;
 pub use self::future::{EachFuture, Stragglers};
 pub(crate) use self::peer::Peer;
@@ -35,6 +37,9 @@ type Function<'a, T, E> = Box<dyn FnMut(usize) -> BoxFuture<'static, Result<T, E
 /// the caller's task. When the call succeeds, those that have not finished, the *stragglers*, go on in tasks of their own
 /// until the deadline. When it fails or is dropped, they are dropped.
 ///
+/// Under overload, a call on a configuration is [refused](NodeErrorKind::Overloaded) as a whole, before any function runs.
+/// The calls that the functions make are never refused, unless a function moves them to another task.
+///
 /// The function may fail with any error type. [`NodeError::find_source`] returns the error. It always counts as
 /// [ambiguous](NodeError::is_ambiguous), because an earlier step of the function may have taken effect.
 #[must_use = "a call does nothing until a terminal such as `majority()` is awaited"]
@@ -43,12 +48,26 @@ pub struct Each<'a, T, E> {
     function: Function<'a, T, E>,
     classify: Option<fn(&E) -> ErrorClass>,
     options: Options,
+    /// Absent for clients that are not gorums' own.
+    admission: Option<Admission>,
 }
 
 impl<'a, T, E> Each<'a, T, E> {
     pub(crate) fn new(peers: Vec<Peer>, timeout: Option<Duration>, function: Function<'a, T, E>) -> Self {
         let options = Options { timeout, retry: None, stage: None, max_stragglers: 1024 };
-        Self { peers, function, classify: None, options }
+        Self { peers, function, classify: None, options, admission: None }
+    }
+
+    pub(crate) fn admitted_by(self, admission: Admission) -> Self {
+        Self { admission: Some(admission), ..self }
+    }
+
+    /// Sets whether the call is never refused as overloaded. See [`CallOptions::essential`](crate::CallOptions::essential).
+    pub fn essential(mut self, is_essential: bool) -> Self {
+        if let Some(admission) = &mut self.admission {
+            admission.is_essential = is_essential;
+        }
+        self
     }
 
     /// Ends the call and its stragglers after this time. The default is the timeout of the configuration, and 5 s for
@@ -105,14 +124,14 @@ impl<'a, T: 'static, E: Into<Box<dyn Error + Send + Sync>> + 'static> Each<'a, T
     }
 
     pub(crate) fn into_run(self) -> Run<'a, T> {
-        let Self { peers, mut function, classify, options } = self;
+        let Self { peers, mut function, classify, options, admission } = self;
         let function: Function<'a, T, Fault> = Box::new(move |target| {
             let running = function(target);
             let failed =
                 move |error: E| fault(classify.map(|class| class(&error)), Source::from(error.into()));
             Box::pin(async move { running.await.map_err(failed) })
         });
-        Run::new(peers, function, options)
+        Run::new(peers, function, options, admission)
     }
 
     /// Waits for the first success.

@@ -69,7 +69,8 @@ impl Retries {
         let is_wanted = self.policy.follows(error, attempts.failures + 1)
             && (self.requests.template.idempotent || !attempts.may_have_run)
             && self.requests.contains(target)
-            && !flight.node(target).channel().pool().closing().is_cancelled();
+            && !flight.node(target).channel().pool().closing().is_cancelled()
+            && flight.take_retry(target);
         if !is_wanted || flight.with_entry(|entry| entry.reopen(target, attempts.may_have_run)).is_none() {
             return false;
         }

@@ -189,7 +189,7 @@ impl<Req, Resp> Description<Req, Resp> {
             interceptors: chain.map(|chain| chain as Box<dyn ReplyChain<Resp>>),
             schedule: None,
         };
-        call.flight.admit(mode, prepare);
+        call.flight.admit(mode, self.options.essential == Some(true), prepare);
         call
     }
 

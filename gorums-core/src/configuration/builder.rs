@@ -166,8 +166,8 @@ impl ConfigurationBuilder {
         self
     }
 
-    /// Sets whether calls are refused as [`Overloaded`](NodeErrorKind::Overloaded) when they arrive faster than the nodes
-    /// answer them; they are by default. Turn this off only if you limit the calls in flight yourself.
+    /// Sets whether calls are refused as [`Overloaded`](NodeErrorKind::Overloaded) when they would miss their deadlines in the
+    /// queues of the nodes; they are by default. Turn this off only if you limit the calls in flight yourself.
     pub fn admission_control(mut self, enabled: bool) -> Self {
         self.options.admission_control = enabled;
         self

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 
-use crate::call::{Each, Peer};
+use crate::call::{Admission, Each, Peer};
 use crate::configuration::ConfigurationExt;
 use crate::link::node::Node;
 use crate::link::options::{CallOptions, Timeout};
@@ -45,12 +45,13 @@ impl ConfigurationExt {
             let of_pool = members.pool().options().call_options.as_deref().cloned().unwrap_or_default();
             Arc::new(CallOptions { metadata: Some(metadata), ..of_pool })
         });
+        let admission = Admission::new(members.clone(), std::any::type_name_of_val(&function));
         let start = move |index: usize| -> BoxFuture<'static, _> {
             let node = &members.nodes()[index];
             Box::pin(function(
                 with_metadata.clone().map_or_else(|| node.clone(), |options| node.with_call_options(options)),
             ))
         };
-        Each::new(peers, timeout, Box::new(start))
+        Each::new(peers, timeout, Box::new(start)).admitted_by(admission)
     }
 }

@@ -14,9 +14,9 @@ use crate::link::stats::NodeStats;
 /// A snapshot of a configuration, from [`Configuration::stats`]. It prints as a table:
 ///
 /// ```text
-/// node  address         state        latency   ping      owed  queued  bytes  sent    dropped  failed  missed  late  connections  refused  window   last error
-/// 1     10.0.0.1:8080   connected    120 µs    80.0 µs   3     0       0      120034  0        0       0       2     1            0        4194304  -
-/// 2     10.0.0.2:8080   unreachable  3.10 ms   1.20 ms   0     17      2120   80212   12       40      31      0     3            0        4194304  no connection, ..
+/// node  address         state        latency   ping      owed  queued  bytes  sent    dropped  failed  missed  late  connections  refused  wait    window   last error
+/// 1     10.0.0.1:8080   connected    120 µs    80.0 µs   3     0       0      120034  0        0       0       2     1            0        -       4194304  -
+/// 2     10.0.0.2:8080   unreachable  3.10 ms   1.20 ms   0     17      2120   80212   12       40      31      0     3            0        -       4194304  no connection, ..
 /// ```
 ///
 /// ```
@@ -73,8 +73,18 @@ impl NodeReport {
     }
 
     fn row(&self) -> [String; COLUMNS.len()] {
-        let NodeStats { queue, pending, missed, late_replies, connections, latency, ping, refused, window } =
-            self.stats;
+        let NodeStats {
+            queue,
+            pending,
+            missed,
+            late_replies,
+            connections,
+            latency,
+            ping,
+            refused,
+            wait,
+            window,
+        } = self.stats;
         let state = match self.state {
             NodeState::Idle => "idle",
             NodeState::Connected => "connected",
@@ -98,13 +108,14 @@ impl NodeReport {
             late_replies.to_string(),
             connections.to_string(),
             refused.to_string(),
+            time(Some(wait).filter(|wait| !wait.is_zero())),
             window.map_or_else(|| "-".to_owned(), |bytes| bytes.to_string()),
             self.last_error.as_ref().map_or_else(|| "-".to_owned(), ToString::to_string),
         ]
     }
 }
 
-const COLUMNS: [&str; 17] = [
+const COLUMNS: [&str; 18] = [
     "node",
     "address",
     "state",
@@ -120,6 +131,7 @@ const COLUMNS: [&str; 17] = [
     "late",
     "connections",
     "refused",
+    "wait",
     "window",
     "last error",
 ];

@@ -1,24 +1,52 @@
 //! Admission of whole calls: under overload, a call is refused before any node has its request.
 //!
 //! Nodes that shed requests by themselves each drop other ones, so that few calls reach a quorum and replicas drift apart.
-//! The caller decides once instead. Each method has its own [limiter] for each set of channels, so a slow method, shard or
-//! order key does not shut out the others.
+//! The caller decides once instead, by how long the call would wait. It has two sources for that, and believes the longer wait:
+//!
+//! - The nodes [report](crate::wire::LoadReport) their waits. They see the requests of all their clients.
+//! - A [meter] for each method and set of channels measures the caller's own calls. It also sees a full link, and works with
+//!   nodes that report nothing.
 
-mod limiter;
+pub(crate) mod meter;
 
 use std::collections::HashMap;
+use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use self::limiter::{Limiter, Start};
+use self::meter::{Meter, Outcome, Sample};
+use crate::essential;
 use crate::sync::Mutex;
 
 /// With more gates than this, a pool forgets those that no call or configuration uses.
 const KEPT: usize = 1024;
+/// The chance of a refusal rises from 0 to 1 as the wait goes through these shares of the call's time. A sharp limit would
+/// make all clients stop and start together. The rest of the time is a margin for stale reports.
+const REFUSING: Range<f64> = 0.7..0.9;
+/// Under overload, one retry is allowed for this many calls, as by gRPC's customary ratio of 0.1.
+const CALLS_PER_RETRY: u32 = 10;
+/// The retries that can be saved up.
+const MAX_RETRIES: u32 = 10;
+/// A refused call waits for this share of its time before it fails, so that callers that retry at once do not spin.
+const PAUSES_PER_TIMEOUT: u32 = 50;
+const MAX_PAUSE: Duration = Duration::from_secs(1);
 
-type Gate = Arc<Mutex<Limiter>>;
+/// What is known of the calls of one method on one set of channels.
+#[derive(Debug, Default)]
+struct GateState {
+    in_flight: usize,
+    meter: Meter,
+    /// Calls that have to be admitted before the budget for retries is full again.
+    retry_debt: u32,
+    /// Decisions by chance so far.
+    draws: u64,
+    /// For `each`: the method of a call that its function makes, once that method has been overloaded.
+    inner_method: Option<&'static str>,
+}
+
+type Gate = Arc<Mutex<GateState>>;
 
 /// The gates of a pool, by method and by the sorted ordinals of the channels.
 #[derive(Default)]
@@ -34,64 +62,145 @@ impl Gates {
     }
 }
 
+/// A call that asks to be admitted.
+pub(crate) struct Candidate {
+    pub(crate) method: &'static str,
+    pub(crate) now: Instant,
+    pub(crate) deadline: Instant,
+    /// How long it would wait for its quorum, by the reports of the nodes.
+    pub(crate) reported_wait: Duration,
+    /// It is measured, but never refused.
+    pub(crate) is_essential: bool,
+}
+
 /// The gates that the calls on one set of channels have used: a list that is read without a lock.
 #[derive(Debug, Default)]
 pub(crate) struct GateCache(OnceLock<Box<(&'static str, Gate, GateCache)>>);
 
 impl GateCache {
-    /// Decides on a call that starts `now`.
+    /// Admits or refuses a call.
     #[inline(always)]
-    pub(crate) fn enter(
+    pub(crate) fn enter(&self, gates: &Gates, ordinals: impl Fn() -> Vec<u32>, call: &Candidate) -> Ticket {
+        let gate = self.find(gates, call.method, ordinals).clone();
+        let mut state = gate.lock();
+        let is_calm = !state.meter.is_overloaded() && call.reported_wait.is_zero();
+        let ahead = (is_calm || state.admits(call)).then_some(state.in_flight);
+        if ahead.is_some() {
+            state.in_flight += 1;
+            state.retry_debt = state.retry_debt.saturating_sub(1);
+        }
+        drop(state);
+        Ticket { gate, started: call.now, ahead }
+    }
+
+    /// The method by whose reported wait an `each` with this name is admitted.
+    pub(crate) fn inner_method(
         &self,
         gates: &Gates,
-        method: &'static str,
+        name: &'static str,
         ordinals: impl Fn() -> Vec<u32>,
-        now: Instant,
-        deadline: Instant,
-    ) -> Ticket {
+    ) -> Option<&'static str> {
+        self.find(gates, name, ordinals).lock().inner_method
+    }
+
+    #[inline(always)]
+    fn find(&self, gates: &Gates, method: &'static str, ordinals: impl Fn() -> Vec<u32>) -> &Gate {
         let mut cache = self;
-        let gate = loop {
+        loop {
             let (name, gate, next) =
                 &**cache.0.get_or_init(|| Box::new((method, gates.get(method, ordinals()), Self::default())));
             if std::ptr::eq(*name, method) {
-                break gate.clone();
+                return gate;
             }
             cache = next;
-        };
-        let start = gate.lock().enter(now, deadline);
-        Ticket { gate, start }
+        }
+    }
+}
+
+impl GateState {
+    /// Decides on a call that has to expect a wait.
+    #[cold]
+    fn admits(&mut self, call: &Candidate) -> bool {
+        let Candidate { method, now, deadline, reported_wait, is_essential } = *call;
+        let measured = self.meter.estimate(self.in_flight, now).map(|estimate| estimate.corrected);
+        let wait = reported_wait.max(measured.unwrap_or_default());
+        let time = deadline - now;
+        let chance = (wait.div_duration_f64(time) - REFUSING.start) / (REFUSING.end - REFUSING.start);
+        // The wait varies enough to serve as a seed, and a test on a paused clock stays reproducible.
+        self.draws += 1;
+        let draw = fastrand::Rng::with_seed(u64::from(wait.subsec_nanos()) << 32 ^ self.draws).f64();
+        let is_refused = draw < chance && !is_essential && !essential::overrules_refusal(method);
+        if is_refused {
+            tracing::debug!(method, ?reported_wait, ?measured, ?time, "refused a call as overloaded");
+        }
+        !is_refused
     }
 }
 
 /// A call that was admitted or refused. It has to be [ended](Self::end).
 pub(crate) struct Ticket {
     gate: Gate,
-    /// Absent if the call was refused.
-    start: Option<Start>,
+    started: Instant,
+    /// How many calls were in flight before it. Absent if it was refused.
+    ahead: Option<usize>,
+}
+
+/// What a call says about the load.
+#[derive(Clone, Copy)]
+pub(crate) enum Ending {
+    /// The reply that decided it came at this time.
+    Answered(Instant),
+    /// It expired, or its caller gave it up, at this time.
+    Unanswered(Instant),
+    /// Nothing: it failed for another reason.
+    Unrelated,
 }
 
 impl Ticket {
     pub(crate) fn is_refused(&self) -> bool {
-        self.start.is_none()
+        self.ahead.is_none()
     }
 
-    /// How long a refused call waits for its error, so that callers that retry at once do not spin.
+    /// How long a refused call waits for its error.
     pub(crate) fn pause(timeout: Duration) -> Duration {
-        (timeout / 50).min(Duration::from_secs(1))
+        (timeout / PAUSES_PER_TIMEOUT).min(MAX_PAUSE)
     }
 
-    /// `decided` is the time of the reply that decided the call, or its deadline; `None` if the call says nothing about load.
-    #[inline(always)]
-    pub(crate) fn end(self, decided: Option<Instant>, deadline: Instant) {
-        self.gate.lock().leave(self.start.as_ref(), decided, deadline);
-    }
-
-    /// Ends a call that was dropped before it had an answer.
-    #[cold]
-    pub(crate) fn abandon(self, now: Instant, deadline: Instant) {
-        match &self.start {
-            Some(start) => self.gate.lock().abandon(start, now),
-            None => self.end(None, deadline),
+    /// Takes a retry from the budget. Retries are free unless the node reports a wait, or the caller has measured one.
+    pub(crate) fn take_retry(&self, node_reports_wait: bool) -> bool {
+        let mut state = self.gate.lock();
+        if !node_reports_wait && !state.meter.is_overloaded() {
+            return true;
         }
+        let is_allowed = state.retry_debt + CALLS_PER_RETRY <= MAX_RETRIES * CALLS_PER_RETRY;
+        if is_allowed {
+            state.retry_debt += CALLS_PER_RETRY;
+        } else {
+            tracing::debug!("no retry: the nodes are overloaded, and the budget is used up");
+        }
+        is_allowed
+    }
+
+    /// Returns a function that records an overloaded method which the function of an `each` calls.
+    pub(crate) fn inner_method_recorder(&self) -> impl Fn(&'static str) + Send + use<> {
+        let gate = self.gate.clone();
+        move |method| gate.lock().inner_method = Some(method)
+    }
+
+    #[inline(always)]
+    pub(crate) fn end(self, ending: Ending, deadline: Instant) {
+        if self.is_refused() {
+            return;
+        }
+        let state = &mut *self.gate.lock();
+        debug_assert!(state.in_flight > 0, "more calls have ended than were admitted");
+        state.in_flight -= 1;
+        let (ended, outcome) = match ending {
+            Ending::Answered(ended) => (ended, Outcome::InTime),
+            Ending::Unanswered(ended) => (ended, Outcome::Missed),
+            Ending::Unrelated => return,
+        };
+        let sample = Sample { arrived: self.started, ended, deadline, ahead: self.ahead, outcome };
+        state.meter.record(&sample, state.in_flight);
     }
 }

@@ -22,6 +22,8 @@ use tokio::time::Instant;
 
 pub(crate) use self::closing::{Hold, NEVER};
 use self::drops::DropLog;
+use self::load::ReportedLoad;
+pub(crate) use self::load::quorum_wait;
 use crate::id::NodeId;
 use crate::link::endpoint::{Endpoint, SharedQueue};
 use crate::link::flow::uploads::Uploads;
@@ -51,6 +53,7 @@ pub(crate) struct Channel {
     epochs: AtomicU32,
     uploads: Uploads,
     liveness: Liveness,
+    load: ReportedLoad,
     closed_at: OnceLock<Instant>,
     /// How many [`Hold`]s there are.
     holds: AtomicUsize,
@@ -111,6 +114,7 @@ impl Channel {
             epochs: AtomicU32::new(1),
             uploads: Uploads::default(),
             liveness,
+            load: ReportedLoad::default(),
             closed_at: OnceLock::new(),
             holds: AtomicUsize::new(0),
         }

@@ -64,6 +64,10 @@ impl Members {
         &self.ids
     }
 
+    pub(crate) fn roster(&self) -> &Roster {
+        &self.roster
+    }
+
     pub(crate) fn call_options(&self) -> Option<&Arc<CallOptions>> {
         self.call_options.as_ref()
     }

@@ -114,6 +114,7 @@ impl Published {
             ("gorums_node_lagging", f64::from(u8::from(self.endpoint.state() == NodeState::Lagging))),
             ("gorums_node_pending_calls", stats.pending as f64),
             ("gorums_node_queue_requests", stats.queue.queued as f64),
+            ("gorums_node_wait_seconds", stats.wait.as_secs_f64()),
             ("gorums_node_queue_bytes", stats.queue.queued_bytes as f64),
         ] {
             self.gauges.set(name, value);

@@ -55,6 +55,7 @@ pub struct CallOptions {
     pub(crate) timeout: Option<Timeout>,
     pub(crate) metadata: Option<Box<MetadataMap>>,
     pub(crate) wait_for_ready: Option<bool>,
+    pub(crate) essential: Option<bool>,
     pub(crate) overflow: Option<Overflow>,
     pub(crate) order_key: Option<u8>,
     pub(crate) retry: Option<Arc<Retry>>,
@@ -98,6 +99,29 @@ impl CallOptions {
     #[must_use]
     pub fn wait_for_ready(mut self, wait: bool) -> Self {
         self.wait_for_ready = Some(wait);
+        self
+    }
+
+    /// Sets whether calls are never refused as [overloaded](crate::NodeErrorKind::Overloaded); by default, they can be.
+    ///
+    /// Mark heartbeats, and calls that finish work which was admitted already: a second phase, a commit, the release of a
+    /// lock. They still wait at the nodes like other calls. Only unmarked calls limit the load, so leave one unmarked
+    /// that waits in the same queue.
+    ///
+    /// ```
+    /// # use gorums_core as gorums;
+    /// # trait Bank {
+    /// #     fn prepare(&self, _: u64) -> gorums::QuorumCall<u64, ()>;
+    /// #     fn commit(&self, _: u64) -> gorums::QuorumCall<u64, ()>;
+    /// # }
+    /// # async fn run(nodes: impl Bank, transfer: u64) -> Result<(), gorums::QuorumError> {
+    /// nodes.prepare(transfer).all().await?; // may be refused
+    /// nodes.commit(transfer).essential(true).all().await?;
+    /// # Ok(()) }
+    /// ```
+    #[must_use]
+    pub fn essential(mut self, is_essential: bool) -> Self {
+        self.essential = Some(is_essential);
         self
     }
 
@@ -155,6 +179,7 @@ impl CallOptions {
             timeout: self.timeout.or(defaults.timeout),
             metadata: joined(self.metadata, defaults.metadata.as_deref()),
             wait_for_ready: self.wait_for_ready.or(defaults.wait_for_ready),
+            essential: self.essential.or(defaults.essential),
             overflow: self.overflow.or(defaults.overflow),
             order_key: self.order_key.or(defaults.order_key),
             retry: self.retry.or_else(|| defaults.retry.clone()),
@@ -228,6 +253,11 @@ pub(crate) use common_options;
 /// The options of calls with one reply from each node.
 macro_rules! single_reply_options {
     () => {
+        /// Whether the call is never refused as overloaded. See [`CallOptions::essential`](crate::CallOptions::essential).
+        pub fn essential(self, is_essential: bool) -> Self {
+            self.describe(|description| description.options.essential = Some(is_essential))
+        }
+
         /// Asks nodes again after transient errors, where that is safe. See [`Retry`](crate::Retry).
         pub fn retry(self, retry: crate::link::options::Retry) -> Self {
             self.describe(|description| description.options.retry = Some(::std::sync::Arc::new(retry)))

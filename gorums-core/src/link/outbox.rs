@@ -14,8 +14,8 @@ use crate::link::flow::handlers::Flows;
 use crate::link::ids::Epoch;
 use crate::link::queue::Buffer;
 use crate::sync::Mutex;
+use crate::wire;
 use crate::wire::signal::Signal;
-use crate::wire::{self, LoadReport};
 
 #[derive(Default)]
 pub(crate) struct Outbox {
@@ -33,8 +33,6 @@ pub(crate) struct Outbox {
     /// An upload can go on over this stream. Written under the lock of the channel's uploads.
     has_uploads: AtomicBool,
     flows: Flows,
-    /// The last report of the peer.
-    peer_load: Mutex<LoadReport>,
 }
 
 #[derive(Default)]
@@ -83,14 +81,6 @@ impl Outbox {
 
     pub(crate) fn flows(&self) -> &Flows {
         &self.flows
-    }
-
-    pub(crate) fn set_peer_load(&self, report: LoadReport) {
-        *self.peer_load.lock() = report;
-    }
-
-    pub(crate) fn peer_load<T>(&self, read: impl FnOnce(&LoadReport) -> T) -> T {
-        read(&self.peer_load.lock())
     }
 
     pub(crate) fn set_has_uploads(&self, has_uploads: bool) {

@@ -2,9 +2,7 @@
 
 use std::sync::Arc;
 
-use tokio::time::Instant;
-
-use crate::link::admission::{GateCache, Gates, Ticket};
+use crate::link::admission::{Candidate, GateCache, Gates, Ticket};
 use crate::link::endpoint::Endpoint;
 use crate::link::ids::{Ordinal, Target};
 
@@ -37,15 +35,17 @@ impl Roster {
 
     /// Admits or refuses a call on these targets.
     #[inline(always)]
-    pub(crate) fn admit(
-        &self,
-        gates: &Gates,
-        method: &'static str,
-        now: Instant,
-        deadline: Instant,
-    ) -> Ticket {
-        let ordinals = || self.by_ordinal.iter().map(|(ordinal, _)| ordinal.0).collect();
-        self.gates.enter(gates, method, ordinals, now, deadline)
+    pub(crate) fn admit(&self, gates: &Gates, call: &Candidate) -> Ticket {
+        self.gates.enter(gates, || self.ordinals(), call)
+    }
+
+    /// The overloaded method that the function of the `each` with this name has called on these targets.
+    pub(crate) fn inner_method(&self, gates: &Gates, name: &'static str) -> Option<&'static str> {
+        self.gates.inner_method(gates, name, || self.ordinals())
+    }
+
+    fn ordinals(&self) -> Vec<u32> {
+        self.by_ordinal.iter().map(|(ordinal, _)| ordinal.0).collect()
     }
 
     #[inline]

@@ -95,8 +95,16 @@ impl MessageRouter {
 
     /// Leaves the queued requests to the next stream, and tells the peer.
     pub(super) fn retire(&mut self) {
+        self.forget_load();
         if !mem::replace(&mut self.is_retired, true) && self.peer_can_retire {
             self.outbox.control(MessageId::new(self.own, 0), wire::RETIRE);
+        }
+    }
+
+    /// Drops the last report of the peer, because this stream takes no more calls.
+    pub(super) fn forget_load(&self) {
+        if !self.is_retired {
+            self.channel.set_load(LoadReport::default());
         }
     }
 
@@ -172,7 +180,9 @@ impl MessageRouter {
                 self.go_away.is_received = true;
                 self.go_away.received.cancel();
             }
-            wire::LOAD => self.outbox.set_peer_load(LoadReport::read(&message.payload())),
+            // New calls go to the next stream.
+            wire::LOAD if self.is_retired => {}
+            wire::LOAD => self.channel.set_load(LoadReport::read(&message.payload())),
             _ => return self.signal(message),
         }
         true
@@ -288,6 +298,9 @@ impl MessageRouter {
         }
         if announces(headers, wire::FEATURE_BACKLOG) {
             self.request_credit.enforce();
+        }
+        if let Some(report) = LoadReport::from_headers(headers).filter(|_| !self.is_retired) {
+            self.channel.set_load(report);
         }
         if announces(headers, wire::FEATURE_CANCEL) {
             self.outbox.set_supports_cancel();

@@ -1,5 +1,6 @@
 //! Counters and gauges of a node.
 
+use std::collections::BTreeMap;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
@@ -53,6 +54,9 @@ pub struct NodeStats {
     pub ping: Option<Duration>,
     /// Calls for this node that were refused as [overloaded](NodeErrorKind::Overloaded).
     pub refused: u64,
+    /// How long requests wait at the node, by its own report: the longest wait of any method or order key. Zero unless the node
+    /// is [overloaded](NodeErrorKind::Overloaded), and for nodes that send no reports.
+    pub wait: Duration,
     /// How many bytes the node lets one stream have in flight: the most that it has granted to the stream that grew last.
     /// `None` before the first request, and without [lean frames](crate::ServerBuilder::lean_frames).
     pub window: Option<u64>,
@@ -67,6 +71,8 @@ pub(crate) struct Counters {
     late_replies: AtomicU64,
     connections: AtomicU64,
     refused: AtomicU64,
+    /// The waits that the node reports, by order key.
+    waits: Mutex<BTreeMap<u8, Duration>>,
     window: AtomicU64,
     /// The shortest ping of the connection, in nanoseconds.
     round_trip: AtomicU64,
@@ -119,6 +125,15 @@ impl Counters {
 
     pub(crate) fn refused(&self) {
         self.refused.fetch_add(1, Relaxed);
+    }
+
+    pub(crate) fn set_wait(&self, key: u8, wait: Duration) {
+        let mut waits = self.waits.lock();
+        if wait.is_zero() {
+            waits.remove(&key)
+        } else {
+            waits.insert(key, wait)
+        };
     }
 
     pub(crate) fn set_window(&self, bytes: usize) {
@@ -212,6 +227,7 @@ impl Counters {
             latency: self.latency(),
             ping: duration(&self.ping),
             refused: self.refused.load(Relaxed),
+            wait: self.waits.lock().values().max().copied().unwrap_or_default(),
             window: Some(self.window.load(Relaxed)).filter(|window| *window > 0),
         }
     }

@@ -87,6 +87,7 @@ pub(crate) fn describe() {
         ("gorums_node_lagging", "1 while the node does not keep up, and calls do not wait for it"),
         ("gorums_node_pending_calls", "Calls that wait for a reply of the node"),
         ("gorums_node_queue_requests", "Requests that wait to be sent"),
+        ("gorums_node_wait_seconds", "How long requests wait at the node while it is overloaded"),
         ("gorums_server_connections", "Connections that were accepted and are open"),
         ("gorums_server_streams", "Node streams"),
         ("gorums_server_handlers", "Handlers that wait for something"),

@@ -5,6 +5,7 @@
 use std::fmt;
 
 use crate::error::NodeError;
+use crate::essential;
 use crate::id::NodeId;
 use crate::quorum::gather::{Gather, gather};
 use crate::quorum::rule::{QuorumRule, Verdict};
@@ -129,7 +130,7 @@ pub struct Newest<Resp> {
 
 impl<Resp: Clone> Newest<Resp> {
     /// Returns the value once a quorum holds it. If that is not certain yet, calls `write`, which has to
-    /// write the value to a quorum.
+    /// write the value to a quorum. Its calls are [essential](crate::CallOptions::essential), because the read was admitted.
     ///
     /// # Errors
     ///
@@ -143,7 +144,8 @@ impl<Resp: Clone> Newest<Resp> {
         W: IntoFuture<Output = Result<T, E>>,
     {
         if self.needs_write_back {
-            write(self.value.clone()).await?;
+            let write = essential::within(&|_| {}, || write(self.value.clone()).into_future());
+            essential::scope(|_| {}, write).await?;
         }
         Ok(self.value)
     }

@@ -96,7 +96,6 @@ impl Active {
     }
 
     /// How the handler has ended.
-    #[cfg(feature = "metrics")]
     pub(crate) fn code(&self) -> Code {
         Code::from_i32(self.code.load(Relaxed))
     }

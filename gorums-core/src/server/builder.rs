@@ -193,6 +193,25 @@ impl ServerBuilder {
         self
     }
 
+    /// Limits how many handlers of a method run at once, across all clients. `method` is the full name, such as
+    /// `storage.Storage.Write`; a name that the server does not offer is logged as a warning. By default there is no limit.
+    ///
+    /// Use this instead of a semaphore in the handler. Further requests wait in the order of their arrival, and are dropped if
+    /// they are cancelled or expire meanwhile. So the server does no work that nobody waits for.
+    ///
+    /// A request of a `concurrent` method releases its turn while it waits, so later requests of its sender may start first.
+    /// A request of any other method keeps its turn. A handler counts until it returns, also while it waits for a call.
+    ///
+    /// ```
+    /// // The disk gains nothing from more than four writers.
+    /// let server = gorums_core::Server::builder().max_concurrent_handlers("storage.Storage.Write", 4);
+    /// ```
+    #[must_use]
+    pub fn max_concurrent_handlers(mut self, method: impl Into<String>, handlers: usize) -> Self {
+        self.methods = self.methods.max_concurrent_handlers(method, handlers);
+        self
+    }
+
     /// Sets how many requests of one stream may be in progress at the same time: 1,024 by default, and at
     /// least 1.
     ///

@@ -6,6 +6,7 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use http::HeaderMap;
 use tokio::task::yield_now;
@@ -19,12 +20,14 @@ use crate::id::MessageId;
 use crate::link::handling;
 use crate::link::queue::LocalRequest;
 use crate::link::serving::{Content, Dispatch, MAX_REPLY_BYTES, Request};
-use crate::server::active::{Facts, Metadata, RequestSlot};
+use crate::server::active::{Active, Facts, Metadata, RequestSlot};
 use crate::server::context::ServerContext;
 use crate::server::expiry::ExpiryTimer;
 use crate::server::handler::{Handler, Methods};
-use crate::server::memory::HandlerMemory;
+use crate::server::load::Measurement;
+use crate::server::memory::{HandlerMemory, Running};
 use crate::server::replier::Replier;
+use crate::server::reporter::Reporter;
 use crate::server::services::Services;
 use crate::server::session::Session;
 use crate::server::time_slice::TimeSlice;
@@ -38,8 +41,7 @@ pub(crate) struct Dispatcher {
     session: Arc<Session>,
     waiting: TurnQueue,
     expiry: ExpiryTimer,
-    /// The caller was told that it has reached the limit of handlers.
-    is_at_limit: bool,
+    reporter: Reporter,
     /// The method of the last request that was started.
     last: Option<usize>,
     /// The answer to requests that have expired behind it. On a slow node, thousands do so at once.
@@ -67,14 +69,15 @@ impl Drop for Dispatcher {
 impl Dispatcher {
     pub(crate) fn new(services: Services, session: Arc<Session>) -> Self {
         let offered = services.offered().clone();
-        let waiting = TurnQueue::default();
+        let (waiting, reporter) = (TurnQueue::default(), Reporter::new(services.overloads().clone()));
+        services.overloads().subscribe(session.weak_outbox());
         Self {
             services,
             methods: None,
             session,
             waiting,
             expiry: ExpiryTimer::default(),
-            is_at_limit: false,
+            reporter,
             last: None,
             expired: None,
             slot: RequestSlot::default(),
@@ -93,6 +96,12 @@ impl Dispatcher {
         if let Some(event) = event.filter(|event| !event.is_cancelled()) {
             self.after.push(Box::pin(event.cancelled_owned()));
         }
+        self
+    }
+
+    /// The caller has got this report with the headers.
+    pub(super) fn reported(mut self, report: LoadReport) -> Self {
+        self.reporter.assume_sent(report);
         self
     }
 
@@ -121,18 +130,18 @@ impl Dispatcher {
     }
 
     fn start_request(&mut self, request: Request, now: Instant, cx: &mut Context<'_>) {
-        let Request { id, content, deadline, .. } = request;
+        let Request { id, content, received, deadline, .. } = request;
         match content {
             Content::Received(message) => {
                 if let Ok(message) = Message::parse(&message) {
-                    self.start_handler(Opened::of(&message, deadline), now, cx);
+                    self.start_handler(Opened::of(&message, received, deadline), now, cx);
                 }
             }
             Content::Local(request) => {
                 let LocalRequest { method, payload, metadata, .. } = *request;
                 let metadata = metadata.map_or(Metadata::None, Metadata::Local);
                 self.start_handler(
-                    Opened { id, method: method.as_bytes(), payload, deadline, metadata },
+                    Opened { id, method: method.as_bytes(), payload, received, deadline, metadata },
                     now,
                     cx,
                 );
@@ -144,7 +153,7 @@ impl Dispatcher {
 
     #[inline(always)]
     fn start_handler(&mut self, request: Opened<'_>, now: Instant, cx: &mut Context<'_>) {
-        let Opened { id, method, payload, deadline, metadata } = request;
+        let Opened { id, method, payload, received, deadline, metadata } = request;
         let methods = self.methods.get_or_insert_with(|| self.services.methods());
         // Most requests are of the same method as the one before.
         let again = self.last.filter(|&last| methods.handler(last).name().as_bytes() == method);
@@ -183,10 +192,20 @@ impl Dispatcher {
             || (handler.start)(context, payload, replier, &mut self.memory, cx),
         );
         if let Some(running) = running {
-            self.session.spawn(id, turn, handling::scope(request.clone(), running));
+            self.spawn(found, &request, received, running);
         }
         self.slot.end(request);
         self.slice.ran(now);
+    }
+
+    /// Lets a handler of the method at `place` go on in a task of its own.
+    #[inline(never)]
+    fn spawn(&self, place: usize, request: &Arc<Active>, received: Instant, running: Running) {
+        let load = self.methods.as_ref().and_then(|methods| methods.handler(place).load());
+        let measurement =
+            load.map(|load| Measurement::begin(load, self.reporter.overloads(), request, received));
+        let (facts, handler) = (request.facts(), handling::scope(request.clone(), running));
+        self.session.spawn(facts.id, facts.turn, handler.map(|()| drop(measurement)));
     }
 
     /// Drops and answers the waiting requests whose deadlines have passed, so that their sender may send others.
@@ -195,12 +214,14 @@ impl Dispatcher {
             && let Some(now) = self.expiry.poll_due(earliest, cx)
         {
             let (session, status, mut count) = (&self.session, self.expiry_status(), 0_usize);
+            let waiting = self.waiting.len();
             self.waiting.expire(now, |request| {
                 // The answers to a caller that does not read must not pile up.
                 let has_room = session.reply_bytes() < MAX_REPLY_BYTES;
                 if has_room {
                     session.reply_status(request.id, request.content.method(), &status);
                     count += 1;
+                    self.reporter.record_loss(request, now, waiting - count);
                 }
                 has_room
             });
@@ -221,17 +242,6 @@ impl Dispatcher {
         }
         expired(self.methods.as_ref().zip(self.last).map(|(methods, last)| methods.handler(last).name()))
     }
-
-    /// Tells the caller when it reaches the limit of handlers, and when it is below again. So its errors can name the limit.
-    fn report_limit(&mut self) {
-        let is_at_limit = !self.session.has_room_for_handler();
-        if is_at_limit != self.is_at_limit && self.session.reply_bytes() < MAX_REPLY_BYTES {
-            self.is_at_limit = is_at_limit;
-            let (peer, limit) = (self.session.channel().address(), self.session.handler_limit());
-            tracing::debug!(%peer, limit, is_at_limit, "checked `max_concurrent_requests`");
-            self.session.report(&LoadReport { handler_limit: if is_at_limit { limit as u64 } else { 0 } });
-        }
-    }
 }
 
 /// What a handler needs of its request, wherever that came from.
@@ -239,16 +249,18 @@ struct Opened<'a> {
     id: MessageId,
     method: &'a [u8],
     payload: Payload,
+    received: Instant,
     deadline: Option<Instant>,
     metadata: Metadata,
 }
 
 impl<'a> Opened<'a> {
     #[inline(always)]
-    fn of(message: &Message<'a>, deadline: Option<Instant>) -> Self {
+    fn of(message: &Message<'a>, received: Instant, deadline: Option<Instant>) -> Self {
         Self {
             id: MessageId::from_wire(message.id()),
             method: message.method_bytes(),
+            received,
             deadline,
             metadata: message.with_metadata().map_or(Metadata::None, Metadata::Encoded),
             payload: Payload::Encoded(message.payload()),
@@ -285,14 +297,15 @@ impl Dispatch for Dispatcher {
 
     fn receive(&mut self, message: &Message<'_>, now: Instant, cx: &mut Context<'_>) {
         if self.is_free() {
-            self.start_handler(Opened::of(message, message.deadline(now)), now, cx);
+            self.start_handler(Opened::of(message, now, message.deadline(now)), now, cx);
         } else {
             self.waiting.push(Request::of(message, now));
         }
     }
 
     fn cancel(&mut self, id: MessageId) {
-        if !self.waiting.cancel(id) {
+        let others = self.waiting.len().saturating_sub(1);
+        if !self.waiting.cancel(id, |request| self.reporter.record_loss(request, Instant::now(), others)) {
             self.session.cancel(id);
         }
     }
@@ -328,13 +341,15 @@ impl Dispatch for Dispatcher {
             self.session.set_starting(true);
             while self.has_turn() {
                 let Some(request) = self.waiting.pop() else { break };
-                self.start_request(request, Instant::now(), cx);
+                let now = Instant::now();
+                self.reporter.record_turn(&request, now, self.waiting.len());
+                self.start_request(request, now, cx);
             }
         }
-        if !self.waiting.is_empty() || self.is_at_limit {
+        if !self.waiting.is_empty() || self.reporter.is_active() {
             self.drop_expired(cx);
-            self.report_limit();
-            if self.slice.is_spent() {
+            self.reporter.poll(&self.session, self.waiting.len(), self.next, cx);
+            if self.slice.is_spent() && !self.waiting.is_empty() {
                 // Wakes this task after the runtime has polled its sockets and timers.
                 let _ = pin!(yield_now()).poll(cx);
             }

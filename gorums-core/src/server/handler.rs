@@ -18,6 +18,8 @@ use crate::method::{CallType, Method, UploadMethod};
 use crate::server::context::ServerContext;
 use crate::server::flow::{Requests, ending_flow};
 use crate::server::interceptor::{AnyInterceptor, Facts, Interceptor, MessageType, intercepted};
+use crate::server::limit::limited;
+use crate::server::load::MethodLoad;
 use crate::server::memory::{HandlerMemory, Running};
 use crate::server::registry::Registry;
 use crate::server::replier::{Replier, Updates};
@@ -34,6 +36,8 @@ pub(crate) struct Handler {
     facts: Facts,
     idempotent: bool,
     concurrent: bool,
+    /// Only for methods with one request and one reply: the others take as long as their callers want, and are never refused.
+    load: Option<Arc<MethodLoad>>,
     /// To be called [while](crate::link::handling::within) the request is handled.
     pub(crate) start: Start,
 }
@@ -59,6 +63,10 @@ impl Handler {
     /// Whether it passes its turn on when it starts.
     pub(crate) fn is_concurrent(&self) -> bool {
         self.concurrent
+    }
+
+    pub(super) fn load(&self) -> Option<&Arc<MethodLoad>> {
+        self.load.as_ref()
     }
 
     /// The same method, started in another way.
@@ -101,6 +109,8 @@ pub struct Methods {
     table: Vec<Handler>,
     places: HashMap<&'static str, usize>,
     interceptors: Vec<Box<dyn AnyInterceptor>>,
+    /// How many handlers of a method may run at once.
+    limits: HashMap<String, usize>,
     /// Called when a server offers the methods.
     on_offer: Vec<OnOffer>,
 }
@@ -125,6 +135,14 @@ impl Methods {
     #[must_use]
     pub fn interceptor(mut self, interceptor: impl Interceptor) -> Self {
         self.add_interceptor(interceptor);
+        self
+    }
+
+    /// Limits how many handlers of a method run at once. See
+    /// [`ServerBuilder::max_concurrent_handlers`](crate::ServerBuilder::max_concurrent_handlers).
+    #[must_use]
+    pub fn max_concurrent_handlers(mut self, method: impl Into<String>, handlers: usize) -> Self {
+        self.limits.insert(method.into(), handlers);
         self
     }
 
@@ -164,6 +182,15 @@ impl Methods {
     /// Puts the interceptors around all methods, also around those that were added before them. Without
     /// interceptors, the methods stay as they are.
     pub(crate) fn finish(mut self) -> Arc<Self> {
+        let limit = |handler: Handler| match self.limits.remove(handler.name()) {
+            Some(limit) => limited(handler, limit),
+            None => handler,
+        };
+        self.table = self.table.into_iter().map(limit).collect();
+        for method in self.limits.keys() {
+            let offered: Vec<_> = self.table.iter().map(Handler::name).collect();
+            tracing::warn!(method, ?offered, "`max_concurrent_handlers` names a method that is not offered");
+        }
         #[cfg(feature = "metrics")]
         if let [only] = &*self.interceptors
             && let Some(measure) = (&**only as &dyn std::any::Any).downcast_ref::<crate::MeasureHandlers>()
@@ -278,7 +305,8 @@ impl Methods {
         let streaming = call_type == CallType::StreamingQuorumCall;
         let reply = if streaming { MessageType::of(&NOTHING) } else { MessageType::of(&method.response) };
         let facts = Facts { method: name, call_type, request: MessageType::of(&method.request), reply };
-        self.put(Handler { facts, idempotent, concurrent: method.is_concurrent(), start });
+        let load = matches!(call_type, CallType::Rpc | CallType::QuorumCall).then(|| MethodLoad::new(name));
+        self.put(Handler { facts, idempotent, concurrent: method.is_concurrent(), load, start });
     }
 
     fn put(&mut self, handler: Handler) {

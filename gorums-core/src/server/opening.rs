@@ -18,7 +18,7 @@ use crate::server::registry::{Caller, Claim};
 use crate::server::session::Peer;
 use crate::server::stream::Admitted;
 use crate::server::{Shared, identity};
-use crate::transport::{Hop, PeerCertificates, grpc_response, offered_features, write_status};
+use crate::transport::{Hop, PeerCertificates, announces, grpc_response, offered_features, write_status};
 use crate::wire;
 
 /// The other end of a connection: a client, or a proxy.
@@ -68,6 +68,9 @@ pub(super) async fn admit(server: &Shared, headers: HeaderMap, origin: &Origin) 
     let mut response = response(&origin.hop);
     response.headers_mut().insert(wire::ACCEPTED, HeaderValue::from(1));
     server.registry.identity().write(response.headers_mut());
+    if let Some(load) = admitted.load().to_header().filter(|_| announces(&headers, wire::FEATURE_BACKLOG)) {
+        response.headers_mut().insert(wire::LOAD_HEADER, load);
+    }
     let peer = Peer {
         address: origin.address,
         metadata: MetadataMap::from_headers(headers),

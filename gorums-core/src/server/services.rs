@@ -5,6 +5,7 @@ use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
 use crate::server::handler::Methods;
+use crate::server::load::Overloads;
 use crate::sync::Mutex;
 
 /// Where the dispatchers of a process find its methods.
@@ -18,6 +19,7 @@ pub(crate) struct Services {
     /// None before they are offered, and after they were withdrawn.
     methods: Arc<Mutex<Arc<Methods>>>,
     offered: CancellationToken,
+    overloads: Arc<Overloads>,
 }
 
 impl Services {
@@ -36,6 +38,10 @@ impl Services {
     /// Cancelled once the services are there.
     pub(crate) fn offered(&self) -> &CancellationToken {
         &self.offered
+    }
+
+    pub(super) fn overloads(&self) -> &Arc<Overloads> {
+        &self.overloads
     }
 
     pub(crate) fn methods(&self) -> Arc<Methods> {

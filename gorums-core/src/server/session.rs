@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{
     AtomicBool, AtomicU64, AtomicUsize,
     Ordering::{AcqRel, Acquire, Relaxed, SeqCst},
 };
+use std::sync::{Arc, Weak};
 use std::task::Waker;
 
 use bytes::BytesMut;
@@ -126,6 +126,10 @@ impl Session {
 
     pub(crate) fn outbox(&self) -> &Outbox {
         &self.outbox
+    }
+
+    pub(crate) fn weak_outbox(&self) -> Weak<Outbox> {
+        Arc::downgrade(&self.outbox)
     }
 
     /// Whether the caller is in this process.
@@ -250,6 +254,11 @@ impl Session {
         cancellations.get(&(id, turn)).and_then(Option::as_ref).is_some_and(CancellationToken::is_cancelled)
     }
 
+    /// Whether a handler of another attempt of the same call is running.
+    pub(crate) fn has_other_attempt(&self, id: MessageId, turn: u64) -> bool {
+        self.cancellations.lock().range((id, 0)..=(id, u64::MAX)).any(|((_, other), _)| *other != turn)
+    }
+
     /// The stream has ended: handlers are told, and nobody is there to get replies.
     pub(crate) fn close(&self) {
         self.is_closed.store(true, SeqCst);
@@ -302,12 +311,14 @@ impl Session {
         }
     }
 
-    /// Sends a report to the caller, if it understands them.
+    /// Whether the caller is there, and understands reports.
+    pub(crate) fn supports_reports(&self) -> bool {
+        self.supports_load.load(Relaxed) && !self.is_closed()
+    }
+
     pub(crate) fn report(&self, report: &LoadReport) {
-        if self.supports_load.load(Relaxed) {
-            let id = MessageId::new(self.channel.pool().pending().initiator(), 0);
-            self.outbox.push(|buf| report.write(id.to_wire(), buf));
-        }
+        let id = MessageId::new(self.channel.pool().pending().initiator(), 0);
+        self.outbox.push(|buf| report.write(id.to_wire(), buf));
     }
 
     /// Tells the caller that a streaming call has ended well, if it wants to know.

@@ -5,6 +5,7 @@ use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::pin::pin;
 
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::identity::NodeName;
@@ -18,6 +19,7 @@ use crate::server::fence::{Fence, Handover};
 use crate::server::registry::{Caller, Claim, Registration};
 use crate::server::session::{Peer, Session};
 use crate::transport::{Duplex, TransportError};
+use crate::wire::LoadReport;
 
 /// A stream that has its place among those of the server.
 pub(super) struct Admitted {
@@ -27,6 +29,8 @@ pub(super) struct Admitted {
     /// Cancelled when the requests of the stream that this one follows have had their turns.
     after: Option<CancellationToken>,
     hold: Option<Hold>,
+    /// The report that goes with the headers of the response.
+    load: LoadReport,
 }
 
 impl Admitted {
@@ -50,19 +54,25 @@ impl Admitted {
         let hold = main.as_ref().and_then(|main| main.node.as_ref()).map(|node| node.channel().hold());
         let caller = main.unwrap_or_else(|| Caller { claim, node: registration.node().cloned() });
         fence.set_caller(caller.clone());
-        Self { fence, registration, caller, after, hold }
+        let (load, _) = server.services.overloads().report(Instant::now());
+        Self { fence, registration, caller, after, hold, load }
     }
 
     pub(super) fn caller(&self) -> &Caller {
         &self.caller
     }
 
+    pub(super) fn load(&self) -> &LoadReport {
+        &self.load
+    }
+
     pub(super) fn start(self, server: &Shared, peer: Peer, duplex: Duplex) -> NodeStream {
-        let Self { fence, registration, caller, after, hold } = self;
+        let Self { fence, registration, caller, after, hold, load } = self;
         let channel = registration.channel().clone();
         let (outbox, registry) = (channel.open_stream(), Some(server.registry.clone()));
         let session = Session::new(peer, channel.clone(), outbox.clone(), server.tasks.clone(), registry);
-        let dispatcher = Dispatcher::new(server.services.clone(), session.clone()).after(after);
+        let dispatcher =
+            Dispatcher::new(server.services.clone(), session.clone()).after(after).reported(load);
         let (passed, headers) = (dispatcher.passed(), session.peer().metadata.as_ref());
         let mut router = MessageRouter::new(channel, outbox, Some(Box::new(dispatcher)));
         #[cfg(feature = "testing")]

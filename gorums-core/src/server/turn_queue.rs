@@ -43,6 +43,11 @@ impl TurnQueue {
         self.requests.is_empty()
     }
 
+    /// How many requests wait.
+    pub(crate) fn len(&self) -> usize {
+        self.requests.len() - self.cancelled
+    }
+
     /// The size of the requests.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
@@ -103,13 +108,14 @@ impl TurnQueue {
         }
     }
 
-    /// Forgets a request. False if it does not wait here.
-    pub(crate) fn cancel(&mut self, id: MessageId) -> bool {
+    /// Forgets a request. `show` sees it first. False if it does not wait here.
+    pub(crate) fn cancel(&mut self, id: MessageId, show: impl FnOnce(&Request)) -> bool {
         let Some(position) = self.position(id) else { return false };
         let request = &mut self.requests[position];
         if matches!(request.content, Content::Cancelled) {
             return false;
         }
+        show(request);
         let size = vacate(request);
         self.bytes -= size;
         self.cancelled += 1;
@@ -229,7 +235,7 @@ mod tests {
         for number in 1..100_000 {
             waiting.push(request(number));
             if number % 10 != 0 {
-                assert!(waiting.cancel(id(number)));
+                assert!(waiting.cancel(id(number), |_| {}));
             }
         }
         assert!(waiting.requests.len() < 25_000, "{} for 10,000", waiting.requests.len());
@@ -281,11 +287,12 @@ mod tests {
                     Step::Pop => prop_assert_eq!(waiting.pop().map(|request| request.id), model.pop_front().map(id)),
                     Step::Cancel(number) => {
                         let found = model.iter().position(|&waits| waits == number);
-                        prop_assert_eq!(waiting.cancel(id(number)), found.is_some());
+                        prop_assert_eq!(waiting.cancel(id(number), |_| {}), found.is_some());
                         found.and_then(|position| model.remove(position));
                     }
                     Step::Waste(bytes) => waiting.note_unused_bytes(bytes),
                 }
+                prop_assert_eq!(waiting.len(), model.len());
                 prop_assert_eq!(waiting.bytes(), model.iter().map(|number| *number as usize % 7).sum::<usize>());
             }
             let rest: Vec<_> = std::iter::from_fn(|| waiting.pop().map(|request| request.id)).collect();

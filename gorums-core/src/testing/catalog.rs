@@ -28,7 +28,7 @@ listed! {
 
 listed! {
     /// Each field of [`CallOptions`].
-    CallOption: Timeout, Metadata, WaitForReady, Overflow, OrderKey, Retry, Mailbox
+    CallOption: Timeout, Metadata, WaitForReady, Overflow, OrderKey, Retry, Mailbox, Essential
 }
 
 impl From<CallType> for CallKind {
@@ -48,7 +48,8 @@ impl From<CallType> for CallKind {
 impl CallOption {
     /// The options that are set.
     pub fn of(options: &CallOptions) -> impl Iterator<Item = Self> + use<> {
-        let CallOptions { timeout, metadata, wait_for_ready, overflow, order_key, retry, mailbox } = options;
+        let CallOptions { timeout, metadata, wait_for_ready, overflow, order_key, retry, mailbox, essential } =
+            options;
         let all = [
             (Self::Timeout, timeout.is_some()),
             (Self::Metadata, metadata.is_some()),
@@ -57,6 +58,7 @@ impl CallOption {
             (Self::OrderKey, order_key.is_some()),
             (Self::Retry, retry.is_some()),
             (Self::Mailbox, mailbox.is_some()),
+            (Self::Essential, essential.is_some()),
         ];
         all.into_iter().filter_map(|(option, is_set)| is_set.then_some(option))
     }

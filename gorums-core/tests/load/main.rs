@@ -9,7 +9,10 @@
 
 mod deadlines;
 mod distance;
+mod limit;
+mod operations;
 mod overload;
+mod shapes;
 mod slow_minority;
 mod slow_node;
 mod world;

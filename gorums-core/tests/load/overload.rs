@@ -10,14 +10,14 @@ use tokio::time::{sleep, timeout};
 
 use crate::world::{Kind, Log, MS, Outcome, PARALLEL, SECOND, SERIAL, SHARED, Work, World, call};
 
-/// Overload for 70 s, and then half the capacity.
+/// Overload for 70 s, and then half the capacity. That drains a queue of most of a timeout within two timeouts.
 async fn overload(size: usize, clients: u64, (method, millis): (&'static Kind, u32), rate: f64) {
     let world = World::new(size);
     let capacity = if method.name() == SERIAL.name() { 200 * clients as usize } else { 200 };
     assert!(rate > capacity as f64);
     let logs = join_all((0..clients).map(async |client| {
         let (nodes, log) = (world.client().await, Log::new());
-        for (rate, seconds) in [(rate, 70), (capacity as f64 / 2.0, 8)] {
+        for (rate, seconds) in [(rate, 70), (capacity as f64 / 2.0, 13)] {
             log.offer(rate / clients as f64, seconds, (clients > 1).then_some(client), || {
                 call(&nodes, method, millis, 0)
             })
@@ -31,7 +31,7 @@ async fn overload(size: usize, clients: u64, (method, millis): (&'static Kind, u
     let sum = |from, to, outcome: usize| logs.iter().map(|log| log.counts(from..to)[outcome]).sum::<usize>();
     let least = logs.iter().map(|log| log.counts(40..70)[0]).min().unwrap() as f64 * clients as f64
         / (30 * capacity) as f64;
-    let after = logs.iter().flat_map(|log| log.latencies(Outcome::Ok, 75..99)).max().unwrap();
+    let after = logs.iter().flat_map(|log| log.latencies(Outcome::Ok, 80..99)).max().unwrap();
     let (useful, failed) = (sum(40, 70, 0) / 30, sum(0, 99, 2));
     let figures = format!("{useful}/s, least share {least:.2}, {failed} failed, {after:?} afterwards");
     eprintln!("{} at {rate}/s, {clients} clients: {figures}", method.name());

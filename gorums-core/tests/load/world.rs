@@ -30,6 +30,8 @@ pub static SERIAL: Kind = Method::prost("load.Node.Serial", CallType::QuorumCall
 pub static SHARED: Kind = Method::prost("load.Node.Shared", CallType::QuorumCall);
 /// Only waits.
 pub static PARALLEL: Kind = Method::prost("load.Node.Parallel", CallType::QuorumCall);
+/// The same, and may be retried.
+pub static IDEMPOTENT: Kind = Method::prost("load.Node.Idempotent", CallType::QuorumCall).idempotent();
 
 pub struct Node {
     workers: Semaphore,
@@ -43,7 +45,9 @@ impl Service for Served {
     const NAME: &'static str = "load.Node";
 
     fn register(self, methods: &mut Methods) {
-        for (method, releases, workers) in [(&SERIAL, false, 0), (&SHARED, true, 1), (&PARALLEL, true, 0)] {
+        for (method, releases, workers) in
+            [(&SERIAL, false, 0), (&SHARED, true, 1), (&PARALLEL, true, 0), (&IDEMPOTENT, true, 0)]
+        {
             methods.two_way(method, &self.0, move |node, ctx, work| async move {
                 let left = ctx.remaining().unwrap().as_millis() as u64;
                 if releases {

@@ -337,6 +337,9 @@ impl Calling {
         if planned.waits_for_ready {
             options = options.wait_for_ready(true);
         }
+        if planned.is_essential {
+            options = options.essential(true);
+        }
         if planned.order_key != 0 {
             options = options.order_key(planned.order_key);
         }

@@ -11,7 +11,7 @@ use ratatui::buffer::{Buffer, Cell};
 
 use super::*;
 
-const WIDTH: u16 = 130;
+const WIDTH: u16 = 140;
 const HEIGHT: u16 = 6;
 /// The size of a character.
 const CELL: (f64, f64) = (7.8, 18.0);

@@ -16,6 +16,7 @@ use tracing::Instrument;
 
 use crate::call::decision::{NodeResult, Results};
 use crate::call::each::Function;
+use crate::call::each::admission::Admission;
 use crate::call::each::peer::{Peer, Permit};
 use crate::call::expiry::Expiry;
 use crate::call::stage::{Selection, Stage, WouldDecide};
@@ -57,6 +58,9 @@ pub(crate) struct Run<'a, T: 'static> {
     /// Why the call fails, if it ends without a result.
     failure: QuorumErrorKind,
     has_succeeded: bool,
+    admission: Option<Admission>,
+    /// Set if the call was refused as overloaded: the pause before its error.
+    refusal: Option<Pin<Box<Sleep>>>,
     rng: fastrand::Rng,
 }
 
@@ -92,7 +96,12 @@ impl<T> Future for Attempt<T> {
 }
 
 impl<'a, T> Run<'a, T> {
-    pub(super) fn new(peers: Vec<Peer>, function: Function<'a, T, Fault>, options: Options) -> Self {
+    pub(super) fn new(
+        peers: Vec<Peer>,
+        function: Function<'a, T, Fault>,
+        options: Options,
+        admission: Option<Admission>,
+    ) -> Self {
         let seed = match peers.first() {
             Some(Peer::Node(node)) => node.channel().pool().options().jitter_seed,
             _ => None,
@@ -114,6 +123,8 @@ impl<'a, T> Run<'a, T> {
             failures: 0,
             failure: QuorumErrorKind::Incomplete,
             has_succeeded: false,
+            admission,
+            refusal: None,
             rng: seed.map_or_else(fastrand::Rng::new, fastrand::Rng::with_seed),
         }
     }
@@ -123,7 +134,14 @@ impl<'a, T> Run<'a, T> {
         self.started = Instant::now();
         self.expiry =
             Expiry::new(self.options.timeout.and_then(|timeout| self.started.checked_add(timeout)), true);
-        let left = self.deadline().map(|deadline| deadline - self.started);
+        let (now, deadline) = (self.started, self.deadline());
+        if let Some(pause) =
+            self.admission.as_mut().and_then(|admission| admission.refuses(quorum, now, deadline))
+        {
+            self.refusal = Some(Box::pin(sleep(pause)));
+            return;
+        }
+        let left = deadline.map(|deadline| deadline - now);
         let Some(stage) = self.options.stage else {
             return (0..self.nodes.len()).for_each(|target| self.ask(target));
         };
@@ -149,7 +167,12 @@ impl<'a, T> Run<'a, T> {
         let (now, NodeRun { peer, state, attempts, .. }) = (Instant::now(), &mut self.nodes[target]);
         (*state, *attempts) = (State::Running(now), attempts.saturating_add(1));
         let limit = self.options.retry.and_then(|retry| retry.attempt_deadline(now));
-        let (peer, running) = (peer.clone(), handling::detached(|| (self.function)(target)));
+        let mut start = || handling::detached(|| (self.function)(target));
+        let running = match &self.admission {
+            Some(admission) => admission.run(start),
+            None => start(),
+        };
+        let peer = peer.clone();
         let running = Box::pin(async move {
             let result = until(limit, running).await;
             peer.record_result(result.as_ref().err(), now.elapsed());
@@ -187,6 +210,9 @@ impl<'a, T> Run<'a, T> {
                 if let Some(result) = self.settle(target, result) {
                     return Poll::Ready(Some(NodeReply { node: self.ids[target], result }));
                 }
+            } else if let Some(pause) = &mut self.refusal {
+                ready!(pause.poll_unpin(cx));
+                self.stop(&NodeErrorKind::Overloaded);
             } else {
                 self.failure = ready!(self.expiry.poll(None, cx));
                 self.stop(&self.failure.given(&[]).1);
@@ -201,7 +227,10 @@ impl<'a, T> Run<'a, T> {
         permit.take().into_iter().for_each(|permit| permit.finish(result.is_ok()));
         match (&result, self.options.retry) {
             (Ok(_), _) => (*state, self.successes) = (State::Succeeded, self.successes + 1),
-            (Err(error), Some(retry)) if retry.follows(error, *attempts) => {
+            (Err(error), Some(retry))
+                if retry.follows(error, *attempts)
+                    && self.admission.as_ref().is_none_or(|admission| admission.take_retry(target)) =>
+            {
                 *state = State::Paused(error.clone());
                 self.pauses
                     .push(Box::pin(sleep(retry.wait(*attempts, self.rng.f64())).map(move |()| target)));
@@ -221,6 +250,9 @@ impl<'a, T> Run<'a, T> {
             *permit = None;
             self.unreported.push_back(match state {
                 State::Succeeded | State::Failed => continue,
+                State::Unasked if self.refusal.is_some() => {
+                    peer.error(Fault::unsent(NodeErrorKind::Overloaded, None))
+                }
                 State::Unasked => peer.error(Fault::unsent(NodeErrorKind::Cancelled, None)),
                 State::Paused(error) => error.clone(),
                 State::Running(since) => {
@@ -237,6 +269,7 @@ impl<'a, T> Run<'a, T> {
 
     /// Ends a call that lacks the `needed` successes. Its error names every node that has not succeeded.
     pub(super) fn fail(&mut self, needed: usize) -> QuorumError {
+        self.admission.iter_mut().for_each(|admission| admission.end(false));
         self.stop(&self.failure.given(&[]).1);
         let errors = mem::take(&mut self.unreported).into();
         QuorumError::new(self.failure, "each", (needed, self.successes, self.ids.len()), errors)
@@ -245,6 +278,7 @@ impl<'a, T> Run<'a, T> {
     /// Marks the call as a success. From now on, its functions outlive it.
     pub(crate) fn record_success(&mut self) {
         self.has_succeeded = true;
+        self.admission.iter_mut().for_each(|admission| admission.end(true));
         self.expiry.release_handler();
     }
 

@@ -6,14 +6,20 @@ use tokio::time::{Instant, sleep};
 
 use super::{CLOCK_TOLERANCE, Flight, Kind, Phase, Refusal};
 use crate::error::NodeErrorKind;
-use crate::link::admission::Ticket;
+use crate::link::admission::{Candidate, Ending, Ticket};
+use crate::link::channel::quorum_wait;
 use crate::link::entry::{Entry, Mode};
 use crate::link::ids::Target;
 
 impl Flight {
     /// Puts the call into the table, unless it is refused. `prepare` changes its new entry.
     #[inline(always)]
-    pub(in crate::call) fn admit(&mut self, mode: Mode, prepare: impl FnOnce(&mut Entry)) {
+    pub(in crate::call) fn admit(
+        &mut self,
+        mode: Mode,
+        is_essential: bool,
+        prepare: impl FnOnce(&mut Entry),
+    ) {
         let Some(pool) = self.targets.iter().next().map(|node| node.channel().pool()) else { return };
         let (roster, now, deadline) = (self.targets.roster(), self.started, self.deadline());
         let is_controlled = match self.kind {
@@ -21,11 +27,16 @@ impl Flight {
             // Their durations say nothing about a queue.
             Kind::Streaming | Kind::Upload | Kind::OneWay => false,
         };
-        if let (true, Some(roster), Some(deadline)) = (is_controlled, &roster, deadline)
-            && self.ticket.insert(roster.admit(&pool.gates, self.method, now, deadline)).is_refused()
-        {
-            self.targets.iter().for_each(|node| node.counters().refused());
-            return self.refuse(NodeErrorKind::Overloaded, Some(Ticket::pause(deadline - now)));
+        if let (true, Some(roster), Some(deadline)) = (is_controlled, &roster, deadline) {
+            // If the rule does not count, one node may be enough for it.
+            let needed = if let Mode::Counted(tally) = &mode { tally.needed() } else { 1 };
+            let (method, channels) = (self.method, self.targets.iter().map(|node| &**node.channel()));
+            let reported_wait = quorum_wait(channels, Some(method), needed);
+            let call = Candidate { method, now, deadline, reported_wait, is_essential };
+            if self.ticket.insert(roster.admit(&pool.gates, &call)).is_refused() {
+                self.targets.iter().for_each(|node| node.counters().refused());
+                return self.refuse(NodeErrorKind::Overloaded, Some(Ticket::pause(deadline - now)));
+            }
         }
         let registered = pool.pending().register(|entry| {
             entry.begin(roster, mode, now);
@@ -52,16 +63,25 @@ impl Flight {
     #[inline(always)]
     pub(super) fn end_ticket(&mut self, answered: Option<Instant>, is_complete: bool) {
         let (Some(ticket), Some(deadline)) = (self.ticket.take(), self.deadline()) else { return };
+        let answered = answered.map_or(Ending::Unrelated, Ending::Answered);
         if is_complete && self.counts.successes > 0 {
             return ticket.end(answered, deadline);
         }
         let now = Instant::now();
-        if now + CLOCK_TOLERANCE >= deadline {
-            ticket.end(Some(deadline), deadline);
+        let ending = if now + CLOCK_TOLERANCE >= deadline {
+            Ending::Unanswered(deadline)
         } else if !is_complete && self.counts() == (0, 0) {
-            ticket.abandon(now, deadline);
+            Ending::Unanswered(now)
         } else {
-            ticket.end(answered, deadline);
-        }
+            answered
+        };
+        ticket.end(ending, deadline);
+    }
+
+    /// Takes a retry for this target from the budget.
+    pub(in crate::call) fn take_retry(&self, target: Target) -> bool {
+        self.ticket
+            .as_ref()
+            .is_none_or(|ticket| ticket.take_retry(self.node(target).channel().reports_wait()))
     }
 }

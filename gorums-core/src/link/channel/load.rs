@@ -1,9 +1,21 @@
 //! What the node has reported of its load.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
 
 use super::Channel;
 use crate::error::Source;
+use crate::sync::Mutex;
+use crate::wire::LoadReport;
+
+/// The last report on the current stream of a channel.
+#[derive(Default)]
+pub(super) struct ReportedLoad {
+    report: Mutex<LoadReport>,
+    /// Whether `report` has any wait. Each call reads this.
+    has_wait: AtomicBool,
+}
 
 /// A call got no answer while the node started no more handlers for this caller.
 #[derive(Debug, thiserror::Error)]
@@ -16,9 +28,49 @@ struct HandlerLimit {
 }
 
 impl Channel {
+    pub(crate) fn set_load(&self, report: LoadReport) {
+        self.counters().set_wait(self.key, Duration::from_micros(report.longest_wait));
+        self.load.has_wait.store(report.turn_wait > 0 || !report.method_waits.is_empty(), Relaxed);
+        *self.load.report.lock() = report;
+    }
+
+    /// Whether the node reports a wait for any method.
+    #[inline]
+    pub(crate) fn reports_wait(&self) -> bool {
+        self.load.has_wait.load(Relaxed)
+    }
+
+    /// How long the answer to a request of this method would be delayed, with the round trip. Zero if the node reports no wait.
+    pub(crate) fn reported_wait(&self, method: Option<&str>) -> Duration {
+        let wait = self.load.report.lock().wait(method);
+        if wait.is_zero() { wait } else { wait.saturating_add(self.counters().round_trip()) }
+    }
+
     /// Why requests wait at the node, if it has given a reason.
     pub(crate) fn delayed_because(&self) -> Option<Source> {
-        let limit = self.streams().last()?.peer_load(|report| report.handler_limit);
+        let limit = self.load.report.lock().handler_limit;
         (limit > 0).then(|| Arc::new(HandlerLimit { limit }) as Source)
     }
+}
+
+/// The wait of a node that a call does not need counts for at most this many times that of its quorum. So replicas of
+/// about the same speed stay alike, while a slow minority only shortens the queues of the others.
+const STRAGGLER_FACTOR: u32 = 2;
+
+/// The wait by which a call on these channels is admitted, if it needs `needed` of their nodes.
+#[inline]
+pub(crate) fn quorum_wait<'a>(
+    channels: impl Iterator<Item = &'a Channel> + Clone,
+    method: Option<&str>,
+    needed: usize,
+) -> Duration {
+    if !channels.clone().any(Channel::reports_wait) {
+        return Duration::ZERO;
+    }
+    // A node that is down reports nothing, but is no help either.
+    let connected = channels.filter(|channel| channel.is_up());
+    let mut waits: Vec<_> = connected.map(|channel| channel.reported_wait(method)).collect();
+    waits.sort_unstable();
+    let of_quorum = waits.get(needed.saturating_sub(1)).copied().unwrap_or_default();
+    waits.last().map_or(of_quorum, |&longest| longest.min(of_quorum.saturating_mul(STRAGGLER_FACTOR)))
 }

@@ -20,6 +20,9 @@ use crate::link::redial::Backoff;
 /// [`Backoff`] sets the pauses between attempts. They grow exponentially, with full jitter, so that callers
 /// that failed together do not retry together.
 ///
+/// While a node is [overloaded](crate::NodeErrorKind::Overloaded), retries have a budget: one for every ten calls of the
+/// method, and ten that can be saved up. Without budget, the failure stands.
+///
 /// Only rpcs and quorum calls are retried. One-way and streaming calls are not, nor are
 /// [staged](crate::QuorumCall::staged) ones, which ask the next node instead. Unsent requests, and idempotent
 /// ones whose connection broke, are sent after a reconnect even without a `Retry`.

@@ -205,6 +205,7 @@ impl<T: Transport> Driver<T> {
     /// the cause, and not a mere cancellation.
     pub(crate) fn end(&mut self, end: &End) -> Option<Box<dyn Dispatch>> {
         self.has_ended = true;
+        self.router.forget_load();
         let unanswered = self.transport.abandon(end);
         let (channel, epoch) = (self.channel(), self.epoch());
         let pool = channel.pool();

@@ -114,6 +114,7 @@ pub struct Options {
     /// The number of the call travels in its metadata, so that its request can be empty.
     pub has_metadata: bool,
     pub waits_for_ready: bool,
+    pub is_essential: bool,
     pub overflow: Option<Overflow>,
     pub order_key: u8,
     pub retry: Option<Retries>,
@@ -361,6 +362,7 @@ impl Options {
                 }
                 CallOption::Metadata => options.has_metadata = chance(0.5),
                 CallOption::WaitForReady => options.waits_for_ready = chance(0.6),
+                CallOption::Essential => options.is_essential = chance(0.3),
                 CallOption::Overflow if matches!(shape, Shape::Unicast { .. } | Shape::Multicast { .. }) => {
                     let all = [Overflow::Wait, Overflow::Fail, Overflow::DropNewest, Overflow::DropOldest];
                     options.overflow = Some(one_of(&all));

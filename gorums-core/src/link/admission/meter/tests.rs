@@ -1,0 +1,109 @@
+use super::*;
+
+const MS: Duration = Duration::from_millis(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
+
+struct Feed {
+    meter: Meter,
+    now: Instant,
+}
+
+impl Feed {
+    fn new() -> Self {
+        let mut feed = Self { meter: Meter::default(), now: Instant::now() + 10 * TIMEOUT };
+        feed.run(200, 0, |_| (20, Outcome::InTime));
+        feed
+    }
+
+    /// Ends `count` requests, 200 a second. `end` gives the latency of each in milliseconds, and its outcome.
+    fn run(&mut self, count: u32, unanswered: usize, end: impl Fn(u32) -> (u32, Outcome)) {
+        for number in 0..count {
+            self.now += 5 * MS;
+            let (millis, outcome) = end(number);
+            let (ended, arrived) = (self.now, self.now - millis * MS);
+            let sample =
+                Sample { arrived, ended, deadline: arrived + TIMEOUT, ahead: Some(unanswered), outcome };
+            self.meter.record(&sample, unanswered);
+            self.meter.estimate(unanswered, ended);
+        }
+    }
+
+    fn overloaded() -> Self {
+        let mut feed = Self::new();
+        feed.run(100, 200, |_| (1010, Outcome::Late));
+        assert!(feed.meter.is_overloaded());
+        feed
+    }
+
+    fn gain(&self) -> f64 {
+        self.meter.overload.as_ref().unwrap().gain
+    }
+}
+
+#[test]
+fn a_long_wait_that_fits_is_no_overload() {
+    let mut feed = Feed::new();
+    feed.run(2000, 198, |number| ((20 + 4 * number).min(990), Outcome::InTime));
+    assert!(!feed.meter.is_overloaded());
+}
+
+#[test]
+fn stalls_and_long_polls_are_no_overload() {
+    let mut feed = Feed::new();
+    feed.run(1000, 200, |_| (1000, Outcome::Missed));
+    assert!(!feed.meter.is_overloaded());
+    feed.run(5000, 200, |number| {
+        if number % 5 > 0 { (1000, Outcome::Missed) } else { (number * 77 % 1000, Outcome::InTime) }
+    });
+    assert!(!feed.meter.is_overloaded());
+}
+
+/// Each caller takes the first of three answers, and cancels the others.
+#[test]
+fn requests_that_another_node_has_answered_are_no_overload() {
+    for millis in [20, 300] {
+        let mut feed = Feed { meter: Meter::default(), ..Feed::new() };
+        feed.run(3000, 60, |number| {
+            (millis, if number % 3 == 0 { Outcome::InTime } else { Outcome::Missed })
+        });
+        assert!(!feed.meter.is_overloaded());
+    }
+}
+
+#[test]
+fn callers_that_give_up_early_raise_the_first_gain() {
+    let mut feed = Feed::new();
+    feed.run(100, 50, |number| (20 + 2 * number, Outcome::InTime));
+    feed.run(60, 50, |_| (250, Outcome::Missed));
+    assert!((4.0 * FIRST_GAIN - feed.gain()).abs() < 0.01, "{}", feed.gain());
+}
+
+#[test]
+fn a_queue_that_is_far_too_long_is_an_overload_before_the_first_miss() {
+    let mut feed = Feed::new();
+    feed.run(80, 1000, |number| (20 + 5 * number, Outcome::InTime));
+    assert!(feed.meter.is_overloaded());
+}
+
+#[test]
+fn the_wait_follows_littles_law() {
+    let mut feed = Feed::overloaded();
+    for (unanswered, millis) in [(104, 500), (204, 1000), (2, 0)] {
+        let wait = feed.meter.estimate(unanswered, feed.now).unwrap().wait;
+        assert!(wait.abs_diff(millis * MS) < 15 * MS, "{unanswered}: {wait:?}");
+    }
+}
+
+#[test]
+fn the_gain_follows_the_misses_and_the_overload_ends() {
+    let mut feed = Feed::overloaded();
+    feed.run(250, 200, |_| (1010, Outcome::Late));
+    let raised = feed.gain();
+    assert!((FIRST_GAIN * 1.5..=FIRST_GAIN * 2.0).contains(&raised), "once in a timeout: {raised}");
+    feed.run(400, 170, |_| (850, Outcome::InTime));
+    assert!(feed.gain() >= raised);
+    feed.run(1000, 100, |_| (500, Outcome::InTime));
+    assert!(feed.gain() < 0.8 * raised);
+    feed.run(700, 4, |_| (20, Outcome::InTime));
+    assert!(!feed.meter.is_overloaded());
+}

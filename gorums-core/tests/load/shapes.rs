@@ -1,0 +1,66 @@
+//! Admission control under loads that are drawn from seeds. Its constants were tuned on the seeds below 1,000.
+//!
+//! `GORUMS_SHAPES=2000..2500` runs other seeds.
+
+mod run;
+mod shape;
+
+use std::ops::Range;
+
+use self::run::{Seen, run};
+use self::shape::Shape;
+
+fn seeds() -> Range<u64> {
+    let range = std::env::var("GORUMS_SHAPES").unwrap_or_else(|_| "1000..1020".to_owned());
+    let (from, to) = range.split_once("..").expect("GORUMS_SHAPES is a range");
+    from.parse().unwrap()..to.parse().unwrap()
+}
+
+#[test]
+fn where_all_calls_succeed_without_it_it_does_no_harm() {
+    let mut harmed = Vec::new();
+    for seed in seeds() {
+        let shape = Shape::near_capacity(seed);
+        let seen = run(&shape, true);
+        if seen.refusals == 0 {
+            continue;
+        }
+        let (with, without) = (seen.share(), run(&shape, false).share());
+        eprintln!("seed {seed}: {with:.3} succeed, {without:.3} without admission control: {shape:?}");
+        harmed.extend((without >= 1.0 && with < 0.99).then_some(seed));
+    }
+    assert_eq!(harmed, [0; 0]);
+}
+
+#[test]
+fn overloaded_nodes_do_useful_work_and_stay_alike() {
+    let falls_short = |&seed: &u64| {
+        let shape = Shape::overloaded(seed);
+        let Seen { succeeded, incomplete, .. } = run(&shape, true);
+        let useful = succeeded as f64 / shape.possible();
+        let is_short = useful < 0.8 || 10 * incomplete > succeeded;
+        if is_short {
+            eprintln!(
+                "seed {seed}: {useful:.2} of the capacity, {incomplete} of {succeeded} incomplete: {shape:?}"
+            );
+        }
+        is_short
+    };
+    let short: Vec<_> = seeds().filter(falls_short).collect();
+    // One in ten may fall short. Among a few seeds, chance alone may add two more.
+    let count = seeds().count();
+    assert!(short.len() <= count / 10 + if count < 100 { 2 } else { 0 }, "{short:?}");
+}
+
+#[test]
+fn a_retry_storm_ends_within_five_timeouts_of_its_cause() {
+    let goes_on = |&seed: &u64| {
+        let shape = Shape::storm(seed);
+        let share = run(&shape, true).share();
+        if share < 0.95 {
+            eprintln!("seed {seed}: {share:.2} succeed: {shape:?}");
+        }
+        share < 0.95
+    };
+    assert_eq!(seeds().step_by(3).filter(goes_on).collect::<Vec<_>>(), [0; 0]);
+}

@@ -1,0 +1,260 @@
+//! Runs a shape on a paused clock.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use fastrand::Rng;
+use futures_util::FutureExt;
+use futures_util::future::join_all;
+use gorums_core::testing::Network;
+use gorums_core::{
+    CallType, Configuration, Method, Methods, NodeTarget, QuorumError, QuorumTarget, Retry, Server,
+    ServerContext, Service, Status,
+};
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::shape::{Arrivals, Operation, Queue, Shape};
+use crate::world::MS;
+
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+struct Job {
+    #[prost(uint64, tag = "1")]
+    id: u64,
+    /// `None` for a cache hit.
+    #[prost(uint32, optional, tag = "2")]
+    millis: Option<u32>,
+}
+
+static METHODS: [Method<Job, ()>; 4] = [
+    Method::prost("shapes.Node.A", CallType::QuorumCall).idempotent().concurrent(),
+    Method::prost("shapes.Node.B", CallType::QuorumCall).idempotent().concurrent(),
+    Method::prost("shapes.Node.C", CallType::QuorumCall).idempotent().concurrent(),
+    Method::prost("shapes.Node.D", CallType::QuorumCall).idempotent().concurrent(),
+];
+static ORDERED: [Method<Job, ()>; 4] = [
+    Method::prost("shapes.Node.E", CallType::QuorumCall).idempotent(),
+    Method::prost("shapes.Node.F", CallType::QuorumCall).idempotent(),
+    Method::prost("shapes.Node.G", CallType::QuorumCall).idempotent(),
+    Method::prost("shapes.Node.H", CallType::QuorumCall).idempotent(),
+];
+
+/// What became of the operations that are judged.
+pub struct Seen {
+    pub offered: usize,
+    pub succeeded: usize,
+    /// Successes that a replica has not done.
+    pub incomplete: usize,
+    /// Refused calls of any operation.
+    pub refusals: usize,
+}
+
+impl Seen {
+    pub fn share(&self) -> f64 {
+        self.succeeded as f64 / self.offered as f64
+    }
+}
+
+struct Scene {
+    shape: Shape,
+    admission_control: bool,
+    network: Network,
+    start: Instant,
+    clients: Mutex<Vec<Configuration>>,
+    ids: AtomicU64,
+    refusals: AtomicUsize,
+    /// For each job, the nodes that have done it, as bits.
+    done: Mutex<HashMap<u64, u32>>,
+    /// The judged jobs, and whether they succeeded.
+    results: Mutex<Vec<(u64, bool)>>,
+}
+
+struct Replica {
+    index: usize,
+    scene: Arc<Scene>,
+    workers: Semaphore,
+}
+
+impl Service for Replica {
+    const NAME: &'static str = "shapes.Node";
+
+    fn register(self, methods: &mut Methods) {
+        let replica = Arc::new(self);
+        for method in METHODS.iter().chain(&ORDERED) {
+            methods.two_way(method, &replica, async |replica, ctx, job| replica.work(&ctx, job).await);
+        }
+    }
+}
+
+impl Replica {
+    async fn work(&self, ctx: &ServerContext, job: Job) -> Result<(), Status> {
+        let (scene, shape) = (&self.scene, &self.scene.shape);
+        let Some(millis) = job.millis else { return Ok(()) };
+        let _worker = match shape.queue {
+            Queue::Limit | Queue::None => None,
+            Queue::Semaphore | Queue::StubbornSemaphore | Queue::Turns => Some(self.workers.acquire().await),
+        };
+        if shape.stall.contains(&scene.time()) {
+            sleep_until(scene.at(shape.stall.end)).await;
+        }
+        if shape.queue != Queue::StubbornSemaphore && ctx.cancelled().now_or_never().is_some() {
+            return Err(Status::cancelled("nobody waits"));
+        }
+        sleep(millis * MS).await;
+        *scene.done.lock().unwrap().entry(job.id).or_default() |= 1 << self.index;
+        Ok(())
+    }
+}
+
+pub fn run(shape: &Shape, admission_control: bool) -> Seen {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+    runtime.unwrap().block_on(async {
+        let scene = Arc::new(Scene {
+            shape: shape.clone(),
+            admission_control,
+            network: Network::new(),
+            start: Instant::now(),
+            clients: Mutex::default(),
+            ids: AtomicU64::new(0),
+            refusals: AtomicUsize::new(0),
+            done: Mutex::default(),
+            results: Mutex::default(),
+        });
+        (0..shape.nodes).for_each(|index| scene.serve(index));
+        scene.connect().await;
+        let renew = async {
+            loop {
+                sleep(shape.timeout / 2).await;
+                if shape.are_short_lived {
+                    scene.connect().await;
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            () = scene.offer() => {}
+            () = renew => {}
+        }
+        sleep(2 * shape.timeout).await;
+        scene.clients.lock().unwrap().clear();
+        let (results, done) = (scene.results.lock().unwrap(), scene.done.lock().unwrap());
+        let successes = || results.iter().filter(|(_, is_ok)| *is_ok);
+        Seen {
+            offered: results.len(),
+            succeeded: successes().count(),
+            incomplete: successes()
+                .filter(|(id, _)| (done[id].count_ones() as usize) < shape.replicas)
+                .count(),
+            refusals: scene.refusals.load(Relaxed),
+        }
+    })
+}
+
+impl Scene {
+    fn time(&self) -> f64 {
+        self.start.elapsed().div_duration_f64(self.shape.timeout)
+    }
+
+    fn at(&self, time: f64) -> Instant {
+        self.start + Duration::from_millis(self.shape.timeout.mul_f64(time).as_millis() as u64)
+    }
+
+    fn serve(self: &Arc<Self>, index: usize) {
+        let replica = Replica { index, scene: self.clone(), workers: Semaphore::new(self.shape.workers) };
+        let mut server = Server::builder().add_service(replica);
+        if self.shape.queue == Queue::Limit {
+            server = server.max_concurrent_handlers(METHODS[0].name(), self.shape.workers);
+        }
+        tokio::spawn(server.serve_with_incoming(self.network.listen(index.to_string())));
+    }
+
+    async fn connect(&self) {
+        let connect = |client| {
+            let builder = Configuration::builder().nodes(0..self.shape.nodes).connector(self.network.clone());
+            builder.jitter_seed(client as u64).admission_control(self.admission_control).connect()
+        };
+        let clients = join_all((0..self.shape.clients).map(connect)).await;
+        *self.clients.lock().unwrap() = clients.into_iter().map(Result::unwrap).collect();
+    }
+
+    /// Starts the operations, and waits for them. The load goes on for as long as judged ones may be tried again.
+    async fn offer(self: &Arc<Self>) {
+        let (shape, mut tasks) = (&self.shape, JoinSet::new());
+        let (mut rng, end) = (Rng::with_seed(shape.seed), shape.judged.end + 2.0);
+        let (usual, surge) = match shape.arrivals {
+            Arrivals::Open(load) => (load, load),
+            Arrivals::Surge(usual, surge) => (usual, surge),
+            Arrivals::Closed(busy) => {
+                for _ in 0..(busy * shape.capacity()) as usize {
+                    let (scene, mut rng) = (self.clone(), rng.fork());
+                    tasks.spawn(async move {
+                        while scene.time() < end {
+                            scene.clone().operate(rng.fork(), false).await;
+                        }
+                    });
+                }
+                return drop(tasks.join_all().await);
+            }
+        };
+        let mut time = 0.0;
+        while time < end {
+            sleep_until(self.at(time)).await;
+            tasks.spawn(self.clone().operate(rng.fork(), false));
+            if rng.f64() < shape.cache_hits {
+                tasks.spawn(self.clone().operate(rng.fork(), true));
+            }
+            let load = if (2.0..4.0).contains(&time) { surge } else { usual };
+            time -= (1.0 - rng.f64()).ln() / (load * shape.capacity());
+        }
+        tasks.join_all().await;
+    }
+
+    async fn operate(self: Arc<Self>, mut rng: Rng, is_cache_hit: bool) {
+        let (shape, time) = (&self.shape, self.time());
+        let millis = (!is_cache_hit).then(|| (shape.draw_cost(&mut rng, time) + MS / 2).as_millis() as u32);
+        let job = Job { id: self.ids.fetch_add(1, Relaxed), millis };
+        let mut nodes = self.clients.lock().unwrap()[rng.usize(..shape.clients)].clone();
+        if shape.replicas < shape.nodes {
+            nodes = nodes.select(rng.choose_multiple(1..=shape.nodes as u32, shape.replicas)).unwrap();
+        }
+        let method =
+            &if shape.queue == Queue::Turns { &ORDERED } else { &METHODS }[rng.usize(..shape.methods)];
+        let is_ok = self.call(&nodes, method, rng.u8(..shape.keys), job).await;
+        if !is_cache_hit && shape.judged.contains(&time) {
+            self.results.lock().unwrap().push((job.id, is_ok));
+        }
+    }
+
+    async fn call(&self, nodes: &Configuration, method: &'static Method<Job, ()>, key: u8, job: Job) -> bool {
+        let time = self.shape.timeout;
+        let call = || QuorumTarget::quorum_call(nodes, method, job).order_key(key).timeout(time);
+        let is_ok = |result: Result<(), QuorumError>| {
+            self.refusals
+                .fetch_add(usize::from(result.as_ref().is_err_and(QuorumError::is_overloaded)), Relaxed);
+            result.is_ok()
+        };
+        match self.shape.operation {
+            Operation::Call => is_ok(call().majority().await),
+            Operation::Each => {
+                let step =
+                    |node| NodeTarget::rpc(&node, method, job).order_key(key).timeout(time).into_future();
+                is_ok(nodes.each(step).timeout(time).majority().await)
+            }
+            Operation::Attempts => {
+                is_ok(call().retry(Retry::up_to(3).attempt_timeout(time / 2)).majority().await)
+            }
+            Operation::Again => {
+                is_ok(call().majority().await)
+                    || is_ok(call().majority().await)
+                    || is_ok(call().majority().await)
+            }
+            Operation::Dropped => timeout(time, call().timeout(3 * time).majority()).await.is_ok_and(is_ok),
+            Operation::TwoPhases => {
+                is_ok(call().majority().await) && is_ok(call().essential(true).majority().await)
+            }
+        }
+    }
+}

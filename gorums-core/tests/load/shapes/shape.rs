@@ -1,0 +1,187 @@
+//! Draws a cluster, its callers and their load. Times are in timeouts, unless they are durations.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use fastrand::Rng;
+
+use crate::world::MS;
+
+/// How the nodes limit their work.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Queue {
+    /// A semaphore in the handler, which skips work that nobody waits for.
+    Semaphore,
+    /// The same, but the handler does all work.
+    StubbornSemaphore,
+    /// The semaphore, in handlers that keep their turn.
+    Turns,
+    /// `max_concurrent_handlers`.
+    Limit,
+    /// Not at all: handlers only take long.
+    None,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub enum Costs {
+    Fixed,
+    Exponential,
+    /// A fifth of the requests has most of the cost.
+    Bimodal,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Operation {
+    Call,
+    Each,
+    /// With retries after half of the timeout.
+    Attempts,
+    /// The caller tries three times.
+    Again,
+    /// The caller drops a call that has three times the timeout.
+    Dropped,
+    /// A second call follows, which is essential.
+    TwoPhases,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub enum Arrivals {
+    /// At random times, at this share of the capacity.
+    Open(f64),
+    /// The same, and at the second share from 2 to 4.
+    Surge(f64, f64),
+    /// Callers that each wait for their call. Together, they keep the nodes busy for this time.
+    Closed(f64),
+}
+
+#[derive(Clone, Debug)]
+pub struct Shape {
+    pub seed: u64,
+    pub nodes: usize,
+    /// Each operation goes to so many nodes, which are chosen at random.
+    pub replicas: usize,
+    pub queue: Queue,
+    pub workers: usize,
+    pub cost: Duration,
+    pub costs: Costs,
+    pub timeout: Duration,
+    pub clients: usize,
+    /// Each client is replaced after every half timeout.
+    pub are_short_lived: bool,
+    pub methods: usize,
+    pub keys: u8,
+    pub operation: Operation,
+    pub arrivals: Arrivals,
+    /// The share of further requests that need no work.
+    pub cache_hits: f64,
+    /// All nodes pause.
+    pub stall: Range<f64>,
+    /// The operations that start in this time are judged.
+    pub judged: Range<f64>,
+}
+
+fn pick<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
+    choices[rng.usize(..choices.len())]
+}
+
+fn between(rng: &mut Rng, low: f64, high: f64) -> f64 {
+    low + (high - low) * rng.f64()
+}
+
+impl Shape {
+    fn any(seed: u64, rng: &mut Rng) -> Self {
+        let (nodes, replicas) = pick(rng, &[(3, 3), (3, 3), (5, 5), (1, 1), (6, 3)]);
+        let queue = pick(rng, &[Queue::Semaphore, Queue::StubbornSemaphore, Queue::Turns, Queue::Limit]);
+        let workers = if queue == Queue::Turns { 1 } else { pick(rng, &[1, 2, 4, 8]) };
+        let timeout = pick(rng, &[300, 1_000, 5_000]);
+        // A node answers 40 to 100 requests in a timeout.
+        let cost = timeout * workers / rng.u32(40..=100) * MS;
+        let clients = pick(rng, &[1, 1, 3, 10, 30]);
+        let operations = [
+            Operation::Each,
+            Operation::Attempts,
+            Operation::Again,
+            Operation::Dropped,
+            Operation::TwoPhases,
+        ];
+        Self {
+            seed,
+            nodes,
+            replicas,
+            queue,
+            workers: workers as usize,
+            cost,
+            costs: pick(rng, &[Costs::Fixed, Costs::Exponential, Costs::Bimodal]),
+            timeout: timeout * MS,
+            clients,
+            are_short_lived: clients <= 3 && queue != Queue::Turns && rng.u8(..4) == 0,
+            // The library limits each method by itself, and these share their workers.
+            methods: if queue == Queue::Limit { 1 } else { pick(rng, &[1, 1, 2, 4]) },
+            keys: pick(rng, &[1, 1, 2]),
+            operation: if rng.bool() { Operation::Call } else { pick(rng, &operations) },
+            arrivals: Arrivals::Open(1.0),
+            cache_hits: if matches!(queue, Queue::Limit | Queue::Turns) {
+                0.0
+            } else {
+                pick(rng, &[0.0, 0.0, 0.1, 0.5])
+            },
+            stall: 0.0..0.0,
+            judged: 0.0..10.0,
+        }
+    }
+
+    /// A load that the cluster can probably bear, although requests wait or take long.
+    pub fn near_capacity(seed: u64) -> Self {
+        let rng = &mut Rng::with_seed(seed);
+        let mut shape = Self::any(seed, rng);
+        let load = between(rng, 0.3, 0.8);
+        shape.arrivals = Arrivals::Open(load);
+        match rng.u8(..5) {
+            0 => shape.arrivals = Arrivals::Open(between(rng, 0.8, 1.0)),
+            1 => shape.arrivals = Arrivals::Surge(load, between(rng, 1.1, 1.45)),
+            2 => shape.arrivals = Arrivals::Closed(between(rng, 0.4, 0.9)),
+            3 => shape.stall = 3.0..between(rng, 3.3, 3.9),
+            _ => (shape.queue, shape.costs) = (Queue::None, Costs::Fixed),
+        }
+        shape
+    }
+
+    pub fn overloaded(seed: u64) -> Self {
+        let rng = &mut Rng::with_seed(seed);
+        let shape = Self::any(seed, rng);
+        Self { arrivals: Arrivals::Open(pick(rng, &[1.3, 2.0, 2.0, 4.0])), judged: 8.0..16.0, ..shape }
+    }
+
+    /// A load that fits, a stall, and callers that try again.
+    pub fn storm(seed: u64) -> Self {
+        let rng = &mut Rng::with_seed(seed);
+        let shape = Self::any(seed, rng);
+        // After a longer stall, stubborn handlers would need the five timeouts for what has piled up during it.
+        let end = between(rng, 3.0, if shape.queue == Queue::StubbornSemaphore { 4.0 } else { 5.0 });
+        let arrivals = Arrivals::Open(between(rng, 0.5, 0.75));
+        let (operation, costs) = (Operation::Again, Costs::Fixed);
+        Self { arrivals, operation, costs, stall: 2.0..end, judged: end + 5.0..end + 9.0, ..shape }
+    }
+
+    /// The operations that the cluster can do in a timeout.
+    pub fn capacity(&self) -> f64 {
+        let calls = if self.operation == Operation::TwoPhases { 2 } else { 1 };
+        self.timeout.div_duration_f64(self.cost) * (self.workers * self.nodes) as f64
+            / (self.replicas * calls) as f64
+    }
+
+    /// The same for the time that is judged.
+    pub fn possible(&self) -> f64 {
+        self.capacity() * (self.judged.end - self.judged.start)
+    }
+
+    /// The cost of a request that starts at `time`.
+    pub fn draw_cost(&self, rng: &mut Rng, time: f64) -> Duration {
+        match (self.queue, self.costs) {
+            (Queue::None, _) => self.cost.max(self.timeout.mul_f64((0.3 * (time - 2.0)).clamp(0.0, 0.9))),
+            (_, Costs::Fixed) => self.cost,
+            (_, Costs::Exponential) => self.cost.mul_f64(-(1.0 - rng.f64()).ln()),
+            (_, Costs::Bimodal) => self.cost.mul_f64(if rng.u8(..5) == 0 { 4.0 } else { 0.25 }),
+        }
+    }
+}
