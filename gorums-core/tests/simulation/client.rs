@@ -106,8 +106,9 @@ impl Client {
             self.violation("G2 a healthy quorum makes progress", &format!("{error:#}"));
         }
         sleep_until(BUSY + limits.detection() + 200 * MS).await;
-        // Another HTTP/2 server may allow few pings. There TCP's keepalive notices the loss, which the simulation lacks.
-        let direct = plan.minority.iter().filter(|node| matches!(plan.route(**node), Route::Direct { .. }));
+        // A server without lean frames may be one that allows few pings. There TCP's keepalive notices the loss, which the simulation lacks.
+        let direct =
+            plan.minority.iter().filter(|node| plan.route(**node) == Route::Direct { lean_frames: true });
         for node in direct.map(|node| self.nodes.node(*node).unwrap()) {
             if matches!(node.state(), NodeState::Connected | NodeState::Lagging) {
                 self.violation("G7 dead nodes are noticed", &format!("{node} is {:?}", node.state()));

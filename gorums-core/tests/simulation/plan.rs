@@ -114,7 +114,7 @@ pub struct Limits {
 }
 
 impl Limits {
-    fn draw() -> Self {
+    fn draw(features: &[Feature]) -> Self {
         if chance(0.5) {
             return Self {
                 are_default: true,
@@ -132,7 +132,8 @@ impl Limits {
             backoff: Backoff { initial: millis(5..=100), max: millis(100..=800) },
             connect_timeout: millis(300..=600),
             queue: one_of(&[500, 2_000, 256 * KIB, MIB]),
-            message: one_of(&[64 * KIB, 4 * MIB]),
+            // Only a limit below the client's lets a message that is too long reach the server.
+            message: if features.contains(&Feature::TooLongMessages) { 64 * KIB } else { 4 * MIB },
             handlers: one_of(&[1, 4, 16]),
         }
     }
@@ -186,9 +187,9 @@ impl Plan {
     pub fn draw() -> Self {
         let mut kinds = subset(CallKind::ALL);
         kinds.push(one_of(CallKind::ALL));
-        let (nodes, limits) = (one_of(&[3, 3, 4, 5]), Limits::draw());
-        let swarm =
-            Swarm { nodes, features: subset(Feature::ALL), kinds, options: subset(CallOption::ALL), limits };
+        let features = subset(Feature::ALL);
+        let (nodes, limits) = (one_of(&[3, 3, 4, 5]), Limits::draw(&features));
+        let swarm = Swarm { nodes, features, kinds, options: subset(CallOption::ALL), limits };
         let is_calm = chance(0.3);
         let route = |_| match () {
             () if swarm.uses(Feature::Mounted, 0.5) => Route::Mounted,

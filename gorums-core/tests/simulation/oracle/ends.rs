@@ -67,11 +67,16 @@ fn ends_in_time(case: &Case<'_>, ended: Moment, verdict: &mut Verdict) {
             format_args!("took {took:?} of {timeout:?}"),
         );
     }
+    // A node that an upload has stopped waiting for has run out of its own time.
+    let leaves_nodes_behind = case.call.kind == CallKind::QuorumUpload;
     let is_call_late = matches!(
         &case.called.result,
         Some((_, CallResult::QuorumFailed(error))) if error.kind() == QuorumErrorKind::DeadlineExceeded
     );
-    if (is_call_late || case.errors().any(is_late)) && took + SLACK < timeout && !has_attempts(case) {
+    if (is_call_late || case.errors().any(is_late) && !leaves_nodes_behind)
+        && took + SLACK < timeout
+        && !has_attempts(case)
+    {
         case.violates(
             verdict,
             "G3 a call has its time",

@@ -320,7 +320,7 @@ impl Shape {
                 node: chance(0.5).then_some(node),
                 updates: parts(reply_size),
                 read: if swarm.uses(Feature::DroppedCalls, 0.3) { number(0..=10) } else { usize::MAX },
-                read_pause: if swarm.uses(Feature::SlowReaders, 0.5) {
+                read_pause: if swarm.uses(Feature::SlowReaders, 0.7) {
                     millis(5..=150)
                 } else {
                     Duration::ZERO
@@ -340,9 +340,7 @@ impl Source {
         Self {
             chunks,
             pause: if chance(0.5) { millis(1..=120) } else { Duration::ZERO },
-            too_long_from: swarm
-                .uses(Feature::TooLongMessages, 0.3)
-                .then(|| chunks.saturating_sub(number(1..=3))),
+            too_long_from: swarm.uses(Feature::TooLongMessages, 0.3).then(|| number(0..=chunks / 2)),
             breaks: swarm.uses(Feature::DroppedCalls, 0.1),
             patience: chance(0.1).then(|| millis(50..=1_000)),
         }
@@ -396,7 +394,7 @@ impl Handler {
         Self {
             releases: swarm.uses(Feature::Release, 0.5),
             locks: swarm.uses(Feature::Lock, 0.7),
-            pause: if swarm.uses(Feature::Sleep, 0.4) { millis(1..=longest_pause) } else { Duration::ZERO },
+            pause: if swarm.uses(Feature::Sleep, 0.5) { millis(1..=longest_pause) } else { Duration::ZERO },
             flush: if swarm.uses(Feature::Sleep, 0.5) { millis(1..=300) } else { Duration::ZERO },
             outcome,
             heeds_cancellation: swarm.uses(Feature::ReturnOnCancellation, 0.7),
