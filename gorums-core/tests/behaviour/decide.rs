@@ -105,6 +105,7 @@ async fn what_is_impossible_fails_at_once_and_says_why() {
     assert_eq!((error.kind(), error.replies()), (QuorumErrorKind::DeadlineExceeded, 2));
     assert_eq!(configuration.pending(), 0);
     drop(configuration);
+    assert!(!cluster.take_panics().is_empty());
     cluster.finish().await;
 }
 

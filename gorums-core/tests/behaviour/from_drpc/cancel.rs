@@ -140,5 +140,6 @@ async fn error_isolation(transport: Transport) {
     good.hang_up().await;
     nothing_left(&configuration);
     nobody_talks(&nodes[0]).await;
+    assert!(!cluster.take_panics().is_empty());
     cluster.finish().await;
 }

@@ -80,6 +80,7 @@ async fn over_the_network() {
         call_everything(&configuration, &log, &test).await;
         test.seen.numbers.lock().unwrap().clear();
         drop(configuration);
+        assert!(!cluster.take_panics().is_empty());
         cluster.finish().await;
     }
 }
@@ -104,6 +105,7 @@ async fn of_calls_back_to_a_client() {
     let clients = within("client", server.wait_for_clients(|clients| clients.len() == 1)).await.unwrap();
     call_everything(&clients, &log, &test).await;
     drop((configuration, clients));
+    assert!(!cluster.take_panics().is_empty());
     cluster.finish().await;
 }
 

@@ -187,6 +187,7 @@ async fn panics_and_requests_that_cannot_be_decoded_are_answered() {
     assert!(taken(&log).is_empty());
     assert_eq!(node.rpc(&ECHO, text("alive")).await.unwrap().text, "alive");
     drop(configuration);
+    assert!(!cluster.take_panics().is_empty());
     cluster.finish().await;
 }
 

@@ -157,6 +157,7 @@ async fn handlers_are_counted_alike_with_and_without_other_interceptors() {
             ],
         );
         drop(configuration);
+        assert!(!cluster.take_panics().is_empty());
         cluster.finish().await;
     }
 }

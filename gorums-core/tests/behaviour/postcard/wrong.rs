@@ -134,6 +134,7 @@ async fn a_reply_that_cannot_be_encoded_is_an_error_of_the_caller() {
     }
     works(&configuration).await;
     drop((configuration, with_interceptors));
+    assert!(!cluster.take_panics().is_empty());
     cluster.finish().await;
 }
 
