@@ -18,7 +18,7 @@ use tokio::time::sleep;
 
 use self::register::{Disk, KEYS, OneCopy, Op, RegistersServer, WriteAs, Writer};
 use crate::draw::{chance, millis, number, one_of};
-use crate::verdict::{Verdict, check_reach};
+use crate::verdict::{Reach, Verdict};
 use crate::{MS, SECOND};
 
 pub const UNFENCED_WRITE: &str = "an acknowledged upload or `each` survives a change of members";
@@ -58,7 +58,7 @@ fn registers_stay_linearizable_while_their_members_change() {
     let report = simulation().seeds(4).run(script);
     let states =
         ["operation", "failed operation", "change", "failed change", "a node moved", "Upload", "Each"];
-    check_reach(&report, (&states, 20), &[UNFENCED_WRITE]);
+    Reach { from_seeds: 60, states: &states, at_least: 20, rules: &[UNFENCED_WRITE] }.check(&report);
 }
 
 #[test]

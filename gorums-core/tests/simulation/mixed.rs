@@ -14,7 +14,7 @@ use crate::draw::{millis, number, one_of};
 use crate::hosts::{self, NodeHosts};
 use crate::plan::{BUSY, Feature, Plan, Route};
 use crate::record::Scene;
-use crate::verdict::check_reach;
+use crate::verdict::Reach;
 use crate::{SECOND, oracle};
 
 /// The states that the guarantees are about. A sweep that does not reach them proves nothing.
@@ -64,7 +64,7 @@ fn guarantees_hold_under_random_faults() {
     let kinds = CallKind::ALL.iter().map(|kind| format!("{kind:?}"));
     let options = CallOption::ALL.iter().map(|option| format!("{option:?}"));
     let states: Vec<_> = RARE_STATES.iter().map(ToString::to_string).chain(kinds).chain(options).collect();
-    check_reach(&report, (&states, 1), oracle::RULES_WITH_KNOWN_FAULTS);
+    Reach { from_seeds: 300, states: &states, at_least: 10, rules: oracle::RULES }.check(&report);
 }
 
 #[test]

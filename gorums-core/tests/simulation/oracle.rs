@@ -22,7 +22,8 @@ pub const UPLOAD_NOT_COUNTED: &str = "G5 a missed upload is counted";
 pub const WRITE_NOT_COUNTED: &str = "G5 a missed write is counted";
 pub const BLOCKED_CALL_BACK: &str = "G2 replies do not wait behind requests";
 pub const UPLOAD_DENIES_EFFECT: &str = "G5 an upload with an effect is ambiguous";
-pub const RULES_WITH_KNOWN_FAULTS: &[&str] = &[
+/// The rules that can be listed as known faults.
+pub const RULES: &[&str] = &[
     STUCK,
     INCOMPLETE_STREAM,
     UPLOAD_NOT_COUNTED,

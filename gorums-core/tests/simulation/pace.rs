@@ -17,7 +17,7 @@ use tokio::time::sleep;
 
 use crate::draw::{chance, millis, number, one_of};
 use crate::service::padding;
-use crate::verdict::{Verdict, check_reach};
+use crate::verdict::{Reach, Verdict};
 use crate::{KIB, MIB, MS, SECOND};
 
 pub const SLOW_MINORITY: &str = "G2 a slow minority costs little";
@@ -108,11 +108,8 @@ impl Load {
 #[test]
 fn a_slow_minority_does_not_set_the_pace() {
     let report = Simulation::new().seeds(2).run(script);
-    check_reach(
-        &report,
-        (&["a slow disk", "a slow link", "a hung node", "a node was left behind"], 1),
-        &[SLOW_MINORITY],
-    );
+    let states = ["a slow disk", "a slow link", "a hung node", "a node was left behind"];
+    Reach { from_seeds: 30, states: &states, at_least: 1, rules: &[SLOW_MINORITY] }.check(&report);
 }
 
 async fn script(sim: Sim) {

@@ -4,12 +4,10 @@ use std::fmt::Display;
 
 use gorums::testing::sim::{self, Report, Sim};
 
-/// From this many seeds on, a sweep has to reach every rare state and every known fault. `.ci/run` runs more.
-const WHOLE_SWEEP: u64 = 200;
 /// How many violations a failure shows.
 const SHOWN: usize = 8;
 
-/// The rules that gorums is known to break. A whole sweep fails if it no longer breaks one of them.
+/// The rules that gorums is known to break. A sweep of `.ci/run` fails if it no longer breaks one of them.
 pub const KNOWN_FAULTS: &[&str] = &[];
 
 #[derive(Default)]
@@ -42,15 +40,31 @@ impl Verdict {
     }
 }
 
-/// Checks that a whole sweep has reached these states at least so often, and each of these rules that is a known fault.
-pub fn check_reach(report: &Report, (states, at_least): (&[impl AsRef<str>], u64), rules: &[&str]) {
-    eprintln!("{report}");
-    if report.seeds() >= WHOLE_SWEEP {
-        let rare: Vec<_> =
-            states.iter().map(AsRef::as_ref).filter(|state| report.count(state) < at_least).collect();
+/// What a sweep has to reach, once it has as many seeds as `.ci/run` gives it.
+pub struct Reach<'a, S> {
+    pub from_seeds: u64,
+    pub states: &'a [S],
+    /// How often each of the states.
+    pub at_least: u64,
+    /// The rules that the sweep judges, as far as they are in [`KNOWN_FAULTS`].
+    pub rules: &'a [&'a str],
+}
+
+impl<S: AsRef<str>> Reach<'_, S> {
+    pub fn check(&self, report: &Report) {
+        eprintln!("{report}");
+        if report.seeds() < self.from_seeds {
+            return;
+        }
+        let rare: Vec<_> = self
+            .states
+            .iter()
+            .map(AsRef::as_ref)
+            .filter(|state| report.count(state) < self.at_least)
+            .collect();
         assert!(rare.is_empty(), "these states were reached too rarely: {rare:#?}");
         let mended: Vec<_> =
-            rules.iter().filter(|rule| KNOWN_FAULTS.contains(rule) && report.count(rule) == 0).collect();
+            self.rules.iter().filter(|rule| KNOWN_FAULTS.contains(rule) && report.count(rule) == 0).collect();
         assert!(
             mended.is_empty(),
             "these faults no longer occur; remove them from KNOWN_FAULTS: {mended:#?}"

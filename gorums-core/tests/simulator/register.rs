@@ -131,9 +131,10 @@ fn a_correct_register_passes() {
 #[test]
 fn planted_bugs_are_found_within_fifty_seeds() {
     for bug in [Bug::SmallWriteQuorum, Bug::NoWriteBack, Bug::NoDisk] {
-        let simulation = Simulation::new().fixed_seeds(1..51).shrink(false);
+        let simulation = Simulation::new().fixed_seeds(1..51).shrink(bug == Bug::NoWriteBack);
         let failure = simulation.try_run(async move |sim| script(sim, bug).await).unwrap_err();
         assert!(failure.reason().contains("not linearizable"), "{failure}");
+        assert!(bug != Bug::NoWriteBack || failure.faults().len() <= 3, "{failure}");
         let page = std::fs::read_to_string(failure.diagram().unwrap()).unwrap();
         assert!(page.contains("<rect class=\"culprit\""), "the diagram marks the wrong operation");
         eprintln!("{failure}");
