@@ -114,7 +114,7 @@ struct Latency {
 }
 
 /// The share of the pieces that jitter delays. If it delayed all, the link would just be slow.
-const JITTERED_SHARE: f64 = 0.25;
+const JITTERED_SHARE: f64 = 0.5;
 
 impl Way {
     fn draw_latency(&self) -> Duration {

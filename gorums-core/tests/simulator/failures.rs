@@ -8,7 +8,7 @@ use gorums::testing::sim::{self, Failure, FaultKind, Nemesis, Sim, Simulation};
 use gorums::{NodeId, Server, ServerContext, Status};
 use tokio::time::sleep;
 
-use crate::register::{Bug, add_node};
+use crate::register::{Bug, OneCopy, Op, add_node};
 use crate::{SECOND, one_seed};
 
 #[gorums_macros::service(package = "test")]
@@ -56,8 +56,16 @@ fn a_panic_in_a_handler_fails_the_run() {
         "{failure}"
     );
     assert!(failure.reason().contains("node 3 got it"), "{failure}");
-    let command = "GORUMS_SEED=1 cargo test -p gorums-core --test simulator";
-    assert!(failure.command().unwrap().starts_with(command), "{failure}");
+    let command = failure.command().unwrap();
+    assert!(
+        command.starts_with("GORUMS_SEED=1 ") && command.contains("-p gorums-core --test simulator"),
+        "{failure}"
+    );
+    assert!(
+        failure.trace().to_string().ends_with("panicked (not arrived by the end)\n"),
+        "{}",
+        failure.trace()
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -106,6 +114,12 @@ fn a_state_that_no_seed_reaches_fails_the_sweep() {
     let script = async |sim: Sim| sim::count("second", (sim.seed() == 2).into());
     let failure = simulation.try_run(script).unwrap_err();
     assert!(failure.reason().starts_with("no seed has reached [\"never\"]"), "{failure}");
+}
+
+#[test]
+fn a_history_in_which_everything_fails_fails_the_sweep() {
+    let failure = failure(async |sim| sim.history::<OneCopy>().invoke(Op::Read).failed("no such method"));
+    assert!(failure.reason().starts_with("all operations of all seeds have failed"), "{failure}");
 }
 
 #[test]

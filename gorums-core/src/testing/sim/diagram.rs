@@ -135,7 +135,7 @@ impl<'a> Drawing<'a> {
         match &event.kind {
             EventKind::Sent(message) => {
                 let label = message.label();
-                let class = if message.arrived.get().is_some() { class_of(message.is_reply) } else { "lost" };
+                let class = class_of(message);
                 let to = message.to.map_or("?", |to| &self.trace.hosts[to.0]);
                 self.label(x + 8, class, &format!("{label} → {to}"));
                 self.in_flight.insert(Arc::as_ptr(message), y);
@@ -170,7 +170,7 @@ impl<'a> Drawing<'a> {
     fn unfinished_arrow(&mut self, message: &Message, top: usize) {
         let from = column(message.from);
         let halfway = from.midpoint(column(message.to));
-        if message.arrived.get().is_some() {
+        if !message.is_lost() {
             return self.arrow(message, (from, top), (halfway, self.y));
         }
         let y = top + ROW / 2;
@@ -180,10 +180,7 @@ impl<'a> Drawing<'a> {
 
     fn arrow(&mut self, message: &Message, (x1, y1): (usize, usize), (x2, y2): (usize, usize)) {
         let label = message.label();
-        let (class, fate) = match message.arrived.get() {
-            Some(at) => (class_of(message.is_reply), format!("arrived {:.3}", at.as_secs_f64())),
-            None => ("lost", "never arrived".to_owned()),
-        };
+        let (class, fate) = (class_of(message), message.describe_fate());
         let _ = writeln!(
             self.arrows,
             "<g><title>{} ({fate})</title><line class=\"{class}\" x1=\"{x1}\" y1=\"{y1}\" x2=\"{x2}\" y2=\"{y2}\"/></g>",
@@ -209,8 +206,12 @@ impl<'a> Drawing<'a> {
     }
 }
 
-fn class_of(is_reply: bool) -> &'static str {
-    if is_reply { "reply" } else { "request" }
+fn class_of(message: &Message) -> &'static str {
+    match (message.is_lost(), message.is_reply) {
+        (true, _) => "lost",
+        (false, true) => "reply",
+        (false, false) => "request",
+    }
 }
 
 /// The horizontal position of a host. The script stands at the left margin.

@@ -5,7 +5,7 @@ use std::fmt::{self, Write};
 use std::path::{Path, PathBuf};
 
 use super::diagram;
-use super::run::{Run, Runner, STALLED};
+use super::run::{Run, Runner};
 use super::shrink::shrink;
 use super::trace::Trace;
 use super::world::Problem;
@@ -39,7 +39,7 @@ impl Failure {
         selected: Option<&BTreeSet<usize>>,
         shrinks: bool,
     ) -> Self {
-        if run.problem.as_ref().is_some_and(|problem| problem.kind == STALLED) {
+        if run.problem.as_ref().is_some_and(|problem| problem.kind == Problem::TOO_SLOW) {
             return Self::new(run, selected.is_some(), "");
         }
         let again = runner.run(run.seed, selected.cloned());
@@ -144,11 +144,16 @@ fn fault_lines(run: &Run) -> Vec<String> {
 
 /// Shows the first line in which the traces of two runs differ.
 fn divergence(first: &Run, second: &Run) -> String {
-    let (first, second): (Vec<_>, Vec<_>) = (first.trace.plain_lines(), second.trace.plain_lines());
-    let common = first.iter().zip(&second).take_while(|(first, second)| first == second).count();
-    let context = first[common.saturating_sub(CONTEXT_LINES)..common].join("\n          ");
-    let [first, second] =
-        [&first, &second].map(|lines| lines.get(common).map_or("(the end)", String::as_str));
+    let (first, second) = (&first.trace, &second.trace);
+    let common = first.common_events(second);
+    let context: Vec<_> =
+        (common.saturating_sub(CONTEXT_LINES)..common).filter_map(|at| first.line_at(at)).collect();
+    let context = context.join("\n          ");
+    let [first, mut second] =
+        [first, second].map(|trace| trace.line_at(common).unwrap_or_else(|| "(the end)".into()));
+    if first == second {
+        second.push_str(" (differs in bytes that are not shown)");
+    }
     format!(
         "Two runs part at line {} of their traces:\n  both:   {context}\n  first:  {first}\n  second: {second}\n\
          Look for a `select!` without `biased;`, a `watch` channel with several receivers, a `HashMap`, a thread, or the \
@@ -164,7 +169,9 @@ pub(super) fn test_name() -> Option<String> {
 
 /// The command that runs the current test, as far as Cargo's environment tells.
 fn cargo_command(test: Option<&str>) -> String {
-    let mut command = "cargo test".to_owned();
+    let flags = if cfg!(tokio_unstable) { "RUSTFLAGS=\"--cfg tokio_unstable\" " } else { "" };
+    let is_release = build_folder().is_some_and(|folder| folder.ends_with("release"));
+    let mut command = format!("{flags}cargo test{}", if is_release { " --release" } else { "" });
     if let Ok(package) = std::env::var("CARGO_PKG_NAME") {
         command = format!("{command} -p {package}");
     }
@@ -183,6 +190,12 @@ fn integration_test() -> Option<String> {
     let (name, _hash) = program.file_stem()?.to_str()?.rsplit_once('-')?;
     let source = Path::new(&std::env::var_os("CARGO_MANIFEST_DIR")?).join("tests").join(name);
     (source.with_extension("rs").exists() || source.join("main.rs").exists()).then(|| name.to_owned())
+}
+
+/// The folder of Cargo's profile, such as `target/debug`, if this is a test that Cargo has built.
+fn build_folder() -> Option<PathBuf> {
+    let program = std::env::current_exe().ok()?;
+    Some(program.parent().filter(|folder| folder.ends_with("deps"))?.parent()?.to_owned())
 }
 
 /// Where the diagram and the trace of a run were written.
@@ -204,11 +217,11 @@ impl fmt::Display for Files {
 
 /// Writes the diagram and the trace of a run to the folder `simulations` in Cargo's build directory.
 pub(super) fn save(run: &Run, test: Option<&str>) -> Files {
-    let program = std::env::current_exe().unwrap_or_default();
-    let build = program.parent().filter(|folder| folder.ends_with("deps")).and_then(Path::parent);
-    let folder = build.map_or_else(std::env::temp_dir, Path::to_owned).join("simulations");
+    let folder = build_folder().unwrap_or_else(std::env::temp_dir).join("simulations");
     let test = test.unwrap_or("simulation");
-    let name = format!("{}-{}", test.replace(|c: char| !c.is_alphanumeric(), "_"), run.seed);
+    // The fingerprint tells the simulations of one test apart.
+    let stem = test.replace(|c: char| !c.is_alphanumeric(), "_");
+    let name = format!("{stem}-{}-{:04x}", run.seed, run.trace.fingerprint() as u16);
     let (diagram, trace) = (folder.join(format!("{name}.html")), folder.join(format!("{name}.txt")));
     let mut summary = run.problem.as_ref().map_or("The run has passed.", |problem| &problem.text).to_owned();
     if !run.faults.is_empty() {

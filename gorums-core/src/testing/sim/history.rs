@@ -12,7 +12,7 @@ pub use self::check::Model;
 use self::check::{End, Record, Verdict};
 use super::script::Sim;
 use super::trace::{EventKind, OperationId, one_line};
-use super::world::{Problem, World};
+use super::world::{OPERATIONS_RETURNED, OPERATIONS_STARTED, Problem, World, count};
 use crate::error::{NodeError, QuorumError};
 
 /// How many operations up to the wrong one an error shows.
@@ -76,10 +76,17 @@ struct Traced {
 
 impl Sim {
     /// Makes a history that is checked against the model `M` at the end of the run. Feature `linearizability`.
+    ///
+    /// A history in which all operations fail is linearizable, and proves nothing. So the sweep fails if no operation of any
+    /// seed has returned.
     pub fn history<M: Model>(&self) -> History<M> {
         let history = History::<M>::new();
         let checked = history.clone();
-        self.check_at_end(move || checked.check().err().map(NotLinearizable::into_problem));
+        self.check_at_end(move || {
+            count(OPERATIONS_STARTED, checked.len() as u64);
+            count(OPERATIONS_RETURNED, checked.returned() as u64);
+            checked.check().err().map(NotLinearizable::into_problem)
+        });
         history
     }
 }
@@ -167,7 +174,7 @@ impl<M: Model> History<M> {
             Verdict::FirstWrong(index) => Err(explain(&entries.operations, index)),
             Verdict::TooHard => {
                 let text = "the history is too hard to check: use fewer clients, or spread the operations over more keys";
-                Err(NotLinearizable { text: text.to_owned(), operation: None })
+                Err(NotLinearizable { text: text.to_owned(), operation: None, is_undecided: true })
             }
         }
     }
@@ -190,7 +197,7 @@ fn explain<M: Model>(operations: &[Entry<M>], wrong: usize) -> NotLinearizable {
     let text = format!(
         "the history is not linearizable. No order of the operations explains the marked result:{lines}"
     );
-    NotLinearizable { text, operation: culprit.traced.as_ref().map(|traced| traced.id) }
+    NotLinearizable { text, operation: culprit.traced.as_ref().map(|traced| traced.id), is_undecided: false }
 }
 
 impl<M: Model> Display for Entry<M> {
@@ -295,11 +302,18 @@ impl<E: std::error::Error + ?Sized> OperationError for Box<E> {
 pub struct NotLinearizable {
     text: String,
     operation: Option<OperationId>,
+    is_undecided: bool,
 }
 
 impl NotLinearizable {
+    /// Whether the check has run out of time, so that the history may be linearizable after all.
+    pub fn is_undecided(&self) -> bool {
+        self.is_undecided
+    }
+
     fn into_problem(self) -> Problem {
-        Problem { kind: "history".to_owned(), text: self.text, operation: self.operation }
+        let kind = if self.is_undecided { Problem::TOO_SLOW } else { "history" };
+        Problem { kind: kind.to_owned(), text: self.text, operation: self.operation }
     }
 }
 

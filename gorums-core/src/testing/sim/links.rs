@@ -36,7 +36,7 @@ pub(super) struct Links {
     seed: u64,
     /// By both ends, the lower one first. [`Direction::ToServer`] is towards the higher one.
     faults: BTreeMap<(HostId, HostId), Faults>,
-    /// By sender and receiver. If several disturbances overlap, the worst one is in effect.
+    /// By sender and receiver. Disturbances that overlap are [combined](combine).
     disturbances: BTreeMap<(HostId, HostId), Vec<(Cause, Disturbance)>>,
     names: BTreeMap<String, HostId>,
     twins: Vec<Twins>,
@@ -100,9 +100,7 @@ impl Links {
         let (mut worst, mut jitter) = (Traffic::Forward, Duration::ZERO);
         for (_, disturbance) in &self.disturbances[&(from, to)] {
             match *disturbance {
-                Disturbance::Traffic(traffic) => {
-                    worst = std::cmp::max_by_key(worst, traffic, |traffic| severity(*traffic));
-                }
+                Disturbance::Traffic(traffic) => worst = combine(worst, traffic),
                 Disturbance::Jitter(longest) => jitter = jitter.max(longest),
             }
         }
@@ -165,13 +163,42 @@ impl Links {
     }
 }
 
-/// Orders disturbances by how little they let through.
-fn severity(traffic: Traffic) -> u8 {
-    match traffic {
-        Traffic::Forward => 0,
-        Traffic::Delay(_) => 1,
-        Traffic::Limit(_) | Traffic::Link { .. } => 2,
-        Traffic::Hold | Traffic::StopReading => 3,
-        Traffic::Drop => 4,
+/// Two disturbances at once. One that stops the traffic wins; otherwise the longer delay and the lower rate both apply.
+fn combine(one: Traffic, other: Traffic) -> Traffic {
+    let delay_and_rate = |traffic| match traffic {
+        Traffic::Delay(delay) => (delay, u64::MAX),
+        Traffic::Limit(bytes_per_second) => (Duration::ZERO, 8 * u64::from(bytes_per_second)),
+        Traffic::Link { delay, bits_per_second } => (delay, bits_per_second),
+        Traffic::Forward | Traffic::Hold | Traffic::Drop | Traffic::StopReading => (Duration::ZERO, u64::MAX),
+    };
+    match (one, other) {
+        (Traffic::Forward, only) | (only, Traffic::Forward) => only,
+        (Traffic::Drop, _) | (_, Traffic::Drop) => Traffic::Drop,
+        (stop @ (Traffic::Hold | Traffic::StopReading), _)
+        | (_, stop @ (Traffic::Hold | Traffic::StopReading)) => stop,
+        (Traffic::Delay(one), Traffic::Delay(other)) => Traffic::Delay(one.max(other)),
+        _ => {
+            let (one, other) = (delay_and_rate(one), delay_and_rate(other));
+            Traffic::Link { delay: one.0.max(other.0), bits_per_second: one.1.min(other.1) }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_narrow_link_keeps_its_delay_and_a_cut_beats_both() {
+        let (short, long) = (Duration::from_millis(5), Duration::from_secs(1));
+        let both = combine(Traffic::Delay(long), Traffic::Link { delay: short, bits_per_second: 9_000 });
+        assert_eq!(both, Traffic::Link { delay: long, bits_per_second: 9_000 });
+        assert_eq!(
+            combine(both, Traffic::Limit(1_000)),
+            Traffic::Link { delay: long, bits_per_second: 8_000 }
+        );
+        assert_eq!(combine(Traffic::Delay(long), Traffic::Delay(short)), Traffic::Delay(long));
+        assert_eq!(combine(Traffic::Hold, both), Traffic::Hold);
+        assert_eq!(combine(Traffic::Hold, Traffic::Drop), Traffic::Drop);
     }
 }

@@ -20,7 +20,11 @@ const SHORTEST: Duration = Duration::from_millis(20);
 /// The delays of a slow link, in milliseconds.
 const DELAY: (f64, f64) = (20.0, 1_000.0);
 /// The longest delay that jitter adds, in milliseconds.
-const JITTER: (f64, f64) = (20.0, 300.0);
+const JITTER: (f64, f64) = (50.0, 300.0);
+/// How often jitter hits all hosts, and not only one.
+const GENERAL_JITTER_SHARE: f64 = 0.2;
+/// The share of the seeds that have jitter all the time.
+const BACKGROUND_JITTER_SHARE: f64 = 0.7;
 /// The rates of a narrow link, in bits a second.
 const BANDWIDTH: (f64, f64) = (20e3, 20e6);
 /// How often a fault hits the host that the nemesis [aims](Nemesis::aim) at.
@@ -45,7 +49,7 @@ pub enum FaultKind {
     Hold,
     /// Links take 20 ms to 1 s longer.
     Delay,
-    /// On the links of all hosts, every fourth write takes up to 20 to 300 ms longer, so messages overtake one another.
+    /// Half of what a host sends takes up to 50 to 300 ms longer, so its messages to different peers overtake one another.
     Jitter,
     /// Links carry only 20 kbit/s to 20 Mbit/s.
     Narrow,
@@ -169,9 +173,15 @@ impl Nemesis {
         if kinds.is_empty() || self.duration.is_zero() {
             return Vec::new();
         }
-        // Many bugs need only an unusual order of messages, so half of the seeds have jitter all the time.
+        // Many bugs need only an unusual order of messages, so most seeds have jitter all the time, at a client if they can.
         let is_jitter = |(kind, _): &&(&Kind, _)| matches!(kind, Kind::BuiltIn(FaultKind::Jitter));
-        let mut background = kinds.iter().find(is_jitter).filter(|_| rng.bool()).cloned();
+        let mut background =
+            kinds.iter().find(is_jitter).filter(|_| rng.f64() < BACKGROUND_JITTER_SHARE).cloned();
+        if let Some((_, hosts)) =
+            background.as_mut().filter(|(_, hosts)| hosts.iter().any(|host| host.role == Role::Client))
+        {
+            hosts.retain(|host| host.role == Role::Client);
+        }
         rng.shuffle(&mut kinds);
         kinds.truncate(rng.usize(1..=kinds.len()));
         let count = rng.usize(FAULT_COUNT);
@@ -260,9 +270,13 @@ impl Fault {
             }
             FaultKind::Pause if victim.status() == Status::Running => {
                 self.record(sim, &format!("{victim} is paused"));
+                let starts = victim.starts();
                 victim.pause();
                 sleep(self.lasts).await;
-                victim.resume();
+                // After a restart, a pause belongs to another fault.
+                if victim.starts() == starts {
+                    victim.resume();
+                }
             }
             // Another fault has the host already.
             FaultKind::Crash | FaultKind::Pause => {}
@@ -285,13 +299,7 @@ impl Fault {
                 self.disturb_links(sim, victim, Traffic::Delay(delay), &format!("delayed by {delay:?}"))
                     .await;
             }
-            FaultKind::Jitter => {
-                let jitter = Duration::from_millis(whole(log_uniform(&mut self.rng, JITTER)));
-                let (victims, all) = (&self.candidates[..], &sim.hosts()[..]);
-                let text = format!("the traffic of {} has a jitter of {jitter:?}", names(victims));
-                self.disturb(sim, &[(victims, all), (all, victims)], Disturbance::Jitter(jitter), &text)
-                    .await;
-            }
+            FaultKind::Jitter => self.add_jitter(sim, victim).await,
             FaultKind::Narrow => {
                 let kilobits = whole(log_uniform(&mut self.rng, BANDWIDTH)) / 1_000;
                 let traffic = Traffic::Link { delay: Duration::ZERO, bits_per_second: kilobits * 1_000 };
@@ -299,6 +307,19 @@ impl Fault {
             }
             FaultKind::SwitchTwin => self.switch_twin(sim, victim).await,
         }
+    }
+
+    /// Mostly delays what the victim alone sends. Its requests then reach some nodes long before others, while the other hosts
+    /// are fast enough to see the difference.
+    async fn add_jitter(&mut self, sim: &Sim, victim: &Host) {
+        let jitter = Duration::from_millis(whole(log_uniform(&mut self.rng, JITTER)));
+        let senders = if self.rng.f64() < GENERAL_JITTER_SHARE {
+            self.candidates.clone()
+        } else {
+            vec![victim.clone()]
+        };
+        let text = format!("traffic from {} has a jitter of {jitter:?}", names(&senders));
+        self.disturb(sim, &[(&senders, &sim.hosts())], Disturbance::Jitter(jitter), &text).await;
     }
 
     /// Disturbs some links of the victim, in one direction or in both.
@@ -353,15 +374,16 @@ impl Fault {
     async fn switch_twin(&mut self, sim: &Sim, peer: &Host) {
         let mut twins = sim.world.state.lock().links.twins();
         twins.retain(|copies| !copies.contains(&peer.id));
-        let Some(mut copies) = self.rng.choice(twins) else { return };
-        if sim.world.state.lock().links.copy_for(peer.id, copies[0]) != copies[0] {
-            copies.reverse();
-        }
-        let [usual, other] = copies.map(|copy| Host::new(&sim.world, copy));
-        self.record(sim, &format!("{peer} talks to {other}"));
-        sim.choose_twin(peer, &other);
+        let Some(copies) = self.rng.choice(twins) else { return };
+        // The end is another switch, so that faults which overlap leave the peer with its first copy.
+        let other = || {
+            let current = sim.world.state.lock().links.copy_for(peer.id, copies[0]);
+            Host::new(&sim.world, copies[usize::from(current == copies[0])])
+        };
+        self.record(sim, &format!("{peer} talks to {}", other()));
+        sim.choose_twin(peer, &other());
         sleep(self.lasts).await;
-        sim.choose_twin(peer, &usual);
+        sim.choose_twin(peer, &other());
     }
 
     /// Adds the fault to the schedule that a failure prints.

@@ -19,11 +19,9 @@ use crate::server::replier::panic_text;
 
 /// The futures of unoptimized builds are large, and all hosts share one stack.
 const STACK_SIZE: usize = 32 << 20;
-/// A run is given up if its virtual time stands still for this long in real time. It is generous, because the check of a
+/// A run is given up if its virtual time stands still for at least this long in real time. It is generous, because the check of a
 /// history counts too, and the machine may be busy.
 const STALL_LIMIT: Duration = Duration::from_secs(90);
-/// The kind of problem of such a run.
-pub(super) const STALLED: &str = "stalled";
 
 type Script = Arc<dyn Fn(Sim) -> LocalBoxFuture<'static, ()> + Send + Sync>;
 
@@ -121,7 +119,10 @@ impl Runner {
 fn stalled(world: &World) -> Problem {
     let host = world.trace.lock().running_name().to_owned();
     let advice = "look for a loop that never sleeps, or for a blocking job that waits for a task";
-    Problem::new(STALLED, format!("virtual time stands still, because {host} never waits; {advice}"))
+    Problem::new(
+        Problem::TOO_SLOW,
+        format!("virtual time stands still, because {host} never waits; {advice}"),
+    )
 }
 
 /// Lets a panic on a thread of a simulation fail its run. Tokio and the server would catch it, and nobody would know.

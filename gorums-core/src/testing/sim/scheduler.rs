@@ -119,6 +119,7 @@ impl Scheduler {
                 if let Some(Process { stepper, main, .. }) = self.hosts[id.0].take() {
                     // Tokio drops the tasks in an order that no seed controls, so what they do then is not traced.
                     self.sim.world.trace.lock().is_muted = true;
+                    self.sim.world.trace.lock().running = Some(id);
                     stepper.shut_down(main);
                     self.sim.world.trace.lock().is_muted = false;
                     self.sim.world.host_finished.notify_waiters();
@@ -145,7 +146,7 @@ impl Scheduler {
                 Ok(()) => host.finish(),
                 Err(error) => {
                     let text = format!("the program of {host} failed: {}", with_causes(&*error));
-                    host.world.fail(Problem::new("a program failed", text));
+                    host.world.fail(Problem::new(format!("{host} failed"), text));
                 }
             }
         };
@@ -187,6 +188,7 @@ impl Scheduler {
     /// Drops all hosts, and then the script.
     pub(super) fn shut_down(self) {
         self.sim.world.trace.lock().is_muted = true;
+        self.sim.world.trace.lock().has_ended = true;
         for Process { stepper, main, .. } in self.hosts.into_iter().flatten().chain([self.script]) {
             stepper.shut_down(main);
         }

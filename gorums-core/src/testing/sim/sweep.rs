@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use super::failure::{Failure, save};
 use super::run::{Run, Runner};
 use super::script::Sim;
+use super::world::{OPERATIONS_RETURNED, OPERATIONS_STARTED};
 
 /// Enough to find a plain bug, and few enough for each `cargo test`.
 const DEFAULT_SEEDS: u64 = 20;
@@ -144,6 +145,10 @@ impl Simulation {
         let missed: Vec<_> = self.must_reach.iter().filter(|state| report.count(state) == 0).collect();
         if is_whole && !missed.is_empty() {
             return Err(Failure::of_sweep(format!("no seed has reached {missed:?}\n{report}")));
+        }
+        if is_whole && report.count(OPERATIONS_STARTED) > 0 && report.count(OPERATIONS_RETURNED) == 0 {
+            let advice = "run one seed with GORUMS_SEED=1, and read the errors in its trace";
+            return Err(Failure::of_sweep(format!("all operations of all seeds have failed: {advice}")));
         }
         Ok(report)
     }

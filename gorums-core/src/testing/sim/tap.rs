@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::trace::{EventKind, HostId, Message, Trace};
+use super::trace::{EventKind, Fate, HostId, Message, Trace};
 use crate::id::{Initiator, MessageId};
 use crate::probe::Tap;
 use crate::wire::{self, PREFIX};
@@ -45,6 +45,7 @@ type Stream = [End; 2];
 #[derive(Default)]
 struct End {
     host: Option<HostId>,
+    is_closed: bool,
     /// The messages that this end has sent and the other has not received whole, each with the offset of its end.
     in_flight: VecDeque<(usize, Arc<Message>)>,
 }
@@ -106,8 +107,12 @@ impl StreamTap {
             &[from]
         };
         let call = self.calls.lock().of(id, callers);
-        let message = Arc::new(Message { from, to, call, is_reply, head, len, arrived: OnceLock::new() });
-        stream[own].in_flight.push_back((self.message_start, message.clone()));
+        let message = Arc::new(Message { from, to, call, is_reply, head, len, fate: OnceLock::new() });
+        if stream[1 - own].is_closed {
+            message.fate.get_or_init(|| Fate::Lost);
+        } else {
+            stream[own].in_flight.push_back((self.message_start, message.clone()));
+        }
         self.trace.lock().push(EventKind::Sent(message));
         self.head.clear();
     }
@@ -139,8 +144,20 @@ impl Tap for StreamTap {
         let whole = in_flight.iter().take_while(|(end, _)| *end <= self.bytes_received).count();
         let mut trace = self.trace.lock();
         for (_, message) in in_flight.drain(..whole) {
-            message.arrived.get_or_init(|| trace.now);
+            message.fate.get_or_init(|| Fate::Arrived(trace.now));
             trace.push(EventKind::Received(message));
+        }
+    }
+}
+
+impl Drop for StreamTap {
+    fn drop(&mut self) {
+        let mut stream = self.stream.lock();
+        stream[index(self.end)].is_closed = true;
+        if !self.trace.lock().has_ended {
+            for (_, message) in stream[1 - index(self.end)].in_flight.drain(..) {
+                message.fate.get_or_init(|| Fate::Lost);
+            }
         }
     }
 }

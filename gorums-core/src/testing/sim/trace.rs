@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::fmt;
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash, Hasher};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -33,6 +33,8 @@ pub struct Trace {
     pub(super) running: Option<HostId>,
     /// Events are ignored.
     pub(super) is_muted: bool,
+    /// The run is over, so streams that end now lose nothing.
+    pub(super) has_ended: bool,
     #[cfg(feature = "linearizability")]
     operations: usize,
     /// Has seen all events, also those that were dropped.
@@ -67,7 +69,15 @@ pub(super) struct Message {
     /// The start of the encoded message.
     pub(super) head: Vec<u8>,
     pub(super) len: usize,
-    pub(super) arrived: OnceLock<Duration>,
+    /// Unset while it is on its way.
+    pub(super) fate: OnceLock<Fate>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Fate {
+    Arrived(Duration),
+    /// Its stream has ended first.
+    Lost,
 }
 
 impl Hash for Message {
@@ -77,6 +87,18 @@ impl Hash for Message {
 }
 
 impl Message {
+    pub(super) fn is_lost(&self) -> bool {
+        matches!(self.fate.get(), Some(Fate::Lost))
+    }
+
+    pub(super) fn describe_fate(&self) -> String {
+        match self.fate.get() {
+            Some(Fate::Arrived(at)) => format!("arrived {:.3}", at.as_secs_f64()),
+            Some(Fate::Lost) => "never arrived".to_owned(),
+            None => "not arrived by the end".to_owned(),
+        }
+    }
+
     pub(super) fn label(&self) -> String {
         let (method, body) = payload::describe(&self.head, self.len);
         format!("{} #{}{body}", if self.is_reply { "reply" } else { &method }, self.call)
@@ -85,7 +107,7 @@ impl Message {
 
 impl Trace {
     /// A hash of all events and their times. Runs that took the same course have the same fingerprint, in any process of the
-    /// same build.
+    /// same build. Of each message, it covers the length and the first 256 bytes.
     pub fn fingerprint(&self) -> u64 {
         self.hasher.finish()
     }
@@ -125,9 +147,15 @@ impl Trace {
         host.map_or("the script", |host| &self.hosts[host.0])
     }
 
-    /// One line for each event, each free of what happened later. Two runs can be compared by these.
-    pub(super) fn plain_lines(&self) -> Vec<String> {
-        self.events.iter().map(|event| self.line(event)).collect()
+    /// How many events at the start are the same in both traces.
+    pub(super) fn common_events(&self, other: &Self) -> usize {
+        let hash = |event: &Event| BuildHasherDefault::<DefaultHasher>::default().hash_one(event);
+        self.events.iter().zip(&other.events).take_while(|(own, other)| hash(own) == hash(other)).count()
+    }
+
+    /// The line of the event with this index, without what happened later.
+    pub(super) fn line_at(&self, index: usize) -> Option<String> {
+        self.events.get(index).map(|event| self.line(event))
     }
 
     fn line(&self, event: &Event) -> String {
@@ -165,10 +193,9 @@ impl fmt::Display for Trace {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for event in &self.events {
             match &event.kind {
-                EventKind::Sent(message) => match message.arrived.get() {
-                    Some(at) => writeln!(f, "{} (arrived {:.3})", self.line(event), at.as_secs_f64())?,
-                    None => writeln!(f, "{} (never arrived)", self.line(event))?,
-                },
+                EventKind::Sent(message) => {
+                    writeln!(f, "{} ({})", self.line(event), message.describe_fate())?
+                }
                 EventKind::Received(_) => {}
                 EventKind::Invoked(..)
                 | EventKind::Returned(..)

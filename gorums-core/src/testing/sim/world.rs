@@ -27,6 +27,10 @@ thread_local! {
     static CURRENT: RefCell<Option<Arc<World>>> = const { RefCell::new(None) };
 }
 
+/// The counters of the operations in all histories.
+pub(super) const OPERATIONS_STARTED: &str = "operations that started";
+pub(super) const OPERATIONS_RETURNED: &str = "operations that returned";
+
 pub(super) struct World {
     pub(super) seed: u64,
     /// Has the listeners of all hosts.
@@ -108,6 +112,9 @@ pub(super) struct Problem {
 }
 
 impl Problem {
+    /// The kind of a run that has reached a limit of real time. Repeating it would take as long again.
+    pub(super) const TOO_SLOW: &str = "too slow";
+
     pub(super) fn new(kind: impl Into<String>, text: impl Into<String>) -> Self {
         Self { kind: kind.into(), text: text.into(), operation: None }
     }
