@@ -33,7 +33,7 @@ use crate::error::{NodeError, QuorumError};
 /// `Correctable` cancels the call.
 #[must_use = "dropping it cancels the call"]
 pub struct Correctable<Resp> {
-    /// Absent once there is an error.
+    /// `None` once the call has failed.
     replies: Option<Replies<Resp>>,
     target: usize,
     level: usize,
@@ -53,19 +53,19 @@ impl<Resp> Correctable<Resp> {
 
     /// The number of successful replies so far. It starts at 0 and never falls.
     pub fn level(&mut self) -> usize {
-        self.look();
+        self.take_arrived();
         self.level
     }
 
     /// The latest reply; `None` before the first.
     pub fn latest(&mut self) -> Option<&Resp> {
-        self.look();
+        self.take_arrived();
         self.latest.as_ref()
     }
 
     /// Whether the last level was reached, or can no longer be reached.
     pub fn is_done(&mut self) -> bool {
-        self.look();
+        self.take_arrived();
         self.replies.is_none() || self.level >= self.target || self.is_out_of_reach(self.target)
     }
 
@@ -103,7 +103,7 @@ impl<Resp> Correctable<Resp> {
     }
 
     /// Takes the replies that have arrived.
-    fn look(&mut self) {
+    fn take_arrived(&mut self) {
         // What has arrived counts, even if the task has used up its budget.
         unconstrained(poll_fn(|cx| self.poll_until(cx, None))).now_or_never();
     }
@@ -131,18 +131,18 @@ impl<Resp> Correctable<Resp> {
                 ready!(replies.poll_yield(cx));
             }
             if is_last || is_out_of_reach {
-                self.end(needed);
+                self.fail(needed);
                 return Poll::Ready(());
             }
             match replies.poll_received(NO_RULE, cx) {
                 Poll::Pending => return Poll::Pending,
-                Poll::Ready(Some((_, reply))) => self.take(reply),
-                Poll::Ready(None) => self.end(needed),
+                Poll::Ready(Some((_, reply))) => self.record(reply),
+                Poll::Ready(None) => self.fail(needed),
             }
         }
     }
 
-    fn take(&mut self, reply: Result<Resp, NodeError>) {
+    fn record(&mut self, reply: Result<Resp, NodeError>) {
         match reply {
             Ok(value) => {
                 let unintercepted =
@@ -155,10 +155,11 @@ impl<Resp> Correctable<Resp> {
         }
     }
 
-    fn end(&mut self, needed: usize) {
+    /// Ends the call with an error, because it cannot reach the level `needed`.
+    fn fail(&mut self, needed: usize) {
         let Some(mut replies) = self.replies.take() else { return };
-        replies.close().for_each(|(_, reply)| self.take(reply));
-        // Replies that were read before this was made do not count for its level, but for the call.
+        replies.close().for_each(|(_, reply)| self.record(reply));
+        // Replies that were read before the `Correctable` was created count for the error, but not for the level.
         let before = replies.flight().counts().0.saturating_sub(self.level);
         self.error = Some(replies.fail(before + needed, mem::take(&mut self.failures)));
     }

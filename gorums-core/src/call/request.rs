@@ -95,7 +95,7 @@ pub(super) fn encode(
     Body::encode(len, &node.channel().pool().spares, |buf| wire::encode(buf, outline, len, message))
 }
 
-/// When a call starts, and when it ends at the latest.
+/// The deadline of a request, and the time from which its timeout is computed.
 #[derive(Clone, Copy)]
 pub(crate) struct Timing {
     pub(super) deadline: Option<Instant>,
@@ -123,6 +123,7 @@ pub(super) fn offer(node: &Node, request: &mut Outgoing, now: Instant) -> Result
     }
 }
 
+/// The fault of a request of `len` bytes, if that exceeds `limit`.
 #[inline(always)]
 fn too_long(len: usize, limit: usize) -> Option<Fault> {
     (len > limit).then(|| {

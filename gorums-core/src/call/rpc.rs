@@ -142,11 +142,11 @@ pub struct RpcFuture<Resp> {
 
 impl<Resp> RpcFuture<Resp> {
     fn new<Req>(description: &mut Description<Req, Resp>) -> Self {
-        Self::of(Replies::new(description.start_unary()))
+        Self::from_replies(Replies::new(description.start_unary()))
     }
 
     #[inline]
-    pub(super) fn of(replies: Replies<Resp>) -> Self {
+    pub(super) fn from_replies(replies: Replies<Resp>) -> Self {
         Self { replies, failed: None }
     }
 }

@@ -90,7 +90,7 @@ impl<Resp> Future for Upload<Resp> {
     type Output = Result<Resp, NodeError>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        Pin::new(self.call.started(|upload| RpcFuture::of(upload.start(None)))).poll(cx)
+        Pin::new(self.call.started(|upload| RpcFuture::from_replies(upload.start(None)))).poll(cx)
     }
 }
 

@@ -203,6 +203,7 @@ impl WaitBudget {
         let ends = self.lag.take_if(|lag| now >= lag.since + LEAST_LAG && (is_short || lag.backlog == 0));
         if ends.is_some() {
             (self.updated, self.throttled_since) = (Some(now), None);
+            self.pace.skip_gap();
         }
         ends.is_some()
     }

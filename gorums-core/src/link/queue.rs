@@ -27,40 +27,39 @@ use crate::id::MessageId;
 use crate::link::budget::{Event, WaitBudget};
 use crate::link::ids::Place;
 
-/// The default limit of the queue, in bytes: how much memory waiting requests may take if no call holds them.
+/// The default limit, in bytes, for queued requests that no call holds.
 pub(crate) const DEFAULT_LIMIT: usize = 16 << 20;
 /// Requests that were sent ahead, to be awaited later, may take this many times the limit.
-const SENT_AHEAD: usize = 16;
+const SENT_AHEAD_FACTOR: usize = 16;
 
 #[derive(Debug, Default)]
 enum Admission {
     #[default]
     Open,
-    /// The node has been down for a while: requests that do not want to wait fail at once.
+    /// The node has been down for a while. Requests without `wait_for_ready` fail at once.
     Down(Option<Source>),
-    /// With the cause, unless the user has closed it.
+    /// The queue takes no more requests. It has a cause unless the user has closed it.
     Closed(Option<Source>),
 }
 
 /// What became of a request that was offered.
 #[derive(Debug)]
 pub(crate) enum Push {
-    /// It waits; wake the driver.
+    /// It was queued. The waker is that of the driver, if it has to be woken.
     Queued(Option<Waker>),
     /// The overflow policy has dropped these requests: the offered one, or older ones in its place.
     Dropped(Vec<Outgoing>, Option<Waker>),
-    /// It was not taken.
+    /// It was rejected with this error.
     Refused(NodeErrorKind, Option<Source>),
 }
 
-/// The fields that each request changes are next to one another: threads pass the queue to one another all the time, and
-/// each cache line costs them a tenth of a microsecond.
+/// The fields that each request changes come first, because threads pass the queue back and forth, and pay for each cache line.
 #[derive(Debug, Default)]
 #[repr(C)]
 pub(crate) struct Queue {
     requests: Backlog,
     driver: Option<Waker>,
-    /// When the queue was last empty, unless requests were put back since.
+    /// When the first request entered the empty queue. `None` after a requeue, whose requests are older.
     filled_at: Option<Instant>,
     /// The driver waits until the peer accepts more data. Another waker tells it, so further requests need not wake it.
     waits_for_room: bool,
@@ -114,7 +113,7 @@ impl Queue {
         self.requests.is_empty()
     }
 
-    /// Whether there is room for a request. Always true if its call holds it.
+    /// Whether there is room for a request. There always is if its caller awaits it.
     #[inline]
     fn fits(&self, request: &Outgoing) -> bool {
         if request.overflow == Overflow::Wait {
@@ -122,7 +121,7 @@ impl Queue {
         }
         if matches!(request.awaits, Awaits::Reply | Awaits::Replies) {
             let waits = self.bytes();
-            return waits == 0 || waits + request.len() <= self.limit.saturating_mul(SENT_AHEAD);
+            return waits == 0 || waits + request.len() <= self.limit.saturating_mul(SENT_AHEAD_FACTOR);
         }
         self.requests.can_hold(request.weight(), self.limit)
     }
@@ -233,7 +232,7 @@ impl Queue {
 
     /// Whether a request may have waited for over a hundredth of its time, so that the timeout in its message is too long.
     pub(crate) fn has_stale_timeouts(&self, now: Instant) -> bool {
-        // Far less than timers can tell apart.
+        // Skips the division for waits that are far below the resolution of timers.
         if self.filled_at.is_some_and(|since| now <= since + Duration::from_micros(100)) {
             return false;
         }
@@ -251,7 +250,7 @@ impl Queue {
         taken: &mut VecDeque<Outgoing>,
         now: impl Fn() -> Instant,
     ) -> BytesMut {
-        // What it had taken before was marked as sent.
+        // The driver has marked all requests of its previous batch by now.
         self.withdrawn.clear();
         let has_backlog = self.requests.held() > 0;
         let now = (!self.requests.is_empty()).then(now);
@@ -331,7 +330,7 @@ impl Queue {
         failed
     }
 
-    /// Refuses requests that do not want to wait, from now on. Returns the waiting ones of this kind.
+    /// Refuses requests without `wait_for_ready` from now on. Removes and returns those that are queued.
     pub(crate) fn go_down(&mut self, source: Option<Source>) -> Vec<Outgoing> {
         if !self.is_closed() {
             self.admission = Admission::Down(source);
@@ -352,7 +351,7 @@ impl Queue {
         }
     }
 
-    /// Takes no more requests. What waits may still be written.
+    /// Refuses all further requests. Queued ones may still be written.
     pub(crate) fn close(&mut self, cause: Option<Source>) -> Option<Waker> {
         if !self.is_closed() {
             self.admission = Admission::Closed(cause);
@@ -360,7 +359,7 @@ impl Queue {
         self.driver.take()
     }
 
-    /// Takes out everything that waits: it is not going to be sent.
+    /// Removes and returns all requests, and counts them as failed.
     pub(crate) fn clear(&mut self) -> Vec<Outgoing> {
         self.finish_sending();
         self.fail(|_| true)

@@ -238,13 +238,14 @@ async fn callers_keep_the_pace_of_the_majority_and_a_node_that_nearly_has_it_mis
 
 #[tokio::test(start_paused = true)]
 async fn a_disk_that_is_twenty_times_slower_is_left_behind_by_every_kind_of_call() {
-    for kind in [Kind::Call, Kind::Each, Kind::Upload(128)] {
+    // A short upload mostly fits into its first window, so the slow node seems to make progress with each new one.
+    for kind in [Kind::Call, Kind::Each, Kind::Upload(8), Kind::Upload(128)] {
         let scenario = Scenario {
             kind,
             nodes: 3,
             len: 256 << 10,
-            callers: if kind == Kind::Upload(128) { 1 } else { 8 },
-            block_time: 20 * MS,
+            callers: if matches!(kind, Kind::Upload(_)) { 1 } else { 8 },
+            block_time: 26 * MS,
             speed: 0.05,
             by_link: false,
             is_concurrent: false,

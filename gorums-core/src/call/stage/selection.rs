@@ -25,7 +25,7 @@ pub(in crate::call) struct Selection {
     /// How many nodes have to be asked, beside those that have failed.
     width: usize,
     /// The width that the user has asked for.
-    least: usize,
+    min_width: usize,
     /// How many nodes are not in the order. They get no request, and fail at once.
     skipped: usize,
     /// The rule only counts, so the next node can replace any that fails.
@@ -33,14 +33,14 @@ pub(in crate::call) struct Selection {
 }
 
 impl Selection {
-    pub(super) fn new(order: Order, size: usize, width: usize, least: usize) -> Self {
+    pub(super) fn new(order: Order, size: usize, width: usize, min_width: usize) -> Self {
         Self {
             skipped: size - order.len(),
             preferred: order.clone(),
             order,
             asked: 0,
             width,
-            least,
+            min_width,
             is_counted: false,
         }
     }
@@ -69,7 +69,7 @@ impl Selection {
         }
         rest.sort_by_key(|target| !quorum.contains(&ids[*target]));
         self.order.extend(rest);
-        self.width = quorum.len().max(self.least);
+        self.width = quorum.len().max(self.min_width);
     }
 
     /// The nodes of the first stage, and the others.
@@ -81,12 +81,12 @@ impl Selection {
         self.order.len() - self.asked
     }
 
-    /// Makes up to so many more nodes due.
+    /// Makes up to `nodes` more nodes due.
     pub(in crate::call) fn widen(&mut self, nodes: usize) {
         self.width = self.width.saturating_add(nodes).min(self.order.len());
     }
 
-    /// The nodes to ask now, after so many successes and failures.
+    /// Takes the nodes to ask now, given the numbers of successes and failures so far.
     pub(in crate::call) fn take_due(&mut self, (successes, failures): (usize, usize)) -> &[usize] {
         let due = if successes >= self.width {
             // The rule needs more successes than expected.

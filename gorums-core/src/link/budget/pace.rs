@@ -61,6 +61,11 @@ impl Pace {
         }
     }
 
+    /// Leaves the time since the last call out of the pace, because the calls of that time were not recorded.
+    pub(super) fn skip_gap(&mut self) {
+        self.last_added = None;
+    }
+
     /// Returns when the previous call added its work, and remembers this one instead.
     fn advance(&mut self, call: &Range<Instant>) -> Instant {
         self.last_added.replace(call.end).unwrap_or(call.start)

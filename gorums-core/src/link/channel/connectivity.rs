@@ -11,10 +11,10 @@ use crate::error::{NodeErrorKind, Source};
 use crate::link::queue::Queue;
 use crate::link::state::{Connectivity, NodeState};
 
-/// Calls do without a node that lags only as long as they have heard of the others within this time and a round trip.
-const JUST_NOW: Duration = Duration::from_millis(50);
-/// When a node was heard is noted once in so many milliseconds.
-const HEARD_EVERY: u64 = 10;
+/// A node counts as responsive for this long, plus a round trip, after data has arrived from it.
+const RESPONSIVE_FOR: Duration = Duration::from_millis(50);
+/// The resolution, in milliseconds, of the time at which data last arrived.
+const HEARD_RESOLUTION: u64 = 10;
 
 impl Channel {
     /// There is a stream, and its peer is there.
@@ -66,17 +66,17 @@ impl Channel {
 
     /// Whether the node is connected, does not lag, and has just answered.
     pub(crate) fn is_responsive(&self, now: Instant) -> bool {
-        let until =
-            self.liveness.created + (Duration::from_millis(self.liveness.heard.load(Relaxed)) + JUST_NOW);
+        let until = self.liveness.created
+            + (Duration::from_millis(self.liveness.heard.load(Relaxed)) + RESPONSIVE_FOR);
         self.liveness.state.load(Relaxed) == NodeState::Connected as u8
             && (self.is_local() || now <= until || now <= until + self.counters().round_trip())
     }
 
-    /// Something has come from the node.
+    /// Records that data has arrived from the node.
     pub(crate) fn heard(&self, now: Instant) {
         let heard = (now - self.liveness.created).as_millis() as u64;
-        // Seldom written, because each call reads what is beside it.
-        if heard >= self.liveness.heard.load(Relaxed) + HEARD_EVERY {
+        // Written seldom, because every call reads this cache line.
+        if heard >= self.liveness.heard.load(Relaxed) + HEARD_RESOLUTION {
             self.liveness.heard.store(heard, Relaxed);
         }
     }

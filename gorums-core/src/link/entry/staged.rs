@@ -98,7 +98,7 @@ impl Entry {
         self.started.is_staged
     }
 
-    /// Called when nobody waits for the call any longer. If a staged call had to ask more nodes, the nodes that have
+    /// Updates latencies at the end of a call. If a staged call had to ask more nodes, the nodes that have
     /// not answered yet are at least as slow as the time so far. Without this, a node that hangs would keep its old,
     /// low latency.
     pub(crate) fn measure_unanswered(&self, now: Instant) {

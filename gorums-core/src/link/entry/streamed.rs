@@ -69,7 +69,7 @@ impl Entry {
         }
     }
 
-    /// The caller has taken a reply of this target. Returns the credit to grant.
+    /// Records that the caller has taken a reply of this target. Returns the credit to grant.
     pub(crate) fn read(&mut self, target: Target) -> Option<u64> {
         let Mode::Streaming { mailbox: None } = self.mode else { return None };
         let windows = self.windows();
@@ -77,7 +77,7 @@ impl Entry {
         self.grant(target)
     }
 
-    /// The node with this ordinal has run out of credit. Returns the credit to grant.
+    /// Records that the node with this ordinal has run out of credit. Returns the credit to grant.
     pub(crate) fn blocked(&mut self, ordinal: Ordinal) -> Option<u64> {
         let target = self.target_of(ordinal)?;
         self.windows().of_targets[target.index()].blocked();

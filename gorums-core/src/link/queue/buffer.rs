@@ -5,9 +5,9 @@ use std::mem;
 
 use bytes::BytesMut;
 
-/// After a batch up to this length its memory is used again; a node that is idle does not keep what is larger.
+/// A buffer up to this size is kept for the next batch. Larger ones are released, so that idle nodes hold little memory.
 const KEPT: usize = 64 << 10;
-/// Up to this length, a thread keeps it instead. Given back, it might go to the system, which has to clear it again.
+/// A released buffer up to this size is kept by the thread. Freeing it could return it to the system, which is slow.
 const KEPT_BY_THREAD: usize = 2 << 20;
 
 thread_local! {
