@@ -1,6 +1,6 @@
 //! Feeds the chunks of an upload to its nodes, as fast as they take them. It runs while the call is polled.
 //!
-//! Reading stops while one node is [`MAX_BACKLOG`] behind. If the other nodes could decide the call, that node is dropped
+//! Reading stops while one node is [too far](backlog_limit) behind. If the other nodes could decide the call, that node is dropped
 //! when its [budget](crate::link::budget) is used up, or when it takes nothing of this upload for too long.
 
 use std::pin::Pin;
@@ -22,7 +22,7 @@ use crate::error::{Fault, NodeErrorKind, Source};
 use crate::id::{MessageId, NodeId};
 use crate::link::budget::CHECK_INTERVAL;
 use crate::link::entry::RawReply;
-use crate::link::flow::uploads::{Chunk, MAX_BACKLOG, READ_AHEAD};
+use crate::link::flow::uploads::{Chunk, READ_AHEAD, backlog_limit};
 use crate::link::node::Node;
 use crate::wire::{self, signal};
 
@@ -63,13 +63,21 @@ pub(super) struct Feed {
     /// The nodes that have replied successfully.
     replied: SmallVec<[NodeId; 4]>,
     last_read: Instant,
+    largest_chunk: usize,
     /// Since when a quorum has been waiting for slower nodes, and the timer of the next check.
     blocked: Option<(Instant, Pin<Box<Sleep>>)>,
 }
 
 impl Feed {
     pub(super) fn new(chunks: Chunks, patience: Option<Duration>, now: Instant) -> Self {
-        Self { chunks: Some(chunks), patience, replied: SmallVec::new(), last_read: now, blocked: None }
+        Self {
+            chunks: Some(chunks),
+            patience,
+            replied: SmallVec::new(),
+            last_read: now,
+            largest_chunk: 0,
+            blocked: None,
+        }
     }
 
     /// Stops feeding a node that has replied or failed.
@@ -86,20 +94,21 @@ impl Feed {
     /// Reads as many chunks as the nodes have room for, or drops the nodes that hold up a quorum.
     pub(super) fn poll(&mut self, flight: &Flight, rule: WouldDecide<'_>, cx: &mut Context<'_>) {
         let Some(id) = flight.id().filter(|_| self.chunks.is_some()) else { return };
+        let limit = backlog_limit(self.largest_chunk);
         let with_backlog = |node| Some((node, Node::channel(node).uploads().backlog(id, cx.waker())?));
         let backlogs: SmallVec<[(&Node, usize); 8]> =
             flight.targets.iter().filter_map(with_backlog).collect();
         let sizes = || backlogs.iter().map(|(_, backlog)| *backlog);
         let Some((least, most)) = sizes().min().zip(sizes().max()) else { return };
-        if most < MAX_BACKLOG || !self.has_waiting_quorum(flight, &backlogs, rule) {
+        if most < limit || !self.has_waiting_quorum(flight, &backlogs, rule) {
             self.blocked = None;
-            let room = READ_AHEAD.saturating_sub(least).min(MAX_BACKLOG.saturating_sub(most));
+            let room = READ_AHEAD.saturating_sub(least).min(limit.saturating_sub(most));
             return self.read(id, flight.targets.nodes(), room, cx);
         }
         let now = Instant::now();
         let (since, timer) = self.blocked.get_or_insert_with(|| (now, Box::pin(sleep(Duration::ZERO))));
         let waited = now - *since;
-        for (node, _) in backlogs.iter().filter(|(_, backlog)| *backlog >= MAX_BACKLOG) {
+        for (node, _) in backlogs.iter().filter(|(_, backlog)| *backlog >= limit) {
             // The distance of a node is unknown until it is connected, so its budget does not apply before.
             let has_budget = self.patience.is_none() && node.channel().is_up();
             let is_lagging =
@@ -154,6 +163,7 @@ impl Feed {
                         return self.abort(id, nodes, Arc::new(wire::FrameError::TooLong { len, limit }));
                     }
                     room = room.saturating_sub(chunk.cost);
+                    self.largest_chunk = self.largest_chunk.max(chunk.cost);
                     read.push(chunk);
                 }
             }

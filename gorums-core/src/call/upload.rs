@@ -126,7 +126,7 @@ impl<Resp, Q> QuorumUpload<Resp, Q> {
 
     common_options!();
 
-    /// How long a quorum waits for a node that is 8 MiB behind and takes nothing. Then the upload breaks on that node, and
+    /// How long a quorum waits for a node that is 8 MiB and five chunks behind, and takes nothing. Then the upload breaks on that node, and
     /// goes on to the others. A node that takes anything in this time sets the pace.
     ///
     /// By default, a node is dropped if it stays under three quarters of the others' pace, or takes nothing for 2 s.

@@ -106,8 +106,8 @@ impl Scenario {
         let mut rng = fastrand::Rng::with_seed(seed);
         let kind = rng.choice([Kind::Call, Kind::Call, Kind::Matching, Kind::Each, Kind::Upload(0)]).unwrap();
         let len: usize = rng.choice([100, 16 << 10, 64 << 10, 256 << 10, 1 << 20, (4 << 20) - 200]).unwrap();
-        // At most 20 MB/s and 250 blocks a second, which keeps the test cheap.
-        let block_time = (MS * (len / 20_000) as u32).max(4 * MS);
+        // At most 10 MB/s and 125 blocks a second, which keeps the test cheap.
+        let block_time = (MS * (len / 10_000) as u32).max(8 * MS);
         let kind = if kind == Kind::Upload(0) {
             Kind::Upload((rng.usize(1..40) << 20).div_ceil(len.max(1 << 16)))
         } else {
@@ -222,7 +222,7 @@ impl Scenario {
 }
 
 fn seeds() -> Range<u64> {
-    let Ok(seeds) = std::env::var("GORUMS_SEEDS") else { return 0..8 };
+    let Ok(seeds) = std::env::var("GORUMS_SEEDS") else { return 0..12 };
     let (first, end) = seeds.split_once("..").expect("a range such as 0..100");
     first.parse().unwrap()..end.parse().unwrap()
 }

@@ -10,6 +10,8 @@ const MEMORY_IN_LIMITS: f64 = 2.0;
 /// They also have to cover this many call latencies, because calls may complete in waves.
 const MEMORY_IN_LATENCIES: f64 = 4.0;
 
+/// And they have to cover this many calls, which matters if a few of them fill the backlog.
+const MEMORY_IN_CALLS: f64 = 32.0;
 /// While the backlog is short, each call keeps this share of the earlier samples, so that about eight calls count.
 const RECENT_DECAY: f64 = 7.0 / 8.0;
 
@@ -29,6 +31,7 @@ pub(super) struct Pace {
 struct Sample {
     work: f64,
     seconds: f64,
+    calls: f64,
 }
 
 #[expect(clippy::cast_precision_loss, reason = "a pace is an estimate")]
@@ -54,7 +57,7 @@ impl Pace {
     pub(super) fn record_throttled(&mut self, work: usize, call: Range<Instant>, limit: usize) {
         let since = self.advance(&call).max(call.start);
         self.throttled.add(work as f64, call.end - since);
-        let Sample { work, seconds } = self.throttled;
+        let Sample { work, seconds, .. } = self.throttled;
         let is_faster = seconds * self.measured.work < self.measured.seconds * work;
         if self.throttled.fade(limit as f64, call.end - call.start) && is_faster {
             self.measured = self.throttled;
@@ -73,25 +76,28 @@ impl Pace {
 
     /// How long the callers need to add this much work; zero before the first sample.
     pub(super) fn time_for(&self, work: usize) -> Duration {
-        let Sample { work: measured, seconds } = self.measured;
+        let Sample { work: measured, seconds, .. } = self.measured;
         Duration::try_from_secs_f64(seconds * work as f64 / measured).unwrap_or_default()
     }
 }
 
 impl Sample {
     fn add(&mut self, work: f64, time: Duration) {
+        self.calls += 1.0;
         self.work += work;
         self.seconds += time.as_secs_f64();
     }
 
     fn scale(&mut self, factor: f64) {
+        self.calls *= factor;
         self.work *= factor;
         self.seconds *= factor;
     }
 
     /// Halves the sample if it covers enough work and time. Returns whether it did.
     fn fade(&mut self, limit: f64, latency: Duration) -> bool {
-        let is_full = self.work >= MEMORY_IN_LIMITS * limit
+        let is_full = self.calls >= MEMORY_IN_CALLS
+            && self.work >= MEMORY_IN_LIMITS * limit
             && self.seconds > MEMORY_IN_LATENCIES * latency.as_secs_f64();
         if is_full {
             self.scale(0.5);

@@ -21,8 +21,10 @@ use crate::wire::signal::Signal;
 
 /// How many bytes of an upload are read ahead of its fastest node.
 pub(crate) const READ_AHEAD: usize = 512 << 10;
-/// How many bytes of a running upload are kept for its slowest node.
-pub(crate) const MAX_BACKLOG: usize = 8 << 20;
+/// How many bytes of a running upload are kept for its slowest node, unless the chunks are large.
+const MAX_BACKLOG: usize = 8 << 20;
+/// At least this many chunks are kept. A fast node takes two at once, so with fewer, every other node would look slow.
+const MIN_BACKLOG_CHUNKS: usize = 5;
 /// How many bytes of one upload are written before other calls have their turn.
 const PORTION: usize = 256 << 10;
 /// Chunks shorter than this are copied into one piece, which is cheaper to write.
@@ -35,6 +37,11 @@ const LANE_OVERHEAD: usize = 4 << 10;
 pub(crate) struct Chunk {
     pub(crate) message: Bytes,
     pub(crate) cost: usize,
+}
+
+/// How many bytes of a running upload are kept for its slowest node, if its largest chunk has this cost.
+pub(crate) fn backlog_limit(largest_chunk: usize) -> usize {
+    MAX_BACKLOG.max(MIN_BACKLOG_CHUNKS * largest_chunk)
 }
 
 #[derive(Default)]
