@@ -147,7 +147,7 @@ impl<Resp> Correctable<Resp> {
             Ok(value) => {
                 let unintercepted =
                     self.replies.as_mut().filter(|replies| replies.call().interceptors.is_none());
-                let replaced = unintercepted.map_or(0, Replies::take_replaced);
+                let replaced = unintercepted.map_or(0, Replies::take_replaced_count);
                 self.level += 1 + replaced;
                 self.latest = Some(value);
             }

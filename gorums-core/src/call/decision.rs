@@ -16,20 +16,20 @@ pub(super) type NodeResult<T> = (NodeId, Result<T, NodeError>);
 
 /// Where a [`Decision`] gets the results of the nodes from.
 pub(super) trait Results<T> {
-    /// The next result; `None` after the last. `rule` tells which sets of nodes could decide the call.
+    /// Returns the next result, or `None` after the last. An upload uses `rule` to find out which nodes its quorum can do without.
     fn poll_result(&mut self, rule: WouldDecide<'_>, cx: &mut Context<'_>) -> Poll<Option<NodeResult<T>>>;
 
-    /// Has a staged call choose other nodes in place of those that have failed.
+    /// Lets a staged call ask other nodes instead of the `failed` ones.
     fn replace_failed(&mut self, failed: &[NodeError], rule: WouldDecide<'_>);
 
     /// Lets other tasks run before a call fails. Otherwise, a caller that repeats it at once could starve them.
     fn poll_yield(&mut self, cx: &mut Context<'_>) -> Poll<()>;
 
     /// Notes that the rule has decided, and that its grace period runs. Returns whether more results can still arrive.
-    fn continue_in_grace(&mut self) -> bool;
+    fn may_get_more_results_in_grace(&mut self) -> bool;
 }
 
-/// The state of the loop. The rule itself stays with the future, which may replace it before the start.
+/// The state of the loop that feeds a rule. The future keeps the rule itself, because `write_back` changes the rule's type.
 #[derive(Default)]
 pub(super) struct Decision {
     /// `None` until the rule has been given the nodes.
@@ -55,7 +55,9 @@ impl Decision {
             match self.verdict {
                 Some(Verdict::Impossible(_)) => return results.poll_yield(cx),
                 Some(Verdict::Decided) => {
-                    if self.grace.is_zero() || !results.continue_in_grace() || self.poll_grace(cx).is_ready()
+                    if self.grace.is_zero()
+                        || !results.may_get_more_results_in_grace()
+                        || self.poll_grace(cx).is_ready()
                     {
                         return Poll::Ready(());
                     }
@@ -86,23 +88,23 @@ impl Decision {
         matches!(self.verdict, Some(Verdict::Decided))
     }
 
-    /// The output of a rule for `size` nodes, or why it has none.
+    /// Returns the output of the rule, or the details for the error of the call. `size` is the number of nodes.
     #[inline]
     pub(super) fn finish<T, R: QuorumRule<T>>(
         &mut self,
         rule: R,
         size: usize,
-    ) -> Result<R::Output, Shortfall> {
+    ) -> Result<R::Output, RuleFailure> {
         let needed = rule.counts().map_or(0, |quorum| quorum.needed(size));
         match self.verdict.take() {
-            Some(Verdict::Impossible(reason)) => Err(Shortfall { needed, reason: Some(reason) }),
-            _ => rule.output().ok_or(Shortfall { needed, reason: None }),
+            Some(Verdict::Impossible(reason)) => Err(RuleFailure { needed, reason: Some(reason) }),
+            _ => rule.output().ok_or(RuleFailure { needed, reason: None }),
         }
     }
 }
 
-/// What the error of a call says about its rule.
-pub(super) struct Shortfall {
+/// Why a rule has no output, for the error of its call.
+pub(super) struct RuleFailure {
     /// How many replies the rule needs; 0 if it does more than count.
     pub(super) needed: usize,
     pub(super) reason: Option<crate::error::Reason>,

@@ -77,16 +77,18 @@ impl<Req, Resp> Description<Req, Resp> {
     pub(super) fn prepare_requests(&self, overrides: &[Override<Req>]) -> PreparedRequests {
         let codec = &self.method.request;
         let has_local = self.targets.iter().any(|node| node.channel().is_local());
-        let prepare = |changes: Option<&Override<Req>>| {
-            if changes.is_some_and(|changes| changes.skipped) {
+        let prepare = |node_override: Option<&Override<Req>>| {
+            if node_override.is_some_and(|node_override| node_override.skipped) {
                 return Err(Fault::unsent(NodeErrorKind::Skipped, None));
             }
-            let (message, metadata) = self.message_and_metadata(changes);
+            let (message, metadata) = self.message_and_metadata(node_override);
             let encoded = codec.encoded(message).map_err(|error| self.unencodable(error))?;
             let local = has_local.then(|| (codec.keep)((codec.copy)(message), codec));
             Ok(Prepared { encoded, local, metadata: metadata.cloned().map(Box::new) })
         };
-        let overrides = overrides.iter().map(|changes| (!changes.is_empty()).then(|| prepare(Some(changes))));
+        let overrides = overrides
+            .iter()
+            .map(|node_override| (!node_override.is_empty()).then(|| prepare(Some(node_override))));
         PreparedRequests { template: self.template(), shared: prepare(None), overrides: overrides.collect() }
     }
 
@@ -96,17 +98,17 @@ impl<Req, Resp> Description<Req, Resp> {
     }
 
     /// The message for a node that does not get the same bytes as the others.
-    pub(super) fn separate_body(
+    pub(super) fn body_for_one_node(
         &self,
         id: MessageId,
         timing: Timing,
         node: &Node,
-        changes: Option<&Override<Req>>,
+        node_override: Option<&Override<Req>>,
     ) -> Result<Body, Fault> {
-        match changes {
-            Some(changes) if changes.skipped => Err(Fault::unsent(NodeErrorKind::Skipped, None)),
-            _ if node.channel().is_local() => self.local_body(id, timing, changes),
-            _ => self.encoded_body(id, timing, node, changes),
+        match node_override {
+            Some(node_override) if node_override.skipped => Err(Fault::unsent(NodeErrorKind::Skipped, None)),
+            _ if node.channel().is_local() => self.local_body(id, timing, node_override),
+            _ => self.encoded_body(id, timing, node, node_override),
         }
     }
 
@@ -117,9 +119,9 @@ impl<Req, Resp> Description<Req, Resp> {
         id: MessageId,
         timing: Timing,
         node: &Node,
-        changes: Option<&Override<Req>>,
+        node_override: Option<&Override<Req>>,
     ) -> Result<Body, Fault> {
-        let (message, metadata) = self.message_and_metadata(changes);
+        let (message, metadata) = self.message_and_metadata(node_override);
         let message = self.method.request.prepare(message).map_err(|error| self.unencodable(error))?;
         let outline = self.template().outline(id, timing, metadata);
         Ok(encode(node, &outline, message.len(), |buf| message.write(buf)))
@@ -131,9 +133,9 @@ impl<Req, Resp> Description<Req, Resp> {
         &self,
         id: MessageId,
         timing: Timing,
-        changes: Option<&Override<Req>>,
+        node_override: Option<&Override<Req>>,
     ) -> Result<Body, Fault> {
-        let (message, metadata) = self.message_and_metadata(changes);
+        let (message, metadata) = self.message_and_metadata(node_override);
         let codec = &self.method.request;
         let len = codec.len(message).map_err(|error| self.unencodable(error))?;
         let len = self.template().outline(id, timing, metadata).encoded_len(len);
@@ -147,11 +149,13 @@ impl<Req, Resp> Description<Req, Resp> {
     /// The request and metadata for a node: those of the call, unless interceptors have changed them.
     fn message_and_metadata<'a>(
         &'a self,
-        changes: Option<&'a Override<Req>>,
+        node_override: Option<&'a Override<Req>>,
     ) -> (&'a Req, Option<&'a MetadataMap>) {
-        let message = changes.and_then(|changes| changes.message.as_ref()).unwrap_or(&self.request);
-        let metadata =
-            changes.and_then(|changes| changes.metadata.as_deref()).or(self.options.metadata.as_deref());
+        let message =
+            node_override.and_then(|node_override| node_override.message.as_ref()).unwrap_or(&self.request);
+        let metadata = node_override
+            .and_then(|node_override| node_override.metadata.as_deref())
+            .or(self.options.metadata.as_deref());
         (message, metadata)
     }
 }

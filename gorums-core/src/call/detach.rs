@@ -19,15 +19,16 @@ use crate::link::queue::Unsent;
 
 /// What a call has yet to send to one node.
 #[derive(Clone, Copy)]
-pub(super) enum Work {
+pub(super) enum UnsentWork {
     /// A request in the queue of the node.
     Request(Unsent),
     /// The remaining chunks of the upload with this id.
     Upload(MessageId),
 }
 
-impl Work {
-    /// Tries to detach the work. A blocked request registers `waker`, and a blocked upload `task`.
+impl UnsentWork {
+    /// Tries to let the work go on without its call. If the node has no room, a request stores `waker` and an upload stores `task`,
+    /// to be woken when there is room.
     fn detach(self, node: &Node, waker: Option<&Arc<AtomicWaker>>, task: &Waker) -> Detach {
         let channel = node.channel();
         match self {
@@ -53,10 +54,10 @@ impl Work {
     }
 }
 
-/// The work of one call for which nodes have no room yet. Dropping it gives that work up.
+/// The work of one call for which nodes have no room yet. Dropping this value withdraws or cancels that work.
 #[derive(Default)]
 pub(super) struct Detaching {
-    blocked: SmallVec<[(Node, Work); 2]>,
+    blocked: SmallVec<[(Node, UnsentWork); 2]>,
     /// The nodes whose work was dropped while the call waited.
     pub(super) dropped: SmallVec<[Node; 2]>,
     waker: Arc<AtomicWaker>,
@@ -70,7 +71,7 @@ impl Detaching {
     pub(super) fn begin(
         detaching: &mut Option<Box<Self>>,
         node: &Node,
-        work: Work,
+        work: UnsentWork,
         deadline: Option<Instant>,
     ) -> Detach {
         let outcome = work.detach(node, None, Waker::noop());
@@ -109,7 +110,7 @@ impl Detaching {
 
     /// Withdraws the requests that still have no room. Returns their nodes.
     pub(super) fn withdraw(&mut self) -> impl Iterator<Item = Node> {
-        let is_withdrawn = |(node, work): &(Node, Work)| matches!(work, Work::Request(unsent) if node.channel().withdraw(unsent.id, unsent.place));
+        let is_withdrawn = |(node, work): &(Node, UnsentWork)| matches!(work, UnsentWork::Request(unsent) if node.channel().withdraw(unsent.id, unsent.place));
         std::mem::take(&mut self.blocked).into_iter().filter(is_withdrawn).map(|(node, _)| node)
     }
 }

@@ -17,19 +17,19 @@ pub(super) struct Expiry {
     /// Created when the deadline is near.
     timer: Option<Pin<Box<Sleep>>>,
     /// Set if a handler has made the call.
-    handler: Option<Box<Handler>>,
+    handler: Option<Box<CallingHandler>>,
 }
 
-/// The ties between a call and the handler that made it.
-struct Handler {
+/// The handler that made a call. It can cancel the call, and does not count towards the node's limit while it waits.
+struct CallingHandler {
     /// Resolves when the caller of the handler has gone.
     caller_gone: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
     _waits: WaitsForOthers,
 }
 
 impl Expiry {
-    /// The expiry of a call that starts now. A call `with_replies` inherits the deadline and the cancellation of the
-    /// current handler (G8).
+    /// Creates the expiry of a call that starts now. If the call awaits replies, it inherits the deadline and the cancellation of the
+    /// handler that makes it.
     #[inline(always)]
     pub(super) fn new(deadline: Option<Instant>, with_replies: bool) -> Self {
         let Some(inherited) = handling::inherit(with_replies) else {
@@ -39,12 +39,12 @@ impl Expiry {
         Self {
             deadline: deadline.into_iter().chain(inherited.deadline).min(),
             timer: None,
-            handler: Some(Box::new(Handler { caller_gone, _waits: inherited.waits })),
+            handler: Some(Box::new(CallingHandler { caller_gone, _waits: inherited.waits })),
         }
     }
 
     /// Lets a successful call go on even if the caller of its handler goes away.
-    pub(super) fn outlive_handler(&mut self) {
+    pub(super) fn ignore_caller_cancellation(&mut self) {
         if let Some(handler) = &mut self.handler {
             handler.caller_gone = None;
         }
@@ -52,11 +52,11 @@ impl Expiry {
 
     /// Notes that the handler no longer waits for the call.
     #[inline]
-    pub(super) fn release_handler(&mut self) {
+    pub(super) fn unlink_from_handler(&mut self) {
         self.handler = None;
     }
 
-    /// Ready, with the reason, when the call has to end. If the call has an entry in `pool`, the clock of the pool saves it a timer.
+    /// Ready, with the reason, when the call has to end. With a `pool`, its shared clock wakes the call, so a distant deadline needs no timer.
     #[inline]
     pub(super) fn poll(&mut self, pool: Option<&Arc<Pool>>, cx: &mut Context<'_>) -> Poll<QuorumErrorKind> {
         if let Some(deadline) = self.deadline

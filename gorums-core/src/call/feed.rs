@@ -26,7 +26,7 @@ use crate::link::flow::uploads::{Chunk, READ_AHEAD, backlog_limit};
 use crate::link::node::Node;
 use crate::wire::{self, signal};
 
-/// How long a node may take nothing of an upload for which a quorum waits. The budget does not notice this if the node
+/// How long a quorum waits for a node that takes no chunk of this upload. The budget alone would not drop such a node if it
 /// takes other uploads meanwhile.
 const DEFAULT_PATIENCE: Duration = Duration::from_secs(2);
 
@@ -58,7 +58,7 @@ struct Stalled(Duration);
 pub(super) struct Feed {
     /// `None` after the last chunk.
     chunks: Option<Chunks>,
-    /// The user's [patience](crate::QuorumUpload::patience), which replaces the budget.
+    /// The user's [patience](crate::QuorumUpload::patience). If set, it decides when a node is dropped, and the budget is ignored.
     patience: Option<Duration>,
     /// The nodes that have replied successfully.
     replied: SmallVec<[NodeId; 4]>,
@@ -109,10 +109,10 @@ impl Feed {
         let (since, timer) = self.blocked.get_or_insert_with(|| (now, Box::pin(sleep(Duration::ZERO))));
         let waited = now - *since;
         for (node, _) in backlogs.iter().filter(|(_, backlog)| *backlog >= limit) {
-            // The distance of a node is unknown until it is connected, so its budget does not apply before.
+            // The budget depends on the round trip, which is unknown until the node is connected.
             let has_budget = self.patience.is_none() && node.channel().is_up();
-            let is_lagging =
-                has_budget && node.channel().uploads().block_quorum(id, node.counters().round_trip());
+            let is_lagging = has_budget
+                && node.channel().uploads().record_quorum_blocked(id, node.counters().round_trip());
             if is_lagging || waited >= self.patience.unwrap_or(DEFAULT_PATIENCE) {
                 tracing::debug!(node = %node.id(), ?waited, is_lagging, "upload goes on without a slow node");
                 give_up(
@@ -141,7 +141,7 @@ impl Feed {
             self.replied.contains(&id)
                 || backlogs.iter().any(|(node, backlog)| node.id() == id && *backlog == 0)
         };
-        // If the rule cannot tell, the user's patience says that any one node is worth going on for.
+        // If the rule does not know its quorums, one waiting node is enough, but only if the user has set a patience.
         let by_patience = |ids: &[NodeId]| self.patience.is_some() && ids.iter().any(|id| is_ready(*id));
         flight.targets.with_ids(|ids| rule(ids, &is_ready).unwrap_or_else(|| by_patience(ids)))
     }

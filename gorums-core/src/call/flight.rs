@@ -46,7 +46,7 @@ pub(crate) struct Flight {
     pub(super) expiry: Expiry,
     pub(super) counts: Counts,
     pub(super) places: Places,
-    /// Nodes that were not asked because they lag or the call was refused, until their errors are reported.
+    /// Nodes that were not asked, because they lag or the call was refused. Each is removed when its error is reported.
     pub(super) omitted: SmallVec<[Target; 2]>,
     /// After success: the requests for which slower nodes have no room yet.
     pub(super) detaching: Option<Box<Detaching>>,
@@ -58,33 +58,33 @@ pub(crate) struct Flight {
 
 /// The phases of a call. It has an entry in the table of calls while it is `Running` or `Succeeded`.
 pub(super) enum Phase {
-    /// It was sent to no node.
+    /// The call was sent to no node.
     Refused(Box<Refusal>),
-    /// It waits for replies.
+    /// The call waits for replies.
     Running(MessageId),
-    /// It has its quorum, and the caller still reads the replies of the other nodes.
+    /// The call has its quorum, and the caller still reads the replies of the other nodes.
     Succeeded(MessageId),
-    /// It has ended, and some nodes have not replied successfully. The records explain their errors.
+    /// The call has ended, and some nodes have not replied successfully. The summary is needed for their errors.
     Closed(Box<Summary>),
-    /// It has ended, and nothing is left to report.
+    /// The call has ended, and nothing is left to report.
     Finished,
 }
 
 pub(super) struct Refusal {
     /// The error at every node.
     pub(super) kind: NodeErrorKind,
-    /// The call fails only after this, so that callers which retry at once do not spin.
-    pub(super) pause: Option<Pin<Box<Sleep>>>,
+    /// Delays the error, so that callers which retry at once do not spin.
+    pub(super) error_delay: Option<Pin<Box<Sleep>>>,
 }
 
-/// What is kept of the entry of a call that has ended.
+/// The final state of each request of a call that has ended.
 pub(super) struct Summary {
     records: Records,
-    /// The nodes without a reply count as missed if the call still turns out to be a success.
-    counts_on_success: bool,
+    /// If the caller later declares the call a success, the nodes without a reply have to be counted as missed.
+    counts_missed_on_success: bool,
 }
 
-/// What travels in each direction. Everything that differs between kinds of calls matches on this.
+/// How many requests and replies a call exchanges with each node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     /// One request, and one reply from each node.
@@ -109,7 +109,7 @@ impl Kind {
 
     /// Whether a successful call still has to reach its other nodes. Otherwise, it is cancelled there.
     #[inline]
-    fn outlives_success(self) -> bool {
+    fn continues_after_success(self) -> bool {
         match self {
             Self::Unary | Self::Upload | Self::OneWay => true,
             Self::Streaming => false,
@@ -220,12 +220,13 @@ impl Flight {
     fn look_without_entry(&mut self, waker: &Waker) -> Look {
         let Phase::Refused(refusal) = &mut self.phase else { return Look::Done };
         let cx = &mut Context::from_waker(waker);
-        let is_pausing = refusal.pause.as_mut().is_some_and(|pause| pause.as_mut().poll(cx).is_pending());
+        let is_pausing =
+            refusal.error_delay.as_mut().is_some_and(|pause| pause.as_mut().poll(cx).is_pending());
         if is_pausing { Look::Wait } else { Look::Done }
     }
 
-    /// Ready, with the reason, when the call has to end without its replies. Poll it only after a [`look`](Self::look)
-    /// has found nothing (I6).
+    /// Ready, with the reason, when the call has to end without its replies. Check for replies first, so that a reply which has
+    /// already arrived wins over the deadline.
     #[inline]
     pub(super) fn poll_expiry(&mut self, cx: &mut Context<'_>) -> Poll<QuorumErrorKind> {
         // A refused call ends with its pause, which is shorter than its timeout.
@@ -239,13 +240,13 @@ impl Flight {
     /// Breaks a deadlock: the call only waits for this process's own node, which cannot start the request before the calling
     /// handler returns or releases its turn. Returns whether the request was failed.
     fn fail_if_own_turn_is_held(&self) -> bool {
-        // A one-way message is handed over even while the turn is held.
+        // A one-way call cannot deadlock, because it does not wait for the node's handler to start.
         if self.kind == Kind::OneWay {
             return false;
         }
         let Some((own, status)) = handling::own_turn_held() else { return false };
         let progress_at_own_node = |entry: &mut Entry| {
-            let target = entry.last_in_flight()?;
+            let target = entry.sole_unfinished_target()?;
             Arc::ptr_eq(&own, self.node(target).channel()).then(|| entry.progress(target))
         };
         let (Some(id), Some(Some(progress))) = (self.id(), self.with_entry(progress_at_own_node)) else {
@@ -260,7 +261,7 @@ impl Flight {
         true
     }
 
-    /// The error of a node for its fault.
+    /// Converts a fault into the error that the caller gets for this node.
     ///
     /// A status that reports the deadline of this call becomes `DeadlineExceeded`. Whether the node or the timer here
     /// notices the deadline first is a matter of chance, and the error must not depend on it.
@@ -277,7 +278,7 @@ impl Flight {
     }
 
     /// Takes an error for each node that was not asked because it lags, or because the call was refused.
-    pub(crate) fn take_omitted(&mut self) -> Vec<(Target, NodeError)> {
+    pub(crate) fn take_unasked_errors(&mut self) -> Vec<(Target, NodeError)> {
         let omitted = std::mem::take(&mut self.omitted).into_iter();
         let kind = || match &self.phase {
             Phase::Refused(refusal) => refusal.kind.clone(),
@@ -302,7 +303,7 @@ impl Flight {
         }
     }
 
-    /// The error of a call that has failed with these errors of its nodes, and `needed` replies.
+    /// Builds the error of a failed call from the errors of its nodes, and records the outcome. The rule wanted `needed` replies.
     pub(crate) fn quorum_error(
         &mut self,
         kind: QuorumErrorKind,

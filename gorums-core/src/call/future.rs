@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use crate::call::decision::{Decision, Shortfall};
+use crate::call::decision::{Decision, RuleFailure};
 use crate::call::description::Description;
 use crate::call::flight::Flight;
 use crate::call::replies::Replies;
@@ -114,11 +114,13 @@ impl<Req, Resp, R: QuorumRule<Resp>> QuorumFuture<Req, Resp, R> {
     pub async fn with_stragglers(mut self) -> Result<(R::Output, Replies<Resp>), QuorumError> {
         let value = poll_fn(|cx| self.poll_output(cx, Flight::poll_succeed_with_stragglers)).await?;
         let Lazy::Started(mut replies) = self.call else { unreachable!("a call that has a result was sent") };
-        self.decision.errors.extend(replies.flight_mut().take_omitted().into_iter().map(|(_, error)| error));
+        self.decision
+            .errors
+            .extend(replies.flight_mut().take_unasked_errors().into_iter().map(|(_, error)| error));
         Ok((value, replies.with_failures(self.decision.errors)))
     }
 
-    /// The result of the call. `succeed` ends the call if the rule has decided.
+    /// Drives the call to its result. If the rule decides, `succeed` is polled to end the call.
     fn poll_output(
         &mut self,
         cx: &mut Context<'_>,
@@ -143,10 +145,10 @@ impl<Req, Resp, R: QuorumRule<Resp>> QuorumFuture<Req, Resp, R> {
             ready!(succeed(replies.flight_mut(), cx));
         }
         let Some(rule) = self.rule.take() else { return Poll::Pending };
-        let Shortfall { needed, reason } = match decision.finish(rule, replies.size()) {
+        let RuleFailure { needed, reason } = match decision.finish(rule, replies.size()) {
             Ok(output) if !is_refused => return Poll::Ready(Ok(output)),
-            Ok(_) => Shortfall { needed: 0, reason: None },
-            Err(shortfall) => shortfall,
+            Ok(_) => RuleFailure { needed: 0, reason: None },
+            Err(failure) => failure,
         };
         Poll::Ready(Err(replies.fail(needed, mem::take(&mut decision.errors)).because(reason)))
     }

@@ -67,7 +67,7 @@ pub struct NodeRequest<'a, Req> {
     node: &'a Node,
     shared: &'a Req,
     options: &'a CallOptions,
-    changes: Override<Req>,
+    node_override: Override<Req>,
 }
 
 /// How the request for one node differs from the one that all nodes get.
@@ -78,7 +78,7 @@ pub(crate) struct Override<Req> {
 }
 
 impl<Req> Override<Req> {
-    /// Whether nothing differs.
+    /// Whether the node gets the unchanged request of the call.
     pub(crate) fn is_empty(&self) -> bool {
         !self.skipped && self.message.is_none() && self.metadata.is_none()
     }
@@ -92,23 +92,23 @@ impl<'a, Req> NodeRequest<'a, Req> {
 
     /// The request, as earlier interceptors have left it.
     pub fn message(&self) -> &Req {
-        self.changes.message.as_ref().unwrap_or(self.shared)
+        self.node_override.message.as_ref().unwrap_or(self.shared)
     }
 
     /// Replaces the request for this node.
     pub fn set_message(&mut self, message: Req) {
-        self.changes.message = Some(message);
+        self.node_override.message = Some(message);
     }
 
     /// The metadata for this node. You can change it.
     pub fn metadata_mut(&mut self) -> &mut MetadataMap {
         let shared = &self.options.metadata;
-        self.changes.metadata.get_or_insert_with(|| shared.clone().unwrap_or_default())
+        self.node_override.metadata.get_or_insert_with(|| shared.clone().unwrap_or_default())
     }
 
     /// Skips this node: nothing is sent to it, and its reply is the error [`NodeErrorKind::Skipped`].
     pub fn skip(&mut self) {
-        self.changes.skipped = true;
+        self.node_override.skipped = true;
     }
 }
 
@@ -117,7 +117,7 @@ impl<Req: fmt::Debug> fmt::Debug for NodeRequest<'_, Req> {
         f.debug_struct("NodeRequest")
             .field("node", &self.node)
             .field("message", self.message())
-            .field("skipped", &self.changes.skipped)
+            .field("skipped", &self.node_override.skipped)
             .finish_non_exhaustive()
     }
 }
@@ -148,14 +148,14 @@ impl<Req: 'static, Resp: 'static> Chain<Req, Resp> {
 
     /// What is different about the request for `node`.
     pub(crate) fn request(&mut self, node: &Node, shared: &Req, options: &CallOptions) -> Override<Req> {
-        let changes = Override { message: None, metadata: None, skipped: false };
-        let mut request = NodeRequest { node, shared, options, changes };
+        let node_override = Override { message: None, metadata: None, skipped: false };
+        let mut request = NodeRequest { node, shared, options, node_override };
         for link in self.links.get_mut() {
-            if !request.changes.skipped {
+            if !request.node_override.skipped {
                 link.request(&mut request);
             }
         }
-        request.changes
+        request.node_override
     }
 }
 

@@ -8,7 +8,7 @@ use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, timeout_at};
 
 use crate::call::description::Description;
-use crate::call::detach::{Detaching, Work};
+use crate::call::detach::{Detaching, UnsentWork};
 use crate::call::flight::{Kind, Places};
 use crate::call::intercept::{Override, request_interceptors};
 use crate::call::observed::Observed;
@@ -29,7 +29,7 @@ use crate::quorum::tally::{Quorum, Tally};
 
 /// A one-way message that was offered to the queues of its nodes, without an entry in the table of calls.
 struct Offered {
-    /// `None` if there are no nodes.
+    /// The id of the message; `None` if there are no nodes.
     id: Option<MessageId>,
     places: Places,
     /// The errors of the nodes that have not queued it.
@@ -58,7 +58,7 @@ impl<Req> Description<Req, ()> {
     /// Offers the message to every node, without registering a call.
     fn offer_unregistered(&mut self, overrides: &[Override<Req>]) -> Offered {
         let now = Instant::now();
-        let (timing, mut errors) = (Timing::new(self.own_deadline(now), now), Vec::new());
+        let (timing, mut errors) = (Timing::new(self.deadline_from_options(now), now), Vec::new());
         let id = self.targets.iter().next().map(|node| node.channel().pool().pending().one_way_id());
         let recipients = Recipients { targets: &self.targets, overrides, omitted: &[] };
         let on_refusal = |node: &Node, fault: Fault| errors.push(fault.of(node));
@@ -114,7 +114,7 @@ impl<Req> Description<Req, ()> {
 /// The quorum of a one-way call that skips nodes: `All` means all nodes that are not skipped. `None` if all are
 /// skipped.
 fn without_skipped<Req>(quorum: Quorum, overrides: &[Override<Req>]) -> Option<Quorum> {
-    match overrides.iter().filter(|changes| !changes.skipped).count() {
+    match overrides.iter().filter(|node_override| !node_override.skipped).count() {
         called if called == overrides.len() || quorum != Quorum::All => Some(quorum),
         0 => None,
         called => Some(Quorum::Threshold(called)),
@@ -128,7 +128,7 @@ impl Offered {
         let mut detaching = None;
         for (node, &place) in targets.iter().zip(&self.places).filter(|(_, place)| place.is_some()) {
             let unsent = Unsent { id, place, awaits: Awaits::Nothing, is_needed: true, started };
-            if Detaching::begin(&mut detaching, node, Work::Request(unsent), None) == Detach::Dropped {
+            if Detaching::begin(&mut detaching, node, UnsentWork::Request(unsent), None) == Detach::Dropped {
                 self.errors.push(node.gone());
             }
         }

@@ -13,11 +13,11 @@ use crate::link::ids::Target;
 pub(super) struct PreparedRequests {
     pub(super) template: Template,
     pub(super) shared: Result<Prepared, Fault>,
-    /// For each target, the request that interceptors have made for it, if any. Empty without interceptors.
+    /// For each target, the request that interceptors have made for it, if any. Empty if the call has no interceptors.
     pub(super) overrides: Vec<Option<Result<Prepared, Fault>>>,
 }
 
-/// An encoded request without its envelope, which depends on the time that is left.
+/// An encoded request. The envelope is added at each send, because it contains the remaining timeout.
 pub(super) struct Prepared {
     pub(super) encoded: Bytes,
     /// The request itself, if one of the nodes is in this process.
@@ -44,7 +44,7 @@ impl PreparedRequests {
         }
     }
 
-    /// Offers its request to a node, with the time that is left. If there is none, the call fails there.
+    /// Offers a node its request, with the remaining timeout. If the node has no request, the call fails at that node.
     pub(super) fn offer(&self, flight: &mut Flight, target: Target, now: Instant) {
         let (Some(id), node) = (flight.id(), flight.node(target)) else { return };
         let Prepared { encoded, local, metadata } = match self.get(target) {

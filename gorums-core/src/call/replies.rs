@@ -175,7 +175,7 @@ impl<Resp> Replies<Resp> {
     pub(super) fn fail(&mut self, needed: usize, mut errors: Vec<NodeError>) -> QuorumError {
         self.close().filter_map(|(_, reply)| reply.err()).for_each(|error| error.replace_in(&mut errors));
         let (kind, of_unanswered) = self.expired.unwrap_or(self.call.flight.failure()).given(&errors);
-        for (_, error) in self.call.take_unanswered(&of_unanswered) {
+        for (_, error) in self.call.take_unanswered_errors(&of_unanswered) {
             if errors.iter().all(|known| known.node() != error.node()) {
                 errors.push(error);
             }
@@ -191,8 +191,9 @@ impl<Resp> Replies<Resp> {
     }
 
     /// Returns how many streamed replies were replaced by newer ones since the last call of this method.
-    pub(super) fn take_replaced(&mut self) -> usize {
-        mem::take(&mut self.replaced) + self.flight().with_entry(Entry::take_replaced).unwrap_or_default()
+    pub(super) fn take_replaced_count(&mut self) -> usize {
+        mem::take(&mut self.replaced)
+            + self.flight().with_entry(Entry::take_replaced_count).unwrap_or_default()
     }
 
     /// Whether the call tries another node after this error.
@@ -292,7 +293,7 @@ impl<Resp> Replies<Resp> {
                     }
                 }
                 Look::Done => {
-                    let omitted = self.call.flight.take_omitted();
+                    let omitted = self.call.flight.take_unasked_errors();
                     (self.buffered, self.ended) = (self.pass(omitted).into_iter(), true);
                     // If too many nodes have failed, others may still be at work. The call stays open until its error has
                     // named them.
@@ -313,7 +314,7 @@ impl<Resp> Replies<Resp> {
     #[cold]
     fn expire(&mut self, reason: QuorumErrorKind) {
         let mut last: Vec<_> = self.close().collect();
-        let unanswered = self.call.take_unanswered(&reason.given(&[]).1);
+        let unanswered = self.call.take_unanswered_errors(&reason.given(&[]).1);
         last.extend(self.pass(unanswered));
         (self.buffered, self.expired, self.ended) = (last.into_iter(), Some(reason), true);
     }
@@ -325,7 +326,7 @@ impl<Resp> Replies<Resp> {
         errors.into_iter().filter_map(pass).collect()
     }
 
-    /// The next item of the stream. `rule` tells an upload which nodes it can do without.
+    /// Like `poll_next`, for a caller that applies a rule itself. An upload uses the rule to decide whether it may drop a slow node.
     pub(crate) fn poll_next_with(
         &mut self,
         rule: WouldDecide<'_>,
@@ -384,8 +385,8 @@ impl<Resp> Results<Resp> for Replies<Resp> {
         Poll::Ready(())
     }
 
-    fn continue_in_grace(&mut self) -> bool {
-        self.call.flight.expiry.outlive_handler();
+    fn may_get_more_results_in_grace(&mut self) -> bool {
+        self.call.flight.expiry.ignore_caller_cancellation();
         let (successes, failures) = self.flight().counts();
         successes + failures < self.size() && !self.flight().is_late()
     }

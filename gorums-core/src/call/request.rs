@@ -28,7 +28,7 @@ pub(crate) struct Template {
 }
 
 impl Template {
-    /// `is_sent_ahead` says that the call is sent now, and awaited later or never.
+    /// With `is_sent_ahead`, nobody may await the call, so a full queue fails it instead of making it wait.
     #[inline]
     pub(super) fn new<Req, Resp>(
         method: &Method<Req, Resp>,

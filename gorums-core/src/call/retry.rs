@@ -19,11 +19,11 @@ use crate::link::options::Retry;
 pub(super) struct Retries {
     policy: Retry,
     requests: PreparedRequests,
-    /// By target.
+    /// The attempts at each node, indexed by target.
     attempts: Vec<Attempts>,
-    /// Created when there is something to wait for.
+    /// Created when the first retry or attempt timeout is scheduled.
     alarm: Option<Alarm>,
-    /// Only set in tests that must be reproducible.
+    /// A seeded source of jitter, for tests that must be reproducible.
     rng: Option<fastrand::Rng>,
 }
 
@@ -85,7 +85,7 @@ impl Retries {
         true
     }
 
-    /// Times out and begins the attempts that are due, and has the call polled again when the next one is.
+    /// Fails attempts that have timed out, and begins retries that are due. Sets a timer for the next such event.
     pub(super) fn poll(&mut self, flight: &mut Flight, cx: &mut Context<'_>) {
         while let Some(next) = self.attempts.iter().filter_map(|node| node.due.or(node.expires)).min() {
             let closing = || flight.targets.get(0).channel().pool().closing().clone();

@@ -30,7 +30,7 @@ impl Schedule {
                     }
                 }
                 (Look::Reply(reply), Self::Upload(feed)) => feed.record_answer(flight, reply),
-                // A node that fails at once wakes the call, so there is no need to look again.
+                // No second look is needed after sending: a request that fails at once wakes the call.
                 (Look::Wait, schedule) if flight.id().is_some() && !flight.is_late() => match schedule {
                     Self::Staged(stages) => stages.poll(flight, cx),
                     Self::Retried(retries) => retries.poll(flight, cx),
@@ -42,14 +42,14 @@ impl Schedule {
         }
     }
 
-    /// Schedules a retry after an error that has come out of the interceptors, if one is due. Returns whether it did.
+    /// Schedules a retry for an error that the interceptors have returned, if the policy allows it. Returns whether it did.
     #[cold]
     pub(super) fn try_retry(&mut self, flight: &Flight, target: Target, error: &NodeError) -> bool {
         let Self::Retried(retries) = self else { return false };
         !error.was_left_out() && retries.try_retry(flight, target, error)
     }
 
-    /// Has a staged call choose other nodes in place of those that have failed.
+    /// Lets a staged call ask other nodes instead of the `failed` ones.
     #[cold]
     pub(super) fn replace_failed(&mut self, flight: &Flight, failed: &[NodeError], rule: WouldDecide<'_>) {
         if let Self::Staged(stages) = self {

@@ -197,7 +197,7 @@ pub(super) struct Stages {
     pub(super) selection: Selection,
     requests: PreparedRequests,
     first_delay: Duration,
-    /// When it fires, all other nodes are asked. In a failover, only the next one is asked, and the timer restarts.
+    /// When this timer fires, all other nodes are asked. In a failover, only the next node is asked, and the timer restarts.
     timer: Pin<Box<Sleep>>,
     is_failover: bool,
 }
@@ -219,7 +219,7 @@ impl Stages {
     }
 
     /// The targets that are not in the first stage.
-    pub(super) fn later(&self) -> impl Iterator<Item = Target> {
+    pub(super) fn later_stage_targets(&self) -> impl Iterator<Item = Target> {
         self.selection.stages().1.iter().copied().map(Target::at)
     }
 
@@ -238,7 +238,7 @@ impl Stages {
         self.timer.set(sleep(delay));
     }
 
-    /// Asks the nodes that are due, and has the call polled again when more are.
+    /// Asks the nodes whose stage has begun, and sets a timer for the next stage.
     pub(super) fn poll(&mut self, flight: &mut Flight, cx: &mut Context<'_>) {
         while self.selection.unasked() > 0 {
             if self.timer.as_mut().poll(cx).is_ready() {
@@ -268,7 +268,7 @@ impl Stages {
 
     /// Whether the call is a failover that tries another node after this error.
     pub(super) fn fails_over(&self, error: &NodeError) -> bool {
-        // Other nodes would say the same, unless this one lacks the method, as in a rolling upgrade.
+        // A permanent error would be the same at other nodes, unless this node lacks the method, as in a rolling upgrade.
         let is_answer = error.status().is_some_and(|status| ErrorClass::of(status) == ErrorClass::Permanent)
             && !error.fault().is_unhandled();
         self.is_failover && !is_answer && (self.requests.template.idempotent || !error.is_ambiguous())

@@ -67,8 +67,9 @@ impl<Req, Resp> Description<Req, Resp> {
         if let Some(stage) = self.stage.take() {
             let mut stages =
                 Stages::new(*stage, &self.targets, self.prepare_requests(overrides), quorum, rule);
-            let mut call =
-                self.register(Kind::Unary, Mode::Each, Instant::now(), |entry| entry.hold(stages.later()));
+            let mut call = self.register(Kind::Unary, Mode::Each, Instant::now(), |entry| {
+                entry.hold(stages.later_stage_targets());
+            });
             stages.start(&mut call.flight);
             call.schedule = Some(Box::new(Schedule::Staged(stages)));
             return Some(call);
@@ -106,11 +107,11 @@ impl<Req, Resp> Description<Req, Resp> {
     pub(super) fn start(&mut self, kind: Kind, mode: Mode, overrides: &[Override<Req>]) -> Call<Resp> {
         let now = Instant::now();
         let omitted = match &mode {
-            Mode::Counted(tally) => self.lagging_to_omit(tally.needed(), overrides, now),
+            Mode::Counted(tally) => self.lagging_nodes_to_skip(tally.needed(), overrides, now),
             Mode::Each | Mode::Handover(_) | Mode::Streaming { .. } => SmallVec::new(),
         };
-        let mut call =
-            self.register(kind, mode, now, |entry| omitted.iter().for_each(|target| entry.omit(*target)));
+        let mut call = self
+            .register(kind, mode, now, |entry| omitted.iter().for_each(|target| entry.skip_lagging(*target)));
         let flight = &mut call.flight;
         if let Some(id) = flight.id() {
             let recipients = Recipients { targets: &flight.targets, overrides, omitted: &omitted };
@@ -124,7 +125,7 @@ impl<Req, Resp> Description<Req, Resp> {
 
     /// The lagging nodes, if at least `needed` other nodes are responsive. Otherwise none, so that all nodes are asked.
     #[inline]
-    fn lagging_to_omit(
+    fn lagging_nodes_to_skip(
         &self,
         needed: usize,
         overrides: &[Override<Req>],
@@ -135,7 +136,7 @@ impl<Req, Resp> Description<Req, Resp> {
             return lagging;
         }
         for (index, node) in self.targets.iter().enumerate() {
-            if overrides.get(index).is_some_and(|changes| changes.skipped) {
+            if overrides.get(index).is_some_and(|node_override| node_override.skipped) {
                 continue;
             }
             if node.channel().is_lagging() {
@@ -147,8 +148,8 @@ impl<Req, Resp> Description<Req, Resp> {
         if responsive < needed { SmallVec::new() } else { lagging }
     }
 
-    /// The deadline of a call that starts now, by its own options.
-    pub(super) fn own_deadline(&self, now: Instant) -> Option<Instant> {
+    /// The deadline that the call's own options give, before a calling handler shortens it.
+    pub(super) fn deadline_from_options(&self, now: Instant) -> Option<Instant> {
         let timeout = match self.options.timeout {
             None => {
                 let node = self.targets.iter().next();
@@ -160,7 +161,7 @@ impl<Req, Resp> Description<Req, Resp> {
         now.checked_add(timeout)
     }
 
-    /// Turns the description into a call, which takes over its targets. `prepare` changes the new entry. Nothing is sent yet.
+    /// Creates the call and its entry, without sending anything. The call takes the targets, and `prepare` can adjust the entry.
     #[inline(always)]
     pub(super) fn register(
         &mut self,
@@ -174,7 +175,7 @@ impl<Req, Resp> Description<Req, Resp> {
             flight: Flight {
                 phase: Phase::Finished,
                 kind,
-                expiry: Expiry::new(self.own_deadline(now), kind != Kind::OneWay),
+                expiry: Expiry::new(self.deadline_from_options(now), kind != Kind::OneWay),
                 targets: mem::take(&mut self.targets),
                 method: self.method.name(),
                 started: now,
@@ -206,9 +207,13 @@ impl<Req, Resp> Description<Req, Resp> {
         let outgoing = |body| template.outgoing(id, body, awaits, timing);
         let mut shared = None;
         let mut offer_to = |index: usize, node: &Node| {
-            let changes = overrides.get(index).filter(|changes| !changes.is_empty());
-            if changes.is_some() || node.channel().is_local() {
-                return offer(node, &mut outgoing(self.separate_body(id, timing, node, changes)?), now);
+            let node_override = overrides.get(index).filter(|node_override| !node_override.is_empty());
+            if node_override.is_some() || node.channel().is_local() {
+                return offer(
+                    node,
+                    &mut outgoing(self.body_for_one_node(id, timing, node, node_override)?),
+                    now,
+                );
             }
             let request = match &mut shared {
                 Some(shared) => shared,

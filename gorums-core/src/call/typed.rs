@@ -22,7 +22,7 @@ pub(crate) struct Call<Resp> {
 }
 
 impl<Resp> Call<Resp> {
-    /// Takes the next reply, or registers `waker` for it. While it waits, it sends what the schedule says is due.
+    /// Takes the next reply, or registers `waker` for it. If there is none, sends the stages, retries or chunks that are due.
     #[inline(always)]
     pub(super) fn look(&mut self, rule: WouldDecide<'_>, waker: &Waker) -> Look {
         match &mut self.schedule {
@@ -50,7 +50,7 @@ impl<Resp> Call<Resp> {
 
     #[cold]
     fn undecodable(&self, target: Target, error: MessageError) -> NodeError {
-        // The entry has counted the reply as a success.
+        // The entry counted the reply as a success when it arrived, so correct its tally.
         self.flight.with_entry(Entry::retract);
         let node = self.flight.node(target);
         node.counters().failed(NodeErrorKind::Decode);
@@ -78,8 +78,8 @@ impl<Resp> Call<Resp> {
     }
 
     /// Takes an error for each node that had not answered when the call was closed for the reason `kind`.
-    pub(super) fn take_unanswered(&mut self, kind: &NodeErrorKind) -> Vec<(Target, NodeError)> {
-        self.flight.take_unanswered(kind, |target| self.schedule.as_ref()?.last_fault(target).cloned())
+    pub(super) fn take_unanswered_errors(&mut self, kind: &NodeErrorKind) -> Vec<(Target, NodeError)> {
+        self.flight.take_unanswered_errors(kind, |target| self.schedule.as_ref()?.last_fault(target).cloned())
     }
 
     /// Returns credit to a node, because the caller has taken this streamed reply.
@@ -102,7 +102,7 @@ impl<Resp> Call<Resp> {
         }
     }
 
-    /// Sends a node the credit that `due` takes from the entry, if any.
+    /// Sends a node more credit for replies, if `due` finds in the entry that some is owed.
     fn grant(&self, target: Target, due: fn(&mut Entry, Target) -> Option<u64>) {
         if let Some((id, credit)) =
             self.flight.id().zip(self.flight.with_entry(|entry| due(entry, target)).flatten())

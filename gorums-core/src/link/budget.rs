@@ -3,8 +3,8 @@
 //! Work that a node has yet to take is its *backlog*: queued requests, chunks of uploads, or functions of `each`. When the
 //! backlog is at its limit, calls are *blocked* until there is room. The node pays for that time from a budget:
 //!
-//! - While its backlog is long, each second costs a second.
-//! - Work that it takes earns the time that the same work would take at [`LEAST_PACE`] of the callers' pace.
+//! - While its backlog is long, the node spends the time that passes.
+//! - For work that it takes, it earns the time that this work would need at [`MIN_SHARE_OF_PACE`] of the callers' pace.
 //!
 //! So a node that nearly keeps up never runs out. A node that does run out *lags*: calls go on without it until it has worked
 //! off its backlog. The budget is already spent while the backlog grows, so a slow node is mostly found out before any call waits.
@@ -21,21 +21,21 @@ use self::pace::Pace;
 
 /// The share of the callers' pace at which a node earns as much as it spends. G2 promises to keep a node at 0.9, and to
 /// keep callers above 0.5. This lies between the two, with a margin for noise on both sides.
-const LEAST_PACE: f64 = 0.75;
-/// The budget of a node without distance. It covers bursts, and pauses of a scheduler or garbage collector.
+const MIN_SHARE_OF_PACE: f64 = 0.75;
+/// The budget of a nearby node. It covers bursts, and pauses of a scheduler or garbage collector.
 const BASE_BUDGET: Duration = Duration::from_millis(200);
 /// Round trips that are added to the budget, because the windows of a distant node need that long to grow.
-const ROUND_TRIPS: u32 = 6;
-/// A node takes work in batches. The budget also covers the time for a batch of the limit divided by this.
+const BUDGET_ROUND_TRIPS: u32 = 6;
+/// A node takes work in batches, with gaps between them. The budget covers the gap for a batch of `limit / BATCHES_PER_LIMIT`.
 const BATCHES_PER_LIMIT: usize = 4;
-/// A backlog is long if it exceeds the limit divided by this. Healthy nodes often have a shorter one.
+/// A backlog counts as long above `limit / LONG_BACKLOG_DIVISOR`. Healthy nodes often have a shorter one.
 const LONG_BACKLOG_DIVISOR: usize = 8;
-/// While the backlog is short, the budget refills by the elapsed time divided by this. That bounds the share of their
+/// While the backlog is short, the budget refills by `elapsed / REFILL_DIVISOR`. The slow refill limits the
 /// time that callers lose to a slow node which is taken back again and again.
 const REFILL_DIVISOR: u32 = 8;
 /// The shortest time for which a node lags, so that its state does not flap.
-const LEAST_LAG: Duration = Duration::from_millis(500);
-/// How often blocked calls check the budget. A node also keeps this much of its budget until a call is blocked.
+const MIN_LAG_DURATION: Duration = Duration::from_millis(500);
+/// How often blocked calls check the budget. It is also the least time that calls wait before a node lags.
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// What happens to the unfinished work of a call that has succeeded without the node.
@@ -86,7 +86,7 @@ pub(crate) struct WaitBudget {
     throttled_since: Option<Instant>,
     pace: Pace,
     /// The size of the work that was added last.
-    last_work: usize,
+    last_added_size: usize,
     round_trip: Duration,
     lag: Option<Lag>,
 }
@@ -113,11 +113,11 @@ impl WaitBudget {
     pub(crate) fn update(&mut self, event: Event, load: Load, now: Instant) {
         let is_idle = !load.is_long() && !self.load.is_long() && self.spent.is_zero();
         if !is_idle || matches!(event, Event::Added { .. }) {
-            self.apply(event, load, now);
+            self.apply_event(event, load, now);
         }
     }
 
-    fn apply(&mut self, event: Event, load: Load, now: Instant) {
+    fn apply_event(&mut self, event: Event, load: Load, now: Instant) {
         let elapsed = self.updated.map_or(Duration::ZERO, |updated| now - updated);
         self.updated = self.updated.max(Some(now));
         if let Some(lag) = &mut self.lag {
@@ -127,29 +127,31 @@ impl WaitBudget {
             self.load = load;
             return;
         }
-        self.charge(elapsed);
+        self.account_elapsed_time(elapsed);
         match event {
             Event::Added { work, started } => {
                 if work > 0 {
-                    self.last_work = work;
+                    self.last_added_size = work;
                 }
                 match self.throttled_since {
                     Some(since) if started >= since => {
-                        self.pace.record_throttled(work, started..now, load.limit)
+                        self.pace.record_throttled(work, started..now, load.limit);
                     }
-                    _ if self.load.is_long() => self.pace.record(work, started..now, load.limit),
-                    _ => self.pace.record_recent(work, started..now),
+                    _ if self.load.is_long() => {
+                        self.pace.record_with_long_backlog(work, started..now, load.limit);
+                    }
+                    _ => self.pace.record_with_short_backlog(work, started..now),
                 }
             }
             Event::Taken(work) => {
-                self.spent = self.spent.saturating_sub(self.pace.time_for(work).div_f64(LEAST_PACE));
+                self.spent = self.spent.saturating_sub(self.pace.time_for(work).div_f64(MIN_SHARE_OF_PACE));
             }
             Event::Other => {}
         }
         self.set_load(load);
     }
 
-    /// Records a load that has changed at the time of the last [`update`](Self::update).
+    /// Records a new load without reading the clock. Call it right after an [`update`](Self::update).
     pub(crate) fn set_load(&mut self, load: Load) {
         self.load = load;
         if load.is_blocked {
@@ -159,36 +161,36 @@ impl WaitBudget {
         }
     }
 
-    /// Accounts for `elapsed` time under the current load.
-    fn charge(&mut self, elapsed: Duration) {
+    /// Spends `elapsed` from the budget if the backlog was long, and refills the budget otherwise.
+    fn account_elapsed_time(&mut self, elapsed: Duration) {
         self.spent = if self.load.is_blocked {
             // Blocked calls check regularly. A longer gap means that this process was paused, which is not the node's fault.
             self.spent + elapsed.min(2 * CHECK_INTERVAL)
         } else if self.throttled_since.is_some() {
             self.spent + elapsed
         } else if self.load.is_long() {
-            (self.spent + elapsed).min(self.total().saturating_sub(CHECK_INTERVAL))
+            (self.spent + elapsed).min(self.total_budget().saturating_sub(CHECK_INTERVAL))
         } else {
             self.spent
-                .min(self.fixed_part().saturating_sub(CHECK_INTERVAL))
+                .min(self.load_independent_budget().saturating_sub(CHECK_INTERVAL))
                 .saturating_sub(elapsed / REFILL_DIVISOR)
         };
     }
 
     /// The size of the whole budget.
-    fn total(&self) -> Duration {
-        let batch = (self.load.limit / BATCHES_PER_LIMIT).max(self.last_work);
-        self.fixed_part() + self.pace.time_for(batch)
+    fn total_budget(&self) -> Duration {
+        let batch = (self.load.limit / BATCHES_PER_LIMIT).max(self.last_added_size);
+        self.load_independent_budget() + self.pace.time_for(batch)
     }
 
     /// The part of the budget that does not depend on the load.
-    fn fixed_part(&self) -> Duration {
-        BASE_BUDGET + ROUND_TRIPS * self.round_trip
+    fn load_independent_budget(&self) -> Duration {
+        BASE_BUDGET + BUDGET_ROUND_TRIPS * self.round_trip
     }
 
     /// Makes the node lag if calls are blocked and the budget is used up. Returns whether the lag has just begun.
     pub(crate) fn try_begin_lag(&mut self, now: Instant) -> bool {
-        let begins = self.lag.is_none() && self.load.is_blocked && self.spent >= self.total();
+        let begins = self.lag.is_none() && self.load.is_blocked && self.spent >= self.total_budget();
         if begins {
             self.lag = Some(Lag { since: now, backlog: self.load.backlog });
         }
@@ -200,10 +202,11 @@ impl WaitBudget {
     /// The budget stays spent, so a node that is still too slow lags again as soon as a call is blocked.
     pub(crate) fn try_end_lag(&mut self, now: Instant) -> bool {
         let is_short = !self.load.is_long();
-        let ends = self.lag.take_if(|lag| now >= lag.since + LEAST_LAG && (is_short || lag.backlog == 0));
+        let ends =
+            self.lag.take_if(|lag| now >= lag.since + MIN_LAG_DURATION && (is_short || lag.backlog == 0));
         if ends.is_some() {
             (self.updated, self.throttled_since) = (Some(now), None);
-            self.pace.skip_gap();
+            self.pace.ignore_time_since_last_call();
         }
         ends.is_some()
     }

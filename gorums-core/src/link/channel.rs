@@ -31,7 +31,7 @@ use crate::link::ids::{Epoch, Ordinal};
 use crate::link::outbox::Outbox;
 use crate::link::pool::Pool;
 use crate::link::queue::Queue;
-use crate::link::roster::{Destination, Roster};
+use crate::link::roster::{Roster, TargetChannel};
 use crate::link::state::{Connectivity, NodeState};
 use crate::link::stats::{Counters, NodeStats};
 use crate::sync::{CachePadded, Mutex};
@@ -92,7 +92,7 @@ impl Channel {
     fn of(pool: Arc<Pool>, endpoint: Arc<Endpoint>, key: u8, is_local: bool) -> Self {
         let queue = Arc::new(CachePadded(Mutex::new(Queue::new(pool.options().queue_limit))));
         let ordinal = pool.next_ordinal();
-        endpoint.add_key(key, ordinal, queue.clone());
+        endpoint.register_channel(key, ordinal, queue.clone());
         let liveness = Liveness {
             connectivity: Mutex::new(Connectivity::Waiting),
             state: AtomicU8::new(NodeState::Idle as u8),
@@ -160,12 +160,12 @@ impl Channel {
         self.ordinal
     }
 
-    pub(crate) fn destination(&self) -> Destination {
-        Destination { ordinal: self.ordinal, endpoint: self.endpoint.clone() }
+    pub(crate) fn as_target_channel(&self) -> TargetChannel {
+        TargetChannel { ordinal: self.ordinal, endpoint: self.endpoint.clone() }
     }
 
     pub(crate) fn roster(&self) -> &Arc<Roster> {
-        self.roster.get_or_init(|| Roster::new(vec![self.destination()]))
+        self.roster.get_or_init(|| Roster::new(vec![self.as_target_channel()]))
     }
 
     /// The counters of the node. Looks at all calls in flight.

@@ -225,7 +225,10 @@ impl State {
                 } else {
                     // The server has moved, or was restarted at this address. A call may have its reply already.
                     (is_rival || has_same_name)
-                        && channel.pool().pending().any(|entry| entry.counts_both(own, &endpoint, used.until))
+                        && channel
+                            .pool()
+                            .pending()
+                            .any(|entry| entry.may_count_server_twice(own, &endpoint, used.until))
                 };
                 if conflicts {
                     return Err(conflict(server, &endpoint, used.server));

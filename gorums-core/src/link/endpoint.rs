@@ -43,7 +43,7 @@ impl Endpoint {
         self.ledger.lock()
     }
 
-    pub(crate) fn add_key(&self, key: u8, ordinal: Ordinal, queue: SharedQueue) {
+    pub(crate) fn register_channel(&self, key: u8, ordinal: Ordinal, queue: SharedQueue) {
         self.keys.lock().insert(key, Key { ordinal, queue, lags: false });
     }
 

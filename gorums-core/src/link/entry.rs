@@ -21,11 +21,11 @@ use crate::codec::payload::Payload;
 use crate::error::{Fault, NodeErrorKind};
 use crate::link::endpoint::Endpoint;
 use crate::link::ids::{Epoch, Ordinal, Target};
-use crate::link::roster::{Destination, Roster};
+use crate::link::roster::{Roster, TargetChannel};
 use crate::quorum::tally::{Outcome, Tally};
 
 /// An entry keeps room for up to this many replies for its next call.
-const MAX_KEPT_CAPACITY: usize = 16;
+const MAX_KEPT_REPLY_CAPACITY: usize = 16;
 
 /// A reply or failure that has not been decoded yet.
 #[derive(Debug)]
@@ -41,8 +41,8 @@ pub(crate) enum Mode {
     Each,
     /// One reply from each target; the caller is woken once, when the tally is decided.
     Counted(Tally),
-    /// No replies: a request ends when it is handed to the transport. The caller is woken when enough were, or when all
-    /// have ended. It does not fail earlier, because that would withdraw the message from the other nodes.
+    /// No replies: a request ends when it is handed to the transport. The caller is woken when a quorum of requests was handed over, or all
+    /// have ended. The call does not fail earlier, because that would withdraw the message from the other nodes.
     Handover(Tally),
     /// Any number of replies from each target. Without a mailbox, the nodes wait for the caller.
     Streaming { mailbox: Option<(usize, MailboxOverflow)> },
@@ -86,7 +86,7 @@ pub(crate) struct Effect {
 #[repr(C)]
 pub(crate) struct Entry {
     roster: Option<Arc<Roster>>,
-    /// How many records are [open](Progress::is_open).
+    /// How many requests have not ended yet.
     open: u32,
     /// The caller has not taken its streamed replies in time.
     is_overrun: bool,
@@ -144,7 +144,7 @@ impl Entry {
             "the previous call was not cleared"
         );
         self.roster = roster;
-        let size = self.destinations().len();
+        let size = self.target_channels().len();
         self.open = size as u32;
         if size <= self.records.inline_size() && !self.records.spilled() {
             self.records = Records::from_buf_and_len([Record::QUEUED; 4], size);
@@ -158,8 +158,8 @@ impl Entry {
     }
 
     /// Ends the request to a lagging node before it is offered.
-    pub(crate) fn omit(&mut self, target: Target) {
-        self.end_request(target, Progress::Missed);
+    pub(crate) fn skip_lagging(&mut self, target: Target) {
+        self.end_request(target, Progress::Undelivered);
         if let Mode::Counted(tally) = &mut self.mode {
             tally.count(false);
         }
@@ -173,8 +173,8 @@ impl Entry {
         self.deadline.is_some_and(|deadline| now >= deadline)
     }
 
-    /// The caller's waker if the deadline is at or before `by`. Returned only once, because the caller then sets a timer.
-    pub(crate) fn waker_if_due(&mut self, by: Instant) -> Option<Waker> {
+    /// Returns the caller's waker if the deadline is at or before `by`. It does so only once, because the caller then sets a timer.
+    pub(crate) fn waker_if_deadline_near(&mut self, by: Instant) -> Option<Waker> {
         (self.is_late(by) && !mem::replace(&mut self.has_timer, true)).then(|| self.waker()).flatten()
     }
 
@@ -187,23 +187,23 @@ impl Entry {
     pub(crate) fn clear(&mut self) -> impl Sized + use<> {
         debug_assert_eq!(
             self.open as usize,
-            self.records.iter().filter(|one| one.progress.is_open()).count()
+            self.records.iter().filter(|one| one.progress.is_unfinished()).count()
         );
         self.records.clear();
         self.windows = None;
         (self.replaced, self.is_overrun, self.has_timer, self.deadline) = (0, false, false, None);
-        // Only encoded replies are dropped here: local values and the sources of errors may run user code.
+        // Drop only encoded replies under the lock. Dropping local values or the sources of errors may run user code.
         while let Some(RawReply { result: Ok(Payload::Encoded(_)), .. }) = self.replies.front() {
             self.replies.pop_front();
         }
-        let frees_replies = self.replies.capacity() > MAX_KEPT_CAPACITY || !self.replies.is_empty();
+        let frees_replies = self.replies.capacity() > MAX_KEPT_REPLY_CAPACITY || !self.replies.is_empty();
         let replies = frees_replies.then(|| mem::take(&mut self.replies));
         (self.roster.take(), replies, self.waker.take())
     }
 
     #[inline]
-    fn destinations(&self) -> &[Destination] {
-        self.roster.as_ref().map_or(&[], |roster| roster.destinations())
+    fn target_channels(&self) -> &[TargetChannel] {
+        self.roster.as_ref().map_or(&[], |roster| roster.target_channels())
     }
 
     /// The target that uses the channel with this ordinal.
@@ -236,10 +236,16 @@ impl Entry {
         self.target_of(ordinal).is_some_and(|target| self.progress(target) == Progress::Sent(epoch))
     }
 
-    /// Whether the call could count a future answer of `open` together with one that `other` gave up to `until`.
-    pub(crate) fn counts_both(&self, open: &Arc<Endpoint>, other: &Arc<Endpoint>, until: Instant) -> bool {
+    /// Whether this call already has an answer from `other`, given up to `until`, and could add one from `open`. If both lead to
+    /// the same server, it would count that server twice.
+    pub(crate) fn may_count_server_twice(
+        &self,
+        open: &Arc<Endpoint>,
+        other: &Arc<Endpoint>,
+        until: Instant,
+    ) -> bool {
         let progress_at = |endpoint| {
-            let index = self.destinations().iter().position(|one| Arc::ptr_eq(&one.endpoint, endpoint))?;
+            let index = self.target_channels().iter().position(|one| Arc::ptr_eq(&one.endpoint, endpoint))?;
             Some(self.records[index].progress)
         };
         self.started.at <= until
@@ -249,12 +255,12 @@ impl Entry {
 
     /// The channels on which the call waits for an answer.
     pub(crate) fn channels_in_flight(&self) -> impl Iterator<Item = Ordinal> {
-        let requests = self.destinations().iter().zip(&self.records);
+        let requests = self.target_channels().iter().zip(&self.records);
         requests.filter(|(_, record)| record.progress.is_in_flight()).map(|(channel, _)| channel.ordinal)
     }
 
-    /// The target of the only open request, if there is exactly one and it is in flight.
-    pub(crate) fn last_in_flight(&self) -> Option<Target> {
+    /// If exactly one request has not ended, and it is queued or sent, returns its target.
+    pub(crate) fn sole_unfinished_target(&self) -> Option<Target> {
         let in_flight = || self.records.iter().position(|record| record.progress.is_in_flight());
         (self.open == 1).then(in_flight).flatten().map(Target::at)
     }
@@ -273,7 +279,7 @@ impl Entry {
             return Effect::default();
         }
         if self.is_one_way() {
-            return self.settle(target, Ok(Payload::default()));
+            return self.end_with_result(target, Ok(Payload::default()));
         }
         self.records[target.index()].progress = Progress::Sent(epoch);
         Effect { taken: true, wake: None }
@@ -303,7 +309,7 @@ impl Entry {
             return Effect::default();
         }
         if matches!(incoming, Incoming::Reply(_)) && self.started.is_timed {
-            let node = &self.destinations()[target.index()];
+            let node = &self.target_channels()[target.index()];
             node.endpoint.counters.replied_after(now - self.started.of(node.ordinal));
         }
         self.answered = Some(now);
@@ -311,26 +317,32 @@ impl Entry {
             (Incoming::Failure(fault), _) if self.is_of_cancelled_attempt(target, &fault) => {
                 Effect::default()
             }
-            (Incoming::Failure(fault), _) => self.settle(target, Err(fault)),
+            (Incoming::Failure(fault), _) => self.end_with_result(target, Err(fault)),
             (Incoming::End, Mode::Streaming { .. }) => self.end_streamed(target),
             (Incoming::Reply(payload), Mode::Streaming { .. }) => self.push_streamed(target, payload, 0),
             (Incoming::Update(payload, len), Mode::Streaming { .. }) => {
                 self.push_streamed(target, payload, len)
             }
-            (Incoming::Reply(payload) | Incoming::Update(payload, _), _) => self.settle(target, Ok(payload)),
-            (Incoming::End, _) => self.settle(target, Ok(Payload::default())),
+            (Incoming::Reply(payload) | Incoming::Update(payload, _), _) => {
+                self.end_with_result(target, Ok(payload))
+            }
+            (Incoming::End, _) => self.end_with_result(target, Ok(Payload::default())),
         }
     }
 
     /// Fails a request that is queued or sent.
     pub(crate) fn fail(&mut self, target: Target, fault: Fault) -> Effect {
-        if self.progress(target).is_in_flight() { self.settle(target, Err(fault)) } else { Effect::default() }
+        if self.progress(target).is_in_flight() {
+            self.end_with_result(target, Err(fault))
+        } else {
+            Effect::default()
+        }
     }
 
     /// Takes the next reply, or registers `waker` for it. With a tally, replies are held back until it is decided.
     #[inline]
     pub(crate) fn look(&mut self, waker: &Waker) -> Look {
-        if self.is_due() {
+        if self.should_wake_caller() {
             return self.replies.pop_front().map_or(Look::Done, Look::Reply);
         }
         if !self.waker.as_ref().is_some_and(|kept| kept.will_wake(waker)) {
@@ -339,9 +351,9 @@ impl Entry {
         Look::Wait
     }
 
-    /// Whether the caller has something to do.
+    /// Whether the caller should be woken: it has a reply to take, or its tally is decided.
     #[inline(always)]
-    fn is_due(&self) -> bool {
+    fn should_wake_caller(&self) -> bool {
         self.open == 0
             || match &self.mode {
                 Mode::Counted(tally) => tally.outcome() != Outcome::Pending,
@@ -362,18 +374,18 @@ impl Entry {
         }
     }
 
-    /// The only place where a request ends.
+    /// Moves a request to its final state. All requests end here, so that each ends exactly once.
     #[inline]
     fn end_request(&mut self, target: Target, end: Progress) {
         let progress = &mut self.records[target.index()].progress;
-        debug_assert!(progress.is_open() && !end.is_open(), "{progress:?} cannot end as {end:?}");
+        debug_assert!(progress.is_unfinished() && !end.is_unfinished(), "{progress:?} cannot end as {end:?}");
         *progress = end;
         self.open -= 1;
     }
 
     /// Ends a request, and passes its result to the caller.
     #[inline(always)]
-    fn settle(&mut self, target: Target, mut result: Result<Payload, Fault>) -> Effect {
+    fn end_with_result(&mut self, target: Target, mut result: Result<Payload, Fault>) -> Effect {
         let end = match &mut result {
             Ok(_) => Progress::Replied,
             Err(fault) => self.record_fault(target, fault),
@@ -383,18 +395,18 @@ impl Entry {
             tally.count(result.is_ok());
         }
         self.replies.push_back(RawReply { target, result });
-        Effect { taken: true, wake: if self.is_due() { self.waker.take() } else { None } }
+        Effect { taken: true, wake: if self.should_wake_caller() { self.waker.take() } else { None } }
     }
 
-    /// Adds the request's doubt to its fault, and notes the fault as the node's last error. Returns how the request ends.
+    /// Makes the fault ambiguous if the request may have run, and notes it as the node's last error. Returns the request's final state.
     #[cold]
     fn record_fault(&self, target: Target, fault: &mut Fault) -> Progress {
         if matches!(fault.kind, NodeErrorKind::Skipped) {
             return Progress::Skipped;
         }
-        self.records[target.index()].apply_doubt(fault);
-        self.destinations()[target.index()].endpoint.counters.failed(fault.kind.clone());
-        if fault.is_missed() { Progress::Missed } else { Progress::Failed }
+        self.records[target.index()].mark_ambiguous_if_in_doubt(fault);
+        self.target_channels()[target.index()].endpoint.counters.failed(fault.kind.clone());
+        if fault.is_missed() { Progress::Undelivered } else { Progress::Failed }
     }
 }
 

@@ -22,7 +22,7 @@ pub(crate) struct FunctionId(u64);
 struct State {
     /// How many functions were accepted and have not ended.
     running: usize,
-    /// The limit of the latest call.
+    /// The `max_stragglers` of the latest call.
     limit: usize,
     /// The wakers of the blocked calls, oldest first.
     blocked: BTreeMap<FunctionId, Waker>,
@@ -31,8 +31,8 @@ struct State {
 }
 
 impl Functions {
-    /// Registers the function of a call that began at `started`; `None` if the node lags. [`poll`](Self::poll) says whether it is
-    /// accepted. It must be [removed](Self::remove) in any case.
+    /// Registers a straggler whose call began at `started`; `None` if the node lags. Use [`poll`](Self::poll) to learn whether there is
+    /// room for it, and always [remove](Self::remove) it in the end.
     pub(crate) fn add(&self, limit: usize, started: Instant, round_trip: Duration) -> Option<FunctionId> {
         let mut state = self.0.lock();
         if limit == 0 || state.is_lagging() {

@@ -45,7 +45,7 @@ impl Place {
 
     /// How many requests the queue had accepted before this one.
     #[inline]
-    pub(crate) fn earlier(self) -> u64 {
+    pub(crate) fn requests_before(self) -> u64 {
         self.0.get() - 1
     }
 }

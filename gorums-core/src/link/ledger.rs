@@ -17,10 +17,10 @@ use crate::link::ids::{Epoch, Ordinal};
 /// How long after its deadline the reply to a sent request may still arrive. The node measures the timeout from the
 /// arrival of the request, and its handler may finish a little late.
 const REPLY_GRACE: Duration = Duration::from_secs(2);
-/// Further stragglers count as missed at once. Only calls without a deadline, to a node that never replies, get this far.
+/// The most stragglers in the ledger; further ones count as missed at once. Only calls without a deadline can get this far.
 const MAX_STRAGGLERS: usize = 1 << 20;
-/// With room for no more stragglers than this, the ledger neither looks for expired ones on insertion nor shrinks.
-const SMALL: usize = 1 << 10;
+/// A ledger up to this size is cheap, so it is neither searched for expired stragglers on insertion nor shrunk.
+const SMALL_LEDGER_LEN: usize = 1 << 10;
 
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
@@ -34,7 +34,7 @@ pub(crate) struct Ledger {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Straggler {
     pub(crate) channel: Ordinal,
-    /// The stream that has carried it; `None` while it is queued.
+    /// The stream on which the request was sent; `None` while it is queued.
     pub(crate) sent_on: Option<Epoch>,
     pub(crate) deadline: Option<Instant>,
     /// No reply will come, so the request is done once it is sent.
@@ -49,7 +49,7 @@ impl Ledger {
 
     #[inline]
     pub(crate) fn insert(&mut self, id: MessageId, straggler: Straggler, now: impl FnOnce() -> Instant) {
-        if self.stragglers.len() > SMALL + 2 * self.len_after_expiry {
+        if self.stragglers.len() > SMALL_LEDGER_LEN + 2 * self.len_after_expiry {
             self.expire(now());
         }
         if self.stragglers.len() >= MAX_STRAGGLERS {
@@ -73,7 +73,7 @@ impl Ledger {
     #[inline]
     pub(crate) fn confirm(&mut self, id: MessageId) {
         self.stragglers.remove(&id);
-        if self.stragglers.is_empty() && self.stragglers.capacity() > SMALL {
+        if self.stragglers.is_empty() && self.stragglers.capacity() > SMALL_LEDGER_LEN {
             self.shrink();
         }
     }
@@ -87,19 +87,19 @@ impl Ledger {
 
     /// Counts the stragglers that a stream has carried as missed, because it has ended. Returns their number.
     pub(crate) fn end_stream(&mut self, channel: Ordinal, epoch: Epoch) -> usize {
-        self.miss_all(|straggler| straggler.channel == channel && straggler.sent_on == Some(epoch))
+        self.count_missed_where(|straggler| straggler.channel == channel && straggler.sent_on == Some(epoch))
     }
 
     /// Counts the stragglers as missed that can no longer be sent or answered in time.
     pub(crate) fn expire(&mut self, now: Instant) {
-        self.miss_all(|straggler| {
+        self.count_missed_where(|straggler| {
             let grace = if straggler.sent_on.is_some() { REPLY_GRACE } else { Duration::ZERO };
             straggler.deadline.is_some_and(|deadline| now >= deadline && now - deadline >= grace)
         });
         self.len_after_expiry = self.stragglers.len();
     }
 
-    fn miss_all(&mut self, is_missed: impl Fn(&Straggler) -> bool) -> usize {
+    fn count_missed_where(&mut self, is_missed: impl Fn(&Straggler) -> bool) -> usize {
         let before = self.stragglers.len();
         self.stragglers.retain(|_, straggler| !is_missed(straggler));
         let missed = before - self.stragglers.len();
@@ -112,7 +112,7 @@ impl Ledger {
 
     #[cold]
     fn shrink(&mut self) {
-        self.stragglers.shrink_to(SMALL / 2);
+        self.stragglers.shrink_to(SMALL_LEDGER_LEN / 2);
         self.len_after_expiry = 0;
     }
 }
@@ -181,7 +181,7 @@ mod tests {
         let (mut ledger, now) = (Ledger::default(), Instant::now());
         let late = Straggler { channel: Ordinal(0), sent_on: None, deadline: Some(now), is_one_way: false };
         (0..10_000).for_each(|id| ledger.insert(MessageId::from_wire(id), late, || now));
-        assert!(ledger.stragglers.len() <= SMALL + 1);
+        assert!(ledger.stragglers.len() <= SMALL_LEDGER_LEN + 1);
         assert_eq!(ledger.missed() + ledger.stragglers.len() as u64, 10_000);
     }
 }

@@ -36,7 +36,7 @@ impl Members {
         nodes: Vec<Node>,
         call_options: Option<Arc<CallOptions>>,
     ) -> Self {
-        let roster = Roster::new(nodes.iter().map(|node| node.channel().destination()).collect());
+        let roster = Roster::new(nodes.iter().map(|node| node.channel().as_target_channel()).collect());
         let ids = nodes.iter().map(Node::id).collect();
         Self { pool, nodes, ids, roster, directory, call_options, ordered: Mutex::default() }
     }

@@ -28,7 +28,7 @@ const NO_SLOT: u64 = MAX_SLOTS as u64;
 /// The number of slots in the first segment. Models use one, so that they have fewer states to explore.
 const FIRST_SEGMENT: u32 = if cfg!(gorums_model) { 1 } else { 64 };
 /// With more calls in flight than this, only one call in this many is timed. That is enough for an average.
-const TIMING_SAMPLE: usize = 8;
+const TIMED_ONE_CALL_IN: usize = 8;
 const SEGMENTS: usize = 15;
 
 #[derive(Debug)]
@@ -52,7 +52,8 @@ struct Slot {
     entry: Entry,
     /// When the call of the last generation started, for the latency of replies that come after its end.
     last_started: Option<Started>,
-    /// Bit `n` is set if the call `n + 1` generations ago was one-way. The highest bit stands for all older calls.
+    /// Tells which earlier calls in this slot were one-way, so that their late refusals can be counted as missed. Bit 0 is the
+    /// previous call, and the highest bit stands for all older ones.
     one_way_history: u64,
 }
 
@@ -100,8 +101,8 @@ impl PendingTable {
         let mut slot = self.slot(index).lock();
         begin(&mut slot.entry);
         if self.samples_latency
-            && open > TIMING_SAMPLE
-            && !(slot.generation + u64::from(index)).is_multiple_of(TIMING_SAMPLE as u64)
+            && open > TIMED_ONE_CALL_IN
+            && !(slot.generation + u64::from(index)).is_multiple_of(TIMED_ONE_CALL_IN as u64)
         {
             slot.entry.skip_timing();
         }
@@ -115,7 +116,7 @@ impl PendingTable {
         MessageId::new(self.initiator, generation << SLOT_BITS | NO_SLOT)
     }
 
-    /// Removes the entry of a call. `last` runs on the entry just before, under its lock.
+    /// Removes the entry of a call. Just before that, it runs `last` on the entry, under the entry's lock.
     #[inline(always)]
     pub(crate) fn end<T>(&self, id: MessageId, last: impl FnOnce(&mut Entry) -> T) -> Option<T> {
         let mut slot = self.lock(id)?;
@@ -184,7 +185,7 @@ impl PendingTable {
     /// Whether a call still waits for a node.
     pub(crate) fn is_open(&self, id: MessageId, ordinal: Ordinal) -> bool {
         let open = |entry: &mut Entry| {
-            entry.target_of(ordinal).is_some_and(|target| entry.progress(target).is_open())
+            entry.target_of(ordinal).is_some_and(|target| entry.progress(target).is_unfinished())
         };
         self.with(id, open).unwrap_or(false)
     }
@@ -195,7 +196,7 @@ impl PendingTable {
     }
 
     /// Records that the first chunk of an upload goes to a node. From now on, any error there is ambiguous.
-    pub(crate) fn chunks_sent(&self, id: MessageId, ordinal: Ordinal) {
+    pub(crate) fn record_chunks_sent(&self, id: MessageId, ordinal: Ordinal) {
         self.change(id, ordinal, |entry, target| {
             entry.add_doubt(target, Doubt::ChunksSent);
             Effect::default()
@@ -209,7 +210,7 @@ impl PendingTable {
 
     /// Fails the calls whose request was handed to connection `epoch` of a node.
     pub(crate) fn fail_sent(&self, ordinal: Ordinal, epoch: Epoch, fault: &Fault) {
-        let used = self.free.lock().ever_used();
+        let used = self.free.lock().slots_ever_used();
         for index in used {
             let mut slot = self.slot(index).lock();
             let Some(target) = slot.target_of(ordinal) else { continue };
@@ -224,7 +225,7 @@ impl PendingTable {
     /// How many calls each node still owes a reply, by ordinal, if it owes any: in one pass, whose cost does not depend on
     /// how many nodes there are.
     pub(crate) fn owed_by_node(&self) -> HashMap<Ordinal, usize> {
-        let used = self.free.lock().ever_used();
+        let used = self.free.lock().slots_ever_used();
         let mut owed = HashMap::new();
         for index in used {
             let slot = self.slot(index).lock();
@@ -237,14 +238,14 @@ impl PendingTable {
 
     /// Whether `holds` is true of any call in flight. Calls past their deadlines do not count, even if their handles are kept.
     pub(crate) fn any(&self, holds: impl Fn(&Entry) -> bool) -> bool {
-        let (used, now) = (self.free.lock().ever_used(), Instant::now());
+        let (used, now) = (self.free.lock().slots_ever_used(), Instant::now());
         let mut slots = used.map(|index| self.slot(index).lock());
         slots.any(|slot| slot.is_open && !slot.entry.is_late(now) && holds(&slot.entry))
     }
 
     /// Calls `select` for each call in flight, and wakes the wakers that it returns.
     pub(crate) fn wake(&self, select: impl Fn(&mut Entry) -> Option<Waker>) {
-        let used = self.free.lock().ever_used();
+        let used = self.free.lock().slots_ever_used();
         for index in used {
             let mut slot = self.slot(index).lock();
             let waker = if slot.is_open { select(&mut slot.entry) } else { None };
@@ -302,13 +303,13 @@ impl PendingTable {
         if id.initiator() != self.initiator {
             return None;
         }
-        let (segment, offset) = locate(Self::index(id));
+        let (segment, offset) = segment_and_offset(Self::index(id));
         Some(self.segments[segment].get()?.get(offset)?)
     }
 
     #[inline]
     fn slot(&self, index: u32) -> &Mutex<Slot> {
-        let (segment, offset) = locate(index);
+        let (segment, offset) = segment_and_offset(index);
         let slots = self.segments[segment].get_or_init(|| {
             let len = FIRST_SEGMENT << segment;
             (0..len).map(|_| CachePadded(Mutex::new(Slot::new()))).collect()
@@ -346,7 +347,7 @@ fn wake(effect: Effect) {
 
 /// The segment of a slot, and its offset there. Segment `n` has the 64 * 2^n slots from 64 * (2^n - 1) on.
 #[inline]
-fn locate(index: u32) -> (usize, usize) {
+fn segment_and_offset(index: u32) -> (usize, usize) {
     let shifted = index + FIRST_SEGMENT;
     let bit = shifted.ilog2();
     ((bit - FIRST_SEGMENT.ilog2()) as usize, (shifted ^ (1 << bit)) as usize)
@@ -461,12 +462,12 @@ mod tests {
     fn every_index_has_a_place_of_its_own() {
         let mut expected = (0, 0);
         for index in 0..MAX_SLOTS {
-            assert_eq!(locate(index), expected);
+            assert_eq!(segment_and_offset(index), expected);
             expected.1 += 1;
             if expected.1 == (FIRST_SEGMENT as usize) << expected.0 {
                 expected = (expected.0 + 1, 0);
             }
         }
-        assert!(locate(MAX_SLOTS - 1).0 < SEGMENTS);
+        assert!(segment_and_offset(MAX_SLOTS - 1).0 < SEGMENTS);
     }
 }

@@ -38,18 +38,18 @@ enum Admission {
     Open,
     /// The node has been down for a while. Requests without `wait_for_ready` fail at once.
     Down(Option<Source>),
-    /// The queue takes no more requests. It has a cause unless the user has closed it.
+    /// The queue takes no more requests. The cause is `None` if the user has closed it.
     Closed(Option<Source>),
 }
 
 /// What became of a request that was offered.
 #[derive(Debug)]
 pub(crate) enum Push {
-    /// It was queued. The waker is that of the driver, if it has to be woken.
+    /// The request was queued. The waker is that of the driver, if it has to be woken.
     Queued(Option<Waker>),
     /// The overflow policy has dropped these requests: the offered one, or older ones in its place.
     Dropped(Vec<Outgoing>, Option<Waker>),
-    /// It was rejected with this error.
+    /// The request was rejected with this error.
     Refused(NodeErrorKind, Option<Source>),
 }
 
@@ -71,15 +71,15 @@ pub(crate) struct Queue {
     missed: u64,
     /// The calls that wait for room, oldest first.
     blocked: VecDeque<BlockedCall>,
-    /// How many of these calls do not need the node.
+    /// How many blocked calls already have their quorum. The others need this node.
     blocked_with_quorum: usize,
-    /// Roughly how many of these calls no longer wait.
-    stale_calls: usize,
-    /// Requests that have failed before their calls could [detach](Self::detach) them. Each stays until its call asks.
+    /// Roughly how many entries of `blocked` belong to calls that have stopped waiting.
+    abandoned_waits: usize,
+    /// Requests that have failed in the queue. They are kept until [`detach`](Self::detach) reports the failure to their calls.
     lost: Vec<(MessageId, Option<Place>)>,
     /// The driver has taken requests, and may not have marked them as sent yet.
     is_sending: bool,
-    /// The requests whose withdrawal was attempted while `is_sending`.
+    /// Requests that were withdrawn while the driver held them in a batch. The driver leaves them out.
     withdrawn: Vec<MessageId>,
 }
 
@@ -100,7 +100,7 @@ impl Queue {
         self.counts.dropped
     }
 
-    /// How many one-way messages were dropped by their policy, or expired without a record elsewhere.
+    /// How many one-way messages the queue has dropped or expired. The ledger counts all other missed requests.
     pub(crate) fn missed(&self) -> u64 {
         self.missed
     }
@@ -132,7 +132,7 @@ impl Queue {
             request.overflow == Overflow::Wait || matches!(request.awaits, Awaits::Reply | Awaits::Replies);
         request.holder = if is_held { Holder::Call } else { Holder::Queue };
         self.requests.append(request);
-        // The test saves the usual one-way message the cost of the update.
+        // Skip the budget while the backlog is short, to keep one-way messages cheap.
         if !is_held && self.load().is_long() {
             self.budget.update(Event::Added { work: request.weight(), started: now }, self.load(), now);
         }
@@ -194,7 +194,7 @@ impl Queue {
     /// Counts queued requests that will not be sent.
     fn record_failed(&mut self, requests: &[Outgoing]) {
         self.counts.failed += requests.len() as u64;
-        // These calls have no entry that could take the error, so they learn of it from `detach`.
+        // Remember the requests whose calls cannot get an error through an entry. `detach` tells these calls instead.
         let will_ask = |request: &&Outgoing| match request.holder {
             Holder::BlockedCall => true,
             Holder::Call => !request.is_awaited(),
@@ -206,11 +206,11 @@ impl Queue {
     /// Counts requests whose deadlines have passed. Calls and the ledger notice deadlines by themselves.
     fn record_expired(&mut self, requests: &[Outgoing]) {
         self.record_failed(requests);
-        self.missed += requests.iter().filter(|request| request.is_unrecorded()).count() as u64;
+        self.missed += requests.iter().filter(|request| request.is_untracked_one_way()).count() as u64;
     }
 
     /// Removes a request from `lost`. Returns whether it was there.
-    fn take_lost(&mut self, id: MessageId, place: Option<Place>) -> bool {
+    fn take_failed_unreported(&mut self, id: MessageId, place: Option<Place>) -> bool {
         let lost = self.lost.iter().position(|lost| *lost == (id, place));
         lost.is_some_and(|index| {
             self.lost.swap_remove(index);
@@ -250,7 +250,7 @@ impl Queue {
         taken: &mut VecDeque<Outgoing>,
         now: impl Fn() -> Instant,
     ) -> BytesMut {
-        // The driver has marked all requests of its previous batch by now.
+        // The previous batch is complete, so its withdrawals no longer matter.
         self.withdrawn.clear();
         let has_backlog = self.requests.held() > 0;
         let now = (!self.requests.is_empty()).then(now);
@@ -293,7 +293,7 @@ impl Queue {
         is_withdrawn
     }
 
-    /// Notes that the driver has marked all requests that it took.
+    /// Notes that the driver holds no more requests which could still be withdrawn.
     fn finish_sending(&mut self) {
         self.is_sending = false;
         self.withdrawn.clear();
@@ -309,7 +309,7 @@ impl Queue {
     /// Withdraws a request that was not sent yet. Returns false if it is not in the queue.
     pub(crate) fn withdraw(&mut self, id: MessageId, place: Option<Place>) -> bool {
         let Some(index) = self.requests.find(id, place) else {
-            let is_lost = self.take_lost(id, place);
+            let is_lost = self.take_failed_unreported(id, place);
             if self.is_sending && !is_lost {
                 self.withdrawn.push(id);
             }
@@ -318,7 +318,7 @@ impl Queue {
         let withdrawn = self.requests.withdraw_at(index);
         self.counts.failed += 1;
         if withdrawn.holder == Holder::BlockedCall {
-            self.record_stale_call();
+            self.record_abandoned_wait();
         }
         true
     }

@@ -8,7 +8,7 @@ use crate::link::ids::{Ordinal, Target};
 
 /// One channel that a call uses.
 #[derive(Clone, Debug)]
-pub(crate) struct Destination {
+pub(crate) struct TargetChannel {
     pub(crate) ordinal: Ordinal,
     pub(crate) endpoint: Arc<Endpoint>,
 }
@@ -19,14 +19,14 @@ pub(crate) struct Destination {
 #[derive(Debug)]
 #[repr(align(128))]
 pub(crate) struct Roster {
-    targets: Vec<Destination>,
+    targets: Vec<TargetChannel>,
     /// Ordinals and their targets, sorted by ordinal.
     by_ordinal: Vec<(Ordinal, Target)>,
     gates: GateCache,
 }
 
 impl Roster {
-    pub(crate) fn new(targets: Vec<Destination>) -> Arc<Self> {
+    pub(crate) fn new(targets: Vec<TargetChannel>) -> Arc<Self> {
         let mut by_ordinal: Vec<_> =
             targets.iter().map(|target| target.ordinal).zip(Target::all(targets.len())).collect();
         by_ordinal.sort_unstable_by_key(|(ordinal, _)| *ordinal);
@@ -49,7 +49,7 @@ impl Roster {
     }
 
     #[inline]
-    pub(crate) fn destinations(&self) -> &[Destination] {
+    pub(crate) fn target_channels(&self) -> &[TargetChannel] {
         &self.targets
     }
 

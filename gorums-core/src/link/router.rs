@@ -350,7 +350,7 @@ impl MessageRouter {
     #[inline]
     pub(super) fn bytes_beyond_credit(&self, waiting: usize) -> usize {
         let newest = || self.dispatcher.as_ref().map_or(0, |dispatcher| dispatcher.newest_waiting_bytes());
-        self.request_window.excess(waiting, newest)
+        self.request_window.bytes_beyond_credit(waiting, newest)
     }
 
     /// Returns the credit of the requests that no longer wait. False if there is too little for a message.

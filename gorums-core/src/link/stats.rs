@@ -106,8 +106,8 @@ impl StripedCounter {
 
 /// Each reply moves the average by this part of the difference, as TCP's smoothed round-trip time (RFC 6298).
 const SMOOTHING: u64 = 8;
-/// For this long after a failure, calls do not rely on the node to replace one that lags.
-const FAILURE_COOLDOWN: Duration = Duration::from_secs(10);
+/// For this long after a node has failed, calls do not count on it when they decide whether to skip a lagging node.
+const DISTRUST_AFTER_FAILURE: Duration = Duration::from_secs(10);
 
 impl Counters {
     pub(crate) fn late_reply(&self) {
@@ -212,7 +212,7 @@ impl Counters {
             return false;
         }
         let last_error = self.last_error.lock();
-        let is_recent = last_error.as_ref().is_some_and(|(_, failed)| now < *failed + FAILURE_COOLDOWN);
+        let is_recent = last_error.as_ref().is_some_and(|(_, failed)| now < *failed + DISTRUST_AFTER_FAILURE);
         self.may_have_failed.store(is_recent, Relaxed);
         is_recent
     }

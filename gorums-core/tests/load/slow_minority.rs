@@ -102,8 +102,8 @@ struct Scenario {
 }
 
 impl Scenario {
-    fn draw(seed: u64) -> Self {
-        let mut rng = fastrand::Rng::with_seed(seed);
+    fn draw(number: u64) -> Self {
+        let mut rng = fastrand::Rng::with_seed(number);
         let kind = rng.choice([Kind::Call, Kind::Call, Kind::Matching, Kind::Each, Kind::Upload(0)]).unwrap();
         let len: usize = rng.choice([100, 16 << 10, 64 << 10, 256 << 10, 1 << 20, (4 << 20) - 200]).unwrap();
         // At most 10 MB/s and 125 blocks a second, which keeps the test cheap.
@@ -133,10 +133,10 @@ impl Scenario {
 
     async fn write(self, nodes: &Configuration, block: Bytes) {
         let (needed, timeout) = (self.nodes / 2 + 1, 60 * SECOND);
-        let call = |block| -> QuorumCall<_, _> { QuorumTarget::quorum_call(nodes, &WRITE, block) };
+        let quorum_call = |block| -> QuorumCall<_, _> { QuorumTarget::quorum_call(nodes, &WRITE, block) };
         match self.kind {
-            Kind::Call => call(block).majority().await,
-            Kind::Matching => call(block).decide(matching(needed)).await.map(drop),
+            Kind::Call => quorum_call(block).majority().await,
+            Kind::Matching => quorum_call(block).decide(matching(needed)).await.map(drop),
             Kind::Each => {
                 let write = |node| NodeTarget::rpc(&node, &WRITE, block.clone());
                 nodes.each(write).max_stragglers(((16 << 20) / self.len).min(1_024)).majority().await
@@ -173,7 +173,7 @@ impl Scenario {
             let time = self.block_time.div_f64(speed);
             for (disk, link) in disks.iter().zip(&links).skip(majority) {
                 if self.by_link {
-                    link.set_link(MS, (8.0 * self.len as f64 / time.as_secs_f64()) as u64);
+                    link.set_link(MS, 8_000_000 * self.len as u64 / time.as_micros() as u64);
                 } else {
                     disk.micros_per_block.store(time.as_micros() as u64, Relaxed);
                 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures_util::Stream;
 
-use crate::call::decision::{Decision, Shortfall};
+use crate::call::decision::{Decision, RuleFailure};
 use crate::call::each::run::Run;
 use crate::error::QuorumError;
 use crate::quorum::function::NodeReply;
@@ -74,7 +74,7 @@ impl<'a, T, R: QuorumRule<T>> EachFuture<'a, T, R> {
         run.unreported.extend(mem::take(&mut decision.errors));
         Poll::Ready(match decision.finish(rule, run.ids.len()) {
             Ok(output) => Ok((output, Stragglers(run))),
-            Err(Shortfall { needed, reason }) => Err(run.fail(needed).because(reason)),
+            Err(RuleFailure { needed, reason }) => Err(run.fail(needed).because(reason)),
         })
     }
 }

@@ -64,14 +64,14 @@ impl Peer {
         Some(Permit { peer: self.clone(), id, has_succeeded: false })
     }
 
-    /// Counts a call that has succeeded although its function did not for this node.
+    /// Counts a missed call for this node: the call has succeeded, but its function has not succeeded here.
     pub(super) fn record_missed(&self, cause: &str) {
         self.counters().missed();
         tracing::debug!(node = %self.id(), cause, "node missed a function of `each`");
     }
 }
 
-/// The room for one straggler, or its position among those that wait for room. Dropping it frees either.
+/// Permission for one function to keep running after its call, or a pending request for that permission. Dropping it frees the slot.
 pub(super) struct Permit {
     peer: Peer,
     id: FunctionId,

@@ -245,7 +245,7 @@ impl<'a, T> Run<'a, T> {
     fn stop(&mut self, kind: &NodeErrorKind) {
         self.attempts.clear();
         self.pauses.clear();
-        self.expiry.release_handler();
+        self.expiry.unlink_from_handler();
         for NodeRun { peer, state, permit, .. } in &mut self.nodes {
             *permit = None;
             self.unreported.push_back(match state {
@@ -279,7 +279,7 @@ impl<'a, T> Run<'a, T> {
     pub(crate) fn record_success(&mut self) {
         self.has_succeeded = true;
         self.admission.iter_mut().for_each(|admission| admission.end(true));
-        self.expiry.release_handler();
+        self.expiry.unlink_from_handler();
     }
 
     /// Ready when each straggler has room, has ended, or belongs to a node that lags. The functions keep running meanwhile.
@@ -293,7 +293,7 @@ impl<'a, T> Run<'a, T> {
         Poll::Ready(())
     }
 
-    /// Asks for room for the running functions. Returns whether the call has to wait for any of them.
+    /// Requests a permit for each running function. Returns whether the call has to wait for any of the permits.
     fn is_blocked(&mut self, caller: &Waker) -> bool {
         let mut is_blocked = false;
         for node in self.nodes.iter_mut().filter(|node| matches!(node.state, State::Running(_))) {
@@ -321,7 +321,7 @@ impl<T> Results<T> for Run<'_, T> {
         poll_proceed(cx).map(|budget| budget.made_progress())
     }
 
-    fn continue_in_grace(&mut self) -> bool {
+    fn may_get_more_results_in_grace(&mut self) -> bool {
         self.record_success();
         self.successes + self.failures < self.nodes.len() || !self.unreported.is_empty()
     }

@@ -24,7 +24,7 @@ impl Flight {
         let (roster, now, deadline) = (self.targets.roster(), self.started, self.deadline());
         let is_controlled = match self.kind {
             Kind::Unary => pool.options().admission_control,
-            // Their durations say nothing about a queue.
+            // The duration of these calls depends on their size or on the caller, so it cannot show overload.
             Kind::Streaming | Kind::Upload | Kind::OneWay => false,
         };
         if let (true, Some(roster), Some(deadline)) = (is_controlled, &roster, deadline) {
@@ -55,7 +55,7 @@ impl Flight {
         // `send` may be called outside of a runtime.
         let pause = pause.filter(|_| tokio::runtime::Handle::try_current().is_ok());
         self.omitted = Target::all(self.size()).collect();
-        self.phase = Phase::Refused(Box::new(Refusal { kind, pause: pause.map(sleep).map(Box::pin) }));
+        self.phase = Phase::Refused(Box::new(Refusal { kind, error_delay: pause.map(sleep).map(Box::pin) }));
     }
 
     /// Reports the end of the call to admission control. Its last reply came at `answered`, and `is_complete` says that it

@@ -3,7 +3,7 @@
 //! | the request is | after success | otherwise |
 //! |---|---|---|
 //! | replied or skipped | nothing | nothing |
-//! | failed, missed, or held for a retry | counted as missed | nothing |
+//! | failed, undelivered, or held for a retry | counted as missed | nothing |
 //! | queued | moves to the node's [ledger](crate::link::ledger), and is detached | withdrawn |
 //! | sent | moves to the ledger; the rest of an upload is detached | cancelled |
 //!
@@ -14,7 +14,7 @@ use std::task::{Context, Poll, ready};
 use tokio::time::Instant;
 
 use super::{Flight, Kind, Phase, Summary};
-use crate::call::detach::{Detaching, Work};
+use crate::call::detach::{Detaching, UnsentWork};
 use crate::error::{Fault, NodeError, NodeErrorKind};
 use crate::id::MessageId;
 use crate::link::entry::{Entry, Progress, RawReply, Record, Records};
@@ -25,13 +25,13 @@ use crate::link::queue::{Awaits, Unsent};
 use crate::observe::CallOutcome;
 
 impl Flight {
-    /// Ends the call as a success. Ready when slower nodes have room for their requests, or lag.
+    /// Ends the call as a success. Ready once each slower node has room for its unsent request, or has been left behind.
     #[inline(always)]
     pub(crate) fn poll_succeed(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.record_success();
-        self.expiry.release_handler();
+        self.expiry.unlink_from_handler();
         self.end();
-        self.poll_detached(cx)
+        self.poll_room_for_unsent_work(cx)
     }
 
     /// Like [`poll_succeed`](Self::poll_succeed), but the call keeps its entry, so that the caller can read its stragglers.
@@ -45,13 +45,15 @@ impl Flight {
         if let Some(id) = self.id().filter(|_| was_running)
             && let Some((records, answered)) = self.with_entry(snapshot)
         {
-            self.expiry.outlive_handler();
+            self.expiry.ignore_caller_cancellation();
             self.end_ticket(answered, true);
-            for (target, _) in by_target(&records).filter(|(_, progress)| *progress == Progress::Queued) {
+            for (target, _) in
+                progress_by_target(&records).filter(|(_, progress)| *progress == Progress::Queued)
+            {
                 self.detach_request(id, target, Awaits::Reply);
             }
         }
-        self.poll_detached(cx)
+        self.poll_room_for_unsent_work(cx)
     }
 
     #[inline(always)]
@@ -59,18 +61,19 @@ impl Flight {
         self.record_outcome(CallOutcome::Ok);
         match &mut self.phase {
             Phase::Running(id) => self.phase = Phase::Succeeded(*id),
-            // The call has ended first: all nodes have answered, or the deadline has passed during a grace period.
-            Phase::Closed(summary) if summary.counts_on_success => {
-                summary.counts_on_success = false;
+            // The entry is already gone, because all nodes have answered or the deadline passed during a grace period.
+            Phase::Closed(summary) if summary.counts_missed_on_success => {
+                summary.counts_missed_on_success = false;
                 let records = summary.records.clone();
-                by_target(&records).for_each(|(target, progress)| self.count_missed(target, progress));
+                progress_by_target(&records)
+                    .for_each(|(target, progress)| self.count_missed(target, progress));
             }
             Phase::Succeeded(_) | Phase::Closed(_) | Phase::Refused(_) | Phase::Finished => {}
         }
     }
 
     #[inline]
-    fn poll_detached(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    fn poll_room_for_unsent_work(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let Some(detaching) = &mut self.detaching else { return Poll::Ready(()) };
         ready!(detaching.poll(cx));
         self.detaching = None;
@@ -90,27 +93,29 @@ impl Flight {
     pub(in crate::call) fn close(&mut self) -> (Vec<RawReply>, usize) {
         let mut unread = (Vec::new(), 0);
         let Some(id) = self.id() else { return unread };
-        // Withdraw while the entry exists. Then a request that is still marked as queued is never sent, as its error will say.
+        // Withdraw before removing the entry, so that a request reported as unsent cannot be sent later.
         let records = self.with_entry(|entry| Records::from_slice(entry.records())).unwrap_or_default();
-        for (target, _) in by_target(&records).filter(|(_, progress)| *progress == Progress::Queued) {
+        for (target, _) in progress_by_target(&records).filter(|(_, progress)| *progress == Progress::Queued)
+        {
             self.node(target).channel().withdraw(id, self.place(target));
         }
         self.remove_entry(id, Some(&mut unread));
         unread
     }
 
-    /// Removes the entry, and applies the table above. `unread` is given by [`close`](Self::close).
+    /// Removes the entry, and ends each request as the table at the top of this file says. If `unread` is given, it receives the
+    /// unread replies, and queued requests have already been withdrawn.
     fn remove_entry(&mut self, id: MessageId, unread: Option<&mut (Vec<RawReply>, usize)>) {
         let has_succeeded = matches!(self.phase, Phase::Succeeded(_));
-        let (goes_on, is_closing) = (has_succeeded && self.kind.outlives_success(), unread.is_some());
+        let (goes_on, is_closing) = (has_succeeded && self.kind.continues_after_success(), unread.is_some());
         let summarize = |entry: &mut Entry| {
             if let Some(unread) = unread {
-                *unread = (entry.take_replies(), entry.take_replaced());
+                *unread = (entry.take_replies(), entry.take_replaced_count());
             }
             if entry.is_staged() {
                 entry.measure_unanswered(Instant::now());
             } else if goes_on {
-                // Under the lock of the entry, so that a reply always finds the record in one of the two places.
+                // Done under the entry's lock, so that an arriving reply finds its record either in the entry or in the ledger.
                 self.move_to_ledgers(id, entry.records(), is_closing);
             }
             (Records::from_slice(entry.records()), entry.answered, entry.is_staged(), entry.is_overrun())
@@ -119,12 +124,15 @@ impl Flight {
         debug_assert!(removed.is_some(), "only its flight removes the entry of a call");
         self.phase = Phase::Finished;
         let Some((records, answered, is_staged, is_overrun)) = removed else { return };
-        self.end_ticket(answered, has_succeeded || records.iter().all(|record| !record.progress.is_open()));
+        self.end_ticket(
+            answered,
+            has_succeeded || records.iter().all(|record| !record.progress.is_unfinished()),
+        );
         let needs_every_node = goes_on && !is_staged;
-        for (target, progress) in by_target(&records) {
+        for (target, progress) in progress_by_target(&records) {
             let channel = self.node(target).channel();
             match progress {
-                // A broken stream may have put it back since `close` withdrew it.
+                // Withdraw again, because a broken stream may have requeued the request since `close` withdrew it.
                 Progress::Queued if is_closing => _ = channel.withdraw(id, self.place(target)),
                 Progress::Queued if needs_every_node => {
                     self.detach_request(id, target, Awaits::NoLonger);
@@ -143,18 +151,18 @@ impl Flight {
                 Progress::Held
                 | Progress::Replied
                 | Progress::Failed
-                | Progress::Missed
+                | Progress::Undelivered
                 | Progress::Skipped => {}
             }
             if needs_every_node {
                 self.count_missed(target, progress);
             }
         }
-        let counts_on_success = !has_succeeded && !is_staged && self.kind.outlives_success();
+        let counts_missed_on_success = !has_succeeded && !is_staged && self.kind.continues_after_success();
         if is_closing
-            || counts_on_success && records.iter().any(|record| record.progress != Progress::Replied)
+            || counts_missed_on_success && records.iter().any(|record| record.progress != Progress::Replied)
         {
-            self.phase = Phase::Closed(Box::new(Summary { records, counts_on_success }));
+            self.phase = Phase::Closed(Box::new(Summary { records, counts_missed_on_success }));
         }
     }
 
@@ -187,31 +195,31 @@ impl Flight {
     fn detach_request(&mut self, id: MessageId, target: Target, awaits: Awaits) {
         let unsent =
             Unsent { id, place: self.place(target), awaits, is_needed: false, started: self.started };
-        self.detach(target, Work::Request(unsent));
+        self.detach(target, UnsentWork::Request(unsent));
     }
 
     #[inline]
     fn detach_upload(&mut self, id: MessageId, target: Target) {
         if self.kind == Kind::Upload {
-            self.detach(target, Work::Upload(id));
+            self.detach(target, UnsentWork::Upload(id));
         }
     }
 
-    fn detach(&mut self, target: Target, work: Work) {
+    fn detach(&mut self, target: Target, work: UnsentWork) {
         Detaching::begin(&mut self.detaching, self.targets.get(target.index()), work, self.expiry.deadline);
     }
 
     /// Takes an error for each node that had not answered when the call was [closed](Self::close) for the reason `kind`.
-    /// `last_fault` returns the last failure of a node that was waiting for a retry.
-    pub(in crate::call) fn take_unanswered(
+    /// For a node that was waiting for a retry, the error is its previous failure, which `last_fault` looks up.
+    pub(in crate::call) fn take_unanswered_errors(
         &mut self,
         kind: &NodeErrorKind,
         last_fault: impl Fn(Target) -> Option<Fault>,
     ) -> Vec<(Target, NodeError)> {
-        let mut errors = self.take_omitted();
+        let mut errors = self.take_unasked_errors();
         let Phase::Closed(summary) = &mut self.phase else { return errors };
         let records = summary.records.clone();
-        for record in summary.records.iter_mut().filter(|record| record.progress.is_open()) {
+        for record in summary.records.iter_mut().filter(|record| record.progress.is_unfinished()) {
             record.progress = Progress::Failed;
         }
         for (target, record) in Target::all(records.len()).zip(records) {
@@ -219,9 +227,9 @@ impl Flight {
                 Progress::Held => last_fault(target).unwrap_or(Fault::unsent(NodeErrorKind::Cancelled, None)),
                 Progress::Queued => self.unanswered_fault(target, kind, false),
                 Progress::Sent(_) => self.unanswered_fault(target, kind, true),
-                Progress::Replied | Progress::Failed | Progress::Missed | Progress::Skipped => continue,
+                Progress::Replied | Progress::Failed | Progress::Undelivered | Progress::Skipped => continue,
             };
-            record.apply_doubt(&mut fault);
+            record.mark_ambiguous_if_in_doubt(&mut fault);
             errors.push((target, self.error(target, fault)));
         }
         errors
@@ -256,6 +264,6 @@ impl Drop for Flight {
 }
 
 #[inline]
-fn by_target(records: &[Record]) -> impl Iterator<Item = (Target, Progress)> {
+fn progress_by_target(records: &[Record]) -> impl Iterator<Item = (Target, Progress)> {
     Target::all(records.len()).zip(records.iter().map(|record| record.progress))
 }

@@ -13,7 +13,7 @@ pub(in crate::call) type Order = SmallVec<[usize; 8]>;
 /// [`QuorumRule::would_decide`](crate::quorum::QuorumRule::would_decide) of the rule of a call.
 pub(crate) type WouldDecide<'a> = &'a dyn Fn(&[NodeId], &dyn Fn(NodeId) -> bool) -> Option<bool>;
 
-/// For a caller without a rule: it cannot tell which nodes would decide its call.
+/// A stand-in for callers without a rule. It answers "unknown" for every set of nodes.
 pub(in crate::call) const NO_RULE: WouldDecide<'static> = &|_, _| None;
 
 pub(in crate::call) struct Selection {
@@ -81,7 +81,7 @@ impl Selection {
         self.order.len() - self.asked
     }
 
-    /// Makes up to `nodes` more nodes due.
+    /// Lets the call ask up to `nodes` more nodes.
     pub(in crate::call) fn widen(&mut self, nodes: usize) {
         self.width = self.width.saturating_add(nodes).min(self.order.len());
     }

@@ -5,30 +5,30 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Old samples fade once they cover this many times the limit of the backlog.
-const MEMORY_IN_LIMITS: f64 = 2.0;
-/// They also have to cover this many call latencies, because calls may complete in waves.
-const MEMORY_IN_LATENCIES: f64 = 4.0;
+/// Old measurements lose weight once the measured work exceeds this many full backlogs.
+const MIN_MEASURED_BACKLOGS: f64 = 2.0;
+/// Old measurements keep their weight for at least this many call latencies, because calls may complete in waves.
+const MIN_MEASURED_LATENCIES: f64 = 4.0;
 
-/// And they have to cover this many calls, which matters if a few of them fill the backlog.
-const MEMORY_IN_CALLS: f64 = 32.0;
+/// Old measurements keep their weight for at least this many calls, so that a few large calls do not decide the pace.
+const MIN_MEASURED_CALLS: f64 = 32.0;
 /// While the backlog is short, each call keeps this share of the earlier samples, so that about eight calls count.
-const RECENT_DECAY: f64 = 7.0 / 8.0;
+const SHORT_BACKLOG_DECAY: f64 = 7.0 / 8.0;
 
 /// The pace of the callers.
 ///
 /// Once calls are blocked, the slow node sets their pace, and it can no longer be measured directly. Then the last measurement
-/// stays in force. It is only replaced if the quorum proves to be faster in the time in which it has calls to work on.
+/// stays in force, unless the quorum proves to be faster even while calls are throttled.
 #[derive(Debug, Default)]
 pub(super) struct Pace {
-    measured: Sample,
-    /// The work of throttled calls, and the time in which at least one of them waited for its quorum.
-    throttled: Sample,
-    last_added: Option<Instant>,
+    measured: WorkOverTime,
+    /// Measures calls that started after blocking began. Only the time in which they waited for their quorum counts.
+    throttled: WorkOverTime,
+    last_call_end: Option<Instant>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Sample {
+struct WorkOverTime {
     work: f64,
     seconds: f64,
     calls: f64,
@@ -39,49 +39,49 @@ impl Pace {
     /// Records the `work` of a call while the backlog is short. `call` lasts from its start to its quorum.
     ///
     /// Only recent calls count, and no idle time, so that a light load does not hide the pace of a heavy one that follows.
-    pub(super) fn record_recent(&mut self, work: usize, call: Range<Instant>) {
-        let since = self.advance(&call).max(call.start);
-        self.measured.scale(RECENT_DECAY);
+    pub(super) fn record_with_short_backlog(&mut self, work: usize, call: Range<Instant>) {
+        let since = self.replace_last_call_end(&call).max(call.start);
+        self.measured.scale(SHORT_BACKLOG_DECAY);
         self.measured.add(work as f64, call.end - since);
-        self.throttled = Sample::default();
+        self.throttled = WorkOverTime::default();
     }
 
     /// Records a call while the backlog is long. The time between calls counts too, because callers may have other work.
-    pub(super) fn record(&mut self, work: usize, call: Range<Instant>, limit: usize) {
-        let since = self.advance(&call);
+    pub(super) fn record_with_long_backlog(&mut self, work: usize, call: Range<Instant>, limit: usize) {
+        let since = self.replace_last_call_end(&call);
         self.measured.add(work as f64, call.end - since);
-        self.measured.fade(limit as f64, call.end - call.start);
+        self.measured.halve_if_full(limit as f64, call.end - call.start);
     }
 
     /// Records a call that started after the node had begun to block calls.
     pub(super) fn record_throttled(&mut self, work: usize, call: Range<Instant>, limit: usize) {
-        let since = self.advance(&call).max(call.start);
+        let since = self.replace_last_call_end(&call).max(call.start);
         self.throttled.add(work as f64, call.end - since);
-        let Sample { work, seconds, .. } = self.throttled;
+        let WorkOverTime { work, seconds, .. } = self.throttled;
         let is_faster = seconds * self.measured.work < self.measured.seconds * work;
-        if self.throttled.fade(limit as f64, call.end - call.start) && is_faster {
+        if self.throttled.halve_if_full(limit as f64, call.end - call.start) && is_faster {
             self.measured = self.throttled;
         }
     }
 
     /// Leaves the time since the last call out of the pace, because the calls of that time were not recorded.
-    pub(super) fn skip_gap(&mut self) {
-        self.last_added = None;
+    pub(super) fn ignore_time_since_last_call(&mut self) {
+        self.last_call_end = None;
     }
 
-    /// Returns when the previous call added its work, and remembers this one instead.
-    fn advance(&mut self, call: &Range<Instant>) -> Instant {
-        self.last_added.replace(call.end).unwrap_or(call.start)
+    /// Stores the end of this call, and returns the end of the previous one. For the first call, returns its start.
+    fn replace_last_call_end(&mut self, call: &Range<Instant>) -> Instant {
+        self.last_call_end.replace(call.end).unwrap_or(call.start)
     }
 
     /// How long the callers need to add this much work; zero before the first sample.
     pub(super) fn time_for(&self, work: usize) -> Duration {
-        let Sample { work: measured, seconds, .. } = self.measured;
+        let WorkOverTime { work: measured, seconds, .. } = self.measured;
         Duration::try_from_secs_f64(seconds * work as f64 / measured).unwrap_or_default()
     }
 }
 
-impl Sample {
+impl WorkOverTime {
     fn add(&mut self, work: f64, time: Duration) {
         self.calls += 1.0;
         self.work += work;
@@ -94,11 +94,11 @@ impl Sample {
         self.seconds *= factor;
     }
 
-    /// Halves the sample if it covers enough work and time. Returns whether it did.
-    fn fade(&mut self, limit: f64, latency: Duration) -> bool {
-        let is_full = self.calls >= MEMORY_IN_CALLS
-            && self.work >= MEMORY_IN_LIMITS * limit
-            && self.seconds > MEMORY_IN_LATENCIES * latency.as_secs_f64();
+    /// Halves the weight of the old measurements once there are enough, so that the pace follows changes. Returns whether it did.
+    fn halve_if_full(&mut self, limit: f64, latency: Duration) -> bool {
+        let is_full = self.calls >= MIN_MEASURED_CALLS
+            && self.work >= MIN_MEASURED_BACKLOGS * limit
+            && self.seconds > MIN_MEASURED_LATENCIES * latency.as_secs_f64();
         if is_full {
             self.scale(0.5);
         }

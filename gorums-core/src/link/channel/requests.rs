@@ -31,7 +31,7 @@ impl Channel {
             Push::Queued(waker) => wake(waker),
             Push::Dropped(dropped, waker) => {
                 wake(waker);
-                self.complete_dropped(&dropped);
+                self.complete_dropped_one_way(&dropped);
                 drops::dropped(self);
             }
             Push::Refused(kind, source) => {
@@ -66,7 +66,7 @@ impl Channel {
     pub(crate) fn take_chunks(&self, stream: &Outbox) -> Vec<Bytes> {
         let (pieces, begun) = self.uploads.take(stream);
         if let Some(id) = begun {
-            self.pool.pending().chunks_sent(id, self.ordinal);
+            self.pool.pending().record_chunks_sent(id, self.ordinal);
         }
         pieces
     }
@@ -113,7 +113,7 @@ impl Channel {
         }));
     }
 
-    /// Has the queue take over a request from its call. If the call is blocked, `waker` is woken when it should try again.
+    /// Lets a queued request outlive its call. If the queue has no room, `waker` is woken when the call should try again.
     pub(crate) fn detach(self: &Arc<Self>, unsent: Unsent, waker: Option<&Arc<AtomicWaker>>) -> Detach {
         let now = Instant::now();
         let (outcome, released) = self.with_queue(|queue| {
@@ -160,7 +160,7 @@ impl Channel {
         match fault {
             None => self.endpoint.ledger().confirm(id),
             Some(fault) if self.miss_straggler(id, &fault.kind) => {}
-            // A one-way message has no record once it is sent.
+            // The ledger forgets a one-way message once it is sent, so count its refusal here.
             Some(fault) if late.is_one_way && fault.is_unhandled() => self.record_missed(&fault.kind),
             Some(_) => {}
         }
@@ -180,7 +180,7 @@ impl Channel {
 
     /// Fails the unanswered requests of the stream `epoch`, which has ended.
     pub(crate) fn fail_sent(&self, epoch: Epoch, fault: &Fault) {
-        // This looks at every slot of the table.
+        // Skip the scan of the whole table if no call is in flight.
         if self.pool.pending().open() > 0 {
             self.pool.pending().fail_sent(self.ordinal, epoch, fault);
         }
@@ -193,7 +193,7 @@ impl Channel {
     /// Fails requests that were removed from the queue, and will not be sent.
     pub(crate) fn fail_unsent(&self, requests: Vec<Outgoing>, kind: &NodeErrorKind, source: Option<&Source>) {
         for request in requests {
-            if request.is_unrecorded() {
+            if request.is_untracked_one_way() {
                 self.record_missed(kind);
             } else if request.sent_before {
                 self.fail(request.id, Fault::sent(NodeErrorKind::ConnectionLost, source.cloned()));
@@ -205,7 +205,7 @@ impl Channel {
         wake_all(&admitted);
     }
 
-    /// Counts a request without a record in the ledger as missed.
+    /// Counts a request as missed. Only for requests that are not in the ledger, which counts its own.
     pub(crate) fn record_missed(&self, cause: &dyn std::fmt::Display) {
         self.counters().missed();
         tracing::debug!(node = %self.id(), %cause, "node missed a request");
@@ -222,7 +222,7 @@ impl Channel {
     }
 
     /// Ends one-way messages that the overflow policy has dropped. Their calls succeed, and the queue has counted them as missed.
-    fn complete_dropped(&self, requests: &[Outgoing]) {
+    fn complete_dropped_one_way(&self, requests: &[Outgoing]) {
         for request in requests.iter().filter(|request| request.awaits == Awaits::Handover) {
             if !self.pool.pending().sent(request.id, self.ordinal, Epoch::default()) {
                 self.endpoint.ledger().confirm(request.id);

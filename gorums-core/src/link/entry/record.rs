@@ -8,7 +8,7 @@ use crate::link::ids::Epoch;
 /// The records of a call, by target.
 pub(crate) type Records = SmallVec<[Record; 4]>;
 
-/// The state of one request. The last four states are its possible ends. Only a retry leaves an end, for a new attempt.
+/// The state of one request. The last four states are final, except that a retry holds the request again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Progress {
     /// Held back by the call, for a later stage or attempt.
@@ -22,7 +22,7 @@ pub(crate) enum Progress {
     /// The request has failed after it may have reached a handler.
     Failed,
     /// The request has certainly not reached a handler.
-    Missed,
+    Undelivered,
     /// The caller has no request for this node.
     Skipped,
 }
@@ -30,7 +30,7 @@ pub(crate) enum Progress {
 impl Progress {
     /// Whether the request has yet to end.
     #[inline]
-    pub(crate) fn is_open(self) -> bool {
+    pub(crate) fn is_unfinished(self) -> bool {
         self == Self::Held || self.is_in_flight()
     }
 
@@ -41,7 +41,7 @@ impl Progress {
     }
 }
 
-/// Why a request may have taken effect, whatever error ends it. It never decreases.
+/// Why a request may have taken effect, whatever error ends it. Once set, a doubt is never cleared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Doubt {
     None,
@@ -67,8 +67,8 @@ impl Record {
         self.doubt = self.doubt.max(doubt);
     }
 
-    /// Makes a fault of this request ambiguous, if the request is in doubt.
-    pub(crate) fn apply_doubt(self, fault: &mut Fault) {
+    /// Makes a fault ambiguous if this request may already have taken effect.
+    pub(crate) fn mark_ambiguous_if_in_doubt(self, fault: &mut Fault) {
         match self.doubt {
             Doubt::None => {}
             Doubt::ChunksSent => (fault.sent, fault.handled) = (true, true),

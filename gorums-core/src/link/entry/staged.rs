@@ -47,7 +47,7 @@ impl Entry {
             return false;
         }
         self.records[target.index()].progress = Progress::Queued;
-        let ordinal = self.destinations()[target.index()].ordinal;
+        let ordinal = self.target_channels()[target.index()].ordinal;
         let later = &mut self.started.later;
         match later.iter_mut().find(|(asked, _)| *asked == ordinal) {
             Some((_, at)) => *at = now,
@@ -58,7 +58,7 @@ impl Entry {
 
     /// Holds a request that has ended for another attempt. `may_have_run` says whether the last attempt may have taken effect.
     pub(crate) fn reopen(&mut self, target: Target, may_have_run: bool) {
-        if !self.progress(target).is_open() {
+        if !self.progress(target).is_unfinished() {
             self.records[target.index()].progress = Progress::Held;
             self.open += 1;
             if may_have_run {
@@ -67,7 +67,7 @@ impl Entry {
         }
     }
 
-    /// Fails the current attempt at a target. [`Effect::taken`] is true if its request was sent, and has to be cancelled.
+    /// Fails the current attempt at a target. If [`Effect::taken`] is true, the request was sent, and the caller has to cancel it.
     pub(crate) fn time_out(&mut self, target: Target) -> Effect {
         let sent = matches!(self.progress(target), Progress::Sent(_));
         self.records[target.index()].was_cancelled |= sent;
@@ -105,7 +105,7 @@ impl Entry {
         if self.started.later.is_empty() {
             return;
         }
-        for (node, record) in self.destinations().iter().zip(&self.records) {
+        for (node, record) in self.target_channels().iter().zip(&self.records) {
             if record.progress.is_in_flight() {
                 node.endpoint.counters.took_at_least(now - self.started.of(node.ordinal));
             }
@@ -140,7 +140,7 @@ mod tests {
     }
 
     fn latencies(entry: &Entry) -> [Option<Duration>; 3] {
-        [0, 1, 2].map(|target| entry.destinations()[target].endpoint.counters.latency())
+        [0, 1, 2].map(|target| entry.target_channels()[target].endpoint.counters.latency())
     }
 
     #[test]
@@ -184,7 +184,7 @@ mod tests {
         entry.measure_unanswered(start + 50 * MS);
         assert_eq!(latencies(&entry), [None; 3], "nobody was asked in its stead");
         assert!(entry.release(Target::at(1), start + 40 * MS));
-        entry.destinations()[1].endpoint.counters.replied_after(20 * MS);
+        entry.target_channels()[1].endpoint.counters.replied_after(20 * MS);
         entry.measure_unanswered(start + 50 * MS);
         assert_eq!(latencies(&entry), [Some(50 * MS), Some(20 * MS), None], "20 ms may still be right");
     }

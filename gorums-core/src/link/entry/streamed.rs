@@ -52,7 +52,7 @@ impl Entry {
     }
 
     /// Returns how many replies were replaced by newer ones since the last call of this method.
-    pub(crate) fn take_replaced(&mut self) -> usize {
+    pub(crate) fn take_replaced_count(&mut self) -> usize {
         std::mem::take(&mut self.replaced)
     }
 
@@ -108,7 +108,7 @@ impl Entry {
         match self.mode {
             Mode::Streaming { mailbox: Some((limit, _)) } if self.replies.len() < limit.max(1) => {}
             Mode::Streaming { mailbox: Some((_, MailboxOverflow::Fail)) } => {
-                return self.overrun(Target::all(self.records.len()));
+                return self.fail_with_overrun(Target::all(self.records.len()));
             }
             Mode::Streaming { mailbox: Some((_, MailboxOverflow::KeepNewest)) } => {
                 let older = self.replies.iter().position(|old| old.target == target && old.result.is_ok());
@@ -122,7 +122,7 @@ impl Entry {
                 let (window, mut len) = (&mut of_targets[target.index()], local_len);
                 // Only a node that ignores credit gets this far.
                 if window.unread() >= MAX_WINDOW {
-                    return self.overrun([target]);
+                    return self.fail_with_overrun([target]);
                 }
                 if let Payload::Encoded(bytes) = &mut payload {
                     window.detach(bytes);
@@ -136,10 +136,10 @@ impl Entry {
         Effect { taken: true, wake: self.waker.take() }
     }
 
-    fn overrun(&mut self, targets: impl IntoIterator<Item = Target>) -> Effect {
+    fn fail_with_overrun(&mut self, targets: impl IntoIterator<Item = Target>) -> Effect {
         self.is_overrun = true;
         for target in targets {
-            if self.progress(target).is_open() {
+            if self.progress(target).is_unfinished() {
                 self.end_request(target, Progress::Failed);
                 let result = Err(Fault::sent(NodeErrorKind::Overrun, None));
                 self.replies.push_back(RawReply { target, result });

@@ -167,7 +167,7 @@ fn keep_newest_replaces_what_was_not_taken() {
         .map(|reply| (reply.target.index(), reply.result.unwrap().into_bytes().unwrap()))
         .collect();
     assert_eq!(kept, [(0, Bytes::from("3")), (1, Bytes::from("3"))]);
-    assert_eq!(entry.take_replaced(), 4);
+    assert_eq!(entry.take_replaced_count(), 4);
 }
 
 #[test]

@@ -11,7 +11,7 @@ use crate::wire::signal::REQUEST_CREDIT;
 #[derive(Debug)]
 pub(crate) struct RequestCredit {
     credit: Credit,
-    /// The peer grants credit. Until it has announced that, requests are counted but not limited.
+    /// The peer has announced that it grants credit. Before that, requests are counted but not limited.
     is_enforced: bool,
 }
 
@@ -26,7 +26,7 @@ impl RequestCredit {
         self.is_enforced = true;
     }
 
-    /// How many bytes of requests may be sent. If this is not 0, one request of any length may.
+    /// How many bytes of requests may be sent. Any credit at all allows one request of any length.
     #[inline]
     pub(crate) fn available(&self) -> usize {
         if self.is_enforced { self.credit.left() } else { usize::MAX }
@@ -62,7 +62,7 @@ impl RequestWindow {
         self.unreturned = self.unreturned.saturating_add(bytes);
     }
 
-    /// Takes the credit for the requests that no longer wait, if it is worth a message.
+    /// Returns new credit for the requests that have left the queue for turns; `None` if that is too little for a message.
     ///
     /// The window moves toward `link_window`, the size that suits the link. It grows only while the handlers keep up,
     /// because it would otherwise become a standing queue.
@@ -86,9 +86,9 @@ impl RequestWindow {
         Some((freed + self.size - before) as u64)
     }
 
-    /// How many of the `waiting` bytes the peer has sent without credit. The newest request may overdraw it.
+    /// How many of the `waiting` bytes exceed the peer's credit. The newest request is left out, because it may overdraw the credit.
     #[inline]
-    pub(crate) fn excess(&self, waiting: usize, newest: impl FnOnce() -> usize) -> usize {
+    pub(crate) fn bytes_beyond_credit(&self, waiting: usize, newest: impl FnOnce() -> usize) -> usize {
         if waiting <= self.size { 0 } else { (waiting - self.size).saturating_sub(newest()) }
     }
 }
@@ -149,7 +149,7 @@ mod tests {
                         prop_assert!(credit.available() > 0 || !queue.is_empty());
                     }
                 }
-                prop_assert_eq!(window.excess(queue.iter().sum(), || queue[queue.len() - 1]), 0);
+                prop_assert_eq!(window.bytes_beyond_credit(queue.iter().sum(), || queue[queue.len() - 1]), 0);
             }
         }
     }

@@ -23,13 +23,13 @@ use crate::wire::signal::Signal;
 pub(crate) const READ_AHEAD: usize = 512 << 10;
 /// How many bytes of a running upload are kept for its slowest node, unless the chunks are large.
 const MAX_BACKLOG: usize = 8 << 20;
-/// At least this many chunks are kept. A fast node takes two at once, so with fewer, every other node would look slow.
+/// The least number of chunks kept for the slowest node. A fast node takes two at once, so a smaller backlog would fill at once.
 const MIN_BACKLOG_CHUNKS: usize = 5;
 /// How many bytes of one upload are written before other calls have their turn.
 const PORTION: usize = 256 << 10;
 /// Chunks shorter than this are copied into one piece, which is cheaper to write.
-const MAX_JOINED: usize = 32 << 10;
-/// Bytes that a detached upload counts for besides its chunks, so that the number of such uploads is bounded too.
+const MAX_JOINED_CHUNK_LEN: usize = 32 << 10;
+/// Bytes added to the size of each detached upload, so that the limit in bytes also bounds the number of small uploads.
 const LANE_OVERHEAD: usize = 4 << 10;
 
 /// One encoded request, which all nodes of the call share.
@@ -70,11 +70,11 @@ struct Lane {
     stream: Option<Arc<Outbox>>,
     caller: Option<Waker>,
     deadline: Option<Instant>,
-    state: State,
+    state: LaneState,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-enum State {
+enum LaneState {
     /// The call is running.
     #[default]
     Running,
@@ -101,19 +101,19 @@ impl Uploads {
         Some(lane.backlog)
     }
 
-    /// Appends chunks, for which the call has waited since `started`.
+    /// Appends chunks to an upload. `started` is when the call last pushed chunks, which tells the budget the callers' pace.
     pub(crate) fn push(&self, id: MessageId, chunks: &[Chunk], is_complete: bool, started: Instant) {
         let work = chunks.iter().map(|chunk| chunk.cost).sum();
-        self.change(id, Event::Added { work, started }, |lane| {
+        self.change_lane(id, Event::Added { work, started }, |lane| {
             lane.backlog += work;
             lane.chunks.extend(chunks.iter().cloned());
-            (lane.is_complete, lane.state) = (is_complete, State::Running);
+            (lane.is_complete, lane.state) = (is_complete, LaneState::Running);
         });
     }
 
     /// Adds credit that has arrived on `stream`. Returns false if there is no such upload.
     pub(crate) fn grant(&self, id: MessageId, credit: u64, stream: &Arc<Outbox>) -> bool {
-        self.change(id, Event::Other, |lane| {
+        self.change_lane(id, Event::Other, |lane| {
             if Arc::ptr_eq(lane.stream.get_or_insert_with(|| stream.clone()), stream) {
                 lane.credit.add(credit);
             }
@@ -121,7 +121,7 @@ impl Uploads {
     }
 
     /// Changes a lane, and wakes its driver if the lane can now go on. Returns false if there is no such lane.
-    fn change(&self, id: MessageId, event: Event, change: impl FnOnce(&mut Lane)) -> bool {
+    fn change_lane(&self, id: MessageId, event: Event, change: impl FnOnce(&mut Lane)) -> bool {
         let mut table = self.0.lock();
         let Some(lane) = table.lanes.get_mut(&id) else { return false };
         change(lane);
@@ -154,7 +154,7 @@ impl Uploads {
                 table.lanes.remove(&id);
             }
             table.update_budget(Event::Taken(work));
-            let blocked = table.lanes.values_mut().filter(|lane| lane.state == State::BlocksCaller);
+            let blocked = table.lanes.values_mut().filter(|lane| lane.state == LaneState::BlocksCaller);
             callers.extend(blocked.filter_map(|lane| lane.caller.take()));
         }
         stream.set_has_uploads(table.lanes.values().any(is_ready));
@@ -173,35 +173,35 @@ impl Uploads {
     }
 
     /// Records that a quorum of other nodes waits for this upload. Returns whether the node lags, and should be dropped.
-    pub(crate) fn block_quorum(&self, id: MessageId, round_trip: Duration) -> bool {
+    pub(crate) fn record_quorum_blocked(&self, id: MessageId, round_trip: Duration) -> bool {
         let mut table = self.0.lock();
         table.budget.set_round_trip(round_trip);
         let Some(lane) = table.lanes.get_mut(&id) else { return false };
-        lane.state = State::BlocksQuorum;
+        lane.state = LaneState::BlocksQuorum;
         table.check_lag()
     }
 
-    /// Takes over the rest of an upload whose call has succeeded, if at most `limit` bytes are detached then.
+    /// Lets the rest of an upload outlive its successful call, unless all detached uploads would then exceed `limit` bytes.
     /// If the call is blocked, `caller` is woken when it should try again.
     pub(crate) fn detach(&self, id: MessageId, limit: usize, caller: &Waker) -> Detach {
         let (mut table, now) = (self.0.lock(), Instant::now());
-        // The time that the quorum needed for the last chunks is part of the callers' pace.
+        // Also measure the time from the last push to the quorum's replies. Without it, the callers would seem too fast.
         if let Some(started) = table.last_push.take() {
             table.update_budget(Event::Added { work: 0, started });
         }
-        table.lanes.retain(|_, lane| lane.state != State::Detached || !lane.is_late(now));
-        let detached = table.lanes.values().filter(|lane| lane.state == State::Detached);
+        table.lanes.retain(|_, lane| lane.state != LaneState::Detached || !lane.is_late(now));
+        let detached = table.lanes.values().filter(|lane| lane.state == LaneState::Detached);
         let (held, is_lagging) = (detached.map(Lane::weight).sum::<usize>(), table.budget.is_lagging());
         let Some(lane) = table.lanes.get_mut(&id) else { return Detach::Accepted };
         if !lane.is_complete || lane.is_late(now) || is_lagging {
             return Detach::Dropped;
         }
         if held == 0 || held + lane.weight() <= limit {
-            (lane.state, lane.caller) = (State::Detached, None);
+            (lane.state, lane.caller) = (LaneState::Detached, None);
             table.update_budget(Event::Other);
             return Detach::Accepted;
         }
-        (lane.state, lane.caller) = (State::BlocksCaller, Some(caller.clone()));
+        (lane.state, lane.caller) = (LaneState::BlocksCaller, Some(caller.clone()));
         if table.check_lag() { Detach::Dropped } else { Detach::Blocked }
     }
 
@@ -219,7 +219,7 @@ impl Uploads {
         let mut table = self.0.lock();
         table.lanes.retain(|_, lane| !lane.is_on(stream));
         table.update_budget(Event::Other);
-        let orphans = table.lanes.iter().filter(|(_, lane)| is_last && lane.state == State::Detached);
+        let orphans = table.lanes.iter().filter(|(_, lane)| is_last && lane.state == LaneState::Detached);
         orphans.map(|(id, _)| *id).collect()
     }
 }
@@ -228,11 +228,11 @@ impl Table {
     fn update_budget(&mut self, event: Event) {
         let (mut load, now) = (Load { limit: MAX_BACKLOG, ..Load::default() }, Instant::now());
         for lane in self.lanes.values().filter(|lane| !lane.is_late(now)) {
-            load.is_blocked |= matches!(lane.state, State::BlocksQuorum | State::BlocksCaller);
+            load.is_blocked |= matches!(lane.state, LaneState::BlocksQuorum | LaneState::BlocksCaller);
             load.backlog += match lane.state {
-                // Even the fastest node has this much waiting.
-                State::Running | State::BlocksQuorum => lane.backlog.saturating_sub(READ_AHEAD),
-                State::BlocksCaller | State::Detached => lane.weight(),
+                // Leave out the read-ahead, which waits for even the fastest node.
+                LaneState::Running | LaneState::BlocksQuorum => lane.backlog.saturating_sub(READ_AHEAD),
+                LaneState::BlocksCaller | LaneState::Detached => lane.weight(),
             };
         }
         if matches!(event, Event::Added { work: 1.., .. }) {
@@ -276,7 +276,7 @@ impl Lane {
         {
             self.credit.spend(cost);
             self.backlog -= cost;
-            if message.len() < MAX_JOINED {
+            if message.len() < MAX_JOINED_CHUNK_LEN {
                 joined.extend_from_slice(&message);
             } else {
                 pieces.extend([joined.split().freeze(), message]);

@@ -10,7 +10,7 @@ use super::MAX_SLOTS;
 /// front to back, and the processor fetches the slots ahead of it. That counts when they no longer fit into its cache.
 #[derive(Debug, Default)]
 pub(super) struct FreeSlots {
-    /// Grows with the number of slots in use.
+    /// Whether each slot is free. It covers only the slots that were needed so far.
     is_free: Vec<bool>,
     in_use: usize,
     /// Where the search for the next one starts.
@@ -49,7 +49,7 @@ impl FreeSlots {
     }
 
     /// No slot beyond these was ever in use.
-    pub(super) fn ever_used(&self) -> Range<u32> {
+    pub(super) fn slots_ever_used(&self) -> Range<u32> {
         0..self.is_free.len() as u32
     }
 
@@ -77,7 +77,7 @@ mod tests {
             free.give_back(ended);
             in_use.remove(&ended);
             let slot = free.take().unwrap();
-            assert!(in_use.insert(slot) && slot < 1_500 && free.ever_used().contains(&slot), "{slot}");
+            assert!(in_use.insert(slot) && slot < 1_500 && free.slots_ever_used().contains(&slot), "{slot}");
             rounds += usize::from(slot < last);
             last = slot;
             calls.push(slot);

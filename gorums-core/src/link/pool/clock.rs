@@ -82,7 +82,7 @@ async fn tick(clock: Stopping) {
         }
         let Some(pool) = clock.0.upgrade() else { return };
         let near = Instant::now() + NEAR;
-        pool.pending.wake(|entry| entry.waker_if_due(near));
+        pool.pending.wake(|entry| entry.waker_if_deadline_near(near));
         if pool.spares.age() == 0 && pool.pending.open() == 0 {
             return;
         }

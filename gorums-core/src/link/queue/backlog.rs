@@ -16,7 +16,7 @@ use crate::id::MessageId;
 use crate::link::ids::Place;
 
 /// The most bytes in the contiguous buffer. Further requests get an allocation each, which a withdrawal frees at once.
-const MAX_COPIED: usize = 256 << 10;
+const MAX_COPIED_BYTES: usize = 256 << 10;
 /// Up to this many tombstones are not worth removing.
 const MAX_TOMBSTONES: usize = 64;
 /// The queue is searched for expired requests at most this often.
@@ -31,7 +31,7 @@ pub(super) struct Backlog {
     bytes: usize,
     /// The [weight](Outgoing::weight) of the requests that the queue holds.
     held: usize,
-    /// How many requests have got a place so far.
+    /// How many requests the queue has ever accepted. It gives the next request its place.
     accepted: u64,
     /// No request that waits expires before this.
     pub(super) earliest: Option<Instant>,
@@ -98,7 +98,7 @@ impl Backlog {
             self.earliest = Some(deadline);
         }
         let body = match &mut request.body {
-            Body::Short(message) if self.copied.bytes.len() < MAX_COPIED => {
+            Body::Short(message) if self.copied.bytes.len() < MAX_COPIED_BYTES => {
                 self.copied.tail().extend_from_slice(message);
                 Body::Copied(message.len())
             }
@@ -123,7 +123,7 @@ impl Backlog {
     /// The search covers only as many requests as were accepted since, so it is short for recent places.
     #[inline]
     fn index_of(&self, place: Option<Place>) -> usize {
-        let since = self.accepted.saturating_sub(place.map_or(0, Place::earlier)) as usize;
+        let since = self.accepted.saturating_sub(place.map_or(0, Place::requests_before)) as usize;
         let (mut low, mut high) = (self.requests.len().saturating_sub(since), self.requests.len());
         while low < high {
             let middle = usize::midpoint(low, high);
@@ -162,7 +162,7 @@ impl Backlog {
             self.first_tombstone = request.place;
         }
         self.tombstones += 1;
-        self.subtract(&withdrawn);
+        self.subtract_from_totals(&withdrawn);
         if self.tombstones > MAX_TOMBSTONES
             && 2 * self.tombstones > self.requests.len() - self.index_of(self.first_tombstone)
         {
@@ -171,8 +171,8 @@ impl Backlog {
         withdrawn
     }
 
-    /// Removes a request from the totals.
-    fn subtract(&mut self, request: &Outgoing) {
+    /// Subtracts a request from the byte counts of the queue.
+    fn subtract_from_totals(&mut self, request: &Outgoing) {
         self.bytes -= request.len();
         if request.holder == Holder::Queue {
             self.held -= request.weight();
@@ -198,7 +198,7 @@ impl Backlog {
             if request.holder == Holder::Nobody {
                 self.tombstones -= 1;
             } else if which(&request) {
-                self.subtract(&request);
+                self.subtract_from_totals(&request);
                 taken.push(request);
             } else {
                 self.copied.bytes.unsplit(bytes);
@@ -284,7 +284,7 @@ impl Backlog {
         for mut request in requests {
             request.sent_before = true;
             if request.holder == Holder::BlockedCall {
-                // The call stopped waiting when the request was sent.
+                // Its call is no longer blocked, because sending the request had released it.
                 request.holder = Holder::Call;
             }
             self.append(&mut request);

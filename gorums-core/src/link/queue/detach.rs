@@ -15,14 +15,14 @@ use crate::link::budget::{Detach, Event, Load};
 use crate::link::ids::Place;
 
 /// The entries of dropped calls are removed from the list of blocked calls once there are more than this.
-const MAX_STALE: usize = 64;
+const MAX_ABANDONED_WAITS: usize = 64;
 
-/// A queued request that its call no longer wants to hold.
+/// A request that is still queued when its call wants to return.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Unsent {
     pub(crate) id: MessageId,
     pub(crate) place: Option<Place>,
-    /// Who waits for the request from now on.
+    /// What the caller still expects of the request after it is detached.
     pub(crate) awaits: Awaits,
     /// The call needs this node, so it waits for room even if the node lags.
     pub(crate) is_needed: bool,
@@ -36,7 +36,7 @@ pub(super) struct BlockedCall {
     id: MessageId,
     place: Option<Place>,
     is_needed: bool,
-    /// Dead once the call has been dropped.
+    /// Wakes the call. It cannot be upgraded once the call has been dropped.
     waker: Weak<AtomicWaker>,
 }
 
@@ -52,7 +52,7 @@ impl Queue {
     ) -> Detach {
         let Unsent { id, place, awaits, is_needed, started } = unsent;
         let Some(index) = self.requests.find(id, place) else {
-            return if self.take_lost(id, place) { Detach::Dropped } else { Detach::Accepted };
+            return if self.take_failed_unreported(id, place) { Detach::Dropped } else { Detach::Accepted };
         };
         let request = self.requests.request(index);
         if request.holder == Holder::Queue {
@@ -110,12 +110,12 @@ impl Queue {
     }
 
     /// Notes that a blocked call has withdrawn its request. Such entries are removed in bulk.
-    pub(super) fn record_stale_call(&mut self) {
-        self.stale_calls += 1;
-        if self.stale_calls > MAX_STALE && 2 * self.stale_calls > self.blocked.len() {
+    pub(super) fn record_abandoned_wait(&mut self) {
+        self.abandoned_waits += 1;
+        if self.abandoned_waits > MAX_ABANDONED_WAITS && 2 * self.abandoned_waits > self.blocked.len() {
             self.blocked.retain(|call| call.waker.strong_count() > 0);
             self.blocked_with_quorum = self.blocked.iter().filter(|call| !call.is_needed).count();
-            self.stale_calls = 0;
+            self.abandoned_waits = 0;
         }
     }
 
@@ -130,7 +130,7 @@ impl Queue {
 
     /// Makes room for calls that need the node, by removing expired requests. Returns the wakers of the admitted calls.
     ///
-    /// Does nothing while other calls are blocked: expiry would let them go on at a crawl, and hide that the node lags.
+    /// Does nothing while calls with a quorum are blocked. Room from expiry would keep them going slowly, and hide that the node lags.
     pub(crate) fn make_room(&mut self, now: Instant) -> Vec<Arc<AtomicWaker>> {
         if self.blocked.iter().any(|call| !call.is_needed && call.waker.strong_count() > 0) {
             return Vec::new();

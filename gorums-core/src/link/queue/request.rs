@@ -50,22 +50,22 @@ pub(crate) enum Awaits {
     Replies,
     /// The hand-over of a one-way message to the transport.
     Handover,
-    /// Nothing: it is a one-way message without an entry in the table of calls.
+    /// The caller waits for nothing: this is a one-way message without an entry in the table of calls.
     Nothing,
-    /// Nothing any more: the call has succeeded without this node. The request is still sent.
+    /// The caller no longer waits, because the call has succeeded without this node. The request is still sent.
     NoLonger,
 }
 
 /// Whose memory limit a queued request counts against.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Holder {
-    /// Its call, which is still running. The queue always has room for such a request.
+    /// The request counts against its running call. The queue always has room for it.
     Call,
-    /// Its call, which has succeeded and waits until the queue has room to take the request over.
+    /// The request counts against its successful call, which waits until the queue has room to take it over.
     BlockedCall,
     /// The queue, up to its limit.
     Queue,
-    /// Nobody: the request was withdrawn or has expired, and is not sent.
+    /// The request was withdrawn or has expired. It counts against no limit, and is not sent.
     Nobody,
 }
 
@@ -137,7 +137,7 @@ pub(crate) struct LocalRequest {
     pub(crate) payload: Payload,
     pub(crate) deadline: Option<Instant>,
     pub(crate) metadata: Option<Arc<MetadataMap>>,
-    /// Its length if it were encoded, so that it counts against limits like any other request.
+    /// The length that the request would have if it were encoded, so that it counts against limits like any other.
     pub(crate) len: usize,
 }
 
@@ -156,7 +156,7 @@ pub(crate) struct Outgoing {
     /// Was sent before, on a stream that broke.
     pub(crate) sent_before: bool,
     pub(crate) holder: Holder,
-    /// `None` until a queue has accepted it.
+    /// The position of the request in its queue; `None` until a queue has accepted it.
     pub(crate) place: Option<Place>,
 }
 
@@ -205,7 +205,7 @@ impl Outgoing {
     }
 
     /// Copies the message, so that it does not keep a whole batch alive. Large messages are never part of a batch.
-    pub(crate) fn unshare(&mut self) {
+    pub(crate) fn copy_out_of_batch(&mut self) {
         if let Body::Shared(message) = &self.body
             && message.len() < LARGE
         {
@@ -223,8 +223,8 @@ impl Outgoing {
         self.holder == Holder::Queue && matches!(self.awaits, Awaits::Handover | Awaits::Nothing)
     }
 
-    /// Whether it is a one-way message that neither a call nor the ledger accounts for.
-    pub(crate) fn is_unrecorded(&self) -> bool {
+    /// Whether this is a one-way message without a call. Nobody else records its fate, so the queue has to count it if it is missed.
+    pub(crate) fn is_untracked_one_way(&self) -> bool {
         self.holder == Holder::Queue && self.awaits == Awaits::Nothing
     }
 

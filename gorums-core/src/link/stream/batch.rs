@@ -132,7 +132,7 @@ impl Batch {
             }
             if awaited && resend::is_repeatable(&request) {
                 let mut request = Outgoing { body: Body::Shared(message), ..request };
-                request.unshare();
+                request.copy_out_of_batch();
                 let len = request.len();
                 self.resend.remember(std::iter::once(request), len, channel);
             }

@@ -49,14 +49,14 @@ pub(crate) struct Network {
     write_error: Option<TransportError>,
 }
 
-/// What stops the peer while its requests wait for their turn.
+/// How the peer is slowed down while its requests wait for their turn.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Backlog {
-    /// They keep their part of the window, which holds up all of its messages. For Go nodes and earlier releases.
+    /// Waiting requests keep their part of the transport's window, which holds up all messages. For Go nodes and earlier releases.
     HoldsWindow,
-    /// They keep only their [credit](crate::link::flow::requests).
+    /// Waiting requests give the window back, and keep only their [credit](crate::link::flow::requests).
     HoldsCredit,
-    /// The same, and a grant is in the outbox. There is only one at a time, because the peer may not read.
+    /// Like `HoldsCredit`, while a grant waits in the outbox. Only one grant is queued at a time, because the peer may not read.
     GrantQueued,
 }
 
@@ -212,7 +212,7 @@ impl Network {
         Ok(())
     }
 
-    /// What waits to be written, beside so many bytes of `replies`. Requests count only if there is credit for them.
+    /// Measures what waits to be written, including `replies` bytes of replies. Requests count only if there is credit for them.
     /// If no request waits, the queue will wake this task.
     fn waiting(&self, router: &MessageRouter, replies: usize, cx: &mut Context<'_>) -> Option<Load> {
         if !self.batch.is_empty() {
@@ -238,7 +238,7 @@ impl Network {
         (load.has_replies || load.requests > 0).then_some(load)
     }
 
-    /// Lets the peer send more, for all that has arrived and does not wait for its turn.
+    /// Returns window and credit to the peer for all received data that no longer waits for its turn.
     #[inline]
     fn release(&mut self, router: &mut MessageRouter) {
         let waiting = router.waiting_bytes();
@@ -290,7 +290,7 @@ impl Network {
                     self.batch.push(replies.freeze());
                     if self.backlog == Backlog::GrantQueued {
                         self.backlog = Backlog::HoldsCredit;
-                        // More credit may have become free while that grant waited.
+                        // The previous grant is now being written, so grant the credit that has become free since it was queued.
                         self.release(router);
                     }
                 }

@@ -84,7 +84,7 @@ impl Resend {
             old -= usize::from(is_old);
             let is_open = channel.pool().pending().is_open(request.id, channel.ordinal());
             if is_open && is_old {
-                request.unshare();
+                request.copy_out_of_batch();
             }
             is_open
         });
