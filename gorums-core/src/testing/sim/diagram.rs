@@ -16,6 +16,8 @@ const MARGIN: usize = 90;
 const ROW: usize = 17;
 /// An arrival has no label, so it needs less room than other events.
 const ARRIVAL_ROW: usize = 6;
+/// How far from its receiver the arrow of a message ends that has not arrived.
+const SHORT_OF_HOST: usize = 50;
 /// Room for the labels at the last host.
 const LAST_LABELS: usize = 330;
 
@@ -166,16 +168,17 @@ impl<'a> Drawing<'a> {
         }
     }
 
-    /// Draws a message that has not arrived within this picture. It ends halfway: at the bottom, or with a cross if it is lost.
+    /// Draws a message that has not arrived within this picture. It stops short of its receiver: at the bottom, or with a cross if it is lost.
     fn unfinished_arrow(&mut self, message: &Message, top: usize) {
         let from = column(message.from);
-        let halfway = from.midpoint(column(message.to));
+        let to = column(message.to);
+        let end = if from < to { to - SHORT_OF_HOST } else { to + SHORT_OF_HOST };
         if !message.is_lost() {
-            return self.arrow(message, (from, top), (halfway, self.y));
+            return self.arrow(message, (from, top), (end, self.y));
         }
         let y = top + ROW / 2;
-        self.arrow(message, (from, top), (halfway, y));
-        let _ = writeln!(self.arrows, "<text class=\"lost\" x=\"{}\" y=\"{}\">✕</text>", halfway - 4, y + 4);
+        self.arrow(message, (from, top), (end, y));
+        let _ = writeln!(self.arrows, "<text class=\"lost\" x=\"{}\" y=\"{}\">✕</text>", end - 4, y + 4);
     }
 
     fn arrow(&mut self, message: &Message, (x1, y1): (usize, usize), (x2, y2): (usize, usize)) {
