@@ -29,8 +29,11 @@ const ROUNDS_OF_EVIDENCE: u32 = 3;
 const BACKLOG_LATENCY: f64 = 1.25;
 /// A caller that gives up before this share of its timeout has not lost patience. It had its answer from another node, say.
 const MIN_PATIENCE: f64 = 1.0 / 8.0;
-/// Callers that give up early are a sign of a queue only if answers take this many times the service time.
-const QUEUED_LATENCY: f64 = 2.0;
+/// Misses are a sign of a queue only if answers take this many times the service time. A handler that waits until it is
+/// cancelled takes as long alone as among others.
+const QUEUED_LATENCY: f64 = 1.25;
+/// The same for callers that give up before their deadline, which they also do for other reasons.
+const QUEUED_LATENCY_IF_IMPATIENT: f64 = 2.0;
 /// The weight of an answer in the average latency. With more, chance would lift long polls above [`NEARLY_LATE`].
 const LATENCY_WEIGHT: f64 = 1.0 / 16.0;
 /// A late answer is no matter of chance, and a method with few requests has few answers to show its backlog.
@@ -283,7 +286,8 @@ impl Meter {
 
     /// Whether the misses of a round happened in a queue.
     fn is_losing(&self, round: &Round) -> bool {
-        let is_queued = self.impatience <= 1.0 || self.latency > QUEUED_LATENCY * self.service_time();
+        let factor = if self.impatience > 1.0 { QUEUED_LATENCY_IF_IMPATIENT } else { QUEUED_LATENCY };
+        let is_queued = self.latency > factor * self.service_time();
         round.misses >= MIN_MISSES && self.latency > NEARLY_LATE * self.timeout && is_queued
     }
 
