@@ -56,11 +56,11 @@ fn overloaded_nodes_do_useful_work_and_stay_alike() {
 fn a_retry_storm_ends_within_five_timeouts_of_its_cause() {
     let goes_on = |&seed: &u64| {
         let shape = Shape::storm(seed);
-        let share = run(&shape, true).share();
-        if share < 0.95 {
-            eprintln!("seed {seed}: {share:.2} succeed: {shape:?}");
+        let succeeded = run(&shape, true).share();
+        if succeeded < 0.95 {
+            eprintln!("seed {seed}: {succeeded:.2} succeed: {shape:?}");
         }
-        share < 0.95
+        succeeded < 0.95
     };
     assert_eq!(seeds().step_by(3).filter(goes_on).collect::<Vec<_>>(), [0; 0]);
 }

@@ -188,7 +188,7 @@ impl Scene {
             Arrivals::Open(load) => (load, load),
             Arrivals::Surge(usual, surge) => (usual, surge),
             Arrivals::Closed(busy) => {
-                for _ in 0..(busy * shape.capacity()) as usize {
+                for _ in (1..u32::MAX).take_while(|&callers| f64::from(callers) <= busy * shape.capacity()) {
                     let (scene, mut rng) = (self.clone(), rng.fork());
                     tasks.spawn(async move {
                         while scene.time() < end {
