@@ -13,6 +13,7 @@ use bytes::{Bytes, BytesMut};
 use tokio::time::Instant;
 
 use super::Credit;
+use super::handlers::UPLOAD_WINDOW;
 use crate::id::MessageId;
 use crate::link::budget::{Detach, Event, Load, WaitBudget};
 use crate::link::outbox::Outbox;
@@ -25,6 +26,9 @@ pub(crate) const READ_AHEAD: usize = 512 << 10;
 const MAX_BACKLOG: usize = 8 << 20;
 /// The least number of chunks kept for the slowest node. A fast node takes two at once, so a smaller backlog would fill at once.
 const MIN_BACKLOG_CHUNKS: usize = 5;
+/// With large chunks, the budget takes this many pushes for a full backlog. It then covers a gap of two chunks, which
+/// arises whenever two uploads take turns.
+const PUSHES_PER_BACKLOG: usize = 8;
 /// How many bytes of one upload are written before other calls have their turn.
 const PORTION: usize = 256 << 10;
 /// Chunks shorter than this are copied into one piece, which is cheaper to write.
@@ -54,6 +58,8 @@ struct Table {
     last_served: Option<MessageId>,
     /// When a call last pushed chunks.
     last_push: Option<Instant>,
+    /// How many bytes that call pushed.
+    last_push_len: usize,
     budget: WaitBudget,
 }
 
@@ -65,7 +71,9 @@ struct Lane {
     backlog: usize,
     /// The call has pushed its last chunk.
     is_complete: bool,
-    has_sent_chunks: bool,
+    /// Bytes sent on the first credit. Even a node that reads nothing accepts these, so they count as its progress only when
+    /// the whole upload has been sent.
+    first_window_bytes: usize,
     credit: Credit,
     stream: Option<Arc<Outbox>>,
     caller: Option<Waker>,
@@ -147,10 +155,14 @@ impl Uploads {
         {
             let before = lane.backlog;
             pieces = lane.take(id);
-            let work = before - lane.backlog;
-            begun = (work > 0 && !std::mem::replace(&mut lane.has_sent_chunks, true)).then_some(id);
+            let sent = before - lane.backlog;
+            begun = (sent > 0 && lane.first_window_bytes == 0).then_some(id);
+            let in_first_window = sent.min(UPLOAD_WINDOW - lane.first_window_bytes);
+            lane.first_window_bytes += in_first_window;
+            let mut work = sent - in_first_window;
             callers.extend(lane.caller.take());
             if lane.is_complete && lane.chunks.is_empty() {
+                work += lane.first_window_bytes;
                 table.lanes.remove(&id);
             }
             table.update_budget(Event::Taken(work));
@@ -226,17 +238,19 @@ impl Uploads {
 
 impl Table {
     fn update_budget(&mut self, event: Event) {
-        let (mut load, now) = (Load { limit: MAX_BACKLOG, ..Load::default() }, Instant::now());
+        let now = Instant::now();
+        if let Event::Added { work: work @ 1.., .. } = event {
+            (self.last_push, self.last_push_len) = (Some(now), work);
+        }
+        let limit = MAX_BACKLOG.max(PUSHES_PER_BACKLOG * self.last_push_len);
+        let mut load = Load { limit, ..Load::default() };
         for lane in self.lanes.values().filter(|lane| !lane.is_late(now)) {
             load.is_blocked |= matches!(lane.state, LaneState::BlocksQuorum | LaneState::BlocksCaller);
             load.backlog += match lane.state {
                 // Leave out the read-ahead, which waits for even the fastest node.
                 LaneState::Running | LaneState::BlocksQuorum => lane.backlog.saturating_sub(READ_AHEAD),
-                LaneState::BlocksCaller | LaneState::Detached => lane.weight(),
+                LaneState::BlocksCaller | LaneState::Detached => lane.weight() + lane.first_window_bytes,
             };
-        }
-        if matches!(event, Event::Added { work: 1.., .. }) {
-            self.last_push = Some(now);
         }
         self.budget.update(event, load, now);
         self.budget.try_end_lag(now);
