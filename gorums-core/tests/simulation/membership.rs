@@ -198,8 +198,8 @@ impl Shared {
                 members = Members::new(members.configuration());
             }
             let key = number(0..=KEYS as usize - 1) as u32;
-            let writes = if self.has_one_writer { client == CLIENTS } else { chance(0.4) };
-            let result = if writes {
+            let is_write = if self.has_one_writer { client == CLIENTS } else { chance(0.4) };
+            let result = if is_write {
                 let (value, how) = (u64::from(client) * 10_000 + step, one_of(&self.writes));
                 let write = writer.write(&members, key, value, how, millis(0..=longest_pause));
                 self.history.record(Op::Write(key, value), write).await

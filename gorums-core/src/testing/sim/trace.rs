@@ -194,7 +194,7 @@ impl fmt::Display for Trace {
         for event in &self.events {
             match &event.kind {
                 EventKind::Sent(message) => {
-                    writeln!(f, "{} ({})", self.line(event), message.describe_fate())?
+                    writeln!(f, "{} ({})", self.line(event), message.describe_fate())?;
                 }
                 EventKind::Received(_) => {}
                 EventKind::Invoked(..)
