@@ -46,7 +46,7 @@ impl<Resp> Correctable<Resp> {
     pub(crate) fn new(replies: Replies<Resp>, target: usize) -> Self {
         // Interceptors have to see every reply.
         if replies.call().interceptors.is_none() {
-            replies.call().keep_newest();
+            replies.call().keep_only_newest_replies();
         }
         Self { replies: Some(replies), target, level: 0, latest: None, failures: Vec::new(), error: None }
     }
@@ -128,7 +128,7 @@ impl<Resp> Correctable<Resp> {
                 return Poll::Ready(());
             }
             if is_out_of_reach {
-                ready!(replies.poll_yield(cx));
+                ready!(replies.poll_yield_once(cx));
             }
             if is_last || is_out_of_reach {
                 self.fail(needed);

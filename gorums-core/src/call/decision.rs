@@ -23,7 +23,7 @@ pub(super) trait Results<T> {
     fn replace_failed(&mut self, failed: &[NodeError], rule: WouldDecide<'_>);
 
     /// Lets other tasks run before a call fails. Otherwise, a caller that repeats it at once could starve them.
-    fn poll_yield(&mut self, cx: &mut Context<'_>) -> Poll<()>;
+    fn poll_yield_once(&mut self, cx: &mut Context<'_>) -> Poll<()>;
 
     /// Notes that the rule has decided, and that its grace period runs. Returns whether more results can still arrive.
     fn may_get_more_results_in_grace(&mut self) -> bool;
@@ -53,7 +53,7 @@ impl Decision {
         debug_assert!(self.verdict.is_some(), "the rule has not been given its nodes");
         loop {
             match self.verdict {
-                Some(Verdict::Impossible(_)) => return results.poll_yield(cx),
+                Some(Verdict::Impossible(_)) => return results.poll_yield_once(cx),
                 Some(Verdict::Decided) => {
                     if self.grace.is_zero()
                         || !results.may_get_more_results_in_grace()

@@ -44,7 +44,7 @@ impl Expiry {
     }
 
     /// Lets a successful call go on even if the caller of its handler goes away.
-    pub(super) fn ignore_caller_cancellation(&mut self) {
+    pub(super) fn ignore_upstream_cancellation(&mut self) {
         if let Some(handler) = &mut self.handler {
             handler.caller_gone = None;
         }

@@ -65,7 +65,7 @@ pub(super) struct Feed {
     last_read: Instant,
     largest_chunk: usize,
     /// Since when a quorum has been waiting for slower nodes, and the timer of the next check.
-    blocked: Option<(Instant, Pin<Box<Sleep>>)>,
+    quorum_wait: Option<(Instant, Pin<Box<Sleep>>)>,
 }
 
 impl Feed {
@@ -76,7 +76,7 @@ impl Feed {
             replied: SmallVec::new(),
             last_read: now,
             largest_chunk: 0,
-            blocked: None,
+            quorum_wait: None,
         }
     }
 
@@ -100,13 +100,13 @@ impl Feed {
             flight.targets.iter().filter_map(with_backlog).collect();
         let sizes = || backlogs.iter().map(|(_, backlog)| *backlog);
         let Some((least, most)) = sizes().min().zip(sizes().max()) else { return };
-        if most < limit || !self.has_waiting_quorum(flight, &backlogs, rule) {
-            self.blocked = None;
+        if most < limit || !self.is_quorum_waiting_for_slow_nodes(flight, &backlogs, rule) {
+            self.quorum_wait = None;
             let room = READ_AHEAD.saturating_sub(least).min(limit.saturating_sub(most));
             return self.read(id, flight.targets.nodes(), room, cx);
         }
         let now = Instant::now();
-        let (since, timer) = self.blocked.get_or_insert_with(|| (now, Box::pin(sleep(Duration::ZERO))));
+        let (since, timer) = self.quorum_wait.get_or_insert_with(|| (now, Box::pin(sleep(Duration::ZERO))));
         let waited = now - *since;
         for (node, _) in backlogs.iter().filter(|(_, backlog)| *backlog >= limit) {
             // The budget depends on the round trip, which is unknown until the node is connected.
@@ -131,7 +131,7 @@ impl Feed {
     }
 
     /// Whether the nodes that have replied or wait for chunks could decide the call.
-    fn has_waiting_quorum(
+    fn is_quorum_waiting_for_slow_nodes(
         &self,
         flight: &Flight,
         backlogs: &[(&Node, usize)],

@@ -209,7 +209,9 @@ impl Flight {
     /// Takes the next reply, or registers `waker` for it.
     #[inline(always)]
     pub(super) fn look(&mut self, waker: &Waker) -> Look {
-        let (Some(id), Some(pool)) = (self.id(), self.pool()) else { return self.look_without_entry(waker) };
+        let (Some(id), Some(pool)) = (self.id(), self.pool()) else {
+            return self.summary_without_entry(waker);
+        };
         match pool.pending().look(id, waker) {
             Look::Wait if self.fail_if_own_turn_is_held() => pool.pending().look(id, waker),
             look => look,
@@ -217,7 +219,7 @@ impl Flight {
     }
 
     #[cold]
-    fn look_without_entry(&mut self, waker: &Waker) -> Look {
+    fn summary_without_entry(&mut self, waker: &Waker) -> Look {
         let Phase::Refused(refusal) = &mut self.phase else { return Look::Done };
         let cx = &mut Context::from_waker(waker);
         let is_pausing =
@@ -278,7 +280,7 @@ impl Flight {
     }
 
     /// Takes an error for each node that was not asked because it lags, or because the call was refused.
-    pub(crate) fn take_unasked_errors(&mut self) -> Vec<(Target, NodeError)> {
+    pub(crate) fn take_errors_of_omitted_nodes(&mut self) -> Vec<(Target, NodeError)> {
         let omitted = std::mem::take(&mut self.omitted).into_iter();
         let kind = || match &self.phase {
             Phase::Refused(refusal) => refusal.kind.clone(),

@@ -259,7 +259,7 @@ impl<Resp> Replies<Resp> {
             self.has_yielded = true;
             return Poll::Pending;
         };
-        if !matches!(next, Some((_, Ok(_)))) && self.poll_yield(cx).is_pending() {
+        if !matches!(next, Some((_, Ok(_)))) && self.poll_yield_once(cx).is_pending() {
             self.buffered =
                 next.into_iter().chain(mem::take(&mut self.buffered)).collect::<Vec<_>>().into_iter();
             return Poll::Pending;
@@ -293,7 +293,7 @@ impl<Resp> Replies<Resp> {
                     }
                 }
                 Look::Done => {
-                    let omitted = self.call.flight.take_unasked_errors();
+                    let omitted = self.call.flight.take_errors_of_omitted_nodes();
                     (self.buffered, self.ended) = (self.pass(omitted).into_iter(), true);
                     // If too many nodes have failed, others may still be at work. The call stays open until its error has
                     // named them.
@@ -378,7 +378,7 @@ impl<Resp> Results<Resp> for Replies<Resp> {
         }
     }
 
-    fn poll_yield(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    fn poll_yield_once(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if !mem::replace(&mut self.has_yielded, true) {
             ready!(poll_proceed(cx)).made_progress();
         }
@@ -386,7 +386,7 @@ impl<Resp> Results<Resp> for Replies<Resp> {
     }
 
     fn may_get_more_results_in_grace(&mut self) -> bool {
-        self.call.flight.expiry.ignore_caller_cancellation();
+        self.call.flight.expiry.ignore_upstream_cancellation();
         let (successes, failures) = self.flight().counts();
         successes + failures < self.size() && !self.flight().is_late()
     }

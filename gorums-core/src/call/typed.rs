@@ -95,9 +95,9 @@ impl<Resp> Call<Resp> {
     }
 
     /// Of the streamed replies that the caller has not taken, keeps only the newest of each node from now on.
-    pub(super) fn keep_newest(&self) {
+    pub(super) fn keep_only_newest_replies(&self) {
         if self.flight.is_streaming() {
-            self.flight.with_entry(Entry::keep_newest);
+            self.flight.with_entry(Entry::keep_only_newest_replies);
             Target::all(self.flight.size()).for_each(|target| self.grant(target, Entry::grant));
         }
     }

@@ -21,17 +21,17 @@ use crate::essential;
 use crate::sync::Mutex;
 
 /// With more gates than this, a pool forgets those that no call or configuration uses.
-const KEPT: usize = 1024;
+const GATES_BEFORE_PRUNING: usize = 1024;
 /// The chance of a refusal rises from 0 to 1 as the wait goes through these shares of the call's time. A sharp limit would
 /// make all clients stop and start together. The rest of the time is a margin for stale reports.
-const REFUSING: Range<f64> = 0.7..0.9;
+const REFUSAL_RAMP: Range<f64> = 0.7..0.9;
 /// Under overload, one retry is allowed for this many calls, as by gRPC's customary ratio of 0.1.
 const CALLS_PER_RETRY: u32 = 10;
 /// The retries that can be saved up.
-const MAX_RETRIES: u32 = 10;
+const MAX_SAVED_RETRIES: u32 = 10;
 /// A refused call waits for this share of its time before it fails, so that callers that retry at once do not spin.
-const PAUSES_PER_TIMEOUT: u32 = 50;
-const MAX_PAUSE: Duration = Duration::from_secs(1);
+const ERROR_DELAY_DIVISOR: u32 = 50;
+const MAX_ERROR_DELAY: Duration = Duration::from_secs(1);
 
 /// What is known of the calls of one method on one set of channels.
 #[derive(Debug, Default)]
@@ -55,7 +55,7 @@ pub(crate) struct Gates(Mutex<HashMap<(&'static str, Vec<u32>), Gate>>);
 impl Gates {
     fn get(&self, method: &'static str, ordinals: Vec<u32>) -> Gate {
         let mut gates = self.0.lock();
-        if gates.len() >= KEPT && gates.len() == gates.capacity() {
+        if gates.len() >= GATES_BEFORE_PRUNING && gates.len() == gates.capacity() {
             gates.retain(|_, gate| Arc::strong_count(gate) > 1);
         }
         gates.entry((method, ordinals)).or_default().clone()
@@ -125,7 +125,8 @@ impl GateState {
         let measured = self.meter.estimate(self.in_flight, now).map(|estimate| estimate.corrected);
         let wait = reported_wait.max(measured.unwrap_or_default());
         let time = deadline - now;
-        let chance = (wait.div_duration_f64(time) - REFUSING.start) / (REFUSING.end - REFUSING.start);
+        let chance =
+            (wait.div_duration_f64(time) - REFUSAL_RAMP.start) / (REFUSAL_RAMP.end - REFUSAL_RAMP.start);
         // The wait varies enough to serve as a seed, and a test on a paused clock stays reproducible.
         self.draws += 1;
         let draw = fastrand::Rng::with_seed(u64::from(wait.subsec_nanos()) << 32 ^ self.draws).f64();
@@ -162,8 +163,8 @@ impl Ticket {
     }
 
     /// How long a refused call waits for its error.
-    pub(crate) fn pause(timeout: Duration) -> Duration {
-        (timeout / PAUSES_PER_TIMEOUT).min(MAX_PAUSE)
+    pub(crate) fn error_delay(timeout: Duration) -> Duration {
+        (timeout / ERROR_DELAY_DIVISOR).min(MAX_ERROR_DELAY)
     }
 
     /// Takes a retry from the budget. Retries are free unless the node reports a wait, or the caller has measured one.
@@ -172,7 +173,7 @@ impl Ticket {
         if !node_reports_wait && !state.meter.is_overloaded() {
             return true;
         }
-        let is_allowed = state.retry_debt + CALLS_PER_RETRY <= MAX_RETRIES * CALLS_PER_RETRY;
+        let is_allowed = state.retry_debt + CALLS_PER_RETRY <= MAX_SAVED_RETRIES * CALLS_PER_RETRY;
         if is_allowed {
             state.retry_debt += CALLS_PER_RETRY;
         } else {

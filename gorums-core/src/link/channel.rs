@@ -170,7 +170,7 @@ impl Channel {
 
     /// The counters of the node. Looks at all calls in flight.
     pub(crate) fn stats(&self) -> NodeStats {
-        self.endpoint.stats(self.endpoint.owes(&self.pool.pending().owed_by_node()))
+        self.endpoint.stats(self.endpoint.owes(&self.pool.pending().unanswered_calls_by_channel()))
     }
 
     /// Begins a stream that the peer has accepted. It takes the requests from now on.

@@ -168,7 +168,8 @@ pub(crate) fn own_turn_held() -> Option<(Arc<Channel>, Status)> {
     })
 }
 
-/// Why a call to this node may have got no answer: the current handler holds its turn, or the node has named a limit.
+/// A likely cause of a timeout: the calling handler still holds the turn on this channel, or the node has reported that
+/// one of its limits delays requests.
 pub(crate) fn turn_held(channel: &Arc<Channel>) -> Option<Source> {
     current(|current| {
         let own = Arc::ptr_eq(current.channel(), channel) && current.holds_turn();

@@ -89,7 +89,7 @@ impl Metrics {
     /// Publishes what is counted anyway.
     pub(crate) fn publish(&self, pending: &PendingTable) {
         let mut nodes = self.nodes.lock();
-        let owed = pending.owed_by_node();
+        let owed = pending.unanswered_calls_by_channel();
         self.gauges.set("gorums_client_pending_calls", pending.open() as f64);
         for node in nodes.values_mut() {
             node.publish(node.endpoint.owes(&owed));

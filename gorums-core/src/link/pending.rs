@@ -28,7 +28,7 @@ const NO_SLOT: u64 = MAX_SLOTS as u64;
 /// The number of slots in the first segment. Models use one, so that they have fewer states to explore.
 const FIRST_SEGMENT: u32 = if cfg!(gorums_model) { 1 } else { 64 };
 /// With more calls in flight than this, only one call in this many is timed. That is enough for an average.
-const TIMED_ONE_CALL_IN: usize = 8;
+const LATENCY_SAMPLING_INTERVAL: usize = 8;
 const SEGMENTS: usize = 15;
 
 #[derive(Debug)]
@@ -101,8 +101,8 @@ impl PendingTable {
         let mut slot = self.slot(index).lock();
         begin(&mut slot.entry);
         if self.samples_latency
-            && open > TIMED_ONE_CALL_IN
-            && !(slot.generation + u64::from(index)).is_multiple_of(TIMED_ONE_CALL_IN as u64)
+            && open > LATENCY_SAMPLING_INTERVAL
+            && !(slot.generation + u64::from(index)).is_multiple_of(LATENCY_SAMPLING_INTERVAL as u64)
         {
             slot.entry.skip_timing();
         }
@@ -224,7 +224,7 @@ impl PendingTable {
 
     /// How many calls each node still owes a reply, by ordinal, if it owes any: in one pass, whose cost does not depend on
     /// how many nodes there are.
-    pub(crate) fn owed_by_node(&self) -> HashMap<Ordinal, usize> {
+    pub(crate) fn unanswered_calls_by_channel(&self) -> HashMap<Ordinal, usize> {
         let used = self.free.lock().slots_ever_used();
         let mut owed = HashMap::new();
         for index in used {
@@ -428,7 +428,7 @@ mod tests {
     #[test]
     fn each_node_owes_the_calls_that_it_was_asked() {
         let table = PendingTable::new(Initiator::Client);
-        assert_eq!(table.owed_by_node(), HashMap::new());
+        assert_eq!(table.unanswered_calls_by_channel(), HashMap::new());
         let [both, one, ended] = [(); 3].map(|()| register(&table));
         assert!(
             table.sent(both, Ordinal(0), Epoch(1))
@@ -436,7 +436,7 @@ mod tests {
                 && reply(&table, one, 1)
         );
         end(&table, ended).unwrap();
-        assert_eq!(table.owed_by_node(), HashMap::from([(Ordinal(0), 2), (Ordinal(1), 1)]));
+        assert_eq!(table.unanswered_calls_by_channel(), HashMap::from([(Ordinal(0), 2), (Ordinal(1), 1)]));
     }
 
     /// I1: however many threads race, a call at a node ends exactly once.

@@ -8,7 +8,7 @@ use bytes::{Bytes, BytesMut};
 use crate::sync::Mutex;
 
 /// Further requests in flight get memory that is not kept.
-const MOST: usize = 32;
+const MAX_SPARES: usize = 32;
 
 /// Keeps nothing before it is [opened](Self::open).
 #[derive(Default)]
@@ -34,7 +34,7 @@ impl Spares {
         let mut memory = self.take(len).unwrap_or_else(|| BytesMut::with_capacity(len));
         encode(&mut memory);
         let (capacity, message) = (memory.capacity(), memory.split().freeze());
-        if let Some(spares) = self.0.lock().as_mut().filter(|spares| spares.len() < MOST) {
+        if let Some(spares) = self.0.lock().as_mut().filter(|spares| spares.len() < MAX_SPARES) {
             spares.push(Spare { rest: memory, capacity, is_recent: true });
         }
         message
@@ -111,8 +111,8 @@ mod tests {
             request(&spares, 1, len);
             assert_eq!(kept(&spares), [len]);
         }
-        let in_flight: Vec<_> = (0..2 * MOST).map(|_| request(&spares, 1, 100)).collect();
-        assert_eq!(in_flight.iter().filter(|message| !message.is_unique()).count(), MOST);
+        let in_flight: Vec<_> = (0..2 * MAX_SPARES).map(|_| request(&spares, 1, 100)).collect();
+        assert_eq!(in_flight.iter().filter(|message| !message.is_unique()).count(), MAX_SPARES);
     }
 
     #[test]

@@ -52,7 +52,7 @@ impl Admission {
             for node in nodes {
                 node.counters().refused();
             }
-            return Some(Ticket::pause(deadline - now));
+            return Some(Ticket::error_delay(deadline - now));
         }
         self.recorder = Some(Arc::new(ticket.inner_method_recorder()));
         self.ticket = Some((ticket, deadline));

@@ -317,7 +317,7 @@ impl<T> Results<T> for Run<'_, T> {
         }
     }
 
-    fn poll_yield(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    fn poll_yield_once(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         poll_proceed(cx).map(|budget| budget.made_progress())
     }
 

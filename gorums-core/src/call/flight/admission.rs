@@ -35,7 +35,7 @@ impl Flight {
             let call = Candidate { method, now, deadline, reported_wait, is_essential };
             if self.ticket.insert(roster.admit(&pool.gates, &call)).is_refused() {
                 self.targets.iter().for_each(|node| node.counters().refused());
-                return self.refuse(NodeErrorKind::Overloaded, Some(Ticket::pause(deadline - now)));
+                return self.refuse(NodeErrorKind::Overloaded, Some(Ticket::error_delay(deadline - now)));
             }
         }
         let registered = pool.pending().register(|entry| {

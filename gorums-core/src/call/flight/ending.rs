@@ -45,7 +45,7 @@ impl Flight {
         if let Some(id) = self.id().filter(|_| was_running)
             && let Some((records, answered)) = self.with_entry(snapshot)
         {
-            self.expiry.ignore_caller_cancellation();
+            self.expiry.ignore_upstream_cancellation();
             self.end_ticket(answered, true);
             for (target, _) in
                 progress_by_target(&records).filter(|(_, progress)| *progress == Progress::Queued)
@@ -216,7 +216,7 @@ impl Flight {
         kind: &NodeErrorKind,
         last_fault: impl Fn(Target) -> Option<Fault>,
     ) -> Vec<(Target, NodeError)> {
-        let mut errors = self.take_unasked_errors();
+        let mut errors = self.take_errors_of_omitted_nodes();
         let Phase::Closed(summary) = &mut self.phase else { return errors };
         let records = summary.records.clone();
         for record in summary.records.iter_mut().filter(|record| record.progress.is_unfinished()) {

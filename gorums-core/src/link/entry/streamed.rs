@@ -63,7 +63,7 @@ impl Entry {
     }
 
     /// From now on only the newest reply of each target is kept. To be followed by a [`grant`](Self::grant) to each.
-    pub(crate) fn keep_newest(&mut self) {
+    pub(crate) fn keep_only_newest_replies(&mut self) {
         if let Mode::Streaming { mailbox } = &mut self.mode {
             *mailbox = Some((1, MailboxOverflow::KeepNewest));
         }

@@ -15,7 +15,7 @@ use crate::link::budget::{Detach, Event, Load};
 use crate::link::ids::Place;
 
 /// The entries of dropped calls are removed from the list of blocked calls once there are more than this.
-const MAX_ABANDONED_WAITS: usize = 64;
+const ABANDONED_WAITS_BEFORE_PRUNING: usize = 64;
 
 /// A request that is still queued when its call wants to return.
 #[derive(Clone, Copy, Debug)]
@@ -112,7 +112,9 @@ impl Queue {
     /// Notes that a blocked call has withdrawn its request. Such entries are removed in bulk.
     pub(super) fn record_abandoned_wait(&mut self) {
         self.abandoned_waits += 1;
-        if self.abandoned_waits > MAX_ABANDONED_WAITS && 2 * self.abandoned_waits > self.blocked.len() {
+        if self.abandoned_waits > ABANDONED_WAITS_BEFORE_PRUNING
+            && 2 * self.abandoned_waits > self.blocked.len()
+        {
             self.blocked.retain(|call| call.waker.strong_count() > 0);
             self.blocked_with_quorum = self.blocked.iter().filter(|call| !call.is_needed).count();
             self.abandoned_waits = 0;

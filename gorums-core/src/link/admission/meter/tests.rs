@@ -98,12 +98,15 @@ fn the_wait_follows_littles_law() {
 fn the_gain_follows_the_misses_and_the_overload_ends() {
     let mut feed = Feed::overloaded();
     feed.run(250, 200, |_| (1010, Outcome::Late));
-    let raised = feed.gain();
-    assert!((FIRST_GAIN * 1.5..=FIRST_GAIN * 2.0).contains(&raised), "once in a timeout: {raised}");
+    let gain_raised_at = feed.gain();
+    assert!(
+        (FIRST_GAIN * 1.5..=FIRST_GAIN * 2.0).contains(&gain_raised_at),
+        "once in a timeout: {gain_raised_at}"
+    );
     feed.run(400, 170, |_| (850, Outcome::InTime));
-    assert!(feed.gain() >= raised);
+    assert!(feed.gain() >= gain_raised_at);
     feed.run(1000, 100, |_| (500, Outcome::InTime));
-    assert!(feed.gain() < 0.8 * raised);
+    assert!(feed.gain() < 0.8 * gain_raised_at);
     feed.run(700, 4, |_| (20, Outcome::InTime));
     assert!(!feed.meter.is_overloaded());
 }
