@@ -339,7 +339,8 @@ impl Source {
     fn draw(swarm: &Swarm, chunks: usize) -> Self {
         Self {
             chunks,
-            pause: if chance(0.5) { millis(1..=120) } else { Duration::ZERO },
+            // With pauses below a round trip, chunks are on their way whenever something happens at the node.
+            pause: one_of(&[Duration::ZERO, millis(1..=8), millis(1..=120)]),
             too_long_from: swarm.uses(Feature::TooLongMessages, 0.3).then(|| number(0..=chunks / 2)),
             breaks: swarm.uses(Feature::DroppedCalls, 0.1),
             patience: chance(0.1).then(|| millis(50..=1_000)),
