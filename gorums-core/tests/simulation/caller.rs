@@ -291,8 +291,10 @@ impl Calling {
         let (call, size) = (self.number as u64, self.call().size);
         let too_long = self.scene.plan.swarm.limits.message + 1;
         let chunk = move |part: usize| async move {
-            if !source.pause.is_zero() {
-                sleep(source.pause).await;
+            let is_after_gap = part == source.too_long_from.unwrap_or(source.chunks / 2);
+            let pause = source.pause + if is_after_gap { source.gap } else { Duration::ZERO };
+            if !pause.is_zero() {
+                sleep(pause).await;
             }
             let size = if source.too_long_from.is_some_and(|from| part >= from) { too_long } else { size };
             Ok(Work { call, part: part as u64, padding: padding(size) })

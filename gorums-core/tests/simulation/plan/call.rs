@@ -101,6 +101,8 @@ pub enum Interceptor {
 pub struct Source {
     pub chunks: usize,
     pub pause: Duration,
+    /// One longer pause, like that between two files. It comes before the chunks that are too long, or else in the middle.
+    pub gap: Duration,
     /// The chunks from this one on are too long for the server.
     pub too_long_from: Option<usize>,
     /// It ends with an error.
@@ -341,7 +343,10 @@ impl Source {
             chunks,
             // With pauses below a round trip, chunks are on their way whenever something happens at the node.
             pause: one_of(&[Duration::ZERO, millis(1..=8), millis(1..=120)]),
-            too_long_from: swarm.uses(Feature::TooLongMessages, 0.3).then(|| number(0..=chunks / 2)),
+            gap: if chance(0.6) { millis(50..=400) } else { Duration::ZERO },
+            too_long_from: swarm
+                .uses(Feature::TooLongMessages, 0.3)
+                .then(|| number(1..=chunks / 2 + 1).min(chunks.saturating_sub(2))),
             breaks: swarm.uses(Feature::DroppedCalls, 0.1),
             patience: chance(0.1).then(|| millis(50..=1_000)),
         }
