@@ -213,10 +213,14 @@ impl Plan {
         let longest_pause = one_of(&[40, 200, 500]);
         let mut bursts = if self.swarm.has(Feature::Bursts) { 2 } else { 0 };
         while at < BUSY && steps.len() < 24 {
-            let (first, pause) = (self.calls.len(), millis(0..=longest_pause));
+            let (mut first, mut pause) = (self.calls.len(), millis(0..=longest_pause));
             at += pause + 20 * MS;
             if bursts > 0 && chance(0.15) {
                 bursts -= 1;
+                // A burst matters most to the calls that are running when it arrives.
+                self.calls.extend((0..4).map(|_| Call::draw(&self.swarm, client)));
+                steps.push(Step { pause, calls: first..self.calls.len(), waits: false });
+                (first, pause) = (self.calls.len(), millis(10..=60));
                 self.calls.extend(Call::draw_burst(&self.swarm, client));
             } else {
                 let count = if chance(0.7) { 1 } else { number(2..=6) };

@@ -213,8 +213,9 @@ impl Call {
             (call.handler.releases, call.handler.locks, call.handler.calls_back) = (true, false, false);
             swarm.limits.handlers + number(1..=30)
         } else {
-            call.size = MIB.min(swarm.limits.message - KIB);
-            one_of(&[6, 6, 9, 20]) * if call.size < MIB { 8 } else { 1 }
+            // Requests that wait for their turn are what fills a window.
+            (call.size, call.handler.releases) = (MIB.min(swarm.limits.message - KIB), false);
+            one_of(&[6, 6, 6, 18]) * if call.size < MIB { 12 } else { 1 }
         };
         vec![call; count]
     }
@@ -301,7 +302,7 @@ impl Shape {
         let (node, some) = (number(1..=swarm.nodes as usize) as u32, number(1..=swarm.nodes as usize));
         let (terminal, is_staged) = (Terminal::draw(swarm), swarm.uses(Feature::Stages, 0.3));
         let wait = one_of(&[Wait::UntilSent, Wait::UntilQueued, Wait::Never]);
-        let parts = |size: usize| one_of(&[0, 1, 3, 3, 8, 8, 30]).min(MAX_TRANSFER / size.max(1));
+        let parts = |size: usize| one_of(&[0, 1, 3, 8, 8, 30, 60]).min(MAX_TRANSFER / size.max(1));
         match kind {
             CallKind::Rpc => Self::Rpc { node, fails_over: swarm.uses(Feature::Failover, 0.4) },
             CallKind::Unicast => Self::Unicast { node, wait },
@@ -399,11 +400,11 @@ impl Handler {
         let longest_pause = one_of(&[20, 20, 120, 400]);
         Self {
             releases: swarm.uses(Feature::Release, 0.5),
-            locks: swarm.uses(Feature::Lock, 0.7),
+            locks: swarm.uses(Feature::Lock, 0.9),
             pause: if swarm.uses(Feature::Sleep, 0.5) { millis(1..=longest_pause) } else { Duration::ZERO },
             flush: if swarm.uses(Feature::Sleep, 0.5) { millis(1..=300) } else { Duration::ZERO },
             outcome,
-            heeds_cancellation: swarm.uses(Feature::ReturnOnCancellation, 0.7),
+            heeds_cancellation: swarm.uses(Feature::ReturnOnCancellation, 0.9),
             calls_peers: swarm.uses(Feature::NestedCalls, 0.15),
             calls_back: swarm.uses(Feature::CallsBack, 0.25),
             reply_size: draw_size(swarm),
