@@ -263,6 +263,11 @@ impl Flight {
         true
     }
 
+    /// Whether the deadline has passed, or is so near that a node may have seen it pass.
+    pub(super) fn is_at_deadline(&self) -> bool {
+        self.deadline().is_some_and(|deadline| Instant::now() + CLOCK_TOLERANCE >= deadline)
+    }
+
     /// Converts a fault into the error that the caller gets for this node.
     ///
     /// A status that reports the deadline of this call becomes `DeadlineExceeded`. Whether the node or the timer here
@@ -270,7 +275,7 @@ impl Flight {
     pub(super) fn error(&self, target: Target, mut fault: Fault) -> NodeError {
         if let NodeErrorKind::Status(status) = &fault.kind
             && status.code() == Code::DeadlineExceeded
-            && self.deadline().is_some_and(|deadline| Instant::now() + CLOCK_TOLERANCE >= deadline)
+            && self.is_at_deadline()
         {
             fault.sent &= fault.handled || fault.kind.may_have_run();
             fault.source = Some(Arc::new(status.clone()));

@@ -12,7 +12,7 @@ use tokio::task::coop::poll_proceed;
 
 use crate::call::correctable::Correctable;
 use crate::call::decision::{NodeResult, Results};
-use crate::call::flight::Flight;
+use crate::call::flight::{Flight, Kind};
 use crate::call::future::QuorumFuture;
 use crate::call::stage::{NO_RULE, WouldDecide};
 use crate::call::terminal::terminals;
@@ -174,7 +174,11 @@ impl<Resp> Replies<Resp> {
     #[cold]
     pub(super) fn fail(&mut self, needed: usize, mut errors: Vec<NodeError>) -> QuorumError {
         self.close().filter_map(|(_, reply)| reply.err()).for_each(|error| error.replace_in(&mut errors));
-        let (kind, of_unanswered) = self.expired.unwrap_or(self.call.flight.failure()).given(&errors);
+        let flight = self.flight();
+        // A node that an upload has left behind is late too, but that does not make the whole call late.
+        let evidence =
+            if flight.kind == Kind::Upload && !flight.is_at_deadline() { &[] } else { &errors[..] };
+        let (kind, of_unanswered) = self.expired.unwrap_or(flight.failure()).given(evidence);
         for (_, error) in self.call.take_unanswered_errors(&of_unanswered) {
             if errors.iter().all(|known| known.node() != error.node()) {
                 errors.push(error);

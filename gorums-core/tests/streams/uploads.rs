@@ -180,6 +180,17 @@ async fn a_far_node_gets_the_rest_after_the_quorum() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_upload_that_has_left_a_node_behind_and_then_breaks_is_not_late() {
+    let (cluster, nodes, blobs) = cluster::<3>().await;
+    blobs[2].paused.send_replace(true);
+    let breaks = parts(20, MIB).map(Ok).chain(stream::iter([Err(std::io::Error::other("no disk"))]));
+    let error = put(&nodes, breaks).majority().await.unwrap_err();
+    assert_eq!(error.kind(), gorums_core::QuorumErrorKind::Incomplete, "{error:#}");
+    blobs[2].paused.send_replace(false);
+    cluster.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_stalled_node_is_dropped_only_if_a_quorum_is_left() {
     let (mut cluster, nodes, blobs) = cluster::<3>().await;
     blobs[2].paused.send_replace(true);
