@@ -43,6 +43,8 @@ struct Shared {
     ports: [Cell<u16>; NODES as usize],
     /// A member with a new address that the others do not know yet.
     moved: Cell<Option<u32>>,
+    /// Nodes that start also listen at their old addresses.
+    keeps_old_ports: Cell<bool>,
     /// All views that anybody has learned, by their epochs.
     views: Arc<Mutex<BTreeMap<u64, View>>>,
     history: History<OneCopy>,
@@ -73,12 +75,13 @@ fn simulation() -> Simulation {
 async fn script(sim: Sim) {
     let writes =
         [(); 2].map(|()| one_of(&[WriteAs::Idempotent, WriteAs::AtMostOnce, WriteAs::Upload, WriteAs::Each]));
-    let (nodes, moved, views, history, recovered) = Default::default();
+    let (nodes, moved, keeps_old_ports, views, history, recovered) = Default::default();
     let ports = std::array::from_fn(|_| Cell::new(FIRST_PORT));
     let shared = Rc::new(Shared {
         nodes,
         ports,
         moved,
+        keeps_old_ports,
         views,
         history,
         writes,
@@ -120,7 +123,9 @@ async fn script(sim: Sim) {
         !has_quorum || shared.recovered.get() == CLIENTS,
         "a quorum is connected, and a client does not succeed"
     );
-    shared.node(down).start();
+    // Without a quorum, the members cannot agree on the new address of a node that has moved.
+    shared.keeps_old_ports.set(!has_quorum);
+    shared.node(down).restart();
     sim.join_clients().await;
     let mut verdict = Verdict::default();
     if let Err(error) = shared.history.check() {
@@ -179,7 +184,10 @@ impl Shared {
         let member = Member::open(id, self.members(host)?, disk.membership.clone(), first)?;
         let server = Server::builder().keepalive(SILENCE, SILENCE).add_service(RegistersServer::new(disk));
         let server = server.add_service(member.transfer(register::transfer));
-        Ok(server.serve_with_incoming(host.listen_on(self.port(id).get())).await?)
+        let port = self.port(id).get();
+        let ports = if self.keeps_old_ports.get() { FIRST_PORT..=port } else { port..=port };
+        let listeners = futures_util::stream::select_all(ports.map(|port| host.listen_on(port)));
+        Ok(server.serve_with_incoming(listeners).await?)
     }
 
     /// Reads and writes until the faults are over, and then until an operation succeeds.
