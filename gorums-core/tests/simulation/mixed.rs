@@ -113,8 +113,13 @@ async fn break_things(sim: &Sim, scene: &Arc<Scene>, nodes: &[NodeHosts], client
     for node in nodes {
         node.all().for_each(Host::start);
     }
-    for node in &plan.minority {
-        nodes[*node as usize - 1].all().for_each(|host| sim.isolate(host));
+    // As with TCP to a dead host, the buffers of its peers fill up. A link that discards bytes would keep taking them, which
+    // looks like a sign of life.
+    for dead in plan.minority.iter().flat_map(|node| nodes[*node as usize - 1].all()) {
+        for peer in sim.hosts().iter().filter(|peer| *peer != dead) {
+            sim.set_traffic(peer, dead, Traffic::StopReading);
+            sim.set_traffic(dead, peer, Traffic::Drop);
+        }
     }
     sleep_until(plan.healed()).await;
     sim.heal();
