@@ -9,7 +9,8 @@ use std::str::FromStr;
 /// A server gives its clients ids from 2^20 up.
 ///
 /// ```
-/// use gorums_core::NodeId;
+/// # use gorums_core as gorums;
+/// use gorums::NodeId;
 ///
 /// let id = NodeId::new(3).unwrap();
 /// assert_eq!(id.get(), 3);

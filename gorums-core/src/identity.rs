@@ -12,7 +12,8 @@ use crate::wire;
 /// The id of a cluster: a random number that it gets at its founding, and keeps. As text, it is 32 hex digits.
 ///
 /// ```
-/// use gorums_core::ClusterId;
+/// # use gorums_core as gorums;
+/// use gorums::ClusterId;
 ///
 /// let id = ClusterId::random();
 /// assert_eq!(id.to_string().parse(), Ok(id));

@@ -9,7 +9,8 @@ use crate::codec::Codec;
 /// How a method is called.
 ///
 /// ```
-/// use gorums_core::{CallType, Next, Reply, ServerCall, Status};
+/// # use gorums_core as gorums;
+/// use gorums::{CallType, Next, Reply, ServerCall, Status};
 ///
 /// /// An interceptor of a server that accepts nothing but quorum calls.
 /// async fn only_quorum_calls(call: ServerCall, next: Next) -> Result<Reply, Status> {

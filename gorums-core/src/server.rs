@@ -116,8 +116,9 @@ impl Shared {
 /// [`builder`](Self::builder) sets its services and options, and starts it.
 ///
 /// ```no_run
+/// # use gorums_core as gorums;
 /// # async fn run(storage: impl gorums_core::codegen::Service) -> Result<(), gorums_core::ServerError> {
-/// use gorums_core::Server;
+/// use gorums::Server;
 ///
 /// Server::builder().add_service(storage).serve("127.0.0.1:8080").await
 /// # }

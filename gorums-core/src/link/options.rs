@@ -35,9 +35,10 @@ pub(crate) enum Timeout {
 /// that is not set anywhere has the default that its method names.
 ///
 /// ```
+/// # use gorums_core as gorums;
 /// use std::time::Duration;
 ///
-/// use gorums_core::{CallOptions, Configuration, Retry};
+/// use gorums::{CallOptions, Configuration, Retry};
 ///
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), gorums_core::ConfigError> {
 /// let patient = CallOptions::new().timeout(Duration::from_secs(30)).wait_for_ready(true).retry(Retry::up_to(5));
@@ -140,7 +141,8 @@ impl CallOptions {
     /// large transfers do not delay them, or a few keys to handle independent objects concurrently.
     ///
     /// ```
-    /// use gorums_core::CallOptions;
+    /// # use gorums_core as gorums;
+    /// use gorums::CallOptions;
     ///
     /// const HEARTBEATS: u8 = 1;
     /// let heartbeat = CallOptions::new().order_key(HEARTBEATS);

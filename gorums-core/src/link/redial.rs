@@ -14,10 +14,11 @@ use tokio::time::Instant;
 /// to `max`.
 ///
 /// ```
+/// # use gorums_core as gorums;
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), gorums_core::ConfigError> {
 /// use std::time::Duration;
 ///
-/// use gorums_core::{Backoff, Configuration};
+/// use gorums::{Backoff, Configuration};
 ///
 /// let backoff = Backoff { max: Duration::from_secs(1), ..Backoff::default() };
 /// let nodes = Configuration::builder().nodes(["10.0.0.1:8080"]).backoff(backoff).connect_lazy()?;

@@ -15,7 +15,8 @@ use tracing::Span;
 /// have those of its request, unless they set their own.
 ///
 /// ```
-/// use gorums_core::{MetadataMap, Propagator};
+/// # use gorums_core as gorums;
+/// use gorums::{MetadataMap, Propagator};
 /// use tracing::Span;
 ///
 /// /// Logs which span of another process has called.

@@ -176,7 +176,8 @@ impl<T> IntoDecision for Option<T> {
 /// earlier, return a [`Decision`] instead.
 ///
 /// ```
-/// use gorums_core::ReplySet;
+/// # use gorums_core as gorums;
+/// use gorums::ReplySet;
 ///
 /// /// The largest of `count` numbers.
 /// fn largest_of(count: usize) -> impl FnMut(&mut ReplySet<u64>) -> Option<u64> {

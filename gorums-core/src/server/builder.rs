@@ -30,13 +30,14 @@ use crate::transport::{ServerSecurity, TransportOptions};
 /// Sets the services and options of a [`Server`](crate::Server), and starts it.
 ///
 /// ```
+/// # use gorums_core as gorums;
 /// # use gorums_core::{Methods, Service};
 /// # struct Storage;
 /// # impl Service for Storage { const NAME: &'static str = "Storage"; fn register(self, _: &mut Methods) {} }
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), gorums_core::ServerError> {
 /// use std::time::Duration;
 ///
-/// use gorums_core::Server;
+/// use gorums::Server;
 ///
 /// let server = Server::builder()
 ///     .add_service(Storage)
@@ -203,8 +204,9 @@ impl ServerBuilder {
     /// A request of any other method keeps its turn. A handler counts until it returns, also while it waits for a call.
     ///
     /// ```
+    /// # use gorums_core as gorums;
     /// // The disk gains nothing from more than four writers.
-    /// let server = gorums_core::Server::builder().max_concurrent_handlers("storage.Storage.Write", 4);
+    /// let server = gorums::Server::builder().max_concurrent_handlers("storage.Storage.Write", 4);
     /// ```
     #[must_use]
     pub fn max_concurrent_handlers(mut self, method: impl Into<String>, handlers: usize) -> Self {
@@ -334,9 +336,10 @@ impl ServerBuilder {
     /// operating system.
     ///
     /// ```
+    /// # use gorums_core as gorums;
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
-    /// let server = gorums_core::Server::builder().with_listener(listener)?;
+    /// let server = gorums::Server::builder().with_listener(listener)?;
     /// println!("listening on {}", server.local_addr());
     /// # Ok(()) }
     /// ```

@@ -22,7 +22,8 @@ use crate::transport::PeerCertificates;
 /// [`ServerBuilder::on_connect`](crate::ServerBuilder::on_connect) get it.
 ///
 /// ```
-/// use gorums_core::{ConnectRequest, Server, Status};
+/// # use gorums_core as gorums;
+/// use gorums::{ConnectRequest, Server, Status};
 ///
 /// async fn only_this_host(client: ConnectRequest) -> Result<(), Status> {
 ///     match client.peer_addr() {

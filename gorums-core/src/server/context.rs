@@ -26,6 +26,7 @@ use crate::transport::PeerCertificates;
 /// it has returned or called [`release`](Self::release).
 ///
 /// ```
+/// # use gorums_core as gorums;
 /// # use std::sync::{Arc, Mutex};
 /// # use gorums_core::{CallType, Configuration, Method, Methods, QuorumTarget, Service};
 /// # static APPEND: Method<String, u64> = Method::prost("Log.Append", CallType::QuorumCall);
@@ -46,7 +47,7 @@ use crate::transport::PeerCertificates;
 /// #         methods.two_way(&APPEND, &disk, |disk, ctx, entry| async move { disk.append(&ctx, entry).await });
 /// #     }
 /// # }
-/// use gorums_core::{ServerContext, Status};
+/// use gorums::{ServerContext, Status};
 ///
 /// impl Log for Disk {
 ///     async fn append(&self, ctx: &ServerContext, entry: String) -> Result<u64, Status> {
@@ -254,7 +255,8 @@ impl Drop for ServerContext {
 /// An interceptor gets it from [`ServerCall::turn`](crate::ServerCall::turn):
 ///
 /// ```
-/// use gorums_core::{Next, Reply, Server, ServerCall, Status};
+/// # use gorums_core as gorums;
+/// use gorums::{Next, Reply, Server, ServerCall, Status};
 ///
 /// async fn durable(call: ServerCall, next: Next) -> Result<Reply, Status> {
 ///     let turn = call.turn();

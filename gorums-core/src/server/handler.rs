@@ -90,12 +90,13 @@ pub trait Service: Sized {
 /// [`serve_callbacks`](crate::ConfigurationBuilder::serve_callbacks). A single service converts to it automatically.
 ///
 /// ```
+/// # use gorums_core as gorums;
 /// # use gorums_core::Service;
 /// # struct Events;
 /// # impl Service for Events { const NAME: &'static str = "Events"; fn register(self, _: &mut Methods) {} }
 /// # struct Admin;
 /// # impl Service for Admin { const NAME: &'static str = "Admin"; fn register(self, _: &mut Methods) {} }
-/// use gorums_core::{Configuration, Methods, TraceHandlers};
+/// use gorums::{Configuration, Methods, TraceHandlers};
 ///
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), gorums_core::ConfigError> {
 /// let services = Methods::new().interceptor(TraceHandlers::new()).add_service(Events).add_service(Admin);

@@ -39,7 +39,8 @@ use crate::server::replier::{Replier, panic_text};
 /// Functions and closures that take a [`ServerCall`] and a [`Next`], and return a future, are interceptors:
 ///
 /// ```
-/// use gorums_core::{Next, Reply, Server, ServerCall, Status};
+/// # use gorums_core as gorums;
+/// use gorums::{Next, Reply, Server, ServerCall, Status};
 ///
 /// async fn log(call: ServerCall, next: Next) -> Result<Reply, Status> {
 ///     let method = call.method();
@@ -148,7 +149,8 @@ impl fmt::Debug for Next {
 /// A request on its way to its handler, as an [`Interceptor`] gets it.
 ///
 /// ```
-/// use gorums_core::{Next, Reply, Server, ServerCall, Status};
+/// # use gorums_core as gorums;
+/// use gorums::{Next, Reply, Server, ServerCall, Status};
 ///
 /// async fn limit(call: ServerCall, next: Next) -> Result<Reply, Status> {
 ///     if call.is::<String>() && call.message::<String>()?.len() > 1_000 {
@@ -256,7 +258,8 @@ impl_debug! { ServerCall, |call| context = call.context, payload_len = call.payl
 /// The reply of a handler that succeeded, on its way to the caller. For a one-way or streaming call it is `()`.
 ///
 /// ```
-/// use gorums_core::{Next, Reply, Server, ServerCall, Status};
+/// # use gorums_core as gorums;
+/// use gorums::{Next, Reply, Server, ServerCall, Status};
 ///
 /// async fn in_capitals(call: ServerCall, next: Next) -> Result<Reply, Status> {
 ///     let mut reply = next.run(call).await?;

@@ -46,8 +46,9 @@ const BACKLOG: i32 = i32::MAX;
 /// side, a [`Connector`](crate::Connector) opens these connections; its documentation has an example of both sides.
 ///
 /// ```
+/// # use gorums_core as gorums;
 /// let (near, far) = tokio::io::duplex(64 << 10);
-/// let connection = gorums_core::Incoming::new(near, None);
+/// let connection = gorums::Incoming::new(near, None);
 /// ```
 pub struct Incoming {
     io: BoxedIo,
@@ -153,8 +154,9 @@ impl Stream for TcpIncoming {
 /// A server that is bound to an address, but does not serve yet.
 ///
 /// ```
+/// # use gorums_core as gorums;
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// use gorums_core::{Configuration, Server};
+/// use gorums::{Configuration, Server};
 ///
 /// let server = Server::builder().bind("127.0.0.1:0").await?;
 /// let address = server.local_addr(); // with the port that was chosen
@@ -289,8 +291,9 @@ impl_debug! { BoundServer<S> }
 /// A handle to a server: shuts it down, and finds its peers and clients. Clones belong to the same server.
 ///
 /// ```
+/// # use gorums_core as gorums;
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// use gorums_core::Server;
+/// use gorums::Server;
 ///
 /// let server = Server::builder().bind("127.0.0.1:0").await?;
 /// let handle = server.handle();

@@ -30,9 +30,10 @@ use crate::wire;
 /// when the last one is dropped.
 ///
 /// ```no_run
+/// # use gorums_core as gorums;
 /// # async fn run(storage: impl gorums_core::codegen::Service) -> Result<(), Box<dyn std::error::Error>> {
 /// # let signal = async {};
-/// let gorums = gorums_core::Server::builder().add_service(storage).mount()?;
+/// let gorums = gorums::Server::builder().add_service(storage).mount()?;
 /// let handle = gorums.handle();
 /// tonic::transport::Server::builder()
 ///     .add_service(gorums)

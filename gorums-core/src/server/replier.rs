@@ -211,6 +211,7 @@ impl Replier {
 /// the caller has gone or the server is shutting down. Whatever it returns after that, the caller sees no regular end.
 ///
 /// ```
+/// # use gorums_core as gorums;
 /// # use std::sync::Arc;
 /// # use gorums_core::{CallType, Configuration, Method, Methods, QuorumTarget, Service};
 /// # static COUNT: Method<u64, u64> = Method::prost("Counter.Count", CallType::StreamingQuorumCall);
@@ -227,7 +228,7 @@ impl Replier {
 /// #         });
 /// #     }
 /// # }
-/// use gorums_core::{ServerContext, Status, Updates};
+/// use gorums::{ServerContext, Status, Updates};
 ///
 /// impl Counter for Node {
 ///     async fn count(&self, ctx: &ServerContext, to: u64, mut updates: Updates<u64>) -> Result<(), Status> {

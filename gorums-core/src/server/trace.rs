@@ -19,7 +19,8 @@ use crate::server::interceptor::{Interceptor, Next, Reply, ServerCall};
 ///   failed.
 ///
 /// ```
-/// use gorums_core::{Server, TraceHandlers};
+/// # use gorums_core as gorums;
+/// use gorums::{Server, TraceHandlers};
 ///
 /// let server = Server::builder().interceptor(TraceHandlers::new());
 /// ```

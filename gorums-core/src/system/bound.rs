@@ -53,9 +53,10 @@ impl Drop for Parts {
 /// it serves.
 ///
 /// ```
+/// # use gorums_core as gorums;
 /// # use gorums_core::{Methods, Service};
 /// # impl Service for Storage { const NAME: &'static str = "Storage"; fn register(self, _: &mut Methods) {} }
-/// use gorums_core::{Configuration, System};
+/// use gorums::{Configuration, System};
 ///
 /// struct Storage {
 ///     members: Configuration, // the nodes to replicate to

@@ -30,11 +30,12 @@ const LOOK_EVERY: Duration = Duration::from_millis(5);
 /// flight, handlers, connections or tasks behind.
 ///
 /// ```
+/// # use gorums_core as gorums;
 /// # use gorums_core::{Methods, Service};
 /// # struct Storage;
 /// # impl Service for Storage { const NAME: &'static str = "Storage"; fn register(self, _: &mut Methods) {} }
-/// use gorums_core::testing::{Cluster, Traffic};
-/// use gorums_core::Server;
+/// use gorums::testing::{Cluster, Traffic};
+/// use gorums::Server;
 ///
 /// # #[tokio::main(flavor = "current_thread", start_paused = true)] async fn main() {
 /// let mut cluster = Cluster::in_memory(3, |_id| Server::builder().add_service(Storage)).await;
@@ -108,10 +109,11 @@ impl Cluster {
     /// that has to survive a restart outside of it.
     ///
     /// ```
+    /// # use gorums_core as gorums;
     /// # use gorums_core::{Configuration, Methods, Service};
     /// # struct Replica { members: Configuration }
     /// # impl Service for Replica { const NAME: &'static str = "R"; fn register(self, _: &mut Methods) {} }
-    /// use gorums_core::testing::{Cluster, Direction, Traffic};
+    /// use gorums::testing::{Cluster, Direction, Traffic};
     ///
     /// # #[tokio::main(flavor = "current_thread", start_paused = true)] async fn main() {
     /// let mut cluster = Cluster::of_systems(3, |member| {

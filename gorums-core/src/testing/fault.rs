@@ -17,7 +17,8 @@ use crate::sync::Mutex;
 /// What a faulty link does with the bytes in one direction, and with the end of the connection.
 ///
 /// ```
-/// use gorums_core::testing::{Network, Traffic};
+/// # use gorums_core as gorums;
+/// use gorums::testing::{Network, Traffic};
 ///
 /// let slow = Network::new().listen("node1:9000").faults();
 /// slow.set_both(Traffic::Limit(100_000)); // bytes a second
@@ -55,7 +56,8 @@ pub enum Traffic {
 /// A direction of a link.
 ///
 /// ```
-/// use gorums_core::testing::{Direction, Network, Traffic};
+/// # use gorums_core as gorums;
+/// use gorums::testing::{Direction, Network, Traffic};
 ///
 /// let deaf = Network::new().listen("node1:9000").faults();
 /// deaf.set(Direction::ToServer, Traffic::Drop); // the node gets no requests
@@ -72,7 +74,8 @@ pub enum Direction {
 /// The faults of a link. They can be changed at any time, and clones control the same link.
 ///
 /// ```
-/// use gorums_core::testing::{Direction, Network, Traffic};
+/// # use gorums_core as gorums;
+/// use gorums::testing::{Direction, Network, Traffic};
 ///
 /// let network = Network::new();
 /// let faults = network.listen("node1:9000").faults();
@@ -178,8 +181,9 @@ impl Faults {
     /// Gives the link a round trip, and a bandwidth in each direction. With a paused clock, both take virtual time.
     ///
     /// ```
+    /// # use gorums_core as gorums;
     /// # use std::time::Duration;
-    /// let network = gorums_core::testing::Network::new();
+    /// let network = gorums::testing::Network::new();
     /// network.between("oslo:1", "tokyo:1").set_link(Duration::from_millis(240), 100_000_000);
     /// ```
     pub fn set_link(&self, round_trip: Duration, bits_per_second: u64) {

@@ -15,8 +15,9 @@ use crate::testing::fault::{Ended, Faults};
 /// closes it and all its connections.
 ///
 /// ```
+/// # use gorums_core as gorums;
 /// # tokio::runtime::Runtime::new().unwrap().block_on(async {
-/// use gorums_core::testing::{Proxy, Traffic};
+/// use gorums::testing::{Proxy, Traffic};
 ///
 /// let proxy = Proxy::start("127.0.0.1:9".parse().unwrap()).await?;
 /// let address = proxy.address(); // give this to a configuration

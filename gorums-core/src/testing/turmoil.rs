@@ -30,11 +30,12 @@ use crate::transport::{BoxedIo, Connector};
 /// # Examples
 ///
 /// ```
+/// # use gorums_core as gorums;
 /// # use gorums_core::{Methods, Service};
 /// # struct Storage;
 /// # impl Service for Storage { const NAME: &'static str = "Storage"; fn register(self, _: &mut Methods) {} }
-/// use gorums_core::testing::{TurmoilConnector, TurmoilIncoming};
-/// use gorums_core::{Configuration, Server};
+/// use gorums::testing::{TurmoilConnector, TurmoilIncoming};
+/// use gorums::{Configuration, Server};
 ///
 /// let mut simulation = turmoil::Builder::new().rng_seed(7).build();
 /// for node in ["node1", "node2", "node3"] {

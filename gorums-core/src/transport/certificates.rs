@@ -12,7 +12,8 @@ const NODE_URI: &str = "gorums://node/";
 /// peer has proved that they are its own. Cheap to clone.
 ///
 /// ```
-/// use gorums_core::{PeerCertificates, Server, Status};
+/// # use gorums_core as gorums;
+/// use gorums::{PeerCertificates, Server, Status};
 ///
 /// fn is_replica(certificates: &PeerCertificates) -> bool {
 ///     certificates.dns_names().any(|name| name.ends_with(".replicas.example.org"))

@@ -32,12 +32,13 @@ pub type BoxedIo = Box<dyn Io>;
 /// understands. Here they are paths of Unix sockets:
 ///
 /// ```
+/// # use gorums_core as gorums;
 /// # #[cfg(unix)]
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// use std::sync::Arc;
 ///
 /// use futures_util::stream;
-/// use gorums_core::{Configuration, Server};
+/// use gorums::{Configuration, Server};
 /// use tokio::net::{UnixListener, UnixStream};
 ///
 /// # let folder = tempfile::tempdir()?;
@@ -79,10 +80,11 @@ where
 /// timeout. It also tries another address of a name if the first hangs or leads to another node. A connector of your own can build on this one:
 ///
 /// ```
+/// # use gorums_core as gorums;
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), gorums_core::ConfigError> {
 /// use std::sync::Arc;
 ///
-/// use gorums_core::{Configuration, Connector, TcpConnector};
+/// use gorums::{Configuration, Connector, TcpConnector};
 ///
 /// let connector = |address: Arc<str>| {
 ///     println!("connecting to {address}");

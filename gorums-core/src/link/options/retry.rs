@@ -32,10 +32,11 @@ use crate::link::redial::Backoff;
 /// - *Cancel safety*: nodes are asked again while the call is polled. Dropping the call stops the retries.
 ///
 /// ```
+/// # use gorums_core as gorums;
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), gorums_core::ConfigError> {
 /// use std::time::Duration;
 ///
-/// use gorums_core::{Backoff, CallOptions, Configuration, Retry};
+/// use gorums::{Backoff, CallOptions, Configuration, Retry};
 ///
 /// let backoff = Backoff { initial: Duration::from_millis(50), max: Duration::from_secs(2) };
 /// let configuration = Configuration::builder()

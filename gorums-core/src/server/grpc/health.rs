@@ -26,7 +26,8 @@ use crate::server::services::Services;
 /// have set.
 ///
 /// ```
-/// use gorums_core::{Health, Server};
+/// # use gorums_core as gorums;
+/// use gorums::{Health, Server};
 ///
 /// let health = Health::new();
 /// health.set_not_serving(Health::SERVER); // until it has recovered its state from disk
@@ -75,8 +76,9 @@ impl ServerBuilder {
     /// serving, and their calls end. They do not delay the shutdown.
     ///
     /// ```no_run
+    /// # use gorums_core as gorums;
     /// # async fn run(storage: impl gorums_core::codegen::Service) -> Result<(), gorums_core::ServerError> {
-    /// use gorums_core::{Health, Server};
+    /// use gorums::{Health, Server};
     ///
     /// Server::builder().add_service(storage).health(&Health::new()).serve("0.0.0.0:8080").await
     /// # }

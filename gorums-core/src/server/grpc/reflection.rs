@@ -27,8 +27,9 @@ impl ServerBuilder {
     /// [`ServerError::BadDescriptors`] if a set is not an encoded `FileDescriptorSet`.
     ///
     /// ```
+    /// # use gorums_core as gorums;
     /// # fn main() -> Result<(), gorums_core::ServerError> {
-    /// use gorums_core::Server;
+    /// use gorums::Server;
     ///
     /// # const STORAGE: &[u8] = &[];
     /// // const STORAGE: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/storage.bin"));

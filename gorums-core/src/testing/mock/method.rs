@@ -26,6 +26,7 @@ use crate::testing::mock::show::{Printer, Show};
 /// Clones are handles to the same method.
 ///
 /// ```
+/// # use gorums_core as gorums;
 /// # // This is what the generator makes.
 /// # use gorums_core::{CallType, Configuration, Method, Methods, QuorumCall, QuorumTarget, Service};
 /// # use gorums_core::testing::{MockMethod, MockNodes};
@@ -45,7 +46,7 @@ use crate::testing::mock::show::{Printer, Show};
 /// # impl StorageClient for Configuration {}
 /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// use gorums_core::Status;
+/// use gorums::Status;
 ///
 /// let nodes = StorageMock::nodes(1);
 /// let (configuration, read) = (nodes.configuration(), &nodes[0].read);

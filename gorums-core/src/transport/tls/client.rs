@@ -30,8 +30,9 @@ use crate::transport::{BoxedIo, TransportError};
 /// connections of all clones use them, even in existing configurations.
 ///
 /// ```no_run
+/// # use gorums_core as gorums;
 /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
-/// use gorums_core::{ClientTls, Configuration};
+/// use gorums::{ClientTls, Configuration};
 ///
 /// let tls = ClientTls::from_ca_file("ca.pem")?.identity_files("node.pem", "node.key")?;
 /// let configuration = Configuration::builder().nodes(["10.0.0.1:8080"]).tls(tls).connect_lazy()?;

@@ -23,8 +23,9 @@ use crate::transport::{BoxedIo, PeerCertificates};
 /// use them, even in a running server. Existing connections keep the old certificates.
 ///
 /// ```no_run
+/// # use gorums_core as gorums;
 /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
-/// use gorums_core::{Server, ServerTls};
+/// use gorums::{Server, ServerTls};
 ///
 /// let tls = ServerTls::from_files("node.pem", "node.key")?.client_ca_file("ca.pem")?;
 /// let server = Server::builder().tls(tls.clone());
