@@ -37,6 +37,7 @@ mod pages {
         identity: "identity.md"
         security: "security.md"
         operations: "operations.md"
+        upgrading: "upgrading.md"
         proxies: "proxies.md"
         observability: "observability.md"
         health: "health.md"

@@ -33,15 +33,23 @@ use crate::wire;
 /// # use gorums_core as gorums;
 /// # async fn run(storage: impl gorums_core::codegen::Service) -> Result<(), Box<dyn std::error::Error>> {
 /// # let signal = async {};
-/// let gorums = gorums::Server::builder().add_service(storage).mount()?;
-/// let handle = gorums.handle();
-/// tonic::transport::Server::builder()
-///     .add_service(gorums)
-///     .serve_with_shutdown("127.0.0.1:8080".parse()?, async {
-///         signal.await;
-///         handle.shutdown().await; // ends the streams, for which the host waits
-///     })
-///     .await?;
+/// let mounted = gorums::Server::builder().add_service(storage).mount()?;
+/// let node = mounted.handle();
+/// let (stop_host, host_signal) = tokio::sync::oneshot::channel();
+/// let host = tonic::transport::Server::builder()
+///     .add_service(mounted)
+///     .serve_with_shutdown("127.0.0.1:8080".parse()?, async { _ = host_signal.await });
+/// let shutdown = async {
+///     signal.await;
+///     node.shutdown().await; // ends the streams, for which the host waits
+///     _ = stop_host.send(());
+///     // Without this bound, a client that sends nothing would keep the host waiting for ever.
+///     tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+/// };
+/// tokio::select! {
+///     result = host => result?,
+///     () = shutdown => eprintln!("some clients have not closed their connections"),
+/// }
 /// # Ok(()) }
 /// ```
 ///
