@@ -22,6 +22,10 @@ fn main() -> ExitCode {
         operations::run(operation, times.parse().expect("a number"));
         return ExitCode::SUCCESS;
     }
+    if arguments == ["--version"] {
+        println!("instructions {}", env!("CARGO_PKG_VERSION"));
+        return ExitCode::SUCCESS;
+    }
     match compare() {
         Ok(code) => code,
         Err(reason) => {
