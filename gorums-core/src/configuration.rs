@@ -110,6 +110,14 @@ impl Configuration {
     }
 
     /// The node with this id, if there is one.
+    ///
+    /// ```
+    /// # use gorums_core as gorums;
+    /// # async fn run(configuration: gorums::Configuration) -> Result<(), Box<dyn std::error::Error>> {
+    /// let node = configuration.node(2).ok_or("there is no node 2")?;
+    /// println!("node 2 is at {}", node.address());
+    /// # Ok(()) }
+    /// ```
     pub fn node(&self, id: impl AsNodeId) -> Option<&Node> {
         self.iter().find(|node| node.id() == id.number())
     }
@@ -141,6 +149,13 @@ impl Configuration {
     ///
     /// Calls on one of its nodes do not use these options. For those, set the options of the
     /// [builder](ConfigurationBuilder::call_options).
+    ///
+    /// ```
+    /// # use gorums_core as gorums;
+    /// # async fn run(configuration: gorums::Configuration) -> Result<(), Box<dyn std::error::Error>> {
+    /// let heartbeats = configuration.with_options(gorums::CallOptions::new().order_key(1));
+    /// # Ok(()) }
+    /// ```
     #[must_use]
     pub fn with_options(&self, options: CallOptions) -> Self {
         let options = match self.members.call_options() {
@@ -179,6 +194,14 @@ impl Configuration {
     /// Dropping the last configuration and node does the same in the background.
     ///
     /// This does not close the peers and clients of a server: they are closed with the server.
+    ///
+    /// ```
+    /// # use gorums_core as gorums;
+    /// # async fn run(configuration: gorums::Configuration, server: gorums::ServerHandle) -> Result<(), Box<dyn std::error::Error>> {
+    /// server.shutdown().await; // first, because its handlers may still make calls
+    /// configuration.close().await;
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Cancel safety
     ///

@@ -84,6 +84,23 @@ impl<Req, Resp, Q> QuorumCall<Req, Resp, Q> {
     /// A majority never misses a value that was written to a majority, because any two majorities have a node in
     /// common. To make sure that later readers find the value too, add [`write_back`].
     ///
+    /// ```
+    /// # use gorums_core as gorums;
+    /// # struct Value { version: u64 }
+    /// # trait Register { fn read(&self, _: ()) -> gorums::QuorumCall<(), Value>; }
+    /// # async fn run(nodes: impl Register) -> Result<(), Box<dyn std::error::Error>> {
+    /// impl gorums::Versioned for Value {
+    ///     type Version = u64;
+    ///
+    ///     fn version(&self) -> u64 {
+    ///         self.version
+    ///     }
+    /// }
+    ///
+    /// let value: Value = nodes.read(()).newest().await?;
+    /// # Ok(()) }
+    /// ```
+    ///
     /// [`write_back`]: QuorumFuture::write_back
     #[inline]
     pub fn newest(self) -> QuorumFuture<Req, Resp, NewestReply<Resp>>
@@ -102,6 +119,16 @@ impl<Req, Resp, Q> QuorumCall<Req, Resp, Q> {
 
     /// Waits until a quorum rule has decided, and returns its output. The module [`quorum`](crate::quorum)
     /// has the usual rules; you can also write your own.
+    ///
+    /// ```
+    /// # use gorums_core as gorums;
+    /// # trait Register { fn read(&self, _: ()) -> gorums::QuorumCall<(), u64>; }
+    /// # async fn run(nodes: impl Register) -> Result<(), Box<dyn std::error::Error>> {
+    /// for (node, value) in nodes.read(()).decide(gorums::quorum::majority()).await? {
+    ///     println!("node {node} has {value}");
+    /// }
+    /// # Ok(()) }
+    /// ```
     #[inline]
     pub fn decide<R: QuorumRule<Resp>>(self, rule: R) -> QuorumFuture<Req, Resp, R> {
         QuorumFuture::new(self.description, rule)
@@ -162,6 +189,17 @@ impl<Req, Resp, Q> QuorumCall<Req, Resp, Q> {
     /// to 16 times the [queue limit](crate::ConfigurationBuilder::queue_limit), 256 MiB by default. When this
     /// limit is reached, further calls fail on this node with
     /// [`NodeErrorKind::QueueFull`](crate::NodeErrorKind::QueueFull).
+    ///
+    /// ```
+    /// # use gorums_core as gorums;
+    /// # trait Register { fn write(&self, _: u64) -> gorums::QuorumCall<u64, ()>; }
+    /// # async fn run(nodes: impl Register) -> Result<(), Box<dyn std::error::Error>> {
+    /// let first = nodes.write(7).send();
+    /// let second = nodes.write(8).send(); // both are in flight now
+    /// first.majority().await?;
+    /// second.majority().await?;
+    /// # Ok(()) }
+    /// ```
     #[inline]
     pub fn send(self) -> Replies<Resp> {
         Replies::new(self.description.sent_ahead().start_unary())

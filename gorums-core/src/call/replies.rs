@@ -97,6 +97,17 @@ impl<Resp> Replies<Resp> {
 
     /// Waits for the next reply; `None` after the last. The same as `next` of futures' `StreamExt`.
     ///
+    /// ```
+    /// # use gorums_core as gorums;
+    /// # trait Register { fn read(&self, _: ()) -> gorums::QuorumCall<(), u64>; }
+    /// # async fn run(nodes: impl Register) -> Result<(), Box<dyn std::error::Error>> {
+    /// let mut replies = nodes.read(()).send();
+    /// while let Some(reply) = replies.next().await {
+    ///     println!("node {}: {:?}", reply.node, reply.result);
+    /// }
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Cancel safety
     ///
     /// You can drop the future and call this again; no reply is lost.

@@ -46,7 +46,7 @@ impl<Req, Resp> StreamingCall<Req, Resp> {
     /// Lets the nodes send without waiting for the caller. Sets how many unread replies are kept, and what happens when
     /// there are more.
     ///
-    /// By default, a handler waits when it is 4 to 16 MiB ahead of the caller. Nodes of Go and of earlier releases cannot
+    /// By default, a handler waits when it is 4 to 16 MiB ahead of the caller. Go nodes and those before 0.1.2 cannot
     /// wait: the call fails on such a node as [overrun](crate::NodeErrorKind::Overrun) at 16 MiB of unread replies.
     pub fn mailbox(self, replies: usize, overflow: MailboxOverflow) -> Self {
         self.describe(|description| description.options.mailbox = Some((replies, overflow)))

@@ -37,6 +37,14 @@ where
 macro_rules! terminals {
     ($req:ty) => {
         /// Waits for the first successful reply.
+        ///
+        /// ```
+        /// # use gorums_core as gorums;
+        /// # trait Register { fn read(&self, _: ()) -> gorums::QuorumCall<(), u64>; }
+        /// # async fn run(nodes: impl Register) -> Result<(), Box<dyn std::error::Error>> {
+        /// let fastest = nodes.read(()).first().await?;
+        /// # Ok(()) }
+        /// ```
         #[inline]
         pub fn first(self) -> QuorumFuture<$req, Resp> {
             self.reach(Quorum::First)
@@ -46,24 +54,59 @@ macro_rules! terminals {
         ///
         /// Use it for acknowledgements. To read a value, use [`newest`](Self::newest) instead: the node that
         /// replied first may have missed the last write.
+        ///
+        /// ```
+        /// # use gorums_core as gorums;
+        /// # trait Register { fn write(&self, _: u64) -> gorums::QuorumCall<u64, ()>; }
+        /// # async fn run(nodes: impl Register) -> Result<(), Box<dyn std::error::Error>> {
+        /// nodes.write(7).majority().await?; // two of three nodes have stored it
+        /// # Ok(()) }
+        /// ```
         #[inline]
         pub fn majority(self) -> QuorumFuture<$req, Resp> {
             self.reach(Quorum::Majority)
         }
 
         /// Waits for successful replies from every node, and returns the first of them.
+        ///
+        /// ```
+        /// # use gorums_core as gorums;
+        /// # trait Register { fn write(&self, _: u64) -> gorums::QuorumCall<u64, ()>; }
+        /// # async fn run(nodes: impl Register) -> Result<(), Box<dyn std::error::Error>> {
+        /// nodes.write(7).all().await?; // fails if any node is down
+        /// # Ok(()) }
+        /// ```
         #[inline]
         pub fn all(self) -> QuorumFuture<$req, Resp> {
             self.reach(Quorum::All)
         }
 
         /// Waits for successful replies from `replies` nodes, and returns the first of them.
+        ///
+        /// ```
+        /// # use gorums_core as gorums;
+        /// # trait Register { fn write(&self, _: u64) -> gorums::QuorumCall<u64, ()>; }
+        /// # async fn run(nodes: impl Register) -> Result<(), Box<dyn std::error::Error>> {
+        /// nodes.write(7).threshold(2).await?; // goes to every node, and waits for two
+        /// # Ok(()) }
+        /// ```
         #[inline]
         pub fn threshold(self, replies: usize) -> QuorumFuture<$req, Resp> {
             self.reach(Quorum::Threshold(replies))
         }
 
         /// Waits until a quorum function has decided. The function is called after each reply, with all replies so far.
+        ///
+        /// ```
+        /// # use gorums_core as gorums;
+        /// # trait Register { fn read(&self, _: ()) -> gorums::QuorumCall<(), u64>; }
+        /// # async fn run(nodes: impl Register) -> Result<(), Box<dyn std::error::Error>> {
+        /// let at_least_seven = |replies: &mut gorums::ReplySet<u64>| {
+        ///     replies.successes().map(|(_, value)| *value).find(|value| *value >= 7)
+        /// };
+        /// let value = nodes.read(()).quorum(at_least_seven).await?;
+        /// # Ok(()) }
+        /// ```
         pub fn quorum<F: QuorumFunction<Resp>>(
             self,
             function: F,

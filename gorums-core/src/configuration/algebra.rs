@@ -53,6 +53,14 @@ impl Configuration {
     }
 
     /// All nodes except those with these ids. Ids that no node has are ignored.
+    ///
+    /// ```
+    /// # use gorums_core as gorums;
+    /// # async fn run(configuration: gorums::Configuration) -> Result<(), Box<dyn std::error::Error>> {
+    /// let followers = configuration.without([1]);
+    /// assert!(!followers.contains(1));
+    /// # Ok(()) }
+    /// ```
     #[must_use]
     pub fn without<I: AsNodeId>(&self, ids: impl IntoIterator<Item = I>) -> Self {
         let left_out: Vec<u32> = ids.into_iter().map(|id| id.number()).collect();

@@ -96,6 +96,14 @@ impl ConfigurationBuilder {
 
     /// Adds nodes by their addresses, in the form `host:port`. Their ids follow the highest id so far, in
     /// order: 1, 2, 3, .. These ids are only positions in the list: the servers may have others.
+    ///
+    /// ```
+    /// # use gorums_core as gorums;
+    /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
+    /// let builder = gorums::Configuration::builder().nodes(["10.0.0.1:8080", "10.0.0.2:8080"]);
+    /// assert_eq!(builder.connect_lazy()?.node(2).unwrap().address(), "10.0.0.2:8080");
+    /// # Ok(()) }
+    /// ```
     pub fn nodes<A: ToString>(mut self, addresses: impl IntoIterator<Item = A>) -> Self {
         NodeSpec::append(&mut self.nodes, addresses);
         self
@@ -114,6 +122,13 @@ impl ConfigurationBuilder {
     }
 
     /// Adds nodes with these ids, from 1 up, and these addresses.
+    ///
+    /// ```
+    /// # use gorums_core as gorums;
+    /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
+    /// let builder = gorums::Configuration::builder().node_map([(4, "10.0.0.4:8080"), (7, "10.0.0.7:8080")]);
+    /// # Ok(()) }
+    /// ```
     pub fn node_map<I: AsNodeId, A: ToString>(self, nodes: impl IntoIterator<Item = (I, A)>) -> Self {
         nodes.into_iter().fold(self, |builder, (id, address)| builder.node(id, address))
     }
@@ -281,6 +296,14 @@ impl ConfigurationBuilder {
 
     /// Returns the configuration at once. It connects to each node when the node is first used.
     ///
+    /// ```
+    /// # use gorums_core as gorums;
+    /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
+    /// let builder = gorums::Configuration::builder().nodes(["10.0.0.1:8080", "10.0.0.2:8080"]);
+    /// let configuration = builder.connect_lazy()?; // succeeds even if the nodes are down
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     ///
     /// The [`ConfigError`] says what is wrong with the nodes, or that there is no Tokio runtime.
@@ -308,6 +331,14 @@ impl ConfigurationBuilder {
     }
 
     /// Creates the configuration, and waits until every node is connected.
+    ///
+    /// ```
+    /// # use gorums_core as gorums;
+    /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
+    /// let builder = gorums::Configuration::builder().nodes(["10.0.0.1:8080", "10.0.0.2:8080"]);
+    /// let configuration = builder.connect().await?; // fails if a node is down
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     ///

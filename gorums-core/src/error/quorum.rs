@@ -180,6 +180,18 @@ impl QuorumError {
     /// Whether the request may have taken effect on any node although the call failed: a node has
     /// [replied](Self::replies), or its own error [is ambiguous](NodeError::is_ambiguous). If not, it is always safe to
     /// call again.
+    ///
+    /// ```
+    /// # use gorums_core as gorums;
+    /// # trait Register { fn write(&self, _: u64) -> gorums::QuorumCall<u64, ()>; }
+    /// # async fn run(nodes: impl Register) -> Result<(), Box<dyn std::error::Error>> {
+    /// match nodes.write(7).majority().await {
+    ///     Ok(()) => println!("a majority has the value"),
+    ///     Err(error) if error.is_ambiguous() => println!("some nodes may have the value"),
+    ///     Err(_) => println!("no node has the value"),
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub fn is_ambiguous(&self) -> bool {
         self.details.replies > 0 || self.details.nodes.iter().any(NodeError::is_ambiguous)
     }

@@ -53,7 +53,7 @@ impl std::ops::Deref for Node {
 
 impl Handle {
     /// Who the server said it is when it last accepted a stream. `None` before that, for nodes that this process has not
-    /// dialled, and for servers that do not say it: Go nodes, and those of earlier releases.
+    /// dialled, and for servers that do not say it: Go nodes, and those before 0.1.2.
     pub fn identity(&self) -> Option<ServerIdentity> {
         let node = self.node.as_deref().unwrap_or(self);
         node.owner.as_ref()?.directory.claims.seen(&node.channel)

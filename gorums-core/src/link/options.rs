@@ -71,6 +71,14 @@ impl CallOptions {
 
     /// Ends a call after this time. The default is the timeout of the [builder](crate::ConfigurationBuilder::timeout),
     /// 5 s unless you change it. The remaining time travels with the request.
+    ///
+    /// ```
+    /// # use gorums_core as gorums;
+    /// # use std::time::Duration;
+    /// # async fn run(nodes: gorums::Configuration) -> Result<(), Box<dyn std::error::Error>> {
+    /// let patient = nodes.with_options(gorums::CallOptions::new().timeout(Duration::from_secs(30)));
+    /// # Ok(()) }
+    /// ```
     #[must_use]
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = Some(Timeout::After(timeout));

@@ -224,6 +224,16 @@ impl Members {
     /// [`Retry`] policy of the configuration starts over, and so does `wait_for_ready` while members are down. Concurrent
     /// changes are made one after the other.
     ///
+    /// ```
+    /// # use gorums_core as gorums;
+    /// # use std::time::Duration;
+    /// # async fn run(members: gorums::membership::Members) -> Result<(), Box<dyn std::error::Error>> {
+    /// use gorums::membership::Change;
+    ///
+    /// let view = members.change(Change::replace(1, 4, "10.0.0.4:8080"), Duration::from_secs(60)).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     ///
     /// The error contains the reason of each member that was asked. If the change is invalid, for example because it replaces

@@ -135,6 +135,18 @@ impl ServerBuilder {
     }
 
     /// Adds a service.
+    ///
+    /// ```
+    /// # use gorums_core as gorums;
+    /// # struct Disk;
+    /// # struct StorageServer;
+    /// # impl StorageServer { fn new(_: Disk) -> Self { Self } }
+    /// # impl gorums::Service for StorageServer { const NAME: &'static str = "Storage"; fn register(self, _: &mut gorums::Methods) {} }
+    /// # async fn run(disk: Disk) -> Result<(), Box<dyn std::error::Error>> {
+    /// // `Disk` implements the service `Storage`, for which `StorageServer` was generated.
+    /// let server = gorums::Server::builder().add_service(StorageServer::new(disk));
+    /// # Ok(()) }
+    /// ```
     #[must_use]
     pub fn add_service(mut self, service: impl Service) -> Self {
         self.methods = self.methods.add_service(service);
@@ -324,6 +336,15 @@ impl ServerBuilder {
     /// Binds to an address, without serving yet. With port 0, the operating system picks a free port, which
     /// [`local_addr`](BoundServer::local_addr) returns.
     ///
+    /// ```
+    /// # use gorums_core as gorums;
+    /// # async fn run(storage: impl gorums::Service) -> Result<(), Box<dyn std::error::Error>> {
+    /// let server = gorums::Server::builder().add_service(storage).bind("127.0.0.1:0").await?;
+    /// println!("listening on {}", server.local_addr());
+    /// server.serve().await?;
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     ///
     /// [`ServerError::Bind`] if the server cannot listen on this address.
@@ -371,6 +392,13 @@ impl ServerBuilder {
     /// server at once.
     ///
     /// To shut down gracefully, use [`bind`](Self::bind) and keep a [handle](BoundServer::handle).
+    ///
+    /// ```
+    /// # use gorums_core as gorums;
+    /// # async fn run(storage: impl gorums::Service) -> Result<(), Box<dyn std::error::Error>> {
+    /// gorums::Server::builder().add_service(storage).serve("0.0.0.0:8080").await?;
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     ///

@@ -91,6 +91,17 @@ impl ServerContext {
     /// If a handler calls its own caller, and the caller has to send another request before it can answer, the
     /// handler has to release first. Otherwise, the call fails at its deadline, with an error that mentions
     /// this method. If a handler calls its own node within the process, it gets this error at once.
+    ///
+    /// ```
+    /// # use gorums_core as gorums;
+    /// # fn append_to_log(_: u64) {}
+    /// # async fn sync_to_disk() {}
+    /// # async fn run(ctx: &gorums::ServerContext, entry: u64) -> Result<(), Box<dyn std::error::Error>> {
+    /// append_to_log(entry); // in the caller's order
+    /// ctx.release();
+    /// sync_to_disk().await; // while later requests run
+    /// # Ok(()) }
+    /// ```
     #[inline]
     pub fn release(&self) {
         self.request.release();
@@ -192,6 +203,17 @@ impl ServerContext {
     /// have the [drain timeout](crate::ServerBuilder::drain_timeout) to finish.
     ///
     /// The handler keeps running unless it reacts, for example with `tokio::select!`.
+    ///
+    /// ```
+    /// # use gorums_core as gorums;
+    /// # async fn search() -> u64 { 7 }
+    /// # async fn run(ctx: &gorums::ServerContext) -> Result<(), Box<dyn std::error::Error>> {
+    /// let reply = tokio::select! {
+    ///     found = search() => Ok(found),
+    ///     () = ctx.cancelled() => Err(gorums::Status::cancelled("the caller no longer waits")),
+    /// };
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Cancel safety
     ///

@@ -326,6 +326,16 @@ impl ServerHandle {
     /// The listener is closed when [`serve`](BoundServer::serve) returns. Await that, too, before you bind the same
     /// address again.
     ///
+    /// ```
+    /// # use gorums_core as gorums;
+    /// # async fn run(storage: impl gorums::Service) -> Result<(), Box<dyn std::error::Error>> {
+    /// let server = gorums::Server::builder().add_service(storage).bind("127.0.0.1:0").await?;
+    /// let handle = server.handle();
+    /// tokio::spawn(server.serve());
+    /// handle.shutdown().await;
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Cancel safety
     ///
     /// The shutdown continues if you drop the future.
