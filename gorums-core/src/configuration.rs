@@ -2,6 +2,7 @@
 
 mod algebra;
 mod builder;
+mod committee;
 mod each;
 mod ext;
 mod failover;
@@ -16,6 +17,7 @@ use std::sync::Arc;
 
 pub use self::builder::ConfigurationBuilder;
 pub(crate) use self::builder::NodeSpec;
+pub use self::committee::Committee;
 pub use self::ext::ConfigurationExt;
 pub use self::order::{id, last_error, latency};
 pub(crate) use self::quorum::Chosen;

@@ -50,14 +50,15 @@ pub use crate::call::{
 pub use crate::codec::MessageError;
 pub use crate::compat::*;
 pub use crate::configuration::{
-    Configuration, ConfigurationBuilder, ConfigurationExt, ConfigurationStats, NodeReport, NodeTarget,
-    QuorumConfiguration, QuorumTarget, id, last_error, latency,
+    Committee, Configuration, ConfigurationBuilder, ConfigurationExt, ConfigurationStats, NodeReport,
+    NodeTarget, QuorumConfiguration, QuorumTarget, id, last_error, latency,
 };
 pub use crate::error::{
     ConfigError, ErrorClass, NodeError, NodeErrorKind, QuorumError, QuorumErrorKind, ServerError, SystemError,
 };
 pub use crate::id::{AsNodeId, Initiator, InvalidNodeId, MessageId, NodeId};
 pub use crate::identity::{ClusterId, InvalidClusterId, ServerIdentity};
+pub use crate::link::access::{PeerId, PeerLimits};
 pub use crate::link::entry::MailboxOverflow;
 pub use crate::link::node::{Handle as NodeExt, Node};
 pub use crate::link::options::{CallOptions, Retry};
@@ -92,5 +93,5 @@ pub use crate::server::{
 };
 pub use crate::system::{BoundSystem, System, SystemBuilder};
 #[cfg(feature = "tls")]
-pub use crate::transport::tls::{ClientTls, ServerTls, TlsError};
+pub use crate::transport::tls::{ClientTls, PinnedKeys, PrivateKey, PublicKey, ServerTls, TlsError};
 pub use crate::transport::{BoxedIo, Connector, Io, PeerCertificates, TcpConnector};

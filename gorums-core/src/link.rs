@@ -5,6 +5,7 @@
 //!
 //! Incoming requests are passed on through [`serving`]: the link knows neither servers nor handlers.
 
+pub(crate) mod access;
 pub(crate) mod admission;
 pub(crate) mod budget;
 pub(crate) mod channel;

@@ -19,8 +19,10 @@ pub(crate) mod tasks;
 pub(crate) mod trace;
 pub(crate) mod turn_queue;
 
+mod authenticate;
 mod builder;
 mod callbacks;
+mod committee;
 mod expiry;
 mod handshake;
 mod identity;
@@ -28,6 +30,7 @@ mod limit;
 mod listen;
 mod load;
 mod memory;
+mod metered;
 #[cfg(feature = "metrics")]
 pub(crate) mod metrics;
 #[cfg(feature = "mount")]
@@ -55,6 +58,7 @@ pub use self::tasks::ServerStats;
 use self::tasks::Tasks;
 use crate::identity::ClusterId;
 use crate::link::pool::Pool;
+use crate::sync::Mutex;
 use crate::transport::ServerSecurity;
 
 /// The options of a server that apply to each of its connections.
@@ -66,6 +70,9 @@ pub(crate) struct ServerOptions {
     /// See [`Shared::max_streams`].
     max_streams: Option<u32>,
     pub(crate) max_connections: usize,
+    trusts_claimed_ids: bool,
+    #[cfg(feature = "tls")]
+    allows_anonymous_clients: bool,
 }
 
 /// What the connections of a server share.
@@ -83,6 +90,8 @@ pub(crate) struct Shared {
     #[cfg(feature = "grpc")]
     pub(crate) grpc: GrpcServices,
     pub(crate) refusals: Refusals,
+    /// Held while the committee is replaced, so that two changes do not mix.
+    changing_committee: Mutex<()>,
     /// The name under which metrics are published, and how often.
     #[cfg(feature = "metrics")]
     pub(crate) metrics: Option<(String, Duration)>,

@@ -2,6 +2,7 @@
 
 mod bound;
 mod builder;
+mod current;
 
 use std::net::SocketAddr;
 
@@ -11,8 +12,8 @@ use tokio_util::task::AbortOnDropHandle;
 pub use self::bound::BoundSystem;
 use self::bound::Parts;
 pub use self::builder::SystemBuilder;
-use crate::configuration::Configuration;
-use crate::error::{ServerError, SystemError};
+use crate::configuration::{Committee, Configuration};
+use crate::error::{ConfigError, ServerError, SystemError};
 use crate::id::NodeId;
 use crate::server::ServerHandle;
 
@@ -90,8 +91,18 @@ impl System {
 
     /// All members, connected or not, in the order in which they were given. Calls go over connections that
     /// this member makes; calls to the member itself stay within the process.
+    ///
+    /// After a [change of the committee](Self::set_committee), this returns the new members. A clone keeps those that it had.
     pub fn configuration(&self) -> &Configuration {
-        &self.parts.configuration
+        self.parts.configuration.get()
+    }
+
+    /// Replaces the members, with their addresses and keys. [`ServerHandle::set_committee`] has the details and the errors,
+    /// and does the same for a service. Only this method also frees the older configurations that
+    /// [`configuration`](Self::configuration) has returned.
+    pub fn set_committee(&mut self, committee: &Committee) -> Result<(), ConfigError> {
+        self.parts.configuration.release();
+        self.parts.server.set_committee(committee)
     }
 
     /// The server of this member, for example for its counters.

@@ -10,7 +10,7 @@ use crate::link::claims::Naming;
 use crate::link::node::Node;
 
 impl Configuration {
-    fn with_nodes(&self, nodes: Vec<Node>) -> Self {
+    pub(super) fn with_nodes(&self, nodes: Vec<Node>) -> Self {
         Self::from_members(self.members().derive(nodes, self.members().call_options().cloned()))
     }
 

@@ -1,14 +1,15 @@
 //! Configurations from addresses.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use smallvec::SmallVec;
 use tonic::metadata::MetadataMap;
 
-use crate::configuration::Configuration;
+use crate::configuration::{Committee, Configuration};
 use crate::error::{ConfigError, Fault, NodeError, NodeErrorKind};
 use crate::id::{AsNodeId, Initiator, NodeId};
 use crate::identity::ClusterId;
@@ -84,14 +85,21 @@ impl NodeSpec {
 #[must_use]
 pub struct ConfigurationBuilder {
     nodes: Vec<NodeSpec>,
-    options: PoolOptions,
+    pub(crate) options: PoolOptions,
+    committee: Option<Committee>,
     cluster: Option<ClusterId>,
     callbacks: Option<Arc<dyn Callbacks>>,
 }
 
 impl ConfigurationBuilder {
     pub(crate) fn new() -> Self {
-        Self { nodes: Vec::new(), options: PoolOptions::default(), cluster: None, callbacks: None }
+        Self {
+            nodes: Vec::new(),
+            options: PoolOptions::default(),
+            committee: None,
+            cluster: None,
+            callbacks: None,
+        }
     }
 
     /// Adds nodes by their addresses, in the form `host:port`. Their ids follow the highest id so far, in
@@ -131,6 +139,19 @@ impl ConfigurationBuilder {
     /// ```
     pub fn node_map<I: AsNodeId, A: ToString>(self, nodes: impl IntoIterator<Item = (I, A)>) -> Self {
         nodes.into_iter().fold(self, |builder, (id, address)| builder.node(id, address))
+    }
+
+    /// Adds the members of a committee. If it has keys, the connections use TLS, and each server has to prove its key.
+    ///
+    /// The client itself is anonymous, unless you pass `ClientTls::pinned` to `tls`. The committee then replaces its pinned keys.
+    pub fn committee(mut self, committee: &Committee) -> Self {
+        #[cfg(feature = "tls")]
+        if committee.has_keys() && self.options.security.is_plain() {
+            self = self.tls(crate::ClientTls::pinned_anonymous(&crate::PinnedKeys::default()));
+        }
+        self.nodes.extend(committee.specs());
+        self.committee = Some(committee.clone());
+        self
     }
 
     /// Adds a node that is in this process.
@@ -325,6 +346,11 @@ impl ConfigurationBuilder {
             directory.claims.set_cluster(cluster);
         }
         let nodes = add_nodes(Some(&directory), &[], self.nodes)?;
+        if let Some(committee) = self.committee {
+            let pins = directory.pool.options().security.pins();
+            committee.check_pins(pins)?;
+            committee.pin(pins);
+        }
         #[cfg(feature = "metrics")]
         directory.pool.publish_metrics();
         Ok(Configuration::from_directory(directory, nodes))
@@ -388,9 +414,14 @@ pub(crate) fn add_nodes(
 ) -> Result<Vec<Node>, ConfigError> {
     let directory = directory.ok_or(ConfigError::Inbound)?;
     let _adding = directory.adding();
-    let in_use = directory.nodes();
+    let existing = directory.nodes();
+    let mut in_use = HashMap::<_, SmallVec<[_; 1]>>::with_capacity(existing.len());
+    for node in existing {
+        in_use.entry(node.id()).or_default().push(node);
+    }
+    let places: HashMap<_, _> = nodes.iter().map(Node::id).zip(0_usize..).collect();
     let mut members: Vec<_> = nodes.iter().cloned().map(Member::Known).collect();
-    let mut given = BTreeMap::new();
+    let mut given = HashMap::with_capacity(specs.len());
     for spec in specs {
         let address = spec.address().to_owned();
         let id = NodeId::new(spec.id).ok_or_else(|| ConfigError::ZeroId { address: address.clone() })?;
@@ -398,17 +429,16 @@ pub(crate) fn add_nodes(
             check_address(&address)?;
         }
         // The node in this process is called here, at whatever address others reach it.
-        let is_it =
-            |node: &&Node| node.id() == id && (node.channel().is_local() || node.address() == address);
-        let member = match in_use.iter().find(is_it) {
+        let is_it = |node: &&Node| node.channel().is_local() || node.address() == address;
+        let member = match in_use.get(&id).into_iter().flatten().find(is_it) {
             Some(node) => Member::Known(node.clone()),
             None => Member::New(id, spec),
         };
         if let Some(first) = given.insert(id, address.clone()) {
             return Err(ConfigError::DuplicateId { id, first, second: address });
         }
-        match members.iter_mut().find(|other| other.id() == id) {
-            Some(other) => *other = member,
+        match places.get(&id) {
+            Some(&place) => members[place] = member,
             None => members.push(member),
         }
     }
@@ -426,7 +456,8 @@ pub(crate) fn add_nodes(
 pub(crate) fn check_distinct<'a>(
     nodes: impl IntoIterator<Item = (NodeId, &'a str)>,
 ) -> Result<(), ConfigError> {
-    let mut seen = BTreeMap::new();
+    let nodes = nodes.into_iter();
+    let mut seen = HashMap::with_capacity(nodes.size_hint().0);
     for (second, address) in nodes {
         if let Some(first) = seen.insert(address, second) {
             return Err(ConfigError::DuplicateAddress { address: address.to_owned(), first, second });

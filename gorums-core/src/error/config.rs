@@ -87,6 +87,18 @@ pub enum ConfigError {
     /// [`Clients::new`](crate::Clients::new) was given no client.
     #[error("a quorum needs at least one client: pass pairs of an id and a client to `Clients::new`")]
     NoClients,
+    /// A [`Committee`](crate::Committee) is not valid, or does not fit this process.
+    #[error("the committee cannot be used: {reason}")]
+    BadCommittee {
+        /// Why not, and what to do.
+        reason: String,
+    },
+}
+
+impl ConfigError {
+    pub(crate) fn bad_committee(reason: impl Into<String>) -> Self {
+        Self::BadCommittee { reason: reason.into() }
+    }
 }
 
 fn list(errors: &[NodeError]) -> String {

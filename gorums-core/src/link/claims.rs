@@ -49,6 +49,8 @@ struct State {
     cluster: Option<ClusterId>,
     /// By the ordinal of the node's main channel.
     nodes: BTreeMap<Ordinal, Record>,
+    /// The records of dropped nodes are removed when there are more records than this.
+    prune_above: usize,
 }
 
 struct Record {
@@ -78,8 +80,11 @@ impl Claims {
     pub(crate) fn add(&self, channel: &Channel, naming: Naming) {
         let record =
             Record { endpoint: Arc::downgrade(channel.endpoint()), naming, seen: None, used: Vec::new() };
-        let nodes = &mut self.state.lock().nodes;
-        nodes.retain(|_, node| node.endpoint.strong_count() > 0);
+        let State { nodes, prune_above, .. } = &mut *self.state.lock();
+        if nodes.len() > *prune_above {
+            nodes.retain(|_, node| node.endpoint.strong_count() > 0);
+            *prune_above = 2 * nodes.len();
+        }
         nodes.insert(channel.ordinal(), record);
     }
 

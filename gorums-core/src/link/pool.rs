@@ -10,6 +10,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::id::Initiator;
+use crate::link::access::Access;
 use crate::link::admission::Gates;
 use crate::link::ids::Ordinal;
 use crate::link::options::CallOptions;
@@ -36,6 +37,7 @@ pub(crate) struct PoolOptions {
     /// Absent for TCP.
     pub(crate) connector: Option<Arc<dyn Connector>>,
     pub(crate) security: ClientSecurity,
+    pub(crate) access: Arc<Access>,
     /// Sent with the headers of each stream.
     pub(crate) headers: http::HeaderMap,
     /// What the jitter of the back-off is drawn from; from the operating system if absent.
@@ -60,6 +62,7 @@ impl Default for PoolOptions {
             transport: TransportOptions::default(),
             connector: None,
             security: ClientSecurity::default(),
+            access: Arc::default(),
             headers: http::HeaderMap::new(),
             jitter_seed: None,
             call_options: None,

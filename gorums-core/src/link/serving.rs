@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use crate::id::MessageId;
+use crate::link::access::Permit;
 use crate::link::channel::Channel;
 use crate::link::outbox::Outbox;
 use crate::link::queue::LocalRequest;
@@ -138,7 +139,12 @@ pub(crate) trait Callbacks: Send + Sync {
 /// Handles the requests that come over a dialled or local channel, in order across its streams.
 pub(crate) trait Handling: Send + Sync {
     /// What starts the handlers of a new stream, once those of the last one have had their turns.
-    fn dispatcher(&self, outbox: Arc<Outbox>, certificates: Option<PeerCertificates>) -> Box<dyn Dispatch>;
+    fn dispatcher(
+        &self,
+        outbox: Arc<Outbox>,
+        certificates: Option<PeerCertificates>,
+        permit: Option<Arc<Permit>>,
+    ) -> Box<dyn Dispatch>;
 
     /// A stream has ended: what it has left to start is started.
     fn detach(&self, dispatcher: Box<dyn Dispatch>);

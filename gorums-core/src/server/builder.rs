@@ -13,6 +13,7 @@ use tonic::Status;
 use crate::error::ServerError;
 use crate::id::{AsNodeId, Initiator, NodeId};
 use crate::identity::ClusterId;
+use crate::link::access::{Access, Limits, PeerLimits};
 use crate::link::pool::{Pool, PoolOptions};
 use crate::server::connect::{ConnectRequest, Hooks};
 #[cfg(feature = "grpc")]
@@ -25,6 +26,7 @@ use crate::server::registry::{Membership, Registry, member};
 use crate::server::services::Services;
 use crate::server::tasks::Tasks;
 use crate::server::{ServerOptions, Shared};
+use crate::sync::Mutex;
 use crate::transport::{ServerSecurity, TransportOptions};
 
 /// Sets the services and options of a [`Server`](crate::Server), and starts it.
@@ -53,10 +55,11 @@ pub struct ServerBuilder {
     pub(crate) methods: Methods,
     transport: TransportOptions,
     options: ServerOptions,
+    limits: Limits,
     membership: Membership,
     node_id: Option<NodeId>,
     cluster_id: watch::Receiver<Option<ClusterId>>,
-    pub(super) security: ServerSecurity,
+    pub(crate) security: ServerSecurity,
     hooks: Hooks,
     #[cfg(feature = "metrics")]
     metrics: Option<(String, Duration)>,
@@ -75,7 +78,11 @@ impl ServerBuilder {
                 drain_timeout: Duration::from_secs(1),
                 max_streams: None,
                 max_connections: 16_384,
+                trusts_claimed_ids: false,
+                #[cfg(feature = "tls")]
+                allows_anonymous_clients: false,
             },
+            limits: Limits::default(),
             membership: Membership::default(),
             node_id: None,
             cluster_id: watch::channel(None).1,
@@ -265,6 +272,26 @@ impl ServerBuilder {
         self
     }
 
+    /// Limits the requests, bytes and connections of each peer. In a [`System`](crate::System), the rates also cover what a
+    /// member sends over the connection that this one has opened.
+    #[must_use]
+    pub fn peer_limits(mut self, limits: PeerLimits) -> Self {
+        self.limits.each = limits;
+        self
+    }
+
+    /// Limits the memory for the messages of all peers together, in bytes; there is no limit by default. This counts requests
+    /// from their arrival until their handlers return, unread uploads, and unsent replies, by their encoded size.
+    ///
+    /// A peer may hold as much as is still free, so at most half. Its further requests fail with `RESOURCE_EXHAUSTED`, and their
+    /// handlers do not run. If replies or incomplete messages exceed the limit, the peer that holds the most is disconnected.
+    /// So leave room: each stream counts 32 KiB, and an upload may be 16 MiB ahead of its handler.
+    #[must_use]
+    pub fn max_peer_memory(mut self, bytes: usize) -> Self {
+        self.limits.memory = Some(bytes);
+        self
+    }
+
     /// Sets how long the handshakes of a new connection may take, for TLS and HTTP/2 together; 5 s by default.
     /// The [connect hooks](Self::on_connect) have the same time in addition.
     #[must_use]
@@ -287,6 +314,25 @@ impl ServerBuilder {
     #[must_use]
     pub fn tls(mut self, tls: crate::ServerTls) -> Self {
         self.security = ServerSecurity::Tls(tls);
+        self
+    }
+
+    /// With [pinned keys](crate::ServerTls::pinned), also admits clients that show no key, or one that is not pinned. They are
+    /// never members, and are refused if they claim a node id. A [hook](Self::on_connect) can look at their keys.
+    #[cfg(feature = "tls")]
+    #[must_use]
+    pub fn allow_anonymous_clients(mut self) -> Self {
+        self.options.allows_anonymous_clients = true;
+        self
+    }
+
+    /// Believes the node id that a client without a certificate claims, although it came over the TLS of a host or of your
+    /// own rustls settings. Use this only if a layer of the host, or a [hook](Self::on_connect), checks the claim. It has no
+    /// effect with pinned keys.
+    #[cfg(feature = "tls")]
+    #[must_use]
+    pub fn trust_claimed_ids(mut self) -> Self {
+        self.options.trusts_claimed_ids = true;
         self
     }
 
@@ -442,6 +488,7 @@ impl ServerBuilder {
         let options = PoolOptions {
             drain_timeout: self.options.drain_timeout,
             transport: self.transport,
+            access: Access::of_server(self.limits),
             ..PoolOptions::default()
         };
         let (pool, services) = (Pool::new(Initiator::Server, options), Services::default());
@@ -466,6 +513,7 @@ impl ServerBuilder {
             #[cfg(feature = "grpc")]
             grpc: self.grpc,
             refusals: Refusals::default(),
+            changing_committee: Mutex::default(),
             #[cfg(feature = "metrics")]
             metrics: self.metrics,
         };

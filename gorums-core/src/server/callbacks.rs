@@ -9,6 +9,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::configuration::ConfigurationBuilder;
 use crate::id::{AsNodeId, NodeId};
+use crate::link::access::Permit;
 use crate::link::channel::Channel;
 use crate::link::node::Node;
 use crate::link::outbox::Outbox;
@@ -16,6 +17,7 @@ use crate::link::serving::{Callbacks, Dispatch, Handling};
 use crate::link::stream::loopback;
 use crate::server::dispatch::Dispatcher;
 use crate::server::handler::Methods;
+use crate::server::metered::with_limits;
 use crate::server::registry::Registry;
 use crate::server::services::Services;
 use crate::server::session::{Peer, Session};
@@ -105,9 +107,14 @@ struct Requests {
 }
 
 impl Handling for Requests {
-    fn dispatcher(&self, outbox: Arc<Outbox>, certificates: Option<PeerCertificates>) -> Box<dyn Dispatch> {
+    fn dispatcher(
+        &self,
+        outbox: Arc<Outbox>,
+        certificates: Option<PeerCertificates>,
+        permit: Option<Arc<Permit>>,
+    ) -> Box<dyn Dispatch> {
         let node = Some(Node::borrowed(self.channel.clone()));
-        let peer = Peer { certificates, node, ..Peer::default() };
+        let peer = Peer { certificates, node, permit, ..Peer::default() };
         let session = Session::new(
             peer,
             self.channel.clone(),
@@ -117,7 +124,7 @@ impl Handling for Requests {
         );
         let dispatcher = Dispatcher::new(self.offered.services.clone(), session);
         let last = self.last.lock().replace(dispatcher.passed());
-        Box::new(dispatcher.after(last))
+        with_limits(dispatcher.after(last))
     }
 
     fn detach(&self, dispatcher: Box<dyn Dispatch>) {

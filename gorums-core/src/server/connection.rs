@@ -1,7 +1,6 @@
 //! One accepted connection: its node streams, and its keepalive.
 
 use std::future::{Future, poll_fn};
-use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,30 +14,44 @@ use http::HeaderMap;
 use tokio::time::sleep;
 use tokio_util::task::TaskTracker;
 
+use crate::link::access::ConnectionId;
 use crate::parts::{Part, Parts};
-use crate::server::Shared;
 #[cfg(feature = "grpc")]
-use crate::server::grpc::{self, GrpcPeer};
+use crate::server::grpc;
 use crate::server::handshake::{self, Accepted, Refused};
 use crate::server::opening::{self, Opening, Origin, Refusal};
 use crate::server::stream::NodeStream;
 use crate::server::tasks::Counted;
-use crate::transport::{BoxedIo, Duplex, LeanStream, Opened, TransportError};
+use crate::server::{Incoming, Shared};
+use crate::transport::{Duplex, LeanStream, Opened, ServerConnection, TransportError};
 
 /// The parts of the task of a connection, in order.
 const STOPPING: usize = 0;
 const CONNECTION: usize = 1;
 const UNUSED: usize = 2;
 
+/// The time for a peer that was shut out to read why, before its connection is closed.
+const HANG_UP_DELAY: Duration = Duration::from_millis(500);
+
 /// Serves a connection until it ends.
-pub(crate) async fn serve(server: Arc<Shared>, io: BoxedIo, address: Option<SocketAddr>) {
+pub(crate) async fn serve(server: Arc<Shared>, incoming: Incoming, id: ConnectionId) {
+    let Incoming { io, address, verified } = incoming;
     // Boxed, so that what it takes is free again when it is done.
     let accepting = Box::pin(handshake::accept(&server, io));
     // A client that is silent must not hold up a shutdown.
     let Some(accepted) = server.pool.closing().run_until_cancelled(accepting).await else { return };
     match accepted {
-        Ok(accepted) => {
-            if let Err(error) = run(&server, accepted, address).await {
+        Ok(Accepted { connection, certificates }) => {
+            let origin = Origin {
+                address,
+                certificates: certificates.or(verified),
+                needs_proof: server.security.has_optional_certificates(),
+                is_pinned: server.security.pins().is_some(),
+                connection: Some(id),
+                hop: connection.hop.clone(),
+                ..Origin::default()
+            };
+            if let Err(error) = run(&server, connection, origin).await {
                 tracing::debug!(peer = ?address, %error, "connection ended");
             }
         }
@@ -51,11 +64,13 @@ pub(crate) async fn serve(server: Arc<Shared>, io: BoxedIo, address: Option<Sock
 
 async fn run(
     server: &Arc<Shared>,
-    accepted: Accepted,
-    address: Option<SocketAddr>,
+    mut connection: Box<ServerConnection>,
+    origin: Origin,
 ) -> Result<(), TransportError> {
-    let Accepted { mut connection, certificates } = accepted;
-    let origin = Origin { address, certificates, hop: connection.hop.clone(), ..Origin::default() };
+    let mut unwelcome = pin!(async {
+        origin.unwelcome.cancelled().await;
+        sleep(HANG_UP_DELAY).await;
+    });
     let streams = TaskTracker::new();
     streams.close();
     let limit = server.options.idle_timeout;
@@ -70,7 +85,7 @@ async fn run(
                     if !stopping.is_terminated() && stopping.as_mut().poll(cx).is_ready() {
                         connection.graceful_shutdown();
                     }
-                    Part::Waits
+                    unwelcome.as_mut().poll(cx).map(|()| Ok(None)).into()
                 }
                 CONNECTION => connection.poll_accept(cx).into(),
                 UNUSED.. => {
@@ -113,9 +128,7 @@ fn accept_stream(
         && opening::is_grpc(&head)
         && let Some(route) = server.grpc.route(head.uri.path())
     {
-        let Origin { address, certificates, .. } = origin.clone();
-        let peer = GrpcPeer { address, certificates };
-        let call = grpc::run(server.clone(), route, head, body, respond, peer);
+        let call = grpc::run(server.clone(), route, head, body, respond, origin.clone());
         server.tasks.spawn(Counted::GrpcCall, Box::pin(streams.track_future(call)));
         return;
     }

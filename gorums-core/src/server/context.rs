@@ -11,6 +11,7 @@ use tonic::metadata::MetadataMap;
 
 use crate::configuration::Configuration;
 use crate::id::NodeId;
+use crate::link::access::PeerId;
 use crate::link::handling::Handled;
 use crate::link::node::Node;
 use crate::server::active::Active;
@@ -126,6 +127,11 @@ impl ServerContext {
     /// The id of the sender, if it is a peer or a client that offers services; `None` for any other.
     pub fn peer_id(&self) -> Option<NodeId> {
         self.caller().map(Node::id)
+    }
+
+    /// The sender, as [bans](crate::ServerHandle::ban) and limits know it; `None` for a call within the process.
+    pub fn sender(&self) -> Option<PeerId> {
+        self.session().peer().permit.as_ref().map(|permit| permit.peer())
     }
 
     /// The certificates of the sender; `None` without mutual TLS, and for a call within the process.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, OptionFuture};
 use http::HeaderMap;
 use tokio::task::yield_now;
 use tokio::time::Instant;
@@ -17,6 +17,7 @@ use tonic::Status;
 use crate::codec::payload::Payload;
 use crate::error::never_started;
 use crate::id::MessageId;
+use crate::link::access::Held;
 use crate::link::handling;
 use crate::link::queue::LocalRequest;
 use crate::link::serving::{Content, Dispatch, MAX_REPLY_BYTES, Request};
@@ -33,6 +34,9 @@ use crate::server::session::Session;
 use crate::server::time_slice::TimeSlice;
 use crate::server::turn_queue::TurnQueue;
 use crate::wire::{self, LoadReport, Message};
+
+/// An estimate of the memory that a waiting handler takes beside its request: its task and its context.
+const HANDLER_OVERHEAD: usize = 1 << 10;
 
 pub(crate) struct Dispatcher {
     services: Services,
@@ -110,6 +114,14 @@ impl Dispatcher {
         self.passed.clone()
     }
 
+    pub(super) fn session(&self) -> &Session {
+        &self.session
+    }
+
+    pub(super) fn waiting_requests(&self) -> usize {
+        self.waiting.len()
+    }
+
     /// Whether every request that has arrived has had its turn.
     fn has_passed(&self) -> bool {
         self.after.is_empty() && self.waiting.is_empty() && self.session.turn() == self.next
@@ -141,7 +153,7 @@ impl Dispatcher {
                 let LocalRequest { method, payload, metadata, .. } = *request;
                 let metadata = metadata.map_or(Metadata::None, Metadata::Local);
                 self.start_handler(
-                    Opened { id, method: method.as_bytes(), payload, received, deadline, metadata },
+                    Opened { id, method: method.as_bytes(), payload, size: 0, received, deadline, metadata },
                     now,
                     cx,
                 );
@@ -153,7 +165,7 @@ impl Dispatcher {
 
     #[inline(always)]
     fn start_handler(&mut self, request: Opened<'_>, now: Instant, cx: &mut Context<'_>) {
-        let Opened { id, method, payload, received, deadline, metadata } = request;
+        let Opened { id, method, payload, size, received, deadline, metadata } = request;
         let methods = self.methods.get_or_insert_with(|| self.services.methods());
         // Most requests are of the same method as the one before.
         let again = self.last.filter(|&last| methods.handler(last).name().as_bytes() == method);
@@ -192,7 +204,7 @@ impl Dispatcher {
             || (handler.start)(context, payload, replier, &mut self.memory, cx),
         );
         if let Some(running) = running {
-            self.spawn(found, &request, received, running);
+            self.spawn(found, &request, size, received, running);
         }
         self.slot.end(request);
         self.slice.ran(now);
@@ -200,12 +212,14 @@ impl Dispatcher {
 
     /// Lets a handler of the method at `place` go on in a task of its own.
     #[inline(never)]
-    fn spawn(&self, place: usize, request: &Arc<Active>, received: Instant, running: Running) {
+    fn spawn(&self, place: usize, request: &Arc<Active>, size: usize, received: Instant, running: Running) {
         let load = self.methods.as_ref().and_then(|methods| methods.handler(place).load());
         let measurement =
             load.map(|load| Measurement::begin(load, self.reporter.overloads(), request, received));
         let (facts, handler) = (request.facts(), handling::scope(request.clone(), running));
-        self.session.spawn(facts.id, facts.turn, handler.map(|()| drop(measurement)));
+        let permit = self.session.peer().permit.as_ref();
+        let charge = permit.and_then(|permit| permit.charge(Held::ByHandler, size + HANDLER_OVERHEAD));
+        self.session.spawn(facts.id, facts.turn, handler.map(|()| drop((measurement, charge))));
     }
 
     /// Drops and answers the waiting requests whose deadlines have passed, so that their sender may send others.
@@ -249,6 +263,8 @@ struct Opened<'a> {
     id: MessageId,
     method: &'a [u8],
     payload: Payload,
+    /// Its length on the wire.
+    size: usize,
     received: Instant,
     deadline: Option<Instant>,
     metadata: Metadata,
@@ -260,6 +276,7 @@ impl<'a> Opened<'a> {
         Self {
             id: MessageId::from_wire(message.id()),
             method: message.method_bytes(),
+            size: message.size(),
             received,
             deadline,
             metadata: message.with_metadata().map_or(Metadata::None, Metadata::Encoded),
@@ -370,7 +387,12 @@ impl Dispatch for Dispatcher {
             let methods = self.services.methods();
             let one_way = |method: &str| methods.get(method).is_some_and(Handler::is_one_way);
             self.waiting.drop_behind_last(one_way);
+            let permit = self.session.peer().permit.clone();
+            let mut revoked = pin!(OptionFuture::from(permit.as_ref().map(|permit| permit.revoked().fuse())));
             poll_fn(|cx| {
+                if let Poll::Ready(Some(_)) = revoked.as_mut().poll(cx) {
+                    self.waiting = TurnQueue::default();
+                }
                 self.session.park(cx.waker());
                 self.slice.begin();
                 self.start(cx);

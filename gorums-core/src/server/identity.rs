@@ -33,11 +33,12 @@ use crate::transport::PeerCertificates;
 /// members are those that the [`System`](crate::System) was made with, or those of the server's
 /// [`membership`](crate::ServerBuilder::membership). A process can always call itself.
 ///
-/// If the server has a [`Member`](crate::membership::Member) service, they follow the changes of the members.
+/// If the server has a [`Member`](crate::membership::Member) service or gets a new
+/// [committee](crate::ServerHandle::set_committee), they follow the changes of the members.
 ///
 /// **Without mutual TLS, this does not stop attackers:** any caller can claim to be a member, so it only
 /// prevents mistakes. With mutual TLS, the certificate of the caller has to name a member, by a URI
-/// `gorums://node/<id>`.
+/// `gorums://node/<id>`, or its key has to be pinned for one.
 #[derive(Clone, Copy, Debug)]
 pub struct MembersOnly<S>(pub S);
 

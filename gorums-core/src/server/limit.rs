@@ -40,7 +40,10 @@ impl Limited {
             permit = unconstrained(self.permits.acquire()) => permit.ok(),
             () = given_up(&context) => None,
         };
-        if permit.is_none() || context.deadline().is_some_and(|deadline| Instant::now() >= deadline) {
+        if permit.is_none()
+            || context.request().session().is_revoked()
+            || context.deadline().is_some_and(|deadline| Instant::now() >= deadline)
+        {
             let (method, limit) = (context.method(), self.limit);
             tracing::debug!(method, limit, "dropped a request that waited for `max_concurrent_handlers`");
             let reason = format!(

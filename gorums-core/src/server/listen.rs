@@ -22,7 +22,9 @@ use tokio::time::{sleep, timeout};
 
 use crate::configuration::Configuration;
 use crate::error::ServerError;
+use crate::id::NodeId;
 use crate::identity::ClusterId;
+use crate::link::access::ConnectionId;
 use crate::link::channel::Channel;
 use crate::server::callbacks::{LOCAL, Offered};
 #[cfg(feature = "metrics")]
@@ -31,7 +33,7 @@ use crate::server::registry::Registry;
 use crate::server::tasks::{Counted, ServerStats};
 use crate::server::{Shared, connection};
 use crate::sync::watch;
-use crate::transport::{BoxedIo, Io, send_promptly};
+use crate::transport::{BoxedIo, Io, PeerCertificates, send_promptly};
 
 /// Pause after a failure to accept that may be temporary, such as too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -51,14 +53,23 @@ const BACKLOG: i32 = i32::MAX;
 /// let connection = gorums::Incoming::new(near, None);
 /// ```
 pub struct Incoming {
-    io: BoxedIo,
-    address: Option<SocketAddr>,
+    pub(super) io: BoxedIo,
+    pub(super) address: Option<SocketAddr>,
+    pub(super) verified: Option<PeerCertificates>,
 }
 
 impl Incoming {
     /// Wraps a byte stream of any kind, and the address at its other end.
     pub fn new(io: impl Io, address: Option<SocketAddr>) -> Self {
-        Self { io: Box::new(io), address }
+        Self { io: Box::new(io), address, verified: None }
+    }
+
+    /// Says that your transport has authenticated the client as this node, or with `None`, that it is no node. The server
+    /// treats this like a certificate, and refuses a claim to be any other member. If the server has mutual TLS of its own,
+    /// that decides instead.
+    #[must_use]
+    pub fn verified_as(self, node: Option<NodeId>) -> Self {
+        Self { verified: Some(PeerCertificates::verified(node)), ..self }
     }
 
     /// The byte stream, for a server of another kind.
@@ -264,13 +275,15 @@ where
 {
     let mut incoming = pin!(incoming);
     let slots = Arc::new(Semaphore::new(shared.options.max_connections.min(Semaphore::MAX_PERMITS)));
+    let mut accepted = 0;
     // The semaphore is never closed.
     while let Ok(slot) = slots.clone().acquire_owned().await {
         match incoming.next().await {
             Some(Ok(io)) => {
-                let (server, Incoming { io, address }) = (shared.clone(), io.into());
+                accepted += 1;
+                let (server, incoming, id) = (shared.clone(), io.into(), ConnectionId::Own(accepted));
                 let serving = async move {
-                    connection::serve(server, io, address).await;
+                    connection::serve(server, incoming, id).await;
                     drop(slot);
                 };
                 shared.tasks.spawn(Counted::Connection, Box::pin(serving));
@@ -416,6 +429,7 @@ impl ServerHandle {
         ServerStats {
             calls: shared.pool.pending().open(),
             named_clients: shared.fences.len(),
+            peer_memory: shared.pool.options().access.memory(),
             ..shared.tasks.stats()
         }
     }

@@ -19,11 +19,13 @@ use tonic::server::NamedService;
 use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
 
 use crate::error::ServerError;
+use crate::id::NodeId;
+use crate::link::access::ConnectionId;
 use crate::server::grpc::GrpcPeer;
 use crate::server::opening::{self, Opening, Origin, Refusal};
 use crate::server::tasks::Counted;
 use crate::server::{Incoming, ServerBuilder, ServerHandle, Shared};
-use crate::transport::{Duplex, tls};
+use crate::transport::{Duplex, PeerCertificates, tls};
 use crate::wire;
 
 /// A gorums server as a tower service, for a server of tonic or axum. Clones belong to the same server, which shuts down
@@ -107,9 +109,7 @@ impl_debug! { MountedServer }
 /// Starts a node stream, or returns the response that refuses it.
 async fn open(server: Arc<Shared>, request: Request<Body>) -> Result<Response<Body>, Response<()>> {
     let (mut head, body) = request.into_parts();
-    let extensions = std::mem::take(&mut head.extensions);
-    let GrpcPeer { address, certificates } = GrpcPeer::of(&extensions);
-    let origin = Origin { address, certificates, extensions, ..Origin::default() };
+    let origin = origin(std::mem::take(&mut head.extensions));
     opening::misdirected(&head, &origin.hop).map_or(Ok(()), Err)?;
     let admitting = server.pool.closing().run_until_cancelled(opening::admit(&server, head.headers, &origin));
     let admitted =
@@ -142,19 +142,35 @@ impl GrpcPeer {
         self
     }
 
-    /// What the host knows of a client.
-    fn of(extensions: &Extensions) -> Self {
-        if let Some(peer) = extensions.get::<Self>() {
-            return peer.clone();
-        }
-        let tls = extensions.get::<TlsConnectInfo<TcpConnectInfo>>();
-        let tcp = tls.map(TlsConnectInfo::get_ref).or_else(|| extensions.get());
-        let chain = tls.and_then(TlsConnectInfo::peer_certs);
-        Self {
-            address: tcp.and_then(TcpConnectInfo::remote_addr),
-            certificates: chain.map(|chain| tls::shown(&chain)),
-        }
+    /// Says that the host has authenticated the client as this node, or with `None`, that it is no node. This overrides the
+    /// names in certificates that were added before, but not pinned keys.
+    #[must_use]
+    pub fn verified_as(mut self, node: Option<NodeId>) -> Self {
+        let identified = self.certificates.map(|shown| shown.identified(node));
+        self.certificates = identified.or_else(|| Some(PeerCertificates::verified(node)));
+        self
     }
+}
+
+/// Describes a client by what the host has added to its request.
+fn origin(extensions: Extensions) -> Origin {
+    let over_tcp = extensions.get::<TlsConnectInfo<TcpConnectInfo>>();
+    // Present if the host has used TLS, over any of the transports that tonic knows.
+    let session = over_tcp
+        .map(TlsConnectInfo::peer_certs)
+        .or_else(|| extensions.get().map(TlsConnectInfo::<()>::peer_certs));
+    #[cfg(unix)]
+    let session = session.or_else(|| {
+        extensions.get().map(TlsConnectInfo::<tonic::transport::server::UdsConnectInfo>::peer_certs)
+    });
+    let needs_proof = session.is_some();
+    let tcp = over_tcp.map(TlsConnectInfo::get_ref).or_else(|| extensions.get());
+    let GrpcPeer { address, certificates } = extensions.get().cloned().unwrap_or_else(|| GrpcPeer {
+        address: tcp.and_then(TcpConnectInfo::remote_addr),
+        certificates: session.flatten().map(|chain| tls::shown(&chain)),
+    });
+    let connection = address.map(ConnectionId::Hosted);
+    Origin { address, certificates, needs_proof, connection, extensions, ..Origin::default() }
 }
 
 impl ServerBuilder {
@@ -166,7 +182,8 @@ impl ServerBuilder {
     ///
     /// # Errors
     ///
-    /// [`ServerError::Mount`] outside of a Tokio runtime, and if this builder has TLS or ordinary gRPC services.
+    /// [`ServerError::Mount`] outside of a Tokio runtime, and if this builder has ordinary gRPC services, or TLS other than
+    /// pinned keys. For those, the host makes the handshakes with [`PrivateKey::tls_incoming`](crate::PrivateKey::tls_incoming).
     pub fn mount(self) -> Result<MountedServer, ServerError> {
         let runtime = self.check_mount()?;
         let bound = self.with_incoming(stream::pending::<io::Result<Incoming>>());
@@ -179,7 +196,7 @@ impl ServerBuilder {
     /// Refuses options that a mounted server would ignore at a risk. Returns the runtime on which it is to run.
     pub(crate) fn check_mount(&self) -> Result<Handle, ServerError> {
         let refused = |reason| ServerError::Mount { reason };
-        if !self.security.is_plain() {
+        if !self.security.is_plain() && self.security.pins().is_none() {
             return Err(refused("it has `tls`, but makes no connections itself; set up TLS on the host"));
         }
         if !self.grpc.is_empty() {

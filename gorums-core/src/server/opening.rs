@@ -9,15 +9,18 @@ use http::request::Parts as Head;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode};
 use tokio::sync::SetOnce;
 use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
 use crate::identity::NodeName;
+use crate::link::access::ConnectionId;
+use crate::server::Shared;
+use crate::server::authenticate::{Authenticated, authenticate};
 use crate::server::connect::ConnectRequest;
 use crate::server::registry::{Caller, Claim};
 use crate::server::session::Peer;
 use crate::server::stream::Admitted;
-use crate::server::{Shared, identity};
 use crate::transport::{Hop, PeerCertificates, announces, grpc_response, offered_features, write_status};
 use crate::wire;
 
@@ -26,12 +29,32 @@ use crate::wire;
 pub(super) struct Origin {
     pub(super) address: Option<SocketAddr>,
     pub(super) certificates: Option<PeerCertificates>,
+    /// The client could have shown a certificate, so its claim is not believed without one.
+    pub(super) needs_proof: bool,
+    /// The server has made the handshake with pinned keys, so no proxy is in between.
+    pub(super) is_pinned: bool,
+    /// Absent if the host of a mounted server does not tell its connections apart.
+    pub(super) connection: Option<ConnectionId>,
+    /// Cancelled to close the connection.
+    pub(super) unwelcome: CancellationToken,
     pub(super) hop: Hop,
     /// Who opened the first stream, if no proxy is in between. Older clients do not name their main stream.
     pub(super) first: Arc<SetOnce<Caller>>,
     /// What the layers of a host have added to the request.
     #[cfg(feature = "mount")]
     pub(super) extensions: http::Extensions,
+}
+
+impl Origin {
+    /// The token that closes the connection; `None` if a proxy may have put other clients on it.
+    pub(super) fn closer(&self) -> Option<&CancellationToken> {
+        (self.is_pinned || self.hop.is_rust_node()).then_some(&self.unwelcome)
+    }
+
+    /// Closes the connection of a client that was shut out, unless others may share it.
+    pub(super) fn hang_up(&self) {
+        self.closer().into_iter().for_each(CancellationToken::cancel);
+    }
 }
 
 /// A node stream that was admitted, and the head of the response that says so.
@@ -54,14 +77,15 @@ pub(super) enum Refusal {
 ///
 /// The server keeps nothing of a stream until this returns.
 pub(super) async fn admit(server: &Shared, headers: HeaderMap, origin: &Origin) -> Result<Opening, Refusal> {
-    let (claim, main) = decide(server, &headers, origin).await.map_err(|status| {
-        let reason = format!("{:?}: {}", status.code(), wire::shorten(status.message(), 1 << 10));
-        server.refusals.log(origin.address, reason);
-        Refusal::Status(status)
-    })?;
+    let (Authenticated { claim, certificates, permit }, main) =
+        decide(server, &headers, origin).await.map_err(|status| {
+            let reason = format!("{:?}: {}", status.code(), wire::shorten(status.message(), 1 << 10));
+            server.refusals.log(origin.address, reason);
+            Refusal::Status(status)
+        })?;
     let fence = server.fences.enter(&headers).ok_or(Refusal::Outdated)?;
     // Before the response, after which the client may open further streams.
-    let admitted = Admitted::new(server, fence, claim, main, origin.address);
+    let admitted = Admitted::new(server, fence, claim, main, permit.clone(), origin);
     if origin.hop.is_rust_node() {
         let _ = origin.first.set(admitted.caller().clone());
     }
@@ -74,7 +98,8 @@ pub(super) async fn admit(server: &Shared, headers: HeaderMap, origin: &Origin) 
     let peer = Peer {
         address: origin.address,
         metadata: MetadataMap::from_headers(headers),
-        certificates: origin.certificates.clone(),
+        certificates,
+        permit: Some(permit),
         node: admitted.caller().node.clone(),
         #[cfg(feature = "mount")]
         extensions: origin.extensions.clone(),
@@ -127,29 +152,36 @@ async fn decide(
     server: &Shared,
     headers: &HeaderMap,
     origin: &Origin,
-) -> Result<(Claim, Option<Caller>), Status> {
-    let main = main_stream(server, headers, origin).await?;
+) -> Result<(Authenticated, Option<Caller>), Status> {
+    // A client may lack its main stream because it was shut out. Then it should learn that, and lose its connection.
+    let explain = |error| authenticate(server, Claim::Plain, origin).err().unwrap_or(error);
+    let main = main_stream(server, headers, origin).await.map_err(explain)?;
     let claim = main.as_ref().map_or_else(|| Claim::of(headers), |main| main.claim);
-    let claim = identity::check(claim, origin.certificates.as_ref(), |id| server.registry.is_member(id))?;
+    let client = authenticate(server, claim, origin)?;
+    let claim = client.claim;
     if !server.hooks.is_empty() {
         let request = ConnectRequest {
             address: origin.address,
             metadata: MetadataMap::from_headers(headers.clone()),
             claim,
-            certificates: origin.certificates.clone(),
+            certificates: client.certificates.clone(),
             #[cfg(feature = "grpc")]
             grpc_path: None,
             #[cfg(feature = "mount")]
             extensions: Arc::new(std::panic::AssertUnwindSafe(origin.extensions.clone())),
         };
-        server.hooks.ask(request, server.options.handshake_timeout).await?;
+        tokio::select! {
+            biased;
+            reason = client.permit.revoked() => return Err(reason),
+            verdict = server.hooks.ask(request, server.options.handshake_timeout) => verdict?,
+        }
     }
     // After the hooks, so that only admitted clients learn who this server is.
     server
         .registry
         .check(NodeName::read(headers), claim)
         .map_err(|wrong| Status::failed_precondition(wrong.0))?;
-    Ok((claim, main.filter(|main| main.claim == claim)))
+    Ok((client, main.filter(|main| main.claim == claim)))
 }
 
 async fn main_stream(
@@ -159,7 +191,7 @@ async fn main_stream(
 ) -> Result<Option<Caller>, Status> {
     let main = match headers.get(wire::MAIN_STREAM) {
         Some(name) => name.to_str().ok().and_then(|name| server.fences.caller(name)),
-        None if headers.contains_key(wire::ORDER_KEY) && origin.hop.is_rust_node() => {
+        None if headers.contains_key(wire::ORDER_KEY) && origin.hop.is_rust_node() && !origin.is_pinned => {
             timeout(server.options.handshake_timeout, origin.first.wait()).await.ok().cloned()
         }
         None => return Ok(None),

@@ -70,6 +70,8 @@ pub(crate) struct Registry {
     clients: watch::Sender<Configuration>,
     /// Where this process dials the members, if it does.
     dialled: OnceLock<Weak<Directory>>,
+    /// The configuration of the current committee, which the system owns.
+    configuration: OnceLock<Weak<Mutex<Configuration>>>,
     identity: watch::Sender<ServerIdentity>,
 }
 
@@ -107,6 +109,7 @@ impl Registry {
             peers,
             clients,
             dialled: OnceLock::new(),
+            configuration: OnceLock::new(),
             identity: watch::Sender::new(identity),
         })
     }
@@ -177,6 +180,30 @@ impl Registry {
         dialled.iter().flat_map(|pool| pool.nodes()).for_each(|node| node.channel().want());
     }
 
+    /// Replaces the members by those of a committee, and returns the previous ones.
+    pub(super) fn replace_members(&self, members: impl Iterator<Item = NodeId>) -> BTreeSet<NodeId> {
+        let (members, mut state) = (members.collect(), self.state.lock());
+        let previous = std::mem::replace(&mut state.known, members);
+        self.publish_peers(&state);
+        previous
+    }
+
+    /// Lets new committees replace the configuration of a system.
+    pub(crate) fn manage(&self, configuration: &Arc<Mutex<Configuration>>) {
+        self.configuration.get_or_init(|| Arc::downgrade(configuration));
+    }
+
+    pub(super) fn configuration(&self) -> Option<Configuration> {
+        Some(self.configuration.get()?.upgrade()?.lock().clone())
+    }
+
+    pub(super) fn set_configuration(&self, new: Configuration) {
+        if let Some(current) = self.configuration.get().and_then(Weak::upgrade) {
+            // Dropping it may close nodes, so that waits until the lock is released.
+            let _old = std::mem::replace(&mut *current.lock(), new);
+        }
+    }
+
     /// The connected peers and this process, by id.
     pub(crate) fn peers(&self) -> &watch::Sender<Configuration> {
         &self.peers
@@ -197,7 +224,7 @@ impl Registry {
     }
 
     /// A member has connected, so it can be dialled.
-    fn peer_seen(&self, id: NodeId) {
+    pub(super) fn peer_seen(&self, id: NodeId) {
         let Some(pool) = self.dialled.get().and_then(Weak::upgrade) else { return };
         pool.nodes().iter().filter(|node| node.id() == id).for_each(|node| node.channel().peer_seen());
     }
@@ -266,7 +293,9 @@ impl Registry {
             let before = streams.len();
             streams.retain(|node| !Arc::ptr_eq(node.channel(), channel));
             let has_left = streams.len() < before;
-            nodes.retain(|_, streams| !streams.is_empty());
+            if streams.is_empty() {
+                nodes.remove(&channel.id());
+            }
             has_left
         };
         if leaves(peers) {

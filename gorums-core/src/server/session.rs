@@ -19,6 +19,7 @@ use tonic::metadata::MetadataMap;
 
 use crate::codec::payload::Payload;
 use crate::id::MessageId;
+use crate::link::access::Permit;
 use crate::link::channel::Channel;
 use crate::link::entry::Incoming;
 use crate::link::node::Node;
@@ -37,6 +38,8 @@ pub(crate) struct Peer {
     pub(crate) certificates: Option<PeerCertificates>,
     /// It can be called.
     pub(crate) node: Option<Node>,
+    /// Absent for this process itself.
+    pub(crate) permit: Option<Arc<Permit>>,
     #[cfg(feature = "mount")]
     pub(crate) extensions: http::Extensions,
 }
@@ -114,6 +117,11 @@ impl Session {
 
     pub(crate) fn peer(&self) -> &Peer {
         &self.peer
+    }
+
+    /// Whether the peer was shut out, so that none of its requests may start.
+    pub(crate) fn is_revoked(&self) -> bool {
+        self.peer.permit.as_ref().is_some_and(|permit| permit.is_revoked())
     }
 
     pub(crate) fn registry(&self) -> Option<&Registry> {

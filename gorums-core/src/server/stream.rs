@@ -2,13 +2,14 @@
 
 use std::convert::Infallible;
 use std::future::poll_fn;
-use std::net::SocketAddr;
 use std::pin::pin;
+use std::sync::Arc;
 
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::identity::NodeName;
+use crate::link::access::Permit;
 use crate::link::channel::{Channel, Hold};
 use crate::link::router::MessageRouter;
 use crate::link::stream::driver::{Driver, End};
@@ -16,6 +17,8 @@ use crate::link::stream::network::Network;
 use crate::server::Shared;
 use crate::server::dispatch::Dispatcher;
 use crate::server::fence::{Fence, Handover};
+use crate::server::metered::with_limits;
+use crate::server::opening::Origin;
 use crate::server::registry::{Caller, Claim, Registration};
 use crate::server::session::{Peer, Session};
 use crate::transport::{Duplex, TransportError};
@@ -31,6 +34,8 @@ pub(super) struct Admitted {
     hold: Option<Hold>,
     /// The report that goes with the headers of the response.
     load: LoadReport,
+    permit: Arc<Permit>,
+    closer: Option<CancellationToken>,
 }
 
 impl Admitted {
@@ -40,12 +45,13 @@ impl Admitted {
         fence: Fence,
         claim: Claim,
         main: Option<Caller>,
-        address: Option<SocketAddr>,
+        permit: Arc<Permit>,
+        origin: &Origin,
     ) -> Self {
         let (registration, after) = if let Some(Handover { registration, passed }) = fence.take_over(claim) {
             (registration, Some(passed))
         } else {
-            let address = address.map_or_else(|| "unknown".into(), |address| address.to_string());
+            let address = origin.address.map_or_else(|| "unknown".into(), |address| address.to_string());
             let channel = |id| Channel::new(server.pool.clone(), id, address.into());
             // Only the main stream carries calls back.
             let claim = if main.is_some() { Claim::Plain } else { claim };
@@ -55,7 +61,7 @@ impl Admitted {
         let caller = main.unwrap_or_else(|| Caller { claim, node: registration.node().cloned() });
         fence.set_caller(caller.clone());
         let (load, _) = server.services.overloads().report(Instant::now());
-        Self { fence, registration, caller, after, hold, load }
+        Self { fence, registration, caller, after, hold, load, permit, closer: origin.closer().cloned() }
     }
 
     pub(super) fn caller(&self) -> &Caller {
@@ -67,17 +73,17 @@ impl Admitted {
     }
 
     pub(super) fn start(self, server: &Shared, peer: Peer, duplex: Duplex) -> NodeStream {
-        let Self { fence, registration, caller, after, hold, load } = self;
+        let Self { fence, registration, caller, after, hold, load, permit, closer } = self;
         let channel = registration.channel().clone();
         let (outbox, registry) = (channel.open_stream(), Some(server.registry.clone()));
         let session = Session::new(peer, channel.clone(), outbox.clone(), server.tasks.clone(), registry);
         let dispatcher =
             Dispatcher::new(server.services.clone(), session.clone()).after(after).reported(load);
         let (passed, headers) = (dispatcher.passed(), session.peer().metadata.as_ref());
-        let mut router = MessageRouter::new(channel, outbox, Some(Box::new(dispatcher)));
+        let mut router = MessageRouter::new(channel, outbox, Some(with_limits(dispatcher)));
         #[cfg(feature = "testing")]
         let duplex = duplex.traced(headers.get(crate::wire::STREAM), crate::id::Initiator::Server);
-        let mut network = Network::new(duplex, &router);
+        let mut network = Network::new(duplex, &router, &permit);
         network.announced(&mut router, headers);
         NodeStream {
             driver: Driver::new(network, router),
@@ -87,6 +93,8 @@ impl Admitted {
             expected: NodeName::read(headers),
             claim: caller.claim,
             hold,
+            permit,
+            closer,
         }
     }
 }
@@ -101,6 +109,9 @@ pub(super) struct NodeStream {
     claim: Claim,
     /// Keeps the main stream open during a shutdown, for the calls back of this stream's handlers.
     hold: Option<Hold>,
+    permit: Arc<Permit>,
+    /// Closes the connection, if that belongs to this client alone.
+    closer: Option<CancellationToken>,
 }
 
 impl NodeStream {
@@ -109,8 +120,16 @@ impl NodeStream {
         if let End::Lost(error) = &end {
             tracing::debug!(peer = %self.driver.channel().address(), %error, "node stream ended");
         }
+        self.permit.leave_connection();
+        if let Some(closer) = self.closer.filter(|_| self.permit.is_revoked()) {
+            closer.cancel();
+        }
         let registration = self.registration.or_else(|| self.fence.withdraw());
         registration.iter().for_each(Registration::leave);
+        if let (Some(registration), End::Lost(error @ TransportError::Revoked(_))) = (&registration, &end) {
+            // Later calls back learn the reason, too.
+            registration.channel().close_because(Some(error.to_source()));
+        }
         let dispatcher = self.driver.end(&end);
         drop((self.driver, registration, self.hold));
         if let Some(dispatcher) = dispatcher {
@@ -118,15 +137,22 @@ impl NodeStream {
         }
     }
 
-    /// Runs the stream to its end, which comes at once if the client replaces it, or turns out to mean another server.
+    /// Runs the stream to its end, which comes at once if the client is shut out, replaces it, or means another server.
     async fn serve(&mut self, server: &Shared) -> Result<Infallible, End> {
-        if !Box::pin(self.may_start(server)).await {
-            return Err(End::Lost(TransportError::Superseded));
+        let permit = self.permit.clone();
+        let mut revoked = pin!(permit.revoked());
+        tokio::select! {
+            biased;
+            reason = &mut revoked => return Err(End::Lost(TransportError::Revoked(reason))),
+            may_start = Box::pin(self.may_start(server)) => if !may_start {
+                return Err(End::Lost(TransportError::Superseded));
+            },
         }
         let Self { driver, fence, registration, passed, expected, claim, .. } = self;
         let mut cut = pin!(async {
             End::Lost(tokio::select! {
                 biased;
+                reason = revoked => TransportError::Revoked(reason),
                 () = fence.superseded() => TransportError::Superseded,
                 wrong = server.registry.contradicts(*expected, *claim) => wrong.into(),
             })

@@ -29,6 +29,8 @@ pub struct ServerStats {
     pub calls: usize,
     /// Clients that identify themselves, and have an open stream or one that waits for the end of an older one.
     pub named_clients: usize,
+    /// Bytes that count towards [`max_peer_memory`](crate::ServerBuilder::max_peer_memory); 0 without that limit.
+    pub peer_memory: usize,
 }
 
 /// What is counted of a server.

@@ -15,6 +15,7 @@ use crate::server::handler::{Methods, Service};
 use crate::server::services::Services;
 use crate::server::{BoundServer, Incoming, ServerHandle};
 use crate::system::System;
+use crate::system::current::Current;
 
 type BoxError = Box<dyn Error + Send + Sync>;
 type OnStop = Pin<Box<dyn Future<Output = Result<(), BoxError>> + Send>>;
@@ -24,7 +25,7 @@ pub(crate) struct Parts {
     pub(crate) id: NodeId,
     pub(crate) address: String,
     pub(crate) local_addr: Option<SocketAddr>,
-    pub(crate) configuration: Configuration,
+    pub(crate) configuration: Current,
     pub(crate) server: ServerHandle,
     pub(crate) services: Services,
     pub(crate) on_stop: Vec<OnStop>,
@@ -33,7 +34,7 @@ pub(crate) struct Parts {
 impl Parts {
     /// To be called when the server no longer runs.
     pub(crate) async fn stop(mut self) -> Result<(), SystemError> {
-        self.configuration.close().await;
+        self.configuration.get().close().await;
         let mut first = Ok(());
         for on_stop in std::mem::take(&mut self.on_stop) {
             first = first.and(on_stop.await.map_err(SystemError::Stop));
@@ -44,7 +45,7 @@ impl Parts {
 
 impl Drop for Parts {
     fn drop(&mut self) {
-        self.configuration.pool().closing().cancel();
+        self.configuration.get().pool().closing().cancel();
         self.services.withdraw();
     }
 }
@@ -96,9 +97,10 @@ impl BoundSystem {
         self.parts.local_addr
     }
 
-    /// All members, in the order in which they were given. A service may keep a clone.
+    /// All members, in the order in which they were given. A service may keep a clone. If the committee changes, it should
+    /// keep the [`server`](Self::server) instead, and ask that for the [`members`](ServerHandle::members).
     pub fn configuration(&self) -> &Configuration {
-        &self.parts.configuration
+        self.parts.configuration.get()
     }
 
     /// The server of this member. A service may keep a clone, to find peers and clients outside of handlers.
@@ -133,7 +135,7 @@ impl BoundSystem {
         let Self { parts, bound, methods } = self;
         parts.services.offer(methods.offered_by(parts.server.registry()));
         let serving = tokio::spawn(bound.serve());
-        for node in &parts.configuration {
+        for node in &parts.server.members() {
             node.channel().want();
         }
         System { parts, serving: AbortOnDropHandle::new(serving) }

@@ -5,15 +5,18 @@ use std::net::SocketAddr;
 
 use futures_util::{Stream, StreamExt};
 
-use crate::configuration::{Configuration, ConfigurationBuilder, NodeSpec};
+use crate::configuration::{Committee, Configuration, ConfigurationBuilder, NodeSpec};
 use crate::error::{ServerError, SystemError};
 use crate::id::AsNodeId;
 use crate::server::registry::member;
 use crate::server::{BoundServer, Incoming, Server, ServerBuilder, TcpIncoming};
 use crate::system::System;
 use crate::system::bound::{BoundSystem, Parts};
+use crate::system::current::Current;
 #[cfg(feature = "testing")]
 use crate::transport::Connector;
+#[cfg(feature = "tls")]
+use crate::transport::tls::{ClientTls, PinnedKeys, PrivateKey, ServerTls};
 
 /// Describes one member of a [`System`]: the list of all members, which of them this one is, and the options of
 /// its server and configuration.
@@ -35,6 +38,9 @@ use crate::transport::Connector;
 pub struct SystemBuilder {
     own: Option<u32>,
     members: Vec<NodeSpec>,
+    committee: Option<Committee>,
+    #[cfg(feature = "tls")]
+    key: Option<PrivateKey>,
     listen: Option<String>,
     server: ServerBuilder,
     configuration: ConfigurationBuilder,
@@ -45,6 +51,9 @@ impl SystemBuilder {
         Self {
             own: None,
             members: Vec::new(),
+            committee: None,
+            #[cfg(feature = "tls")]
+            key: None,
             listen: None,
             server: Server::builder(),
             configuration: Configuration::builder(),
@@ -74,6 +83,20 @@ impl SystemBuilder {
     /// Adds members by their ids and addresses.
     pub fn node_map<I: AsNodeId, A: ToString>(self, nodes: impl IntoIterator<Item = (I, A)>) -> Self {
         nodes.into_iter().fold(self, |builder, (id, address)| builder.node(id, address))
+    }
+
+    /// Makes this committee the members, in place of any that were added before. If it has keys, also set this member's `key`.
+    pub fn committee(mut self, committee: &Committee) -> Self {
+        (self.members, self.committee) = (committee.specs().collect(), Some(committee.clone()));
+        self
+    }
+
+    /// Sets the private key of this member, and turns on mutual TLS with the keys of the [committee](Self::committee). The
+    /// key tells which member this is, so [`own`](Self::own) is not needed.
+    #[cfg(feature = "tls")]
+    pub fn key(mut self, key: PrivateKey) -> Self {
+        self.key = Some(key);
+        self
     }
 
     /// Listens on this address instead of the one to which the other members connect.
@@ -163,9 +186,38 @@ impl SystemBuilder {
         Ok((bound, mounted))
     }
 
+    fn own_id(&self) -> Result<u32, SystemError> {
+        #[cfg(feature = "tls")]
+        if let (None, Some(key)) = (self.own, self.key.as_ref().map(PrivateKey::public_key)) {
+            let id = self.committee.as_ref().and_then(|committee| committee.node_id(&key));
+            let reason =
+                format!("no member has this process's key {key}; start with a `committee` that has it");
+            return Ok(id.ok_or(crate::ConfigError::bad_committee(reason))?.get());
+        }
+        self.own.ok_or(SystemError::NoOwnId)
+    }
+
+    /// Sets up TLS for both directions, if this member has a key.
+    #[cfg(feature = "tls")]
+    fn with_pinned_tls(self) -> Result<Self, crate::ConfigError> {
+        let Some(key) = &self.key else { return Ok(self) };
+        if self.committee.is_none()
+            || !self.server.security.is_plain()
+            || !self.configuration.options.security.is_plain()
+        {
+            return Err(crate::ConfigError::bad_committee(
+                "a member with a `key` needs a `committee`, and no other `tls` on its server or configuration",
+            ));
+        }
+        let keys = PinnedKeys::default();
+        let server = self.server.tls(ServerTls::pinned(key, &keys));
+        let configuration = self.configuration.tls(ClientTls::pinned(key, &keys));
+        Ok(Self { server, configuration, ..self })
+    }
+
     /// The address of this member in the list.
     fn own_address(&self) -> Result<&str, SystemError> {
-        let own = self.own.ok_or(SystemError::NoOwnId)?;
+        let own = self.own_id()?;
         let found = self.members.iter().find(|member| member.id() == own);
         found.map(NodeSpec::address).ok_or_else(|| SystemError::NotAMember {
             id: own,
@@ -179,12 +231,22 @@ impl SystemBuilder {
         I: Into<Incoming>,
     {
         let address = self.own_address()?.to_owned();
-        let Self { own, members, server, configuration, .. } = self;
+        let (own, builder) = (self.own_id()?, self);
+        #[cfg(feature = "tls")]
+        let builder = builder.with_pinned_tls()?;
+        let Self { members, committee, server, mut configuration, .. } = builder;
         if configuration.has_nodes() {
             return Err(SystemError::NodesTwice);
         }
-        let id = own.and_then(member).ok_or(ServerError::BadId { id: own.unwrap_or(0) })?;
+        let id = member(own).ok_or(ServerError::BadId { id: own })?;
         let (shared, methods) = server.membership(id, members.iter().map(NodeSpec::id))?.into_bound();
+        if let Some(committee) = committee {
+            shared.check_committee(&committee)?;
+            committee.check_pins(configuration.options.security.pins())?;
+            committee.pin(shared.security.pins());
+            committee.pin(configuration.options.security.pins());
+        }
+        configuration.options.access = shared.pool.options().access.clone();
         let services = shared.services.clone();
         let builder = members.into_iter().fold(configuration, |builder, member| {
             if member.id() == id.get() {
@@ -195,6 +257,8 @@ impl SystemBuilder {
         });
         let configuration = builder.connect_lazy()?;
         shared.registry.dialled_by(&configuration);
+        let configuration = Current::new(configuration, id);
+        shared.registry.manage(&configuration.newest);
         let bound = BoundServer::new(shared, incoming.map(|io| io.map(Into::into)).boxed());
         let server = bound.handle();
         let on_stop = Vec::new();

@@ -4,12 +4,17 @@ use std::fmt;
 use std::sync::Arc;
 
 use crate::id::NodeId;
+#[cfg(feature = "tls")]
+use crate::transport::tls::PublicKey;
 
 /// The URI by which a certificate names a node, without the id at its end.
 const NODE_URI: &str = "gorums://node/";
 
 /// The certificates that a peer showed when the connection was made. They were verified against the CA, and the
 /// peer has proved that they are its own. Cheap to clone.
+///
+/// With pinned keys, only the key was verified, so there are no names. If a transport of your own has
+/// [verified](crate::Incoming::verified_as) the peer, there is only its node id.
 ///
 /// ```
 /// # use gorums_core as gorums;
@@ -27,7 +32,7 @@ const NODE_URI: &str = "gorums://node/";
 #[derive(Clone, PartialEq, Eq)]
 pub struct PeerCertificates(Arc<Shown>);
 
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Default, PartialEq, Eq)]
 struct Shown {
     chain: Vec<Vec<u8>>,
     dns_names: Vec<String>,
@@ -48,6 +53,24 @@ impl PeerCertificates {
         let Shown { chain, dns_names, uris, .. } = &*self.0;
         let (chain, dns_names, uris) = (chain.clone(), dns_names.clone(), uris.clone());
         Self(Arc::new(Shown { chain, dns_names, uris, node_ids: node.into_iter().collect() }))
+    }
+
+    /// A peer that its transport has verified as this node, or as none.
+    pub(crate) fn verified(node: Option<NodeId>) -> Self {
+        Self(Arc::new(Shown { node_ids: node.into_iter().collect(), ..Shown::default() }))
+    }
+
+    /// The peer's own certificate, whose key is pinned for `node`. Its names are left out, as the peer has chosen them itself.
+    #[cfg(feature = "tls")]
+    pub(crate) fn pinned(&self, node: Option<NodeId>) -> Self {
+        let chain = self.0.chain.iter().take(1).cloned().collect();
+        Self(Arc::new(Shown { chain, node_ids: node.into_iter().collect(), ..Shown::default() }))
+    }
+
+    /// The public key of the peer; `None` if it has shown neither a certificate nor a raw key.
+    #[cfg(feature = "tls")]
+    pub fn public_key(&self) -> Option<PublicKey> {
+        PublicKey::from_der(self.chain().next()?)
     }
 
     /// The certificates in DER. The peer's own comes first.
@@ -96,7 +119,11 @@ impl fmt::Display for PeerCertificates {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names = self.uris().chain(self.dns_names()).map(|name| name.escape_debug().to_string());
         let names = names.collect::<Vec<_>>().join(", ");
-        f.write_str(if names.is_empty() { "no names" } else { &names })
+        match (names.as_str(), self.node_ids()) {
+            ("", [node]) => write!(f, "the identity of node {node}"),
+            ("", _) => f.write_str("no names"),
+            (names, _) => f.write_str(names),
+        }
     }
 }
 

@@ -16,6 +16,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use self::lookup::Lookup;
+use crate::id::NodeId;
 use crate::transport::{TransportError, TransportOptions};
 
 /// A byte stream to or from a node.
@@ -59,6 +60,19 @@ pub type BoxedIo = Box<dyn Io>;
 pub trait Connector: Send + Sync + 'static {
     /// Connects to the address of a node, as it was given to the configuration.
     fn connect(&self, address: Arc<str>) -> BoxFuture<'static, io::Result<BoxedIo>>;
+
+    /// Connects, and also returns the node that this transport has verified at the other end. gorums sends nothing if that
+    /// is not the node that it has dialled.
+    ///
+    /// Override it if your transport authenticates its peers, and return an error for a peer that it does not know. By
+    /// default, it calls [`connect`](Self::connect) and returns `None`, which leaves the server unchecked.
+    fn connect_verified(
+        &self,
+        address: Arc<str>,
+    ) -> BoxFuture<'static, io::Result<(BoxedIo, Option<NodeId>)>> {
+        let connecting = self.connect(address);
+        Box::pin(async { Ok((connecting.await?, None)) })
+    }
 }
 
 impl<F, Fut, T> Connector for F

@@ -278,6 +278,15 @@ impl Duplex {
         self.lean.as_ref().and_then(LeanStream::receive_window).unwrap_or(STREAM_WINDOW as usize)
     }
 
+    /// The bytes that have arrived and were not read. `unreleased` bytes were read, and not [released](Self::release).
+    pub(crate) fn unread(&mut self, unreleased: usize) -> usize {
+        match (&self.lean, &mut self.source) {
+            (Some(lean), _) => lean.unread(),
+            (None, Source::Open(body)) => body.flow_control().used_capacity().saturating_sub(unreleased),
+            (None, _) => 0,
+        }
+    }
+
     /// The peer may send this many bytes more.
     pub(crate) fn release(&mut self, bytes: usize) {
         match (&self.lean, &mut self.source) {

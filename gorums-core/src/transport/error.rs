@@ -6,6 +6,7 @@ use std::time::Duration;
 use tonic::{Code, Status};
 
 use crate::error::{Source, StreamStatus};
+use crate::id::NodeId;
 use crate::identity::WrongServer;
 use crate::wire;
 
@@ -46,6 +47,14 @@ pub(crate) enum TransportError {
     NotGorums(http::StatusCode),
     #[error(transparent)]
     Status(StreamStatus),
+    /// This end has shut the peer out.
+    #[error("{}", .0.message())]
+    Revoked(Status),
+    #[error(
+        "expected node {expected}, but the server was verified as {}; check its address",
+        .found.map_or_else(|| "no node".to_owned(), |id| format!("node {id}"))
+    )]
+    WrongNode { expected: NodeId, found: Option<NodeId> },
     #[error("the peer closed the stream")]
     Ended,
     #[error("the client has opened a newer stream")]
@@ -116,6 +125,7 @@ impl TransportError {
             }
             Self::Frame(error) => Some(Status::internal(error.to_string())),
             Self::Message(error) => Some(Status::internal(error.to_string())),
+            Self::Revoked(reason) => Some(reason.clone()),
             Self::WrongServer(wrong) => Some(Status::failed_precondition(wrong.to_string())),
             _ => None,
         }

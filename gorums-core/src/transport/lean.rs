@@ -95,6 +95,11 @@ impl LeanStream {
         self.socket.with(|state| state.receive_window(self.id))
     }
 
+    /// The bytes that have arrived and were not read.
+    pub(super) fn unread(&self) -> usize {
+        self.socket.with(|state| state.unread(self.id))
+    }
+
     /// The peer may send this many bytes more.
     pub(super) fn release(&self, bytes: usize) {
         self.socket.with(|state| state.release(self.id, bytes));

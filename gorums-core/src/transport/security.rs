@@ -1,7 +1,13 @@
 //! How the byte streams below HTTP/2 are secured: not at all, or with TLS.
 
 use crate::id::NodeId;
-use crate::transport::{BoxedIo, PeerCertificates, TransportError};
+use crate::transport::{BoxedIo, PeerCertificates, Revocation, TransportError};
+
+/// The pinned keys, of which there are none without TLS.
+#[cfg(feature = "tls")]
+pub(crate) type Pins = crate::transport::tls::PinnedKeys;
+#[cfg(not(feature = "tls"))]
+pub(crate) enum Pins {}
 
 /// How a client secures the byte streams that it opens.
 #[derive(Clone, Debug, Default)]
@@ -43,6 +49,28 @@ impl ClientSecurity {
         if self.is_plain() { "http" } else { "https" }
     }
 
+    pub(crate) fn pins(&self) -> Option<&Pins> {
+        match self {
+            Self::Plain => None,
+            #[cfg(feature = "tls")]
+            Self::Tls(tls) => tls.pins(),
+        }
+    }
+
+    /// With pinned keys, checks that a server's key is still that of its node, and returns the signal for when it is not.
+    #[cfg_attr(not(feature = "tls"), allow(unused_variables, clippy::unused_self, clippy::unnecessary_wraps))]
+    pub(crate) fn watch_key(
+        &self,
+        node: NodeId,
+        shown: Option<&PeerCertificates>,
+    ) -> Result<Option<Revocation>, tonic::Status> {
+        #[cfg(feature = "tls")]
+        if let Some(pins) = self.pins() {
+            return pins.verify(node, shown.and_then(PeerCertificates::public_key).as_ref()).map(Some);
+        }
+        Ok(None)
+    }
+
     /// Secures a byte stream to a node.
     #[cfg_attr(not(feature = "tls"), allow(clippy::unused_async))]
     pub(crate) async fn secure(
@@ -65,6 +93,31 @@ impl ClientSecurity {
 impl ServerSecurity {
     pub(crate) fn is_plain(&self) -> bool {
         matches!(self, Self::Plain)
+    }
+
+    pub(crate) fn pins(&self) -> Option<&Pins> {
+        match self {
+            Self::Plain => None,
+            #[cfg(feature = "tls")]
+            Self::Tls(tls) => tls.pins().map(|(_, pins)| pins),
+        }
+    }
+
+    /// The server's own key, if it pins keys.
+    #[cfg(feature = "tls")]
+    pub(crate) fn pinned_key(&self) -> Option<&crate::transport::tls::PublicKey> {
+        match self {
+            Self::Plain => None,
+            Self::Tls(tls) => tls.pins().map(|(own, _)| own),
+        }
+    }
+
+    pub(crate) fn has_optional_certificates(&self) -> bool {
+        match self {
+            Self::Plain => false,
+            #[cfg(feature = "tls")]
+            Self::Tls(tls) => tls.has_optional_certificates(),
+        }
     }
 
     /// Secures an accepted byte stream.

@@ -3,13 +3,41 @@
 //! Sessions are not resumed, so that each connection verifies the certificates in full. Otherwise a certificate
 //! that was replaced or has expired would live on in tickets.
 
+/// Implements the methods of a rustls verifier that check that the peer owns the key in its certificate.
+macro_rules! verify_signatures {
+    () => {
+        verify_signatures!(verify_tls12_signature);
+        verify_signatures!(verify_tls13_signature);
+
+        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+            super::provider().signature_verification_algorithms.supported_schemes()
+        }
+    };
+    ($method:ident) => {
+        fn $method(
+            &self,
+            message: &[u8],
+            certificate: &CertificateDer<'_>,
+            signature: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            let algorithms = super::provider().signature_verification_algorithms;
+            tokio_rustls::rustls::crypto::$method(message, certificate, signature, &algorithms)
+        }
+    };
+}
+
 mod client;
+mod der;
 mod error;
 mod explain;
+mod keys;
 mod material;
+mod pinned;
+mod pins;
 mod reload;
 mod renewal;
 mod server;
+mod trust;
 mod verify;
 
 use std::sync::Arc;
@@ -20,8 +48,15 @@ use tokio_rustls::rustls::{SupportedProtocolVersion, crypto, version};
 
 pub use self::client::ClientTls;
 pub use self::error::TlsError;
+pub use self::keys::{PrivateKey, PublicKey};
+pub(crate) use self::pins::KeyMap;
+pub use self::pins::PinnedKeys;
 pub use self::server::ServerTls;
+use crate::id::NodeId;
 use crate::transport::PeerCertificates;
+
+/// The user's function that tells which node has shown these certificates.
+type Identify = Arc<dyn Fn(&PeerCertificates) -> Option<NodeId> + Send + Sync>;
 
 /// The protocol inside TLS. Required, so that a connection cannot be led to another service with the same
 /// certificate.

@@ -124,6 +124,18 @@ impl Messages {
         Ok(())
     }
 
+    /// The memory for data that was added, and not yet cut into messages.
+    pub(crate) fn buffered(&self) -> usize {
+        self.piece.len() + self.partial.capacity()
+    }
+
+    /// Frees the memory that is kept for the next long message.
+    pub(crate) fn release_spare(&mut self) {
+        if self.partial.is_empty() {
+            self.partial = BytesMut::new();
+        }
+    }
+
     /// How many bytes were skipped since this was last called.
     pub fn take_skipped(&mut self) -> usize {
         std::mem::take(&mut self.skipped)

@@ -37,7 +37,7 @@ impl Channel {
         self.close_because(None);
     }
 
-    fn close_because(&self, cause: Option<Source>) {
+    pub(crate) fn close_because(&self, cause: Option<Source>) {
         wake(self.with_queue(|queue| {
             self.closed_at.get_or_init(Instant::now);
             queue.close(cause)

@@ -13,7 +13,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::error::Source;
 use crate::link::claims::Claim;
-use crate::transport::{ClientConnection, Streams, Traffic, TransportError};
+use crate::transport::{ClientConnection, PeerCertificates, Streams, Traffic, TransportError};
 
 /// What the main channel of a node offers to the channels of other order keys.
 #[derive(Clone)]
@@ -34,6 +34,7 @@ pub(super) struct Shared {
     pub(super) failure: OnceLock<Source>,
     /// Lasts as long as any of the streams.
     pub(super) claim: SetOnce<Claim>,
+    pub(super) certificates: Option<PeerCertificates>,
 }
 
 pub(super) struct Connection {
@@ -46,8 +47,9 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    pub(super) fn new(http2: Box<ClientConnection>) -> Self {
-        Self { http2: Some(http2), shared: Arc::default(), traffic: Traffic::default(), reason: None }
+    pub(super) fn new(http2: Box<ClientConnection>, certificates: Option<PeerCertificates>) -> Self {
+        let shared = Arc::new(Shared { certificates, ..Shared::default() });
+        Self { http2: Some(http2), shared, traffic: Traffic::default(), reason: None }
     }
 
     pub(super) fn ping(&self) -> Option<Duration> {

@@ -6,6 +6,7 @@ use http::HeaderMap;
 use tokio::time::timeout;
 
 use crate::identity::{NodeName, ServerIdentity, Token, set_header};
+use crate::link::access::Permit;
 use crate::link::channel::Channel;
 use crate::link::claims::Claims;
 use crate::link::dial::accept::accepted;
@@ -80,26 +81,37 @@ impl Opener {
     async fn dial(&mut self) -> Result<Box<Dialled>, TransportError> {
         let channel = &self.channel;
         let (options, address) = (channel.pool().options(), channel.address());
+        options.access.check(channel.id().into()).map_err(TransportError::Revoked)?;
         let connecting = async {
-            let io = match &options.connector {
-                Some(connector) => connector.connect(address.clone()).await?,
-                None => self.tcp.connect(address, &options.transport).await?,
+            let (io, found) = match &options.connector {
+                Some(connector) => connector.connect_verified(address.clone()).await?,
+                None => (self.tcp.connect(address, &options.transport).await?, None),
             };
+            if found.is_some_and(|found| found != channel.id()) {
+                return Err(TransportError::WrongNode { expected: channel.id(), found });
+            }
             let policy = self.ping_policy.clone();
-            transport::connect(io, channel.id(), address, &options.security, &options.transport, policy).await
+            let mut connected =
+                transport::connect(io, channel.id(), address, &options.security, &options.transport, policy)
+                    .await?;
+            if found.is_some() {
+                connected.certificates.get_or_insert_with(|| PeerCertificates::verified(found));
+            }
+            Ok(connected)
         };
         let limit = options.connect_timeout;
         let connected = timeout(limit, connecting).await;
         let Connected { mut streams, connection, certificates } =
             connected.map_err(|_| self.tcp.timed_out(limit))??;
         channel.counters().connected();
-        let mut connection = Connection::new(connection);
+        let mut connection = Connection::new(connection, certificates);
         let asked = self.remote.claims.expected(channel);
         let mut duplex = self.request(&mut streams, asked)?;
         let headers = accepted(&mut duplex, Some(&mut connection), limit).await;
         let headers = headers.map_err(|error| connection.explain(error))?;
         let shared = connection.shared.clone();
-        let is_proven = certificates.as_ref().is_some_and(|shown| shown.node_ids() == [channel.id()]);
+        let permit = self.permit(&shared)?;
+        let is_proven = shared.certificates.as_ref().is_some_and(|shown| shown.node_ids() == [channel.id()]);
         let (remote, holder) = (self.remote.clone(), shared.clone());
         let check = move |headers: &HeaderMap| {
             if let Some(claim) =
@@ -111,7 +123,7 @@ impl Opener {
         };
         check(headers.as_ref().unwrap_or(&HeaderMap::new()))?;
         self.remote.route.send_replace(Route::Up(streams, shared.clone()));
-        let mut stream = self.start(duplex, headers, certificates, shared, Role::Main(connection, asked));
+        let mut stream = self.start(duplex, headers, permit, shared, Role::Main(connection, asked));
         // What looks like a Go node may be a proxy. Then the server is checked before its first reply counts.
         stream.driver.transport().check_late_headers(Box::new(check));
         Ok(stream)
@@ -135,7 +147,14 @@ impl Opener {
         let mut duplex = self.request(&mut streams, self.remote.claims.expected(&self.remote.main))?;
         timeout(limit, streams.ready()).await.map_err(|_| TransportError::NoMoreStreams(limit))??;
         let headers = accepted(&mut duplex, None, limit).await?;
-        Ok(self.start(duplex, headers, None, shared, role))
+        Ok(self.start(duplex, headers, self.permit(&shared)?, shared, role))
+    }
+
+    /// Fails if the node was shut out, or has lost its key, while the stream was being opened.
+    fn permit(&self, connection: &Shared) -> Result<Arc<Permit>, TransportError> {
+        let (options, node) = (self.channel.pool().options(), self.channel.id());
+        let pin = options.security.watch_key(node, connection.certificates.as_ref());
+        pin.and_then(|pin| options.access.enter(node.into(), None, pin)).map_err(TransportError::Revoked)
     }
 
     /// Asks for a stream. It carries all that the node needs to know, because a proxy may move it to another connection.
@@ -164,17 +183,19 @@ impl Opener {
         &self,
         duplex: Duplex,
         headers: Option<HeaderMap>,
-        certificates: Option<PeerCertificates>,
+        permit: Arc<Permit>,
         shared: Arc<Shared>,
         role: Role,
     ) -> Box<Dialled> {
         let (outbox, handling) = (self.channel.open_stream(), self.handling.clone());
-        let dispatcher = handling.as_ref().map(|handling| handling.dispatcher(outbox.clone(), certificates));
+        let dispatcher = handling.as_ref().map(|handling| {
+            handling.dispatcher(outbox.clone(), shared.certificates.clone(), Some(permit.clone()))
+        });
         let mut router = MessageRouter::new(self.channel.clone(), outbox, dispatcher);
-        let mut network = Network::new(duplex, &router);
+        let mut network = Network::new(duplex, &router, &permit);
         if let Some(headers) = headers {
             network.announced(&mut router, &headers);
         }
-        Box::new(Dialled { driver: Driver::new(network, router), shared, role, handling })
+        Box::new(Dialled { driver: Driver::new(network, router), shared, role, handling, permit })
     }
 }

@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::identity::NodeName;
+use crate::link::access::Permit;
 use crate::link::dial::connection::{Connection, Shared};
 use crate::link::entry::Entry;
 use crate::link::serving::Handling;
@@ -32,6 +33,7 @@ pub(super) struct Dialled {
     pub(super) shared: Arc<Shared>,
     pub(super) role: Role,
     pub(super) handling: Option<Arc<dyn Handling>>,
+    pub(super) permit: Arc<Permit>,
 }
 
 pub(super) enum Role {
@@ -136,7 +138,7 @@ impl Dialled {
     }
 
     async fn run<T>(&mut self, until: impl Future<Output = T>) -> Result<T, End> {
-        let Self { driver, role, shared, .. } = self;
+        let Self { driver, role, shared, permit, .. } = self;
         let beside = |driver: &mut Driver<Network>, cx: &mut std::task::Context<'_>| {
             // When the connection ends, the stream reads what has arrived, and then fails.
             if let Role::Main(connection, _) = role
@@ -146,12 +148,22 @@ impl Dialled {
                 driver.channel().counters().pinged(ping);
             }
         };
-        driver.run_beside(beside, until).await.map_err(|end| match (end, role, shared.failure.get()) {
-            (End::Lost(error), Role::Main(connection, _), _) => End::Lost(connection.explain(error)),
-            (End::Lost(error), _, Some(failure)) if error.is_vague() => {
-                End::Lost(TransportError::Connection(failure.clone()))
+        let until = pin!(until);
+        let until = pin!(async {
+            tokio::select! {
+                biased;
+                reason = permit.revoked() => Err(End::Lost(TransportError::Revoked(reason))),
+                value = until => Ok(value),
             }
-            (end, ..) => end,
+        });
+        driver.run_beside(beside, until).await.unwrap_or_else(Err).map_err(|end| {
+            match (end, role, shared.failure.get()) {
+                (End::Lost(error), Role::Main(connection, _), _) => End::Lost(connection.explain(error)),
+                (End::Lost(error), _, Some(failure)) if error.is_vague() => {
+                    End::Lost(TransportError::Connection(failure.clone()))
+                }
+                (end, ..) => end,
+            }
         })
     }
 
@@ -162,7 +174,7 @@ impl Dialled {
         }
         let Role::Main(mut connection, _) = self.role else { return None };
         if let End::Lost(error) = end {
-            if matches!(error, TransportError::WrongServer(_)) {
+            if matches!(error, TransportError::WrongServer(_) | TransportError::Revoked(_)) {
                 connection.abort(error);
             }
             // The node knows the other streams by this one.

@@ -76,6 +76,13 @@ impl Flows {
         self.0.lock().uploads
     }
 
+    /// The bytes of all uploads that their handlers have not read.
+    pub(crate) fn unread(&self) -> usize {
+        let table = self.0.lock();
+        let uploads = table.flows.values().filter(|flow| flow.is_upload).take(table.uploads);
+        uploads.map(|flow| flow.state.lock().window.unread()).sum()
+    }
+
     pub(crate) fn get(&self, call: u64) -> Option<Arc<Flow>> {
         self.0.lock().flows.get(&call).cloned()
     }

@@ -20,7 +20,8 @@ pub(crate) async fn run(channel: Arc<Channel>, handling: Arc<dyn Handling>) {
     let outbox = channel.open_stream();
     outbox.set_supports_cancel();
     outbox.set_supports_credit();
-    let router = MessageRouter::new(channel.clone(), outbox.clone(), Some(handling.dispatcher(outbox, None)));
+    let router =
+        MessageRouter::new(channel.clone(), outbox.clone(), Some(handling.dispatcher(outbox, None, None)));
     let mut driver = Driver::new(Loopback::default(), router);
     let _ = driver.run(channel.pool().aborting().cancelled()).await;
     driver.end(&End::Closed);

@@ -8,6 +8,7 @@ use http::HeaderMap;
 use tokio::task::yield_now;
 use tokio::time::Instant;
 
+use crate::link::access::{Permit, Throttle};
 use crate::link::channel::Channel;
 use crate::link::queue::Outgoing;
 use crate::link::router::MessageRouter;
@@ -45,6 +46,8 @@ pub(crate) struct Network {
     is_finishing: bool,
     ended: Ended,
     check: Option<Check>,
+    /// Present if the peer has limits.
+    throttle: Option<Box<Throttle>>,
     /// Reported after all that has arrived was read: replies, and the status with which the peer ended the stream.
     write_error: Option<TransportError>,
 }
@@ -70,7 +73,7 @@ struct Ended {
 }
 
 impl Network {
-    pub(crate) fn new(mut duplex: Duplex, router: &MessageRouter) -> Self {
+    pub(crate) fn new(mut duplex: Duplex, router: &MessageRouter, permit: &Arc<Permit>) -> Self {
         duplex.negotiated();
         let channel = router.channel().clone();
         Self {
@@ -88,6 +91,7 @@ impl Network {
             ended: Ended::default(),
             write_error: None,
             check: None,
+            throttle: Throttle::new(permit),
         }
     }
 
@@ -181,6 +185,17 @@ impl Network {
             router.send_go_away();
         }
         self.is_finishing || is_closed && !may_be_called
+    }
+
+    /// Counts the buffers of the stream against the memory of its peer.
+    #[cold]
+    fn count_buffers(&mut self, router: &MessageRouter) {
+        let Self { throttle: Some(throttle), duplex, messages, batch, held, .. } = self else { return };
+        throttle.record_buffers(|| {
+            messages.release_spare();
+            let incoming = duplex.unread(*held) + messages.buffered() + router.outbox().flows().unread();
+            incoming + router.outbox().len() + batch.len()
+        });
     }
 
     /// Routes the messages that have come. Pauses once the router has had `most` replies.
@@ -336,7 +351,11 @@ impl Transport for Network {
                 self.duplex.poll_gone(cx)?;
                 return self.write_error.take().map_or(Ok(false), Err);
             }
-            match self.duplex.poll_receive(cx)? {
+            let received = match &mut self.throttle {
+                Some(throttle) => throttle.poll_receive(&mut self.duplex, cx),
+                None => self.duplex.poll_receive(cx),
+            };
+            match received? {
                 Poll::Pending => return self.write_error.take().map_or(Ok(false), Err),
                 // A peer that dialled still gets the replies to its requests.
                 Poll::Ready(None) if self.ended.output || self.is_accepted() => {
@@ -371,6 +390,9 @@ impl Transport for Network {
                 Next::Now
             })
         };
+        if self.throttle.is_some() {
+            self.count_buffers(router);
+        }
         Ok(if self.portions.is_paused() { Next::AfterOtherTasks } else { next })
     }
 

@@ -8,17 +8,19 @@ use futures_util::FutureExt;
 use h2::RecvStream;
 use h2::server::SendResponse;
 use http::request::Parts;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
 use super::body::RequestBody;
 use super::reply::{Gone, Reply};
 use super::{GrpcPeer, Route};
+use crate::server::Shared;
+use crate::server::authenticate::{Authenticated, authenticate};
 use crate::server::connect::ConnectRequest;
+use crate::server::opening::Origin;
 use crate::server::registry::Claim;
 use crate::server::replier::panic_text;
-use crate::server::{Shared, identity};
 use crate::wire;
 
 /// Runs a call until the response has been handed over or the client has gone.
@@ -32,10 +34,10 @@ pub(in crate::server) async fn run(
     head: Parts,
     body: RecvStream,
     respond: SendResponse<bytes::Bytes>,
-    peer: GrpcPeer,
+    origin: Origin,
 ) {
     let (mut reply, limit) = (Reply::Awaited(respond), limit(&head));
-    let serving = AssertUnwindSafe(serve(&server, &route, (head, body), peer, &mut reply)).catch_unwind();
+    let serving = AssertUnwindSafe(serve(&server, &route, (head, body), origin, &mut reply)).catch_unwind();
     match within(limit, serving).await {
         Some(Ok(Ok(()) | Err(Gone))) => {}
         Some(Err(panic)) => {
@@ -50,38 +52,57 @@ async fn serve(
     server: &Shared,
     route: &Route,
     (mut head, body): (Parts, RecvStream),
-    peer: GrpcPeer,
+    origin: Origin,
     reply: &mut Reply,
 ) -> Result<(), Gone> {
-    if let Err(status) = reply.unless_gone(admit(server, &head, &peer)).await? {
-        server.refusals.log(peer.address, format_args!("{:?}: {}", status.code(), status.message()));
-        reply.fail(&status);
-        return Ok(());
-    }
-    head.extensions.insert(peer);
+    let Authenticated { certificates, permit, .. } = match reply
+        .unless_gone(admit(server, &head, &origin))
+        .await?
+    {
+        Ok(client) => client,
+        Err(status) => {
+            server.refusals.log(origin.address, format_args!("{:?}: {}", status.code(), status.message()));
+            reply.fail(&status);
+            return Ok(());
+        }
+    };
+    head.extensions.insert(GrpcPeer { address: origin.address, certificates });
     let (body, _guard) = RequestBody::new(body);
     let request = http::Request::from_parts(head, tonic::body::Body::new(body));
-    let response = reply.unless_gone(route(request)).await?;
-    reply.send(response).await
+    let answering = async {
+        let response = reply.unless_gone(route(request)).await?;
+        reply.send(response).await
+    };
+    let reason = tokio::select! {
+        biased;
+        reason = permit.revoked() => reason,
+        answered = answering => return answered,
+    };
+    // The handler may have run, so the code must not be that of a refusal.
+    reply.fail(&Status::cancelled(reason.message()));
+    origin.hang_up();
+    Ok(())
 }
 
-/// Checks the identity of the client, and asks the connect hooks.
-async fn admit(server: &Shared, head: &Parts, peer: &GrpcPeer) -> Result<(), Status> {
-    let claim = Claim::of(&head.headers);
-    identity::check(claim, peer.certificates.as_ref(), |id| server.registry.is_member(id))?;
+/// Checks the identity and the limits of the client, and asks the connect hooks.
+async fn admit(server: &Shared, head: &Parts, origin: &Origin) -> Result<Authenticated, Status> {
+    let client = authenticate(server, Claim::of(&head.headers), origin)?;
+    if client.permit.is_metered() {
+        client.permit.admit(0, Instant::now())?;
+    }
     if server.hooks.is_empty() {
-        return Ok(());
+        return Ok(client);
     }
     let request = ConnectRequest {
-        address: peer.address,
+        address: origin.address,
         metadata: MetadataMap::from_headers(head.headers.clone()),
-        claim,
-        certificates: peer.certificates.clone(),
+        claim: client.claim,
+        certificates: client.certificates.clone(),
         grpc_path: Some(head.uri.path().into()),
         #[cfg(feature = "mount")]
         extensions: Arc::default(),
     };
-    server.hooks.ask(request, server.options.handshake_timeout).await
+    server.hooks.ask(request, server.options.handshake_timeout).await.map(|()| client)
 }
 
 /// How long the client waits.

@@ -301,6 +301,10 @@ impl State {
         }
     }
 
+    pub(super) fn unread(&self, id: u32) -> usize {
+        self.streams.get(&id).map_or(0, |stream| stream.received.iter().map(BytesMut::len).sum())
+    }
+
     pub(super) fn receive_window(&self, id: u32) -> Option<usize> {
         self.streams.get(&id).map(|stream| stream.size.bytes())
     }

@@ -1,5 +1,6 @@
 //! TLS of a client.
 
+use std::net::Ipv4Addr;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -12,12 +13,15 @@ use crate::id::NodeId;
 use crate::transport::activity;
 use crate::transport::security::Secured;
 use crate::transport::tls::explain::{CLIENT, explained, failure, wrong_protocol};
-use crate::transport::tls::material::{Identity, Source, roots};
+use crate::transport::tls::material::{Identity, Source};
 use crate::transport::tls::reload::Reloadable;
 use crate::transport::tls::renewal::{Chain, Usage};
+use crate::transport::tls::trust::Trust;
 use crate::transport::tls::verify::NodeVerifier;
-use crate::transport::tls::{ALPN, TlsError, VERSIONS, provider, shown};
-use crate::transport::{BoxedIo, TransportError};
+use crate::transport::tls::{
+    ALPN, Identify, PinnedKeys, PrivateKey, TlsError, VERSIONS, pinned, provider, shown,
+};
+use crate::transport::{BoxedIo, PeerCertificates, TransportError};
 
 /// The TLS settings of a client: which servers it trusts, and its own certificate.
 ///
@@ -38,11 +42,18 @@ use crate::transport::{BoxedIo, TransportError};
 /// let configuration = Configuration::builder().nodes(["10.0.0.1:8080"]).tls(tls).connect_lazy()?;
 /// # Ok(()) }
 /// ```
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct ClientTls {
-    setup: Arc<Reloadable<Material, Setup>>,
+    mode: Mode,
     server_name: Option<ServerName<'static>>,
     require_node_id: bool,
+}
+
+#[derive(Clone)]
+enum Mode {
+    Certificates(Arc<Reloadable<Material, Setup>>),
+    Pinned { own: Option<PrivateKey>, keys: PinnedKeys },
+    Rustls(Arc<ClientConfig>, Identify),
 }
 
 #[derive(Clone, Debug)]
@@ -53,12 +64,12 @@ struct Material {
 
 struct Setup {
     config: ClientConfig,
-    verifier: Arc<WebPkiServerVerifier>,
+    trust: Arc<Trust<WebPkiServerVerifier>>,
 }
 
 impl ClientTls {
     /// Trusts servers with a certificate of this CA, in PEM, which may hold several CAs. The CAs of the
-    /// operating system are not trusted.
+    /// operating system are not trusted. A certificate that is no CA vouches only for itself.
     pub fn from_ca_pem(ca: impl AsRef<[u8]>) -> Result<Self, TlsError> {
         Self::new(Material { ca: Source::bytes("CA", ca), identity: None })
     }
@@ -66,6 +77,27 @@ impl ClientTls {
     /// Does the same as [`from_ca_pem`](Self::from_ca_pem), with a file. Reading it blocks for a moment.
     pub fn from_ca_file(ca: impl AsRef<Path>) -> Result<Self, TlsError> {
         Self::new(Material { ca: Source::file(ca), identity: None })
+    }
+
+    /// Shows the key `own`, and accepts a server only if it has the key that is pinned for its node id, at any address.
+    pub fn pinned(own: &PrivateKey, keys: &PinnedKeys) -> Self {
+        Self::with_mode(Mode::Pinned { own: Some(own.clone()), keys: keys.clone() })
+    }
+
+    /// Does the same as [`pinned`](Self::pinned) for a client without a key. Its servers have to
+    /// [allow that](crate::ServerBuilder::allow_anonymous_clients).
+    pub fn pinned_anonymous(keys: &PinnedKeys) -> Self {
+        Self::with_mode(Mode::Pinned { own: None, keys: keys.clone() })
+    }
+
+    /// Uses your own settings of rustls 0.23, with ALPN set to `h2`. After the handshake, `identify` has to return the node
+    /// that was dialled. It should rely only on those parts of a certificate that your verifier has checked.
+    pub fn from_rustls(
+        mut config: ClientConfig,
+        identify: impl Fn(&PeerCertificates) -> Option<NodeId> + Send + Sync + 'static,
+    ) -> Self {
+        config.alpn_protocols = vec![ALPN.to_vec()];
+        Self::with_mode(Mode::Rustls(Arc::new(config), Arc::new(identify)))
     }
 
     /// Sets the certificate that this client shows to servers that require one (mutual TLS), and its key, in
@@ -114,11 +146,11 @@ impl ClientTls {
     /// If the new files cannot be used, or if there are no files. The old certificates then stay in use. A certificate that
     /// works is not replaced by one that is not valid now, or that has lost its node id or intermediate CA.
     pub fn reload(&self) -> Result<(), TlsError> {
-        let Material { ca, identity } = self.setup.material();
+        let Material { ca, identity } = self.setup()?.material();
         if !ca.is_file() && !identity.is_some_and(|identity| identity.has_files()) {
             return Err(TlsError::NoFiles);
         }
-        self.setup.change(|_| ())
+        self.setup()?.change(|_| ())
     }
 
     /// Replaces the CA, for new connections.
@@ -127,7 +159,7 @@ impl ClientTls {
     ///
     /// If the new CA cannot be used. The old one then stays in use.
     pub fn replace_ca_pem(&self, ca: impl AsRef<[u8]>) -> Result<(), TlsError> {
-        self.setup.change(|material| material.ca = Source::bytes("CA", ca))
+        self.setup()?.change(|material| material.ca = Source::bytes("CA", ca))
     }
 
     /// Replaces the certificate that is shown to servers, and its key, for new connections.
@@ -140,17 +172,46 @@ impl ClientTls {
         certificates: impl AsRef<[u8]>,
         key: impl AsRef<[u8]>,
     ) -> Result<(), TlsError> {
-        self.setup.change(|material| material.identity = Some(Identity::bytes(certificates, key)))
+        self.setup()?.change(|material| material.identity = Some(Identity::bytes(certificates, key)))
     }
 
     fn new(material: Material) -> Result<Self, TlsError> {
-        let setup = Arc::new(Reloadable::new(material, build)?);
-        Ok(Self { setup, server_name: None, require_node_id: false })
+        Ok(Self::with_mode(Mode::Certificates(Arc::new(Reloadable::new(material, build)?))))
+    }
+
+    fn with_mode(mode: Mode) -> Self {
+        Self { mode, server_name: None, require_node_id: false }
+    }
+
+    fn setup(&self) -> Result<&Reloadable<Material, Setup>, TlsError> {
+        if let Mode::Certificates(setup) = &self.mode {
+            Ok(setup)
+        } else {
+            Err(TlsError::NotFromCertificates)
+        }
+    }
+
+    pub(crate) fn pins(&self) -> Option<&PinnedKeys> {
+        if let Mode::Pinned { keys, .. } = &self.mode { Some(keys) } else { None }
+    }
+
+    fn config(&self, node: NodeId) -> Arc<ClientConfig> {
+        match &self.mode {
+            Mode::Certificates(setup) => {
+                let setup = setup.current();
+                let mut config = setup.config.clone();
+                let verifier = NodeVerifier::new(setup.trust.clone(), node, self.require_node_id);
+                config.dangerous().set_certificate_verifier(Arc::new(verifier));
+                Arc::new(config)
+            }
+            Mode::Pinned { own, keys } => Arc::new(pinned::client_config(own.as_ref(), keys, node)),
+            Mode::Rustls(config, _) => config.clone(),
+        }
     }
 
     fn with_identity(self, identity: Identity) -> Result<Self, TlsError> {
-        let material = Material { identity: Some(identity), ..self.setup.material() };
-        Ok(Self { setup: Arc::new(Reloadable::new(material, build)?), ..self })
+        let material = Material { identity: Some(identity), ..self.setup()?.material() };
+        Ok(Self { mode: Self::new(material)?.mode, ..self })
     }
 
     pub(crate) async fn connect(
@@ -159,23 +220,35 @@ impl ClientTls {
         address: &str,
         node: NodeId,
     ) -> Result<Secured, TransportError> {
-        let name = match &self.server_name {
-            Some(name) => name.clone(),
-            None => parse_name(host(address)).map_err(TransportError::Tls)?,
+        let name = match (self.server_name.clone().map_or_else(|| parse_name(host(address)), Ok), &self.mode)
+        {
+            (Ok(name), _) => name,
+            // A key needs no name, and rustls sends none for an IP address.
+            (Err(_), Mode::Pinned { .. }) => Ipv4Addr::UNSPECIFIED.into(),
+            (Err(error), _) => return Err(error.into()),
         };
-        let setup = self.setup.current();
-        let mut config = setup.config.clone();
-        let verifier = NodeVerifier::new(setup.verifier.clone(), node, self.require_node_id);
-        config.dangerous().set_certificate_verifier(Arc::new(verifier));
-        let stream = TlsConnector::from(Arc::new(config)).connect(name, io).await;
+        let stream = TlsConnector::from(self.config(node)).connect(name, io).await;
         let stream = stream.map_err(|error| failure(&error, &CLIENT))?;
         let session = stream.get_ref().1;
         if session.alpn_protocol() != Some(ALPN) {
             return Err(wrong_protocol(&CLIENT));
         }
-        let certificates = session.peer_certificates().map(shown);
+        let shown = shown(session.peer_certificates().unwrap_or_default());
+        let certificates = Some(match &self.mode {
+            Mode::Certificates(_) => shown,
+            Mode::Pinned { .. } => shown.pinned(Some(node)),
+            Mode::Rustls(_, identify) => match identify(&shown) {
+                found if found == Some(node) => shown.identified(found),
+                found => return Err(TransportError::WrongNode { expected: node, found }),
+            },
+        });
         Ok(Secured { io: activity::explained(stream, |error| explained(error, &CLIENT)), certificates })
     }
+}
+
+impl_debug! {
+    ClientTls, |tls| setup = tls.setup().ok(), pins = tls.pins(), server_name = tls.server_name,
+    require_node_id = tls.require_node_id
 }
 
 fn build(material: &Material) -> Result<(Setup, Option<Chain>), TlsError> {
@@ -184,12 +257,13 @@ fn build(material: &Material) -> Result<(Setup, Option<Chain>), TlsError> {
         from: ca.to_string(),
         reason: error.to_string(),
     };
-    let roots = roots(ca)?;
-    let verifier = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider()).build();
-    let verifier = verifier.map_err(|error| unusable(&error))?;
+    let trust = Arc::new(Trust::new(ca, |roots| {
+        WebPkiServerVerifier::builder_with_provider(roots, provider()).build()
+    })?);
     let builder = ClientConfig::builder_with_provider(provider());
     let builder = builder.with_protocol_versions(VERSIONS).map_err(|error| unusable(&error))?;
-    let builder = builder.with_root_certificates(roots);
+    // Each connection replaces this verifier by one for its node.
+    let builder = builder.with_webpki_verifier(trust.all.clone());
     let mut chain = None;
     let mut config = match identity {
         None => builder.with_no_client_auth(),
@@ -205,7 +279,7 @@ fn build(material: &Material) -> Result<(Setup, Option<Chain>), TlsError> {
     };
     config.alpn_protocols = vec![ALPN.to_vec()];
     config.resumption = Resumption::disabled();
-    Ok((Setup { config, verifier }, chain))
+    Ok((Setup { config, trust }, chain))
 }
 
 fn parse_name(name: &str) -> Result<ServerName<'static>, TlsError> {

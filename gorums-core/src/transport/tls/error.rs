@@ -78,6 +78,26 @@ pub enum TlsError {
         "there are no files to reload: the certificates were given as bytes; use a `replace_..` method instead"
     )]
     NoFiles,
+    /// There is no public key of a supported kind.
+    #[error(
+        "there is no usable public key in {from}: give a PUBLIC KEY or a CERTIFICATE in PEM or DER, for Ed25519, RSA, or \
+         uncompressed P-256 or P-384; for 32 raw bytes, use `PublicKey::ed25519`"
+    )]
+    NoPublicKey {
+        /// Where the bytes come from.
+        from: String,
+    },
+    /// The keys do not tell the nodes apart.
+    #[error("these keys cannot be pinned: {reason}")]
+    BadPins {
+        /// Why not.
+        reason: String,
+    },
+    /// Certificates were to be set or reloaded on settings that have none.
+    #[error(
+        "these TLS settings come from pinned keys or from rustls, so they have no certificates or CA to change"
+    )]
+    NotFromCertificates,
 }
 
 fn cannot_read(from: &str, source: &Arc<io::Error>, f: &mut fmt::Formatter<'_>) -> fmt::Result {

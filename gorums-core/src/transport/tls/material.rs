@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
-use tokio_rustls::rustls::{Error, InconsistentKeys, RootCertStore};
+use tokio_rustls::rustls::{Error, InconsistentKeys};
 
 use crate::transport::tls::TlsError;
 
@@ -31,7 +31,7 @@ impl Source {
         matches!(self, Self::File(_))
     }
 
-    fn read(&self) -> Result<Cow<'_, [u8]>, TlsError> {
+    pub(super) fn read(&self) -> Result<Cow<'_, [u8]>, TlsError> {
         match self {
             Self::Bytes { pem, .. } => Ok(Cow::Borrowed(pem)),
             Self::File(path) => {
@@ -41,14 +41,14 @@ impl Source {
         }
     }
 
-    fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    pub(super) fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, TlsError> {
         let pem = self.read()?;
         let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
         let found = found.map_err(|error| self.damaged(&error))?;
         if found.is_empty() { Err(TlsError::NoCertificate { from: self.to_string() }) } else { Ok(found) }
     }
 
-    fn key(&self) -> Result<PrivateKeyDer<'static>, TlsError> {
+    pub(super) fn key(&self) -> Result<PrivateKeyDer<'static>, TlsError> {
         let found = PrivatePkcs8KeyDer::from_pem_slice(&with_plain_labels(&self.read()?));
         let key = found.map_err(|error| match error {
             pem::Error::NoItemsFound => TlsError::NoKey { from: self.to_string() },
@@ -142,16 +142,4 @@ impl Identity {
             error => TlsError::BadKey { from: self.key.to_string(), reason: error.to_string() },
         }
     }
-}
-
-/// The certificates of the CAs that are trusted; never empty.
-pub(super) fn roots(source: &Source) -> Result<Arc<RootCertStore>, TlsError> {
-    let mut roots = RootCertStore::empty();
-    for certificate in source.certificates()? {
-        roots.add(certificate).map_err(|error| TlsError::BadCertificate {
-            from: source.to_string(),
-            reason: error.to_string(),
-        })?;
-    }
-    Ok(Arc::new(roots))
 }

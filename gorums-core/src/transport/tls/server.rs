@@ -11,10 +11,13 @@ use crate::id::NodeId;
 use crate::transport::activity;
 use crate::transport::security::{Secured, Unsecured};
 use crate::transport::tls::explain::{SERVER, explained, failure, wrong_protocol};
-use crate::transport::tls::material::{Identity, Source, roots};
+use crate::transport::tls::material::{Identity, Source};
 use crate::transport::tls::reload::Reloadable;
 use crate::transport::tls::renewal::{Chain, Usage};
-use crate::transport::tls::{ALPN, TlsError, VERSIONS, provider, shown};
+use crate::transport::tls::trust::Trust;
+use crate::transport::tls::{
+    ALPN, Identify, PinnedKeys, PrivateKey, PublicKey, TlsError, VERSIONS, provider, shown,
+};
 use crate::transport::{BoxedIo, PeerCertificates};
 
 /// The TLS settings of a server: its certificate, and which clients it accepts.
@@ -35,11 +38,16 @@ use crate::transport::{BoxedIo, PeerCertificates};
 /// ```
 #[derive(Clone)]
 pub struct ServerTls {
-    setup: Arc<Reloadable<Material, ServerConfig>>,
+    mode: Mode,
     identify: Option<Identify>,
 }
 
-type Identify = Arc<dyn Fn(&PeerCertificates) -> Option<NodeId> + Send + Sync>;
+#[derive(Clone)]
+enum Mode {
+    Certificates(Arc<Reloadable<Material, ServerConfig>>),
+    Pinned { config: Arc<ServerConfig>, own: PublicKey, keys: PinnedKeys },
+    Rustls(Arc<ServerConfig>),
+}
 
 #[derive(Clone, Debug)]
 struct Material {
@@ -59,7 +67,26 @@ impl ServerTls {
         Self::new(Material { identity: Identity::files(certificates, key), client_ca: None }, None)
     }
 
+    /// Shows the key `own`, and knows each client by the node id for which its key is pinned. Other clients are refused,
+    /// unless you [allow them](crate::ServerBuilder::allow_anonymous_clients).
+    pub fn pinned(own: &PrivateKey, keys: &PinnedKeys) -> Self {
+        let config = Arc::new(own.server_config());
+        Self { mode: Mode::Pinned { config, own: own.public_key(), keys: keys.clone() }, identify: None }
+    }
+
+    /// Uses your own settings of rustls 0.23, with ALPN set to `h2`. [`identify`](Self::identify) tells which node a client
+    /// is. It should rely only on those parts of a certificate that your verifier has checked. A client without a
+    /// certificate is no member.
+    pub fn from_rustls(
+        mut config: ServerConfig,
+        identify: impl Fn(&PeerCertificates) -> Option<NodeId> + Send + Sync + 'static,
+    ) -> Self {
+        config.alpn_protocols = vec![ALPN.to_vec()];
+        Self { mode: Mode::Rustls(Arc::new(config)), identify: Some(Arc::new(identify)) }
+    }
+
     /// Accepts only clients with a certificate of this CA, in PEM, which may hold several CAs: mutual TLS.
+    /// A certificate that is no CA vouches only for itself.
     ///
     /// The server then believes that a client is a certain member of the
     /// [system](crate::ServerBuilder::membership) only if the certificate names that node, by a URI
@@ -75,7 +102,7 @@ impl ServerTls {
 
     /// Sets a function that determines the node id of a client from its verified certificate, instead of the
     /// URI. It returns `None` for a client that is not a node. It has no effect unless client certificates are
-    /// required.
+    /// required, and none with pinned keys.
     ///
     /// The function is called once for each connection, and should not block.
     #[must_use]
@@ -95,11 +122,11 @@ impl ServerTls {
     /// If the new files cannot be used, or if there are no files. The old certificates then stay in use. A certificate that
     /// works is not replaced by one that is not valid now, or that has lost its hosts, node id or intermediate CA.
     pub fn reload(&self) -> Result<(), TlsError> {
-        let Material { identity, client_ca } = self.setup.material();
+        let Material { identity, client_ca } = self.setup()?.material();
         if !identity.has_files() && !client_ca.is_some_and(|ca| ca.is_file()) {
             return Err(TlsError::NoFiles);
         }
-        self.setup.change(|_| ())
+        self.setup()?.change(|_| ())
     }
 
     /// Replaces the certificate and the key, for new connections.
@@ -108,7 +135,7 @@ impl ServerTls {
     ///
     /// If the new ones cannot be used. The old ones then stay in use.
     pub fn replace_pem(&self, certificates: impl AsRef<[u8]>, key: impl AsRef<[u8]>) -> Result<(), TlsError> {
-        self.setup.change(|material| material.identity = Identity::bytes(certificates, key))
+        self.setup()?.change(|material| material.identity = Identity::bytes(certificates, key))
     }
 
     /// Replaces the CA for clients. If there was none, clients need a certificate from now on.
@@ -117,19 +144,40 @@ impl ServerTls {
     ///
     /// If the new CA cannot be used. The old one then stays in use.
     pub fn replace_client_ca_pem(&self, ca: impl AsRef<[u8]>) -> Result<(), TlsError> {
-        self.setup.change(|material| material.client_ca = Some(Source::bytes("client CA", ca)))
+        self.setup()?.change(|material| material.client_ca = Some(Source::bytes("client CA", ca)))
     }
 
     fn new(material: Material, identify: Option<Identify>) -> Result<Self, TlsError> {
-        Ok(Self { setup: Arc::new(Reloadable::new(material, build)?), identify })
+        Ok(Self { mode: Mode::Certificates(Arc::new(Reloadable::new(material, build)?)), identify })
+    }
+
+    fn setup(&self) -> Result<&Reloadable<Material, ServerConfig>, TlsError> {
+        if let Mode::Certificates(setup) = &self.mode {
+            Ok(setup)
+        } else {
+            Err(TlsError::NotFromCertificates)
+        }
+    }
+
+    /// The server's own key and the pinned ones, if it pins keys.
+    pub(crate) fn pins(&self) -> Option<(&PublicKey, &PinnedKeys)> {
+        if let Mode::Pinned { own, keys, .. } = &self.mode { Some((own, keys)) } else { None }
+    }
+
+    /// Whether a client may choose not to show a certificate. With a CA for clients it has to, and without one it cannot.
+    pub(crate) fn has_optional_certificates(&self) -> bool {
+        !matches!(self.mode, Mode::Certificates(_))
     }
 
     fn with_client_ca(self, ca: Source) -> Result<Self, TlsError> {
-        Self::new(Material { client_ca: Some(ca), ..self.setup.material() }, self.identify)
+        Self::new(Material { client_ca: Some(ca), ..self.setup()?.material() }, self.identify)
     }
 
     pub(crate) async fn accept(&self, io: BoxedIo) -> Result<Secured, Unsecured> {
-        let acceptor = TlsAcceptor::from(self.setup.current());
+        let acceptor = TlsAcceptor::from(match &self.mode {
+            Mode::Certificates(setup) => setup.current(),
+            Mode::Pinned { config, .. } | Mode::Rustls(config) => config.clone(),
+        });
         let stream = acceptor.accept(io).into_fallible().await;
         let stream = stream.map_err(|(error, io)| Unsecured { error: failure(&error, &SERVER), io })?;
         let session = stream.get_ref().1;
@@ -153,12 +201,10 @@ fn build(material: &Material) -> Result<(ServerConfig, Option<Chain>), TlsError>
     let builder = match client_ca {
         None => builder.with_no_client_auth(),
         Some(ca) => {
-            let verifier = WebPkiClientVerifier::builder_with_provider(roots(ca)?, provider()).build();
-            let verifier = verifier.map_err(|error| TlsError::BadCertificate {
-                from: ca.to_string(),
-                reason: error.to_string(),
+            let trust = Trust::new(ca, |roots| {
+                WebPkiClientVerifier::builder_with_provider(roots, provider()).build()
             })?;
-            builder.with_client_cert_verifier(verifier)
+            builder.with_client_cert_verifier(Arc::new(trust))
         }
     };
     let (certificates, key) = identity.load()?;
@@ -174,4 +220,4 @@ fn build(material: &Material) -> Result<(ServerConfig, Option<Chain>), TlsError>
     Ok((config, Some(chain)))
 }
 
-impl_debug! { ServerTls, |tls| setup = tls.setup }
+impl_debug! { ServerTls, |tls| setup = tls.setup().ok(), pins = tls.pins() }

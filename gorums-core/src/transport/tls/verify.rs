@@ -11,6 +11,7 @@ use tokio_rustls::rustls::{
 
 use crate::id::NodeId;
 use crate::transport::tls::shown;
+use crate::transport::tls::trust::Trust;
 
 /// Does the checks of rustls, and then checks that the certificate is not that of another node.
 ///
@@ -18,7 +19,7 @@ use crate::transport::tls::shown;
 /// certificate.
 #[derive(Debug)]
 pub(super) struct NodeVerifier {
-    verifier: Arc<WebPkiServerVerifier>,
+    trust: Arc<Trust<WebPkiServerVerifier>>,
     node: NodeId,
     required: bool,
 }
@@ -35,8 +36,8 @@ struct WrongNode {
 }
 
 impl NodeVerifier {
-    pub(super) fn new(verifier: Arc<WebPkiServerVerifier>, node: NodeId, required: bool) -> Self {
-        Self { verifier, node, required }
+    pub(super) fn new(trust: Arc<Trust<WebPkiServerVerifier>>, node: NodeId, required: bool) -> Self {
+        Self { trust, node, required }
     }
 }
 
@@ -49,8 +50,13 @@ impl ServerCertVerifier for NodeVerifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let verified =
-            self.verifier.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)?;
+        let verified = self.trust.verifier_for(end_entity)?.verify_server_cert(
+            end_entity,
+            intermediates,
+            server_name,
+            ocsp_response,
+            now,
+        )?;
         let shown = shown(std::slice::from_ref(end_entity));
         if shown.node_ids().contains(&self.node) || !(self.required || shown.is_of_node()) {
             return Ok(verified);
@@ -59,29 +65,9 @@ impl ServerCertVerifier for NodeVerifier {
         Err(CertificateError::Other(OtherError(Arc::new(wrong))).into())
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.verifier.verify_tls12_signature(message, certificate, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.verifier.verify_tls13_signature(message, certificate, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.verifier.supported_verify_schemes()
-    }
+    verify_signatures!();
 
     fn root_hint_subjects(&self) -> Option<&[DistinguishedName]> {
-        self.verifier.root_hint_subjects()
+        self.trust.all.root_hint_subjects()
     }
 }

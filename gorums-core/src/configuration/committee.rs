@@ -1,0 +1,204 @@
+//! A committee: the members of a system, as decided outside of gorums.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use tonic::Status;
+
+use crate::configuration::{Configuration, ConfigurationExt, NodeSpec, builder};
+use crate::error::ConfigError;
+use crate::id::{AsNodeId, NodeId};
+use crate::link::access::Access;
+use crate::link::claims::Naming;
+use crate::link::node::Node;
+use crate::transport::Pins;
+#[cfg(feature = "tls")]
+use crate::transport::tls::{KeyMap, PublicKey};
+
+/// The members of a system for some time, such as the validators of an epoch: their ids, addresses and public keys. It is
+/// immutable, and cheap to clone.
+///
+/// Give the first one to a [member](crate::SystemBuilder::committee) or a [client](crate::ConfigurationBuilder::committee),
+/// and later ones to [`System::set_committee`](crate::System::set_committee) or [`ConfigurationExt::switch_committee`]. If
+/// gorums should agree on the members for you, use [`membership`](crate::membership) instead.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Committee {
+    ids: Arc<[NodeId]>,
+    addresses: Arc<HashMap<NodeId, String>>,
+    #[cfg(feature = "tls")]
+    keys: Option<Arc<KeyMap>>,
+}
+
+impl Committee {
+    /// Makes a committee from the id, address and public key of each member. A member keeps its id from one committee to the
+    /// next.
+    ///
+    /// # Errors
+    ///
+    /// A [`ConfigError`] if there are no members, if an id is 0, or if two members have the same id, address or key.
+    #[cfg(feature = "tls")]
+    pub fn new<I: AsNodeId, A: ToString>(
+        members: impl IntoIterator<Item = (I, A, PublicKey)>,
+    ) -> Result<Self, ConfigError> {
+        let (addresses, keys): (Vec<_>, Vec<_>) =
+            members.into_iter().map(|(id, address, key)| ((id.number(), address), (id, key))).unzip();
+        let committee = Self::without_keys(addresses)?;
+        let keys = KeyMap::new(keys).map_err(ConfigError::bad_committee)?;
+        Ok(Self { keys: Some(Arc::new(keys)), ..committee })
+    }
+
+    /// Makes a committee from ids and addresses, for members that have certificates of a CA, or trust their network.
+    ///
+    /// # Errors
+    ///
+    /// A [`ConfigError`] if there are no members, if an id is 0, or if two members have the same id or address.
+    pub fn without_keys<I: AsNodeId, A: ToString>(
+        members: impl IntoIterator<Item = (I, A)>,
+    ) -> Result<Self, ConfigError> {
+        let (mut ids, mut addresses) = (Vec::new(), HashMap::new());
+        for (id, address) in members {
+            let address = address.to_string();
+            let Some(id) = NodeId::new(id.number()) else { return Err(ConfigError::ZeroId { address }) };
+            if let Some(first) = addresses.insert(id, address.clone()) {
+                return Err(ConfigError::DuplicateId { id, first, second: address });
+            }
+            ids.push(id);
+        }
+        if ids.is_empty() {
+            return Err(ConfigError::bad_committee("it needs at least one member"));
+        }
+        builder::check_distinct(ids.iter().map(|id| (*id, addresses[id].as_str())))?;
+        Ok(Self {
+            ids: ids.into(),
+            addresses: Arc::new(addresses),
+            #[cfg(feature = "tls")]
+            keys: None,
+        })
+    }
+
+    /// The ids of the members, in the order in which they were given.
+    pub fn node_ids(&self) -> impl ExactSizeIterator<Item = NodeId> + '_ {
+        self.ids.iter().copied()
+    }
+
+    /// Whether this node is a member.
+    pub fn contains(&self, id: impl AsNodeId) -> bool {
+        self.address(id).is_some()
+    }
+
+    /// The address of a member.
+    pub fn address(&self, id: impl AsNodeId) -> Option<&str> {
+        self.addresses.get(&NodeId::new(id.number())?).map(String::as_str)
+    }
+
+    /// The public key of a member.
+    #[cfg(feature = "tls")]
+    pub fn key(&self, id: impl AsNodeId) -> Option<&PublicKey> {
+        self.keys.as_ref()?.key(NodeId::new(id.number())?)
+    }
+
+    /// The member that has this key.
+    #[cfg(feature = "tls")]
+    pub fn node_id(&self, key: &PublicKey) -> Option<NodeId> {
+        self.keys.as_ref()?.node_id(key)
+    }
+
+    pub(crate) fn specs(&self) -> impl Iterator<Item = NodeSpec> {
+        self.ids.iter().map(|id| NodeSpec::new(id.get(), self.addresses[id].clone()).named(Naming::Given))
+    }
+
+    #[cfg_attr(
+        not(feature = "tls"),
+        expect(clippy::unused_self, reason = "there are none without the feature")
+    )]
+    pub(crate) fn has_keys(&self) -> bool {
+        #[cfg(feature = "tls")]
+        return self.keys.is_some();
+        #[cfg(not(feature = "tls"))]
+        false
+    }
+
+    /// Refuses keys that nothing would check, and members whose keys are needed but missing.
+    pub(crate) fn check_pins(&self, pins: Option<&Pins>) -> Result<(), ConfigError> {
+        match (self.has_keys(), pins) {
+            (true, None) => Err(ConfigError::bad_committee(
+                "it has keys, but this process does not pin keys; give a member its `key`, or use `Committee::without_keys`",
+            )),
+            (false, Some(_)) => Err(ConfigError::bad_committee(
+                "it has no keys, but this process pins keys; use `Committee::new`",
+            )),
+            (true, Some(_)) | (false, None) => Ok(()),
+        }
+    }
+
+    /// Replaces the pinned keys by those of the members.
+    #[cfg_attr(not(feature = "tls"), allow(unused_variables, clippy::unused_self))]
+    pub(crate) fn pin(&self, pins: Option<&Pins>) {
+        #[cfg(feature = "tls")]
+        if let Some((pins, keys)) = pins.zip(self.keys.as_ref()) {
+            pins.set(keys);
+        }
+    }
+
+    /// Shuts out those of the `previous` nodes that are no members, and pins the keys of the members.
+    pub(crate) fn enforce(
+        &self,
+        previous: impl Iterator<Item = NodeId>,
+        access: &Access,
+        pins: Option<&Pins>,
+    ) {
+        let refusal = |id: NodeId| {
+            #[cfg(feature = "tls")]
+            if let Some(key) = pins.and_then(|pins| pins.key(id)) {
+                return format!("node {id} has left the committee, and its key {key} is no longer pinned");
+            }
+            format!("node {id} has left the committee")
+        };
+        let left =
+            previous.filter(|id| !self.contains(id)).map(|id| (id, Status::permission_denied(refusal(id))));
+        access.change_committee(left.collect(), |id| self.contains(id));
+        self.pin(pins);
+    }
+}
+
+impl_debug! { Committee, |committee| members = committee.specs().collect::<Vec<_>>() }
+
+impl ConfigurationExt {
+    /// Moves a client to another committee, and returns the configuration of its members.
+    ///
+    /// Members that keep their address and key keep their connections, and the order of calls. All nodes outside the
+    /// committee are disconnected: they stay in older configurations, where calls to them fail.
+    ///
+    /// # Errors
+    ///
+    /// A [`ConfigError`] if an address is invalid, if only one of the committee and the configuration has keys, or if the
+    /// configuration belongs to a [`System`](crate::System). Nothing changes then.
+    pub fn switch_committee(&self, committee: &Committee) -> Result<Configuration, ConfigError> {
+        let old = self.to_configuration();
+        let options = old.pool().options();
+        let directory =
+            old.members().directory().filter(|_| !options.access.has_server()).ok_or_else(|| {
+                ConfigError::bad_committee(
+                    "this configuration belongs to a server; call `set_committee` on its system",
+                )
+            })?;
+        let new = old.of_committee(committee)?;
+        committee.enforce(directory.nodes().iter().map(Node::id), &options.access, options.security.pins());
+        new.redial_unreachable();
+        Ok(new)
+    }
+}
+
+impl Configuration {
+    /// The members of a committee, which share the connections of this configuration. Nothing is dialled or disconnected.
+    pub(crate) fn of_committee(&self, committee: &Committee) -> Result<Self, ConfigError> {
+        tokio::runtime::Handle::try_current().map_err(|_| ConfigError::NoRuntime)?;
+        committee.check_pins(self.pool().options().security.pins())?;
+        Ok(self.with_nodes(builder::add_nodes(self.members().directory(), &[], committee.specs().collect())?))
+    }
+
+    /// Ends the back-off of unreachable nodes, which may have been refused under the previous committee.
+    pub(crate) fn redial_unreachable(&self) {
+        self.iter().filter(|node| node.connect_error().is_some()).for_each(|node| node.channel().peer_seen());
+    }
+}

@@ -1,0 +1,197 @@
+//! Which peers may have streams, and how much each may use. A member shares this between its server and its configuration,
+//! because a peer can send requests over the connections of both.
+//!
+//! Each stream holds a [`Permit`], and ends when that is revoked. Without limits, no message passes through here.
+
+mod accounts;
+mod bucket;
+mod peer;
+mod throttle;
+
+use std::future::pending;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+use tonic::Status;
+
+use self::accounts::{Accounts, StreamId};
+pub(crate) use self::peer::Limits;
+pub use self::peer::{PeerId, PeerLimits};
+pub(crate) use self::throttle::Throttle;
+use crate::id::NodeId;
+use crate::sync::Mutex;
+use crate::transport::Revocation;
+
+/// Tells the accepted connections of a peer apart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum ConnectionId {
+    /// Numbered by this server.
+    Own(u64),
+    /// A connection of the host of a mounted server, from this address.
+    #[cfg_attr(not(feature = "mount"), allow(dead_code))]
+    Hosted(SocketAddr),
+}
+
+/// The use of memory that a stream holds.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Held {
+    /// Buffers and waiting requests, which are dropped if the permit is revoked.
+    ByStream,
+    /// The requests of running handlers, which stay until these return.
+    ByHandler,
+}
+
+#[derive(Default)]
+pub(crate) struct Access {
+    /// Absent for a configuration without a server.
+    limits: Option<Limits>,
+    accounts: Mutex<Accounts>,
+}
+
+impl Access {
+    pub(crate) fn of_server(limits: Limits) -> Arc<Self> {
+        Arc::new(Self { limits: Some(limits), accounts: Mutex::new(Accounts::new(limits)) })
+    }
+
+    pub(crate) fn has_server(&self) -> bool {
+        self.limits.is_some()
+    }
+
+    /// Fails if the peer is banned, or has left the committee.
+    pub(crate) fn check(&self, peer: PeerId) -> Result<(), Status> {
+        self.accounts.lock().check(peer, Instant::now())
+    }
+
+    /// Admits a stream. `pin` is revoked when the key of the peer is no longer pinned.
+    pub(crate) fn enter(
+        self: &Arc<Self>,
+        peer: PeerId,
+        connection: Option<ConnectionId>,
+        pin: Option<Revocation>,
+    ) -> Result<Arc<Permit>, Status> {
+        let (stream, revocation) = self.accounts.lock().open(peer, connection, Instant::now())?;
+        Ok(Arc::new(Permit { access: self.clone(), stream, revocation, pin }))
+    }
+
+    pub(crate) fn disconnect(&self, peer: PeerId) {
+        let reason =
+            Status::unavailable(format!("{peer} was disconnected on purpose, and may connect again"));
+        self.update(|accounts| accounts.revoke(peer, &reason));
+    }
+
+    pub(crate) fn ban(&self, peer: PeerId, duration: Duration) {
+        self.update(|accounts| accounts.ban(peer, duration, Instant::now()));
+    }
+
+    /// Shuts out the nodes that have `left`, each for its reason, and lets earlier ones back in if they are members again.
+    pub(crate) fn change_committee(&self, left: Vec<(NodeId, Status)>, is_member: impl Fn(NodeId) -> bool) {
+        self.update(|accounts| accounts.change_committee(left, is_member));
+    }
+
+    /// The memory that all peers hold; 0 unless it is limited.
+    pub(crate) fn memory(&self) -> usize {
+        self.accounts.lock().memory()
+    }
+
+    /// Changes the accounts. The streams that this revokes are woken after the lock is released.
+    fn update(&self, change: impl FnOnce(&mut Accounts)) {
+        let mut accounts = self.accounts.lock();
+        change(&mut accounts);
+        let revoked = accounts.take_revoked();
+        drop(accounts);
+        for (revocation, reason) in revoked {
+            tracing::debug!(reason = reason.message(), "cutting a stream off");
+            revocation.revoke(reason);
+        }
+    }
+}
+
+/// The right of a peer to use one stream. It lives until the last handler of that stream has returned.
+pub(crate) struct Permit {
+    access: Arc<Access>,
+    stream: StreamId,
+    revocation: Revocation,
+    pin: Option<Revocation>,
+}
+
+impl Permit {
+    pub(crate) fn peer(&self) -> PeerId {
+        self.stream.peer
+    }
+
+    /// Whether the messages of the stream have to be counted.
+    pub(crate) fn is_metered(&self) -> bool {
+        self.access.limits.is_some_and(Limits::counts_messages)
+    }
+
+    pub(crate) fn is_revoked(&self) -> bool {
+        self.revocation.is_revoked() || self.pin.as_ref().is_some_and(Revocation::is_revoked)
+    }
+
+    /// Resolves to the reason when the stream has to end. Cancel safe.
+    pub(crate) async fn revoked(&self) -> Status {
+        let unpinned = async {
+            match &self.pin {
+                Some(pin) => pin.revoked().await,
+                None => pending().await,
+            }
+        };
+        tokio::select! {
+            biased;
+            reason = self.revocation.revoked() => reason,
+            reason = unpinned => reason,
+        }
+    }
+
+    /// Counts a request of `size` bytes, or refuses it.
+    pub(crate) fn admit(&self, size: usize, now: Instant) -> Result<(), Status> {
+        self.access.accounts.lock().admit(self.peer(), size, now)
+    }
+
+    /// Records that the stream has ended, so that its connection no longer counts.
+    pub(crate) fn leave_connection(&self) {
+        self.access.accounts.lock().leave_connection(self.stream);
+    }
+
+    /// Starts to count memory; `None` if that is not limited.
+    pub(crate) fn charge(self: &Arc<Self>, held: Held, bytes: usize) -> Option<Charge> {
+        self.access.limits?.memory?;
+        let mut charge = Charge { permit: self.clone(), held, bytes: 0 };
+        charge.set(bytes);
+        Some(charge)
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        self.access.accounts.lock().close(self.stream, Instant::now());
+    }
+}
+
+impl_debug! { Permit, |permit| peer = permit.peer() }
+
+/// Memory that counts against a peer until this is dropped.
+pub(crate) struct Charge {
+    permit: Arc<Permit>,
+    held: Held,
+    bytes: usize,
+}
+
+impl Charge {
+    pub(crate) fn set(&mut self, bytes: usize) {
+        let before = std::mem::replace(&mut self.bytes, bytes);
+        if before != bytes {
+            self.permit
+                .access
+                .update(|accounts| accounts.resize(self.permit.stream, self.held, before, bytes));
+        }
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}

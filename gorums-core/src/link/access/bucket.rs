@@ -1,0 +1,41 @@
+//! A token bucket, kept as the time at which it is full again (the generic cell rate algorithm). Pure.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// A full bucket holds the tokens of this time.
+const BURST: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Bucket {
+    full_at: Option<Instant>,
+}
+
+impl Bucket {
+    /// Takes tokens from a bucket that gains `rate` a second, even if it then is in debt.
+    pub(super) fn take(&mut self, tokens: u64, rate: u64, now: Instant) {
+        let refill = Duration::from_nanos((Duration::from_secs(tokens).as_nanos() / u128::from(rate)) as u64);
+        self.full_at = Some(now + self.time_to_fill(now) + refill);
+    }
+
+    /// Takes one token, if there is one.
+    pub(super) fn try_take(&mut self, rate: u64, now: Instant) -> bool {
+        let mut after = *self;
+        after.take(1, rate, now);
+        let has_token = after.debt(now).is_zero();
+        if has_token {
+            *self = after;
+        }
+        has_token
+    }
+
+    /// The time until the bucket is out of debt.
+    pub(super) fn debt(self, now: Instant) -> Duration {
+        self.time_to_fill(now).saturating_sub(BURST)
+    }
+
+    pub(super) fn time_to_fill(self, now: Instant) -> Duration {
+        self.full_at.map_or(Duration::ZERO, |full_at| full_at.saturating_duration_since(now))
+    }
+}

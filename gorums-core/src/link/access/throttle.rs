@@ -1,0 +1,69 @@
+//! Paces the reading of a stream whose peer has limits, and counts its buffers.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use tokio::time::{Instant, Sleep, sleep};
+
+use crate::link::access::{Charge, Held, Permit};
+use crate::transport::{Duplex, Received, TransportError};
+
+/// Data keeps arriving during a pause, so the stream wakes this often to count it.
+const RECOUNT_INTERVAL: Duration = Duration::from_millis(50);
+/// An estimate of the memory of an idle stream, so that many of them do not go uncounted.
+const STREAM_OVERHEAD: usize = 32 << 10;
+
+pub(crate) struct Throttle {
+    permit: Arc<Permit>,
+    pause: Option<Pin<Box<Sleep>>>,
+    buffers: Option<Charge>,
+}
+
+impl Throttle {
+    /// `None` if there are no limits on messages.
+    pub(crate) fn new(permit: &Arc<Permit>) -> Option<Box<Self>> {
+        let buffers = permit.charge(Held::ByStream, STREAM_OVERHEAD);
+        permit.is_metered().then(|| Box::new(Self { permit: permit.clone(), pause: None, buffers }))
+    }
+
+    /// Receives no faster than the limits of the peer allow.
+    pub(crate) fn poll_receive(
+        &mut self,
+        duplex: &mut Duplex,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<Option<Received>, TransportError>> {
+        ready!(self.poll_ready(cx));
+        let received = duplex.poll_receive(cx);
+        if let Poll::Ready(Ok(Some(Received::Data(data)))) = &received {
+            self.permit.access.accounts.lock().record_read(self.permit.peer(), data.len(), Instant::now());
+            // Buffered data may become requests now, and must not count twice. The end of the pass counts it again.
+            self.record_buffers(|| 0);
+        }
+        received
+    }
+
+    /// Ready if the stream may be read.
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        // The revocation wakes the task, which then ends the stream.
+        while !self.permit.is_revoked() {
+            if let Some(pause) = &mut self.pause {
+                ready!(pause.as_mut().poll(cx));
+            }
+            let debt = self.permit.access.accounts.lock().debt(self.permit.peer(), Instant::now());
+            self.pause = (!debt.is_zero()).then(|| Box::pin(sleep(debt.min(RECOUNT_INTERVAL))));
+            if self.pause.is_none() {
+                return Poll::Ready(());
+            }
+        }
+        Poll::Pending
+    }
+
+    /// Records the size of the stream's buffers, if memory is limited.
+    pub(crate) fn record_buffers(&mut self, bytes: impl FnOnce() -> usize) {
+        if let Some(buffers) = &mut self.buffers {
+            buffers.set(STREAM_OVERHEAD + bytes());
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! Finds out who has opened a stream or made a gRPC call, and whether that peer is welcome.
+
+use std::sync::Arc;
+
+use tonic::Status;
+
+use crate::link::access::{PeerId, Permit};
+use crate::server::opening::Origin;
+use crate::server::registry::Claim;
+use crate::server::{Shared, identity};
+#[cfg(feature = "tls")]
+use crate::transport::tls::PinnedKeys;
+use crate::transport::{PeerCertificates, Revocation};
+
+/// A client that may go on to the connect hooks.
+pub(super) struct Authenticated {
+    /// Its claim, as far as that is believed.
+    pub(super) claim: Claim,
+    pub(super) certificates: Option<PeerCertificates>,
+    pub(super) permit: Arc<Permit>,
+}
+
+/// The evidence for who a client is.
+struct Proof {
+    claim: Claim,
+    certificates: Option<PeerCertificates>,
+    pin: Option<Revocation>,
+}
+
+/// Checks the identity, the ban and the connections of a client.
+pub(super) fn authenticate(server: &Shared, claim: Claim, origin: &Origin) -> Result<Authenticated, Status> {
+    let Proof { claim, certificates, pin } = match server.security.pins() {
+        #[cfg(feature = "tls")]
+        Some(keys) => by_key(server, keys, claim, origin).inspect_err(|_| origin.hang_up())?,
+        _ => by_certificate(server, claim, origin)?,
+    };
+    // A node must not escape its ban or its limits by making no claim.
+    let peer = match (claim, certificates.as_ref().map(PeerCertificates::node_ids)) {
+        (Claim::Peer(id), _) | (_, Some(&[id])) => PeerId::Node(id),
+        _ => PeerId::of_client(origin.address),
+    };
+    let permit = server.pool.options().access.enter(peer, origin.connection, pin);
+    Ok(Authenticated { claim, certificates, permit: permit.inspect_err(|_| origin.hang_up())? })
+}
+
+fn by_certificate(server: &Shared, claim: Claim, origin: &Origin) -> Result<Proof, Status> {
+    let (certificates, is_member) = (origin.certificates.clone(), |id| server.registry.is_member(id));
+    let lacks_proof = certificates.is_none() && origin.needs_proof && !server.options.trusts_claimed_ids;
+    let claim = match claim {
+        Claim::Peer(id) if lacks_proof && is_member(id) => {
+            return Err(Status::permission_denied(format!(
+                "the client claims to be node {id}, but has shown no certificate; if the server checks this claim in \
+                 another way, set `trust_claimed_ids` on it"
+            )));
+        }
+        Claim::Peer(_) if lacks_proof => Claim::Plain,
+        claim => identity::check(claim, certificates.as_ref(), is_member)?,
+    };
+    Ok(Proof { claim, certificates, pin: None })
+}
+
+#[cfg(feature = "tls")]
+fn by_key(server: &Shared, keys: &PinnedKeys, claim: Claim, origin: &Origin) -> Result<Proof, Status> {
+    let key = origin.certificates.as_ref().and_then(PeerCertificates::public_key);
+    let node = match claim {
+        Claim::Peer(id) => Some(id),
+        Claim::Plain | Claim::Anonymous => key.as_ref().and_then(|key| keys.node_id(key)),
+    };
+    let pin = node.map(|node| keys.verify(node, key.as_ref())).transpose()?;
+    if pin.is_none() && !server.options.allows_anonymous_clients {
+        let shown = key.map_or_else(|| "no key".to_owned(), |key| format!("the key {key}"));
+        return Err(Status::permission_denied(format!(
+            "expected one of the pinned keys, but got {shown}; pin a key of this client, or set \
+             `allow_anonymous_clients` on the server"
+        )));
+    }
+    Ok(Proof { claim, certificates: origin.certificates.as_ref().map(|shown| shown.pinned(node)), pin })
+}

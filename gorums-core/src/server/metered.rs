@@ -1,0 +1,132 @@
+//! Applies the limits of a peer to its requests. It wraps the dispatcher, so streams without limits do not pay for it.
+
+use std::sync::Arc;
+use std::task::Context;
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use http::HeaderMap;
+use tokio::time::Instant;
+use tonic::Status;
+
+use crate::id::MessageId;
+use crate::link::access::{Charge, Held, Permit};
+use crate::link::serving::{Content, Dispatch, MAX_REPLY_BYTES, Request};
+use crate::server::dispatch::Dispatcher;
+use crate::wire::Message;
+
+/// An estimate of the memory that a waiting request takes beside its message: its place in the queue, and maybe a refusal.
+const WAITING_OVERHEAD: usize = 256;
+
+struct Metered {
+    inner: Box<Dispatcher>,
+    permit: Arc<Permit>,
+    waiting: Option<Charge>,
+}
+
+/// Adds the limits of the dispatcher's peer, if there are any.
+pub(super) fn with_limits(dispatcher: Dispatcher) -> Box<dyn Dispatch> {
+    let inner = Box::new(dispatcher);
+    match inner.session().peer().permit.clone().filter(|permit| permit.is_metered()) {
+        Some(permit) => Box::new(Metered { inner, waiting: permit.charge(Held::ByStream, 0), permit }),
+        None => inner,
+    }
+}
+
+impl Metered {
+    /// Answers at once, unless the peer does not read. Then the refusal waits for its turn, and uses up the peer's credit.
+    #[cold]
+    fn refuse(&mut self, mut request: Request, status: Status, cx: &mut Context<'_>) {
+        let session = self.inner.session();
+        tracing::debug!(reason = status.message(), "refused a request");
+        if session.reply_bytes() < MAX_REPLY_BYTES {
+            session.reply_status(request.id, request.content.method(), &status);
+            self.inner.note_unused_bytes(request.size);
+        } else {
+            request.content = Content::Refused(Box::new(status));
+            self.inner.push(request, cx);
+        }
+    }
+
+    fn count_waiting(&mut self) {
+        if let Some(waiting) = &mut self.waiting {
+            waiting.set(self.inner.waiting_bytes() + WAITING_OVERHEAD * self.inner.waiting_requests());
+        }
+    }
+}
+
+impl Dispatch for Metered {
+    fn receive(&mut self, message: &Message<'_>, now: Instant, cx: &mut Context<'_>) {
+        match self.permit.admit(message.size(), now) {
+            Ok(()) => self.inner.receive(message, now, cx),
+            Err(status) => self.refuse(Request::of(message, now), status, cx),
+        }
+        self.count_waiting();
+    }
+
+    fn push(&mut self, request: Request, cx: &mut Context<'_>) {
+        match self.permit.admit(request.size, request.received) {
+            Ok(()) => self.inner.push(request, cx),
+            Err(status) => self.refuse(request, status, cx),
+        }
+        self.count_waiting();
+    }
+
+    fn start(&mut self, cx: &mut Context<'_>) {
+        // A request that starts is charged to its handler, and must not count twice meanwhile.
+        if let Some(waiting) = self.waiting.as_mut().filter(|_| self.inner.may_start()) {
+            waiting.set(0);
+        }
+        self.inner.start(cx);
+        self.count_waiting();
+    }
+
+    fn finish(self: Box<Self>) -> BoxFuture<'static, ()> {
+        let Self { inner, waiting, .. } = *self;
+        inner.finish().map(|()| drop(waiting)).boxed()
+    }
+
+    fn begin(&mut self) {
+        self.inner.begin();
+    }
+
+    fn cancel(&mut self, id: MessageId) {
+        self.inner.cancel(id);
+    }
+
+    fn note_unused_bytes(&mut self, bytes: usize) {
+        self.inner.note_unused_bytes(bytes);
+    }
+
+    fn may_start(&self) -> bool {
+        self.inner.may_start()
+    }
+
+    fn waiting_bytes(&self) -> usize {
+        self.inner.waiting_bytes()
+    }
+
+    fn newest_waiting_bytes(&self) -> usize {
+        self.inner.newest_waiting_bytes()
+    }
+
+    fn is_crowded(&self) -> bool {
+        self.inner.is_crowded()
+    }
+
+    fn is_idle(&self) -> bool {
+        self.inner.is_idle()
+    }
+
+    fn announced(&self, headers: &HeaderMap) {
+        self.inner.announced(headers);
+    }
+
+    fn hand_over(&mut self) {
+        self.inner.hand_over();
+    }
+
+    fn close(&self) {
+        self.inner.close();
+    }
+}

@@ -1,0 +1,122 @@
+//! The little of X.509 (RFC 5280) that rustls does not offer. The certificates of peers are parsed by webpki, not here.
+//! A library for this would be a dependency of everybody who uses TLS.
+
+use tokio_rustls::rustls::SignatureScheme;
+use tokio_rustls::rustls::pki_types::{AlgorithmIdentifier, alg_id};
+use tokio_rustls::rustls::sign::SigningKey;
+
+const BOOLEAN: u8 = 0x01;
+const INTEGER: u8 = 0x02;
+const BIT_STRING: u8 = 0x03;
+const OCTET_STRING: u8 = 0x04;
+const OID: u8 = 0x06;
+const UTF8_STRING: u8 = 0x0c;
+const UTC_TIME: u8 = 0x17;
+const GENERALIZED_TIME: u8 = 0x18;
+const SEQUENCE: u8 = 0x30;
+const SET: u8 = 0x31;
+/// The tags of two optional fields of a certificate.
+const VERSION: u8 = 0xa0;
+const EXTENSIONS: u8 = 0xa3;
+/// Set in the first byte of a length if its other bits count the bytes of the length.
+const LONG_FORM: u8 = 0x80;
+
+/// The object identifiers 2.5.4.3 and 2.5.29.19.
+const COMMON_NAME: &[u8] = &[0x55, 4, 3];
+const BASIC_CONSTRAINTS: &[u8] = &[0x55, 29, 19];
+
+const SIGNATURES: [(SignatureScheme, AlgorithmIdentifier); 4] = [
+    (SignatureScheme::ED25519, alg_id::ED25519),
+    (SignatureScheme::ECDSA_NISTP256_SHA256, alg_id::ECDSA_SHA256),
+    (SignatureScheme::ECDSA_NISTP384_SHA384, alg_id::ECDSA_SHA384),
+    (SignatureScheme::RSA_PKCS1_SHA256, alg_id::RSA_PKCS1_SHA256),
+];
+
+/// Whether a certificate may sign others. Version 1 has no way to say so, and only old CAs use it.
+pub(super) fn is_ca(certificate: &[u8]) -> bool {
+    let flag = || {
+        let fields = find(SEQUENCE, find(SEQUENCE, certificate)?)?;
+        if find(VERSION, fields).is_none() {
+            return Some(true);
+        }
+        let (_, constraints) = values(find(SEQUENCE, find(EXTENSIONS, fields)?)?)
+            .find(|(_, extension)| find(OID, extension) == Some(BASIC_CONSTRAINTS))?;
+        Some(find(BOOLEAN, find(SEQUENCE, find(OCTET_STRING, constraints)?)?)? != [0])
+    };
+    flag().unwrap_or(false)
+}
+
+/// Makes a certificate that only carries a key: it names no host or node, and never expires.
+pub(super) fn self_signed(key: &dyn SigningKey) -> Option<Vec<u8>> {
+    let (signer, algorithm) = SIGNATURES
+        .iter()
+        .find_map(|(scheme, algorithm)| Some((key.choose_scheme(&[*scheme])?, algorithm)))?;
+    let algorithm = encode(SEQUENCE, algorithm);
+    let name = sequence(&[&encode(OID, COMMON_NAME), &encode(UTF8_STRING, b"gorums")]);
+    let name = sequence(&[&encode(SET, &name)]);
+    let validity =
+        sequence(&[&encode(UTC_TIME, b"700101000000Z"), &encode(GENERALIZED_TIME, b"99991231235959Z")]);
+    let (version_3, serial) = (encode(VERSION, &encode(INTEGER, &[2])), encode(INTEGER, &[1]));
+    let fields = sequence(&[&version_3, &serial, &algorithm, &name, &validity, &name, &key.public_key()?]);
+    Some(sequence(&[&fields, &algorithm, &bit_string(&signer.sign(&fields).ok()?)]))
+}
+
+/// Wraps the secret of an Ed25519 key in PKCS #8 (RFC 8410).
+pub(super) fn ed25519_pkcs8(seed: &[u8; 32]) -> Vec<u8> {
+    let secret = encode(OCTET_STRING, &encode(OCTET_STRING, seed));
+    sequence(&[&encode(INTEGER, &[0]), &encode(SEQUENCE, &alg_id::ED25519), &secret])
+}
+
+/// Encodes a `SubjectPublicKeyInfo`.
+pub(super) fn spki(algorithm: &[u8], key: &[u8]) -> Vec<u8> {
+    sequence(&[&encode(SEQUENCE, algorithm), &bit_string(key)])
+}
+
+/// Splits a `SubjectPublicKeyInfo` into its algorithm and its key. Takes only the canonical encoding, because keys are
+/// compared as bytes.
+pub(super) fn split_spki(der: &[u8]) -> Option<(&[u8], &[u8])> {
+    let fields = find(SEQUENCE, der)?;
+    let (algorithm, key) = (find(SEQUENCE, fields)?, find(BIT_STRING, fields)?.get(1..)?);
+    (spki(algorithm, key) == der).then_some((algorithm, key))
+}
+
+/// The content of the first value with this tag.
+fn find(tag: u8, der: &[u8]) -> Option<&[u8]> {
+    values(der).find_map(|(found, content)| (found == tag).then_some(content))
+}
+
+/// The tags and contents of consecutive values, up to the first that is damaged.
+fn values(mut der: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
+    std::iter::from_fn(move || {
+        let (&[tag, first], mut rest) = der.split_first_chunk()?;
+        let mut len = usize::from(first & !LONG_FORM);
+        if first >= LONG_FORM {
+            let digits;
+            (digits, rest) = rest.split_at_checked(len)?;
+            len = digits
+                .iter()
+                .try_fold(0_usize, |len, digit| Some(len.checked_mul(256)? + usize::from(*digit)))?;
+        }
+        let content;
+        (content, der) = rest.split_at_checked(len)?;
+        Some((tag, content))
+    })
+}
+
+fn encode(tag: u8, content: &[u8]) -> Vec<u8> {
+    let len = content.len();
+    if len < usize::from(LONG_FORM) {
+        return [&[tag, len as u8], content].concat();
+    }
+    let digits = &len.to_be_bytes()[len.leading_zeros() as usize / 8..];
+    [&[tag, LONG_FORM | digits.len() as u8], digits, content].concat()
+}
+
+fn sequence(values: &[&[u8]]) -> Vec<u8> {
+    encode(SEQUENCE, &values.concat())
+}
+
+/// The leading zero says that all bits of the last byte are used.
+fn bit_string(bytes: &[u8]) -> Vec<u8> {
+    encode(BIT_STRING, &[&[0], bytes].concat())
+}

@@ -1,0 +1,146 @@
+//! Which public key belongs to which node.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use tonic::Status;
+
+use crate::id::{AsNodeId, NodeId};
+use crate::sync::Mutex;
+use crate::transport::Revocation;
+use crate::transport::tls::{PublicKey, TlsError};
+
+/// The public keys of the nodes, for mutual TLS without a CA and without host names. Clones share the keys.
+///
+/// A [`Committee`](crate::Committee) pins its keys for you. Use this type if something else keeps track of the addresses.
+///
+/// ```
+/// # use gorums_core as gorums;
+/// use gorums::{ClientTls, Configuration, PinnedKeys, PrivateKey, Server, ServerTls};
+///
+/// # let [key, second, third] = [1, 2, 3].map(|seed| PrivateKey::ed25519([seed; 32]));
+/// # let (second, third) = (second.public_key(), third.public_key());
+/// let keys = PinnedKeys::new([(1, key.public_key()), (2, second)])?;
+/// let server = Server::builder().tls(ServerTls::pinned(&key, &keys));
+/// let nodes = Configuration::builder().tls(ClientTls::pinned(&key, &keys));
+/// // .. later, node 3 takes the place of node 2:
+/// keys.replace([(1, key.public_key()), (3, third)])?;
+/// # Ok::<(), gorums_core::TlsError>(())
+/// ```
+#[derive(Clone, Default)]
+pub struct PinnedKeys(Arc<Mutex<State>>);
+
+#[derive(Default)]
+struct State {
+    keys: Arc<KeyMap>,
+    /// For each node that has proved its key, the signal that ends its streams.
+    proven: BTreeMap<NodeId, Revocation>,
+}
+
+impl PinnedKeys {
+    /// Pins a key for each node id.
+    ///
+    /// # Errors
+    ///
+    /// [`TlsError::BadPins`] if an id is 0, or if an id or a key is given twice.
+    pub fn new<I: AsNodeId>(keys: impl IntoIterator<Item = (I, PublicKey)>) -> Result<Self, TlsError> {
+        let pinned = Self::default();
+        pinned.replace(keys).map(|()| pinned)
+    }
+
+    /// Replaces all keys. Nodes whose keys are gone or have changed are disconnected at once, and the others notice nothing.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`new`](Self::new). The old keys then stay.
+    pub fn replace<I: AsNodeId>(
+        &self,
+        keys: impl IntoIterator<Item = (I, PublicKey)>,
+    ) -> Result<(), TlsError> {
+        self.set(&Arc::new(KeyMap::new(keys).map_err(|reason| TlsError::BadPins { reason })?));
+        Ok(())
+    }
+
+    /// The key of a node.
+    pub fn key(&self, node: impl AsNodeId) -> Option<PublicKey> {
+        self.0.lock().keys.key(NodeId::new(node.number())?).cloned()
+    }
+
+    /// The node that has this key.
+    pub fn node_id(&self, key: &PublicKey) -> Option<NodeId> {
+        self.0.lock().keys.node_id(key)
+    }
+
+    pub(crate) fn set(&self, keys: &Arc<KeyMap>) {
+        let (mut state, mut revoked) = (self.0.lock(), Vec::new());
+        let old = std::mem::replace(&mut state.keys, keys.clone());
+        state.proven.retain(|&node, revocation| {
+            let Err(reason) = keys.check(node, old.key(node)) else { return true };
+            revoked.push((revocation.clone(), reason));
+            false
+        });
+        drop(state);
+        for (revocation, reason) in revoked {
+            revocation.revoke(reason);
+        }
+    }
+
+    /// Checks that a peer has shown the key of `node`. Returns the signal for when that key is no longer pinned.
+    pub(crate) fn verify(&self, node: NodeId, shown: Option<&PublicKey>) -> Result<Revocation, Status> {
+        let mut state = self.0.lock();
+        state.keys.check(node, shown)?;
+        Ok(state.proven.entry(node).or_default().clone())
+    }
+}
+
+impl_debug! { PinnedKeys, |pinned| nodes = pinned.0.lock().keys.by_node.len() }
+
+/// A one-to-one map between nodes and keys.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct KeyMap {
+    by_node: HashMap<NodeId, PublicKey>,
+    by_key: HashMap<PublicKey, NodeId>,
+}
+
+impl KeyMap {
+    pub(crate) fn new<I: AsNodeId>(keys: impl IntoIterator<Item = (I, PublicKey)>) -> Result<Self, String> {
+        let mut map = Self::default();
+        for (id, key) in keys {
+            let id = NodeId::new(id.number())
+                .ok_or_else(|| format!("the key {key} has the id 0, but ids start at 1"))?;
+            if map.by_node.insert(id, key.clone()).is_some() {
+                return Err(format!("node {id} is given twice; give each node one key"));
+            }
+            if let Some(first) = map.by_key.insert(key.clone(), id) {
+                return Err(format!(
+                    "nodes {first} and {id} have the same key {key}, so its owner would vote twice"
+                ));
+            }
+        }
+        Ok(map)
+    }
+
+    pub(crate) fn key(&self, node: NodeId) -> Option<&PublicKey> {
+        self.by_node.get(&node)
+    }
+
+    pub(crate) fn node_id(&self, key: &PublicKey) -> Option<NodeId> {
+        self.by_key.get(key).copied()
+    }
+
+    fn check(&self, node: NodeId, shown: Option<&PublicKey>) -> Result<(), Status> {
+        let expected = self.key(node);
+        if expected.is_some() && expected == shown {
+            return Ok(());
+        }
+        let shown = shown.map_or_else(|| "no key".to_owned(), |key| format!("the key {key}"));
+        Err(Status::permission_denied(match expected {
+            Some(key) => format!(
+                "expected the key {key} for node {node}, but got {shown}; check its key and its address"
+            ),
+            None => {
+                format!("no key is pinned for node {node}, which has shown {shown}; is it in the committee?")
+            }
+        }))
+    }
+}

@@ -1,0 +1,91 @@
+//! Disconnecting and banning one peer.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use gorums::{ClientTls, Code, Connector, Health, Incoming, PeerId, PinnedKeys, Server};
+use hyper_util::rt::TokioIo;
+use tokio::time::sleep;
+use tonic_health::pb::HealthCheckRequest;
+use tonic_health::pb::health_client::HealthClient;
+
+use crate::service::{CallsNodeClient, CallsServer, Journal, assert_refused, assert_served};
+use crate::world::{World, committee, id, ids, key, settle};
+use crate::{SECOND, assert_says};
+
+#[tokio::test(start_paused = true)]
+async fn a_ban_holds_in_both_directions_until_it_ends() {
+    for world in World::own_and_mounted() {
+        let [first, second, third] = [1, 2, 3].map(|id| world.start(id, &committee(&[1, 2, 3])));
+        let unclaimed = world.dialler().tls(ClientTls::pinned(&key(2), &PinnedKeys::default()));
+        let unclaimed = unclaimed.committee(&committee(&[1])).connect().await.unwrap();
+        first.system.server().ban(id(2), 60 * SECOND);
+        settle().await;
+        assert_refused(&second.to(1), &first.journal, "node 2 is banned for another").await;
+        assert_refused(&unclaimed, &first.journal, "node 2 is banned for another").await;
+        assert_refused(&first.to(2), &second.journal, "node 2 is banned for another").await;
+        assert_eq!((ids(&first.system.peers()), ids(&second.system.peers())), (vec![1, 3], vec![2, 3]));
+        assert_served(&third.to(1), &first.journal).await;
+        sleep(65 * SECOND).await;
+        assert_served(&second.to(1), &first.journal).await;
+
+        first.system.server().ban(id(2), Duration::MAX);
+        sleep(60 * SECOND).await;
+        assert_eq!(ids(&first.system.peers()), [1, 3]);
+        first.system.server().unban(id(2));
+        assert_served(&first.to(2), &second.journal).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_disconnect_drops_waiting_requests_and_cancels_handlers() {
+    for world in World::own_and_mounted() {
+        let [first, second] = [1, 2].map(|id| world.start(id, &committee(&[1, 2])));
+        settle().await;
+        let routes = [second.node(1), second.node(1).with_order_key(1), second.back_to(1).nodes()[0].clone()];
+        let blocked = routes.each_ref().map(|node| tokio::spawn(node.block(Bytes::new()).into_future()));
+        settle().await;
+        for node in &routes {
+            node.tell(7).await.unwrap();
+        }
+        settle().await;
+        first.system.server().disconnect(id(2));
+        settle().await;
+        let errors = futures_util::future::join_all(blocked).await;
+        let errors: Vec<_> = errors.into_iter().map(|result| result.unwrap().unwrap_err()).collect();
+        assert!(errors.iter().all(gorums::NodeError::is_ambiguous), "their handlers have run");
+        assert_says(&errors[0], "node 2 was disconnected on purpose");
+        assert_eq!((first.journal.take(), first.system.server().stats().handlers), (vec![], 0));
+        assert_served(&second.to(1), &first.journal).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn clients_are_banned_by_their_network_also_from_grpc_services() {
+    let (world, journal) = (World::default(), Journal::default());
+    let listeners = [("bad:1", "[2001:db8::7]:1"), ("good:1", "[2001:db8:1::7]:1")].map(|(door, from)| {
+        world.network.listen(door).map(move |io| Ok(Incoming::new(io?.into_io(), from.parse().ok())))
+    });
+    let server = Server::builder().add_service(CallsServer::new(journal.clone())).health(&Health::new());
+    let bound = server.with_incoming(stream::select_all(listeners));
+    let server = bound.handle();
+    tokio::spawn(bound.serve());
+    let network = world.network.clone();
+    let connector = tower::service_fn(move |_| {
+        let connecting = network.connect("bad:1".into());
+        async { connecting.await.map(TokioIo::new) }
+    });
+    let endpoint = tonic::transport::Endpoint::from_static("http://bad:1");
+    let mut health = HealthClient::new(endpoint.connect_with_connector_lazy(connector));
+    let mut watch = health.watch(HealthCheckRequest::default()).await.unwrap().into_inner();
+    watch.message().await.unwrap();
+
+    server.ban(PeerId::Client("2001:db8::8".parse::<IpAddr>().unwrap()), 60 * SECOND);
+    assert_says(watch.message().await.unwrap_err(), "is banned");
+    assert_eq!(health.check(HealthCheckRequest::default()).await.unwrap_err().code(), Code::PermissionDenied);
+    let [bad, good] = ["bad:1", "good:1"].map(|door| world.dialler().nodes([door]).connect_lazy().unwrap());
+    assert_refused(&bad, &journal, "the client at 2001:db8:: is banned").await;
+    assert_served(&good, &journal).await;
+}

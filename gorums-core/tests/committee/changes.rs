@@ -1,0 +1,119 @@
+//! Committees that are replaced while the system runs.
+
+use gorums::{ClientTls, Committee, PinnedKeys, Server, System};
+
+use crate::service::{CallsClient, CallsNodeClient, Journal, assert_refused, assert_served};
+use crate::world::{World, address, claiming, committee, ids, key, members_only, public, settle};
+use crate::{SECOND, assert_says};
+
+#[tokio::test(start_paused = true)]
+async fn those_who_stay_keep_their_connections_and_order() {
+    for world in World::own_and_mounted() {
+        let (old, new) = (committee(&[1, 2, 3]), committee(&[4, 2, 1]));
+        let [mut first, second, _third] = [1, 2, 3].map(|id| world.start(id, &old));
+        let joiner = world.start(4, &new);
+        tokio::time::sleep(30 * SECOND).await;
+        let (dialled, accepted, lent) = (first.node(2), second.back_to(1), second.system.configuration());
+        let mut calls = Vec::new();
+        for number in 0..100 {
+            if number == 50 {
+                first.system.set_committee(&new).unwrap();
+                second.system.server().set_committee(&new).unwrap();
+            }
+            calls.push(first.to(2).who(number).send());
+        }
+        settle().await;
+        assert!(second.journal.take().into_iter().eq(0..100));
+        assert_eq!((first.node(2), second.back_to(1)), (dialled, accepted));
+        assert_eq!(ids(lent), [1, 2, 3]);
+        for member in [&first, &second, &joiner] {
+            assert_eq!(ids(member.system.configuration()), [4, 2, 1]);
+            assert_eq!(ids(&member.system.peers()), [1, 2, 4]);
+            member.system.server().members().who(0).all().await.unwrap();
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_leaves_returns_and_moves() {
+    let world = World::default();
+    let mut members = [1, 2].map(|id| world.start(id, &committee(&[1, 2])));
+    for next in [committee(&[1]), committee(&[1, 2])] {
+        for member in &mut members {
+            member.system.set_committee(&next).unwrap();
+        }
+        settle().await;
+    }
+    let [mut first, second] = members;
+    assert_eq!(second.system.server().stats().connections, 1, "it does not dial itself");
+    second.system.configuration().who(0).all().await.unwrap();
+
+    let moved = Committee::new([(1, "node1:1", public(1)), (2, "elsewhere:1", public(2))]).unwrap();
+    let second = world.start(2, &moved);
+    first.system.set_committee(&moved).unwrap();
+    assert_served(&first.to(2), &second.journal).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn members_only_follows_on_a_server_without_keys() {
+    let (world, journal) = (World::default(), Journal::default());
+    let bound = members_only(&journal).with_incoming(world.network.listen(address(1)));
+    let server = bound.handle();
+    tokio::spawn(bound.serve());
+    let [leaver, joiner] = [3, 4].map(|id| claiming(id, world.dialler()));
+    assert_served(&leaver, &journal).await;
+    assert_says(joiner.nodes()[0].who(0).await.unwrap_err(), "for members of the system only");
+    assert_says(server.set_committee(&committee(&[1, 4])).unwrap_err(), "does not pin keys");
+
+    server.set_committee(&Committee::without_keys([1, 4].map(|id| (id, address(id)))).unwrap()).unwrap();
+    assert_served(&joiner, &journal).await;
+    settle().await;
+    assert_refused(&leaver, &journal, "node 3 has left the committee").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_switches_to_the_next_committee() {
+    let world = World::default();
+    let [first, _second, _third] = [1, 2, 3].map(|id| world.start(id, &committee(&[1, 2, 3])));
+    let dialler = world.dialler().committee(&committee(&[1, 2]));
+    let old = dialler.tls(ClientTls::pinned(&key(2), &PinnedKeys::default())).connect().await.unwrap();
+    let new = old.switch_committee(&committee(&[2, 3])).unwrap();
+    new.who(0).all().await.unwrap();
+    assert_eq!(new.node(2), old.node(2));
+    assert_refused(&old.only([1]), &first.journal, "node 1 has left the committee").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_committee_that_does_not_fit_changes_nothing() {
+    let world = World::default();
+    let [mut first, second] = [1, 2].map(|id| world.start(id, &committee(&[1, 2])));
+    let single = |id: u32, seed| Committee::new([(id, address(id), public(seed))]);
+    for (next, reason) in [
+        (single(1, 9), "it expects the key"),
+        (single(3, 1), "gives this server's key to node 3"),
+        (single(1 << 20, 3), "from 1 to 1048575"),
+        (single(0, 3), "ids start at 1"),
+        (Committee::without_keys([(1, "a:1")]), "it has no keys"),
+        (Committee::without_keys([(1, "a:1"); 0]), "at least one member"),
+        (Committee::without_keys([(1, "a:1"), (1, "b:1")]), "given twice"),
+        (Committee::without_keys([(1, "a:1"), (2, "a:1")]), "the same address"),
+        (Committee::new([(1, "a:1", public(1)), (2, "b:1", public(1))]), "the same key"),
+    ] {
+        assert_says(next.and_then(|next| first.system.set_committee(&next)).unwrap_err(), reason);
+    }
+    let alone = committee(&[1]);
+    assert_says(first.system.configuration().switch_committee(&alone).unwrap_err(), "call `set_committee`");
+    assert_served(&first.to(2), &second.journal).await;
+
+    for (builder, reason) in [
+        (System::builder().committee(&alone).key(key(9)), "no member has this process's key"),
+        (System::builder().committee(&alone).own(1), "give a member its `key`"),
+        (System::builder().nodes(["a:1"]).own(1).key(key(1)), "needs a `committee`"),
+    ] {
+        assert_says(builder.with_incoming(world.network.listen("a:1")).unwrap_err(), reason);
+    }
+    assert_says(
+        Server::builder().mount().unwrap().handle().set_committee(&alone).unwrap_err(),
+        "has no members",
+    );
+}

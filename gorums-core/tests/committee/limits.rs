@@ -1,0 +1,143 @@
+//! Limits on the requests, bytes, connections and memory of peers.
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use futures_util::stream;
+use gorums::{ClientTls, Code, Node, NodeError, PeerLimits, PinnedKeys, Server, ServerBuilder};
+use tokio::time::{Instant, sleep};
+
+use crate::service::{CallsNodeClient, assert_refused, assert_served};
+use crate::world::{Member, World, committee, id, key, settle};
+use crate::{MIB, MS, SECOND, assert_says};
+
+/// Three connected members, of which the first has this server.
+async fn start(world: &World, server: ServerBuilder) -> [Member; 3] {
+    let all = committee(&[1, 2, 3]);
+    let members = [world.start_with(key(1), &all, server), world.start(2, &all), world.start(3, &all)];
+    settle().await;
+    members
+}
+
+/// The ways to the first member: two order keys, and calls back.
+fn routes(from: &Member) -> [Node; 3] {
+    [from.node(1), from.node(1).with_order_key(1), from.back_to(1).nodes()[0].clone()]
+}
+
+fn assert_exhausted(error: &NodeError, reason: &str) {
+    assert_says(error, reason);
+    assert!(error.status().unwrap().code() == Code::ResourceExhausted && !error.is_ambiguous(), "{error:#}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn requests_beyond_the_rate_are_refused_on_all_routes_together() {
+    for world in World::own_and_mounted() {
+        let server = Server::builder().peer_limits(PeerLimits::new().requests_per_second(50));
+        let [first, flooder, third] = start(&world, server).await;
+        let flood = async || {
+            let results =
+                join_all(routes(&flooder).iter().cycle().take(300).map(|node| node.who(0).into_future()))
+                    .await;
+            let errors: Vec<_> = results.into_iter().filter_map(Result::err).collect();
+            for error in &errors {
+                assert_exhausted(error, "node 2 is over its limit of 50 requests a second");
+            }
+            assert_eq!(first.journal.take().len(), 300 - errors.len());
+            300 - errors.len()
+        };
+        // Each new stream to a mounted server begins with a probe, which counts as a request.
+        let probe = usize::from(world.is_mounted);
+        assert_eq!(flood().await, 50 - probe);
+        assert_served(&third.to(1), &first.journal).await;
+        first.system.server().disconnect(id(2));
+        sleep(200 * MS).await;
+        assert_eq!(flood().await, 10, "a new connection does not fill the bucket");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_peer_that_ignores_refusals_is_read_slowly() {
+    let server = Server::builder().peer_limits(PeerLimits::new().requests_per_second(1));
+    let [_first, flooder, _third] = start(&World::default(), server).await;
+    let (start, node) = (Instant::now(), flooder.node(1));
+    for _ in 0..60 {
+        join_all((0..100).map(|_| node.who(0).into_future())).await;
+    }
+    assert!((1_800 * MS..2_200 * MS).contains(&start.elapsed()), "{:?}", start.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn bytes_are_paced_and_the_connection_survives() {
+    for world in World::own_and_mounted() {
+        let server = Server::builder().peer_limits(PeerLimits::new().bytes_per_second(100_000));
+        let [_first, sender, _third] = start(&world, server).await;
+        let chunks = || stream::iter(vec![Bytes::from(vec![0; 10_000]); 100]);
+        let start = Instant::now();
+        for result in
+            join_all(routes(&sender).map(|node| node.put_one(chunks()).timeout(60 * SECOND).into_future()))
+                .await
+        {
+            result.unwrap();
+        }
+        assert!((25 * SECOND..32 * SECOND).contains(&start.elapsed()), "{:?}", start.elapsed());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn connections_beyond_the_limit_are_refused() {
+    let world = World::default();
+    let [first, second, _third] =
+        start(&world, Server::builder().peer_limits(PeerLimits::new().connections(2))).await;
+    let [allowed, surplus] = [(); 2].map(|()| {
+        let dialler = world.dialler().tls(ClientTls::pinned(&key(2), &PinnedKeys::default()));
+        dialler.committee(&committee(&[1])).connect_lazy().unwrap()
+    });
+    assert_served(&allowed, &first.journal).await;
+    assert_refused(&surplus, &first.journal, "node 2 has reached its limit of 2 connections").await;
+    assert_served(&second.to(1), &first.journal).await;
+    allowed.close().await;
+    sleep(6 * SECOND).await;
+    assert_served(&surplus, &first.journal).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiting_and_running_requests_of_one_peer_get_half_of_the_memory() {
+    for is_concurrent in [false, true] {
+        for world in World::own_and_mounted() {
+            let [first, flooder, third] = start(&world, Server::builder().max_peer_memory(4 * MIB)).await;
+            let (memory, data) =
+                (|| first.system.server().stats().peer_memory, Bytes::from(vec![0; MIB / 16]));
+            let send =
+                |node: &Node| if is_concurrent { node.hoard(data.clone()) } else { node.block(data.clone()) };
+            let calls: Vec<_> = routes(&flooder)
+                .iter()
+                .cycle()
+                .take(90)
+                .map(|node| tokio::spawn(send(node).into_future()))
+                .collect();
+            settle().await;
+            assert!((3 * MIB / 2..=2 * MIB + MIB / 8).contains(&memory()), "{}", memory());
+            assert_served(&third.to(1), &first.journal).await;
+            let refused = join_all(calls.into_iter().filter(tokio::task::JoinHandle::is_finished)).await;
+            assert!(refused.len() >= 90 - 32);
+            for result in refused {
+                assert_exhausted(&result.unwrap().unwrap_err(), "share of the `max_peer_memory`");
+            }
+            drop((flooder, third));
+            sleep(10 * SECOND).await;
+            assert_eq!(memory(), 0);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_peer_that_fills_the_memory_with_uploads_replies_or_one_message_is_disconnected() {
+    let [first, flooder, third] = start(&World::default(), Server::builder().max_peer_memory(MIB)).await;
+    let (node, bystander) = (flooder.node(1), first.back_to(3));
+    let reason = "node 2 was disconnected, because it held the most";
+    assert_says(node.ignore(stream::repeat(Bytes::from(vec![0; 10_000]))).await.unwrap_err(), reason);
+    settle().await;
+    assert_says(node.download(3 << 20).await.unwrap_err(), reason);
+    settle().await;
+    assert_says(node.hoard(vec![0; 3 * MIB].into()).await.unwrap_err(), reason);
+    assert_served(&bystander, &third.journal).await;
+}

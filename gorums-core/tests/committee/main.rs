@@ -1,0 +1,25 @@
+//! Pinned keys, proofs of identity, committees that change, and the containment of a bad peer.
+#![allow(missing_docs, unreachable_pub, clippy::unwrap_used)]
+
+extern crate gorums_core as gorums;
+
+mod bans;
+mod changes;
+mod formats;
+mod limits;
+mod pinned;
+mod proofs;
+mod service;
+mod world;
+
+use std::time::Duration;
+
+const MS: Duration = Duration::from_millis(1);
+const SECOND: Duration = Duration::from_secs(1);
+const MIB: usize = 1 << 20;
+
+#[track_caller]
+fn assert_says(error: impl std::fmt::Display, text: &str) {
+    let said = format!("{error:#}");
+    assert!(said.contains(text), "{said:?} lacks {text:?}");
+}

@@ -1,0 +1,101 @@
+//! Every kind of call with a right, a wrong, a missing and a removed key, on own and mounted servers.
+
+use gorums::{ClientTls, Committee, PinnedKeys, Server, ServerTls};
+
+use crate::assert_says;
+use crate::service::{CallsNodeClient, Journal, assert_refused, assert_served};
+use crate::world::{World, address, claiming, committee, ids, key, members_only, public, settle};
+
+fn pins(ids: &[u32]) -> PinnedKeys {
+    PinnedKeys::new(ids.iter().map(|&id| (id, public(id)))).unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_right_key_is_served_in_both_directions() {
+    for world in World::own_and_mounted() {
+        let [first, second] = [1, 2].map(|id| world.start(id, &committee(&[1, 2])));
+        settle().await;
+        for nodes in [first.to(2), first.back_to(2)] {
+            assert_served(&nodes, &second.journal).await;
+            assert_eq!(nodes.nodes()[0].who(0).order_key(1).await.unwrap(), 1);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn neither_a_stranger_nor_another_member_passes_as_a_node() {
+    for seed in [9, 3] {
+        for world in World::own_and_mounted() {
+            let first = world.start(1, &committee(&[1, 2, 3]));
+            let forged = Committee::new([(1, address(1), public(1)), (2, address(2), public(seed))]).unwrap();
+            let impostor = world.start(seed, &forged);
+            let reason =
+                format!("expected the key {} for node 2, but got the key {}", public(2), public(seed));
+            assert_refused(&impostor.to(1), &first.journal, &reason).await;
+            assert_refused(&first.to(2), &impostor.journal, &reason).await;
+            assert_eq!([first, impostor].map(|member| ids(&member.system.peers())), [[1], [2]]);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_without_a_key_is_refused_unless_allowed_and_never_a_node() {
+    for is_allowed in [false, true] {
+        for world in World::own_and_mounted() {
+            let server =
+                if is_allowed { Server::builder().allow_anonymous_clients() } else { Server::builder() };
+            let first = world.start_with(key(1), &committee(&[1, 2]), server.trust_claimed_ids());
+            let impostor = claiming(2, world.dialler().tls(ClientTls::pinned_anonymous(&pins(&[1]))));
+            let reason = format!("expected the key {} for node 2, but got no key", public(2));
+            assert_refused(&impostor, &first.journal, &reason).await;
+            let client = world.dialler().committee(&committee(&[1])).connect_lazy().unwrap();
+            if is_allowed {
+                assert_served(&client, &first.journal).await;
+            } else {
+                assert_refused(&client, &first.journal, "expected one of the pinned keys, but got no key")
+                    .await;
+            }
+            assert_eq!(ids(&first.system.peers()), [1]);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_removed_or_replaced_key_is_cut_off_within_a_second() {
+    let rotated = Committee::new([(1, address(1), public(1)), (2, address(2), public(9))]).unwrap();
+    for next in [committee(&[1]), rotated] {
+        for world in World::own_and_mounted() {
+            let [mut first, second] = [1, 2].map(|id| world.start(id, &committee(&[1, 2])));
+            assert_served(&second.to(1), &first.journal).await;
+            assert_served(&first.to(2), &second.journal).await;
+            let (old, back_to_second, back_to_first) = (first.to(2), first.back_to(2), second.back_to(1));
+            first.system.set_committee(&next).unwrap();
+            drop(second.node(1).who(7).await.unwrap_err());
+            settle().await;
+            assert!(first.journal.take().is_empty());
+            assert_eq!([&first, &second].map(|member| member.system.server().stats().streams), [0, 0]);
+            let named = next.key(2).unwrap_or(&public(2)).to_string();
+            assert_refused(&second.to(1), &first.journal, &named).await;
+            assert_refused(&old, &second.journal, &named).await;
+            assert_refused(&back_to_second, &second.journal, &named).await;
+            assert_refused(&back_to_first, &first.journal, "closed").await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn pinned_keys_work_without_a_committee() {
+    let (world, journal, keys) = (World::default(), Journal::default(), pins(&[1, 2, 7]));
+    let server = members_only(&journal).tls(ServerTls::pinned(&key(1), &keys)).allow_anonymous_clients();
+    tokio::spawn(server.serve_with_incoming(world.network.listen("/no/host name")));
+    let [member, known, stranger] = [2, 7, 9].map(|seed| {
+        let dialler = world.dialler().tls(ClientTls::pinned(&key(seed), &pins(&[1])));
+        dialler.node(1, "/no/host name").connect_lazy().unwrap()
+    });
+    assert_served(&member, &journal).await;
+    keys.replace([(1, public(1)), (7, public(7))]).unwrap();
+    settle().await;
+    for client in [member, known, stranger] {
+        assert_says(client.nodes()[0].who(0).await.unwrap_err(), "for members of the system only");
+    }
+}

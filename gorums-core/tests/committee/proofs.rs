@@ -1,0 +1,197 @@
+//! Certificates, hosts and transports prove no more than they have verified.
+
+use std::io;
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, TryFutureExt, TryStreamExt};
+use gorums::testing::Network;
+use gorums::{
+    BoxedIo, ClientTls, Connector, GrpcPeer, NodeId, PeerCertificates, PinnedKeys, PrivateKey, PublicKey,
+    ServerTls,
+};
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, SanType};
+use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
+use tokio_rustls::rustls::{ClientConfig, RootCertStore};
+use tonic::service::interceptor::InterceptedService;
+use tonic::transport::{self, Certificate, Identity, ServerTlsConfig};
+
+use crate::assert_says;
+use crate::service::{CallsNodeClient, Journal, assert_refused, assert_served};
+use crate::world::{World, address, claiming, id, key, members_only, public};
+
+type Certified = CertifiedIssuer<'static, KeyPair>;
+
+/// A certificate that names a node. Without an issuer, it is self-signed.
+fn certify(node: u32, is_ca: IsCa, issuer: Option<&Certified>) -> Certified {
+    let mut params = CertificateParams::new([format!("node{node}")]).unwrap();
+    params.distinguished_name.push(DnType::CommonName, format!("node{node}"));
+    params.subject_alt_names.push(SanType::URI(format!("gorums://node/{node}").try_into().unwrap()));
+    params.is_ca = is_ca;
+    match issuer {
+        Some(issuer) => CertifiedIssuer::signed_by(params, KeyPair::generate().unwrap(), issuer).unwrap(),
+        None => CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap(),
+    }
+}
+
+fn client(trusted: &str, own: &Certified) -> ClientTls {
+    ClientTls::from_ca_pem(trusted).unwrap().identity_pem(own.pem(), own.key().serialize_pem()).unwrap()
+}
+
+fn host(own: &Certified, clients: &Certified) -> transport::Server {
+    let tls = ServerTlsConfig::new().identity(Identity::from_pem(own.pem(), own.key().serialize_pem()));
+    let tls = tls.client_ca_root(Certificate::from_pem(clients.pem())).client_auth_optional(true);
+    transport::Server::builder().tls_config(tls).unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_certificate_that_is_no_ca_vouches_only_for_itself() {
+    let ca = certify(9, IsCa::Ca(BasicConstraints::Unconstrained), None);
+    for (no_ca, has_ca) in [(IsCa::ExplicitNoCa, false), (IsCa::NoCa, false), (IsCa::ExplicitNoCa, true)] {
+        let [first, second, third] = [1, 2, 3].map(|node| certify(node, no_ca, None));
+        let trusted =
+            [first.pem(), second.pem(), third.pem(), if has_ca { ca.pem() } else { String::new() }].concat();
+        for (server, caller, is_served) in [
+            (&first, &second, true),
+            (&first, &certify(2, no_ca, Some(&ca)), has_ca),
+            (&first, &certify(2, no_ca, Some(&third)), false),
+            (&certify(1, no_ca, Some(&third)), &second, false),
+        ] {
+            let (world, journal) = (World::default(), Journal::default());
+            let tls = ServerTls::from_pem(server.pem(), server.key().serialize_pem()).unwrap();
+            let server = members_only(&journal).tls(tls.client_ca_pem(&trusted).unwrap());
+            tokio::spawn(server.serve_with_incoming(world.network.listen(address(1))));
+            let result = claiming(2, world.dialler().tls(client(&trusted, caller))).nodes()[0].who(0).await;
+            assert_eq!(result.is_ok(), is_served, "{result:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn behind_a_host_with_tls_a_claim_needs_a_certificate_or_the_word_of_the_user() {
+    let [first, second] = [1, 2].map(|node| certify(node, IsCa::NoCa, None));
+    for (trusts, layer, is_served) in [
+        (false, None, false),
+        (true, None, true),
+        (false, Some(GrpcPeer::new(None)), false),
+        (false, Some(GrpcPeer::new(None).verified_as(Some(id(2)))), true),
+        (true, Some(GrpcPeer::new(None).verified_as(Some(id(3)))), false),
+    ] {
+        let (world, journal, has_layer) = (World::default(), Journal::default(), layer.is_some());
+        let server = if trusts { members_only(&journal).trust_claimed_ids() } else { members_only(&journal) };
+        let service =
+            InterceptedService::new(server.mount().unwrap(), move |mut request: tonic::Request<()>| {
+                layer.clone().and_then(|peer| request.extensions_mut().insert(peer));
+                Ok(request)
+            });
+        tokio::spawn(
+            host(&first, &second)
+                .add_service(service)
+                .serve_with_incoming(world.listen_for_tonic(&address(1))),
+        );
+        let anonymous = claiming(2, world.dialler().tls(ClientTls::from_ca_pem(first.pem()).unwrap()));
+        if is_served {
+            assert_served(&anonymous, &journal).await;
+        } else {
+            assert_refused(&anonymous, &journal, "claims to be node 2").await;
+        }
+        if !has_layer {
+            assert_served(&claiming(2, world.dialler().tls(client(&first.pem(), &second))), &journal).await;
+        }
+    }
+}
+
+/// Client settings that trust `server`, show the certificate of `shown`, and sign with the key of `signer`.
+fn rustls_client(server: &Certified, shown: &Certified, signer: &Certified) -> ClientConfig {
+    let mut roots = RootCertStore::empty();
+    roots.add(server.der().clone()).unwrap();
+    let mut config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+    config.client_auth_cert_resolver = resolver(shown, signer);
+    config
+}
+
+fn resolver(shown: &Certified, signer: &Certified) -> Arc<SingleCertAndKey> {
+    let loader = key(1).server_config().crypto_provider().key_provider;
+    let signer = loader.load_private_key(signer.key().serialize_der().try_into().unwrap()).unwrap();
+    Arc::new(CertifiedKey::new(vec![shown.der().clone()], signer).into())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_copied_certificate_proves_nothing_without_its_private_key() {
+    let [first, second, thief] = [1, 2, 9].map(|node| certify(node, IsCa::NoCa, None));
+    let keys =
+        [(1, &first), (2, &second)].map(|(node, own)| (node, PublicKey::from_bytes(own.der()).unwrap()));
+    let keys = PinnedKeys::new(keys).unwrap();
+    let own = PrivateKey::from_bytes(second.key().serialize_der()).unwrap();
+    let identify = |keys: PinnedKeys| move |shown: &PeerCertificates| keys.node_id(&shown.public_key()?);
+    let custom =
+        |signer| ClientTls::from_rustls(rustls_client(&first, &second, signer), identify(keys.clone()));
+    let misled = ClientTls::from_rustls(rustls_client(&first, &second, &second), |_| Some(id(3)));
+    for (server_signer, tls, refusal) in [
+        (&first, ClientTls::pinned(&own, &keys), None),
+        (&first, custom(&second), None),
+        (&thief, ClientTls::pinned(&own, &keys), Some("BadSignature")),
+        (&first, custom(&thief), Some("rejected this client's certificate")),
+        (&first, misled, Some("expected node 1, but the server was verified as node 3")),
+        (&first, ClientTls::pinned_anonymous(&keys), Some("has shown no certificate")),
+    ] {
+        let (world, journal, mut config) = (World::default(), Journal::default(), key(1).server_config());
+        config.cert_resolver = resolver(&first, server_signer);
+        let server = members_only(&journal).tls(ServerTls::from_rustls(config, identify(keys.clone())));
+        tokio::spawn(server.serve_with_incoming(world.network.listen(address(1))));
+        let nodes = claiming(2, world.dialler().tls(tls));
+        match refusal {
+            Some(reason) => assert_refused(&nodes, &journal, reason).await,
+            None => assert_served(&nodes, &journal).await,
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn with_pinned_keys_the_names_in_a_certificate_do_not_count() {
+    let (world, journal) = (World::default(), Journal::default());
+    let [first, stranger] = [1, 2].map(|node| certify(node, IsCa::NoCa, None));
+    let tls = ServerTls::pinned(&key(1), &PinnedKeys::new([(2, public(2))]).unwrap());
+    let mounted = members_only(&journal).tls(tls).allow_anonymous_clients().mount().unwrap();
+    tokio::spawn(
+        host(&first, &stranger).add_service(mounted).serve_with_incoming(world.listen_for_tonic(&address(1))),
+    );
+    let nodes = claiming(0, world.dialler().tls(client(&first.pem(), &stranger)));
+    assert_says(nodes.nodes()[0].who(0).await.unwrap_err(), "only: no names");
+}
+
+/// A transport that verifies each server as this node.
+struct Verifying(Network, NodeId);
+
+impl Connector for Verifying {
+    fn connect(&self, address: Arc<str>) -> BoxFuture<'static, io::Result<BoxedIo>> {
+        self.0.connect(address)
+    }
+
+    fn connect_verified(
+        &self,
+        address: Arc<str>,
+    ) -> BoxFuture<'static, io::Result<(BoxedIo, Option<NodeId>)>> {
+        let node = self.1;
+        self.connect(address).map_ok(move |io| (io, Some(node))).boxed()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_transport_says_whom_it_has_verified() {
+    for (server, caller, refusal) in [
+        (1, 2, None),
+        (3, 2, Some("the server was verified as node 3")),
+        (1, 3, Some("only: the identity of node 3")),
+        (1, 0, Some("claims to be node 2")),
+    ] {
+        let (world, journal) = (World::default(), Journal::default());
+        let incoming = world.network.listen(address(1)).map_ok(move |io| io.verified_as(NodeId::new(caller)));
+        tokio::spawn(members_only(&journal).serve_with_incoming(incoming));
+        let nodes = claiming(2, world.dialler().connector(Verifying(world.network.clone(), id(server))));
+        match refusal {
+            Some(reason) => assert_refused(&nodes, &journal, reason).await,
+            None => assert_served(&nodes, &journal).await,
+        }
+    }
+}

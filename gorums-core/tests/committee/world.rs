@@ -1,0 +1,124 @@
+//! Members with pinned keys on a network in memory.
+
+use std::io;
+
+use futures_util::{Stream, TryStreamExt};
+use gorums::testing::Network;
+use gorums::{
+    Committee, Configuration, ConfigurationBuilder, MembersOnly, Node, NodeId, PrivateKey, PublicKey, Server,
+    ServerBuilder, System,
+};
+use tokio::io::{DuplexStream, copy_bidirectional, duplex};
+
+use crate::SECOND;
+use crate::service::{CallsServer, Journal};
+
+pub fn id(number: u32) -> NodeId {
+    NodeId::new(number).unwrap()
+}
+
+pub fn key(seed: u32) -> PrivateKey {
+    PrivateKey::ed25519([seed as u8; 32])
+}
+
+pub fn public(seed: u32) -> PublicKey {
+    key(seed).public_key()
+}
+
+pub fn address(id: u32) -> String {
+    format!("node{id}:1")
+}
+
+pub fn committee(ids: &[u32]) -> Committee {
+    Committee::new(ids.iter().map(|&id| (id, address(id), public(id)))).unwrap()
+}
+
+pub fn ids(nodes: &Configuration) -> Vec<u32> {
+    nodes.node_ids().map(NodeId::get).collect()
+}
+
+/// Lets a second of virtual time pass.
+pub async fn settle() {
+    tokio::time::sleep(SECOND).await;
+}
+
+#[derive(Default)]
+pub struct World {
+    pub network: Network,
+    pub is_mounted: bool,
+}
+
+pub struct Member {
+    pub system: System,
+    pub journal: Journal,
+}
+
+impl World {
+    pub fn own_and_mounted() -> [Self; 2] {
+        [false, true].map(|is_mounted| Self { is_mounted, ..Self::default() })
+    }
+
+    pub fn dialler(&self) -> ConfigurationBuilder {
+        Configuration::builder().connector(self.network.clone()).jitter_seed(1)
+    }
+
+    /// Starts the member that has the key of this seed.
+    pub fn start(&self, seed: u32, committee: &Committee) -> Member {
+        self.start_with(key(seed), committee, Server::builder())
+    }
+
+    pub fn start_with(&self, key: PrivateKey, committee: &Committee, server: ServerBuilder) -> Member {
+        let address = committee.address(committee.node_id(&key.public_key()).unwrap()).unwrap();
+        let builder = System::builder().committee(committee).server(server).configuration(self.dialler());
+        let bound = if self.is_mounted {
+            let incoming = key.tls_incoming(self.listen_for_tonic(address));
+            let (bound, mounted) = builder.key(key).mount().unwrap();
+            tokio::spawn(
+                tonic::transport::Server::builder().add_service(mounted).serve_with_incoming(incoming),
+            );
+            bound
+        } else {
+            builder.key(key).with_incoming(self.network.listen(address)).unwrap()
+        };
+        let journal = Journal::default();
+        Member { system: bound.add_service(CallsServer::new(journal.clone())).serve(), journal }
+    }
+
+    pub fn listen_for_tonic(&self, address: &str) -> impl Stream<Item = io::Result<DuplexStream>> + use<> {
+        self.network.listen(address).map_ok(|incoming| {
+            let (mut near, far) = duplex(64 << 10);
+            tokio::spawn(async move { copy_bidirectional(&mut incoming.into_io(), &mut near).await });
+            far
+        })
+    }
+}
+
+impl Member {
+    pub fn to(&self, id: u32) -> Configuration {
+        self.system.configuration().select([id]).unwrap()
+    }
+
+    pub fn node(&self, id: u32) -> Node {
+        self.to(id).nodes()[0].clone()
+    }
+
+    /// The member, over the connection that it has opened.
+    pub fn back_to(&self, id: u32) -> Configuration {
+        self.system.peers().select([id]).unwrap()
+    }
+}
+
+/// The server of node 1, whose service is for the members 1 to 3.
+pub fn members_only(journal: &Journal) -> ServerBuilder {
+    Server::builder()
+        .membership(1, [1, 2, 3])
+        .unwrap()
+        .add_service(MembersOnly(CallsServer::new(journal.clone())))
+}
+
+/// A configuration of node 1, whose client says that it is node `claim`.
+pub fn claiming(claim: u32, dialler: ConfigurationBuilder) -> Configuration {
+    let mut metadata = gorums::MetadataMap::new();
+    metadata.insert(gorums::wire::NODE_ID, claim.into());
+    dialler.metadata(metadata).node(1, address(1)).connect_lazy().unwrap()
+}
