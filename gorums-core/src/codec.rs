@@ -1,8 +1,17 @@
 //! How messages of one type are encoded, and how they are passed on within a process.
 
+#[cfg(feature = "cbor")]
+pub(crate) mod cbor;
+#[cfg(any(feature = "cbor", feature = "postcard"))]
+mod checked;
+pub(crate) mod custom;
+#[cfg(any(feature = "cbor", feature = "postcard"))]
+mod limited;
 pub(crate) mod payload;
 #[cfg(feature = "postcard")]
 mod postcard;
+#[cfg(feature = "zstd")]
+pub(crate) mod zstd;
 
 use bytes::{Bytes, BytesMut};
 use prost::Message;
@@ -27,7 +36,7 @@ impl MessageError {
 }
 
 #[cfg(feature = "postcard")]
-pub use self::postcard::postcard;
+pub use self::postcard::{Postcard, postcard};
 
 /// What can be a message of a service by default.
 #[diagnostic::on_unimplemented(
@@ -43,13 +52,13 @@ pub trait ProstMessage: Message + Default + Clone + 'static {}
 impl<T: Message + Default + Clone + 'static> ProstMessage for T {}
 
 /// The codec of a protobuf message. This is a separate function so that compiler errors point at the type.
-pub const fn prost<T: ProstMessage>() -> Codec<T> {
-    Codec::PROST
+pub const fn prost<T: ProstMessage>() -> Format<T> {
+    Format::PROST
 }
 
 /// How messages of one type are encoded, and how they are passed on within a process.
 #[allow(missing_debug_implementations, reason = "only generated code can name it")]
-pub struct Codec<T: 'static> {
+pub struct Format<T: 'static> {
     pub(crate) encoding: Encoding<T>,
     pub(crate) open: fn(Payload) -> Result<T, MessageError>,
     pub(crate) copy: fn(&T) -> T,
@@ -64,7 +73,6 @@ pub(crate) enum Encoding<T: 'static> {
     Measured { len: fn(&T) -> usize, encode: fn(&T, &mut BytesMut) },
     /// Encoding runs code of the user, which may fail, or give another result the second time. So it is done
     /// once, before anything else, and the bytes are sent. `len` is for a message that stays in the process.
-    #[cfg_attr(not(feature = "postcard"), allow(dead_code, reason = "prost is measured"))]
     Whole { len: fn(&T) -> Result<usize, MessageError>, encode: fn(&T) -> Result<Bytes, MessageError> },
 }
 
@@ -74,7 +82,7 @@ pub(crate) enum Writable<'a, T> {
     Encoded(Bytes),
 }
 
-impl<T> Codec<T> {
+impl<T> Format<T> {
     /// The length of the message, if it can be encoded.
     pub(crate) fn len(&self, message: &T) -> Result<usize, MessageError> {
         match self.encoding {
@@ -122,7 +130,7 @@ impl<T> Writable<'_, T> {
     }
 }
 
-impl<T: Message + Default + Clone + 'static> Codec<T> {
+impl<T: Message + Default + Clone + 'static> Format<T> {
     pub(crate) const PROST: Self = Self {
         encoding: Encoding::Measured {
             len: T::encoded_len,
@@ -138,13 +146,13 @@ impl<T: Message + Default + Clone + 'static> Codec<T> {
 }
 
 /// The codec of `()`, which has no bytes in any encoding.
-pub(crate) static NOTHING: Codec<()> = Codec::PROST;
+pub(crate) static NOTHING: Format<()> = Format::PROST;
 
 /// The payload of the request that opens an upload. It is not valid protobuf, so a node whose method takes a single
 /// request refuses it.
 const OPENING: &[u8] = b"\x07gorums.Upload";
 
-impl Codec<()> {
+impl Format<()> {
     pub(crate) const OPENING: Self = Self {
         encoding: Encoding::Measured {
             len: |()| OPENING.len(),

@@ -6,6 +6,11 @@ pub use crate::call::{
     Multicast, QuorumCall, QuorumUpload, RequestStream, Rpc, StreamingCall, Undecided, Unicast, Upload,
 };
 #[cfg(feature = "postcard")]
+pub use crate::codec::Postcard;
+#[cfg(feature = "cbor")]
+pub use crate::codec::cbor::Cbor;
+pub use crate::codec::custom::{Prost, custom};
+#[cfg(feature = "postcard")]
 pub use crate::codec::postcard;
 pub use crate::codec::prost;
 pub use crate::configuration::{NodeTarget, QuorumTarget};

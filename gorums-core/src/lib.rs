@@ -48,6 +48,13 @@ pub use crate::call::{
     Undecided, Unicast, Upload, UploadItem,
 };
 pub use crate::codec::MessageError;
+#[cfg(feature = "postcard")]
+pub use crate::codec::Postcard;
+#[cfg(feature = "cbor")]
+pub use crate::codec::cbor::Cbor;
+pub use crate::codec::custom::{Codec, CodecError, Prost};
+#[cfg(feature = "zstd")]
+pub use crate::codec::zstd::Zstd;
 pub use crate::compat::*;
 pub use crate::configuration::{
     Committee, Configuration, ConfigurationBuilder, ConfigurationExt, ConfigurationStats, NodeReport,

@@ -4,7 +4,8 @@ use prost::Message;
 #[cfg(feature = "postcard")]
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::codec::Codec;
+use crate::codec::Format;
+use crate::codec::custom::{Codec, custom};
 
 /// How a method is called.
 ///
@@ -54,8 +55,8 @@ pub struct Method<Req: 'static, Resp: 'static> {
     call_type: CallType,
     idempotent: bool,
     concurrent: bool,
-    pub(crate) request: Codec<Req>,
-    pub(crate) response: Codec<Resp>,
+    pub(crate) request: Format<Req>,
+    pub(crate) response: Format<Resp>,
 }
 
 impl<Req, Resp> Method<Req, Resp>
@@ -66,7 +67,7 @@ where
     /// Describes a method whose messages are protobuf messages. `name` is the full name, such as
     /// `storage.Storage.ReadQC`.
     pub const fn prost(name: &'static str, call_type: CallType) -> Self {
-        Self::with_codecs(name, call_type, Codec::PROST, Codec::PROST)
+        Self::with_codecs(name, call_type, Format::PROST, Format::PROST)
     }
 }
 
@@ -84,18 +85,28 @@ where
     /// a reply cannot be encoded, the call fails with the status `INTERNAL`. Messages with too many or too few bytes
     /// are not decoded.
     pub const fn postcard(name: &'static str, call_type: CallType) -> Self {
-        Self::with_codecs(name, call_type, Codec::POSTCARD, Codec::POSTCARD)
+        Self::with_codecs(name, call_type, Format::POSTCARD, Format::POSTCARD)
     }
 }
 
 impl<Req, Resp> Method<Req, Resp> {
+    /// Describes a method whose messages the [`Codec`] `C` encodes. `name` is the full name, such as
+    /// `storage.Storage.ReadQC`.
+    pub const fn with_codec<C: Codec<Req> + Codec<Resp>>(name: &'static str, call_type: CallType) -> Self
+    where
+        Req: Clone + Send + Sync,
+        Resp: Clone + Send + Sync,
+    {
+        Self::with_codecs(name, call_type, custom::<C, Req>(), custom::<C, Resp>())
+    }
+
     /// Describes a method with these codecs.
     #[doc(hidden)]
     pub const fn with_codecs(
         name: &'static str,
         call_type: CallType,
-        request: Codec<Req>,
-        response: Codec<Resp>,
+        request: Format<Req>,
+        response: Format<Resp>,
     ) -> Self {
         Self { name, call_type, idempotent: false, concurrent: false, request, response }
     }
@@ -151,19 +162,29 @@ impl_debug! {
 pub struct UploadMethod<Req: 'static, Resp: 'static> {
     /// The call that starts the handler.
     pub(crate) opening: Method<(), Resp>,
-    pub(crate) request: Codec<Req>,
+    pub(crate) request: Format<Req>,
 }
 
 impl<Req, Resp> UploadMethod<Req, Resp> {
+    /// Describes a method whose messages the [`Codec`] `C` encodes. `name` is the full name, such as
+    /// `storage.Storage.Restore`.
+    pub const fn with_codec<C: Codec<Req> + Codec<Resp>>(name: &'static str, call_type: CallType) -> Self
+    where
+        Req: Clone + Send + Sync,
+        Resp: Clone + Send + Sync,
+    {
+        Self::with_codecs(name, call_type, custom::<C, Req>(), custom::<C, Resp>())
+    }
+
     /// Describes a method with these codecs.
     #[doc(hidden)]
     pub const fn with_codecs(
         name: &'static str,
         call_type: CallType,
-        request: Codec<Req>,
-        response: Codec<Resp>,
+        request: Format<Req>,
+        response: Format<Resp>,
     ) -> Self {
-        Self { opening: Method::with_codecs(name, call_type, Codec::OPENING, response), request }
+        Self { opening: Method::with_codecs(name, call_type, Format::OPENING, response), request }
     }
 
     /// Lets the next request start as soon as a handler of this method has, and not only when it begins to read.

@@ -8,6 +8,8 @@ mod methods;
 mod mock;
 mod server;
 
+use std::collections::BTreeMap;
+
 use proc_macro2::{Ident, TokenStream};
 use quote::quote;
 
@@ -31,8 +33,16 @@ impl Default for Options {
 
 /// The code of a service, which [`validate`](crate::validate) found nothing wrong with.
 pub fn service(service: &Service, options: Options) -> TokenStream {
+    service_with_codecs(service, options, &Codecs::new())
+}
+
+/// Types that implement `gorums::Codec`, by the full name of the method that uses each.
+pub type Codecs = BTreeMap<String, TokenStream>;
+
+/// Like [`service`], but the methods in `codecs` do not use the codec of the service.
+pub fn service_with_codecs(service: &Service, options: Options, codecs: &Codecs) -> TokenStream {
     let server = options.server.then(|| server::items(service));
-    let methods = methods::items(service);
+    let methods = methods::items(service, codecs);
     let clients = options.client.then(|| client::items(service));
     let mock = service.mock.as_ref().map(|condition| mock::items(service, options, condition));
     quote!(#server #methods #clients #mock)

@@ -7,7 +7,7 @@ use syn::ext::IdentExt;
 use syn::parse::{Parse, ParseStream, Parser};
 use syn::punctuated::Punctuated;
 use syn::token::Paren;
-use syn::{Ident, LitStr, Path, Token, parenthesized};
+use syn::{Ident, LitStr, Path, Token, Type, parenthesized};
 
 use crate::errors::Errors;
 
@@ -16,7 +16,7 @@ pub(crate) struct Arguments {
     pub(crate) package: String,
     /// The path of the runtime.
     pub(crate) runtime: TokenStream,
-    pub(crate) codec: Codec,
+    pub(crate) codec: CodecChoice,
     /// When there is a mock, as in `#[cfg(..)]`.
     pub(crate) mock: Option<TokenStream>,
 }
@@ -31,9 +31,7 @@ impl Arguments {
             let result = match (name.as_str(), value) {
                 ("package", Value::Text(value)) => set_once(&mut package, &key, || package_name(&value)),
                 ("crate", Value::Text(value)) => set_once(&mut runtime, &key, || crate_path(&value)),
-                ("codec", Value::Text(value)) => {
-                    set_once(&mut chosen, &key, || codec(&value, cfg!(feature = "postcard")))
-                }
+                ("codec", value) => set_once(&mut chosen, &key, || CodecChoice::parse(&key, value)),
                 ("mock", Value::None) => set_once(&mut mock, &key, || Ok(quote!(test))),
                 ("mock", Value::List(condition)) if !condition.is_empty() => {
                     set_once(&mut mock, &key, || Ok(condition))
@@ -42,7 +40,7 @@ impl Arguments {
                     let help = "write `mock`, for tests of this crate, or `mock(..)` with a condition as in `#[cfg(..)]`";
                     Err(syn::Error::new_spanned(&key, help))
                 }
-                ("package" | "crate" | "codec", _) => Err(no_value(&key)),
+                ("package" | "crate", _) => Err(no_value(&key)),
                 _ => {
                     let help = "use `package`, `crate`, `codec` or `mock`";
                     Err(syn::Error::new_spanned(&key, format!("unknown argument `{key}`; {help}")))
@@ -53,8 +51,41 @@ impl Arguments {
         Self {
             package: package.unwrap_or_default(),
             runtime: runtime.unwrap_or_else(|| quote!(::gorums)),
-            codec: chosen.unwrap_or_default(),
+            codec: chosen.unwrap_or(CodecChoice::Builtin(Codec::Prost)),
             mock,
+        }
+    }
+}
+
+/// The value of `codec = ..`, on a service or a method.
+pub(crate) enum CodecChoice {
+    Builtin(Codec),
+    Cbor,
+    Type(TokenStream),
+}
+
+impl CodecChoice {
+    pub(crate) fn parse(key: &Ident, value: Value) -> syn::Result<Self> {
+        match value {
+            Value::Text(name) if name.value() == "cbor" => Ok(Self::Cbor),
+            Value::Text(name) => codec(&name, cfg!(feature = "postcard")).map(Self::Builtin),
+            Value::Type(codec) => Ok(Self::Type(codec)),
+            Value::None | Value::List(_) => Err(no_value(key)),
+        }
+    }
+
+    /// The codec, if the model of a service can name it.
+    pub(crate) fn builtin(&self) -> Option<Codec> {
+        if let Self::Builtin(codec) = self { Some(*codec) } else { None }
+    }
+
+    /// The type that implements `gorums::Codec`.
+    pub(crate) fn to_type(&self, runtime: &TokenStream) -> TokenStream {
+        match self {
+            Self::Builtin(Codec::Postcard) => quote!(#runtime::codegen::Postcard),
+            Self::Builtin(_) => quote!(#runtime::codegen::Prost),
+            Self::Cbor => quote!(#runtime::codegen::Cbor),
+            Self::Type(codec) => codec.clone(),
         }
     }
 }
@@ -78,7 +109,7 @@ pub(crate) fn is_proto_name(name: &str) -> bool {
     starts_well && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
 }
 
-/// `key`, `key = "value"` or `key(..)`
+/// `key`, `key = "value"`, `codec = Type` or `key(..)`
 pub(crate) struct Argument {
     pub(crate) key: Ident,
     pub(crate) value: Value,
@@ -87,6 +118,7 @@ pub(crate) struct Argument {
 pub(crate) enum Value {
     None,
     Text(LitStr),
+    Type(TokenStream),
     List(TokenStream),
 }
 
@@ -101,6 +133,9 @@ impl Parse for Argument {
         let value = match input.parse::<Option<Token![=]>>()? {
             None => Value::None,
             Some(_) if input.is_empty() => return Err(no_value(&key)),
+            Some(_) if key == "codec" && !input.peek(LitStr) => {
+                Value::Type(input.parse::<Type>()?.into_token_stream())
+            }
             Some(_) => Value::Text(input.parse()?),
         };
         Ok(Self { key, value })
@@ -135,6 +170,8 @@ pub(crate) fn codec(value: &LitStr, postcard: bool) -> syn::Result<Codec> {
              `features = [\"postcard\"]` to it in Cargo.toml"
                 .to_owned(),
         ),
-        other => error(format!("unknown codec `{other}`; use `prost` or `postcard`")),
+        other => error(format!(
+            "unknown codec `{other}`; use `\"prost\"`, `\"postcard\"`, `\"cbor\"`, or, without quotes, a type that implements `gorums::Codec`"
+        )),
     }
 }

@@ -7,7 +7,7 @@ use syn::parse::Parser;
 use syn::punctuated::Punctuated;
 use syn::{Attribute, Expr, ExprLit, Ident, Lit, LitStr, Meta, Token};
 
-use crate::arguments::{Argument, Value, is_proto_name, set_once};
+use crate::arguments::{Argument, CodecChoice, Value, is_proto_name, set_once};
 use crate::errors::Errors;
 
 /// The attributes that go on to the generated code.
@@ -23,6 +23,7 @@ pub(crate) struct OfMethod {
     pub(crate) call_type: CallType,
     pub(crate) idempotent: bool,
     pub(crate) concurrent: bool,
+    pub(crate) codec: Option<CodecChoice>,
     pub(crate) name: Option<String>,
 }
 
@@ -78,6 +79,7 @@ pub(crate) fn of_method(attributes: &[Attribute], errors: &mut Errors) -> OfMeth
         call_type,
         idempotent: arguments.idempotent.is_some(),
         concurrent: arguments.concurrent.is_some(),
+        codec: arguments.codec,
         name: arguments.name,
     }
 }
@@ -150,13 +152,14 @@ impl CallAttribute {
     }
 }
 
-/// `(stream, upload, idempotent, concurrent, name = "..")`
+/// `(stream, upload, idempotent, concurrent, codec = .., name = "..")`
 #[derive(Default)]
 struct Arguments {
     stream: Option<()>,
     upload: Option<()>,
     idempotent: Option<()>,
     concurrent: Option<()>,
+    codec: Option<CodecChoice>,
     name: Option<String>,
 }
 
@@ -180,9 +183,11 @@ impl Arguments {
                 ("upload", Value::None) => set_once(&mut arguments.upload, &key, || Ok(())),
                 ("idempotent", Value::None) => set_once(&mut arguments.idempotent, &key, || Ok(())),
                 ("concurrent", Value::None) => set_once(&mut arguments.concurrent, &key, || Ok(())),
+                ("codec", value) => set_once(&mut arguments.codec, &key, || CodecChoice::parse(&key, value)),
                 ("name", Value::Text(name)) => set_once(&mut arguments.name, &key, || wire_name(&name)),
                 _ => {
-                    let help = "use `stream`, `upload`, `idempotent`, `concurrent` or `name = \"..\"`";
+                    let help =
+                        "use `stream`, `upload`, `idempotent`, `concurrent`, `codec = ..` or `name = \"..\"`";
                     Err(syn::Error::new_spanned(&key, format!("unknown option `{key}`; {help}")))
                 }
             };

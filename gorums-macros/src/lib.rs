@@ -37,7 +37,7 @@ fn expand(arguments: TokenStream, item: TokenStream, testing: bool) -> syn::Resu
     if let Some(services) = conditions::split(&arguments, &item)? {
         return Ok(services);
     }
-    let Parsed { mut service, type_checks, builtin } = parse::service(arguments, item)?;
+    let Parsed { mut service, codecs, type_checks, builtin } = parse::service(arguments, item)?;
     let no_mock = if testing { None } else { service.mock.take().as_ref().map(needs_testing) };
     let options = Options::default();
     let types = message_names(&service);
@@ -46,7 +46,7 @@ fn expand(arguments: TokenStream, item: TokenStream, testing: bool) -> syn::Resu
     for mistake in mistakes {
         errors.push(syn::Error::new(mistake.span, mistake.message()));
     }
-    let mut code = emit::service(&service, options);
+    let mut code = emit::service_with_codecs(&service, options, &codecs);
     code.extend(type_checks);
     let mut code = builtin.apply(&service, errors.or(code)?)?;
     code.extend(no_mock);

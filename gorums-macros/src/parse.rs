@@ -1,6 +1,7 @@
 //! Reads a trait into the model.
 
-use gorums_gen::model::{Codec, Method, Service};
+use gorums_gen::emit::Codecs;
+use gorums_gen::model::{Method, Service};
 use heck::ToUpperCamelCase;
 use proc_macro2::TokenStream;
 use quote::ToTokens;
@@ -17,6 +18,7 @@ use crate::type_check;
 /// A service, and code that checks the types that the user wrote.
 pub(crate) struct Parsed {
     pub(crate) service: Service,
+    pub(crate) codecs: Codecs,
     pub(crate) type_checks: TokenStream,
     pub(crate) builtin: Builtin,
 }
@@ -32,12 +34,14 @@ pub(crate) fn service(arguments: TokenStream, item: TokenStream) -> syn::Result<
     plain_trait(&item, &mut errors);
     let common = attributes::of_service(&item.attrs, &mut errors);
     let mut methods = Vec::new();
+    let mut codecs = Vec::new();
     let mut signatures = Vec::new();
     for item in &item.items {
         match item {
             TraitItem::Fn(function) => {
-                if let Some((method, signature)) = method(function, arguments.codec, &mut errors) {
+                if let Some((method, signature, codec)) = method(function, &arguments, &mut errors) {
                     methods.push(method);
+                    codecs.push(codec);
                     signatures.push(signature);
                 }
             }
@@ -53,13 +57,15 @@ pub(crate) fn service(arguments: TokenStream, item: TokenStream) -> syn::Result<
         deprecated: common.deprecated,
         visibility: item.vis.to_token_stream(),
         runtime: arguments.runtime,
-        codec: arguments.codec,
+        codec: arguments.codec.builtin().unwrap_or_default(),
         mock: arguments.mock,
         place: name,
         methods,
         ident: item.ident,
     };
-    errors.or(Parsed { service, type_checks, builtin })
+    let codecs = service.methods.iter().zip(codecs);
+    let codecs = codecs.filter_map(|(method, codec)| Some((service.wire_name(method), codec?))).collect();
+    errors.or(Parsed { service, codecs, type_checks, builtin })
 }
 
 /// Rejects what a trait may have and a service may not.
@@ -82,11 +88,18 @@ fn plain_trait(item: &ItemTrait, errors: &mut Errors) {
     }
 }
 
-fn method(function: &TraitItemFn, codec: Codec, errors: &mut Errors) -> Option<(Method, Signature)> {
+/// Also returns the type of the method's codec, unless that is the built-in codec of the service.
+fn method(
+    function: &TraitItemFn,
+    service: &Arguments,
+    errors: &mut Errors,
+) -> Option<(Method, Signature, Option<TokenStream>)> {
     let attributes = attributes::of_method(&function.attrs, errors);
     if let Some(body) = &function.default {
         errors.at(body, "a method of a service has no body; the implementation has it");
     }
+    let codec = attributes.codec.as_ref().unwrap_or(&service.codec);
+    let is_custom = codec.builtin() != Some(service.codec.builtin().unwrap_or_default());
     let signature = Signature::parse(&function.sig, attributes.call_type, codec, errors)?;
     let ident = function.sig.ident.clone();
     let written_name = ident.to_string();
@@ -113,7 +126,7 @@ fn method(function: &TraitItemFn, codec: Codec, errors: &mut Errors) -> Option<(
         response: signature.response.to_token_stream(),
         ident,
     };
-    Some((method, signature))
+    Some((method, signature, is_custom.then(|| codec.to_type(&service.runtime))))
 }
 
 /// The name of the service on the wire.

@@ -8,6 +8,7 @@ use syn::{
     parse_quote,
 };
 
+use crate::arguments::CodecChoice;
 use crate::errors::Errors;
 
 /// The types of a method, as the user wrote them.
@@ -30,7 +31,7 @@ impl Signature {
     pub(crate) fn parse(
         syntax: &Syntax,
         call_type: CallType,
-        codec: Codec,
+        codec: &CodecChoice,
         errors: &mut Errors,
     ) -> Option<Self> {
         if is_rewritten(syntax) {
@@ -147,13 +148,13 @@ fn context(input: &syn::PatType, errors: &mut Errors) -> Option<Type> {
     Some((*input.ty).clone())
 }
 
-fn request(input: &syn::PatType, codec: Codec, errors: &mut Errors) -> Option<Type> {
+fn request(input: &syn::PatType, codec: &CodecChoice, errors: &mut Errors) -> Option<Type> {
     check_pattern(input, errors);
     check_message(&input.ty, "request", codec, errors)
 }
 
 /// `requests: Requests<Request>`: the type of the requests.
-fn uploaded(input: &syn::PatType, codec: Codec, errors: &mut Errors) -> Option<Type> {
+fn uploaded(input: &syn::PatType, codec: &CodecChoice, errors: &mut Errors) -> Option<Type> {
     check_pattern(input, errors);
     let segment = last_segment(&input.ty).filter(|segment| segment.ident == "Requests");
     let arguments = segment.map(type_arguments).unwrap_or_default();
@@ -165,7 +166,7 @@ fn uploaded(input: &syn::PatType, codec: Codec, errors: &mut Errors) -> Option<T
 }
 
 /// `updates: Updates<Response>`: the type of the replies, and the whole.
-fn updates(input: &syn::PatType, codec: Codec, errors: &mut Errors) -> Option<(Type, Type)> {
+fn updates(input: &syn::PatType, codec: &CodecChoice, errors: &mut Errors) -> Option<(Type, Type)> {
     check_pattern(input, errors);
     let segment = last_segment(&input.ty).filter(|segment| segment.ident == "Updates");
     let arguments = segment.map(type_arguments).unwrap_or_default();
@@ -178,7 +179,7 @@ fn updates(input: &syn::PatType, codec: Codec, errors: &mut Errors) -> Option<(T
 }
 
 /// The type of the reply. That of a streaming method is elsewhere; here, it is `()`.
-fn response(syntax: &Syntax, call_type: CallType, codec: Codec, errors: &mut Errors) -> Option<Type> {
+fn response(syntax: &Syntax, call_type: CallType, codec: &CodecChoice, errors: &mut Errors) -> Option<Type> {
     let streaming = call_type == CallType::StreamingQuorumCall;
     let output = match &syntax.output {
         ReturnType::Default => None,
@@ -221,15 +222,15 @@ fn response(syntax: &Syntax, call_type: CallType, codec: Codec, errors: &mut Err
     Some(response)
 }
 
-/// Messages are owned, and have a name, or are made of what has, if serde encodes them.
-fn check_message(ty: &Type, what: &str, codec: Codec, errors: &mut Errors) -> Option<Type> {
-    let (serde, ty) = (codec == Codec::Postcard, ungrouped(ty));
+/// Messages are owned, and have a name, or are made of what has, unless prost encodes them.
+fn check_message(ty: &Type, what: &str, codec: &CodecChoice, errors: &mut Errors) -> Option<Type> {
+    let (allows_tuples, ty) = (codec.builtin() != Some(Codec::Prost), ungrouped(ty));
     match ty {
         Type::Reference(_) => {
             errors.at(ty, format!("a {what} must own its data; remove the `&`"));
         }
         Type::Path(_) | Type::Tuple(_) | Type::Array(_)
-            if serde || matches!(ty, Type::Path(_)) || is_unit(ty) =>
+            if allows_tuples || matches!(ty, Type::Path(_)) || is_unit(ty) =>
         {
             match unnamed(ty.to_token_stream()) {
                 None => return Some(ty.clone()),

@@ -17,7 +17,7 @@ use tonic::Status;
 
 use crate::call::flight::Flight;
 use crate::call::stage::WouldDecide;
-use crate::codec::Codec;
+use crate::codec::Format;
 use crate::error::{Fault, NodeErrorKind, Source};
 use crate::id::{MessageId, NodeId};
 use crate::link::budget::CHECK_INTERVAL;
@@ -35,7 +35,7 @@ pub(super) type Chunks = SyncWrapper<Box<PollChunk>>;
 type PollChunk = dyn FnMut(MessageId, &mut Context<'_>) -> Poll<Option<Result<Chunk, Source>>> + Send;
 
 pub(super) fn chunks<Req>(
-    codec: &'static Codec<Req>,
+    codec: &'static Format<Req>,
     requests: impl Stream<Item = Result<Req, Source>> + Send + 'static,
 ) -> Chunks {
     let mut requests = Box::pin(requests);

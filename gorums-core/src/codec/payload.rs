@@ -5,7 +5,7 @@ use std::fmt;
 
 use bytes::Bytes;
 
-use crate::codec::{Codec, MessageError};
+use crate::codec::{Format, MessageError};
 
 /// A request or a reply.
 pub(crate) enum Payload {
@@ -24,7 +24,7 @@ pub(crate) trait Value: Any + Send + Sync {
 /// A message, and how it is encoded.
 pub(crate) struct Typed<T: 'static> {
     pub(crate) message: T,
-    pub(crate) codec: &'static Codec<T>,
+    pub(crate) codec: &'static Format<T>,
 }
 
 impl<T: Send + Sync + 'static> Value for Typed<T> {

@@ -1,7 +1,5 @@
 //! Plain serde types, encoded with [postcard](https://postcard.jamesmunns.com/wire-format).
 
-mod limited;
-
 use std::any::type_name;
 use std::fmt::Display;
 
@@ -9,16 +7,51 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::codec::checked::{self, Layout};
+use crate::codec::custom::{Codec, CodecError};
 use crate::codec::payload::{Payload, Typed};
-use crate::codec::{Codec, Encoding, MessageError};
+use crate::codec::{Encoding, Format, MessageError, limited};
 
-impl<T: Serialize + DeserializeOwned + Clone + Send + Sync + 'static> Codec<T> {
+/// A compact [`Codec`] for serde types, with [postcard](https://postcard.jamesmunns.com/wire-format).
+///
+/// It sends no names and no types, so both ends have to use the same type: another version of it may be misread
+/// without an error. Encoding fails if `skip_serializing_if` leaves out a named field.
+#[derive(Clone, Copy, Debug)]
+pub struct Postcard;
+
+impl Layout for Postcard {
+    const SELF_DESCRIBING: bool = false;
+}
+
+impl<T: Serialize + DeserializeOwned> Codec<T> for Postcard {
+    fn encode(message: &T) -> Result<Vec<u8>, CodecError> {
+        Ok(checked::encode::<Self, _, _, _>(message, |message| postcard::to_allocvec(message))?)
+    }
+
+    /// Fails if bytes are left over: they belong to another type, or another version of it.
+    fn decode(bytes: &[u8]) -> Result<T, CodecError> {
+        let mut deserializer = postcard::Deserializer::from_bytes(bytes);
+        let message = limited::decode::<Self, _, _>(&mut deserializer, bytes.len())?;
+        match deserializer.finalize().map_err(|error| error.to_string())? {
+            [] => Ok(message),
+            rest => Err(format!("{} of {} bytes are left over", rest.len(), bytes.len()).into()),
+        }
+    }
+
+    fn encoded_len(message: &T) -> Result<usize, CodecError> {
+        Ok(checked::encode::<Self, _, _, _>(message, |message| {
+            postcard::experimental::serialized_size(message)
+        })?)
+    }
+}
+
+impl<T: Serialize + DeserializeOwned + Clone + Send + Sync + 'static> Format<T> {
     pub(crate) const POSTCARD: Self = Self {
         encoding: Encoding::Whole {
-            len: |message| postcard::experimental::serialized_size(message).map_err(error::<T>),
-            encode: |message| postcard::to_allocvec(message).map(Bytes::from).map_err(error::<T>),
+            len: |message| Postcard::encoded_len(message).map_err(error::<T>),
+            encode: |message| Postcard::encode(message).map(Bytes::from).map_err(error::<T>),
         },
-        open: |payload| payload.open(|payload| decode(&payload)),
+        open: |payload| payload.open(|payload| Postcard::decode(&payload).map_err(error::<T>)),
         copy: T::clone,
         keep: |message, codec| Payload::Value(Box::new(Typed { message, codec })),
     };
@@ -37,18 +70,8 @@ pub trait SerdeMessage: Serialize + DeserializeOwned + Clone + Send + Sync + 'st
 impl<T: Serialize + DeserializeOwned + Clone + Send + Sync + 'static> SerdeMessage for T {}
 
 /// The codec of a serde type. This is a separate function so that compiler errors point at the type.
-pub const fn postcard<T: SerdeMessage>() -> Codec<T> {
-    Codec::POSTCARD
-}
-
-/// A message that is all of `payload`: bytes that are left over are those of another type, or another version of it.
-fn decode<T: DeserializeOwned>(payload: &[u8]) -> Result<T, MessageError> {
-    let mut deserializer = postcard::Deserializer::from_bytes(payload);
-    let message = limited::decode(&mut deserializer, payload.len()).map_err(error::<T>)?;
-    match deserializer.finalize().map_err(error::<T>)? {
-        [] => Ok(message),
-        rest => Err(error::<T>(format!("{} of {} bytes are left over", rest.len(), payload.len()))),
-    }
+pub const fn postcard<T: SerdeMessage>() -> Format<T> {
+    Format::POSTCARD
 }
 
 fn error<T>(reason: impl Display) -> MessageError {

@@ -8,7 +8,7 @@ use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Status;
 
-use crate::codec::Codec;
+use crate::codec::Format;
 use crate::codec::payload::Payload;
 use crate::id::MessageId;
 use crate::link::flow::handlers::{Flow, UPLOAD_WINDOW, cancelled};
@@ -35,12 +35,12 @@ const SHUTDOWN_PATIENCE: Duration = Duration::from_secs(1);
 ///
 /// The caller sends only as fast as you read. Drop this, or return, to reply without reading the rest.
 pub struct Requests<Req: 'static> {
-    codec: &'static Codec<Req>,
+    codec: &'static Format<Req>,
     handle: FlowHandle,
 }
 
 impl<Req> Requests<Req> {
-    pub(super) fn new(codec: &'static Codec<Req>, request: &Arc<Active>) -> Self {
+    pub(super) fn new(codec: &'static Format<Req>, request: &Arc<Active>) -> Self {
         let handle = FlowHandle::open(request, true);
         handle.signal(&Signal::DataCredit(UPLOAD_WINDOW as u64));
         Self { codec, handle }

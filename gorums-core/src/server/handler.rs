@@ -13,7 +13,7 @@ use pin_project_lite::pin_project;
 use tonic::Status;
 
 use crate::codec::payload::Payload;
-use crate::codec::{Codec, NOTHING};
+use crate::codec::{Format, NOTHING};
 use crate::method::{CallType, Method, UploadMethod};
 use crate::server::context::ServerContext;
 use crate::server::flow::{Requests, ending_flow};
@@ -334,7 +334,7 @@ impl fmt::Debug for Methods {
 }
 
 #[inline]
-fn reply_once<Resp>(replier: &Replier, codec: &'static Codec<Resp>, result: Result<Resp, Status>) {
+fn reply_once<Resp>(replier: &Replier, codec: &'static Format<Resp>, result: Result<Resp, Status>) {
     match result {
         Ok(response) => drop(replier.reply(codec, response)),
         Err(status) => replier.refuse(&status),
@@ -346,7 +346,7 @@ fn start<S, Req, Resp, F, Fut>(
     method: &'static Method<Req, Resp>,
     service: &Arc<S>,
     handle: F,
-    answer: impl Fn(&Replier, &'static Codec<Resp>, Fut::Output) + Copy + Send + Sync + 'static,
+    answer: impl Fn(&Replier, &'static Format<Resp>, Fut::Output) + Copy + Send + Sync + 'static,
 ) -> Start
 where
     S: Send + Sync + 'static,

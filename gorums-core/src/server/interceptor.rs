@@ -16,7 +16,7 @@ use futures_util::future::BoxFuture;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
-use crate::codec::Codec;
+use crate::codec::Format;
 use crate::codec::payload::Payload;
 use crate::method::CallType;
 use crate::server::context::{ServerContext, Turn};
@@ -331,16 +331,16 @@ pub(crate) struct MessageType {
 }
 
 impl MessageType {
-    pub(crate) fn of<T: 'static>(codec: &'static Codec<T>) -> Self {
+    pub(crate) fn of<T: 'static>(codec: &'static Format<T>) -> Self {
         Self { name: type_name::<T>(), codec }
     }
 
     fn is<T: 'static>(self) -> bool {
-        self.codec.is::<Codec<T>>()
+        self.codec.is::<Format<T>>()
     }
 
     /// The codec, if messages are of this type.
-    fn codec<T: 'static>(self, what: &str, method: &str) -> Result<&'static Codec<T>, Status> {
+    fn codec<T: 'static>(self, what: &str, method: &str) -> Result<&'static Format<T>, Status> {
         self.codec.downcast_ref().ok_or_else(|| {
             let (name, other) = (self.name, type_name::<T>());
             Status::internal(format!("the {what} of {method} is a {name}, not a {other}"))

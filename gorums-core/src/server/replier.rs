@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use crate::codec::payload::Payload;
-use crate::codec::{Codec, MessageError};
+use crate::codec::{Format, MessageError};
 use crate::id::MessageId;
 use crate::link::entry::Incoming;
 use crate::link::handling::Handled;
@@ -68,7 +68,7 @@ impl Replier {
 
     /// Sends a reply. False if the caller waits for no more of them: it has gone, or has got an error instead.
     #[inline]
-    pub(crate) fn reply<Resp>(&self, codec: &'static Codec<Resp>, response: Resp) -> bool {
+    pub(crate) fn reply<Resp>(&self, codec: &'static Format<Resp>, response: Resp) -> bool {
         if let Some(outcome) = &self.outcome {
             let encoded = codec.encoded(&response).map_err(|error| self.unencodable(&error));
             return outcome.set(encoded).is_ok();
@@ -88,7 +88,7 @@ impl Replier {
     }
 
     /// Sends one of many replies. Returns its length, or `None` if the caller waits for no more.
-    fn update<Resp>(&self, codec: &'static Codec<Resp>, response: Resp) -> Option<usize> {
+    fn update<Resp>(&self, codec: &'static Format<Resp>, response: Resp) -> Option<usize> {
         let sent = if self.session().is_local() {
             codec.len(&response).map(|len| {
                 let update = Incoming::Update((codec.keep)(response, codec), len);
@@ -247,14 +247,14 @@ impl Replier {
 /// # Ok(()) }
 /// ```
 pub struct Updates<Resp: 'static> {
-    codec: &'static Codec<Resp>,
+    codec: &'static Format<Resp>,
     replier: Replier,
     /// Absent if the caller grants no credit.
     flow: Option<FlowHandle>,
 }
 
 impl<Resp> Updates<Resp> {
-    pub(crate) fn new(codec: &'static Codec<Resp>, replier: &Replier) -> Self {
+    pub(crate) fn new(codec: &'static Format<Resp>, replier: &Replier) -> Self {
         Self { codec, replier: replier.to_caller(), flow: FlowHandle::of_replies(&replier.request) }
     }
 

@@ -3,10 +3,10 @@
 use proc_macro2::{Ident, Span, TokenStream};
 use quote::{quote, quote_spanned};
 
-use super::{allow_lints, docs};
+use super::{Codecs, allow_lints, docs};
 use crate::model::{Codec, Method, Service};
 
-pub(super) fn items(service: &Service) -> TokenStream {
+pub(super) fn items(service: &Service, codecs: &Codecs) -> TokenStream {
     let Service { visibility, deprecated, .. } = service;
     let docs = docs(&[format!(
         " The methods of `{}`: their names on the wire and call types.",
@@ -14,7 +14,7 @@ pub(super) fn items(service: &Service) -> TokenStream {
     )]);
     let allow = allow_lints(service);
     let ident = service.methods_ident();
-    let constants = service.methods.iter().map(|method| constant(service, method));
+    let constants = service.methods.iter().map(|method| constant(service, method, codecs));
     quote! {
         #docs
         #deprecated
@@ -29,7 +29,7 @@ pub(super) fn items(service: &Service) -> TokenStream {
     }
 }
 
-fn constant(service: &Service, method: &Method) -> TokenStream {
+fn constant(service: &Service, method: &Method, codecs: &Codecs) -> TokenStream {
     let Service { runtime, .. } = service;
     let Method { request, response, deprecated, .. } = method;
     let wire_name = service.wire_name(method);
@@ -37,7 +37,10 @@ fn constant(service: &Service, method: &Method) -> TokenStream {
     let ident = method.const_ident();
     let reply = if method.call_type.is_one_way() { quote!(()) } else { quote!(#response) };
     let call_type = Ident::new(&format!("{:?}", method.call_type), Span::call_site());
-    let codecs = [request, &reply].map(|message| codec(service, message));
+    let custom = codecs.get(&wire_name);
+    // A one-way method sends no reply, so its codec need not support `()`.
+    let reply_codec = custom.filter(|_| !method.call_type.is_one_way());
+    let codecs = [codec(service, custom, request), codec(service, reply_codec, &reply)];
     let is_upload = method.call_type.is_upload();
     let facts = if is_upload { quote!(UploadMethod) } else { quote!(Method) };
     // A stream can be read only once, so an upload is never sent again.
@@ -58,7 +61,7 @@ fn constant(service: &Service, method: &Method) -> TokenStream {
 }
 
 /// The codec of a message, at the place of its type, where the compiler then says what is missing of it.
-fn codec(service: &Service, message: &TokenStream) -> TokenStream {
+fn codec(service: &Service, custom: Option<&TokenStream>, message: &TokenStream) -> TokenStream {
     let Service { runtime, codec, .. } = service;
     let codec = match codec {
         Codec::Prost => quote!(prost),
@@ -66,5 +69,8 @@ fn codec(service: &Service, message: &TokenStream) -> TokenStream {
     };
     let place = message.clone().into_iter().next().map_or_else(Span::call_site, |first| first.span());
     let place = place.resolved_at(Span::mixed_site());
+    if let Some(custom) = custom {
+        return quote_spanned!(place=> #runtime::codegen::custom::<#custom, #message>());
+    }
     quote_spanned!(place=> #runtime::codegen::#codec::<#message>())
 }

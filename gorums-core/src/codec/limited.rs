@@ -15,6 +15,8 @@ use serde::de::{
     Visitor,
 };
 
+use crate::codec::checked::Layout;
+
 /// How deeply values may be nested in each other.
 const DEPTH: u8 = 128;
 /// Elements that a message may have beyond one for each of its bytes: those that take none.
@@ -23,13 +25,13 @@ const EMPTY_ELEMENTS: usize = 1024;
 const MOST_EXPECTED: usize = 1024;
 
 /// Decodes a value within the limits for a message of this length.
-pub(super) fn decode<'de, T, D>(deserializer: D, len: usize) -> Result<T, String>
+pub(super) fn decode<'de, L: Layout, T, D>(deserializer: D, len: usize) -> Result<T, String>
 where
     T: Deserialize<'de>,
     D: Deserializer<'de>,
 {
     let elements = Cell::new(len.saturating_add(EMPTY_ELEMENTS));
-    let limits = Limits { elements, reason: RefCell::default() };
+    let limits = Limits { elements, reason: RefCell::default(), self_describing: L::SELF_DESCRIBING };
     let limited = Limited { inner: deserializer, limits: &limits, depth: DEPTH, counts: false };
     T::deserialize(limited).map_err(|reason| reason.0)
 }
@@ -38,6 +40,7 @@ where
 struct Limits {
     elements: Cell<usize>,
     reason: RefCell<Option<String>>,
+    self_describing: bool,
 }
 
 /// Why decoding failed.
@@ -115,9 +118,11 @@ impl<'l, T> Limited<'l, T> {
     }
 
     /// How many elements are to come, unless a peer may just claim it: some types make room for all of them at once. The
-    /// length of a tuple is that of its type, and some types insist on it.
+    /// length of a tuple is that of its type, and some types insist on it. In a self-describing message, every
+    /// length comes from the peer.
     fn credible(&self, elements: Option<usize>) -> Option<usize> {
-        elements.filter(|&elements| !self.counts || elements <= MOST_EXPECTED)
+        let is_claimed = self.counts || self.limits.self_describing;
+        elements.filter(|&elements| !is_claimed || elements <= MOST_EXPECTED)
     }
 }
 
@@ -157,7 +162,8 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Limited<'_, D> {
     }
 
     fn is_human_readable(&self) -> bool {
-        self.inner.is_human_readable()
+        // As in `Checked`, which wrote the value.
+        self.limits.self_describing
     }
 }
 

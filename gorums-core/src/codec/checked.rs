@@ -1,0 +1,194 @@
+//! Wraps a serializer, to refuse values that the receiver would read as other values.
+
+use std::cell::Cell;
+use std::fmt::Display;
+use std::marker::PhantomData;
+
+use serde::ser::{
+    Error, Serialize, SerializeMap, SerializeSeq, SerializeStruct, SerializeStructVariant, SerializeTuple,
+    SerializeTupleStruct, SerializeTupleVariant, Serializer,
+};
+
+/// How a serde codec lays out its values.
+pub(super) trait Layout {
+    /// True if fields have names and `Some(x)` is written as `x`, as in CBOR. False if only positions count, as in postcard.
+    const SELF_DESCRIBING: bool;
+}
+
+/// Lets `write` serialize the message, and checks it in the same pass.
+pub(super) fn encode<L, T, R, E: Display>(
+    message: &T,
+    write: impl FnOnce(&Checked<'_, L, &T>) -> Result<R, E>,
+) -> Result<R, String> {
+    let refusal = Cell::new(None);
+    let written = write(&Checked { inner: message, refusal: &refusal, in_some: false, layout: PhantomData });
+    written.map_err(|error| refusal.take().map_or_else(|| error.to_string(), |refusal| refusal.to_string()))
+}
+
+/// A value or a serializer whose contents are checked.
+pub(super) struct Checked<'a, L, T> {
+    inner: T,
+    /// Kept here because postcard's errors carry no text.
+    refusal: &'a Cell<Option<Refusal>>,
+    /// Whether the value is directly inside a `Some`.
+    in_some: bool,
+    layout: PhantomData<L>,
+}
+
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+enum Refusal {
+    #[error(
+        "the field `{0}` is skipped, so the receiver would read other bytes in its place; remove \
+         `skip_serializing_if`, or use the codec `cbor`"
+    )]
+    SkippedField(&'static str),
+    #[error("a `Some` that holds `None`, `()` or null would arrive as `None`; use an enum instead")]
+    NullInSome,
+}
+
+impl<'a, L: Layout, T> Checked<'a, L, T> {
+    fn wrap<U>(&self, inner: U, in_some: bool) -> Checked<'a, L, U> {
+        Checked { inner, refusal: self.refusal, in_some, layout: PhantomData }
+    }
+
+    fn refuse_if<E: Error>(&self, condition: bool, refusal: Refusal) -> Result<(), E> {
+        if condition {
+            self.refusal.set(Some(refusal));
+            return Err(E::custom(refusal));
+        }
+        Ok(())
+    }
+}
+
+impl<L: Layout, T: Serialize + ?Sized> Serialize for Checked<'_, L, &T> {
+    #[inline]
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.inner.serialize(self.wrap(serializer, self.in_some))
+    }
+}
+
+type Name = &'static str;
+
+macro_rules! scalars {
+    ($($method:ident: $type:ty),*) => {$(
+        fn $method(self, value: $type) -> Result<S::Ok, S::Error> {
+            self.inner.$method(value)
+        }
+    )*};
+}
+
+macro_rules! nulls {
+    ($($method:ident($($name:ident)?)),*) => {$(
+        fn $method(self, $($name: Name)?) -> Result<S::Ok, S::Error> {
+            self.refuse_if(L::SELF_DESCRIBING && self.in_some, Refusal::NullInSome)?;
+            self.inner.$method($($name)?)
+        }
+    )*};
+}
+
+macro_rules! compounds {
+    ($($method:ident($($argument:ident: $type:ty),*) -> $compound:ident;)*) => {$(
+        type $compound = Checked<'a, L, S::$compound>;
+
+        fn $method(self, $($argument: $type),*) -> Result<Self::$compound, S::Error> {
+            let inner = self.inner.$method($($argument),*)?;
+            Ok(Checked { inner, refusal: self.refusal, in_some: false, layout: PhantomData })
+        }
+    )*};
+}
+
+impl<'a, L: Layout, S: Serializer> Serializer for Checked<'a, L, S> {
+    type Ok = S::Ok;
+    type Error = S::Error;
+
+    scalars! {
+        serialize_bool: bool, serialize_char: char, serialize_f32: f32, serialize_f64: f64,
+        serialize_i8: i8, serialize_i16: i16, serialize_i32: i32, serialize_i64: i64, serialize_i128: i128,
+        serialize_u8: u8, serialize_u16: u16, serialize_u32: u32, serialize_u64: u64, serialize_u128: u128,
+        serialize_str: &str, serialize_bytes: &[u8]
+    }
+
+    nulls! { serialize_none(), serialize_unit(), serialize_unit_struct(name) }
+
+    compounds! {
+        serialize_seq(len: Option<usize>) -> SerializeSeq;
+        serialize_map(len: Option<usize>) -> SerializeMap;
+        serialize_tuple(len: usize) -> SerializeTuple;
+        serialize_tuple_struct(name: Name, len: usize) -> SerializeTupleStruct;
+        serialize_struct(name: Name, len: usize) -> SerializeStruct;
+        serialize_tuple_variant(name: Name, index: u32, variant: Name, len: usize) -> SerializeTupleVariant;
+        serialize_struct_variant(name: Name, index: u32, variant: Name, len: usize) -> SerializeStructVariant;
+    }
+
+    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<S::Ok, S::Error> {
+        let value = self.wrap(value, true);
+        self.inner.serialize_some(&value)
+    }
+
+    fn serialize_newtype_struct<T: Serialize + ?Sized>(
+        self,
+        name: Name,
+        value: &T,
+    ) -> Result<S::Ok, S::Error> {
+        let value = self.wrap(value, self.in_some);
+        self.inner.serialize_newtype_struct(name, &value)
+    }
+
+    fn serialize_unit_variant(self, name: Name, index: u32, variant: Name) -> Result<S::Ok, S::Error> {
+        self.inner.serialize_unit_variant(name, index, variant)
+    }
+
+    fn serialize_newtype_variant<T: Serialize + ?Sized>(
+        self,
+        name: Name,
+        index: u32,
+        variant: Name,
+        value: &T,
+    ) -> Result<S::Ok, S::Error> {
+        let value = self.wrap(value, false);
+        self.inner.serialize_newtype_variant(name, index, variant, &value)
+    }
+
+    fn collect_str<T: Display + ?Sized>(self, value: &T) -> Result<S::Ok, S::Error> {
+        self.inner.collect_str(value)
+    }
+
+    /// Inside `flatten`, `tag` and `untagged`, serde always reads the text form of types such as addresses.
+    /// So a codec that supports these attributes has to write that form.
+    fn is_human_readable(&self) -> bool {
+        L::SELF_DESCRIBING
+    }
+}
+
+/// Implements a trait for the parts of a compound value: each method checks its part.
+macro_rules! parts {
+    ($trait:ident: $($method:ident($($key:ident)?)),* $(; $skip:ident)?) => {
+        impl<L: Layout, S: $trait> $trait for Checked<'_, L, S> {
+            type Ok = S::Ok;
+            type Error = S::Error;
+
+            $(#[inline]
+            fn $method<T: Serialize + ?Sized>(&mut self, $($key: Name,)? value: &T) -> Result<(), S::Error> {
+                let value = self.wrap(value, false);
+                self.inner.$method($($key,)? &value)
+            })*
+
+            $(fn $skip(&mut self, key: Name) -> Result<(), S::Error> {
+                self.refuse_if(!L::SELF_DESCRIBING, Refusal::SkippedField(key))?;
+                self.inner.$skip(key)
+            })?
+
+            fn end(self) -> Result<S::Ok, S::Error> {
+                self.inner.end()
+            }
+        }
+    };
+}
+
+parts!(SerializeSeq: serialize_element());
+parts!(SerializeTuple: serialize_element());
+parts!(SerializeTupleStruct: serialize_field());
+parts!(SerializeTupleVariant: serialize_field());
+parts!(SerializeMap: serialize_key(), serialize_value());
+parts!(SerializeStruct: serialize_field(key); skip_field);
+parts!(SerializeStructVariant: serialize_field(key); skip_field);

@@ -1,0 +1,105 @@
+//! The trait that users implement to choose how messages are encoded.
+
+use std::any::type_name;
+use std::error::Error;
+
+use bytes::Bytes;
+
+use crate::codec::payload::{Payload, Typed};
+use crate::codec::{Encoding, Format, MessageError};
+
+/// Converts messages of the type `T` to bytes and back.
+///
+/// Choose a codec for a service with `#[gorums::service(codec = MyCodec)]`, or for one method with
+/// `#[quorumcall(codec = MyCodec)]`. Both ends have to use the same one: the wire does not name it.
+///
+/// ```
+/// # use gorums_core as gorums;
+/// use gorums::{Codec, CodecError};
+///
+/// struct Utf8;
+///
+/// impl Codec<String> for Utf8 {
+///     fn encode(message: &String) -> Result<Vec<u8>, CodecError> {
+///         Ok(message.clone().into_bytes())
+///     }
+///     fn decode(bytes: &[u8]) -> Result<String, CodecError> {
+///         Ok(str::from_utf8(bytes)?.to_owned())
+///     }
+///     fn encoded_len(message: &String) -> Result<usize, CodecError> {
+///         Ok(message.len())
+///     }
+/// }
+/// ```
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` is not a codec for `{T}`",
+    note = "derive the traits that the codec needs on the message, or implement `gorums::Codec<{T}>` for `{Self}`"
+)]
+pub trait Codec<T> {
+    /// Encodes a message. A request is encoded once, however many nodes get it. An error fails only its own call.
+    fn encode(message: &T) -> Result<Vec<u8>, CodecError>;
+
+    /// Decodes one whole message. The bytes come from a peer, so do not trust the lengths or the nesting in them.
+    fn decode(bytes: &[u8]) -> Result<T, CodecError>;
+
+    /// The length of the encoded message in bytes; an estimate is enough.
+    ///
+    /// A message from a node to itself is passed on without being encoded. It counts with this length towards
+    /// `max_message_size` and the limits of queues.
+    fn encoded_len(message: &T) -> Result<usize, CodecError>;
+
+    /// Decodes a message from the buffer in which it arrived. Override this if messages can share that buffer
+    /// instead of copying from it.
+    fn decode_shared(bytes: Bytes) -> Result<T, CodecError> {
+        Self::decode(&bytes)
+    }
+}
+
+/// Any error of a [`Codec`]. gorums adds the names of the method, the message type and the codec.
+pub type CodecError = Box<dyn Error + Send + Sync>;
+
+/// The default [`Codec`]: protobuf, with [prost](https://docs.rs/prost). Name it to wrap it in another codec.
+#[derive(Clone, Copy, Debug)]
+pub struct Prost;
+
+impl<T: prost::Message + Default> Codec<T> for Prost {
+    fn encode(message: &T) -> Result<Vec<u8>, CodecError> {
+        Ok(message.encode_to_vec())
+    }
+
+    fn decode(bytes: &[u8]) -> Result<T, CodecError> {
+        Ok(T::decode(bytes)?)
+    }
+
+    fn encoded_len(message: &T) -> Result<usize, CodecError> {
+        Ok(message.encoded_len())
+    }
+
+    fn decode_shared(bytes: Bytes) -> Result<T, CodecError> {
+        Ok(T::decode(bytes)?)
+    }
+}
+
+/// The format of messages that the codec `C` encodes.
+pub const fn custom<C: Codec<T>, T: Clone + Send + Sync + 'static>() -> Format<T> {
+    Format {
+        encoding: Encoding::Whole {
+            len: |message| C::encoded_len(message).map(|len| len.min(MAX_LEN)).map_err(describe::<C, T>),
+            encode: |message| C::encode(message).map(Bytes::from).map_err(describe::<C, T>),
+        },
+        open: |payload| payload.open(|bytes| C::decode_shared(bytes).map_err(describe::<C, T>)),
+        copy: T::clone,
+        keep: |message, codec| Payload::Value(Box::new(Typed { message, codec })),
+    }
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "it is an argument of `map_err`")]
+fn describe<C, T>(error: CodecError) -> MessageError {
+    let reason = error.to_string();
+    MessageError(format!("`{}` as `{}`: {reason:.MAX_REASON$}", type_name::<T>(), type_name::<C>()))
+}
+
+/// Caps a codec's estimate, so that adding the length of the envelope cannot overflow.
+const MAX_LEN: usize = usize::MAX / 2;
+/// Characters kept of a codec's error, which may quote the whole message of a peer.
+const MAX_REASON: usize = 1024;

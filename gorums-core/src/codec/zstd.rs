@@ -1,0 +1,72 @@
+//! Compression around any codec.
+
+use std::cell::RefCell;
+use std::marker::PhantomData;
+
+use zstd::bulk::{Compressor, Decompressor};
+use zstd::zstd_safe::get_frame_content_size;
+
+use crate::codec::custom::{Codec, CodecError};
+
+/// A [`Codec`] that compresses the bytes of the codec `C` with [zstd](https://docs.rs/zstd), at its default level.
+///
+/// `LIMIT` is the largest size of an uncompressed message in bytes, 4 MiB by default. Senders and receivers both refuse
+/// larger messages, so a few bytes from a peer cannot expand until memory is full.
+///
+/// ```
+/// # use gorums_core as gorums;
+/// use gorums::{Codec, Prost, Zstd};
+///
+/// let text = "a".repeat(10_000);
+/// assert!(Zstd::<Prost>::encode(&text)?.len() < 100);
+/// assert!(Zstd::<Prost, 1024>::encode(&text).is_err());
+/// # Ok::<(), gorums::CodecError>(())
+/// ```
+#[derive(Clone, Copy, Debug)]
+pub struct Zstd<C, const LIMIT: usize = { 4 << 20 }>(PhantomData<C>);
+
+impl<C, const LIMIT: usize> Zstd<C, LIMIT> {
+    fn check_len(len: usize) -> Result<usize, CodecError> {
+        if len > LIMIT {
+            let help = "send less, or raise the limit in `Zstd<_, LIMIT>`";
+            return Err(format!("it has {len} bytes uncompressed, and the limit is {LIMIT}; {help}").into());
+        }
+        Ok(len)
+    }
+}
+
+impl<T, C: Codec<T>, const LIMIT: usize> Codec<T> for Zstd<C, LIMIT> {
+    fn encode(message: &T) -> Result<Vec<u8>, CodecError> {
+        let plain = C::encode(message)?;
+        Self::check_len(plain.len())?;
+        let mut compressed = COMPRESSOR.with_borrow_mut(|context| context.compress(&plain))?;
+        // Queues count the length of a message, so it must not hold the memory of the uncompressed one.
+        compressed.shrink_to_fit();
+        Ok(compressed)
+    }
+
+    fn decode(bytes: &[u8]) -> Result<T, CodecError> {
+        let declared = get_frame_content_size(bytes)
+            .map_err(|_| "it is not compressed with zstd; use the same codec at both ends")?;
+        // Streaming compressors declare no size. zstd never writes beyond the capacity, whatever was declared.
+        let capacity = Self::check_len(declared.map_or(LIMIT, |len| len.try_into().unwrap_or(usize::MAX)))?;
+        let mut plain = Vec::new();
+        plain.try_reserve_exact(capacity)?;
+        DECOMPRESSOR
+            .with_borrow_mut(|context| context.decompress_to_buffer(bytes, &mut plain))
+            .map_err(|error| format!("it cannot be decompressed into {capacity} bytes: {error}"))?;
+        plain.shrink_to_fit();
+        C::decode_shared(plain.into())
+    }
+
+    /// The uncompressed length, because a message within a process is not compressed.
+    fn encoded_len(message: &T) -> Result<usize, CodecError> {
+        Self::check_len(C::encoded_len(message)?)
+    }
+}
+
+// Contexts are reused, because each one allocates large tables.
+thread_local! {
+    static COMPRESSOR: RefCell<Compressor<'static>> = RefCell::default();
+    static DECOMPRESSOR: RefCell<Decompressor<'static>> = RefCell::default();
+}

@@ -1,0 +1,130 @@
+//! The serde codecs read a value as it was written, or fail.
+
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::net::SocketAddr;
+
+use gorums::{Cbor, Codec, Postcard};
+use proptest::prelude::*;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+macro_rules! messages {
+    ($($item:item)*) => { $(#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)] $item)* };
+}
+
+messages! {
+    #[derive(Default)]
+    pub(crate) struct Sparse {
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        lease: Option<u8>,
+        rest: Vec<u8>,
+    }
+    enum Holder {
+        Newtype(Sparse),
+        Tuple(u8, Sparse),
+        Named { #[serde(default, skip_serializing_if = "Option::is_none")] lease: Option<u8> },
+    }
+    struct Chain(Option<Box<Chain>>);
+    struct Tree(Vec<Tree>);
+}
+
+fn via_cbor<S: Serialize + DeserializeOwned, R: Serialize + DeserializeOwned>(sent: &S) -> Result<R, String> {
+    let bytes = Cbor::encode(sent).map_err(|error| error.to_string())?;
+    assert_eq!(Cbor::encoded_len(sent).unwrap(), bytes.len());
+    Cbor::decode(&bytes).map_err(|error| error.to_string())
+}
+
+#[track_caller]
+fn assert_cbor_keeps<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: &T) {
+    assert_eq!(via_cbor::<T, T>(value).as_ref(), Ok(value));
+}
+
+#[track_caller]
+fn assert_needs_cbor<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: &T, reason: &str) {
+    let error = Postcard::encode(value).unwrap_err().to_string();
+    assert!(error.contains(reason), "{error}");
+    assert_cbor_keeps(value);
+}
+
+#[test]
+fn postcard_refuses_a_skipped_field_wherever_it_is() {
+    let (sparse, reason) = (Sparse::default, "the field `lease` is skipped");
+    assert_needs_cbor(&sparse(), reason);
+    assert_needs_cbor(&vec![Some((1, sparse()))], reason);
+    assert_needs_cbor(&BTreeMap::from([(1, sparse())]), reason);
+    for holder in [Holder::Newtype(sparse()), Holder::Tuple(1, sparse()), Holder::Named { lease: None }] {
+        assert_needs_cbor(&holder, reason);
+    }
+    assert_eq!(Postcard::encode(&Sparse { lease: Some(7), rest: vec![] }).unwrap(), [1, 7, 0]);
+}
+
+#[test]
+fn cbor_reads_other_versions_rightly_or_fails() {
+    messages! {
+        struct Old { term: u64, index: u64, dropped: Vec<String> }
+        struct New { index: i64, term: u8, #[serde(default)] added: bool }
+        enum OldRole { Follower(u8), Leader(u8) }
+        enum NewRole { Follower(u8), Candidate(u8), Leader(u8) }
+    }
+    let old = Old { term: 3, index: 9, dropped: vec!["x".into()] };
+    assert_eq!(via_cbor(&old), Ok(New { index: 9, term: 3, added: false }));
+    assert!(via_cbor::<_, New>(&Old { term: 256, ..old }).unwrap_err().contains("256"));
+    let new = New { index: 9, term: 3, added: true };
+    assert_eq!(via_cbor::<_, Old>(&new).unwrap_err(), "missing field `dropped`");
+    assert_eq!(via_cbor(&OldRole::Leader(1)), Ok(NewRole::Leader(1)));
+    assert!(via_cbor::<_, OldRole>(&NewRole::Candidate(1)).unwrap_err().contains("unknown variant"));
+    assert!(via_cbor::<_, Vec<(u8, u8)>>(&vec![(1, 2, 3)]).unwrap_err().contains("left over"));
+}
+
+#[test]
+fn cbor_supports_the_attributes_of_serde() {
+    messages! {
+        #[serde(tag = "kind")]
+        enum Internal { Peer { address: SocketAddr }, Nobody }
+        #[serde(tag = "kind", content = "value")]
+        enum Adjacent { Letter(char), Pair(u8, u8) }
+        #[serde(untagged)]
+        enum Untagged { Number(i64), Text(String) }
+        #[serde(rename_all = "UPPERCASE")]
+        struct Flat { id: u8, #[serde(flatten)] rest: BTreeMap<String, Untagged> }
+    }
+    assert_cbor_keeps(&[Internal::Peer { address: ([127, 0, 0, 1], 1).into() }, Internal::Nobody]);
+    assert_cbor_keeps(&[Adjacent::Letter('é'), Adjacent::Pair(1, 2)]);
+    let rest = [("k".repeat(5000), Untagged::Number(-1)), ("t".into(), Untagged::Text("é".repeat(5000)))];
+    assert_cbor_keeps(&Flat { id: 1, rest: rest.into() });
+    assert_cbor_keeps(&((), u128::MAX, i128::MIN, 0.1_f32));
+}
+
+#[test]
+fn cbor_refuses_a_some_that_would_arrive_as_none() {
+    for encoded in
+        [Cbor::encode(&Some(None::<u8>)), Cbor::encode(&[Some(())]), Cbor::encode(&Some(Chain(None)))]
+    {
+        assert!(encoded.unwrap_err().to_string().contains("would arrive as `None`"));
+    }
+    assert_cbor_keeps(&(Some(Some(1)), Some(vec![None::<u8>]), Some(Ok::<(), ()>(()))));
+}
+
+#[test]
+fn cbor_limits_nesting_and_claimed_lengths() {
+    let deep = <Cbor as Codec<Tree>>::decode(&vec![0x81; 100_000]).unwrap_err();
+    // A `Some` takes no byte, so this type would recurse forever on any number.
+    let endless = <Cbor as Codec<Chain>>::decode(&[1]).unwrap_err();
+    for error in [deep, endless] {
+        assert_eq!(error.to_string(), "it is nested more than 128 levels deep");
+    }
+    assert!(<Cbor as Codec<Vec<()>>>::decode(&[0x9b, 0x7f, 0, 0, 0, 0, 0, 0, 0]).is_err());
+}
+
+proptest! {
+    #[test]
+    fn cbor_survives_truncated_and_damaged_bytes(at: prop::sample::Index, byte: u8) {
+        let mut bytes = Cbor::encode(&Holder::Tuple(1, Sparse { lease: Some(2), rest: vec![3] })).unwrap();
+        prop_assert!(<Cbor as Codec<Holder>>::decode(&bytes[..at.index(bytes.len())]).is_err());
+        *at.get_mut(&mut bytes) = byte;
+        if let Ok(read) = <Cbor as Codec<Holder>>::decode(&bytes) {
+            assert_cbor_keeps(&read);
+        }
+    }
+}

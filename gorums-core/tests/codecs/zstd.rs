@@ -1,0 +1,48 @@
+//! Compression, and its limit on the uncompressed size.
+
+use gorums::testing::Cluster;
+use gorums::{Cbor, Codec, Postcard, Prost, Server, ServerContext, Status, Zstd};
+
+#[gorums_macros::service(codec = Zstd<Cbor, { 1 << 20 }>, package = "test")]
+trait Texts {
+    #[quorumcall]
+    async fn echo(&self, ctx: &ServerContext, text: String) -> Result<String, Status>;
+}
+
+impl Texts for () {
+    async fn echo(&self, _: &ServerContext, text: String) -> Result<String, Status> {
+        Ok(text)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn messages_travel_compressed() {
+    let server = |_| Server::builder().max_message_size(10_000).add_service(TextsServer::new(()));
+    let mut cluster = Cluster::in_memory(2, server).await;
+    let text = "a".repeat(100_000);
+    assert_eq!(cluster.configuration().echo(text.clone()).all().await.unwrap(), text);
+}
+
+#[test]
+fn both_ends_keep_the_limit_whatever_a_frame_declares() {
+    type Small = Zstd<Postcard, 100>;
+    let decode = |bytes: &[u8]| <Small as Codec<String>>::decode(bytes).map_err(|error| error.to_string());
+    let undeclared = |text: &String| ::zstd::encode_all(&Postcard::encode(text).unwrap()[..], 0).unwrap();
+    let (fits, long) = ("a".repeat(99), "a".repeat(100));
+    let frame = Small::encode(&fits).unwrap();
+
+    assert!(Small::encode(&long).is_err() && Small::encoded_len(&long).is_err());
+    assert!(decode(&Zstd::<Postcard>::encode(&long).unwrap()).unwrap_err().contains("the limit is 100"));
+    for bytes in [undeclared(&long), frame.repeat(2), frame[..frame.len() - 1].to_vec()] {
+        assert!(decode(&bytes).unwrap_err().contains("cannot be decompressed into 100 bytes"));
+    }
+    assert!(decode(b"plain text").unwrap_err().contains("not compressed"));
+    assert_eq!(decode(&frame).unwrap(), fits);
+    assert_eq!(decode(&undeclared(&fits)).unwrap(), fits);
+}
+
+#[test]
+fn a_message_may_have_no_bytes() {
+    let read: u64 = Zstd::<Prost>::decode(&Zstd::<Prost>::encode(&0_u64).unwrap()).unwrap();
+    assert_eq!(read, 0);
+}
