@@ -88,7 +88,7 @@ impl<Resp> Call<Resp> {
         match (&reply.result, self.flight.id()) {
             (Ok(_), _) => self.grant(reply.target, Entry::read),
             (Err(fault), Some(id)) if matches!(fault.kind, NodeErrorKind::Overrun) => {
-                self.flight.node(reply.target).channel().cancel(id);
+                self.flight.node(reply.target).channel().give_up(id, self.flight.place(reply.target));
             }
             (Err(_), _) => {}
         }

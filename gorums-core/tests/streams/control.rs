@@ -6,9 +6,10 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use gorums_core::codegen::prost;
+use gorums_core::testing::Traffic;
 use gorums_core::{
-    CallType, Code, Method, Methods, NodeError, NodeErrorKind, NodeTarget, QuorumTarget, Service,
-    UploadMethod,
+    CallType, Code, MailboxOverflow, Method, Methods, NodeError, NodeErrorKind, NodeTarget, QuorumTarget,
+    Service, UploadMethod,
 };
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
@@ -126,6 +127,20 @@ async fn a_cancellation_passes_the_requests_behind_its_handler() {
         let hold = NodeTarget::rpc(&world.node, &HOLD, ()).no_timeout();
         beside_writes(&world, MIB, timeout(5 * SECOND, hold)).await.unwrap_err();
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_whose_mailbox_overran_withdraws_its_unsent_requests() {
+    let (cluster, nodes, blobs) = crate::world::cluster::<2>().await;
+    cluster.faults(2).set_both(Traffic::Hold);
+    let fill = |_| crate::world::get(&nodes, 0, 3 * MIB).send();
+    let _window_is_full: Vec<_> = (0..3).map(fill).collect();
+    let replies = crate::world::get(&nodes, 10, 1).mailbox(2, MailboxOverflow::Fail).send();
+    sleep(SECOND).await;
+    drop(replies);
+    cluster.faults(2).set_both(Traffic::Forward);
+    crate::world::ping(&nodes).await;
+    assert_eq!(blobs.map(|blobs| blobs.sent()), [10, 0]);
 }
 
 #[tokio::test(start_paused = true)]

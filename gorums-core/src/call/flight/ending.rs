@@ -145,8 +145,8 @@ impl Flight {
                     continue;
                 }
                 Progress::Sent(_) => channel.cancel(id),
-                // Nodes keep replying to an overrun call until they are told to stop.
-                _ if is_overrun => channel.cancel(id),
+                // Nodes keep replying to an overrun call until they are told to stop, and others may not have it yet.
+                _ if is_overrun => channel.give_up(id, self.place(target)),
                 _ if self.kind == Kind::Upload => channel.uploads().remove(id),
                 Progress::Held
                 | Progress::Replied
