@@ -85,25 +85,28 @@ impl Ledger {
         is_known
     }
 
-    /// Counts the stragglers that a stream has carried as missed, because it has ended. Returns their number.
-    pub(crate) fn end_stream(&mut self, channel: Ordinal, epoch: Epoch) -> usize {
-        self.count_missed_where(|straggler| straggler.channel == channel && straggler.sent_on == Some(epoch))
+    /// Counts the stragglers that a stream has carried as missed, because it has ended. Returns their ids, in order.
+    pub(crate) fn end_stream(&mut self, channel: Ordinal, epoch: Epoch) -> Vec<MessageId> {
+        let mut missed =
+            self.take_missed(|straggler| straggler.channel == channel && straggler.sent_on == Some(epoch));
+        missed.sort_unstable();
+        missed
     }
 
     /// Counts the stragglers as missed that can no longer be sent or answered in time.
     pub(crate) fn expire(&mut self, now: Instant) {
-        self.count_missed_where(|straggler| {
+        self.take_missed(|straggler| {
             let grace = if straggler.sent_on.is_some() { REPLY_GRACE } else { Duration::ZERO };
             straggler.deadline.is_some_and(|deadline| now >= deadline && now - deadline >= grace)
         });
         self.len_after_expiry = self.stragglers.len();
     }
 
-    fn count_missed_where(&mut self, is_missed: impl Fn(&Straggler) -> bool) -> usize {
-        let before = self.stragglers.len();
-        self.stragglers.retain(|_, straggler| !is_missed(straggler));
-        let missed = before - self.stragglers.len();
-        self.missed += missed as u64;
+    /// Removes the stragglers for which `is_missed` is true, and counts them.
+    fn take_missed(&mut self, is_missed: impl Fn(&Straggler) -> bool) -> Vec<MessageId> {
+        let missed: Vec<_> =
+            self.stragglers.extract_if(|_, straggler| is_missed(straggler)).map(|(id, _)| id).collect();
+        self.missed += missed.len() as u64;
         if self.stragglers.is_empty() {
             self.shrink();
         }

@@ -294,6 +294,40 @@ async fn a_kept_handle_past_its_deadline_does_not_keep_a_retired_stream() {
     }
 }
 
+/// G2, for uploads that fill the backlog by their number and not by their bytes.
+#[tokio::test(start_paused = true)]
+async fn tiny_uploads_leave_a_hung_node_behind() {
+    let (mut cluster, _, _) = cluster::<3>().await;
+    let nodes = cluster.configure(|builder| builder.queue_limit(MIB)).unwrap();
+    ping(&nodes).await;
+    for (node, traffic) in [(1, Traffic::Delay(SECOND / 1000)), (3, Traffic::Hold)] {
+        cluster.faults(node).set(Direction::ToServer, traffic);
+    }
+    for _ in 0..400 {
+        timeout(2 * SECOND, put(&nodes, parts(1, 1)).majority()).await.expect("held up").unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn uploads_whose_opening_was_lost_keep_no_room_in_the_backlog() {
+    let (mut cluster, _, blobs) = cluster::<3>().await;
+    let nodes = cluster.configure(|builder| builder.queue_limit(2_000)).unwrap();
+    ping(&nodes).await;
+    let upload = || put(&nodes, parts(1, 1)).no_timeout().majority();
+    cluster.faults(3).set_both(Traffic::Hold);
+    upload().await.unwrap();
+    let (blocked, ()) = tokio::join!(upload(), async {
+        sleep(SECOND / 100).await;
+        cluster.faults(3).reset();
+        sleep(SECOND / 100).await;
+        cluster.faults(3).set_both(Traffic::Delay(SECOND / 2));
+    });
+    blocked.unwrap();
+    sleep(10 * SECOND).await;
+    upload().await.unwrap();
+    assert_eq!((blobs[2].ends().await, nodes.nodes()[2].stats().missed), (vec![Code::Ok], 2));
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_node_may_reply_early() {
     let (cluster, nodes, blobs) = cluster::<2>().await;

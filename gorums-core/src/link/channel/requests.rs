@@ -185,8 +185,11 @@ impl Channel {
             self.pool.pending().fail_sent(self.ordinal, epoch, fault);
         }
         let missed = self.endpoint.ledger().end_stream(self.ordinal, epoch);
-        if missed > 0 {
-            tracing::debug!(node = %self.id(), missed, "stream ended before the node confirmed its stragglers");
+        if !missed.is_empty() {
+            tracing::debug!(node = %self.id(), missed = missed.len(), "stream ended before the node confirmed its stragglers");
+        }
+        for id in missed {
+            self.uploads.remove(id);
         }
     }
 

@@ -33,7 +33,7 @@ const PUSHES_PER_BACKLOG: usize = 8;
 const PORTION: usize = 256 << 10;
 /// Chunks shorter than this are copied into one piece, which is cheaper to write.
 const MAX_JOINED_CHUNK_LEN: usize = 32 << 10;
-/// Bytes added to the size of each detached upload, so that the limit in bytes also bounds the number of small uploads.
+/// Bytes added to the size of each upload, so that the backlog and the budget also account for the number of small uploads.
 const LANE_OVERHEAD: usize = 4 << 10;
 
 /// One encoded request, which all nodes of the call share.
@@ -111,9 +111,10 @@ impl Uploads {
 
     /// Appends chunks to an upload. `started` is when the call last pushed chunks, which tells the budget the callers' pace.
     pub(crate) fn push(&self, id: MessageId, chunks: &[Chunk], is_complete: bool, started: Instant) {
-        let work = chunks.iter().map(|chunk| chunk.cost).sum();
+        let bytes: usize = chunks.iter().map(|chunk| chunk.cost).sum();
+        let work = bytes + if is_complete { LANE_OVERHEAD } else { 0 };
         self.change_lane(id, Event::Added { work, started }, |lane| {
-            lane.backlog += work;
+            lane.backlog += bytes;
             lane.chunks.extend(chunks.iter().cloned());
             (lane.is_complete, lane.state) = (is_complete, LaneState::Running);
         });
@@ -162,7 +163,7 @@ impl Uploads {
             let mut work = sent - in_first_window;
             callers.extend(lane.caller.take());
             if lane.is_complete && lane.chunks.is_empty() {
-                work += lane.first_window_bytes;
+                work += lane.first_window_bytes + LANE_OVERHEAD;
                 table.lanes.remove(&id);
             }
             table.update_budget(Event::Taken(work));
