@@ -53,6 +53,16 @@ pub enum Traffic {
     },
 }
 
+impl Traffic {
+    /// Whether a change from `earlier` to this lifts or raises the bandwidth of a [`Link`](Self::Link).
+    fn is_faster_than(self, earlier: Self) -> bool {
+        let rate = |traffic| {
+            if let Self::Link { bits_per_second, .. } = traffic { bits_per_second } else { u64::MAX }
+        };
+        rate(self) > rate(earlier)
+    }
+}
+
 /// A direction of a link.
 ///
 /// ```
@@ -168,7 +178,9 @@ impl Faults {
             Direction::ToServer => &self.to_server,
             Direction::ToClient => &self.to_client,
         };
-        *way.traffic.lock() = traffic;
+        if traffic.is_faster_than(std::mem::replace(&mut way.traffic.lock(), traffic)) {
+            *way.busy_until.lock() = None;
+        }
         way.changed.notify_waiters();
     }
 
@@ -251,12 +263,22 @@ struct Pump {
     takes_at: Instant,
     ended: bool,
     lost: bool,
+    /// The traffic by which the bytes on their way were scheduled.
+    traffic: Traffic,
 }
 
 impl Pump {
     fn new() -> Self {
         let free_at = Instant::now();
-        Self { on_the_way: VecDeque::new(), bytes: 0, free_at, takes_at: free_at, ended: false, lost: false }
+        Self {
+            on_the_way: VecDeque::new(),
+            bytes: 0,
+            free_at,
+            takes_at: free_at,
+            ended: false,
+            lost: false,
+            traffic: Traffic::Forward,
+        }
     }
 
     async fn run(
@@ -270,6 +292,7 @@ impl Pump {
             // Notices each change from here on.
             let changed = way.changed.notified();
             let traffic = *way.traffic.lock();
+            self.follow(traffic);
             let passes = !matches!(traffic, Traffic::Hold | Traffic::Drop);
             if passes && self.lost {
                 return Err(io::ErrorKind::ConnectionReset.into());
@@ -306,6 +329,19 @@ impl Pump {
                     self.take(way, traffic, buffer.split().freeze(), ended);
                     buffer.reserve(READ);
                 }
+            }
+        }
+    }
+
+    /// Releases the bytes that wait in front of a narrow link when it widens. At the old rate, they could take minutes.
+    fn follow(&mut self, traffic: Traffic) {
+        let earlier = std::mem::replace(&mut self.traffic, traffic);
+        if let Traffic::Link { delay, .. } = earlier
+            && traffic.is_faster_than(earlier)
+        {
+            self.takes_at = Instant::now();
+            for (due, _) in &mut self.on_the_way {
+                *due = (self.takes_at + delay).min(*due);
             }
         }
     }
@@ -450,6 +486,16 @@ mod tests {
         server.read_to_end(&mut all).await.unwrap();
         assert_eq!(all.len(), 50_000);
         assert!((4 * SECOND..7 * SECOND).contains(&start.elapsed()), "{:?}", start.elapsed());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_healed_link_is_fast_at_once() {
+        let faults = Faults::default();
+        let (mut client, mut server, _carried) = link(&faults);
+        faults.set_link(Duration::ZERO, 8_000);
+        client.write_all(&vec![7; 20_000]).await.unwrap();
+        faults.set_both(Traffic::Forward);
+        tokio::time::timeout(SECOND, server.read_exact(&mut vec![0; 20_000])).await.unwrap().unwrap();
     }
 
     #[tokio::test(start_paused = true)]
