@@ -1,6 +1,7 @@
 //! More calls arrive than the nodes can answer: 200 a second in all, or for each client if handlers keep their turn.
 
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use gorums_core::quorum::{majority, per_set};
@@ -10,40 +11,46 @@ use tokio::time::{sleep, timeout};
 
 use crate::world::{Kind, Log, MS, Outcome, PARALLEL, SECOND, SERIAL, SHARED, Work, World, call};
 
-/// Overload for 70 s, and then half the capacity. That drains a queue of most of a timeout within two timeouts.
+/// Overload for at least 70 s, and then half the capacity. That drains a queue of most of a timeout within two timeouts.
 async fn overload(size: usize, clients: u64, (method, millis): (&'static Kind, u32), rate: f64) {
     let world = World::new(size);
     let capacity = if method.name() == SERIAL.name() { 200 * clients as usize } else { 200 };
     assert!(rate > capacity as f64);
+    // Nothing is refused while calls still fit their 5 s, and a small surplus takes long to fill that queue.
+    let filling = Duration::from_secs_f64(5.0 * capacity as f64 / (rate - capacity as f64));
+    let end = 70.max(filling.as_secs() + 50);
     let logs = join_all((0..clients).map(async |client| {
         let (nodes, log) = (world.client().await, Log::new());
-        for (rate, seconds) in [(rate, 70), (capacity as f64 / 2.0, 13)] {
+        for (rate, seconds) in [(rate, end as u32), (capacity as f64 / 2.0, 13)] {
             log.offer(rate / clients as f64, seconds, (clients > 1).then_some(client), || {
                 call(&nodes, method, millis, 0)
             })
             .await;
         }
         sleep(5 * SECOND).await;
-        assert_eq!(nodes.nodes()[0].stats().refused, log.counts(0..99)[1] as u64);
+        assert_eq!(nodes.nodes()[0].stats().refused, log.counts(0..999)[1] as u64);
         log
     }))
     .await;
     let sum = |from, to, outcome: usize| logs.iter().map(|log| log.counts(from..to)[outcome]).sum::<usize>();
-    let least = logs.iter().map(|log| log.counts(40..70)[0]).min().unwrap() as f64 * clients as f64
+    let least = logs.iter().map(|log| log.counts(end - 30..end)[0]).min().unwrap() as f64 * clients as f64
         / (30 * capacity) as f64;
-    let after = logs.iter().flat_map(|log| log.latencies(Outcome::Ok, 80..99)).max().unwrap();
-    let (useful, failed) = (sum(40, 70, 0) / 30, sum(0, 99, 2));
+    let after = logs.iter().flat_map(|log| log.latencies(Outcome::Ok, end + 10..999)).max().unwrap();
+    let (useful, failed) = (sum(end - 30, end, 0) / 30, sum(0, 999, 2));
     let figures = format!("{useful}/s, least share {least:.2}, {failed} failed, {after:?} afterwards");
     eprintln!("{} at {rate}/s, {clients} clients: {figures}", method.name());
     assert!(
-        10 * useful >= 9 * capacity && least >= 0.5 && after < 150 * MS && sum(75, 99, 1) == 0,
+        10 * useful >= 9 * capacity && least >= 0.5 && after < 150 * MS && sum(end + 5, 999, 1) == 0,
         "{figures}"
     );
-    assert_eq!(sum(75, 99, 2), 0);
+    assert_eq!(sum(end + 5, 999, 2), 0);
     // No node has got a refused call.
-    let admitted = sum(0, 99, 0) + failed;
+    let admitted = sum(0, 999, 0) + failed;
     assert!(
-        world.handled().into_iter().all(|handled| 100 * handled >= 99 * sum(0, 99, 0) && handled <= admitted)
+        world
+            .handled()
+            .into_iter()
+            .all(|handled| 100 * handled >= 99 * sum(0, 999, 0) && handled <= admitted)
     );
 }
 
@@ -111,6 +118,14 @@ async fn slow_handlers_and_a_hung_node_are_no_overload() {
         log.offer(rate, 10, Some(1), || call(&nodes, &PARALLEL, rng.u32(millis.clone()), 0)).await;
     }
     assert_eq!(log.counts(0..99)[1..], [0, 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_tail_of_requests_that_outlast_their_timeout_is_no_overload() {
+    let (nodes, log, mut rng) = (World::new(3).client().await, Log::new(), fastrand::Rng::with_seed(1));
+    let mixed = || call(&nodes, &PARALLEL, if rng.u8(..4) == 0 { 2_000 } else { 20 }, 0).timeout(SECOND);
+    log.offer(200.0, 20, Some(1), mixed).await;
+    assert_eq!(log.counts(0..99)[1], 0);
 }
 
 /// The 700 callers fit their deadline, except while the capacity is halved.

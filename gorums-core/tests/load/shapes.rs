@@ -16,6 +16,7 @@ fn seeds() -> Range<u64> {
     from.parse().unwrap()..to.parse().unwrap()
 }
 
+/// Where some calls fail anyway, it keeps at least 0.8 of the successes.
 #[test]
 fn where_all_calls_succeed_without_it_it_does_no_harm() {
     let mut harmed = Vec::new();
@@ -25,9 +26,14 @@ fn where_all_calls_succeed_without_it_it_does_no_harm() {
         if seen.refusals == 0 {
             continue;
         }
-        let (with, without) = (seen.share(), run(&shape, false).share());
-        eprintln!("seed {seed}: {with:.3} succeed, {without:.3} without admission control: {shape:?}");
-        harmed.extend((without >= 1.0 && with < 0.99).then_some(seed));
+        let without = run(&shape, false);
+        // Counts and not shares, because callers that are refused get to make more calls.
+        let kept = seen.succeeded as f64 / without.succeeded as f64;
+        eprintln!(
+            "seed {seed}: {kept:.3} of the successes, where {:.3} succeed without it: {shape:?}",
+            without.share()
+        );
+        harmed.extend((without.share() >= 1.0 && seen.share() < 0.99 || kept < 0.8).then_some(seed));
     }
     assert_eq!(harmed, [0; 0]);
 }
@@ -47,9 +53,7 @@ fn overloaded_nodes_do_useful_work_and_stay_alike() {
         is_short
     };
     let short: Vec<_> = seeds().filter(falls_short).collect();
-    // One in ten may fall short. Among a few seeds, chance alone may add two more.
-    let count = seeds().count();
-    assert!(short.len() <= count / 10 + if count < 100 { 2 } else { 0 }, "{short:?}");
+    assert!(short.len() <= seeds().count() / 10, "{short:?}");
 }
 
 #[test]

@@ -166,8 +166,7 @@ impl Scenario {
                 Server::builder().add_service(Served(disks[index].clone())).serve_with_incoming(listener),
             );
         }
-        let builder =
-            Configuration::builder().nodes(0..self.nodes).connector(network).admission_control(false);
+        let builder = Configuration::builder().nodes(0..self.nodes).connector(network);
         let nodes = builder.jitter_seed(1).connect().await.unwrap();
         let set_speed = |speed: f64| {
             let time = self.block_time.div_f64(speed);

@@ -30,7 +30,7 @@ impl Feed {
 
     fn overloaded() -> Self {
         let mut feed = Self::new();
-        feed.run(100, 200, |_| (1010, Outcome::Late));
+        feed.run(150, 200, |_| (1010, Outcome::Late));
         assert!(feed.meter.is_overloaded());
         feed
     }
@@ -71,11 +71,12 @@ fn requests_that_another_node_has_answered_are_no_overload() {
 }
 
 #[test]
-fn callers_that_give_up_early_raise_the_first_gain() {
+fn callers_that_give_up_early_make_the_wait_count_for_more() {
     let mut feed = Feed::new();
     feed.run(100, 50, |number| (20 + 2 * number, Outcome::InTime));
     feed.run(60, 50, |_| (250, Outcome::Missed));
-    assert!((4.0 * FIRST_GAIN - feed.gain()).abs() < 0.01, "{}", feed.gain());
+    let Estimate { wait, corrected, .. } = feed.meter.estimate(50, feed.now).unwrap();
+    assert!((corrected.div_duration_f64(wait) / feed.gain() - 4.0).abs() < 0.1, "{wait:?}, {corrected:?}");
 }
 
 #[test]
@@ -98,15 +99,12 @@ fn the_wait_follows_littles_law() {
 fn the_gain_follows_the_misses_and_the_overload_ends() {
     let mut feed = Feed::overloaded();
     feed.run(250, 200, |_| (1010, Outcome::Late));
-    let gain_raised_at = feed.gain();
-    assert!(
-        (FIRST_GAIN * 1.5..=FIRST_GAIN * 2.0).contains(&gain_raised_at),
-        "once in a timeout: {gain_raised_at}"
-    );
-    feed.run(400, 170, |_| (850, Outcome::InTime));
-    assert!(feed.gain() >= gain_raised_at);
+    let raised = feed.gain();
+    assert!((FIRST_GAIN * 1.5..=FIRST_GAIN * 2.5).contains(&raised), "{raised}");
+    feed.run(400, 170, |_| (750, Outcome::InTime));
+    assert!((feed.gain() - raised).abs() < 0.01);
     feed.run(1000, 100, |_| (500, Outcome::InTime));
-    assert!(feed.gain() < 0.8 * gain_raised_at);
+    assert!(feed.gain() < 0.8 * raised);
     feed.run(700, 4, |_| (20, Outcome::InTime));
     assert!(!feed.meter.is_overloaded());
 }
