@@ -42,6 +42,11 @@ pub(super) struct Decision {
 }
 
 impl Decision {
+    #[inline]
+    pub(super) fn with_errors(errors: Vec<NodeError>) -> Self {
+        Self { verdict: None, errors, grace: Duration::ZERO, grace_timer: None }
+    }
+
     /// Ready when the verdict is final and the grace period is over, or when there are no more results.
     #[inline(always)]
     pub(super) fn poll<T>(

@@ -43,6 +43,12 @@ impl Expiry {
         }
     }
 
+    /// Whether a handler has made the call, and may have shortened its deadline.
+    #[inline]
+    pub(super) fn is_inherited(&self) -> bool {
+        self.handler.is_some()
+    }
+
     /// Lets a successful call go on even if the caller of its handler goes away.
     pub(super) fn ignore_upstream_cancellation(&mut self) {
         if let Some(handler) = &mut self.handler {

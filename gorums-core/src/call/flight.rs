@@ -34,7 +34,9 @@ use crate::observe::CallOutcome;
 const CLOCK_TOLERANCE: Duration = Duration::from_millis(5);
 
 /// The place of the request in the queue of each target, if it got one.
-pub(super) type Places = SmallVec<[Option<Place>; 4]>;
+pub(super) type Places = SmallVec<[Option<Place>; INLINE_PLACES]>;
+/// Calls to the usual three or four nodes need no allocation for their places.
+pub(super) const INLINE_PLACES: usize = 4;
 
 /// A call in flight. Dropping it removes the call everywhere at once (G4).
 pub(crate) struct Flight {
@@ -213,7 +215,9 @@ impl Flight {
             return self.summary_without_entry(waker);
         };
         match pool.pending().look(id, waker) {
-            Look::Wait if self.fail_if_own_turn_is_held() => pool.pending().look(id, waker),
+            Look::Wait if handling::is_in_handler() && self.fail_if_own_turn_is_held() => {
+                pool.pending().look(id, waker)
+            }
             look => look,
         }
     }
@@ -241,6 +245,7 @@ impl Flight {
 
     /// Breaks a deadlock: the call only waits for this process's own node, which cannot start the request before the calling
     /// handler returns or releases its turn. Returns whether the request was failed.
+    #[cold]
     fn fail_if_own_turn_is_held(&self) -> bool {
         // A one-way call cannot deadlock, because it does not wait for the node's handler to start.
         if self.kind == Kind::OneWay {

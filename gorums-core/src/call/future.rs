@@ -66,9 +66,7 @@ impl<Req, Resp, R: QuorumRule<Resp>> QuorumFuture<Req, Resp, R> {
 
     #[inline]
     fn with(call: Lazy<Description<Req, Resp>, Replies<Resp>>, rule: R, errors: Vec<NodeError>) -> Self {
-        let mut decision = Decision::default();
-        decision.errors = errors;
-        Self { call, rule: Some(rule), decision }
+        Self { call, rule: Some(rule), decision: Decision::with_errors(errors) }
     }
 
     /// After the rule has decided, waits up to `grace` longer for the replies of other nodes. Late replies

@@ -124,7 +124,7 @@ fn without_skipped<Req>(quorum: Quorum, overrides: &[Override<Req>]) -> Option<Q
 impl Offered {
     /// Waits until the queues hold the message. Nodes without room before the deadline get an error.
     async fn wait_for_room(&mut self, targets: &Targets) {
-        let (Some(id), Timing { deadline, now: started }) = (self.id, self.timing) else { return };
+        let (Some(id), Timing { deadline, now: started, .. }) = (self.id, self.timing) else { return };
         let mut detaching = None;
         for (node, &place) in targets.iter().zip(&self.places).filter(|(_, place)| place.is_some()) {
             let unsent = Unsent { id, place, awaits: Awaits::Nothing, is_needed: true, started };

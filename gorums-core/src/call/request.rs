@@ -61,7 +61,7 @@ impl Template {
         timing: Timing,
         metadata: Option<&'a MetadataMap>,
     ) -> wire::Outline<'a> {
-        wire::Outline::request(id.to_wire(), self.method, timing.timeout(), metadata)
+        wire::Outline::request(id.to_wire(), self.method, timing.timeout, metadata)
     }
 
     /// A request within this process, which would be `len` long if it were encoded.
@@ -100,16 +100,13 @@ pub(super) fn encode(
 pub(crate) struct Timing {
     pub(super) deadline: Option<Instant>,
     pub(super) now: Instant,
+    /// The time from `now` to `deadline`.
+    pub(super) timeout: Option<Duration>,
 }
 
 impl Timing {
     pub(crate) fn new(deadline: Option<Instant>, now: Instant) -> Self {
-        Self { deadline, now }
-    }
-
-    #[inline]
-    fn timeout(self) -> Option<Duration> {
-        self.deadline.map(|deadline| deadline.saturating_duration_since(self.now))
+        Self { deadline, now, timeout: deadline.map(|deadline| deadline.saturating_duration_since(now)) }
     }
 }
 

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use crate::call::description::Description;
 use crate::call::expiry::Expiry;
-use crate::call::flight::{Counts, Flight, Kind, Phase, Places};
+use crate::call::flight::{Counts, Flight, INLINE_PLACES, Kind, Phase, Places};
 use crate::call::intercept::{Override, ReplyChain};
 use crate::call::observed::{Observed, inject_context};
 use crate::call::request::{Timing, offer};
@@ -105,7 +105,7 @@ impl<Req, Resp> Description<Req, Resp> {
     /// Registers a [prepared](Self::prepare) call, and offers its request to its nodes.
     #[inline]
     pub(super) fn start(&mut self, kind: Kind, mode: Mode, overrides: &[Override<Req>]) -> Call<Resp> {
-        let now = Instant::now();
+        let (now, timeout) = (Instant::now(), self.timeout());
         let omitted = match &mode {
             Mode::Counted(tally) => self.lagging_nodes_to_skip(tally.needed(), overrides, now),
             Mode::Each | Mode::Handover(_) | Mode::Streaming { .. } => SmallVec::new(),
@@ -116,8 +116,11 @@ impl<Req, Resp> Description<Req, Resp> {
         if let Some(id) = flight.id() {
             let recipients = Recipients { targets: &flight.targets, overrides, omitted: &omitted };
             let on_refusal = |node: &Node, fault| node.channel().fail(id, fault);
-            flight.places =
-                self.offer(id, kind.awaits(), Timing::new(flight.deadline(), now), recipients, on_refusal);
+            let timing = match flight.deadline() {
+                deadline @ Some(_) if !flight.expiry.is_inherited() => Timing { deadline, now, timeout },
+                deadline => Timing::new(deadline, now),
+            };
+            flight.places = self.offer(id, kind.awaits(), timing, recipients, on_refusal);
             flight.omitted = omitted;
         }
         call
@@ -149,16 +152,21 @@ impl<Req, Resp> Description<Req, Resp> {
     }
 
     /// The deadline that the call's own options give, before a calling handler shortens it.
+    #[inline]
     pub(super) fn deadline_from_options(&self, now: Instant) -> Option<Instant> {
-        let timeout = match self.options.timeout {
+        now.checked_add(self.timeout()?)
+    }
+
+    #[inline]
+    fn timeout(&self) -> Option<Duration> {
+        match self.options.timeout {
             None => {
                 let node = self.targets.iter().next();
-                node.map_or(Duration::ZERO, |node| node.channel().pool().options().timeout)
+                Some(node.map_or(Duration::ZERO, |node| node.channel().pool().options().timeout))
             }
-            Some(Timeout::After(timeout)) => timeout,
-            Some(Timeout::Never) => return None,
-        };
-        now.checked_add(timeout)
+            Some(Timeout::After(timeout)) => Some(timeout),
+            Some(Timeout::Never) => None,
+        }
     }
 
     /// Creates the call and its entry, without sending anything. The call takes the targets, and `prepare` can adjust the entry.
@@ -221,7 +229,11 @@ impl<Req, Resp> Description<Req, Resp> {
             };
             offer(node, request, now)
         };
-        let mut places = Places::from_elem(None, targets.len());
+        let mut places = match targets.len() {
+            // An array of a fixed length is filled without a call of `memset`.
+            len @ ..=INLINE_PLACES => Places::from_buf_and_len([None; INLINE_PLACES], len),
+            len => Places::from_elem(None, len),
+        };
         for (index, (node, place)) in targets.iter().zip(&mut places).enumerate() {
             if omitted.is_empty() || !omitted.contains(&Target::at(index)) {
                 match offer_to(index, node) {

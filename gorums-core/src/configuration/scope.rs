@@ -27,6 +27,7 @@ pub trait QuorumTarget<Q = Undecided>: sealed::Sealed {
     fn nodes_and_quorum(target: &Self) -> (&Configuration, Self::Quorum);
 
     #[doc(hidden)]
+    #[inline]
     fn quorum_call<Req, Resp, C>(
         target: &Self,
         method: &'static Method<Req, Resp>,

@@ -219,11 +219,22 @@ impl Entry {
 
     #[inline]
     pub(crate) fn progress(&self, target: Target) -> Progress {
-        self.records[target.index()].progress
+        self.records()[target.index()].progress
+    }
+
+    #[inline]
+    fn record_mut(&mut self, target: Target) -> &mut Record {
+        // Through a slice, because the indexing of `SmallVec` is not inlined.
+        &mut (*self.records)[target.index()]
     }
 
     pub(crate) fn is_one_way(&self) -> bool {
         matches!(self.mode, Mode::Handover(_))
+    }
+
+    #[inline]
+    pub(crate) fn have_all_replied(&self) -> bool {
+        self.records().iter().all(|record| record.progress == Progress::Replied)
     }
 
     /// Whether any request has yet to end.
@@ -281,7 +292,7 @@ impl Entry {
         if self.is_one_way() {
             return self.end_with_result(target, Ok(Payload::default()));
         }
-        self.records[target.index()].progress = Progress::Sent(epoch);
+        self.record_mut(target).progress = Progress::Sent(epoch);
         Effect { taken: true, wake: None }
     }
 
@@ -289,7 +300,7 @@ impl Entry {
     pub(crate) fn requeued(&mut self, target: Target, epoch: Epoch, may_have_run: bool) -> bool {
         let is_on_stream = self.progress(target) == Progress::Sent(epoch);
         if is_on_stream {
-            self.records[target.index()].progress = Progress::Queued;
+            self.record_mut(target).progress = Progress::Queued;
             if may_have_run {
                 self.add_doubt(target, Doubt::EarlierAttempt);
             }
@@ -299,7 +310,7 @@ impl Entry {
 
     /// Makes every later error at this target ambiguous.
     pub(crate) fn add_doubt(&mut self, target: Target, doubt: Doubt) {
-        self.records[target.index()].add_doubt(doubt);
+        self.record_mut(target).add_doubt(doubt);
     }
 
     /// Takes an answer of a node. It is ignored unless the request was sent and has not ended.
@@ -377,7 +388,7 @@ impl Entry {
     /// Moves a request to its final state. All requests end here, so that each ends exactly once.
     #[inline]
     fn end_request(&mut self, target: Target, end: Progress) {
-        let progress = &mut self.records[target.index()].progress;
+        let progress = &mut self.record_mut(target).progress;
         debug_assert!(progress.is_unfinished() && !end.is_unfinished(), "{progress:?} cannot end as {end:?}");
         *progress = end;
         self.open -= 1;

@@ -107,6 +107,12 @@ fn current<T>(ask: impl FnOnce(&Arc<dyn Handled>) -> Option<T>) -> Option<T> {
     CURRENT.try_with(|current| current.borrow().as_ref().and_then(ask)).ok().flatten()
 }
 
+/// Whether a handler runs on this thread.
+#[inline]
+pub(crate) fn is_in_handler() -> bool {
+    current(|_| Some(())).is_some()
+}
+
 /// What a call has from the handler that makes it.
 pub(crate) struct Inherited {
     /// When the caller of the handler stops waiting.

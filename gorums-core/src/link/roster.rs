@@ -60,6 +60,10 @@ impl Roster {
         if self.targets.get(ordinal.0 as usize).is_some_and(|target| target.ordinal == ordinal) {
             return Some(Target::at(ordinal.0 as usize));
         }
+        self.search(ordinal)
+    }
+
+    fn search(&self, ordinal: Ordinal) -> Option<Target> {
         let found = self.by_ordinal.binary_search_by_key(&ordinal, |&(ordinal, _)| ordinal).ok()?;
         Some(self.by_ordinal[found].1)
     }

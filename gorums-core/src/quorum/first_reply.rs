@@ -48,7 +48,8 @@ impl<Resp> QuorumRule<Resp> for FirstReply<Resp> {
     fn begin(&mut self, nodes: &[NodeId]) -> Verdict {
         self.tally = Tally::new(self.quorum, nodes.len());
         self.left = SmallVec::from_slice(nodes);
-        for (node, succeeded) in std::mem::take(&mut self.before) {
+        for index in 0..self.before.len() {
+            let (node, succeeded) = self.before[index];
             if self.takes(node) {
                 self.tally.count(succeeded);
             }

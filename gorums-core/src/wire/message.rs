@@ -7,7 +7,7 @@ mod usual;
 
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use prost::encoding::{DecodeContext, WireType, check_wire_type, decode_key, decode_varint, skip_field};
 use prost::{DecodeError as Malformed, Message as _};
 use tokio::time::Instant;
@@ -142,7 +142,14 @@ impl<'a> Message<'a> {
     /// The request or the reply, encoded.
     #[inline]
     pub(crate) fn payload(&self) -> Bytes {
-        self.data.slice_ref(self.payload)
+        if self.payload.is_empty() {
+            return Bytes::new();
+        }
+        // The same as `slice_ref`, which is not inlined and checks its bounds twice.
+        let mut payload = self.data.clone();
+        payload.advance(self.payload.as_ptr().addr() - self.data.as_ptr().addr());
+        payload.truncate(self.payload.len());
+        payload
     }
 
     /// The length on the wire, with the prefix.

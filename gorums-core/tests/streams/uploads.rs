@@ -324,7 +324,7 @@ async fn uploads_whose_opening_was_lost_keep_no_room_in_the_backlog() {
     });
     blocked.unwrap();
     sleep(10 * SECOND).await;
-    upload().await.unwrap();
+    timeout(SECOND / 10, upload()).await.expect("no room").unwrap();
     assert_eq!((blobs[2].ends().await, nodes.nodes()[2].stats().missed), (vec![Code::Ok], 2));
 }
 

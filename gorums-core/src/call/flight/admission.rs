@@ -62,7 +62,8 @@ impl Flight {
     /// needed no more.
     #[inline(always)]
     pub(super) fn end_ticket(&mut self, answered: Option<Instant>, is_complete: bool) {
-        let (Some(ticket), Some(deadline)) = (self.ticket.take(), self.deadline()) else { return };
+        let Some(ticket) = self.ticket.take() else { return };
+        let Some(deadline) = self.deadline() else { return };
         let answered = answered.map_or(Ending::Unrelated, Ending::Answered);
         if is_complete && self.counts.successes > 0 {
             return ticket.end(answered, deadline);

@@ -112,18 +112,27 @@ impl Flight {
             if let Some(unread) = unread {
                 *unread = (entry.take_replies(), entry.take_replaced_count());
             }
+            if goes_on && !is_closing && self.kind == Kind::Unary && entry.have_all_replied() {
+                return (entry.answered, None);
+            }
             if entry.is_staged() {
                 entry.measure_unanswered(Instant::now());
             } else if goes_on {
                 // Done under the entry's lock, so that an arriving reply finds its record either in the entry or in the ledger.
                 self.move_to_ledgers(id, entry.records(), is_closing);
             }
-            (Records::from_slice(entry.records()), entry.answered, entry.is_staged(), entry.is_overrun())
+            (
+                entry.answered,
+                Some((Records::from_slice(entry.records()), entry.is_staged(), entry.is_overrun())),
+            )
         };
         let removed = self.pool().and_then(|pool| pool.pending().end(id, summarize));
         debug_assert!(removed.is_some(), "only its flight removes the entry of a call");
         self.phase = Phase::Finished;
-        let Some((records, answered, is_staged, is_overrun)) = removed else { return };
+        let Some((answered, unsettled)) = removed else { return };
+        let Some((records, is_staged, is_overrun)) = unsettled else {
+            return self.end_ticket(answered, true);
+        };
         self.end_ticket(
             answered,
             has_succeeded || records.iter().all(|record| !record.progress.is_unfinished()),
@@ -253,6 +262,7 @@ impl Flight {
 }
 
 impl Drop for Flight {
+    #[inline]
     fn drop(&mut self) {
         if self.observed.is_some() {
             let outcome = if self.is_open() { CallOutcome::Dropped } else { CallOutcome::Ended };
