@@ -212,6 +212,23 @@ impl<Req, Resp, Q> QuorumCall<Req, Resp, Q> {
     }
 }
 
+impl<Req, Resp> QuorumCall<Req, Resp, Decided> {
+    /// Waits for the quorum that was chosen on the configuration. Returns the first reply, together with the replies
+    /// of the other nodes. [`QuorumFuture::with_stragglers`] describes these, the errors, and cancel safety.
+    ///
+    /// ```
+    /// # use gorums_core as gorums;
+    /// # trait Register { fn write(&self, _: u64) -> gorums::QuorumCall<u64, (), gorums::Decided> { panic!() } }
+    /// # impl Register for gorums::QuorumConfiguration {}
+    /// # async fn run(configuration: gorums::Configuration) -> Result<(), gorums::QuorumError> {
+    /// let (_, stragglers) = configuration.majority().write(7).with_stragglers().await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn with_stragglers(self) -> Result<(Resp, Replies<Resp>), QuorumError> {
+        self.into_future().with_stragglers().await
+    }
+}
+
 impl<Req, Resp> IntoFuture for QuorumCall<Req, Resp, Decided> {
     type Output = Result<Resp, QuorumError>;
     type IntoFuture = QuorumFuture<Req, Resp>;

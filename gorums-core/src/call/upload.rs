@@ -164,6 +164,14 @@ impl<Resp, Q> QuorumUpload<Resp, Q> {
     }
 }
 
+impl<Resp> QuorumUpload<Resp, Decided> {
+    /// Waits for the quorum that was chosen on the configuration. Returns the first reply, together with the replies
+    /// of the other nodes. [`QuorumFuture::with_stragglers`] describes these, the errors, and cancel safety.
+    pub async fn with_stragglers(self) -> Result<(Resp, Replies<Resp>), QuorumError> {
+        self.into_future().with_stragglers().await
+    }
+}
+
 impl<Resp> IntoFuture for QuorumUpload<Resp, Decided> {
     type Output = Result<Resp, QuorumError>;
     type IntoFuture = QuorumFuture<(), Resp>;

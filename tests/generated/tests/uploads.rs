@@ -12,6 +12,9 @@ trait Sums {
 
     #[quorumcall(upload)]
     async fn pairs(&self, ctx: &ServerContext, pairs: Requests<(u8, bool)>) -> Result<usize, Status>;
+
+    #[quorumcall]
+    async fn count(&self, ctx: &ServerContext, request: ()) -> Result<usize, Status>;
 }
 
 #[tokio::test(start_paused = true)]
@@ -41,4 +44,22 @@ async fn uploads_of_a_trait() {
     let nodes = Configuration::builder().local_node(1, SumsServer::new(mock)).connect_lazy().unwrap();
     assert_eq!(nodes.nodes()[0].total(iter(1..=100)).await.unwrap(), 5050);
     assert_eq!(nodes.pairs(iter([(1, true), (2, false)])).majority().await.unwrap(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_quorum_chosen_on_the_configuration_goes_on_to_its_stragglers() {
+    let mocks = SumsMock::nodes(3);
+    for mock in &mocks {
+        mock.count.replies(1);
+        mock.pairs.replies(1);
+    }
+    let nodes = mocks.configuration();
+    for (quorum, late) in [(nodes.first(), 2), (nodes.majority(), 1), (nodes.all(), 0)] {
+        let call = quorum.count(()).with_stragglers().await.unwrap();
+        let upload = quorum.pairs(iter([(1, true)])).with_stragglers().await.unwrap();
+        for (reply, stragglers) in [call, upload] {
+            let replies: Vec<_> = stragglers.into_map().await.into_values().map(Result::unwrap).collect();
+            assert_eq!((reply, replies), (1, vec![1; late]));
+        }
+    }
 }
