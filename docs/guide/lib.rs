@@ -28,6 +28,7 @@ mod pages {
         quorums: "quorums.md"
         each: "each.md"
         recipes: "recipes.md"
+        log: "log.md"
         call_options: "call-options.md"
         ordering: "ordering.md"
         replication: "replication.md"

@@ -1,0 +1,94 @@
+// The simulation of the page "A replicated log". The page's doctest includes this file after its own code.
+
+use gorums::Server;
+use gorums::testing::sim::{self, Nemesis, Simulation};
+
+const GAP: &str = "an append arrived after a missed one";
+const DUPLICATE: &str = "an entry arrived twice";
+const FAR_BEHIND: &str = "a replica was more than a window behind";
+const FAULTY_TIME: Duration = Duration::from_secs(3);
+/// Long enough to notice a dead connection and to reconnect.
+const RECOVERY_TIME: Duration = Duration::from_secs(60);
+
+fn main() {
+    // An even number of nodes tests the rounding of the majority.
+    for size in [3, 4] {
+        Simulation::new().seeds(4).must_reach([GAP, DUPLICATE, FAR_BEHIND]).run(async move |sim| {
+            let disks: Arc<[Replica]> = (0..size).map(|_| Replica::default()).collect();
+            for id in 1..=size {
+                let replica = Observed { disks: disks.clone(), own: id as usize - 1 };
+                sim.node(id, async move |host| {
+                    host.serve(Server::builder().add_service(ReplicationServer::new(replica.clone()))).await
+                });
+            }
+            sim.client("leader", async move |host| {
+                lead(&host.configuration().connect_lazy()?, &disks).await;
+                Ok(())
+            });
+            sim.nemesis(Nemesis::during(FAULTY_TIME)).await;
+        });
+    }
+}
+
+/// Writes during the faults, and goes on until every replica has caught up. Each entry is its own index.
+async fn lead(nodes: &Configuration, disks: &Arc<[Replica]>) {
+    let leader = Leader::start(nodes);
+    let lowest_commit = || disks.iter().map(|disk| disk.0.lock().unwrap().commit).min().unwrap();
+    let mut writes = Vec::new();
+    while sim::elapsed() < FAULTY_TIME || lowest_commit() + BATCH < writes.len() {
+        assert!(sim::elapsed() < RECOVERY_TIME, "a replica has not caught up");
+        for _ in 0..sim::random(1..8) {
+            let (leader, disks, index) = (leader.clone(), disks.clone(), writes.len());
+            writes.push(tokio::spawn(async move {
+                assert_eq!(leader.write(index.to_string()).await, index);
+                assert_on_majority(&disks, index + 1);
+            }));
+        }
+        sleep(Duration::from_millis(sim::random(1..40))).await;
+    }
+    while lowest_commit() < writes.len() {
+        assert!(sim::elapsed() < RECOVERY_TIME, "an idle replica has not learned the commit index");
+        sleep(PAUSE).await;
+    }
+    futures_util::future::try_join_all(writes).await.unwrap();
+}
+
+fn assert_on_majority(disks: &[Replica], len: usize) {
+    let holders = disks.iter().filter(|disk| disk.0.lock().unwrap().entries.len() >= len).count();
+    assert!(holders > disks.len() / 2, "only {holders} replicas have {len} committed entries");
+}
+
+/// A replica that refuses some requests, and whose log is checked after the others.
+#[derive(Clone)]
+struct Observed {
+    disks: Arc<[Replica]>,
+    own: usize,
+}
+
+impl Replication for Observed {
+    async fn append(&self, ctx: &ServerContext, append: Append) -> Result<usize, Status> {
+        if sim::elapsed() < FAULTY_TIME && sim::chance(0.05) {
+            return Err(Status::resource_exhausted("busy"));
+        }
+        let replica = &self.disks[self.own];
+        let before = replica.0.lock().unwrap().entries.len();
+        for (state, is_reached) in [
+            (GAP, append.first > before),
+            (DUPLICATE, append.first < before && !append.entries.is_empty()),
+            (FAR_BEHIND, append.commit > before + WINDOW * BATCH),
+        ] {
+            if is_reached {
+                sim::reached(state);
+            }
+        }
+        let len = replica.append(ctx, append).await?;
+        let commit = {
+            let log = replica.0.lock().unwrap();
+            assert!((before..len).all(|index| log.entries[index] == index.to_string()), "a misplaced entry");
+            log.commit
+        };
+        assert!(commit <= len);
+        assert_on_majority(&self.disks, commit);
+        Ok(len)
+    }
+}
