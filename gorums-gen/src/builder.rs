@@ -58,6 +58,8 @@ pub fn configure() -> Builder {
             mocks: None,
             disable_comments: Vec::new(),
             grpc_services: Vec::new(),
+            mixed_services: Vec::new(),
+            codecs: Vec::new(),
             concurrent: Vec::new(),
             method_names: BTreeMap::new(),
         },
@@ -110,15 +112,24 @@ impl Builder {
         }
         // Its `Debug` has the line and the column.
         opened.map_err(|error| Error::new(ErrorKind::Proto, format!("{error:?}")).with_source(error))?;
-        self.compile_fds(&compiler.encode_file_descriptor_set())
+        let named: Vec<_> =
+            compiler.files().filter(|file| !file.is_import()).map(protox::file::FileMetadata::name).collect();
+        self.compile(&compiler.encode_file_descriptor_set(), &named)
     }
 
     /// Generates code for an encoded `FileDescriptorSet`, which must contain all imports, as written by
     /// `protoc --include_imports --include_source_info --descriptor_set_out=..`.
     ///
     /// Pass the bytes unchanged: decoding them to a `prost_types::FileDescriptorSet` would lose the call types.
-    pub fn compile_fds(mut self, descriptor_set: &[u8]) -> Result<(), Error> {
-        let descriptors = Descriptors::decode_set(descriptor_set)?;
+    pub fn compile_fds(self, descriptor_set: &[u8]) -> Result<(), Error> {
+        self.compile(descriptor_set, &[])
+    }
+
+    /// `named` lists the files that the user asked for, if these are known.
+    fn compile(mut self, descriptor_set: &[u8], named: &[&str]) -> Result<(), Error> {
+        let mut descriptors = Descriptors::decode_set(descriptor_set)?;
+        let imports = descriptors.files.iter().flat_map(|file| &file.dependency);
+        descriptors.only_imported = imports.filter(|name| !named.contains(&name.as_str())).cloned().collect();
         if let Some(path) = &self.file_descriptor_set_path {
             fs::write(path, descriptor_set).map_err(|error| {
                 let message = format!("cannot write `{}`: {error}", path.display());

@@ -3,22 +3,25 @@
 //! prost-types drops the options that it does not know, and with them the call types; so the
 //! descriptors are read by prost-reflect, which keeps them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 
 use heck::ToUpperCamelCase;
 use proc_macro2::{Ident, Span, TokenStream};
 use prost_build::Comments;
-use prost_reflect::{DescriptorPool, FileDescriptor, MethodDescriptor, ServiceDescriptor, Value};
+use prost_reflect::{DescriptorPool, FileDescriptor, MethodDescriptor, Value};
 use quote::quote;
 
+use crate::adoption;
 use crate::model::{CallType, Codec, Method, Service};
 use crate::settings::Settings;
-use crate::validate::{Mistake, call_type};
+use crate::validate::{self, Mistake, call_type};
 
 /// Services as far as they could be read, and what is wrong with them.
 #[derive(Debug, Default)]
 pub(crate) struct Services {
     pub(crate) read: Vec<Service>,
+    /// The full names of those that are ordinary gRPC services as well.
+    pub(crate) mixed: HashSet<String>,
     pub(crate) mistakes: Vec<Mistake>,
     pub(crate) warnings: Vec<Mistake>,
 }
@@ -35,10 +38,7 @@ pub(crate) struct Context<'a> {
 impl Services {
     /// Adds a service, for which prost has chosen the Rust names and types.
     pub(crate) fn add(&mut self, context: &Context<'_>, prost: &prost_build::Service) {
-        let full_name = match prost.package.as_str() {
-            "" => prost.proto_name.clone(),
-            package => format!("{package}.{}", prost.proto_name),
-        };
+        let full_name = full_name(prost);
         // prost read the same descriptors, so the service is there.
         let Some(descriptor) = context.pool.get_service_by_name(&full_name) else { return };
         let (ident, problem) = ident(&prost.name);
@@ -58,22 +58,55 @@ impl Services {
         if context.settings.grpc_services.iter().any(|path| path_matches(path, &full_name)) {
             return;
         }
-        if is_grpc(&descriptor) {
+        let is_mixed = context.settings.mixed_services.iter().any(|path| path_matches(path, &full_name));
+        if is_mixed && !adoption::has_marked_method(&descriptor) {
+            return;
+        }
+        if let Some((reason, option)) = adoption::grpc_reason(&descriptor) {
             self.warnings.push(Mistake::of_service(
                 &service,
-                "it takes a stream of requests and has no option of gorums.proto, so it counts as an ordinary \
-                 gRPC service"
-                    .to_owned(),
-                format!("set `grpc_service` to `{full_name}` if it is one, or else add `option (gorums.rpc) = true;`"),
+                format!("it {reason} and has no option of gorums.proto, so it counts as an ordinary gRPC service"),
+                format!("set `grpc_service` to `{full_name}` if it is one, or else add `option (gorums.{option}) = true;`"),
             ));
             return;
         }
+        let mut streams = Vec::new();
         for (method, descriptor) in prost.methods.iter().zip(descriptor.methods()) {
-            service.methods.extend(self.method(context, method, &descriptor));
+            if adoption::is_grpc_stream(&descriptor) {
+                streams.push(method.proto_name.as_str());
+            } else if !is_mixed || adoption::is_marked(&descriptor) {
+                service.methods.extend(self.method(context, method, &descriptor));
+            }
+        }
+        if !is_mixed && !streams.is_empty() {
+            self.warnings.push(Mistake::of_service(
+                &service,
+                format!("streams without an option of gorums.proto are left to ordinary gRPC: `{}`", streams.join("`, `")),
+                format!(
+                    "set `mixed_service` to `{full_name}` to leave all methods without an option to it, or add \
+                     `option (gorums.quorumcall) = true;` to a stream of replies"
+                ),
+            ));
+        }
+        if is_mixed || !streams.is_empty() {
+            self.mixed.insert(full_name);
         }
         match problem {
             None => self.read.push(service),
             Some(problem) => self.mistakes.push(Mistake::of_service(&service, problem, RENAME)),
+        }
+    }
+
+    /// Adds a service unless that causes a mistake, in the service itself or by a clash with an earlier one.
+    pub(crate) fn add_if_valid(&mut self, context: &Context<'_>, prost: &prost_build::Service) {
+        let mut trial = Self::default();
+        trial.add(context, prost);
+        let neighbours = self.read.iter().filter(|service| service.package == prost.package);
+        let package: Vec<_> = neighbours.chain(&trial.read).cloned().collect();
+        let clashes =
+            validate::package(&package, &types(context.pool, &prost.package), context.settings.options);
+        if trial.mistakes.is_empty() && clashes.is_empty() {
+            self.read.extend(trial.read);
         }
     }
 
@@ -153,6 +186,14 @@ impl Context<'_> {
     }
 }
 
+/// `package.Service`
+pub(crate) fn full_name(service: &prost_build::Service) -> String {
+    match service.package.as_str() {
+        "" => service.proto_name.clone(),
+        package => format!("{package}.{}", service.proto_name),
+    }
+}
+
 /// The Rust names of the messages and enums at the top of a package, each with what messages of
 /// the generator call it.
 pub(crate) fn types(pool: &DescriptorPool, package: &str) -> BTreeMap<String, String> {
@@ -174,15 +215,6 @@ const RENAME: &str = "rename it";
 
 /// The reply that one-way methods declare.
 const EMPTY: &str = "google.protobuf.Empty";
-
-/// Whether a service cannot be one of gorums, and does not say that it is: no method has an option of
-/// `gorums.proto`, and one takes a stream of requests.
-fn is_grpc(service: &ServiceDescriptor) -> bool {
-    let of_gorums = |method: MethodDescriptor| {
-        method.options().extensions().any(|(extension, _)| extension.full_name().starts_with("gorums."))
-    };
-    service.methods().any(|method| method.is_client_streaming()) && !service.methods().any(of_gorums)
-}
 
 /// The call types that the options of `gorums.proto` choose.
 fn chosen(method: &MethodDescriptor) -> Vec<CallType> {

@@ -14,6 +14,7 @@ use prost_build::{Config, Module, ServiceGenerator};
 use prost_reflect::{DescriptorPool, DynamicMessage, ReflectMessage, ServiceDescriptor};
 use prost_types::{FileDescriptorProto, FileDescriptorSet};
 
+use crate::adoption;
 use crate::descriptor::{self, Context, Services, path_matches};
 use crate::editions;
 use crate::emit;
@@ -28,6 +29,8 @@ pub(crate) struct Descriptors {
     pub(crate) pool: DescriptorPool,
     /// Without those that only options need.
     pub(crate) files: Vec<FileDescriptorProto>,
+    /// The files that get code only because others import them.
+    pub(crate) only_imported: HashSet<String>,
 }
 
 /// The code of services, checked.
@@ -35,6 +38,8 @@ pub(crate) struct Descriptors {
 pub(crate) struct Generated {
     /// By full name, not formatted.
     services: HashMap<String, String>,
+    /// The services that the gRPC generator gets as well.
+    mixed: HashSet<String>,
     /// The full names in the order of the files, by package.
     packages: BTreeMap<String, Vec<String>>,
     pub(crate) warnings: Vec<String>,
@@ -66,7 +71,7 @@ impl Descriptors {
         }
         let pool = DescriptorPool::decode(set.encode_to_vec().as_slice())
             .map_err(|error| Error::new(ErrorKind::Proto, format!("{error:?}")).with_source(error))?;
-        Ok(Self { pool, files: lowered })
+        Ok(Self { pool, files: lowered, only_imported: HashSet::new() })
     }
 
     /// Reads an encoded `FileDescriptorSet`.
@@ -111,11 +116,16 @@ impl Descriptors {
         let mock = settings.mocks.as_deref().map(condition).transpose()?;
         let context = Context { pool: &self.pool, runtime, mock, settings };
         let mut found = Services::default();
-        for service in self.record(config, &wanted)? {
-            found.add(&context, &service);
+        let (foreign, own): (Vec<_>, Vec<_>) =
+            self.record(config, &wanted)?.into_iter().partition(|service| self.is_foreign(service));
+        for service in &own {
+            found.add(&context, service);
+        }
+        for service in &foreign {
+            found.add_if_valid(&context, service);
         }
         let packages: HashSet<_> = found.read.iter().map(|s| s.package.clone()).collect();
-        let Services { read: services, mut mistakes, warnings } = found;
+        let Services { read: services, mixed, mut mistakes, warnings } = found;
         for package in packages {
             let types = descriptor::types(&self.pool, &package);
             let here: Vec<_> = services.iter().filter(|s| s.package == package).cloned().collect();
@@ -126,14 +136,24 @@ impl Descriptors {
             return Err(Error::all(ErrorKind::Service, texts(&mistakes)));
         }
         warnings.dedup();
-        let mut generated = Generated { services: HashMap::new(), packages: BTreeMap::new(), warnings };
+        let mut generated =
+            Generated { services: HashMap::new(), mixed, packages: BTreeMap::new(), warnings };
         for service in &services {
-            let code = emit::service(service, settings.options).to_string();
+            let code = emit::service_with_codecs(service, settings.options, &settings.codecs_of(service)?)
+                .to_string();
             let names = generated.packages.entry(service.package.clone()).or_default();
             names.push(service.full_name());
             generated.services.insert(service.full_name(), code);
         }
         Ok(generated)
+    }
+
+    /// Whether a service is only imported and has no option of gorums. The user may be unable to change it.
+    fn is_foreign(&self, service: &prost_build::Service) -> bool {
+        self.pool.get_service_by_name(&descriptor::full_name(service)).is_some_and(|service| {
+            self.only_imported.contains(service.parent_file().name())
+                && !adoption::has_marked_method(&service)
+        })
     }
 
     /// A setting for a method or service that is not there is a slip of the pen.
@@ -154,6 +174,14 @@ impl Descriptors {
         }
         for path in settings.grpc_services.iter().filter(|path| *path != "." && !is_service(path)) {
             messages.push(format!("grpc_service: no service matches `{path}`"));
+        }
+        for path in settings.mixed_services.iter().filter(|path| *path != "." && !is_service(path)) {
+            messages.push(format!("mixed_service: no service matches `{path}`"));
+        }
+        for (path, _) in settings.codecs.iter().filter(|(path, _)| path != "." && !is_method(path)) {
+            messages.push(format!(
+                "codec: no method matches `{path}`; for a whole service, write `.package.Service`"
+            ));
         }
         if messages.is_empty() { Ok(()) } else { Err(Error::all(ErrorKind::Setting, messages)) }
     }
@@ -228,7 +256,7 @@ fn check_syntax(file: &FileDescriptorProto) -> Result<(), Error> {
 impl Generated {
     /// What makes prost append the services to the messages of their file. `grpc` generates the ordinary gRPC services.
     pub(crate) fn appender(&self, grpc: Option<Box<dyn ServiceGenerator>>) -> Box<dyn ServiceGenerator> {
-        Box::new(Appender { services: self.services.clone(), grpc })
+        Box::new(Appender { services: self.services.clone(), mixed: self.mixed.clone(), grpc })
     }
 
     /// The services alone, formatted, by package.
@@ -286,18 +314,18 @@ impl ServiceGenerator for Recorder {
 
 struct Appender {
     services: HashMap<String, String>,
+    mixed: HashSet<String>,
     grpc: Option<Box<dyn ServiceGenerator>>,
 }
 
 impl ServiceGenerator for Appender {
     fn generate(&mut self, service: prost_build::Service, buf: &mut String) {
-        let full_name = match service.package.as_str() {
-            "" => service.proto_name.clone(),
-            package => format!("{package}.{}", service.proto_name),
-        };
+        let full_name = descriptor::full_name(&service);
         if let Some(code) = self.services.get(&full_name) {
             buf.push_str(code);
-            return;
+            if !self.mixed.contains(&full_name) {
+                return;
+            }
         }
         // As above: nothing else may come of this service.
         buf.push('\n');

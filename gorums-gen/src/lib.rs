@@ -63,6 +63,8 @@ pub mod model;
 pub mod validate;
 
 #[cfg(feature = "protobuf")]
+mod adoption;
+#[cfg(feature = "protobuf")]
 mod builder;
 #[cfg(feature = "protobuf")]
 mod compat;

@@ -22,6 +22,8 @@
 //! | `compile_well_known_types=true` | generates Google's well-known types instead of taking prost-types |
 //! | `disable_comments=PATH` | leaves comments out |
 //! | `grpc_service=PATH` | leaves out a service that is an ordinary gRPC one |
+//! | `mixed_service=PATH` | generates only the methods of this service that have an option of `gorums.proto` |
+//! | `codec=PATH=TYPE` | encodes these methods with another codec |
 //! | `concurrent=PATH` | lets handlers of these methods run concurrently |
 //! | `gorums_path=..`, `prost_path=..`, `prost_types_path=..` | names these crates differently |
 //!

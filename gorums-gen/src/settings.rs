@@ -2,7 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use crate::emit::Options;
+use quote::ToTokens;
+
+use crate::descriptor::path_matches;
+use crate::emit::{Codecs, Options};
+use crate::error::{Error, ErrorKind};
+use crate::model::Service;
 
 /// What the user may say about services.
 #[derive(Debug, Clone)]
@@ -14,8 +19,29 @@ pub(crate) struct Settings {
     pub(crate) disable_comments: Vec<String>,
     /// The services that are none of gorums.
     pub(crate) grpc_services: Vec<String>,
+    /// The gRPC services of which gorums takes only the methods that have one of its options.
+    pub(crate) mixed_services: Vec<String>,
+    /// Paths of methods, each with the Rust type of their codec. The last match counts.
+    pub(crate) codecs: Vec<(String, String)>,
     /// The methods whose handlers keep no other request waiting.
     pub(crate) concurrent: Vec<String>,
     /// Names in Rust by the full names of methods.
     pub(crate) method_names: BTreeMap<String, String>,
+}
+
+impl Settings {
+    /// The codecs that the user has chosen for methods of this service.
+    pub(crate) fn codecs_of(&self, service: &Service) -> Result<Codecs, Error> {
+        let mut codecs = Codecs::new();
+        for (path, codec) in &self.codecs {
+            let codec: syn::Type = syn::parse_str(codec).map_err(|_| {
+                Error::new(ErrorKind::Setting, format!("codec: `{codec}` is not a valid Rust type"))
+            })?;
+            let names = service.methods.iter().map(|method| service.wire_name(method));
+            codecs.extend(
+                names.filter(|name| path_matches(path, name)).map(|name| (name, codec.to_token_stream())),
+            );
+        }
+        Ok(codecs)
+    }
 }

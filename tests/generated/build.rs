@@ -16,6 +16,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         "acme/admin.proto",
         "acme/storage/v1/storage.proto",
         "acme/storage/v1/more.proto",
+        "forms/adopted.proto",
         "forms/modern.proto",
         "forms/classic.proto",
         "forms/explicit.proto",
@@ -24,7 +25,10 @@ fn main() -> Result<(), Box<dyn Error>> {
         "forms/uploads.proto",
     ];
     compile(Path::new("proto"), &own.map(PathBuf::from), &out.join("own"), |builder| {
-        builder.mocks_if("all()")
+        builder
+            .mocks_if("all()")
+            .codec("adopted.Lease.Grant", "gorums::Prost")
+            .grpc_generator(tonic_prost_build::configure().build_transport(false).service_generator())
     })?;
 
     // The one has the names of the other.

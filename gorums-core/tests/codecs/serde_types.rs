@@ -128,3 +128,17 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn postcard_fails_on_attributes_that_need_names() {
+    messages! {
+        struct Flat { #[serde(flatten)] rest: BTreeMap<String, u8> }
+        #[serde(untagged)]
+        enum Untagged { Number(u8) }
+        #[serde(tag = "kind")]
+        enum Tagged { Nobody }
+    }
+    assert_needs_cbor(&Flat { rest: BTreeMap::new() }, "length");
+    assert!(<Postcard as Codec<Untagged>>::decode(&Postcard::encode(&Untagged::Number(1)).unwrap()).is_err());
+    assert!(<Postcard as Codec<Tagged>>::decode(&Postcard::encode(&Tagged::Nobody).unwrap()).is_err());
+}

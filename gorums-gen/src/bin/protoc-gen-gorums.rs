@@ -32,6 +32,8 @@ Parameters, separated by commas (a comma within a value is written \\,):
     bytes=PATH, btree_map=PATH, boxed=PATH
     type_attribute=PATH=ATTRIBUTE, message_attribute=.., enum_attribute=.., field_attribute=..
     grpc_service=PATH           leave out this ordinary gRPC service
+    mixed_service=PATH          generate only its methods that have an option of gorums.proto
+    codec=PATH=TYPE             encode these methods with another codec
     concurrent=PATH             let handlers of these methods run concurrently
     compile_well_known_types=true, disable_comments=PATH
     gorums_path=PATH, prost_path=PATH, prost_types_path=PATH

@@ -58,6 +58,23 @@ impl Builder {
         self
     }
 
+    /// Lets the gRPC services that a path matches adopt gorums one method at a time: `.mixed_service("acme.Lease")`.
+    ///
+    /// gorums generates only the methods that have an option of `gorums.proto`. The
+    /// [`grpc_generator`](Self::grpc_generator) gets the whole service, so existing servers and clients keep working.
+    pub fn mixed_service(mut self, path: impl Into<String>) -> Self {
+        self.settings.mixed_services.push(path.into());
+        self
+    }
+
+    /// Encodes the methods that a path matches with a type that implements `gorums::Codec`:
+    /// `.codec("storage.Storage.Restore", "gorums::Zstd<gorums::Prost>")`, or `".storage.Storage"` for a whole service.
+    /// If several paths match, the last one counts. Go nodes understand only plain protobuf.
+    pub fn codec(mut self, path: impl Into<String>, codec: impl Into<String>) -> Self {
+        self.settings.codecs.push((path.into(), codec.into()));
+        self
+    }
+
     /// Generates ordinary gRPC services with this generator. By default, they are left out.
     ///
     /// With the crate `tonic-prost-build`:

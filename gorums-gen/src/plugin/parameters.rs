@@ -75,6 +75,8 @@ const SETTERS: &[(&str, Setter)] = &[
     ("compile_well_known_types", |to, value| Ok(to.compile_well_known_types(flag(value)?))),
     ("disable_comments", |to, value| Ok(to.disable_comments(value))),
     ("grpc_service", |to, value| Ok(to.grpc_service(value))),
+    ("mixed_service", |to, value| Ok(to.mixed_service(value))),
+    ("codec", |to, value| pair(value).map(|(path, codec)| to.codec(path, codec))),
     ("concurrent", |to, value| Ok(to.concurrent(value))),
     ("gorums_path", |to, value| Ok(to.gorums_path(value))),
     ("prost_path", |to, value| Ok(to.prost_path(value))),

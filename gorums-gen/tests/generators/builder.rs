@@ -333,3 +333,16 @@ fn groups_of_editions_need_protoc() {
           descriptors that protoc wrote; use `compile_fds` or the plugin"]
     );
 }
+
+#[test]
+fn methods_get_the_last_codec_that_matches() {
+    let project = Project::with_methods("rpc A(M) returns (M); rpc B(M) returns (google.protobuf.Empty);");
+    project.compile(configure().codec(".test.S", "Own").codec("S.B", "Zstd<Own>")).unwrap();
+    let code = project.output("test.rs");
+    let uses = ["custom::<Own, M>", "custom::<Zstd<Own>, M>", "custom::<Zstd<Own>, ()>"];
+    assert_eq!(uses.map(|text| code.matches(text).count()), [2, 1, 1], "{code}");
+
+    let error = |path, codec| project.compile(configure().codec(path, codec)).unwrap_err().to_string();
+    assert!(error("S.C", "Own").contains("no method matches `S.C`"));
+    assert!(error("S.A", "Own; fn f() {}").contains("is not a valid Rust type"));
+}

@@ -4,6 +4,7 @@
 #[path = "../common/mod.rs"]
 mod common;
 
+mod adoption;
 mod builder;
 mod golden;
 mod mistakes;

@@ -371,3 +371,16 @@ proptest! {
 }
 
 static STORAGE_REQUEST: std::sync::LazyLock<Request> = std::sync::LazyLock::new(|| storage(""));
+
+#[test]
+fn streams_that_are_left_to_grpc_are_a_warning_unless_the_service_is_mixed() {
+    let source = "syntax = \"proto3\"; import \"gorums.proto\"; message M {}
+        service S { rpc A(M) returns (M) { option (gorums.rpc) = true; } rpc B(stream M) returns (stream M); }";
+    let warnings = |parameter| {
+        let request = Request::new(&[("test.proto", source)], &["test.proto"], parameter);
+        assert_eq!(request.files().len(), 2);
+        plugin::run(&request.encode_to_vec()).warnings
+    };
+    assert!(warnings("")[0].contains("left to ordinary gRPC: `B`; set `mixed_service` to `S`"));
+    assert_eq!(warnings("mixed_service=S,codec=S.A=Own"), [""; 0]);
+}

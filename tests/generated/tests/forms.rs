@@ -194,3 +194,46 @@ fn each_field_has_its_own_presence() {
     let set = All { plain: 1, text: Some(String::new()), ..empty };
     assert_eq!(set.encode_to_vec(), [1 << 3, 1, 2 << 3 | 2, 0, 3 << 3, 0]);
 }
+
+/// A service whose stream stays with tonic, and whose other method both offer.
+mod adopted {
+    use generated::own::adopted::{LeaseClient, LeaseMock, Term, lease_client, lease_server};
+    use gorums::{Configuration, Server, Status};
+    use tonic::{Request, Response, Streaming, transport::Endpoint};
+
+    struct Echo;
+
+    #[tonic::async_trait]
+    impl lease_server::Lease for Echo {
+        type RenewStream = Streaming<Term>;
+
+        async fn grant(&self, term: Request<Term>) -> Result<Response<Term>, Status> {
+            Ok(Response::new(term.into_inner()))
+        }
+
+        async fn renew(&self, terms: Request<Streaming<Term>>) -> Result<Response<Streaming<Term>>, Status> {
+            Ok(Response::new(terms.into_inner()))
+        }
+    }
+
+    #[tokio::test]
+    async fn one_server_offers_both_sides() {
+        let (asked, granted) = (Term { seconds: 9 }, Term { seconds: 5 });
+        let mock = LeaseMock::default();
+        mock.grant.replies(granted);
+        let server =
+            Server::builder().add_service(mock).add_grpc_service(lease_server::LeaseServer::new(Echo));
+        let server = server.bind("127.0.0.1:0").await.unwrap();
+        let address = server.local_addr().to_string();
+        tokio::spawn(server.serve());
+
+        let channel = Endpoint::from_shared(format!("http://{address}")).unwrap().connect_lazy();
+        let mut client = lease_client::LeaseClient::new(channel);
+        assert_eq!(client.grant(asked).await.unwrap().into_inner(), asked);
+        let mut renewed = client.renew(futures_util::stream::iter([asked])).await.unwrap().into_inner();
+        assert_eq!(renewed.message().await.unwrap(), Some(asked));
+
+        let nodes = Configuration::builder().nodes([address]).connect_lazy().unwrap();
+        assert_eq!(nodes.grant(asked).no_timeout().all().await.unwrap(), granted);
+    }
+}
