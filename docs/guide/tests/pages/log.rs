@@ -10,24 +10,23 @@ const FAULTY_TIME: Duration = Duration::from_secs(3);
 /// Long enough to notice a dead connection and to reconnect.
 const RECOVERY_TIME: Duration = Duration::from_secs(60);
 
-fn main() {
-    // An even number of nodes tests the rounding of the majority.
-    for size in [3, 4] {
-        Simulation::new().seeds(4).must_reach([GAP, DUPLICATE, FAR_BEHIND]).run(async move |sim| {
-            let disks: Arc<[Replica]> = (0..size).map(|_| Replica::default()).collect();
-            for id in 1..=size {
-                let replica = Observed { disks: disks.clone(), own: id as usize - 1 };
-                sim.node(id, async move |host| {
-                    host.serve(Server::builder().add_service(ReplicationServer::new(replica.clone()))).await
-                });
-            }
-            sim.client("leader", async move |host| {
-                lead(&host.configuration().connect_lazy()?, &disks).await;
-                Ok(())
+pub fn run() {
+    Simulation::new().seeds(12).must_reach([GAP, DUPLICATE, FAR_BEHIND]).run(async |sim| {
+        // An even number of nodes tests the rounding of the majority.
+        let size: u32 = if sim::chance(0.5) { 3 } else { 4 };
+        let disks: Arc<[Replica]> = (0..size).map(|_| Replica::default()).collect();
+        for id in 1..=size {
+            let replica = Observed { disks: disks.clone(), own: id as usize - 1 };
+            sim.node(id, async move |host| {
+                host.serve(Server::builder().add_service(ReplicationServer::new(replica.clone()))).await
             });
-            sim.nemesis(Nemesis::during(FAULTY_TIME)).await;
+        }
+        sim.client("leader", async move |host| {
+            lead(&host.configuration().connect_lazy()?, &disks).await;
+            Ok(())
         });
-    }
+        sim.nemesis(Nemesis::during(FAULTY_TIME)).await;
+    });
 }
 
 /// Writes during the faults, and goes on until every replica has caught up. Each entry is its own index.
