@@ -8,6 +8,7 @@ extern crate gorums_core as gorums;
 
 mod caller;
 mod client;
+mod committee;
 mod draw;
 mod hosts;
 mod http2;

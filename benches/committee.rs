@@ -1,0 +1,200 @@
+//! Committees with pinned keys: the rate that three members keep while the fourth floods them, and the time of a change.
+#![allow(missing_docs, clippy::print_stdout, clippy::cast_precision_loss)]
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use gorums::testing::Network;
+use gorums::{Committee, Configuration, PeerLimits, PrivateKey, Server, ServerContext, Status, System};
+use tokio::net::TcpListener;
+use tokio::task::{JoinSet, yield_now};
+use tokio::time::sleep;
+
+type Result<T, E = Box<dyn std::error::Error>> = std::result::Result<T, E>;
+
+const MIB: usize = 1 << 20;
+const MEMORY_LIMIT: usize = 32 * MIB;
+/// The calls that an honest member has in flight, and those of one that floods.
+const HONEST_CALLS: usize = 8;
+const FLOOD_CALLS: usize = 2_000;
+/// The length of the messages with which the flooding member tries to fill the memory.
+const BULK: usize = 64 << 10;
+/// Long enough for a flood to use up the burst that the limits allow.
+const WARM_UP: Duration = Duration::from_millis(1_500);
+const MEASURED: Duration = Duration::from_secs(2);
+const ROUNDS: usize = 3;
+const CHANGES: usize = 51;
+
+#[gorums::service(package = "bench")]
+trait Validator {
+    #[quorumcall]
+    async fn vote(&self, ctx: &ServerContext, round: u64) -> Result<u64, Status>;
+    /// Keeps its request for as long as the caller is connected.
+    #[multicast]
+    async fn store(&self, ctx: &ServerContext, data: Bytes);
+}
+
+struct Signer;
+
+impl Validator for Signer {
+    async fn vote(&self, _: &ServerContext, round: u64) -> Result<u64, Status> {
+        Ok(round)
+    }
+
+    async fn store(&self, ctx: &ServerContext, _data: Bytes) {
+        ctx.release();
+        ctx.cancelled().await;
+    }
+}
+
+/// The behaviour of the fourth member.
+#[derive(Clone, Copy, Debug)]
+enum Fourth {
+    Honest,
+    FloodsRequests,
+    FloodsBytes,
+}
+
+fn key(id: u32) -> PrivateKey {
+    PrivateKey::ed25519(std::array::from_fn(|index| id.to_le_bytes()[index % 4]))
+}
+
+fn median<T: Ord>(mut values: Vec<T>) -> T {
+    values.sort();
+    values.swap_remove(values.len() / 2)
+}
+
+/// Four members in this process, over loopback TCP.
+async fn start(limits: Option<PeerLimits>) -> Result<Vec<System>> {
+    let (mut listeners, mut members, mut systems) = (Vec::new(), Vec::new(), Vec::new());
+    for id in 1..=4 {
+        let listener = TcpListener::bind("127.0.0.1:0").await?;
+        members.push((id, listener.local_addr()?, key(id).public_key()));
+        listeners.push((id, listener));
+    }
+    let committee = Committee::new(members)?;
+    for (id, listener) in listeners {
+        let mut builder = System::builder().committee(&committee).key(key(id));
+        if id == 4 {
+            builder = builder.configuration(Configuration::builder().admission_control(false));
+        } else if let Some(limits) = limits {
+            builder = builder.server(Server::builder().peer_limits(limits).max_peer_memory(MEMORY_LIMIT));
+        }
+        systems.push(builder.with_listener(listener)?.add_service(ValidatorServer::new(Signer)).serve());
+    }
+    Ok(systems)
+}
+
+/// Returns the successful calls a second of one honest member, and the most memory that a server has counted.
+async fn measure(fourth: Fourth, limits: Option<PeerLimits>) -> Result<(u64, usize)> {
+    let (systems, calls, mut callers) = (start(limits).await?, Arc::new(AtomicU64::new(0)), JoinSet::new());
+    for system in &systems {
+        // No call needs the fourth member, which might not answer.
+        let nodes = system.configuration().without([4]);
+        let (behaviour, calls) =
+            if system.id() == 4 { (fourth, Arc::default()) } else { (Fourth::Honest, calls.clone()) };
+        for _ in 0..if let Fourth::FloodsRequests = behaviour { FLOOD_CALLS } else { HONEST_CALLS } {
+            callers.spawn(call(nodes.clone(), behaviour, calls.clone()));
+        }
+    }
+    sleep(WARM_UP).await;
+    let (start, before, mut memory) = (Instant::now(), calls.load(Relaxed), 0);
+    while start.elapsed() < MEASURED {
+        sleep(Duration::from_millis(5)).await;
+        memory = systems.iter().map(|system| system.server().stats().peer_memory).fold(memory, usize::max);
+    }
+    let rate = (calls.load(Relaxed) - before) / 3 * 1_000 / start.elapsed().as_millis() as u64;
+    callers.shutdown().await;
+    Ok((rate, memory))
+}
+
+async fn call(nodes: Configuration, behaviour: Fourth, calls: Arc<AtomicU64>) {
+    loop {
+        let succeeded = match behaviour {
+            Fourth::Honest | Fourth::FloodsRequests => nodes.vote(1).all().await.is_ok(),
+            Fourth::FloodsBytes => nodes.store(vec![0; BULK].into()).all().await.is_ok(),
+        };
+        if succeeded {
+            calls.fetch_add(1, Relaxed);
+        } else {
+            yield_now().await;
+        }
+    }
+}
+
+async fn floods() -> Result<()> {
+    let (usual, _) = measure(Fourth::Honest, None).await?;
+    // Half as much again as an honest member needs.
+    let limits = PeerLimits::new().requests_per_second(usual * 3 / 2).bytes_per_second(8 * MIB as u64);
+    println!("{limits:?}, {} MiB of memory", MEMORY_LIMIT / MIB);
+    let mut cases = [
+        (Fourth::Honest, None),
+        (Fourth::FloodsRequests, None),
+        (Fourth::Honest, Some(limits)),
+        (Fourth::FloodsRequests, Some(limits)),
+        (Fourth::FloodsBytes, Some(limits)),
+    ]
+    .map(|case| (case, Vec::new()));
+    for _ in 0..ROUNDS {
+        for ((fourth, limits), samples) in &mut cases {
+            samples.push(measure(*fourth, *limits).await?);
+        }
+    }
+    let mut undisturbed = usual;
+    for ((fourth, limits), samples) in cases {
+        let memory = samples.iter().map(|(_, memory)| *memory).fold(0, usize::max) as f64 / MIB as f64;
+        let (rate, _) = median(samples);
+        if let Fourth::Honest = fourth {
+            undisturbed = rate;
+        }
+        let (kept, limits) =
+            (rate as f64 / undisturbed as f64, if limits.is_some() { "limits" } else { "no limits" });
+        println!(
+            "{fourth:?}, {limits}: {rate} calls/s, {kept:.2} of the rate, at most {memory:.1} MiB counted"
+        );
+    }
+    Ok(())
+}
+
+/// The time of `set_committee` on one member, which replaces `replaced` of the others. They do not run.
+async fn change(size: u32, replaced: u32) -> Result<Duration> {
+    let committee = |shift| {
+        let ids = std::iter::once(1).chain(2 + shift..=size + shift);
+        Committee::new(ids.map(|id| (id, format!("node{id}:1"), key(id).public_key())))
+    };
+    let committees = [committee(replaced)?, committee(0)?];
+    let silent = |_| std::future::pending::<std::io::Result<tokio::io::Empty>>();
+    let dialler = Configuration::builder().connector(silent).connect_timeout(Duration::MAX);
+    let builder = System::builder().committee(&committees[1]).key(key(1)).configuration(dialler);
+    let network = Network::new();
+    let (mut system, mut times) = (builder.with_incoming(network.listen("node1:1"))?.serve(), Vec::new());
+    for next in committees.iter().cycle().take(CHANGES) {
+        sleep(Duration::from_millis(20)).await;
+        let start = Instant::now();
+        system.set_committee(next)?;
+        times.push(start.elapsed());
+    }
+    Ok(median(times))
+}
+
+async fn changes() -> Result<()> {
+    for (name, of_100, of_1000) in [("one member", 1, 1), ("a tenth", 10, 100), ("all others", 99, 999)] {
+        let (small, large) = (change(100, of_100).await?, change(1_000, of_1000).await?);
+        println!(
+            "replacing {name}: {small:.1?} of 100, {large:.1?} of 1,000: {:.1} times",
+            large.div_duration_f64(small)
+        );
+    }
+    Ok(())
+}
+
+fn main() -> Result<()> {
+    // `cargo test --benches` passes no such flag, and should not wait for a minute.
+    if std::env::args().any(|argument| argument == "--bench") {
+        tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(changes())?;
+        tokio::runtime::Runtime::new()?.block_on(floods())?;
+    }
+    Ok(())
+}

@@ -1,0 +1,269 @@
+//! Nodes with pinned keys that learn of new committees at different times, get new keys, and ban one another.
+//!
+//! Each handler checks its caller against the committee and the bans of its own node.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use gorums::testing::sim::{self, Host, Nemesis, Sim, Simulation};
+use gorums::{
+    Backoff, Committee, Configuration, NodeId, PeerId, PeerLimits, PrivateKey, Server, ServerContext, Status,
+    System,
+};
+use tokio::time::{Instant, sleep};
+
+use crate::draw::{chance, millis, number, one_of, subset};
+use crate::verdict::Reach;
+use crate::{MIB, MS, SECOND};
+
+const NODES: [u32; 5] = [1, 2, 3, 4, 5];
+/// These are in every committee, keep their keys, and are never banned.
+const STEADY: [u32; 2] = [1, 2];
+const OTHERS: [u32; 3] = [3, 4, 5];
+/// Until then, things change and break.
+const BUSY: Duration = SECOND;
+/// By then, each member has to have reached all others.
+const LIMIT: Duration = Duration::from_secs(6);
+/// After this time of silence, a connection is dead.
+const SILENCE: Duration = Duration::from_millis(200);
+/// The route of calls back. Lower routes are order keys.
+const BACK: u8 = 2;
+/// Each of these has to be the reason of some errors in a sweep.
+const REFUSALS: [&str; 4] = ["is banned", "no key is pinned", "expected the key", "is over its limit"];
+
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+struct Vote {
+    #[prost(uint32, tag = "1")]
+    sender: u32,
+    /// Unique in a run, and rising.
+    #[prost(uint64, tag = "2")]
+    number: u64,
+    /// The number of the first vote among those that have to stay in order with this one.
+    #[prost(uint64, tag = "3")]
+    sequence: u64,
+}
+
+#[gorums_macros::service(package = "simulation")]
+trait Votes {
+    async fn ask(&self, ctx: &ServerContext, vote: Vote) -> Result<(), Status>;
+    #[unicast]
+    async fn tell(&self, ctx: &ServerContext, vote: Vote);
+    #[quorumcall]
+    async fn greet(&self, ctx: &ServerContext, request: ()) -> Result<(), Status>;
+}
+
+/// The state that the hosts of a run share.
+#[derive(Default)]
+struct Run {
+    members: Vec<u32>,
+    keys: BTreeMap<u32, PrivateKey>,
+    has_faults: bool,
+    has_limits: bool,
+    is_healed: bool,
+    votes: u64,
+    handled: BTreeSet<u64>,
+    /// Votes whose senders were told that they have not run.
+    refused: BTreeSet<u64>,
+    /// The last handled vote of each sequence.
+    last: BTreeMap<u64, u64>,
+    recovered: BTreeSet<u32>,
+}
+
+/// The committee and the bans that one node has told gorums of.
+struct Policy {
+    committee: Committee,
+    banned_until: BTreeMap<u32, Instant>,
+}
+
+#[derive(Clone)]
+struct Voter {
+    run: Arc<Mutex<Run>>,
+    policy: Arc<Mutex<Policy>>,
+}
+
+#[test]
+fn only_current_members_that_are_not_banned_are_handled() {
+    let report = simulation().seeds(4).run(script);
+    let states = [&["vote", "steady vote"][..], &REFUSALS].concat();
+    Reach { from_seeds: 60, states: &states, at_least: 10, rules: &[] }.check(&report);
+}
+
+#[test]
+fn the_same_seed_draws_the_same_committees() {
+    simulation().seeds(1).check_repeats().run(script);
+}
+
+fn simulation() -> Simulation {
+    Simulation::new().latency(MS..=3 * MS).time_limit(2 * LIMIT)
+}
+
+fn draw_key() -> PrivateKey {
+    PrivateKey::ed25519(std::array::from_fn(|_| number(0..=255) as u8))
+}
+
+async fn script(sim: Sim) {
+    let (keys, has_faults) = (NODES.map(|id| (id, draw_key())).into(), chance(0.5));
+    let run = Run { members: NODES.into(), keys, has_faults, has_limits: chance(0.3), ..Run::default() };
+    let run = Arc::new(Mutex::new(run));
+    let hosts = NODES.map(|id| {
+        let run = run.clone();
+        sim.node(id, async move |host| serve(&host, run.clone()).await)
+    });
+    let epochs = async {
+        while sim::elapsed() < BUSY {
+            sleep(millis(20..=300)).await;
+            run.lock().unwrap().members = [STEADY.into(), subset(&OTHERS)].concat();
+            if chance(0.3) {
+                let id = one_of(&OTHERS);
+                run.lock().unwrap().keys.insert(id, draw_key());
+                hosts[id as usize - 1].restart();
+            }
+        }
+    };
+    let faults = async {
+        if has_faults {
+            sim.nemesis(Nemesis::during(BUSY).longest(300 * MS)).await;
+        }
+    };
+    futures_util::future::join(epochs, faults).await;
+    hosts.iter().for_each(Host::start);
+    run.lock().unwrap().is_healed = true;
+    while run.lock().map(|run| run.recovered.len() < run.members.len()).unwrap() {
+        assert!(sim::elapsed() < LIMIT, "only {:?} have reached all members", run.lock().unwrap().recovered);
+        sleep(50 * MS).await;
+    }
+    let run = run.lock().unwrap();
+    assert_eq!(run.handled.intersection(&run.refused).next(), None, "a refused vote was handled");
+}
+
+impl Run {
+    fn committee(&self, ids: &[u32]) -> Committee {
+        Committee::new(ids.iter().map(|id| (id, format!("node{id}:9000"), self.keys[id].public_key())))
+            .unwrap()
+    }
+}
+
+async fn serve(host: &Host, run: Arc<Mutex<Run>>) -> sim::Result {
+    let own = host.id().get();
+    let (committee, key, has_limits) =
+        run.lock().map(|run| (run.committee(&NODES), run.keys[&own].clone(), run.has_limits)).unwrap();
+    let mut server = Server::builder().keepalive(SILENCE, SILENCE);
+    if has_limits {
+        let limits = PeerLimits::new().requests_per_second(20).bytes_per_second(4_000).connections(2);
+        server = server.peer_limits(limits).max_peer_memory(2 * MIB);
+    }
+    let dialler =
+        Configuration::builder().keepalive(SILENCE, SILENCE).connect_timeout(SILENCE).timeout(SECOND);
+    let dialler = dialler.backoff(Backoff { initial: 10 * MS, max: SILENCE });
+    let bound = host.system_with(|builder| {
+        builder.committee(&committee).key(key).server(server).configuration(dialler)
+    })?;
+    let voter =
+        Voter { run, policy: Arc::new(Mutex::new(Policy { committee, banned_until: BTreeMap::new() })) };
+    let mut system = bound.add_service(VotesServer::new(voter.clone())).serve();
+    let mut sequences = BTreeMap::new();
+    while !voter.run.lock().unwrap().is_healed {
+        match number(0..=19) {
+            0..=1 => voter.adopt_committee(&mut system)?,
+            2 => voter.punish(&system),
+            _ => voter.vote(&system, &mut sequences),
+        }
+        // A member that leaves and returns is a new node, with a new order.
+        sequences.retain(|(node, _), _| system.configuration().contains(node));
+        sleep(millis(1..=15)).await;
+    }
+    voter.adopt_committee(&mut system)?;
+    let members = system.configuration();
+    if members.contains(own) {
+        while members.greet(()).all().await.is_err() || !system.peers().node_ids().eq(members.node_ids()) {
+            sleep(100 * MS).await;
+        }
+        voter.run.lock().unwrap().recovered.insert(own);
+    }
+    std::future::pending().await
+}
+
+impl Voter {
+    fn adopt_committee(&self, system: &mut System) -> sim::Result {
+        let committee = self.run.lock().map(|run| run.committee(&run.members)).unwrap();
+        system.set_committee(&committee)?;
+        assert!(system.configuration().node_ids().eq(committee.node_ids()));
+        assert!(system.peers().node_ids().all(|id| id == system.id() || committee.contains(id)));
+        self.policy.lock().unwrap().committee = committee;
+        Ok(())
+    }
+
+    fn punish(&self, system: &System) {
+        let (peer, duration) = (NodeId::new(one_of(&OTHERS)).unwrap(), one_of(&[0, 10, 100, 500]) * MS);
+        if chance(0.3) {
+            return system.server().disconnect(peer);
+        }
+        if duration.is_zero() {
+            system.server().unban(peer)
+        } else {
+            system.server().ban(peer, duration)
+        }
+        self.policy.lock().unwrap().banned_until.insert(peer.get(), Instant::now() + duration);
+    }
+
+    /// Sends a few votes to one node, on one route.
+    fn vote(&self, system: &System, sequences: &mut BTreeMap<(u32, u8), u64>) {
+        let (sender, target, route) = (system.id().get(), one_of(&NODES), one_of(&[0, 1, BACK]));
+        let nodes = if route == BACK { system.peers() } else { system.configuration().clone() };
+        let Some(node) = nodes.node(target).filter(|_| target != sender) else { return };
+        for _ in 0..number(1..=4) {
+            let mut run = self.run.lock().unwrap();
+            run.votes += 1;
+            let vote = Vote {
+                sender,
+                number: run.votes,
+                sequence: *sequences.entry((target, route)).or_insert(run.votes),
+            };
+            let is_steady =
+                !run.has_faults && !run.has_limits && STEADY.contains(&sender) && STEADY.contains(&target);
+            let (node, run) = (node.with_order_key(route), self.run.clone());
+            // The tasks of a host start in the order in which they were spawned.
+            tokio::spawn(async move {
+                let result = if chance(0.5) { node.ask(vote).await } else { node.tell(vote).await };
+                let Err(error) = result else {
+                    return sim::reached(if is_steady { "steady vote" } else { "vote" });
+                };
+                assert!(!is_steady, "a change has disturbed two members that stay: {error:#}");
+                if !error.is_ambiguous() {
+                    run.lock().unwrap().refused.insert(vote.number);
+                }
+                let (said, reasons) = (format!("{error:#}"), REFUSALS.into_iter());
+                reasons.filter(|reason| said.contains(reason)).for_each(sim::reached);
+            });
+        }
+    }
+
+    fn check(&self, ctx: &ServerContext, vote: Vote) {
+        let (policy, mut run) = (self.policy.lock().unwrap(), self.run.lock().unwrap());
+        let key = ctx.peer_certificates().unwrap().public_key().unwrap();
+        assert_eq!(policy.committee.key(vote.sender), Some(&key), "{vote:?} is from no current member");
+        assert_eq!(ctx.sender(), NodeId::new(vote.sender).map(PeerId::Node));
+        let is_banned = policy.banned_until.get(&vote.sender).is_some_and(|until| Instant::now() < *until);
+        assert!(!is_banned, "{vote:?} is from a banned node");
+        assert!(run.handled.insert(vote.number), "{vote:?} was handled twice");
+        assert!(run.last.insert(vote.sequence, vote.number) < Some(vote.number), "{vote:?} was overtaken");
+    }
+}
+
+impl Votes for Voter {
+    async fn ask(&self, ctx: &ServerContext, vote: Vote) -> Result<(), Status> {
+        self.tell(ctx, vote).await;
+        Ok(())
+    }
+
+    async fn tell(&self, ctx: &ServerContext, vote: Vote) {
+        self.check(ctx, vote);
+        // Keeps the turn, so that requests are waiting when their sender is shut out.
+        sleep(millis(0..=20)).await;
+    }
+
+    async fn greet(&self, _: &ServerContext, (): ()) -> Result<(), Status> {
+        Ok(())
+    }
+}
