@@ -37,6 +37,7 @@ mod pages {
         membership: "membership.md"
         identity: "identity.md"
         security: "security.md"
+        committees: "committees.md"
         operations: "operations.md"
         upgrading: "upgrading.md"
         proxies: "proxies.md"
