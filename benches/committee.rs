@@ -7,7 +7,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use gorums::testing::Network;
-use gorums::{Committee, Configuration, PeerLimits, PrivateKey, Server, ServerContext, Status, System};
+use gorums::{
+    Committee, Configuration, PeerLimits, PrivateKey, PublicKey, Server, ServerContext, Status, System,
+};
 use tokio::net::TcpListener;
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::sleep;
@@ -58,7 +60,11 @@ enum Fourth {
 }
 
 fn key(id: u32) -> PrivateKey {
-    PrivateKey::ed25519(std::array::from_fn(|index| id.to_le_bytes()[index % 4]))
+    PrivateKey::ed25519(key_bytes(id))
+}
+
+fn key_bytes(id: u32) -> [u8; 32] {
+    std::array::from_fn(|index| id.to_le_bytes()[index % 4])
 }
 
 fn median<T: Ord>(mut values: Vec<T>) -> T {
@@ -160,9 +166,10 @@ async fn floods() -> Result<()> {
 
 /// The time of `set_committee` on one member, which replaces `replaced` of the others. They do not run.
 async fn change(size: u32, replaced: u32) -> Result<Duration> {
+    let public = |id| if id == 1 { key(id).public_key() } else { PublicKey::ed25519(key_bytes(id)) };
     let committee = |shift| {
         let ids = std::iter::once(1).chain(2 + shift..=size + shift);
-        Committee::new(ids.map(|id| (id, format!("node{id}:1"), key(id).public_key())))
+        Committee::new(ids.map(|id| (id, format!("node{id}:1"), public(id))))
     };
     let committees = [committee(replaced)?, committee(0)?];
     let silent = |_| std::future::pending::<std::io::Result<tokio::io::Empty>>();

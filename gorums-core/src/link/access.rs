@@ -24,6 +24,10 @@ use crate::id::NodeId;
 use crate::sync::Mutex;
 use crate::transport::Revocation;
 
+/// An estimate of the memory that a request takes beside its message: its task and its context. It counts from the arrival,
+/// so that starting the handler takes no memory that was not admitted.
+pub(crate) const REQUEST_OVERHEAD: usize = 1 << 10;
+
 /// Tells the accepted connections of a peer apart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ConnectionId {
@@ -96,15 +100,16 @@ impl Access {
     }
 
     /// Changes the accounts. The streams that this revokes are woken after the lock is released.
-    fn update(&self, change: impl FnOnce(&mut Accounts)) {
+    fn update<T>(&self, change: impl FnOnce(&mut Accounts) -> T) -> T {
         let mut accounts = self.accounts.lock();
-        change(&mut accounts);
+        let result = change(&mut accounts);
         let revoked = accounts.take_revoked();
         drop(accounts);
         for (revocation, reason) in revoked {
             tracing::debug!(reason = reason.message(), "cutting a stream off");
             revocation.revoke(reason);
         }
+        result
     }
 }
 
@@ -126,6 +131,12 @@ impl Permit {
         self.access.limits.is_some_and(Limits::counts_messages)
     }
 
+    /// The signal for a disconnect, a ban, an eviction or a removal from the committee. That of a lost key follows once the
+    /// stream has [seen it](Self::revoked).
+    pub(crate) fn revocation(&self) -> Revocation {
+        self.revocation.clone()
+    }
+
     pub(crate) fn is_revoked(&self) -> bool {
         self.revocation.is_revoked() || self.pin.as_ref().is_some_and(Revocation::is_revoked)
     }
@@ -141,13 +152,16 @@ impl Permit {
         tokio::select! {
             biased;
             reason = self.revocation.revoked() => reason,
-            reason = unpinned => reason,
+            reason = unpinned => {
+                self.revocation.revoke(reason.clone());
+                reason
+            }
         }
     }
 
     /// Counts a request of `size` bytes, or refuses it.
     pub(crate) fn admit(&self, size: usize, now: Instant) -> Result<(), Status> {
-        self.access.accounts.lock().admit(self.peer(), size, now)
+        self.access.update(|accounts| accounts.admit(self.peer(), size + REQUEST_OVERHEAD, now))
     }
 
     /// Records that the stream has ended, so that its connection no longer counts.

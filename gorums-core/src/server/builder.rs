@@ -284,7 +284,7 @@ impl ServerBuilder {
     /// from their arrival until their handlers return, unread uploads, and unsent replies, by their encoded size.
     ///
     /// A peer may hold as much as is still free, so at most half. Its further requests fail with `RESOURCE_EXHAUSTED`, and their
-    /// handlers do not run. If replies or incomplete messages exceed the limit, the peer that holds the most is disconnected.
+    /// handlers do not run. If replies or incomplete messages use up the rest, the peer that holds the most is disconnected.
     /// So leave room: each stream counts 32 KiB, and an upload may be 16 MiB ahead of its handler.
     #[must_use]
     pub fn max_peer_memory(mut self, bytes: usize) -> Self {

@@ -17,7 +17,7 @@ use tonic::Status;
 use crate::codec::payload::Payload;
 use crate::error::never_started;
 use crate::id::MessageId;
-use crate::link::access::Held;
+use crate::link::access::{Held, REQUEST_OVERHEAD};
 use crate::link::handling;
 use crate::link::queue::LocalRequest;
 use crate::link::serving::{Content, Dispatch, MAX_REPLY_BYTES, Request};
@@ -34,9 +34,6 @@ use crate::server::session::Session;
 use crate::server::time_slice::TimeSlice;
 use crate::server::turn_queue::TurnQueue;
 use crate::wire::{self, LoadReport, Message};
-
-/// An estimate of the memory that a waiting handler takes beside its request: its task and its context.
-const HANDLER_OVERHEAD: usize = 1 << 10;
 
 pub(crate) struct Dispatcher {
     services: Services,
@@ -131,6 +128,7 @@ impl Dispatcher {
     fn has_turn(&self) -> bool {
         self.session.turn() == self.next
             && !self.slice.is_spent()
+            && !self.session.is_revoked()
             && self.session.has_room_for_handler()
             && (self.session.is_closed() || self.session.reply_bytes() < MAX_REPLY_BYTES)
     }
@@ -218,7 +216,7 @@ impl Dispatcher {
             load.map(|load| Measurement::begin(load, self.reporter.overloads(), request, received));
         let (facts, handler) = (request.facts(), handling::scope(request.clone(), running));
         let permit = self.session.peer().permit.as_ref();
-        let charge = permit.and_then(|permit| permit.charge(Held::ByHandler, size + HANDLER_OVERHEAD));
+        let charge = permit.and_then(|permit| permit.charge(Held::ByHandler, size + REQUEST_OVERHEAD));
         self.session.spawn(facts.id, facts.turn, handler.map(|()| drop((measurement, charge))));
     }
 

@@ -10,13 +10,10 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use crate::id::MessageId;
-use crate::link::access::{Charge, Held, Permit};
+use crate::link::access::{Charge, Held, Permit, REQUEST_OVERHEAD};
 use crate::link::serving::{Content, Dispatch, MAX_REPLY_BYTES, Request};
 use crate::server::dispatch::Dispatcher;
 use crate::wire::Message;
-
-/// An estimate of the memory that a waiting request takes beside its message: its place in the queue, and maybe a refusal.
-const WAITING_OVERHEAD: usize = 256;
 
 struct Metered {
     inner: Box<Dispatcher>,
@@ -50,7 +47,7 @@ impl Metered {
 
     fn count_waiting(&mut self) {
         if let Some(waiting) = &mut self.waiting {
-            waiting.set(self.inner.waiting_bytes() + WAITING_OVERHEAD * self.inner.waiting_requests());
+            waiting.set(self.inner.waiting_bytes() + REQUEST_OVERHEAD * self.inner.waiting_requests());
         }
     }
 }

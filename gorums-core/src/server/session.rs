@@ -27,7 +27,7 @@ use crate::link::outbox::Outbox;
 use crate::server::registry::Registry;
 use crate::server::tasks::{Counted, Tasks};
 use crate::sync::Mutex;
-use crate::transport::{PeerCertificates, announces};
+use crate::transport::{PeerCertificates, Revocation, announces};
 use crate::wire::{self, LoadReport};
 
 /// Who is at the other end of a stream.
@@ -51,6 +51,9 @@ const MAX_NESTED: usize = 16;
 /// A stream, as its handlers see it.
 pub(crate) struct Session {
     peer: Peer,
+    /// Copied from the permit and the options, because both are read for every request.
+    revocation: Revocation,
+    handler_limit: usize,
     /// The way for requests to the caller.
     channel: Arc<Channel>,
     /// The way for replies, which ends with the stream.
@@ -93,6 +96,8 @@ impl Session {
             supports_end: AtomicBool::new(false),
             supports_short: AtomicBool::new(false),
             supports_load: AtomicBool::new(channel.is_local()),
+            revocation: peer.permit.as_ref().map(|permit| permit.revocation()).unwrap_or_default(),
+            handler_limit: channel.pool().options().transport.max_concurrent_requests,
             peer,
             channel,
             outbox,
@@ -120,8 +125,9 @@ impl Session {
     }
 
     /// Whether the peer was shut out, so that none of its requests may start.
+    #[inline]
     pub(crate) fn is_revoked(&self) -> bool {
-        self.peer.permit.as_ref().is_some_and(|permit| permit.is_revoked())
+        self.revocation.is_revoked()
     }
 
     pub(crate) fn registry(&self) -> Option<&Registry> {
@@ -188,7 +194,7 @@ impl Session {
 
     #[inline]
     pub(crate) fn handler_limit(&self) -> usize {
-        self.channel().pool().options().transport.max_concurrent_requests
+        self.handler_limit
     }
 
     /// Whether one more handler may run. Those that wait for calls of their own do not count, up to a limit.

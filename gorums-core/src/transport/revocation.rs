@@ -15,6 +15,7 @@ impl Revocation {
         let _ = self.0.set(reason);
     }
 
+    #[inline]
     pub(crate) fn is_revoked(&self) -> bool {
         self.0.initialized()
     }

@@ -1,17 +1,20 @@
 //! Disconnecting and banning one peer.
 
 use std::net::IpAddr;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use gorums::{ClientTls, Code, Connector, Health, Incoming, PeerId, PinnedKeys, Server};
+use gorums::{
+    ClientTls, Code, Connector, Health, Incoming, Next, PeerId, PinnedKeys, Server, ServerCall, ServerHandle,
+};
 use hyper_util::rt::TokioIo;
 use tokio::time::sleep;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 
-use crate::service::{CallsNodeClient, CallsServer, Journal, assert_refused, assert_served};
+use crate::service::{CallsClient, CallsNodeClient, CallsServer, Journal, assert_refused, assert_served};
 use crate::world::{World, committee, id, ids, key, settle};
 use crate::{SECOND, assert_says};
 
@@ -88,4 +91,20 @@ async fn clients_are_banned_by_their_network_also_from_grpc_services() {
     let [bad, good] = ["bad:1", "good:1"].map(|door| world.dialler().nodes([door]).connect_lazy().unwrap());
     assert_refused(&bad, &journal, "the client at 2001:db8:: is banned").await;
     assert_served(&good, &journal).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_ban_by_a_handler_stops_the_requests_that_have_arrived_with_its_own() {
+    let (world, all, handle) =
+        (World::default(), committee(&[1, 2]), Arc::new(OnceLock::<ServerHandle>::new()));
+    let server = handle.clone();
+    let strict = Server::builder().interceptor(move |call: ServerCall, next: Next| {
+        server.get().unwrap().ban(call.context().sender().unwrap(), 60 * SECOND);
+        next.run(call)
+    });
+    let (first, second) = (world.start_with(key(1), &all, strict), world.start(2, &all));
+    handle.set(first.system.server().clone()).unwrap();
+    let _calls: Vec<_> = (0..20).map(|number| second.to(1).who(number).send()).collect();
+    settle().await;
+    assert_eq!(first.journal.take(), [0]);
 }

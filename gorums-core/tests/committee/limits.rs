@@ -141,3 +141,16 @@ async fn the_peer_that_fills_the_memory_with_uploads_replies_or_one_message_is_d
     assert_says(node.hoard(vec![0; 3 * MIB].into()).await.unwrap_err(), reason);
     assert_served(&bystander, &third.journal).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_peer_that_stays_just_below_the_limit_does_not_starve_the_others() {
+    let limit = MIB + MIB / 4;
+    let [first, hog, third] = start(&World::default(), Server::builder().max_peer_memory(limit)).await;
+    let upload = tokio::spawn(hog.node(1).ignore(stream::repeat(Bytes::from(vec![0; 10_000]))).into_future());
+    settle().await;
+    assert!(first.system.server().stats().peer_memory > limit - MIB / 6 && !upload.is_finished());
+    let call = tokio::spawn(third.node(1).hoard(vec![0; 50_000].into()).into_future());
+    settle().await;
+    assert!(!call.is_finished(), "{:?}", call.await);
+    assert_says(upload.await.unwrap().unwrap_err(), "because it held the most");
+}

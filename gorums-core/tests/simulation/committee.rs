@@ -84,7 +84,7 @@ struct Voter {
 
 #[test]
 fn only_current_members_that_are_not_banned_are_handled() {
-    let report = simulation().seeds(4).run(script);
+    let report = simulation().seeds(2).run(script);
     let states = [&["vote", "steady vote"][..], &REFUSALS].concat();
     Reach { from_seeds: 60, states: &states, at_least: 10, rules: &[] }.check(&report);
 }

@@ -14,6 +14,9 @@ use crate::transport::Revocation;
 
 /// A refusal costs about as much as a quick handler, so a peer that causes more of them is read more slowly.
 const REFUSALS_PER_SECOND: u64 = 2_000;
+/// A peer is evicted for the request of another only if it holds this many times as much. Peers of similar size get refusals,
+/// which fail no call in flight.
+const EVICTION_RATIO: usize = 8;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct StreamId {
@@ -153,14 +156,10 @@ impl Accounts {
     }
 
     /// Counts a request, or refuses it.
-    ///
-    /// A peer may hold as much memory as is still free. So one peer gets at most half, and some is always left for a peer
-    /// that holds little. Switches share their buffers by this rule, under the name of dynamic thresholds.
     pub(super) fn admit(&mut self, peer: PeerId, size: usize, now: Instant) -> Result<(), Status> {
+        let exceeded = self.limits.memory.filter(|limit| !self.make_room(peer, size, *limit));
         let account = self.peers.entry(peer).or_default();
-        let reason = if let Some(limit) = self.limits.memory
-            && account.memory + size > limit.saturating_sub(self.memory + size)
-        {
+        let reason = if let Some(limit) = exceeded {
             format!(
                 "{peer} would exceed its share of the `max_peer_memory` of {limit} bytes; send less at a time"
             )
@@ -203,11 +202,34 @@ impl Accounts {
         while let Some(limit) = self.limits.memory.filter(|limit| self.memory > *limit)
             && let Some(peer) = self.largest_holder()
         {
-            let reason = format!(
-                "{peer} was disconnected, because it held the most when the `max_peer_memory` of {limit} bytes ran out"
-            );
-            self.revoke(peer, &Status::resource_exhausted(reason));
+            self.evict(peer, limit);
         }
+    }
+
+    /// Returns whether a peer may hold `size` more bytes.
+    ///
+    /// A peer may hold as much as is still free. So its requests get at most half, and some is always left for a peer that
+    /// holds little. Memory that cannot be refused may take that rest, too. Then its holder is evicted.
+    fn make_room(&mut self, peer: PeerId, size: usize, limit: usize) -> bool {
+        let needed = self.peers.get(&peer).map_or(0, |account| account.memory) + size;
+        while needed > limit.saturating_sub(self.memory + size) {
+            let Some(largest) = self.largest_holder() else { return false };
+            // Clients give way to a modest node, however little each of them holds.
+            let has_priority = matches!((peer, largest), (PeerId::Node(_), PeerId::Client(_)));
+            let held = if has_priority { limit } else { self.peers[&largest].memory };
+            if needed >= held / EVICTION_RATIO {
+                return false;
+            }
+            self.evict(largest, limit);
+        }
+        true
+    }
+
+    fn evict(&mut self, peer: PeerId, limit: usize) {
+        let reason = format!(
+            "{peer} was disconnected, because it held the most when the `max_peer_memory` of {limit} bytes ran out"
+        );
+        self.revoke(peer, &Status::resource_exhausted(reason));
     }
 
     /// The connected peer that holds the most memory. If clients together hold more than nodes, it is one of them: many small
