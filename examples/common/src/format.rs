@@ -6,6 +6,7 @@
 use std::fs;
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 
 use redb::{
     Database, DatabaseError, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition, TableHandle,
@@ -13,7 +14,7 @@ use redb::{
 };
 
 use crate::database::{self, Deferred};
-use crate::monitor::Monitor;
+use crate::monitor::{Activity, Monitor};
 
 const MARK: TableDefinition<&str, u32> = TableDefinition::new("format");
 
@@ -152,8 +153,13 @@ impl Unchecked {
     /// Lets a monitor watch the file.
     #[must_use]
     pub fn monitored(self, monitor: &Monitor) -> Self {
-        monitor.add_file(self.disk.activity.clone());
+        monitor.add_file(self.activity());
         Self { monitor: monitor.clone(), ..self }
+    }
+
+    /// The writes and syncs of the file.
+    pub fn activity(&self) -> Arc<Activity> {
+        self.disk.activity.clone()
     }
 
     /// The database, for further checks.

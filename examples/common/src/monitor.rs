@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::sleep;
 
 /// The free space that new values leave for deletions, votes and the next start, in bytes.
@@ -63,7 +63,7 @@ impl Monitor {
     /// Checks the [monitored](crate::format::Unchecked::monitored) files until it is dropped. The disk counts as hung while a
     /// write or sync takes longer than `limit`.
     pub async fn run(self, limit: Duration) {
-        let files = self.0.files.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let files = self.files();
         let mut stuck = vec![(0, 0); files.len()];
         loop {
             sleep(limit / CHECKS).await;
@@ -150,6 +150,11 @@ impl Monitor {
         *self.0.pretended.lock().unwrap_or_else(PoisonError::into_inner) = Some(usage);
     }
 
+    /// The monitored files, in the order in which they were added.
+    pub fn files(&self) -> Vec<Arc<Activity>> {
+        self.0.files.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
     pub(crate) fn add_file(&self, activity: Arc<Activity>) {
         self.0.files.lock().unwrap_or_else(PoisonError::into_inner).push(activity);
     }
@@ -178,13 +183,38 @@ impl Drop for Reservation {
 }
 
 /// Counts the writes and syncs of one file.
-#[derive(Debug, Default)]
-pub(crate) struct Activity {
+#[derive(Debug)]
+pub struct Activity {
     begun: AtomicU64,
     ended: AtomicU64,
+    /// A test holds the only permit while it lets the file hang.
+    gate: Semaphore,
+}
+
+impl Default for Activity {
+    fn default() -> Self {
+        Self { begun: AtomicU64::new(0), ended: AtomicU64::new(0), gate: Semaphore::new(1) }
+    }
 }
 
 impl Activity {
+    /// Waits while a test lets the file hang. Writers without a thread call this before they write, because they cannot block.
+    pub async fn writable(&self) {
+        if self.gate.available_permits() == 0 {
+            drop(self.gate.acquire().await);
+        }
+    }
+
+    /// Lets the file hang for this long, as if one sync took that time.
+    #[cfg(feature = "testing")]
+    pub async fn hang(&self, time: Duration) {
+        let end = sleep(time);
+        let _permit = self.gate.acquire().await;
+        self.begun.fetch_add(1, Relaxed);
+        end.await;
+        self.ended.fetch_add(1, Relaxed);
+    }
+
     pub(crate) fn during<T>(&self, operation: impl FnOnce() -> T) -> T {
         self.begun.fetch_add(1, Relaxed);
         let result = operation();

@@ -19,7 +19,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 pub use self::disk::{Disk, DiskBackend};
-pub use self::faults::{disk_faults, exit_if_disk_failed};
+pub use self::faults::{MachineFaults, exit_if_disk_failed};
 pub use self::served::Served;
 #[cfg(target_os = "linux")]
 pub use self::storm::{Figures, Storm};

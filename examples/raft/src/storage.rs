@@ -52,7 +52,7 @@ pub struct Storage {
     log: Unchecked,
     state: Unchecked,
     pub(crate) monitor: Monitor,
-    /// Whether reads and writes take place in the calling task, as a simulation needs it, and not in threads.
+    /// Whether reads and writes take place in tasks, as a simulation needs it, and not in threads.
     inline: bool,
     synced: bool,
 }
@@ -89,7 +89,7 @@ impl Storage {
         Self::on(redb::backends::InMemoryBackend::new(), redb::backends::InMemoryBackend::new())
     }
 
-    /// On disks of another kind, as in a simulation. Reads and writes take place in the tasks that ask for them: no thread
+    /// On disks of another kind, as in a simulation. Reads and writes take place in tasks: no thread
     /// takes part, so that a run can be repeated.
     ///
     /// # Errors
@@ -125,10 +125,15 @@ impl Storage {
         node: u32,
         application: Arc<dyn Application>,
     ) -> io::Result<(LogStore, StateMachine)> {
+        let (log_file, state_file) = (self.log.activity(), self.state.activity());
         let (log, state) = format::open(self.log, self.state, node, application.data_format())?;
-        let worker = if self.inline { Worker::inline() } else { Worker::thread("state")? };
+        let worker = if self.inline { Worker::Inline(state_file) } else { Worker::thread("state")? };
         let machine = StateMachine::open(state, worker, application)?;
-        let log = LogStore::open(LogTables::new(log, self.synced), self.inline, machine.knowledge())?;
+        let log = LogStore::open(
+            LogTables::new(log, self.synced),
+            self.inline.then_some(log_file),
+            machine.knowledge(),
+        )?;
         Ok((log, machine))
     }
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use common::testing::model::{Answer, History, Op};
 use common::testing::{MS, SECOND, report};
 use gorums::Configuration;
-use gorums::testing::sim::{Host, Nemesis, Result, Sim, Simulation, chance, count, elapsed, random};
+use gorums::testing::sim::{Host, Result, Sim, Simulation, chance, count, elapsed, random};
 use raft::testing::Simulated;
 use raft::{Client, Consistency, Defect, NoApplication, Node};
 use tokio::time::sleep;
@@ -23,6 +23,12 @@ use crate::operation::record;
 
 /// Faults happen until then.
 const FAULTS_END: Duration = Duration::from_secs(6);
+/// How long one bad machine may delay a call: five election timeouts to notice a hung disk, and then an election.
+const LONGEST_OUTAGE: Duration = Duration::from_secs(4);
+/// Longer than an outage may be.
+const LASTING_FAULT: Duration = Duration::from_millis(4_500);
+/// Long enough for faults that outlast an election.
+const MIXED_FAULTS: Duration = Duration::from_secs(4);
 
 #[test]
 fn what_clients_see_is_linearizable() {
@@ -40,32 +46,41 @@ fn what_clients_see_is_linearizable() {
     assert!(totals.count("operations") > 50 * totals.seeds(), "{totals}");
 }
 
-/// One node's disk is wiped, fails, fills up or hangs. No write is lost, and the others make progress meanwhile.
+/// One node's disk is wiped, fails, fills up or hangs, or its monotonic clock jumps; no node reads a wall clock. No write is
+/// lost, and the others make progress meanwhile.
 #[test]
 fn one_bad_disk_stops_nothing() {
-    Simulation::new().seeds(2).run(async |sim| {
+    let totals = Simulation::new().seeds(5).run(async |sim| {
         let (cluster, history) = (cluster(&sim, None), sim.history());
-        let writer = history.clone();
+        let victim = cluster.settled_victim().await;
+        let end = elapsed() + LASTING_FAULT + MIXED_FAULTS + SECOND;
         sim.client("writer", async move |host| {
-            // A new leader takes two election timeouts, and is tried for longer than a fault can hide it.
-            let store = client(&host, 4 * SECOND)?;
-            for value in (0..).take_while(|_| elapsed() < FAULTS_END + SECOND) {
+            let store = client(&host, LONGEST_OUTAGE)?;
+            let run = async |key, op| record(&history, &store, key, op, Consistency::Linearizable).await;
+            for value in (0..).take_while(|_| elapsed() < end) {
                 // A leader with a full disk refuses values until it has handed over.
                 let begun = elapsed();
-                while let Err(error) =
-                    record(&writer, &store, value % 3, Op::Set(Some(value)), Consistency::Linearizable).await
-                {
-                    assert!(elapsed() < begun + 4 * SECOND, "no progress: {error}");
+                while let Err(error) = run(value % 3, Op::Set(Some(value))).await {
+                    assert!(
+                        error.to_string().contains("the disk is full") || error.is_ambiguous(),
+                        "{error}"
+                    );
+                    assert!(elapsed() < begun + LONGEST_OUTAGE, "no progress: {error}");
                     sleep(100 * MS).await;
                 }
-                record(&writer, &store, random(0..3), Op::Get, Consistency::Linearizable).await?;
+                assert!(elapsed() < begun + LONGEST_OUTAGE, "the write from {begun:?} is late");
+                run(random(0..3), Op::Get).await?;
                 sleep(200 * MS).await;
+            }
+            for key in 0..3 {
+                run(key, Op::Get).await?;
             }
             Ok(())
         });
-        let victim = cluster.settled_victim().await;
-        sim.nemesis(cluster.disk_faults(Nemesis::during(FAULTS_END).only([]).among([&victim]))).await;
+        sleep(Duration::from_millis(random(0..800))).await;
+        cluster.machine_faults().run(&sim, &victim, LASTING_FAULT, MIXED_FAULTS).await;
     });
+    report("bad disks", &totals.to_string());
 }
 
 /// The red proof: a leader that answers reads without asking a quorum is caught when it is deposed.

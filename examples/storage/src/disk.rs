@@ -118,14 +118,9 @@ impl Disk {
     pub fn on(disk: impl StorageBackend, node: NodeId) -> Result<Self, DiskError> {
         let failed = |reason| DiskError { path: "disk".into(), reason };
         let file = Unchecked::on(disk).map_err(|error| failed(reason(error)))?;
-        let database = accept(file, node).map_err(|error| failed(error.to_string()))?;
-        Ok(Self {
-            inner: Arc::new(Inner {
-                shared: Shared::new(database),
-                monitor: Monitor::default(),
-                thread: None,
-            }),
-        })
+        let monitor = Monitor::default();
+        let database = accept(file.monitored(&monitor), node).map_err(|error| failed(error.to_string()))?;
+        Ok(Self { inner: Arc::new(Inner { shared: Shared::new(database), monitor, thread: None }) })
     }
 
     /// Waits until the disk fails, and returns the reason. After that, all writes fail.
@@ -178,7 +173,12 @@ impl Disk {
         match &self.inner.thread {
             // If the thread has ended, the job is dropped, and with it the sender of the result.
             Some((jobs, _)) => drop(jobs.send(job).await),
-            None => self.inner.shared.commit(vec![job]),
+            None => {
+                for file in self.inner.monitor.files() {
+                    file.writable().await;
+                }
+                self.inner.shared.commit(vec![job]);
+            }
         }
         result.await.map_err(|_| self.inner.shared.status())
     }

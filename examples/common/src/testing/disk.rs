@@ -63,11 +63,11 @@ impl Disk {
         for (offset, old) in undo.drain(..).rev() {
             let end = offset + old.len();
             if data.len() < end {
-                data.resize(end, 0);
+                resize(data, end);
             }
             data[offset..end].copy_from_slice(&old);
         }
-        data.resize(*synced_len, 0);
+        resize(data, *synced_len);
         *boots += 1;
         state.held = false;
         state.last_sync = None;
@@ -132,7 +132,7 @@ impl StorageBackend for DiskBackend {
             let cut = state.data[len..].to_vec();
             state.undo.push((len, cut));
         }
-        state.data.resize(len, 0);
+        resize(&mut state.data, len);
         Ok(())
     }
 
@@ -160,6 +160,12 @@ impl StorageBackend for DiskBackend {
         state.data[from..to].copy_from_slice(data);
         Ok(())
     }
+}
+
+/// Like `Vec::resize`, which writes one byte at a time in a build without optimization.
+fn resize(data: &mut Vec<u8>, len: usize) {
+    data.truncate(len);
+    data.extend_from_slice(&vec![0; len - data.len()]);
 }
 
 #[cfg(test)]

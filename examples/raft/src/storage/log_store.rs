@@ -6,6 +6,7 @@ use std::ops::{Bound, Range, RangeBounds};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 
+use common::monitor::Activity;
 use futures_util::{Stream, TryStreamExt, stream};
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use tokio::sync::{mpsc, oneshot};
@@ -29,8 +30,7 @@ const READ_AT_ONCE: usize = 1 << 20;
 pub(crate) struct LogStore {
     shared: Arc<Shared>,
     knowledge: SharedKnowledge,
-    /// None: writes take place in the calling task.
-    jobs: Option<mpsc::Sender<Job>>,
+    jobs: mpsc::Sender<Job>,
 }
 
 struct Shared {
@@ -44,14 +44,22 @@ enum Job {
 }
 
 impl LogStore {
-    pub(crate) fn open(tables: LogTables, inline: bool, knowledge: SharedKnowledge) -> io::Result<Self> {
+    /// With the file in `inline`, a task writes instead of a thread.
+    pub(crate) fn open(
+        tables: LogTables,
+        inline: Option<Arc<Activity>>,
+        knowledge: SharedKnowledge,
+    ) -> io::Result<Self> {
         if knowledge.borrow().applied.is_none() {
             let logged = tables.assignments()?;
             knowledge.send_modify(|known| known.logged = logged);
         }
         let (last, purged) = tables.bounds()?;
         let shared = Arc::new(Shared { tail: Mutex::new(Tail::new(last, purged)), tables });
-        let jobs = if inline { None } else { Some(start(shared.clone())?) };
+        let jobs = match inline {
+            Some(file) => start_task(shared.clone(), file),
+            None => start(shared.clone())?,
+        };
         Ok(Self { shared, knowledge, jobs })
     }
 
@@ -75,11 +83,7 @@ impl LogStore {
     }
 
     async fn submit(&self, job: Job) -> io::Result<()> {
-        let Some(jobs) = &self.jobs else {
-            self.shared.perform(vec![job]);
-            return Ok(());
-        };
-        jobs.send(job).await.map_err(|_| io::Error::other("the thread of the log has ended"))
+        self.jobs.send(job).await.map_err(|_| io::Error::other("the thread of the log has ended"))
     }
 
     /// Waits until something is done after all that was submitted before.
@@ -106,6 +110,18 @@ fn start(shared: Arc<Shared>) -> io::Result<mpsc::Sender<Job>> {
         }
     })?;
     Ok(jobs)
+}
+
+fn start_task(shared: Arc<Shared>, file: Arc<Activity>) -> mpsc::Sender<Job> {
+    let (jobs, mut queue) = mpsc::channel(QUEUE);
+    tokio::spawn(async move {
+        let mut batch = Vec::new();
+        while queue.recv_many(&mut batch, QUEUE).await > 0 {
+            file.writable().await;
+            shared.perform(std::mem::take(&mut batch));
+        }
+    });
+    jobs
 }
 
 impl Shared {

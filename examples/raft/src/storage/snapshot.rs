@@ -302,7 +302,7 @@ mod tests {
         let database = Arc::new(Database::builder().create_with_backend(InMemoryBackend::new()).unwrap());
         state_tables::write(&database, true, |write| state_tables::create(write, 1, Origin::Format3))
             .unwrap();
-        let stage = Stage::new(database.clone(), Worker::inline());
+        let stage = Stage::new(database.clone(), Worker::Inline(Arc::default()));
         assert!(!stage.put(7, 1, record("early")).await.unwrap(), "the first one is missing");
         for (transfer, sequence, key, taken) in [
             (7, 0, "a", true),
@@ -345,7 +345,7 @@ mod tests {
         let database = Arc::new(Database::builder().create_with_backend(InMemoryBackend::new()).unwrap());
         state_tables::write(&database, true, |write| state_tables::create(write, 1, Origin::Format3))
             .unwrap();
-        let stage = Stage::new(database.clone(), Worker::inline());
+        let stage = Stage::new(database.clone(), Worker::Inline(Arc::default()));
         let meta =
             SnapshotMeta { last_log_id: Some(log_id(1, 9)), last_membership: StoredMembership::default() };
         for (transfer, key) in [(1, "old"), (2, "new")] {
@@ -373,7 +373,7 @@ mod tests {
         }
         assert!(rows().1 > 0, "one part after the other");
         // The node is restarted before all are gone.
-        let restarted = Stage::new(database.clone(), Worker::inline());
+        let restarted = Stage::new(database.clone(), Worker::Inline(Arc::default()));
         timeout(Duration::from_secs(1), restarted.delete_aside()).await.unwrap_err();
         assert_eq!(rows(), (2_000, 0));
     }

@@ -1,8 +1,10 @@
 //! A thread that does what waits for the disk, one job after the other.
 
 use std::io;
+use std::sync::Arc;
 use std::thread;
 
+use common::monitor::Activity;
 use tokio::sync::{mpsc, oneshot};
 
 /// Jobs that wait; whoever brings more waits too.
@@ -14,16 +16,12 @@ type Job = Box<dyn FnOnce() + Send>;
 ///
 /// The thread ends when the last handle is gone and its jobs are done.
 #[derive(Clone, Debug)]
-pub(crate) struct Worker {
-    /// None: in place.
-    jobs: Option<mpsc::Sender<Job>>,
+pub(crate) enum Worker {
+    Inline(Arc<Activity>),
+    Thread(mpsc::Sender<Job>),
 }
 
 impl Worker {
-    pub(crate) fn inline() -> Self {
-        Self { jobs: None }
-    }
-
     pub(crate) fn thread(name: &str) -> io::Result<Self> {
         let (jobs, mut queue) = mpsc::channel::<Job>(QUEUE);
         thread::Builder::new().name(name.to_owned()).spawn(move || {
@@ -31,7 +29,7 @@ impl Worker {
                 job();
             }
         })?;
-        Ok(Self { jobs: Some(jobs) })
+        Ok(Self::Thread(jobs))
     }
 
     /// Runs a job and waits for its result.
@@ -43,7 +41,13 @@ impl Worker {
         &self,
         job: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        let Some(jobs) = &self.jobs else { return job() };
+        let jobs = match self {
+            Self::Thread(jobs) => jobs,
+            Self::Inline(file) => {
+                file.writable().await;
+                return job();
+            }
+        };
         let (done, result) = oneshot::channel();
         // Nobody may wait for the result any more.
         let job: Job = Box::new(move || drop(done.send(job())));

@@ -5,7 +5,7 @@ use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
-use common::testing::{Disk, MS, disk_faults, exit_if_disk_failed};
+use common::testing::{Disk, MS, MachineFaults, exit_if_disk_failed};
 use gorums::testing::sim::{Host, Nemesis, Result, Sim, chance, random, reached};
 use gorums::{ConfigurationBuilder, Server, ServerBuilder};
 use tokio::time::sleep;
@@ -78,11 +78,10 @@ impl Simulated {
         self.leader().filter(|_| chance(0.5)).unwrap_or(any)
     }
 
-    /// Adds disks that are wiped, fail, fill up or hang. Give the nemesis only a minority: a wiped node never comes back.
-    pub fn disk_faults(self: &Rc<Self>, nemesis: Nemesis) -> Nemesis {
+    /// The faults of disks and clocks. Let them hit only a minority: a wiped node never comes back.
+    pub fn machine_faults(self: &Rc<Self>) -> MachineFaults {
         let [wiped, failing, full] = [(); 3].map(|()| self.clone());
-        disk_faults(
-            nemesis,
+        MachineFaults::new(
             move |host| *wiped.kept(host).disks.borrow_mut() = Default::default(),
             move |host| failing.kept(host).disks.borrow()[0].clone(),
             move |host| full.node(host).map(|node| node.disk().clone()),

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use ::common::monitor::Monitor;
 use ::common::testing::model::{Answer, History, Op};
-use ::common::testing::{Disk as Power, disk_faults, exit_if_disk_failed};
+use ::common::testing::{Disk as Power, MachineFaults, exit_if_disk_failed, report};
 use gorums::membership::{Change, Members, View};
 use gorums::testing::sim::{Host, Nemesis, Result, Sim, Simulation, chance, count, elapsed, random, reached};
 use gorums::{Configuration, Next, Quorum, Server, ServerCall};
@@ -52,31 +52,36 @@ fn every_key_is_linearizable() {
     );
 }
 
-/// One node's disk is wiped, fails, fills up or hangs. No write is lost, and no operation fails.
+/// One node's disk is wiped, fails, fills up or hangs, or its monotonic clock jumps; the store reads no wall clock. No write is
+/// lost, and no operation fails.
 #[test]
 fn one_bad_disk_stops_nothing() {
-    Simulation::new().seeds(2).run(async |sim| {
+    let totals = Simulation::new().seeds(5).run(async |sim| {
         let nodes = [1, 2, 3].map(|id| Machine::start(&sim, id));
         let (history, (victim, machine)) = (sim.history(), nodes[random(0..3) as usize].clone());
         sleep(SECOND).await;
         sim.client("client", async move |host| {
-            let store = Store::numbered(Members::new(founders_within(&host, 2 * SECOND)?), 1 << 32);
-            for value in (0..).take_while(|_| elapsed() < 4 * SECOND) {
+            let store = Store::numbered(Members::new(founders_within(&host, SECOND)?), 1 << 32);
+            for value in (0..).take_while(|_| elapsed() < 5 * SECOND) {
                 set(&history, &store, random(0..3), chance(0.9).then_some(value)).await?;
                 get(&history, &store, random(0..3)).await?;
                 sleep(40 * MS).await;
             }
+            for key in 0..3 {
+                get(&history, &store, key).await?;
+            }
             Ok(())
         });
         let [wiped, failing] = [machine.clone(), machine.clone()];
-        let nemesis = disk_faults(
-            Nemesis::during(2 * SECOND).only([]).among([&victim]),
+        let faults = MachineFaults::new(
             move |_| drop(wiped.disk.take()),
             move |_| failing.disk.borrow().clone(),
             move |_| machine.monitor.borrow().clone(),
         );
-        sim.nemesis(nemesis).await;
+        sleep(Duration::from_millis(random(0..400))).await;
+        faults.run(&sim, &victim, 1_200 * MS, 2 * SECOND).await;
     });
+    report("bad disks", &totals.to_string());
 }
 
 /// What outlives the program of a node.

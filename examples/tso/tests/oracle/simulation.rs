@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::time::Duration;
 
-use common::testing::{MS, SECOND};
+use common::testing::{MS, SECOND, report};
 use gorums::Configuration;
-use gorums::testing::sim::{Host, Nemesis, Result, Sim, Simulation, elapsed, random};
+use gorums::testing::sim::{Host, Result, Sim, Simulation, elapsed, random};
 use raft::testing::Simulated;
 use tokio::time::sleep;
 use tso::{Client, Clock, Error, Options, Phase, TsoNode};
@@ -18,6 +18,12 @@ use tso::{Client, Clock, Error, Options, Phase, TsoNode};
 use crate::clocks::YEAR_MS;
 
 const FAULTS_END: Duration = Duration::from_secs(6);
+/// How long one bad machine may delay a call: five election timeouts to notice a hung disk, and then an election.
+const LONGEST_OUTAGE: Duration = Duration::from_secs(4);
+/// Longer than an outage may be.
+const LASTING_FAULT: Duration = Duration::from_millis(4_500);
+/// Long enough for faults that outlast an election.
+const MIXED_FAULTS: Duration = Duration::from_secs(4);
 
 /// A failover by a crash and one by a partition, and timestamps that grow through both.
 #[test]
@@ -65,22 +71,26 @@ fn timestamps_grow_under_all_faults_of_hosts_and_links() {
 
 #[test]
 fn one_bad_disk_or_clock_stops_nothing() {
-    Simulation::new().seeds(1).run(async |sim| {
+    let totals = Simulation::new().seeds(6).run(async |sim| {
         let oracle = Oracle::start(&sim);
         let victim = oracle.cluster.settled_victim().await;
-        oracle.add_client(&sim, "client", 4 * SECOND, FAULTS_END + 2 * SECOND);
-        let clocks = oracle.clocks.clone();
-        let nemesis = Nemesis::during(FAULTS_END).only([]).among([&victim]).custom(
-            "a wrong clock",
-            async move |host, lasts| {
-                let shift = &clocks[host.id().get() as usize - 1].0;
-                shift.store([YEAR_MS, -YEAR_MS, 5_000, -600_000][random(0..4) as usize], Relaxed);
-                sleep(lasts).await;
-                shift.store(0, Relaxed);
-            },
+        oracle.add_client(
+            &sim,
+            "client",
+            LONGEST_OUTAGE,
+            elapsed() + LASTING_FAULT + MIXED_FAULTS + 2 * SECOND,
         );
-        sim.nemesis(oracle.cluster.disk_faults(nemesis)).await;
+        let clocks = oracle.clocks.clone();
+        let faults = oracle.cluster.machine_faults().with("a wrong clock", async move |host, lasts| {
+            let shift = &clocks[host.id().get() as usize - 1].0;
+            shift.store([YEAR_MS, -YEAR_MS, 5_000, -600_000][random(0..4) as usize], Relaxed);
+            sleep(lasts).await;
+            shift.store(0, Relaxed);
+        });
+        sleep(Duration::from_millis(random(0..800))).await;
+        faults.run(&sim, &victim, LASTING_FAULT, MIXED_FAULTS).await;
     });
+    report("bad disks and clocks", &totals.to_string());
 }
 
 /// The virtual time, and a shift in ms.
