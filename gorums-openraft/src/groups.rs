@@ -4,6 +4,7 @@ mod append;
 mod connections;
 mod packing;
 mod progress;
+mod quarantine;
 mod route;
 mod service;
 mod snapshot;
@@ -19,6 +20,7 @@ use openraft::{Raft, RaftTypeConfig};
 
 use self::connections::Connections;
 pub use self::packing::{Unsendable, check_command};
+use self::quarantine::Quarantine;
 use self::route::Route;
 use self::service::{RaftService, Replica, Replicas};
 pub use self::snapshot::SnapshotData;
@@ -64,12 +66,13 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Gro
         let (address, connections) = (self.address.clone(), self.connections.clone());
         // The replicas own their networks.
         let replicas = Arc::downgrade(&self.replicas);
+        let quarantine = Arc::new(Quarantine::new(group));
         Network::new(move |target: &C::NodeId, node| {
             let (first, address, replicas, id) =
                 (address(node), address.clone(), replicas.clone(), target.clone());
             let current = move || Some(address(&replicas.upgrade()?.member(group, &id)?));
             let route = Route::new(connections.clone(), target, &first, current)?;
-            Ok(GroupTransport::new(route, group, target.clone()))
+            Ok(GroupTransport::new(route, quarantine.clone(), group, target.clone()))
         })
     }
 

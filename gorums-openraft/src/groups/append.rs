@@ -1,6 +1,6 @@
 //! Sends an append in a form that its peer can receive.
 //!
-//! | the append | its method | release da4abf2 has it |
+//! | the append | its method | release 0.1.2 has it |
 //! |---|---|---|
 //! | fits in a message, and postcard can carry it | `Append` | yes |
 //! | fits in a message | `AppendPacked` | no |
@@ -26,12 +26,9 @@ pub(super) async fn send<C: RaftTypeConfig>(
     connection: &Connection,
     to: &Recipient<C>,
     request: AppendEntriesRequest<C>,
+    packed: PackedAppend<C>,
     call: Call,
 ) -> Result<AppendEntriesResponse<C>, RPCError<C>> {
-    let packed = PackedAppend::new(&request).map_err(|error| {
-        tracing::error!("group {} cannot replicate its log: {error}", to.group);
-        Unreachable::new(&error)
-    })?;
     let size = packed.entries.iter().map(Packed::len).sum();
     let (fits, chunk) = (connection.may_fit(size), chunk_size(connection));
     // In the log lane, `Progress` keeps the time.
@@ -52,7 +49,7 @@ pub(super) async fn send<C: RaftTypeConfig>(
         Some(Ok(response)) => Ok(response),
         Some(Err(error)) if is_too_long(&error) => Err(shorten(connection, if fits { size } else { chunk }, &error)),
         Some(Err(error)) if has_code(&error, Code::Unimplemented) => Err(Unreachable::from_string(format!(
-            "{error}; upgrade that node: release da4abf2 takes only entries that postcard can read, within `max_message_size`"
+            "{error}; upgrade that node: release 0.1.2 takes only entries that postcard can read, within `max_message_size`"
         ))
         .into()),
         Some(Err(error)) => Err(rpc_error(&error)),

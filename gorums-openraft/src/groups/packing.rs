@@ -2,6 +2,8 @@
 //!
 //! An entry that is in the leader's log has to reach the followers, or the group commits nothing after it. postcard is compact,
 //! but does not describe itself, so it cannot carry `serde_json::Value`, tagged enums or skipped fields. Those travel as CBOR.
+//! Inside a tagged enum or a flattened field, serde reads an address or a UUID only from its text, but writes bytes to CBOR.
+//! Such values travel as `MessagePack`, which can be told to write the text.
 
 mod outline;
 
@@ -11,16 +13,19 @@ use serde::{Deserialize, Serialize};
 use self::outline::Outline;
 use super::wire::Chunk;
 
+/// How deep values may be nested in `MessagePack`. ciborium has the same limit, which protects the stack.
+const MAX_DEPTH: usize = 256;
+
 /// Why a value cannot be sent to other nodes: see [`check_command`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("`{name}` cannot be sent, because neither postcard nor CBOR can write it and read it back: {reason}")]
+#[error("`{name}` cannot be sent, because no encoding can write it and read it back: {reason}")]
 pub struct Unsendable {
     name: &'static str,
     reason: String,
 }
 
 /// Checks that a command can reach other nodes. Call it before `client_write` if the `Serialize` or `Deserialize` of your
-/// commands can fail: such a command would stay in the leader's log, and its group would commit nothing after it.
+/// commands can fail: once such a command is in the leader's log, it takes an election to drop it.
 ///
 /// ```
 /// # #[cfg(unix)] {
@@ -39,6 +44,7 @@ pub fn check_command<D: Serialize + DeserializeOwned>(command: &D) -> Result<(),
 pub(super) enum Packed {
     Postcard(Chunk),
     Cbor(Chunk),
+    MessagePack(Chunk),
 }
 
 impl Packed {
@@ -49,6 +55,7 @@ impl Packed {
         }
         // A type whose `Deserialize` normalizes it never comes back unchanged, in any encoding.
         Self::cbor(value)
+            .or_else(|reason| Self::message_pack(value).ok_or(reason))
             .or_else(|reason| postcard.map(|(packed, _)| packed).ok_or(reason))
             .map_err(|reason| Unsendable { name: std::any::type_name::<T>(), reason })
     }
@@ -69,6 +76,14 @@ impl Packed {
         Ok(packed)
     }
 
+    fn message_pack<T: Serialize + DeserializeOwned>(value: &T) -> Option<Self> {
+        let mut bytes = Vec::new();
+        value
+            .serialize(&mut rmp_serde::Serializer::new(&mut bytes).with_struct_map().with_human_readable())
+            .ok()?;
+        Some(Self::MessagePack(Chunk(bytes.into()))).filter(|packed| packed.unpack::<T>().is_ok())
+    }
+
     pub(super) fn unpack<T: DeserializeOwned>(&self) -> Result<T, String> {
         match self {
             Self::Postcard(bytes) => match postcard::take_from_bytes(&bytes.0) {
@@ -77,6 +92,11 @@ impl Packed {
                 Err(error) => Err(error.to_string()),
             },
             Self::Cbor(bytes) => ciborium::from_reader(&bytes.0[..]).map_err(|error| error.to_string()),
+            Self::MessagePack(bytes) => {
+                let mut reader = rmp_serde::Deserializer::from_read_ref(&bytes.0).with_human_readable();
+                reader.set_max_depth(MAX_DEPTH);
+                T::deserialize(&mut reader).map_err(|error| error.to_string())
+            }
         }
     }
 
@@ -85,7 +105,7 @@ impl Packed {
     }
 
     pub(super) fn len(&self) -> usize {
-        let (Self::Postcard(bytes) | Self::Cbor(bytes)) = self;
+        let (Self::Postcard(bytes) | Self::Cbor(bytes) | Self::MessagePack(bytes)) = self;
         bytes.0.len()
     }
 }
@@ -145,6 +165,16 @@ mod tests {
         assert!(!is_postcard(&Shifted::Put), "postcard would read `Delete`");
         assert!(!is_postcard(&Flat { fields: [("a".into(), 1)].into() }));
         assert!(!is_postcard(&serde_json::json!({"a": [1, -2, 0.1, null, "b"]})));
+    }
+
+    #[test]
+    fn an_address_in_a_tagged_enum_comes_back() {
+        #[derive(Debug, PartialEq, Serialize, Deserialize)]
+        #[serde(tag = "type")]
+        enum Tagged {
+            Join { address: std::net::SocketAddr },
+        }
+        assert!(!is_postcard(&Tagged::Join { address: ([10, 0, 0, 1], 7000).into() }));
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! The calls of one group to one peer.
 
 use std::marker::PhantomData;
+use std::sync::Arc;
 
 use futures_util::future::ready;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
@@ -15,6 +16,7 @@ use openraft::raft::{
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
 
 use super::connections::Connection;
+use super::quarantine::Quarantine;
 use super::route::Route;
 use super::snapshot::SnapshotData;
 use super::wire::{Chunk, GroupId, RaftMethods, Recipient, SnapshotPart};
@@ -28,13 +30,19 @@ const CHUNK_SIZE: usize = 256 << 10;
 #[derive(Debug)]
 pub struct GroupTransport<C: RaftTypeConfig, D> {
     route: Route,
+    quarantine: Arc<Quarantine<C>>,
     to: Recipient<C>,
     snapshot_data: PhantomData<fn(D)>,
 }
 
 impl<C: RaftTypeConfig, D> GroupTransport<C, D> {
-    pub(super) fn new(route: Route, group: GroupId, target: C::NodeId) -> Self {
-        Self { route, to: Recipient { group, node: target }, snapshot_data: PhantomData }
+    pub(super) fn new(
+        route: Route,
+        quarantine: Arc<Quarantine<C>>,
+        group: GroupId,
+        target: C::NodeId,
+    ) -> Self {
+        Self { route, quarantine, to: Recipient { group, node: target }, snapshot_data: PhantomData }
     }
 
     async fn rpc<Request, Reply>(
@@ -64,14 +72,17 @@ impl<C: RaftTypeConfig, D: SnapshotData> Transport<C> for GroupTransport<C, D> {
         request: AppendEntriesRequest<C>,
         call: Call,
     ) -> Result<AppendEntriesResponse<C>, RPCError<C>> {
-        append::send(&*self.route.connection()?, &self.to, request, call).await
+        let packed = self.quarantine.pack(&request)?;
+        append::send(&*self.route.connection()?, &self.to, request, packed, call).await
     }
 
     async fn vote(&self, request: VoteRequest<C>, call: Call) -> Result<VoteResponse<C>, RPCError<C>> {
+        self.quarantine.check_vote(&request)?;
         self.rpc(RaftMethods::VOTE, request, call).await
     }
 
     async fn pre_vote(&self, request: VoteRequest<C>, call: Call) -> Result<VoteResponse<C>, RPCError<C>> {
+        self.quarantine.check_vote(&request)?;
         self.rpc(RaftMethods::PRE_VOTE, request, call).await
     }
 

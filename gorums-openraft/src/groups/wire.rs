@@ -63,13 +63,13 @@ pub(super) struct PackedAppend<C: RaftTypeConfig> {
 }
 
 impl<C: RaftTypeConfig> PackedAppend<C> {
-    pub(super) fn new(request: &AppendEntriesRequest<C>) -> Result<Self, Unsendable> {
-        Ok(Self {
+    pub(super) fn new(request: &AppendEntriesRequest<C>, entries: Vec<Packed>) -> Self {
+        Self {
             vote: request.vote.clone(),
             prev_log_id: request.prev_log_id.clone(),
-            entries: request.entries.iter().map(Packed::new).collect::<Result<_, _>>()?,
+            entries,
             leader_commit: request.leader_commit.clone(),
-        })
+        }
     }
 
     pub(super) fn unpack(self) -> Result<AppendEntriesRequest<C>, String> {
@@ -90,7 +90,7 @@ pub(super) enum SnapshotPart<C: RaftTypeConfig> {
         last_membership: StoredMembershipOf<C>,
     },
     Chunk(Chunk),
-    /// A `Header` whose nodes postcard cannot carry. Release da4abf2 does not know it.
+    /// A `Header` whose nodes postcard cannot carry. Release 0.1.2 does not know it.
     PackedHeader(Packed),
 }
 

@@ -6,6 +6,9 @@ use serde::de::{Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
 
+/// The text of a command whose `Serialize` fails.
+pub(crate) const UNSENDABLE: &str = "unsendable";
+
 /// In postcard, a plain text has the bytes of a `String`. One that starts with `{` is followed by the JSON that it spells.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Command(pub(crate) String);
@@ -30,6 +33,9 @@ impl fmt::Display for Command {
 
 impl Serialize for Command {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        if self.0 == UNSENDABLE {
+            return Err(serde::ser::Error::custom("it cannot be written"));
+        }
         match self.json() {
             Some(json) => (&self.0, json).serialize(serializer),
             None => (&self.0, ()).serialize(serializer),

@@ -9,6 +9,7 @@ use openraft::network::{RPCOption, RaftNetworkV2};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::cluster::{Cluster, Groups, Replica, config, member, pattern};
+use crate::command::UNSENDABLE;
 use crate::pipeline::append;
 use crate::releases::serve_as_release;
 use crate::store::Store;
@@ -29,6 +30,45 @@ async fn any_command_commits_and_so_does_the_next() {
             assert!(replica.store.value() == value && replica.term() == 1);
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_command_without_an_encoding_fails_and_the_next_commits() {
+    for pre_vote in [false, true] {
+        let cluster = Cluster::new();
+        let replicas = cluster.group(0, 1, Config { enable_pre_vote: Some(pre_vote), ..config() }).await;
+        let other_group = cluster.group(1, 1, config()).await;
+        // In four rounds, some node leads for a second time.
+        for round in 0..4 {
+            let leader = || replicas.iter().find(|replica| replica.raft.is_leader()).unwrap();
+            let long = "x".repeat(round << 19);
+            let writes = [UNSENDABLE, &long].map(|text| leader().raft.client_write(text.into()));
+            let results = timeout(60 * SECOND, join_all(writes)).await.expect("an answer");
+            assert!(results.iter().all(Result::is_err));
+            // The new leader takes writes once a quorum has answered it.
+            sleep(SECOND).await;
+            let index = leader().write(round.to_string()).await;
+            for replica in &replicas {
+                replica.applied(index).await;
+                assert_eq!(replica.store.value(), round.to_string());
+            }
+        }
+        assert_eq!(other_group[0].term(), 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_snapshot_takes_a_learner_past_a_committed_command_without_an_encoding() {
+    let cluster = Cluster::new();
+    let (leader, learner) =
+        (cluster.replica(0, 1, Store::default()).await, cluster.replica(0, 2, Store::default()).await);
+    leader.lead([(1, member(1))]).await;
+    leader.raft.add_learner(2, member(2), true).await.unwrap();
+    leader.write(UNSENDABLE).await;
+    sleep(SECOND).await;
+    leader.raft.trigger().snapshot().await.unwrap();
+    sleep(10 * SECOND).await;
+    learner.applied(leader.write("next").await).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,0 +1,94 @@
+//! Rids a group of an entry that no encoding can carry.
+//!
+//! openraft shows an entry to the network only once it is in the leader's log, and nothing commits after an entry that cannot be
+//! sent. But no other node has it. So the leader stops sending: the others elect a new one, which overwrites the entry. To Raft
+//! this looks like lost messages, so it is always safe.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use openraft::RaftTypeConfig;
+use openraft::entry::RaftEntry;
+use openraft::errors::Unreachable;
+use openraft::raft::{AppendEntriesRequest, VoteRequest};
+use openraft::type_config::alias::LogIdOf;
+use openraft::vote::{RaftLeaderId, RaftVote};
+
+use super::packing::{Packed, Unsendable};
+use super::wire::{GroupId, PackedAppend};
+
+/// Holds back the messages of one replica while its log has an uncommitted entry that cannot be sent.
+#[derive(Debug)]
+pub(super) struct Quarantine<C: RaftTypeConfig> {
+    group: GroupId,
+    stuck: Mutex<Option<StuckEntry<C>>>,
+}
+
+#[derive(Debug)]
+struct StuckEntry<C: RaftTypeConfig> {
+    id: LogIdOf<C>,
+    /// This replica, in the term in which it tried to send the entry.
+    leader: C::LeaderId,
+    error: Unsendable,
+}
+
+impl<C: RaftTypeConfig> Quarantine<C> {
+    pub(super) fn new(group: GroupId) -> Self {
+        Self { group, stuck: Mutex::default() }
+    }
+
+    /// Encodes an append, unless it has to be held back. That includes heartbeats, which would prevent the election.
+    pub(super) fn pack(&self, request: &AppendEntriesRequest<C>) -> Result<PackedAppend<C>, Unreachable<C>> {
+        let pack = |entry: &C::Entry| {
+            Packed::new(entry).map_err(|error| self.record(request, entry.log_id(), error))
+        };
+        let entries = request.entries.iter().map(pack).collect::<Result<_, _>>()?;
+        let mut stuck = self.lock();
+        // An encoding that failed once may succeed on a retry.
+        let is_packed = |id: &LogIdOf<C>| request.entries.iter().any(|entry| entry.log_id() == *id);
+        stuck.take_if(|stuck| is_packed(&stuck.id) || is_committed(request, &stuck.id));
+        match &*stuck {
+            Some(stuck) if stuck.leader == *request.vote.leader_id() => Err(Unreachable::new(&stuck.error)),
+            _ => Ok(PackedAppend::new(request, entries)),
+        }
+    }
+
+    /// Fails until another leader has overwritten the entry. With its longer log, this replica would win the election.
+    pub(super) fn check_vote(&self, request: &VoteRequest<C>) -> Result<(), Unreachable<C>> {
+        match (&*self.lock(), &request.last_log_id) {
+            (Some(stuck), Some(last))
+                if *last >= stuck.id && *last.committed_leader_id() <= stuck.leader.to_committed() =>
+            {
+                Err(Unreachable::new(&stuck.error))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn record(&self, request: &AppendEntriesRequest<C>, id: LogIdOf<C>, error: Unsendable) -> Unreachable<C> {
+        let (group, unreachable) = (self.group, Unreachable::new(&error));
+        if is_committed(request, &id) {
+            tracing::error!(
+                "group {group} cannot replicate entry {id}: {error}. Take a snapshot, and purge the log"
+            );
+            return unreachable;
+        }
+        let (leader, mut stuck) = (request.vote.leader_id().clone(), self.lock());
+        if stuck.as_ref().is_none_or(|known| known.leader != leader) {
+            tracing::error!(
+                "group {group} cannot replicate entry {id}: {error}. This leader falls silent, so that the next one drops the \
+                 entry. Call `check_command` before `client_write`"
+            );
+            *stuck = Some(StuckEntry { id, leader, error });
+        }
+        unreachable
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<StuckEntry<C>>> {
+        self.stuck.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A leader that is the only voter commits entries without sending them. No election drops those.
+fn is_committed<C: RaftTypeConfig>(request: &AppendEntriesRequest<C>, id: &LogIdOf<C>) -> bool {
+    request.leader_commit.as_ref() >= Some(id)
+}
