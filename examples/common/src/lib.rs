@@ -9,6 +9,7 @@ pub mod descriptors;
 mod directory;
 pub mod format;
 pub mod http;
+pub mod input;
 pub mod load;
 pub mod monitor;
 pub mod options;

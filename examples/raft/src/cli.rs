@@ -9,6 +9,7 @@ mod local;
 mod prompt;
 mod serve;
 mod status;
+mod words;
 
 use std::io::IsTerminal;
 use std::process::ExitCode;
@@ -42,7 +43,7 @@ fn run(args: Args) -> Result<ExitCode, Failure> {
         Command::Bench(options) => runtime.block_on(bench::run(&options, &connection)),
         Command::Client(command) => runtime.block_on(async {
             let client = connection.client()?;
-            commands::run(&client, command).await.map(|()| ExitCode::SUCCESS)
+            commands::run(&client, &connection, command).await.map(|()| ExitCode::SUCCESS)
         }),
     }
 }

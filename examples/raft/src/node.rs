@@ -1,5 +1,6 @@
 //! A node of the cluster: the engine, and what surrounds it.
 
+mod address;
 mod breaker;
 mod budget;
 mod calls;

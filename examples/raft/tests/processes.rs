@@ -4,6 +4,8 @@
 
 mod common;
 
+#[path = "processes/addresses.rs"]
+mod addresses;
 #[path = "processes/cluster.rs"]
 mod cluster;
 #[path = "processes/commands.rs"]

@@ -5,10 +5,11 @@ use std::time::Duration;
 use prometheus_client::encoding::text;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 
 /// What is counted.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(crate) struct Meters {
     pub(crate) granted: Counter,
     pub(crate) calls: Counter,
@@ -16,16 +17,27 @@ pub(crate) struct Meters {
     pub(crate) fences: Counter,
     pub(crate) extensions: Counter,
     pub(crate) transient: Counter,
+    pub(crate) latency: Histogram,
+}
+
+impl Default for Meters {
+    fn default() -> Self {
+        let [granted, calls, refused, fences, extensions, transient] = Default::default();
+        // From 1 µs to 0.26 s: a grant waits only for a lock.
+        let latency = Histogram::new(exponential_buckets(1e-6, 4.0, 10));
+        Self { granted, calls, refused, fences, extensions, transient, latency }
+    }
 }
 
 impl Meters {
     /// As text, without the end mark: the metrics of the node follow.
     pub(crate) fn text(&self, is_serving: bool, ahead: Duration) -> String {
         let mut registry = Registry::with_prefix("tso");
-        let Self { granted, calls, refused, fences, extensions, transient } = self.clone();
+        let Self { granted, calls, refused, fences, extensions, transient, latency } = self.clone();
         registry.register("timestamps_granted", "Timestamps that were granted", granted);
         registry.register("calls", "Calls that were granted timestamps", calls);
         registry.register("calls_refused", "Calls that were not", refused);
+        registry.register("call_seconds", "How long calls of clients took", latency);
         registry.register("fences", "Fences that went up", fences);
         registry.register("extensions", "Extensions of the window", extensions);
         registry.register("transient_failures", "Accesses to the mark that failed for a moment", transient);

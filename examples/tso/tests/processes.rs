@@ -5,7 +5,7 @@
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use common::testing::{length, without_environment};
+use common::testing::{Process, http, length, without_environment};
 
 fn program() -> Command {
     without_environment(Command::new(env!("CARGO_BIN_EXE_tso")), "TSO_")
@@ -51,6 +51,43 @@ fn a_node_that_has_lost_its_log_refuses_to_start() {
     let refused = program().args(serve).arg(&data).stdin(Stdio::null()).output().unwrap();
     assert_eq!(refused.status.code(), Some(1), "{refused:?}");
     assert!(text(&refused.stderr).contains("raft member replace"), "{refused:?}");
+}
+
+#[test]
+fn status_and_metrics_tell_of_a_leader_that_is_not_listed() {
+    let data = common::Directory::new(None, "tso-unlisted");
+    let addresses = common::processes::free_addresses(4).unwrap();
+    let nodes = format!("--nodes=1={},2={}", addresses[0], addresses[1]);
+    let _running = [1, 2].map(|id| {
+        let mut serve = program();
+        serve.args([
+            &nodes,
+            "serve",
+            "--until-stdin-closes",
+            "--id",
+            &id.to_string(),
+            "--http",
+            &addresses[id + 1],
+        ]);
+        serve.arg("--data").arg(data.path().join(id.to_string()));
+        Process(serve.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap())
+    });
+    for id in [1, 2] {
+        // On a busy machine, an election may come between the two commands.
+        let is_served = |_| {
+            assert!(run(&[&nodes, "--timeout=60s", "get"]).status.success());
+            run(&[&format!("--nodes={id}={}", addresses[id - 1]), "status"]).status.success()
+        };
+        assert!((0..5).any(is_served), "through node {id}");
+    }
+    let counts_calls = |address: &String| {
+        let (_, metrics) = http(address, "/metrics").unwrap();
+        metrics
+            .lines()
+            .filter_map(|line| line.strip_prefix("tso_call_seconds_count "))
+            .any(|count| count != "0")
+    };
+    assert!(addresses[2..].iter().any(counts_calls));
 }
 
 #[test]

@@ -46,6 +46,8 @@ pub(crate) enum Command {
 pub(crate) enum ClientCommand {
     /// Set the value of a key.
     Put { key: String, value: String },
+    /// Set the value of a key to the bytes of a file, or of stdin for `-`.
+    PutFile { key: String, file: PathBuf },
     /// Read a key.
     Get {
         key: String,

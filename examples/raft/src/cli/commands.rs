@@ -1,13 +1,19 @@
 //! What a client does.
 
 use bytes::Bytes;
+use common::addresses::warn_of_undialable;
+use common::input::read_value;
 use raft::proto::Written;
 use raft::{Client, Consistency};
 
 use crate::cli::args::{ClientCommand, Freshness, MemberCommand};
+use crate::cli::config::Connection;
 use crate::cli::failure::Failure;
 use crate::cli::status;
 use common::output::result;
+
+/// Nodes refuse longer values.
+const MAX_VALUE_MIB: u64 = 1;
 
 impl From<Freshness> for Consistency {
     fn from(freshness: Freshness) -> Self {
@@ -20,11 +26,19 @@ impl From<Freshness> for Consistency {
 }
 
 /// Runs a command and prints its result.
-pub(crate) async fn run(client: &Client, command: ClientCommand) -> Result<(), Failure> {
+pub(crate) async fn run(
+    client: &Client,
+    connection: &Connection,
+    command: ClientCommand,
+) -> Result<(), Failure> {
     match command {
         ClientCommand::Put { key, value } => {
             let Written { revision, .. } = client.put(key, value).await?;
             result(&format!("ok, revision {revision}"));
+        }
+        ClientCommand::PutFile { key, file } => {
+            let value = read_value(&file, MAX_VALUE_MIB).map_err(|error| Failure::File { file, error })?;
+            result(&format!("ok, revision {}", client.put(key, value).await?.revision));
         }
         ClientCommand::Get { key, consistency } => {
             let found = client.get(key, consistency.into()).await.map_err(Failure::Read)?;
@@ -47,8 +61,8 @@ pub(crate) async fn run(client: &Client, command: ClientCommand) -> Result<(), F
             };
         }
         ClientCommand::Watch { prefix, count } => watch(client, prefix, count).await?,
-        ClientCommand::Status => status::print(client).await?,
-        ClientCommand::Health => status::health(client).await?,
+        ClientCommand::Status => status::print(client, connection).await?,
+        ClientCommand::Health => status::health(client, connection).await?,
         ClientCommand::Member(command) => member(client, command).await?,
         ClientCommand::Transfer { node } => {
             client.transfer(node).await?;
@@ -81,6 +95,9 @@ async fn watch(client: &Client, prefix: String, count: Option<u64>) -> Result<()
 }
 
 async fn member(client: &Client, command: MemberCommand) -> Result<(), Failure> {
+    if let MemberCommand::Add { node } | MemberCommand::Replace { new: node, .. } = &command {
+        warn_of_undialable(client.nodes().iter().chain([node]).map(|(id, address)| (*id, address.as_str())));
+    }
     match command {
         MemberCommand::Add { node: (id, address) } => {
             client.add_learner(id, address).await?;

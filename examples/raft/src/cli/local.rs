@@ -66,7 +66,7 @@ impl Local {
         })
     }
 
-    fn connection(&self) -> Connection {
+    pub(crate) fn connection(&self) -> Connection {
         // After `kill` of the leader, the next command waits for an election, or for several.
         let (timeout, tls) = (Duration::from_secs(20), TlsOptions::default());
         Connection { nodes: self.nodes.clone(), timeout, cluster_id: None, tls }

@@ -7,9 +7,9 @@ use rustyline::error::ReadlineError;
 use tokio::runtime::Runtime;
 
 use crate::cli::args::ClientCommand;
-use crate::cli::commands;
 use crate::cli::failure::Failure;
 use crate::cli::local::Local;
+use crate::cli::{commands, words};
 use common::output::notice;
 
 /// A line of the prompt.
@@ -64,9 +64,12 @@ pub(crate) fn run(runtime: &Runtime, client: &Client, local: &mut Local) -> Resu
 
 /// Runs one line. Ctrl-C ends what it does.
 pub(crate) fn line(runtime: &Runtime, client: &Client, local: &mut Local, text: &str) -> Next {
-    let Some(words) = shlex::split(text) else {
-        notice("error: a quote is not closed");
-        return Next::Failed;
+    let words = match words::split(text) {
+        Ok(words) => words,
+        Err(reason) => {
+            notice(&format!("error: {reason}"));
+            return Next::Failed;
+        }
     };
     if words.is_empty() {
         return Next::Done;
@@ -81,7 +84,7 @@ pub(crate) fn line(runtime: &Runtime, client: &Client, local: &mut Local, text: 
     };
     let run = async {
         match command {
-            LineCommand::Client(command) => commands::run(client, command).await?,
+            LineCommand::Client(command) => commands::run(client, &local.connection(), command).await?,
             LineCommand::Kill { node } => local.kill(node).await?,
             LineCommand::Start { node } => local.start(node).await?,
             LineCommand::Exit => return Ok(Next::Exit),

@@ -4,12 +4,16 @@ use futures_util::future::join_all;
 use raft::proto::{NodeStatus, PeerStatus};
 use raft::{Client, Error};
 
+use crate::cli::config::Connection;
 use crate::cli::failure::Failure;
 use common::output::{result, table};
 
+/// The id and address of a node, and its status.
+type Answer = (u32, String, Result<NodeStatus, Error>);
+
 /// Prints a line for each node, and one for each peer of the leader.
-pub(crate) async fn print(client: &Client) -> Result<(), Failure> {
-    let asked = ask(client).await?;
+pub(crate) async fn print(client: &Client, connection: &Connection) -> Result<(), Failure> {
+    let asked = ask(client, connection).await?;
     let mut rows = vec![row([
         "node",
         "address",
@@ -62,8 +66,8 @@ pub(crate) async fn print(client: &Client) -> Result<(), Failure> {
 }
 
 /// Fails unless one of the nodes leads and is confirmed.
-pub(crate) async fn health(client: &Client) -> Result<(), Failure> {
-    let asked = ask(client).await?;
+pub(crate) async fn health(client: &Client, connection: &Connection) -> Result<(), Failure> {
+    let asked = ask(client, connection).await?;
     let leader =
         asked.iter().filter_map(|(_, _, status)| status.as_ref().ok()).find(|status| status.confirmed);
     match leader {
@@ -73,17 +77,32 @@ pub(crate) async fn health(client: &Client) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Fails if the nodes are of different clusters.
-async fn ask(client: &Client) -> Result<Vec<(u32, String, Result<NodeStatus, Error>)>, Failure> {
-    let nodes = client.nodes().into_iter();
-    let asked =
-        join_all(nodes.map(|(id, address)| async move { (id, address, client.status(id).await) })).await;
+/// Asks the listed nodes, and then the other members that they name. Fails if the nodes are of different clusters.
+async fn ask(client: &Client, connection: &Connection) -> Result<Vec<Answer>, Failure> {
+    let mut asked = ask_each(client).await;
     if asked.iter().any(|(.., status)| status.is_ok())
         && let Err(error @ Error::Invalid(_)) = client.cluster_id().await
     {
         return Err(Failure::Read(error));
     }
+    let statuses = asked.iter().filter_map(|(.., status)| status.as_ref().ok());
+    let members =
+        statuses.max_by_key(|status| status.committed).map(|status| status.peers.clone()).unwrap_or_default();
+    let unlisted = members.into_iter().filter(|member| asked.iter().all(|(id, ..)| *id != member.node));
+    let nodes: Vec<_> = unlisted.map(|member| (member.node, member.address)).collect();
+    if !nodes.is_empty() {
+        let cluster_id = client.cluster_id().await.ok().flatten();
+        // A learner may have been added with an invalid address. The leader's table still shows it.
+        if let Ok(others) = (Connection { nodes, cluster_id, ..connection.clone() }).client() {
+            asked.extend(ask_each(&others).await);
+        }
+    }
     Ok(asked)
+}
+
+async fn ask_each(client: &Client) -> Vec<Answer> {
+    let nodes = client.nodes().into_iter();
+    join_all(nodes.map(|(id, address)| async move { (id, address, client.status(id).await) })).await
 }
 
 fn reason(error: &Error) -> String {

@@ -35,6 +35,17 @@ impl Node {
         self.disk().admit(COPIES * bytes, false).map_err(|full| Error::Invalid(full.to_string()))
     }
 
+    /// Waits for a change of the members unless the disk hangs. The engine may then never answer, and the caller needs its time
+    /// for another node.
+    pub(super) async fn unless_hung<T>(&self, change: impl Future<Output = T>) -> Result<T, Error> {
+        self.disk().check().map_err(|_| self.hinted(Error::NotLeader { leader: None }))?;
+        tokio::select! {
+            biased;
+            changed = change => Ok(changed),
+            _ = self.disk().hung() => Err(Error::OutcomeUnknown),
+        }
+    }
+
     /// Runs while this node leads.
     pub(super) async fn leave_bad_disk(self) {
         let timeout = self.inner.options.election_timeout;

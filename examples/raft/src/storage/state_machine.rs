@@ -185,6 +185,7 @@ impl RaftStateMachine<Types> for StateMachine {
             this.set_meta(meta);
             this.read_cluster_id()?;
             this.feed.publish(applied, Some(Updated::Replaced));
+            tracing::info!("caught up to entry {applied} with a snapshot of the leader");
             Ok(())
         };
         self.worker.run(install).await

@@ -70,3 +70,25 @@ async fn a_leader_whose_disk_hangs_says_so_and_is_followed_by_another() {
     }
     cluster.kill(hung).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_hung_disk_blocks_no_change_of_the_members() {
+    for was_leader in [true, false] {
+        let cluster = Cluster::builder(3).start().await;
+        let leader = cluster.leader().await;
+        let hung = if was_leader { leader } else { leader % 3 + 1 };
+        let client = cluster.client();
+        client.put("k", "v").await.unwrap();
+        for file in cluster.node(hung).disk().files() {
+            tokio::spawn(async move { file.hang(3_600 * SECOND).await });
+        }
+        // From the next election on, the engine of the hung node waits for its vote to be saved.
+        client.transfer((leader + 1) % 3 + 1).await.unwrap();
+        cluster.node(hung).disk().hung().await;
+        let node = cluster.node(hung);
+        timeout(MS, node.add_learner(4, "node4:1".into())).await.expect("an answer").unwrap_err();
+        timeout(MS, node.remove(hung)).await.expect("an answer").unwrap_err();
+        client.remove(hung).await.unwrap();
+        client.put("k", "w").await.unwrap();
+    }
+}

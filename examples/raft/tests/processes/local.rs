@@ -43,3 +43,18 @@ fn the_prompt_ends_with_its_input() {
     let out = String::from_utf8(child.stdout).unwrap();
     assert!(out.contains("node 3  127.0.0.1:") && out.contains("`help` lists the commands"), "{out}");
 }
+
+#[test]
+fn values_are_stored_as_typed_or_with_a_warning() {
+    let file = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("raft-value");
+    std::fs::write(&file, b"a\xff\n").unwrap();
+    let from_file = format!("put-file c '{}'", file.display());
+    let commands =
+        [r"put a C:\new", r"put b 'C:\old'", &from_file, "# no\rput b x", "get a", "get b", "get c"];
+    let run =
+        run(["local", "--size=1"].into_iter().chain(commands.iter().flat_map(|command| ["-e", command])));
+    let values: Vec<_> = run.out.lines().skip(3).collect();
+    assert_eq!(values, ["C:new (revision 1)", r"C:\old (revision 2)", r"a\xff\n (revision 3)"], "{run:?}");
+    assert_eq!(run.err.matches("the backslash before").count(), 1, "{run:?}");
+    assert!(run.err.contains("before `n`") && run.err.contains("lines end with CR"), "{run:?}");
+}

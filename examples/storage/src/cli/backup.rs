@@ -5,6 +5,7 @@ use std::io::{self, IsTerminal, Stdout};
 use std::path::Path;
 use std::process::ExitCode;
 
+use common::input::is_standard_stream;
 use common::terminate;
 use gorums::membership::View;
 use storage::backup::{self, BackupError, Destination, Progress, Size};
@@ -14,11 +15,6 @@ use crate::cli::args::Connection;
 use crate::cli::client::render;
 use crate::cli::failure::Failure;
 use crate::cli::output::{self, ProgressBar};
-
-/// Whether the name of a file stands for stdin or stdout.
-pub(crate) fn is_standard_stream(file: &Path) -> bool {
-    file == Path::new("-")
-}
 
 fn destination<'a>(file: &'a Path, force: bool, stdout: &'a mut Stdout) -> Result<Destination<'a>, Failure> {
     if !is_standard_stream(file) {

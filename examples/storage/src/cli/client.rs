@@ -14,13 +14,13 @@ mod session;
 mod status;
 
 use std::env;
-use std::fs::File;
-use std::io::{self, IsTerminal, Read};
+use std::io::{self, IsTerminal};
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use bytes::Bytes;
+use common::input::read_value;
 use common::load::Load;
 use gorums::Quorum;
 use gorums::quorum::gather;
@@ -31,7 +31,6 @@ use tokio::runtime::Runtime;
 use self::run::{CallFailure, Runner};
 use self::session::Session;
 use crate::cli::args::{Args, Connection, StoreCommand};
-use crate::cli::backup::is_standard_stream;
 use crate::cli::failure::Failure;
 use crate::cli::local::LocalCluster;
 use crate::cli::logging::Logs;
@@ -103,16 +102,8 @@ pub(crate) async fn operation(
 
 /// Sets a key to the bytes of a file, or of stdin.
 pub(crate) async fn put_file(connection: &Connection, key: String, file: &Path) -> Result<ExitCode, Failure> {
-    let read = || -> io::Result<_> {
-        let source: Box<dyn Read> =
-            if is_standard_stream(file) { Box::new(io::stdin()) } else { Box::new(File::open(file)?) };
-        let mut value = Vec::new();
-        if source.take(MAX_VALUE + 1).read_to_end(&mut value)? as u64 > MAX_VALUE {
-            return Err(io::Error::other("it is longer than 2 MiB, the limit for a value"));
-        }
-        Ok(value)
-    };
-    let value = read().map_err(|error| Failure::Read { path: file.to_owned(), error })?;
+    let value =
+        read_value(file, MAX_VALUE >> 20).map_err(|error| Failure::Read { path: file.to_owned(), error })?;
     with_store(connection, async |store| {
         store.put(key, value).await?;
         output::done("OK");

@@ -3,7 +3,8 @@
 use std::process::ExitCode;
 
 use common::output::result;
-use tso::Timestamp;
+use tso::proto::TsoStatus;
+use tso::{Client, Timestamp};
 
 use crate::cli::args::Connection;
 use crate::cli::failure::Failure;
@@ -25,38 +26,46 @@ fn line(stamp: Timestamp) -> String {
     format!("{stamp}  {} ms + {}", stamp.physical(), stamp.logical())
 }
 
-/// Prints a line for each node. Fails if none of them serves, or if they are of different clusters.
+/// Prints a line for each listed node, and for a leader that they name. Fails if none serves, or if they are of different clusters.
 pub(crate) async fn status(connection: &Connection) -> Result<ExitCode, Failure> {
     let client = connection.client()?;
-    let mut serving = false;
-    for (id, address) in client.nodes() {
-        let said = match client.status(id).await {
-            Ok(status) => {
-                let left = (status.end >> 18).saturating_sub(status.next >> 18);
-                match status.phase.as_str() {
-                    "serving" => {
-                        serving = true;
-                        let next = Timestamp::from_raw(status.next);
-                        format!(
-                            "serving in term {}, next {}; granted {left} ms ahead",
-                            status.epoch,
-                            line(next)
-                        )
-                    }
-                    "behind" => format!("leads, and refuses calls: {}", status.reason),
-                    "poisoned" => format!("stopped for good: {}", status.reason),
-                    _ => status.leader.map_or("idle".to_owned(), |leader| {
-                        format!("idle; node {} leads in term {}", leader.node, leader.epoch)
-                    }),
-                }
-            }
-            Err(error) => format!("{error:#}"),
-        };
-        result(&format!("node {id}  {address}  {said}"));
+    let mut statuses = print_each(&client).await;
+    let leader = statuses.iter().filter_map(|status| status.leader.clone()).max_by_key(|leader| leader.epoch);
+    if let Some(leader) = leader.filter(|leader| connection.nodes.iter().all(|(id, _)| *id != leader.node)) {
+        let (nodes, cluster_id) = (vec![(leader.node, leader.address)], client.cluster_id().await?);
+        statuses.extend(print_each(&Connection { nodes, cluster_id, ..connection.clone() }.client()?).await);
     }
+    let serving = statuses.iter().any(|status| status.phase == "serving");
     if serving && let Err(error @ tso::Error::Invalid(_)) = client.cluster_id().await {
         return Err(error.into());
     }
     client.close().await;
     Ok(if serving { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Prints a line for each node of the client, and returns the answers.
+async fn print_each(client: &Client) -> Vec<TsoStatus> {
+    let mut statuses = Vec::new();
+    for (id, address) in client.nodes() {
+        let status = client.status(id).await;
+        let said = status.as_ref().map_or_else(|error| format!("{error:#}"), describe);
+        result(&format!("node {id}  {address}  {said}"));
+        statuses.extend(status);
+    }
+    statuses
+}
+
+fn describe(status: &TsoStatus) -> String {
+    match status.phase.as_str() {
+        "serving" => {
+            let next = Timestamp::from_raw(status.next);
+            let left = Timestamp::from_raw(status.end).physical().saturating_sub(next.physical());
+            format!("serving in term {}, next {}; granted {left} ms ahead", status.epoch, line(next))
+        }
+        "behind" => format!("leads, and refuses calls: {}", status.reason),
+        "poisoned" => format!("stopped for good: {}", status.reason),
+        _ => status.leader.as_ref().map_or("idle".to_owned(), |leader| {
+            format!("idle; node {} leads in term {}", leader.node, leader.epoch)
+        }),
+    }
 }

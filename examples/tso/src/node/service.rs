@@ -1,6 +1,7 @@
 //! The service of a node.
 
 use gorums::{ServerContext, Status};
+use tokio::time::Instant;
 
 use crate::allocator::{Grant, Phase};
 use crate::error::Error;
@@ -22,7 +23,10 @@ impl Tso for TsoService {
             let error = format!("a batch has 1 to {MAX_BATCH} timestamps, and not {}", request.count);
             return Err(Error::Invalid(error).into());
         }
-        let Grant { first, count, epoch } = self.0.grant(request.count)?;
+        let begun = Instant::now();
+        let granted = self.0.grant(request.count);
+        self.0.meters.latency.observe(begun.elapsed().as_secs_f64());
+        let Grant { first, count, epoch } = granted?;
         Ok(Timestamps { first: first.raw(), count, epoch })
     }
 

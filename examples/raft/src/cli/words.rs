@@ -1,0 +1,70 @@
+//! Splits a line of the prompt into words as a shell does, and points out what the writer probably did not mean.
+
+use common::output::notice;
+
+/// The words of a line. Warns of a backslash that is dropped although it escapes nothing special.
+pub(crate) fn split(line: &str) -> Result<Vec<String>, &'static str> {
+    let slips = Slips::of(line.trim_end());
+    if slips.has_bare_return {
+        return Err(r"lines end with CR here: convert them to LF or CRLF, as with tr '\r' '\n'");
+    }
+    if let Some(next) = slips.needlessly_escaped.map(char::escape_debug) {
+        notice(&format!(
+            r"warning: the backslash before `{next}` is dropped: write \\ to keep it, or use single quotes"
+        ));
+    }
+    shlex::split(line).ok_or("a quote is not closed")
+}
+
+/// Likely mistakes outside of quotes.
+#[derive(Debug, Default)]
+struct Slips {
+    /// The first character after a backslash that needs none.
+    needlessly_escaped: Option<char>,
+    has_bare_return: bool,
+}
+
+impl Slips {
+    fn of(line: &str) -> Self {
+        let (mut slips, mut chars, mut quote, mut starts_word) = (Self::default(), line.chars(), None, true);
+        while let Some(c) = chars.next() {
+            match (quote, c) {
+                (None, '#') if starts_word => {
+                    slips.has_bare_return |= chars.as_str().contains('\r');
+                    break;
+                }
+                (None, '\\') => {
+                    let next = chars.next().filter(|next| !next.is_whitespace() && !"\\'\"#".contains(*next));
+                    slips.needlessly_escaped = slips.needlessly_escaped.or(next);
+                }
+                (None, '\r') => slips.has_bare_return = true,
+                (None, '\'' | '"') => quote = Some(c),
+                (Some('"'), '\\') => _ = chars.next(),
+                (Some(open), _) if c == open => quote = None,
+                _ => {}
+            }
+            starts_word = c.is_whitespace();
+        }
+        slips
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_slips_outside_of_quotes_count() {
+        for (line, expected) in [
+            (r"put a\ b\\c C:\new\old", (Some('n'), false)),
+            (r#"put 'C:\' "\"C:\new" # C:\new"#, (None, false)),
+            (r"put a#\b", (Some('b'), false)),
+            ("put a 'b\rc'", (None, false)),
+            ("put a b\rstatus", (None, true)),
+            ("# it's a comment\rstatus", (None, true)),
+        ] {
+            let slips = Slips::of(line);
+            assert_eq!((slips.needlessly_escaped, slips.has_bare_return), expected, "{line:?}");
+        }
+    }
+}
