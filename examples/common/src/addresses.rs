@@ -1,6 +1,18 @@
-//! Addresses of members that other machines cannot dial.
+//! Addresses of members that change hands, or that other machines cannot dial.
 
 use std::net::SocketAddr;
+
+use gorums::{ConfigError, Configuration};
+
+/// Adds a member to the nodes of a client. It takes the place of a node that had its address before.
+///
+/// # Errors
+///
+/// The id or the address is invalid.
+pub fn with_member(nodes: &Configuration, id: u32, address: &str) -> Result<Configuration, ConfigError> {
+    let replaced = nodes.iter().filter(|node| node.address() == address).map(gorums::Node::id);
+    nodes.without(replaced).extend([(id, address)])
+}
 
 /// Whether only the machine itself can dial this `host:port`.
 pub fn is_local_only(address: &str) -> bool {

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use common::addresses::with_member;
 use gorums::{Configuration, Node};
 use rand::RngExt;
 use tokio::time::Instant;
@@ -65,9 +66,9 @@ impl Directory {
         }
         let is_new = known.leader.as_ref().is_none_or(|leader| leader.address() != hint.address);
         let at_address = known.configuration.iter().find(|node| node.address() == hint.address).cloned();
-        let node = at_address.or_else(|| {
+        let node = at_address.filter(|_| known.configuration.node(hint.node).is_some()).or_else(|| {
             // One that joined later.
-            let extended = known.configuration.extend([(hint.node, hint.address.clone())]);
+            let extended = with_member(&known.configuration, hint.node, &hint.address);
             known.configuration = extended.ok()?;
             known.configuration.node(hint.node).cloned()
         });

@@ -3,6 +3,7 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use common::addresses::with_member;
 use common::unique_number;
 use gorums::{ClusterId, Configuration, ErrorClass, Node, NodeId};
 use raft::ClusterBinding;
@@ -130,7 +131,7 @@ impl Route {
             return false;
         }
         if !known.configuration.contains(id) {
-            match known.configuration.extend([(hint.node, hint.address.clone())]) {
+            match with_member(&known.configuration, hint.node, &hint.address) {
                 Ok(extended) => known.configuration = extended,
                 Err(error) => {
                     tracing::debug!("a hint that cannot be followed: {error}");

@@ -103,6 +103,20 @@ async fn hints_lead_to_nodes_that_were_not_known_and_never_back_to_an_earlier_te
 }
 
 #[tokio::test]
+async fn a_hint_leads_to_a_new_node_at_the_address_of_an_old_one() {
+    let (follower, new) = (Fake::default(), Fake::default());
+    let server =
+        Server::builder().node_id(gorums::NodeId::new(4).unwrap()).add_service(TsoServer::new(new.clone()));
+    let bound = server.bind("127.0.0.1:0").await.unwrap();
+    let reused = bound.local_addr().to_string();
+    tokio::spawn(bound.serve());
+    follower.says(hint(4, &reused, 5));
+    new.says(Says::Grants(5));
+    let nodes = [(1, reused), (2, serve(&follower, None).await), (3, serve(&follower, None).await)];
+    assert_eq!(Client::builder().nodes(nodes).build().unwrap().get_batch(1).await.unwrap().epoch(), 5);
+}
+
+#[tokio::test]
 async fn callers_at_once_share_calls_and_get_different_timestamps() {
     let fake = Fake::default();
     fake.says(Says::Grants(1));
