@@ -16,7 +16,7 @@ pub(crate) use self::deferred::Deferred;
 use self::read_only::ReadOnly;
 
 /// The size of the page cache of a database.
-const CACHE_BYTES: usize = 64 << 20;
+pub(crate) const CACHE_BYTES: usize = 64 << 20;
 /// The free space that a node needs to start, in bytes. Without this check, a node with a full disk would fail at its first
 /// write, and its supervisor would restart it again and again, which disturbs the other nodes. It is well within
 /// the reserve, so that a node which refuses new values can start again.

@@ -9,6 +9,8 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::sleep;
 
+use crate::database::CACHE_BYTES;
+
 /// The free space that new values leave for deletions, votes and the next start, in bytes.
 pub const RESERVE: u64 = 16 << 20;
 /// A value takes up to twice its length, because pages come in powers of two.
@@ -97,10 +99,20 @@ impl Monitor {
     /// Reserves room for new values of this length until the result is dropped. With `is_urgent`, half of the [`RESERVE`] may
     /// be used: for values that a read or a deletion has to write first.
     pub fn admit(&self, bytes: usize, is_urgent: bool) -> Result<Reservation, Full> {
+        self.admit_within(self.free(), bytes, is_urgent)
+    }
+
+    /// Like [`admit`](Self::admit), if `free` bytes are left: for values that also have to fit on the disks of other nodes.
+    pub fn admit_within(
+        &self,
+        free: Option<u64>,
+        bytes: usize,
+        is_urgent: bool,
+    ) -> Result<Reservation, Full> {
         let bytes = bytes as u64 * OVERHEAD;
         let needed = self.0.reserved.fetch_add(bytes, Relaxed) + bytes;
         let reservation = Reservation { monitor: self.clone(), bytes };
-        let Some(free) = self.free().filter(|_| bytes > 0) else { return Ok(reservation) };
+        let Some(free) = free.filter(|_| bytes > 0) else { return Ok(reservation) };
         if free >= needed + if is_urgent { RESERVE / 2 } else { RESERVE } {
             // Short values still fit when long ones do not. That is no news for the log.
             if free >= 2 * RESERVE && self.0.was_full.swap(false, Relaxed) {
@@ -117,6 +129,17 @@ impl Monitor {
     /// Whether less than twice the [`RESERVE`] is free, so that values may soon be refused.
     pub fn is_low(&self) -> bool {
         self.free().is_some_and(|free| free < 2 * RESERVE)
+    }
+
+    /// Whether a database may commit without a sync. Such commits stay in its cache, where the free space does not show them,
+    /// so the whole cache has to fit on the disk.
+    pub fn has_room_for_cache(&self) -> bool {
+        self.free().is_none_or(|free| free >= 2 * RESERVE + OVERHEAD * CACHE_BYTES as u64)
+    }
+
+    /// The free bytes on the file system, if there is a directory and the system tells.
+    pub fn free(&self) -> Option<u64> {
+        self.pretended().map(|usage| usage.free).or_else(|| free_space(self.0.directory.as_ref()?))
     }
 
     /// The space of the directory, if there is one and the system tells.
@@ -161,10 +184,6 @@ impl Monitor {
 
     fn pretended(&self) -> Option<Usage> {
         *self.0.pretended.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn free(&self) -> Option<u64> {
-        self.pretended().map(|usage| usage.free).or_else(|| free_space(self.0.directory.as_ref()?))
     }
 }
 

@@ -196,6 +196,7 @@ impl Node {
             stage.clone(),
             admission.clone(),
             standing.clone(),
+            self.disk().clone(),
             *votes_from,
             certified,
         );

@@ -128,7 +128,7 @@ impl Storage {
         let (log_file, state_file) = (self.log.activity(), self.state.activity());
         let (log, state) = format::open(self.log, self.state, node, application.data_format())?;
         let worker = if self.inline { Worker::Inline(state_file) } else { Worker::thread("state")? };
-        let machine = StateMachine::open(state, worker, application)?;
+        let machine = StateMachine::open(state, worker, self.monitor, application)?;
         let log = LogStore::open(
             LogTables::new(log, self.synced),
             self.inline.then_some(log_file),

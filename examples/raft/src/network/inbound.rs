@@ -2,6 +2,7 @@
 
 use std::io;
 
+use common::monitor::Monitor;
 use gorums::{ServerContext, Status};
 use gorums_openraft::in_turn;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -25,6 +26,7 @@ pub(crate) struct PeerService {
     stage: Stage,
     admission: Admission,
     standing: Standing,
+    monitor: Monitor,
     /// Before this, the node votes only if the leader itself has asked for the election.
     votes_from: Instant,
     /// Whether peers have to show by their certificates that they are nodes.
@@ -37,10 +39,11 @@ impl PeerService {
         stage: Stage,
         admission: Admission,
         standing: Standing,
+        monitor: Monitor,
         votes_from: Instant,
         certified: bool,
     ) -> Self {
-        Self { raft, stage, admission, standing, votes_from, certified }
+        Self { raft, stage, admission, standing, monitor, votes_from, certified }
     }
 
     /// With TLS, whoever has a certificate of the CA may be a client, but only a node may be a peer; and only one of this cluster.
@@ -77,7 +80,8 @@ impl Peer for PeerService {
         self.check(ctx, request.leader, false)?;
         let request = request.try_into().map_err(malformed)?;
         let response = in_turn(ctx, self.raft.append_entries(request)).await;
-        response.map(Into::into).map_err(|error| stopped(&error))
+        let response = response.map_err(|error| stopped(&error))?;
+        Ok(AppendReply { free_bytes: self.monitor.free(), ..response.into() })
     }
 
     async fn request_vote(&self, ctx: &ServerContext, request: VoteRequest) -> Result<VoteReply, Status> {

@@ -111,7 +111,9 @@ impl Transport<Types> for PeerTransport {
         call: Call,
     ) -> Result<AppendEntriesResponse<Types>, RpcError> {
         self.check_release(&request.entries)?;
-        self.send(self.node.append(request.into()), call).await?.try_into().map_err(malformed)
+        let reply = self.send(self.node.append(request.into()), call).await?;
+        self.peers.record_free_bytes(self.target, reply.free_bytes);
+        reply.try_into().map_err(malformed)
     }
 
     async fn vote(&self, request: VoteRequest<Types>, call: Call) -> Result<VoteResponse<Types>, RpcError> {

@@ -40,6 +40,8 @@ pub(crate) struct Peers {
 struct Link {
     address: String,
     configuration: Configuration,
+    /// The free space that the peer reported last.
+    free_bytes: Option<u64>,
 }
 
 impl Peers {
@@ -66,7 +68,7 @@ impl Peers {
         let configuration =
             configuration.inspect_err(|error| tracing::warn!("node {id} cannot be called: {error}")).ok()?;
         let node = configuration.node(id).cloned();
-        links.insert(id, Link { address: member.address.clone(), configuration });
+        links.insert(id, Link { address: member.address.clone(), configuration, free_bytes: None });
         node
     }
 
@@ -120,6 +122,19 @@ impl Peers {
     pub(crate) fn known(&self, id: Id) -> Option<Node> {
         let links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
         links.get(&id)?.configuration.node(id).cloned()
+    }
+
+    pub(crate) fn record_free_bytes(&self, id: Id, free_bytes: Option<u64>) {
+        if let Some(link) = self.links.lock().unwrap_or_else(PoisonError::into_inner).get_mut(&id) {
+            link.free_bytes = free_bytes;
+        }
+    }
+
+    /// The free space of a connected peer; `u64::MAX` if it does not tell.
+    pub(crate) fn free_bytes(&self, id: Id) -> Option<u64> {
+        let links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
+        let link = links.get(&id)?;
+        link.configuration.node(id)?.is_connected().then(|| link.free_bytes.unwrap_or(u64::MAX))
     }
 
     /// Closes all connections.

@@ -110,6 +110,10 @@ impl Node {
     pub(crate) fn leads(&self) -> Result<(), Error> {
         match &*self.inner.leadership.borrow() {
             Leadership::Following { .. } => Err(Error::NotLeader { leader: None }),
+            // It cannot save the vote for its successor, so it would stay in this state.
+            Leadership::Unconfirmed { .. } if self.disk().check().is_err() => {
+                Err(Error::NotLeader { leader: None })
+            }
             Leadership::Leading { .. } | Leadership::Unconfirmed { .. } => Ok(()),
         }
     }

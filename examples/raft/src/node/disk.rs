@@ -10,7 +10,8 @@ use tokio::time::sleep;
 use crate::error::Error;
 use crate::node::Node;
 use crate::proto::operation::Change;
-use crate::proto::{DiskRequest, DiskState, RosterNodeClient};
+use crate::proto::{AdminNodeClient, DiskRequest, DiskState, RosterNodeClient, StatusRequest};
+use crate::types::StoredMembership;
 
 /// The disk hangs if a write takes this many election timeouts.
 pub(super) const TIMEOUTS_UNTIL_HUNG: u32 = 5;
@@ -32,7 +33,16 @@ impl Node {
             }
             Change::Delete(_) => 0,
         };
-        self.disk().admit(COPIES * bytes, false).map_err(|full| Error::Invalid(full.to_string()))
+        let free = self.disk().free().into_iter().chain(self.free_at_followers()).min();
+        self.disk().admit_within(free, COPIES * bytes, false).map_err(|full| Error::Invalid(full.to_string()))
+    }
+
+    /// The most bytes that fit on enough followers to make a majority with this node.
+    fn free_at_followers(&self) -> Option<u64> {
+        let voters: Vec<_> = self.inner.raft.voter_ids().collect();
+        let mut free: Vec<_> = voters.iter().filter_map(|id| self.inner.peers.free_bytes(*id)).collect();
+        free.sort_unstable();
+        free.into_iter().nth_back((voters.len() / 2).checked_sub(1)?)
     }
 
     /// Waits for a change of the members unless the disk hangs. The engine may then never answer, and the caller needs its time
@@ -78,11 +88,23 @@ impl Node {
             sleep(self.inner.options.election_timeout).await;
             let metrics = raft.metrics().borrow_watched().clone();
             if self.disk().is_low() && metrics.purged < metrics.last_applied {
+                // A member that misses purged entries needs a snapshot, and room for a second copy of its state.
+                let Some(applied) = self.applied_by_peers(&metrics.membership_config).await else { continue };
                 // These fail only if the engine has stopped.
-                let _ = raft.trigger().purge_log(metrics.snapshot.index().unwrap_or(0)).await;
+                let _ = raft.trigger().purge_log(applied.min(metrics.snapshot.index().unwrap_or(0))).await;
                 let _ = raft.trigger().snapshot().await;
             }
         }
+    }
+
+    /// The last index that all other members have applied. `None` if one does not answer.
+    async fn applied_by_peers(&self, members: &StoredMembership) -> Option<u64> {
+        let mut applied = u64::MAX;
+        for (id, member) in members.nodes().filter(|(id, _)| **id != self.id()) {
+            let status = self.inner.peers.node(*id, member)?.get_status(StatusRequest {});
+            applied = applied.min(status.timeout(self.inner.options.election_timeout).await.ok()?.applied);
+        }
+        Some(applied)
     }
 }
 

@@ -13,7 +13,8 @@ use crate::types::Id;
 
 /// What to do about a node that has lost data.
 pub(crate) const REPLACE: &str = "Without it, the cluster could lose writes that this node has acknowledged. Put a new node in \
-     its place, with an id and a directory that were never used: `raft member replace <old id> <new id>=<host:port>`";
+     its place, with an id and a directory that were never used. Start it with `--join <host:port>`, and run \
+     `raft member replace <old id> <new id>=<host:port>`";
 
 /// Makes sure that the log and the state belong together and to this node, and that neither is missing. `None` stands for an
 /// empty database. Returns the number that both are to carry.

@@ -4,6 +4,7 @@ use std::fmt;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use common::monitor::Monitor;
 use futures_util::{Stream, StreamExt};
 use openraft::RaftSnapshotBuilder;
 use openraft::storage::{EntryResponder, RaftStateMachine};
@@ -29,6 +30,7 @@ const SYNCED_EVERY: u64 = 1024;
 pub(crate) struct StateMachine {
     database: Arc<Database>,
     worker: Worker,
+    monitor: Monitor,
     stage: Stage,
     feed: Feed,
     origin: Origin,
@@ -42,6 +44,7 @@ impl StateMachine {
     pub(crate) fn open(
         database: Database,
         worker: Worker,
+        monitor: Monitor,
         application: Arc<dyn Application>,
     ) -> io::Result<Self> {
         let read = database.begin_read().map_err(io::Error::other)?;
@@ -52,7 +55,7 @@ impl StateMachine {
         let (database, meta) = (Arc::new(database), Arc::new(Mutex::new(meta)));
         let stage = Stage::new(database.clone(), worker.clone());
         let knowledge = SharedKnowledge::new(Knowledge::new());
-        let this = Self { database, worker, stage, feed, origin, knowledge, application, meta };
+        let this = Self { database, worker, monitor, stage, feed, origin, knowledge, application, meta };
         this.read_cluster_id()?;
         Ok(this)
     }
@@ -95,7 +98,9 @@ impl StateMachine {
         let first = before.last_log_id.map_or(0, |id| id.index() + 1);
         // A restarted node has to know its cluster before it hears from any leader.
         let assigns = entries.iter().any(|entry| Assignment::of_entry(entry).is_some());
-        let durable = assigns || first / SYNCED_EVERY != (last + 1) / SYNCED_EVERY;
+        let durable = assigns
+            || first / SYNCED_EVERY != (last + 1) / SYNCED_EVERY
+            || !self.monitor.has_room_for_cache();
         let (applied, changes, meta) = state_tables::write(&self.database, durable, |transaction| {
             let mut tables = StateTables::open(transaction, self.origin)?;
             let (mut applied, mut changes, mut meta) =

@@ -19,7 +19,23 @@ async fn a_leader_with_a_full_disk_hands_over_to_a_node_with_room() {
     }
     sleep(5 * SECOND).await;
     assert_eq!(cluster.leader().await, roomy);
+    let error = cluster.client().put("k", "v").await.unwrap_err();
+    assert!(error.to_string().contains("the disk is full"), "no majority has room: {error}");
+    cluster.node(also_full).disk().pretend(Usage { free: 1 << 30, ..FULL });
+    sleep(SECOND).await;
     cluster.client().put("k", "v").await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn full_disks_keep_the_entries_that_a_member_lacks() {
+    let mut cluster = Cluster::builder(3).start().await;
+    let absent = cluster.follower().await;
+    cluster.nodes().for_each(|node| node.disk().pretend(FULL));
+    let last = cluster.node(absent).status().last_index;
+    cluster.stop(absent).await;
+    cluster.client().delete("k").await.unwrap();
+    sleep(5 * SECOND).await;
+    assert!(cluster.nodes().all(|node| node.status().purged <= last), "it would need a snapshot");
 }
 
 #[tokio::test(start_paused = true)]
@@ -45,6 +61,8 @@ async fn full_disks_refuse_values_and_go_on_with_reads_and_deletions() {
         assert!(node.metrics().unwrap().contains(&format!("raft_disk_free_bytes {}\n", FULL.free)));
         node.disk().pretend(Usage { free: 1 << 30, ..FULL });
     }
+    // The leader learns of the followers' room with its next heartbeat.
+    sleep(2 * cluster.node(1).options().heartbeat_interval).await;
     client.put("a", "new").await.unwrap();
 }
 
@@ -88,6 +106,8 @@ async fn a_hung_disk_blocks_no_change_of_the_members() {
         let node = cluster.node(hung);
         timeout(MS, node.add_learner(4, "node4:1".into())).await.expect("an answer").unwrap_err();
         timeout(MS, node.remove(hung)).await.expect("an answer").unwrap_err();
+        let error = node.promote(4, Some(hung)).await.unwrap_err();
+        assert!(matches!(error, raft::Error::NotLeader { .. }), "its members may be out of date: {error}");
         client.remove(hung).await.unwrap();
         client.put("k", "w").await.unwrap();
     }

@@ -1,5 +1,7 @@
 //! What a node does when its disk has failed it, or its process may open no more files.
 
+use std::process::{Command, Stdio};
+
 use std::os::unix::fs::FileExt;
 use std::time::Instant;
 
@@ -9,7 +11,7 @@ use gorums::Configuration;
 use raft::proto::{AdminNodeClient, StatusRequest};
 use raft::{Client, Consistency};
 
-use crate::cluster::{PATIENCE, Processes, Run, end_of, http};
+use crate::cluster::{PATIENCE, Processes, Run, end_of, free_addresses, http};
 use crate::common::{MS, SECOND, length, report};
 
 /// Tries to start a node that is to refuse.
@@ -194,5 +196,35 @@ mod sustained {
         report("large values", &format!("{count} MiB written in {wrote:?}, caught up on in {caught_up:?}"));
         // It takes less, but the other tests do not take turns.
         assert!(caught_up < 2 * wrote + SECOND, "{caught_up:?} to catch up on what was written in {wrote:?}");
+    }
+}
+
+/// On a file system of its own, which needs root.
+#[test]
+fn deleting_and_restarting_makes_room_on_a_real_disk() {
+    let script = r#"mount -t tmpfs -o size=64m none "$1" || exit 77
+        exec 3<&0; serve() { "$0" serve --until-stdin-closes --id 1 --data "$1" <&3 & }
+        put() { head -c 600000 /dev/zero | "$0" put-file "$1" -; }
+        serve "$1"
+        n=0; while put $n; do n=$((n + 1)); done
+        [ $n -gt 9 ] && "$0" get 9 && kill -9 $! || exit 2
+        wait; serve "$1"
+        for key in 0 1 2 3 4 5 6 7 8; do "$0" delete $key || exit 3; done
+        kill $!; wait; serve "$1"
+        put again && put and-again && [ "$("$0" get 9 | wc -c)" -gt 600000 ]"#;
+    let skip = || ::common::testing::report("skipped", "it may not mount a file system");
+    if !Command::new("unshare").args(["-m", "true"]).output().is_ok_and(|run| run.status.success()) {
+        return skip();
+    }
+    let (directory, mut shell) = (::common::Directory::new(None, "raft-small-disk"), Command::new("unshare"));
+    std::fs::create_dir_all(directory.path()).unwrap();
+    shell.args(["-m", "sh", "-c", script, env!("CARGO_BIN_EXE_raft")]).arg(directory.path());
+    shell.env("RAFT_NODES", format!("1={}", free_addresses(1)[0])).env("RAFT_TIMEOUT", "30s");
+    let mut shell = shell.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
+    // The node runs until this is closed.
+    let _stdin = shell.stdin.take();
+    match shell.wait().unwrap().code() {
+        Some(77) => skip(),
+        code => assert_eq!(code, Some(0)),
     }
 }
