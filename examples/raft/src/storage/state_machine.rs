@@ -196,10 +196,12 @@ impl RaftStateMachine<Types> for StateMachine {
         self.worker.run(install).await
     }
 
+    /// Syncs the state first. The engine asks for this after it has replayed the log, and may then purge the replayed entries.
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
-        let view = self.view()?;
-        let meta = view.meta().clone();
-        Ok(meta.last_log_id.is_some().then(|| Snapshot { meta, snapshot: SnapshotData::View(view) }))
+        if self.meta().last_log_id.is_none() {
+            return Ok(None);
+        }
+        self.build_snapshot().await.map(Some)
     }
 }
 

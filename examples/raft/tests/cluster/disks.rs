@@ -112,3 +112,25 @@ async fn a_hung_disk_blocks_no_change_of_the_members() {
         client.put("k", "w").await.unwrap();
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn replayed_entries_are_synced_before_they_leave_the_log() {
+    let mut cluster = Cluster::builder(3).start().await;
+    let (client, id) = (cluster.client(), cluster.follower().await);
+    for key in ["a", "b", "c", "d"] {
+        client.put(key, "v").await.unwrap();
+        cluster.caught_up(id).await;
+    }
+    let first_put = cluster.node(id).status().applied - 3;
+    cluster.kill(id).await;
+    let disk = cluster.start(id).await.disk().clone();
+    // The full disk makes the node purge its log, while it cannot sync its state again.
+    disk.pretend(FULL);
+    let state_file = disk.files().remove(1);
+    tokio::spawn(async move { state_file.hang(10 * SECOND).await });
+    sleep(3 * SECOND).await;
+    assert!(cluster.node(id).status().purged >= first_put);
+    cluster.kill(id).await;
+    cluster.start(id).await;
+    cluster.caught_up(id).await;
+}
