@@ -1,9 +1,9 @@
-//! Whom a group dials: addresses that change, and certificates that name nodes.
+//! Whom a group dials: addresses that change, certificates that name nodes, and pinned keys.
 
 use std::collections::BTreeMap;
 
-use gorums::{ClientTls, NodeId, Server, ServerTls};
-use openraft::{BasicNode, ChangeMembers};
+use gorums::{ClientTls, NodeId, PinnedKeys, PrivateKey, Server, ServerTls};
+use openraft::{BasicNode, ChangeMembers, Config};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, SanType};
 use tokio::time::sleep;
 
@@ -44,6 +44,29 @@ async fn certificates_may_name_the_nodes() {
     for replica in &replicas {
         replica.applied(index).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_takes_part_only_while_its_key_is_pinned() {
+    let key = |id: u64| PrivateKey::ed25519([id as u8; 32]);
+    let pins = |third| [(1_u32, 1), (2, 2), (3, third)].map(|(id, seed)| (id, key(seed).public_key()));
+    let keys = PinnedKeys::new(pins(3)).unwrap();
+    let client_keys = keys.clone();
+    let cluster = Cluster::with(
+        |id, server| server.tls(ServerTls::pinned(&key(id), &keys)),
+        move |id, builder| builder.tls(ClientTls::pinned(&key(id), &client_keys)),
+    );
+    let replicas = cluster.group(0, 2, Config { enable_pre_vote: Some(true), ..config() }).await;
+    replicas[2].applied(replicas[1].write("pinned").await).await;
+
+    keys.replace(pins(9)).unwrap();
+    let index = replicas[1].write("removed").await;
+    replicas[0].applied(index).await;
+    sleep(10 * SECOND).await;
+    assert_eq!(replicas[2].store.value(), "pinned");
+
+    keys.replace(pins(3)).unwrap();
+    replicas[2].applied(index).await;
 }
 
 #[tokio::test(start_paused = true)]
