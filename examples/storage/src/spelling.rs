@@ -22,6 +22,8 @@ use crate::tables::{self, FOUNDERS};
 pub(crate) const NAMING: &str = "gorums.Membership.Name";
 /// Returns the view of one member, whatever its cluster.
 const VIEW: Method<(), View> = Method::prost("gorums.Membership.View", CallType::Rpc);
+/// Makes a member save a view.
+const LEARN: Method<View, ()> = Method::prost("gorums.Membership.Learn", CallType::Rpc);
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// Whether this is a first view as 523aeab saved it: with nothing but its addresses.
@@ -54,8 +56,13 @@ pub(crate) async fn join_founders(
             others.iter().find(|other| matches!(other, Some(Founder::Has(_))))
         {
             tracing::info!("node {}: taking the id of its store, {id}, from another founder", replica.id());
-            // The addresses are those that it has already. The next call to this node saves the id.
-            let _ = replica.members().adopt(&view.with_cluster_id(*id));
+            let named = view.with_cluster_id(*id);
+            // Until its server has the id, clients take this node for another store. If this fails, a later call saves the id.
+            if let Some(own) = nodes.node(replica.id()) {
+                let _ = NodeTarget::rpc(own, &LEARN, named.clone()).await;
+            }
+            // The addresses are those that it has already.
+            let _ = replica.members().adopt(&named);
         }
         sleep(PAUSE).await;
     }

@@ -9,7 +9,7 @@ use gorums::testing::Network;
 use gorums::{ClusterId, Configuration, Connector, NodeId, Quorum};
 use prost::Message;
 use redb::TableDefinition;
-use storage::proto::{Founder, Founders};
+use storage::proto::{Founder, Founders, RegistersNodeClient};
 use storage::{Disk, Node, Options, Store};
 use tokio::time::sleep;
 
@@ -71,6 +71,21 @@ async fn founders_of_523aeab_with_another_spelling_stay_one_store() {
         store.put("k", "v").await.unwrap();
         assert_eq!(store.get("k").await.unwrap().unwrap(), "v");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_founder_tells_clients_the_id_as_soon_as_it_has_taken_it() {
+    let (network, id) = (Network::new(), Some(ClusterId::random()));
+    let odd = start(&network, 3, "alias", None, 10);
+    sleep(SECOND).await;
+    let _others = [1, 2].map(|node| start(&network, node, "host", id, 10));
+    while odd.members().view().cluster_id().is_none() {
+        sleep(SECOND / 100).await;
+    }
+    let fresh = nodes(&network);
+    let odd = fresh.node(3).unwrap();
+    odd.founding(()).await.unwrap();
+    assert_eq!(odd.identity().unwrap().cluster_id(), id);
 }
 
 #[tokio::test(start_paused = true)]
