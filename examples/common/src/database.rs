@@ -53,6 +53,27 @@ pub fn on(disk: impl StorageBackend) -> Result<Database, DatabaseError> {
     builder.set_cache_size(CACHE_BYTES).set_check_integrity_on_open(true).create_with_backend(disk)
 }
 
+/// Empties a file whose creation was interrupted, which redb would refuse for ever. redb syncs the header before it adds the
+/// magic number, so such a file has a header and otherwise only zeros. Any other file may be damaged data, and stays.
+pub(crate) fn clear_if_unfinished(disk: &impl StorageBackend) -> io::Result<()> {
+    const MAGIC_BYTES: usize = 9;
+    const PAGE_BYTES: usize = 4096;
+    let is_zero = |offset, len| {
+        let mut bytes = vec![0; len];
+        disk.read(offset, &mut bytes).map(|()| bytes == vec![0; len])
+    };
+    let len = disk.len()?;
+    if len == 0 || len % PAGE_BYTES as u64 != 0 || !is_zero(0, MAGIC_BYTES)? || is_zero(0, PAGE_BYTES)? {
+        return Ok(());
+    }
+    for offset in (0..len).step_by(PAGE_BYTES).skip(1) {
+        if !is_zero(offset, PAGE_BYTES)? {
+            return Ok(());
+        }
+    }
+    disk.set_len(0)
+}
+
 /// Checks that there is enough free space for a node, and syncs the directory so that new files survive a crash.
 ///
 /// # Errors

@@ -147,6 +147,7 @@ impl Unchecked {
     /// Opens or creates a database on another kind of storage, with the errors of [`database::on`].
     pub fn on(disk: impl StorageBackend) -> Result<Self, DatabaseError> {
         let disk = Deferred::new(disk);
+        database::clear_if_unfinished(&disk).map_err(|error| DatabaseError::Storage(error.into()))?;
         Ok(Self { database: database::on(disk.clone())?, disk, monitor: Monitor::default() })
     }
 

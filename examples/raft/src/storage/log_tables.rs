@@ -2,6 +2,7 @@
 
 use std::io;
 use std::ops::Range;
+use std::sync::OnceLock;
 
 use gorums::ClusterId;
 use prost::Message;
@@ -29,11 +30,13 @@ pub(crate) struct LogTables {
     database: Database,
     /// Whether what has to be on disk is waited for.
     synced: bool,
+    /// The cause of the first failed write. Afterwards, redb only says that there was one.
+    failure: OnceLock<String>,
 }
 
 impl LogTables {
     pub(crate) fn new(database: Database, synced: bool) -> Self {
-        Self { database, synced }
+        Self { database, synced, failure: OnceLock::new() }
     }
 
     /// The first and the last entry there are, and up to where they were purged.
@@ -139,6 +142,15 @@ impl LogTables {
     }
 
     fn write(&self, durable: bool, work: impl FnOnce(&WriteTransaction) -> io::Result<()>) -> io::Result<()> {
+        self.commit(durable, work)
+            .map_err(|error| io::Error::other(self.failure.get_or_init(|| error.to_string()).clone()))
+    }
+
+    fn commit(
+        &self,
+        durable: bool,
+        work: impl FnOnce(&WriteTransaction) -> io::Result<()>,
+    ) -> io::Result<()> {
         let mut transaction = self.database.begin_write().map_err(io::Error::other)?;
         if !(durable && self.synced) {
             transaction.set_durability(Durability::None).map_err(io::Error::other)?;

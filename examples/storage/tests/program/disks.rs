@@ -119,3 +119,21 @@ mod sustained {
         assert_eq!(cluster.ok(&["--read-quorum", "all", "get", "k"]), "w\n");
     }
 }
+
+#[test]
+fn a_node_starts_after_a_crash_during_its_first_start() {
+    use ::common::testing::Disk as Power;
+    let open = |power: &Power| storage::Disk::on(power.backend(), gorums::NodeId::new(1).unwrap()).map(drop);
+    for syncs in 0..8 {
+        let power = Power::new();
+        power.fail_after_syncs(syncs);
+        let _ = open(&power);
+        power.lose_power();
+        open(&power).unwrap();
+
+        let mut bytes = power.bytes();
+        bytes[..9].fill(0);
+        let error = open(&Power::with_bytes(bytes)).unwrap_err();
+        assert!(error.to_string().contains("damaged"), "data without its magic number: {error}");
+    }
+}
