@@ -191,15 +191,15 @@ impl Node {
             Ok(id) => server.node_id(id),
             Err(_) => server,
         };
-        let peer = PeerService::new(
-            raft.clone(),
-            stage.clone(),
-            admission.clone(),
-            standing.clone(),
-            self.disk().clone(),
-            *votes_from,
+        let peer = PeerService {
+            raft: raft.clone(),
+            stage: stage.clone(),
+            admission: admission.clone(),
+            standing: standing.clone(),
+            monitor: self.disk().clone(),
+            votes_from: *votes_from,
             certified,
-        );
+        };
         // Calls beyond the limit are to be refused by their name, and not to wait unseen.
         let requests = self.inner.options.max_calls.saturating_add(1024);
         server

@@ -170,15 +170,14 @@ impl Disk {
         work: impl FnOnce(&WriteTransaction) -> Result<T, redb::Error> + Send + 'static,
     ) -> Result<T, Status> {
         let (job, result) = job(work);
-        match &self.inner.thread {
+        if let Some((jobs, _)) = &self.inner.thread {
             // If the thread has ended, the job is dropped, and with it the sender of the result.
-            Some((jobs, _)) => drop(jobs.send(job).await),
-            None => {
-                for file in self.inner.monitor.files() {
-                    file.writable().await;
-                }
-                self.inner.shared.commit(vec![job]);
+            drop(jobs.send(job).await);
+        } else {
+            for file in self.inner.monitor.files() {
+                file.writable().await;
             }
+            self.inner.shared.commit(vec![job]);
         }
         result.await.map_err(|_| self.inner.shared.status())
     }

@@ -22,30 +22,18 @@ use crate::types::Types;
 /// Serves the peers.
 #[derive(Debug)]
 pub(crate) struct PeerService {
-    raft: Raft,
-    stage: Stage,
-    admission: Admission,
-    standing: Standing,
-    monitor: Monitor,
+    pub(crate) raft: Raft,
+    pub(crate) stage: Stage,
+    pub(crate) admission: Admission,
+    pub(crate) standing: Standing,
+    pub(crate) monitor: Monitor,
     /// Before this, the node votes only if the leader itself has asked for the election.
-    votes_from: Instant,
+    pub(crate) votes_from: Instant,
     /// Whether peers have to show by their certificates that they are nodes.
-    certified: bool,
+    pub(crate) certified: bool,
 }
 
 impl PeerService {
-    pub(crate) fn new(
-        raft: Raft,
-        stage: Stage,
-        admission: Admission,
-        standing: Standing,
-        monitor: Monitor,
-        votes_from: Instant,
-        certified: bool,
-    ) -> Self {
-        Self { raft, stage, admission, standing, monitor, votes_from, certified }
-    }
-
     /// With TLS, whoever has a certificate of the CA may be a client, but only a node may be a peer; and only one of this cluster.
     fn check(&self, ctx: &ServerContext, sender: Option<Ballot>, needs_log: bool) -> Result<(), Status> {
         let is_node = || ctx.peer_certificates().is_some_and(|shown| !shown.node_ids().is_empty());

@@ -84,7 +84,8 @@ impl Node {
             return Err(Error::Invalid(error));
         }
         warn_of_undialable([(self.id(), self.inner.options.address.as_str()), (id, &address)]);
-        let added = self.unless_hung(self.inner.raft.add_learner(id, Member { address }, false)).await?;
+        let added =
+            self.unless_hung(Box::pin(self.inner.raft.add_learner(id, Member { address }, false))).await?;
         let added = added.map_err(|error| self.refused(error))?.log_id;
         // The engine has an idea of its own of who has caught up: whoever gets no snapshot any more. The node is a member by now,
         // whatever comes of the waiting.
@@ -180,7 +181,7 @@ impl Node {
 
     async fn change(&self, change: ChangeMembers<Id, Member>, retain: bool) -> Result<LogId, Error> {
         let before = self.membership_id();
-        let changed = self.unless_hung(self.inner.raft.change_membership(change, retain)).await?;
+        let changed = self.unless_hung(Box::pin(self.inner.raft.change_membership(change, retain))).await?;
         changed.map(|response| (&response.log_id).into()).map_err(|error| {
             // The engine takes two steps, and the first one may have taken effect.
             if self.membership_id() == before { self.refused(error) } else { Error::OutcomeUnknown }
