@@ -16,7 +16,7 @@ use crate::link::members::Targets;
 use crate::link::node::Node;
 use crate::link::pending::PendingTable;
 use crate::link::queue::{Awaits, Body, DEFAULT_LIMIT, Outgoing, Push, Queue};
-use crate::link::spares::Spares;
+use crate::link::spares::SpareBuffers;
 use crate::quorum::tally::{Outcome, Quorum, Tally};
 use crate::wire::{self, Message, Outline};
 
@@ -55,7 +55,7 @@ impl RequestQueue {
         let encode = |buf: &mut BytesMut| buf.extend_from_slice(message);
         let id = MessageId::new(Initiator::Client, sequence);
         let request =
-            Outgoing::new(id, Body::encode(message.len(), &Spares::default(), encode), Awaits::Reply);
+            Outgoing::new(id, Body::encode(message.len(), &SpareBuffers::default(), encode), Awaits::Reply);
         let mut request = Outgoing { deadline: Some(self.now + Duration::from_secs(5)), ..request };
         let push = self.queue.push(&mut request, self.now);
         request.body.recycle();

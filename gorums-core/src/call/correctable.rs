@@ -104,7 +104,7 @@ impl<Resp> Correctable<Resp> {
 
     /// Takes the replies that have arrived.
     fn take_arrived(&mut self) {
-        // What has arrived counts, even if the task has used up its budget.
+        // Bypass Tokio's cooperative budget, which could otherwise hide replies that have already arrived.
         unconstrained(poll_fn(|cx| self.poll_until(cx, None))).now_or_never();
     }
 

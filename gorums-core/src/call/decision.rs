@@ -25,7 +25,7 @@ pub(super) trait Results<T> {
     /// Lets other tasks run before a call fails. Otherwise, a caller that repeats it at once could starve them.
     fn poll_yield_once(&mut self, cx: &mut Context<'_>) -> Poll<()>;
 
-    /// Notes that the rule has decided, and that its grace period runs. Returns whether more results can still arrive.
+    /// Called when the rule has decided and its grace period is running. Returns whether more results can still arrive.
     fn may_get_more_results_in_grace(&mut self) -> bool;
 }
 

@@ -25,10 +25,10 @@ pub(crate) struct Description<Req: 'static, Resp: 'static> {
     pub(crate) method: &'static Method<Req, Resp>,
     pub(crate) request: Req,
     pub(crate) options: CallOptions,
-    /// Most calls have none.
+    /// The interceptors of the call. They are boxed because most calls have none.
     pub(super) interceptors: Option<Box<Chain<Req, Resp>>>,
     /// The span and metrics of the call, once it was prepared; `None` if neither is enabled.
-    pub(crate) observed: Option<Box<Observed>>,
+    pub(crate) telemetry: Option<Box<Observed>>,
     /// Set if only some nodes are asked at first.
     pub(crate) stage: Option<Box<Stage>>,
     is_sent_ahead: bool,
@@ -47,7 +47,7 @@ impl<Req, Resp> Description<Req, Resp> {
             request,
             options,
             interceptors: None,
-            observed: None,
+            telemetry: None,
             stage: None,
             is_sent_ahead: false,
         }
@@ -112,7 +112,7 @@ impl<Req, Resp> Description<Req, Resp> {
         }
     }
 
-    /// The message for another process.
+    /// Encodes the request for a node in another process.
     #[inline(always)]
     pub(super) fn encoded_body(
         &self,
@@ -127,8 +127,7 @@ impl<Req, Resp> Description<Req, Resp> {
         Ok(encode(node, &outline, message.len(), |buf| message.write(buf)))
     }
 
-    /// The message for a node in this process: a copy. It fails here too if it could not be encoded for another
-    /// process.
+    /// Copies the request for a node in this process. An unencodable request fails, just as it does for a remote node.
     fn local_body(
         &self,
         id: MessageId,

@@ -48,7 +48,7 @@ pub struct Each<'a, T, E> {
     function: Function<'a, T, E>,
     classify: Option<fn(&E) -> ErrorClass>,
     options: Options,
-    /// Absent for clients that are not gorums' own.
+    /// The call's state in admission control; `None` if the function runs on the user's own [`Clients`].
     admission: Option<Admission>,
 }
 
@@ -149,7 +149,7 @@ impl<'a, T: 'static, E: Into<Box<dyn Error + Send + Sync>> + 'static> Each<'a, T
         self.reach(Quorum::All)
     }
 
-    /// Waits for successes of so many nodes, and returns the first of them.
+    /// Waits for successes of this number of nodes, and returns the first of them.
     pub fn threshold(self, nodes: usize) -> EachFuture<'a, T> {
         self.reach(Quorum::Threshold(nodes))
     }

@@ -14,7 +14,7 @@ use crate::link::pool::Pool;
 #[derive(Default)]
 pub(super) struct Expiry {
     pub(super) deadline: Option<Instant>,
-    /// Created when the deadline is near.
+    /// The timer for the deadline. It is created only when the pool's shared clock cannot wake the call in time.
     timer: Option<Pin<Box<Sleep>>>,
     /// Set if a handler has made the call.
     handler: Option<Box<CallingHandler>>,

@@ -56,7 +56,7 @@ pub(super) fn chunks<Req>(
 struct Stalled(Duration);
 
 pub(super) struct Feed {
-    /// `None` after the last chunk.
+    /// The source of the upload's chunks; `None` once it has ended or failed.
     chunks: Option<Chunks>,
     /// The user's [patience](crate::QuorumUpload::patience). If set, it decides when a node is dropped, and the budget is ignored.
     patience: Option<Duration>,

@@ -55,7 +55,7 @@ pub(crate) struct Flight {
     /// The decision of admission control, until the call is decided.
     pub(super) ticket: Option<Ticket>,
     /// The span and metrics of the call, if it is observed.
-    pub(super) observed: Option<Box<Observed>>,
+    pub(super) telemetry: Option<Box<Observed>>,
 }
 
 /// The phases of a call. It has an entry in the table of calls while it is `Running` or `Succeeded`.
@@ -66,14 +66,15 @@ pub(super) enum Phase {
     Running(MessageId),
     /// The call has its quorum, and the caller still reads the replies of the other nodes.
     Succeeded(MessageId),
-    /// The call has ended, and some nodes have not replied successfully. The summary is needed for their errors.
+    /// The call has ended without a successful reply from every node. The summary is kept to build the errors of those
+    /// nodes.
     Closed(Box<Summary>),
     /// The call has ended, and nothing is left to report.
     Finished,
 }
 
 pub(super) struct Refusal {
-    /// The error at every node.
+    /// The kind of error that the refused call reports for each of its nodes.
     pub(super) kind: NodeErrorKind,
     /// Delays the error, so that callers which retry at once do not spin.
     pub(super) error_delay: Option<Pin<Box<Sleep>>>,
@@ -212,7 +213,7 @@ impl Flight {
     #[inline(always)]
     pub(super) fn look(&mut self, waker: &Waker) -> Look {
         let (Some(id), Some(pool)) = (self.id(), self.pool()) else {
-            return self.summary_without_entry(waker);
+            return self.look_without_entry(waker);
         };
         match pool.pending().look(id, waker) {
             Look::Wait if handling::is_in_handler() && self.fail_if_own_turn_is_held() => {
@@ -223,7 +224,7 @@ impl Flight {
     }
 
     #[cold]
-    fn summary_without_entry(&mut self, waker: &Waker) -> Look {
+    fn look_without_entry(&mut self, waker: &Waker) -> Look {
         let Phase::Refused(refusal) = &mut self.phase else { return Look::Done };
         let cx = &mut Context::from_waker(waker);
         let is_pausing =
@@ -235,7 +236,7 @@ impl Flight {
     /// already arrived wins over the deadline.
     #[inline]
     pub(super) fn poll_expiry(&mut self, cx: &mut Context<'_>) -> Poll<QuorumErrorKind> {
-        // A refused call ends with its pause, which is shorter than its timeout.
+        // A refused call needs no deadline timer: it fails after its error delay, which is shorter than its timeout.
         let Some(node) = self.targets.iter().next().filter(|_| !matches!(self.phase, Phase::Refused(_)))
         else {
             return Poll::Pending;
@@ -310,8 +311,8 @@ impl Flight {
     /// Records how the call has ended, for its span and metrics. Only the first outcome counts.
     #[inline]
     pub(crate) fn record_outcome(&mut self, outcome: CallOutcome) {
-        if let Some(mut observed) = self.observed.take() {
-            observed.ended(outcome);
+        if let Some(mut telemetry) = self.telemetry.take() {
+            telemetry.ended(outcome);
         }
     }
 

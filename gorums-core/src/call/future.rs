@@ -47,7 +47,7 @@ use crate::quorum::{FirstReply, NewestReply, QuorumRule};
 #[must_use = "futures do nothing unless awaited"]
 pub struct QuorumFuture<Req: 'static, Resp: 'static, R = FirstReply<Resp>> {
     call: Lazy<Description<Req, Resp>, Replies<Resp>>,
-    /// Taken when there is a result.
+    /// The quorum rule; `None` once the future has resolved.
     rule: Option<R>,
     decision: Decision,
 }
@@ -137,7 +137,7 @@ impl<Req, Resp, R: QuorumRule<Resp>> QuorumFuture<Req, Resp, R> {
             decision.verdict = Some(replies.flight().targets.with_ids(|nodes| rule.begin(nodes)));
         }
         ready!(decision.poll(rule, replies, cx));
-        // A rule may take errors for a result, but a call that was refused has none.
+        // A custom rule may decide on errors alone. A call that was refused as overloaded has to fail even then.
         let is_refused = !decision.errors.is_empty() && replies.flight().is_overloaded();
         if decision.is_decided() && !is_refused {
             ready!(succeed(replies.flight_mut(), cx));

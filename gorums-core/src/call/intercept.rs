@@ -125,9 +125,10 @@ impl<Req: fmt::Debug> fmt::Debug for NodeRequest<'_, Req> {
 
 /// The interceptors of one call, in order.
 pub(crate) struct Chain<Req: 'static, Resp: 'static> {
-    /// Only used by the owner of the call.
+    /// The interceptors. Only the owner of the call uses them, so `SyncWrapper` can make the chain `Sync` without a
+    /// lock.
     links: SyncWrapper<Vec<Box<dyn CallInterceptor<Req, Resp>>>>,
-    /// Whether one of them may want to see replies.
+    /// Whether any interceptor in the chain may inspect or change replies.
     takes_replies: bool,
 }
 
@@ -147,7 +148,7 @@ impl<Req: 'static, Resp: 'static> Chain<Req, Resp> {
         self.takes_replies
     }
 
-    /// What is different about the request for `node`.
+    /// Runs the interceptors on the request for `node`, and returns their changes.
     pub(crate) fn request(&mut self, node: &Node, shared: &Req, options: &CallOptions) -> Override<Req> {
         let node_override = Override { message: None, metadata: None, skipped: false };
         let mut request = NodeRequest { node, shared, options, node_override };

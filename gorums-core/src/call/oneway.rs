@@ -32,10 +32,10 @@ struct Offered {
     /// The id of the message; `None` if there are no nodes.
     id: Option<MessageId>,
     places: Places,
-    /// The errors of the nodes that have not queued it.
+    /// The errors of the nodes whose queues did not accept the message.
     errors: Vec<NodeError>,
     timing: Timing,
-    observed: Option<Box<Observed>>,
+    telemetry: Option<Box<Observed>>,
 }
 
 impl<Req> Description<Req, ()> {
@@ -64,7 +64,7 @@ impl<Req> Description<Req, ()> {
         let on_refusal = |node: &Node, fault: Fault| errors.push(fault.of(node));
         let places =
             id.map(|id| self.offer(id, Awaits::Nothing, timing, recipients, on_refusal)).unwrap_or_default();
-        Offered { id, places, errors, timing, observed: self.observed.take() }
+        Offered { id, places, errors, timing, telemetry: self.telemetry.take() }
     }
 
     /// Succeeds if a quorum of the nodes has queued the message; the others have then missed it. `All` means all nodes that
@@ -74,8 +74,8 @@ impl<Req> Description<Req, ()> {
         let skipped = errors.iter().filter(|error| error.is_left_out()).count();
         let needed = quorum.needed(size) - if quorum == Quorum::All { skipped } else { 0 };
         let queued = size - errors.len();
-        if let Some(mut observed) = offered.observed {
-            observed.queued(&errors, queued >= needed);
+        if let Some(mut telemetry) = offered.telemetry {
+            telemetry.queued(&errors, queued >= needed);
         }
         if queued < needed {
             let (kind, method) = (QuorumErrorKind::SendFailure, self.method.name());
@@ -88,7 +88,8 @@ impl<Req> Description<Req, ()> {
         Ok(())
     }
 
-    /// Starts the call and waits for the hand-over. A failure on one node does not keep the message from the others.
+    /// Starts a one-way call, and waits until the transports of a quorum have taken the message. If one node fails, the
+    /// others still get it.
     async fn hand_over(mut self, quorum: Quorum) -> Result<(), QuorumError> {
         let overrides = self.prepare();
         let Some(quorum) = without_skipped(quorum, &overrides) else {
@@ -129,10 +130,11 @@ impl Offered {
         for (node, &place) in targets.iter().zip(&self.places).filter(|(_, place)| place.is_some()) {
             let unsent = Unsent { id, place, awaits: Awaits::Nothing, is_needed: true, started };
             if Detaching::begin(&mut detaching, node, UnsentWork::Request(unsent), None) == Detach::Dropped {
-                self.errors.push(node.gone());
+                self.errors.push(node.unsent_error());
             }
         }
-        // While the queues have room, nothing above has waited. Let the tasks that send the messages run.
+        // Yield now and then. Otherwise, a caller that always finds room in the queues would starve the tasks that send
+        // the messages.
         consume_budget().await;
         let Some(mut detaching) = detaching else { return };
         let room = poll_fn(|cx| detaching.poll(cx));
@@ -141,10 +143,12 @@ impl Offered {
             None => room.await,
         }
         let late = |node: &Node| Fault::unsent(NodeErrorKind::DeadlineExceeded, None).of(node);
-        // The queue may notice first that the deadline has passed.
+        // A queue may drop an expired message before this call's timer fires. Check the deadline, so that such a drop
+        // is reported as a timeout.
         let is_late = deadline.is_some_and(|deadline| Instant::now() >= deadline);
-        self.errors
-            .extend(detaching.dropped.iter().map(|node| if is_late { late(node) } else { node.gone() }));
+        self.errors.extend(
+            detaching.dropped.iter().map(|node| if is_late { late(node) } else { node.unsent_error() }),
+        );
         self.errors.extend(detaching.withdraw().map(|node| late(&node)));
     }
 }
@@ -302,7 +306,7 @@ impl_debug! { Unicast<Req: Debug>, |call| description = call.description }
 #[must_use = "a call does nothing until it is awaited or `send()` is called"]
 pub struct Multicast<Req: 'static> {
     description: Description<Req, ()>,
-    /// What the call needs if it has no terminal.
+    /// The quorum that applies if the user chooses no terminal, such as `majority()`.
     quorum: Quorum,
 }
 

@@ -1,6 +1,8 @@
 //! The quorum call.
 
 use std::fmt::Debug;
+use std::pin::Pin;
+use std::task::{Context, Poll};
 
 use crate::call::choice::{Decided, Undecided};
 use crate::call::correctable::Correctable;
@@ -9,7 +11,7 @@ use crate::call::future::QuorumFuture;
 use crate::call::intercept::call_interceptors;
 use crate::call::replies::Replies;
 use crate::call::stage::Stage;
-use crate::call::terminal::terminals;
+use crate::call::terminal::{HasTerminal, WithoutTerminal, terminals};
 use crate::error::QuorumError;
 use crate::link::members::Targets;
 use crate::link::options::{common_options, single_reply_options};
@@ -238,6 +240,18 @@ impl<Req, Resp> IntoFuture for QuorumCall<Req, Resp, Decided> {
     fn into_future(self) -> Self::IntoFuture {
         let Decided(quorum) = self.quorum;
         self.reach(quorum)
+    }
+}
+
+#[doc(hidden)]
+impl<Req, Resp> Future for QuorumCall<Req, Resp>
+where
+    WithoutTerminal<Req, Resp>: HasTerminal,
+{
+    type Output = Result<Resp, QuorumError>;
+
+    fn poll(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Self::Output> {
+        Poll::Pending
     }
 }
 

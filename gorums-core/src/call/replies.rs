@@ -60,7 +60,8 @@ pub struct Replies<Resp> {
     call: Call<Resp>,
     /// Results to yield before anything else: the last ones of a call that has ended, or failures that a terminal took earlier.
     buffered: std::vec::IntoIter<NodeResult<Resp>>,
-    /// The nodes whose first reply was read and was a success, for a terminal that is used afterwards.
+    /// The nodes whose first result was a success that the caller has already read. They count towards the quorum if
+    /// the caller later uses a terminal, such as `majority()`.
     succeeded: Vec<NodeId>,
     /// The errors that were read, one for each node.
     failures: Vec<NodeError>,
@@ -68,9 +69,10 @@ pub struct Replies<Resp> {
     replaced: usize,
     /// Why the call had to end before all nodes had replied.
     expired: Option<QuorumErrorKind>,
-    /// Only the buffered results are left.
+    /// Whether the call has ended, so that only the results in `buffered` are left to yield.
     ended: bool,
-    /// Whether the call has let other tasks run, or has been charged for not doing so.
+    /// Whether the call has already returned `Pending` or used Tokio's cooperative budget. A failing call does so once,
+    /// so that retry loops cannot starve other tasks.
     has_yielded: bool,
 }
 
@@ -147,7 +149,7 @@ impl<Resp> Replies<Resp> {
     pub async fn first_n(mut self, count: usize) -> Vec<(NodeId, Resp)> {
         let mut successes = Vec::with_capacity(count.min(self.size()));
         while successes.len() < count {
-            // Not `next`, which records how the call ended: that is up to `detach` below.
+            // Avoid `next()`, which could record the outcome `Ended` before `detach` records the call as a success.
             let Some(reply) = poll_fn(|cx| self.poll_reply(NO_RULE, cx)).await else { return successes };
             successes.extend(reply.result.ok().map(|value| (reply.node, value)));
         }
@@ -186,7 +188,8 @@ impl<Resp> Replies<Resp> {
     pub(super) fn fail(&mut self, needed: usize, mut errors: Vec<NodeError>) -> QuorumError {
         self.close().filter_map(|(_, reply)| reply.err()).for_each(|error| error.replace_in(&mut errors));
         let flight = self.flight();
-        // A node that an upload has left behind is late too, but that does not make the whole call late.
+        // A slow node that an upload has dropped reports `DeadlineExceeded`. Before the real deadline, that error must
+        // not turn the call's error into a timeout.
         let evidence =
             if flight.kind == Kind::Upload && !flight.is_at_deadline() { &[] } else { &errors[..] };
         let (kind, of_unanswered) = self.expired.unwrap_or(flight.failure()).given(evidence);
@@ -253,8 +256,8 @@ impl<Resp> Replies<Resp> {
         Correctable::new(self, level)
     }
 
-    /// Replies that were already read count towards the quorum, but their values are gone. So the value has to come
-    /// from one more reply.
+    /// Waits for `quorum`. Replies that the caller has already read count towards it, but the returned value has to
+    /// come from an unread reply.
     #[inline]
     fn reach(self, quorum: Quorum) -> QuorumFuture<(), Resp> {
         let failed = self.failures.iter().map(|error| (error.node(), false));
@@ -293,7 +296,8 @@ impl<Resp> Replies<Resp> {
             }
             let is_streaming = self.flight().is_streaming();
             if is_streaming && self.flight().is_late() && self.flight().is_open() {
-                // A node may reply faster than the caller reads, so that there is always one more.
+                // Check the deadline before taking a reply. Otherwise, a node that streams faster than the caller reads
+                // would keep the call alive for ever.
                 self.expire(QuorumErrorKind::DeadlineExceeded);
                 continue;
             }
@@ -309,7 +313,7 @@ impl<Resp> Replies<Resp> {
                 }
                 Look::Done => {
                     let omitted = self.call.flight.take_errors_of_omitted_nodes();
-                    (self.buffered, self.ended) = (self.pass(omitted).into_iter(), true);
+                    (self.buffered, self.ended) = (self.intercept_and_count(omitted).into_iter(), true);
                     // If too many nodes have failed, others may still be at work. The call stays open until its error has
                     // named them.
                     if !self.flight().is_open() {
@@ -330,14 +334,15 @@ impl<Resp> Replies<Resp> {
     fn expire(&mut self, reason: QuorumErrorKind) {
         let mut last: Vec<_> = self.close().collect();
         let unanswered = self.call.take_unanswered_errors(&reason.given(&[]).1);
-        last.extend(self.pass(unanswered));
+        last.extend(self.intercept_and_count(unanswered));
         (self.buffered, self.expired, self.ended) = (last.into_iter(), Some(reason), true);
     }
 
     /// Passes the errors of nodes that have not answered through the interceptors.
-    fn pass(&mut self, errors: Vec<(Target, NodeError)>) -> Vec<NodeResult<Resp>> {
-        let pass =
-            |(target, error): (_, NodeError)| Some((error.node(), self.call.pass(target, Err(error))?));
+    fn intercept_and_count(&mut self, errors: Vec<(Target, NodeError)>) -> Vec<NodeResult<Resp>> {
+        let pass = |(target, error): (_, NodeError)| {
+            Some((error.node(), self.call.intercept_and_count(target, Err(error))?))
+        };
         errors.into_iter().filter_map(pass).collect()
     }
 
@@ -349,14 +354,14 @@ impl<Resp> Replies<Resp> {
     ) -> Poll<Option<NodeReply<Resp>>> {
         let reply = ready!(self.poll_reply(rule, cx));
         if self.ended {
-            // Recorded now, because the caller may keep the replies for a long time. Terminals record their own
-            // outcome.
+            // Record the outcome now and not on drop, because the caller may keep this `Replies` for a long time.
+            // Terminals record their own outcome.
             self.call.flight.record_outcome(CallOutcome::Ended);
         }
         Poll::Ready(reply)
     }
 
-    /// The next reply or error, without those that were left out.
+    /// Polls for the next reply or error, and skips those that an interceptor has filtered out.
     fn poll_reply(&mut self, rule: WouldDecide<'_>, cx: &mut Context<'_>) -> Poll<Option<NodeReply<Resp>>> {
         loop {
             let Some((node, result)) = ready!(self.poll_received(rule, cx)) else { return Poll::Ready(None) };

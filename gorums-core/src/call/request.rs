@@ -28,7 +28,8 @@ pub(crate) struct Template {
 }
 
 impl Template {
-    /// With `is_sent_ahead`, nobody may await the call, so a full queue fails it instead of making it wait.
+    /// Collects the settings that all requests of a call share. A call that `is_sent_ahead` might never be awaited, so
+    /// a full queue fails it instead of making it wait.
     #[inline]
     pub(super) fn new<Req, Resp>(
         method: &Method<Req, Resp>,
@@ -64,7 +65,8 @@ impl Template {
         wire::Outline::request(id.to_wire(), self.method, timing.timeout, metadata)
     }
 
-    /// A request within this process, which would be `len` long if it were encoded.
+    /// Builds the body of a request to a node in this process. `len` is the size that the request would have if it were
+    /// encoded.
     #[inline]
     pub(crate) fn local(
         &self,

@@ -34,9 +34,9 @@ struct Attempts {
     failures: u32,
     last_fault: Option<Fault>,
     /// When the next attempt begins.
-    due: Option<Instant>,
+    next_attempt_at: Option<Instant>,
     /// When the current attempt times out.
-    expires: Option<Instant>,
+    attempt_deadline: Option<Instant>,
     /// The node has replied to the last attempt, or its error was ambiguous.
     may_have_run: bool,
 }
@@ -50,7 +50,8 @@ struct Alarm {
 impl Retries {
     /// The retries of a call that starts now, and has at least one target.
     pub(super) fn new(policy: Retry, targets: &Targets, requests: PreparedRequests) -> Self {
-        let first = Attempts { expires: policy.attempt_deadline(Instant::now()), ..Attempts::default() };
+        let first =
+            Attempts { attempt_deadline: policy.attempt_deadline(Instant::now()), ..Attempts::default() };
         let rng = targets.get(0).channel().pool().options().jitter_seed.map(fastrand::Rng::with_seed);
         Self { policy, requests, attempts: vec![first; targets.len()], alarm: None, rng }
     }
@@ -59,14 +60,14 @@ impl Retries {
     pub(super) fn record_answer(&mut self, flight: &Flight, reply: &RawReply) -> bool {
         let (target, fault) = (reply.target, reply.result.as_ref().err());
         let attempts = &mut self.attempts[target.index()];
-        (attempts.expires, attempts.may_have_run) = (None, fault.is_none_or(Fault::is_ambiguous));
+        (attempts.attempt_deadline, attempts.may_have_run) = (None, fault.is_none_or(Fault::is_ambiguous));
         fault.is_some_and(|fault| self.try_retry(flight, target, &fault.clone().of(flight.node(target))))
     }
 
     /// Schedules another attempt after this error, if one is wanted and safe. Returns whether it did.
     pub(super) fn try_retry(&mut self, flight: &Flight, target: Target, error: &NodeError) -> bool {
         let attempts = &mut self.attempts[target.index()];
-        let is_wanted = self.policy.follows(error, attempts.failures + 1)
+        let is_wanted = self.policy.wants_retry(error, attempts.failures + 1)
             && (self.requests.template.idempotent || !attempts.may_have_run)
             && self.requests.contains(target)
             && !flight.node(target).channel().pool().closing().is_cancelled()
@@ -77,17 +78,19 @@ impl Retries {
         attempts.failures += 1;
         let jitter = self.rng.as_mut().map_or_else(fastrand::f64, fastrand::Rng::f64);
         let wait = self.policy.wait(attempts.failures, jitter);
-        if let Some(observed) = &flight.observed {
-            observed.retried(error, wait);
+        if let Some(telemetry) = &flight.telemetry {
+            telemetry.retried(error, wait);
         }
         attempts.last_fault = Some(error.fault().clone());
-        attempts.due = Some(Instant::now() + wait);
+        attempts.next_attempt_at = Some(Instant::now() + wait);
         true
     }
 
     /// Fails attempts that have timed out, and begins retries that are due. Sets a timer for the next such event.
     pub(super) fn poll(&mut self, flight: &mut Flight, cx: &mut Context<'_>) {
-        while let Some(next) = self.attempts.iter().filter_map(|node| node.due.or(node.expires)).min() {
+        while let Some(next) =
+            self.attempts.iter().filter_map(|node| node.next_attempt_at.or(node.attempt_deadline)).min()
+        {
             let closing = || flight.targets.get(0).channel().pool().closing().clone();
             let alarm = self.alarm.get_or_insert_with(|| Alarm {
                 timer: Box::pin(sleep_until(next)),
@@ -101,15 +104,16 @@ impl Retries {
             let now = Instant::now();
             let is_due = |at: &mut Instant| is_closing || *at <= now;
             for (target, attempts) in Target::all(flight.size()).zip(&mut self.attempts) {
-                // A node that closes ends its requests by itself.
-                if attempts.expires.take_if(is_due).is_some() && !is_closing {
+                // While the pool closes, each channel fails its own requests, so the attempt need not be timed out
+                // here.
+                if attempts.attempt_deadline.take_if(is_due).is_some() && !is_closing {
                     time_out(flight, target);
                 }
-                if attempts.due.take_if(is_due).is_none() {
+                if attempts.next_attempt_at.take_if(is_due).is_none() {
                     continue;
                 }
                 if !is_closing {
-                    attempts.expires = self.policy.attempt_deadline(now);
+                    attempts.attempt_deadline = self.policy.attempt_deadline(now);
                     self.requests.release(flight, target, now);
                 } else if let Some(id) = flight.id() {
                     flight.with_entry(|entry| entry.release(target, now));

@@ -87,7 +87,7 @@ impl<Req, Resp> Rpc<Req, Resp> {
         }
     }
 
-    /// If the call's own node does not answer, tries these nodes. They have to share its connections.
+    /// Makes the call try these nodes if its first node does not answer. All nodes have to belong to the same pool.
     pub(crate) fn fail_over_to(self, nodes: &Members) -> Self {
         if let Lazy::Described(description) = &self.call
             && !Arc::ptr_eq(description.targets.get(0).channel().pool(), nodes.pool())

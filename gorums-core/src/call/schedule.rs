@@ -30,7 +30,8 @@ impl Schedule {
                     }
                 }
                 (Look::Reply(reply), Self::Upload(feed)) => feed.record_answer(flight, reply),
-                // No second look is needed after sending: a request that fails at once wakes the call.
+                // There is no need to check for replies again after sending: a request that fails at once wakes the
+                // call.
                 (Look::Wait, schedule) if flight.id().is_some() && !flight.is_late() => match schedule {
                     Self::Staged(stages) => stages.poll(flight, cx),
                     Self::Retried(retries) => retries.poll(flight, cx),
@@ -53,7 +54,7 @@ impl Schedule {
     #[cold]
     pub(super) fn replace_failed(&mut self, flight: &Flight, failed: &[NodeError], rule: WouldDecide<'_>) {
         if let Self::Staged(stages) = self {
-            flight.targets.with_ids(|ids| stages.selection.fit(ids, failed, rule));
+            flight.targets.with_ids(|ids| stages.selection.select_minimal_quorum(ids, failed, rule));
         }
     }
 

@@ -136,7 +136,7 @@ impl Stage {
         let width = self.width(quorum, ids.len());
         let mut selection = Selection::new(order, ids.len(), width, self.size.unwrap_or(0).min(ids.len()));
         selection.is_counted = quorum.is_some();
-        selection.fit(ids, &[], rule);
+        selection.select_minimal_quorum(ids, &[], rule);
         let delay = self.delay(selection.stages().0.iter().map(|target| ranks[*target].latency));
         if delay.is_zero() {
             selection.widen(usize::MAX);
@@ -144,7 +144,8 @@ impl Stage {
         (selection, delay)
     }
 
-    /// How many of `size` nodes are asked first, by a call that needs this quorum, if it says so.
+    /// Returns how many of the `size` nodes are in the first stage. `quorum` is `None` if the rule does more than count
+    /// replies.
     fn width(self, quorum: Option<Quorum>, size: usize) -> usize {
         let least = quorum.unwrap_or(Quorum::First).needed(size);
         self.size.unwrap_or(quorum.unwrap_or(Quorum::Majority).needed(size)).max(least).min(size)
@@ -177,7 +178,7 @@ impl Rank {
     }
 
     pub(super) fn new(is_usable: bool, counters: &Counters) -> Self {
-        // A node that was down has not shown yet how it performs when it is up.
+        // Ignore `Unavailable` errors: they say nothing about how the node performs once it is connected.
         let has_failed =
             || counters.last_error().is_some_and(|error| !matches!(error, NodeErrorKind::Unavailable));
         let latency = counters.latency();
@@ -192,7 +193,7 @@ pub(crate) fn order(nodes: &[Node]) -> Order {
     order
 }
 
-/// The stages of a call over gorums' own links.
+/// The state of a staged quorum call or failover: which nodes were asked, and when the next ones are due.
 pub(super) struct Stages {
     pub(super) selection: Selection,
     requests: PreparedRequests,

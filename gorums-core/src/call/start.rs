@@ -96,8 +96,8 @@ impl<Req, Resp> Description<Req, Resp> {
         if let Some(key) = self.options.order_key {
             self.targets = self.targets.ordered_by(key);
         }
-        self.observed = Observed::of(&self.targets, self.method);
-        inject_context(&self.targets, self.observed.as_deref(), &mut self.options.metadata);
+        self.telemetry = Observed::of(&self.targets, self.method);
+        inject_context(&self.targets, self.telemetry.as_deref(), &mut self.options.metadata);
         let Some(chain) = &mut self.interceptors else { return Vec::new() };
         self.targets.iter().map(|node| chain.request(node, &self.request, &self.options)).collect()
     }
@@ -192,7 +192,7 @@ impl<Req, Resp> Description<Req, Resp> {
                 omitted: SmallVec::new(),
                 detaching: None,
                 ticket: None,
-                observed: self.observed.take(),
+                telemetry: self.telemetry.take(),
             },
             decode: self.method.response.open,
             interceptors: chain.map(|chain| chain as Box<dyn ReplyChain<Resp>>),

@@ -1,15 +1,9 @@
 //! Terminals, such as `majority()`, and what the compiler says when a quorum call is awaited without one.
 
-use std::future::Future;
 use std::marker::PhantomData;
-use std::pin::Pin;
-use std::task::{Context, Poll};
 
-use crate::call::QuorumCall;
-use crate::error::QuorumError;
-
-/// No type implements this trait, so a [`QuorumCall`] is not a future. If you await one without a
-/// terminal, the compiler prints the messages below.
+/// No type implements this trait, so a [`QuorumCall`](crate::QuorumCall) is not a future. If you await one
+/// without a terminal, the compiler prints the messages below.
 #[diagnostic::on_unimplemented(
     message = "this call does not say how many nodes it waits for",
     label = "add `.majority()`, `.all()` or another terminal before `.await`",
@@ -20,18 +14,6 @@ pub trait HasTerminal {}
 /// A call without a terminal. This has to be a separate type: for the call itself, the compiler would only say that it
 /// is not a future.
 pub struct WithoutTerminal<Req, Resp>(PhantomData<(Req, Resp)>);
-
-#[doc(hidden)]
-impl<Req, Resp> Future for QuorumCall<Req, Resp>
-where
-    WithoutTerminal<Req, Resp>: HasTerminal,
-{
-    type Output = Result<Resp, QuorumError>;
-
-    fn poll(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Self::Output> {
-        Poll::Pending
-    }
-}
 
 /// The terminals of calls with replies, for a type with the methods `reach` and `decide`.
 macro_rules! terminals {

@@ -31,7 +31,8 @@ impl<Resp> Call<Resp> {
         }
     }
 
-    /// Decodes a reply and [passes](Self::pass) it on.
+    /// Decodes a reply, runs the interceptors on it, and counts the result. Returns `None` if the result is withheld
+    /// from the caller.
     #[inline(always)]
     pub(super) fn receive(
         &mut self,
@@ -42,10 +43,10 @@ impl<Resp> Call<Resp> {
             Ok(Err(error)) => Err(self.undecodable(target, error)),
             Err(fault) => Err(self.flight.error(target, fault)),
         };
-        if let Some(observed) = &mut self.flight.observed {
-            observed.reply(self.flight.targets.get(target.index()), reply.as_ref().err());
+        if let Some(telemetry) = &mut self.flight.telemetry {
+            telemetry.reply(self.flight.targets.get(target.index()), reply.as_ref().err());
         }
-        self.pass(target, reply)
+        self.intercept_and_count(target, reply)
     }
 
     #[cold]
@@ -60,7 +61,7 @@ impl<Resp> Call<Resp> {
     /// Passes a reply or error through the interceptors, and counts the result. `None` if more may follow from this node, because
     /// an interceptor has left a streamed reply out or the node is asked again.
     #[inline(always)]
-    pub(super) fn pass(
+    pub(super) fn intercept_and_count(
         &mut self,
         target: Target,
         mut reply: Result<Resp, NodeError>,

@@ -98,7 +98,7 @@ impl<Resp> Future for Upload<Resp> {
 ///
 /// A terminal such as [`majority`](Self::majority) starts the handlers. The requests flow while you await it, at the pace
 /// of the slowest node that does not [lag](crate::NodeState::Lagging). They are never retried or sent again.
-#[must_use = "a call does nothing until a terminal such as `majority()` is awaited"]
+#[must_use = "an upload starts at a terminal such as `majority()`, and sends its chunks only while it is awaited"]
 pub struct QuorumUpload<Resp: 'static, Q = Undecided> {
     upload: Unstarted<Resp>,
     patience: Option<Duration>,
@@ -154,7 +154,8 @@ impl<Resp, Q> QuorumUpload<Resp, Q> {
         self.replies().decide(rule)
     }
 
-    /// The reply or error of each node. The requests flow only while you wait for one.
+    /// Starts the upload, and returns the reply or error of each node. The requests flow only while you wait for a
+    /// reply.
     pub fn replies(mut self) -> Replies<Resp> {
         self.upload.start(self.patience)
     }

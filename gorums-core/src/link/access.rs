@@ -31,14 +31,14 @@ pub(crate) const REQUEST_OVERHEAD: usize = 1 << 10;
 /// Tells the accepted connections of a peer apart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ConnectionId {
-    /// Numbered by this server.
+    /// A connection that this server has accepted and numbered itself.
     Own(u64),
-    /// A connection of the host of a mounted server, from this address.
+    /// A connection of the tonic or axum server in which this server is mounted, identified by its remote address.
     #[cfg_attr(not(feature = "mount"), allow(dead_code))]
     Hosted(SocketAddr),
 }
 
-/// The use of memory that a stream holds.
+/// The holder of memory that is charged to a peer. It determines whether disconnecting the peer frees the memory.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Held {
     /// Buffers and waiting requests, which are dropped if the permit is revoked.
@@ -49,7 +49,7 @@ pub(crate) enum Held {
 
 #[derive(Default)]
 pub(crate) struct Access {
-    /// Absent for a configuration without a server.
+    /// The server's limits on its peers; `None` for a configuration without a server.
     limits: Option<Limits>,
     accounts: Mutex<Accounts>,
 }
@@ -89,7 +89,8 @@ impl Access {
         self.update(|accounts| accounts.ban(peer, duration, Instant::now()));
     }
 
-    /// Shuts out the nodes that have `left`, each for its reason, and lets earlier ones back in if they are members again.
+    /// Disconnects the nodes that have `left` the committee, and refuses each from now on with its status. Former
+    /// members that have rejoined are accepted again.
     pub(crate) fn change_committee(&self, left: Vec<(NodeId, Status)>, is_member: impl Fn(NodeId) -> bool) {
         self.update(|accounts| accounts.change_committee(left, is_member));
     }

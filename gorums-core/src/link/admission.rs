@@ -22,28 +22,29 @@ use crate::sync::Mutex;
 
 /// With more gates than this, a pool forgets those that no call or configuration uses.
 const GATES_BEFORE_PRUNING: usize = 1024;
-/// The chance of a refusal rises from 0 to 1 as the wait goes through these shares of the call's time. A sharp limit would
-/// make all clients stop and start together. The rest of the time is a margin for stale reports.
+/// The chance of a refusal rises from 0 to 1 as the expected wait, divided by the call's timeout, goes through this
+/// range. A sharp limit would make all clients stop and start together. The range ends below 1 as a margin for stale
+/// reports.
 const REFUSAL_RAMP: Range<f64> = 0.7..0.9;
 /// Under overload, one retry is allowed for this many calls, as by gRPC's customary ratio of 0.1.
 const CALLS_PER_RETRY: u32 = 10;
-/// The retries that can be saved up.
+/// The capacity of the retry budget: the most retries that are allowed in a burst under overload.
 const MAX_SAVED_RETRIES: u32 = 10;
-/// A refused call waits for this share of its time before it fails, so that callers that retry at once do not spin.
+/// A refused call fails only after its timeout divided by this number, so that callers that retry at once do not spin.
 const ERROR_DELAY_DIVISOR: u32 = 50;
 const MAX_ERROR_DELAY: Duration = Duration::from_secs(1);
 
-/// What is known of the calls of one method on one set of channels.
+/// The state of a gate, which admits or refuses the calls of one method on one set of channels.
 #[derive(Debug, Default)]
 struct GateState {
     in_flight: usize,
     meter: Meter,
     /// Calls that have to be admitted before the budget for retries is full again.
     retry_debt: u32,
-    /// Decisions by chance so far.
-    draws: u64,
-    /// For `each`: the method of a call that its function makes, once that method has been overloaded.
-    inner_method: Option<&'static str>,
+    /// How many random admission decisions were made so far. The count is part of the seed for the next one.
+    random_draws: u64,
+    /// For the gate of an `each`: a method that the user's function calls, and that was found to be overloaded.
+    overloaded_nested_method: Option<&'static str>,
 }
 
 type Gate = Arc<Mutex<GateState>>;
@@ -67,9 +68,9 @@ pub(crate) struct Candidate {
     pub(crate) method: &'static str,
     pub(crate) now: Instant,
     pub(crate) deadline: Instant,
-    /// How long it would wait for its quorum, by the reports of the nodes.
+    /// How long the call would wait for its quorum, according to the load reports of the nodes.
     pub(crate) reported_wait: Duration,
-    /// It is measured, but never refused.
+    /// Whether the call is exempt from refusal. Its latency is still measured.
     pub(crate) is_essential: bool,
 }
 
@@ -93,14 +94,15 @@ impl GateCache {
         Ticket { gate, started: call.now, ahead }
     }
 
-    /// The method by whose reported wait an `each` with this name is admitted.
-    pub(crate) fn inner_method(
+    /// Returns the overloaded method that the `each` function called `name` has used. The nodes' reported wait for that
+    /// method decides whether the `each` is admitted.
+    pub(crate) fn overloaded_nested_method(
         &self,
         gates: &Gates,
         name: &'static str,
         ordinals: impl Fn() -> Vec<u32>,
     ) -> Option<&'static str> {
-        self.find(gates, name, ordinals).lock().inner_method
+        self.find(gates, name, ordinals).lock().overloaded_nested_method
     }
 
     #[inline(always)]
@@ -118,7 +120,8 @@ impl GateCache {
 }
 
 impl GateState {
-    /// Decides on a call that has to expect a wait.
+    /// Returns whether to admit a call under load. The closer the expected wait is to the call's timeout, the likelier
+    /// a refusal is.
     #[cold]
     fn admits(&mut self, call: &Candidate) -> bool {
         let Candidate { method, now, deadline, reported_wait, is_essential } = *call;
@@ -127,9 +130,9 @@ impl GateState {
         let time = deadline - now;
         let chance =
             (wait.div_duration_f64(time) - REFUSAL_RAMP.start) / (REFUSAL_RAMP.end - REFUSAL_RAMP.start);
-        // The wait varies enough to serve as a seed, and a test on a paused clock stays reproducible.
-        self.draws += 1;
-        let draw = fastrand::Rng::with_seed(u64::from(wait.subsec_nanos()) << 32 ^ self.draws).f64();
+        // Seed the random draw from the wait and a counter, so that tests on a paused clock stay reproducible.
+        self.random_draws += 1;
+        let draw = fastrand::Rng::with_seed(u64::from(wait.subsec_nanos()) << 32 ^ self.random_draws).f64();
         let is_refused = draw < chance && !is_essential && !essential::overrules_refusal(method);
         if is_refused {
             tracing::debug!(method, ?reported_wait, ?measured, ?time, "refused a call as overloaded");
@@ -142,18 +145,18 @@ impl GateState {
 pub(crate) struct Ticket {
     gate: Gate,
     started: Instant,
-    /// How many calls were in flight before it. Absent if it was refused.
+    /// How many other calls were in flight when this call was admitted; `None` if it was refused.
     ahead: Option<usize>,
 }
 
-/// What a call says about the load.
+/// How a call ended, as far as that matters for measuring overload.
 #[derive(Clone, Copy)]
 pub(crate) enum Ending {
-    /// The reply that decided it came at this time.
+    /// The reply that decided the call arrived at this time.
     Answered(Instant),
-    /// It expired, or its caller gave it up, at this time.
+    /// The call expired or was cancelled at this time.
     Unanswered(Instant),
-    /// Nothing: it failed for another reason.
+    /// The call failed for a reason that says nothing about the load.
     Unrelated,
 }
 
@@ -183,9 +186,9 @@ impl Ticket {
     }
 
     /// Returns a function that records an overloaded method which the function of an `each` calls.
-    pub(crate) fn inner_method_recorder(&self) -> impl Fn(&'static str) + Send + use<> {
+    pub(crate) fn nested_method_recorder(&self) -> impl Fn(&'static str) + Send + use<> {
         let gate = self.gate.clone();
-        move |method| gate.lock().inner_method = Some(method)
+        move |method| gate.lock().overloaded_nested_method = Some(method)
     }
 
     #[inline(always)]

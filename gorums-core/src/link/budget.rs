@@ -19,8 +19,8 @@ use tokio::time::Instant;
 
 use self::pace::Pace;
 
-/// The share of the callers' pace at which a node earns as much as it spends. G2 promises to keep a node at 0.9, and to
-/// keep callers above 0.5. This lies between the two, with a margin for noise on both sides.
+/// A node that takes work at this fraction of the callers' pace refills its budget as fast as it uses it up. Guarantee
+/// G2 keeps a node that runs at 0.9, and keeps callers above 0.5 of their pace. This value leaves a margin to both.
 const MIN_SHARE_OF_PACE: f64 = 0.75;
 /// The budget of a nearby node. It covers bursts, and pauses of a scheduler or garbage collector.
 const BASE_BUDGET: Duration = Duration::from_millis(200);
@@ -82,7 +82,8 @@ pub(crate) struct WaitBudget {
     spent: Duration,
     load: Load,
     updated: Option<Instant>,
-    /// When the first call was blocked. Cleared when the backlog is short again.
+    /// When the full backlog began to block calls. It is `None` if no call has been blocked since the backlog was last
+    /// short.
     throttled_since: Option<Instant>,
     pace: Pace,
     /// The size of the work that was added last.
@@ -94,7 +95,7 @@ pub(crate) struct WaitBudget {
 #[derive(Debug)]
 struct Lag {
     since: Instant,
-    /// What the node has yet to take of the backlog that it had when it began to lag.
+    /// How much of the backlog from the start of the lag the node still has to take.
     backlog: usize,
 }
 
@@ -135,7 +136,7 @@ impl WaitBudget {
                 }
                 match self.throttled_since {
                     Some(since) if started >= since => {
-                        self.pace.record_throttled(work, started..now, load.limit);
+                        self.pace.record_call_since_blocking(work, started..now, load.limit);
                     }
                     _ if self.load.is_long() => {
                         self.pace.record_with_long_backlog(work, started..now, load.limit);

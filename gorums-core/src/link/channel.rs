@@ -1,4 +1,4 @@
-//! What lives as long as one order key of a node: its queue of requests, and its lag.
+//! A channel: the request queue, uploads and streams for one order key of a node.
 //!
 //! Callers put requests into the [queue](super::queue), which always has room for requests that a live call holds. The
 //! driver of the current stream takes them out and writes them. The lock on the queue is held for a few statements only. No
@@ -42,15 +42,15 @@ pub(crate) struct Channel {
     key: u8,
     /// Numbers the channels of a pool, so that calls need not compare ids.
     ordinal: Ordinal,
-    /// It leads to the handlers of this process.
+    /// Whether the channel leads to the handlers of this process, without a network.
     is_local: bool,
-    /// The targets of a call on this channel alone.
+    /// The cached list of targets for calls that use only this channel.
     roster: OnceLock<Arc<Roster>>,
     queue: SharedQueue,
     drop_log: DropLog,
     /// The current stream, and older ones that drain.
     streams: Mutex<SmallVec<[Arc<Outbox>; 2]>>,
-    epochs: AtomicU32,
+    next_epoch: AtomicU32,
     uploads: Uploads,
     liveness: Liveness,
     load: ReportedLoad,
@@ -65,11 +65,12 @@ struct Liveness {
     /// The [`NodeState`] of `connectivity`, which each call can read cheaply.
     state: AtomicU8,
     created: Instant,
-    /// When the node was last heard, in milliseconds after `created`.
-    heard: AtomicU64,
-    /// A connection is wanted although no request waits.
+    /// When data last arrived from the node, in milliseconds after `created`.
+    last_received_millis: AtomicU64,
+    /// Whether the channel should connect even if its queue is empty.
     wanted: AtomicBool,
-    /// The node has shown that it runs, but no dial has succeeded since.
+    /// Set when the node has dialled this process, which proves that it is running. The dialler then reconnects without
+    /// a pause.
     peer_seen: AtomicBool,
 }
 
@@ -97,7 +98,7 @@ impl Channel {
             connectivity: Mutex::new(Connectivity::Waiting),
             state: AtomicU8::new(NodeState::Idle as u8),
             created: Instant::now(),
-            heard: AtomicU64::new(0),
+            last_received_millis: AtomicU64::new(0),
             wanted: AtomicBool::new(false),
             peer_seen: AtomicBool::new(false),
         };
@@ -111,7 +112,7 @@ impl Channel {
             queue,
             drop_log: DropLog::default(),
             streams: Mutex::default(),
-            epochs: AtomicU32::new(1),
+            next_epoch: AtomicU32::new(1),
             uploads: Uploads::default(),
             liveness,
             load: ReportedLoad::default(),
@@ -168,14 +169,15 @@ impl Channel {
         self.roster.get_or_init(|| Roster::new(vec![self.as_target_channel()]))
     }
 
-    /// The counters of the node. Looks at all calls in flight.
+    /// Returns a snapshot of the node's counters. This scans all calls in flight.
     pub(crate) fn stats(&self) -> NodeStats {
-        self.endpoint.stats(self.endpoint.owes(&self.pool.pending().unanswered_calls_by_channel()))
+        self.endpoint
+            .stats(self.endpoint.unanswered_calls(&self.pool.pending().unanswered_calls_by_channel()))
     }
 
-    /// Begins a stream that the peer has accepted. It takes the requests from now on.
+    /// Registers a stream that the peer has accepted, marks the channel as connected, and returns the stream's outbox.
     pub(crate) fn open_stream(&self) -> Arc<Outbox> {
-        let outbox = Arc::new(Outbox::new(Epoch(self.epochs.fetch_add(1, Relaxed))));
+        let outbox = Arc::new(Outbox::new(Epoch(self.next_epoch.fetch_add(1, Relaxed))));
         self.streams.lock().push(outbox.clone());
         self.go_up();
         outbox
@@ -194,7 +196,7 @@ impl Channel {
         self.streams.lock().clone().into_iter()
     }
 
-    /// Makes the tasks of the channel look again.
+    /// Wakes the tasks that serve this channel, so that they notice a change of its state.
     fn wake(&self) {
         wake(self.with_queue(Queue::wake));
         self.streams().for_each(|stream| stream.wake());
@@ -220,7 +222,7 @@ impl Drop for Channel {
     /// Publishes the last counts, which would otherwise be lost.
     fn drop(&mut self) {
         if let Some(metrics) = self.pool.metrics() {
-            metrics.gone(self.ordinal);
+            metrics.remove_node(self.ordinal);
         }
     }
 }

@@ -15,18 +15,19 @@ use crate::link::state::NodeState;
 use crate::sync::{Mutex, watch};
 
 /// How many servers that a node has led to are remembered, for the calls that are still in flight.
-const HISTORY: usize = 8;
+const MAX_REMEMBERED_SERVERS: usize = 8;
 
 /// What the id of a node says about its server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Naming {
-    /// Nothing: it is a position in a list.
+    /// The id is only the node's position in a list of addresses, and says nothing about the server.
     Position,
-    /// The same, in the list from which `Members` learns its view. It compares the clusters of these nodes itself.
+    /// The id is a position in the seed list from which `Members` learns its view. `Members` itself checks the clusters
+    /// of these nodes.
     Seed,
-    /// The user chose it. The server refuses the id of another member, and takes any other as a mere label.
+    /// The user chose the id. A server refuses it if it belongs to another member, and otherwise treats it as a label.
     Given,
-    /// It is the id of a member of a view, so the server must have it.
+    /// The id comes from a membership view, so the server must have exactly this id.
     Member,
 }
 
@@ -41,13 +42,13 @@ impl Naming {
 pub(crate) struct Claims {
     state: Mutex<State>,
     /// Tells open streams to check their servers again.
-    review: watch::Sender<()>,
+    recheck_signal: watch::Sender<()>,
 }
 
 #[derive(Default)]
 struct State {
     cluster: Option<ClusterId>,
-    /// By the ordinal of the node's main channel.
+    /// The record of each node, keyed by the ordinal of the node's main channel.
     nodes: BTreeMap<Ordinal, Record>,
     /// The records of dropped nodes are removed when there are more records than this.
     prune_above: usize,
@@ -58,14 +59,14 @@ struct Record {
     naming: Naming,
     /// The server that accepted the last stream, even if the stream was not used.
     seen: Option<ServerIdentity>,
-    used: Vec<Use>,
+    used: Vec<ServerUse>,
 }
 
-/// A server that has got requests for a node.
-struct Use {
+/// A server to which the requests for a node are sent, or were sent earlier.
+struct ServerUse {
     server: ServerIdentity,
     claims: usize,
-    /// When the last claim ended.
+    /// When the node last released a claim on this server.
     until: Instant,
 }
 
@@ -94,10 +95,10 @@ impl Claims {
 
     pub(crate) fn set_cluster(&self, cluster: ClusterId) {
         self.state.lock().cluster = Some(cluster);
-        self.review.send_replace(());
+        self.recheck_signal.send_replace(());
     }
 
-    /// Changes what the id of a node means. A member stays one.
+    /// Changes how the id of a node is checked, unless the node is already a `Naming::Member`.
     pub(crate) fn set_naming(&self, channel: &Channel, naming: Naming) {
         let mut state = self.state.lock();
         if let Some(node) =
@@ -105,11 +106,11 @@ impl Claims {
         {
             node.naming = naming;
             drop(state);
-            self.review.send_replace(());
+            self.recheck_signal.send_replace(());
         }
     }
 
-    /// Whom the next stream of a node asks for.
+    /// Returns the node id and cluster that the next stream on this channel expects of its server.
     pub(crate) fn expected(&self, channel: &Channel) -> NodeName {
         let state = self.state.lock();
         let is_named = state
@@ -124,8 +125,9 @@ impl Claims {
         self.state.lock().nodes.get(&channel.ordinal())?.seen
     }
 
-    /// Claims the server that has accepted a stream. `is_proven` says that its certificate names this node alone: then no
-    /// other server can lock it out by what it says. A server that does not say who it is cannot be checked.
+    /// Checks the server that has accepted a stream, and reserves it for this node. With `is_proven`, the server's
+    /// certificate names only this node, so the claims of other nodes cannot block it. Returns `None` for a server that
+    /// sends no identity.
     pub(crate) fn claim(
         self: &Arc<Self>,
         channel: &Channel,
@@ -137,7 +139,7 @@ impl Claims {
         let Some(server) = server else { return Ok(None) };
         let mut verdict = state.check_name(channel, server);
         if !is_proven {
-            verdict = verdict.and_then(|()| state.check_rivals(channel, server));
+            verdict = verdict.and_then(|()| state.check_conflicting_nodes(channel, server));
         }
         if verdict.is_ok() {
             state.nodes.entry(ordinal).and_modify(|node| node.begin_use(server));
@@ -146,14 +148,14 @@ impl Claims {
             || state.is_member(channel) && state.alias(channel, server, Naming::is_listed).is_some();
         drop(state);
         if concerns_others {
-            self.review.send_replace(());
+            self.recheck_signal.send_replace(());
         }
         verdict.map(|()| Some(Claim { claims: self.clone(), ordinal, server }))
     }
 }
 
 impl State {
-    /// The open nodes that the user has listed. Those of views are checked by their ids instead.
+    /// The live nodes that do not come from a membership view. Members of views are checked by their ids instead.
     fn listed(&self) -> impl Iterator<Item = (Arc<Endpoint>, &Record)> {
         let listed = self.nodes.values().filter(|node| node.naming != Naming::Member);
         listed.filter_map(|node| Some((node.endpoint.upgrade()?, node)))
@@ -163,7 +165,8 @@ impl State {
         self.nodes.get(&channel.ordinal()).is_some_and(|node| node.naming == Naming::Member)
     }
 
-    /// A node of this kind that leads to the same server as `channel`, under another id and address.
+    /// Finds another node that leads to `server` under a different id and address, among the nodes whose naming
+    /// satisfies `kind`.
     fn alias(
         &self,
         channel: &Channel,
@@ -178,7 +181,8 @@ impl State {
             .find(|other| other.id != own.id && other.address != own.address)
     }
 
-    /// A node that leads to another cluster than that of `server`, unless the right cluster is known.
+    /// Finds a node whose server is in a different cluster than `server`. Returns `None` if the pool already knows its
+    /// cluster.
     fn of_other_cluster(&self, server: ServerIdentity) -> Option<(Arc<Endpoint>, ServerIdentity)> {
         let cluster = server.cluster_id().filter(|_| self.cluster.is_none())?;
         let mut seen = self
@@ -190,11 +194,13 @@ impl State {
         })
     }
 
-    /// Checks the ids of a server. If the list mixes clusters, only one with a majority of the addresses is used.
+    /// Checks the node id and cluster id of a server. If the pool's addresses lead to several clusters, only a cluster
+    /// with a majority of them is accepted.
     fn check_name(&self, channel: &Channel, server: ServerIdentity) -> Result<(), WrongServer> {
         let is_member = self.is_member(channel);
         NodeName { node: is_member.then(|| channel.id()), cluster: self.cluster }.check(server)?;
-        // The member keeps its server, whichever of the two has connected first.
+        // If a node from the user's list and a member of a view lead to the same server, refuse the listed node, even
+        // if it connected first.
         if self.nodes.get(&channel.ordinal()).is_some_and(|node| node.naming.is_listed())
             && let Some(member) = self.alias(channel, server, |naming| naming == Naming::Member)
         {
@@ -210,8 +216,8 @@ impl State {
         Err(conflict(server, &endpoint, other))
     }
 
-    /// Checks that no call can count this server beside itself, or beside a server of another cluster.
-    fn check_rivals(&self, channel: &Channel, server: ServerIdentity) -> Result<(), WrongServer> {
+    /// Fails if a call could count this server twice through two nodes, or together with a server of another cluster.
+    fn check_conflicting_nodes(&self, channel: &Channel, server: ServerIdentity) -> Result<(), WrongServer> {
         if self.is_member(channel) {
             return Ok(());
         }
@@ -228,7 +234,8 @@ impl State {
                 let conflicts = if used.claims > 0 {
                     is_rival
                 } else {
-                    // The server has moved, or was restarted at this address. A call may have its reply already.
+                    // The other node no longer uses this server, which has moved or restarted. That is a conflict only
+                    // if a running call may already have the server's reply.
                     (is_rival || has_same_name)
                         && channel
                             .pool()
@@ -262,27 +269,27 @@ impl Record {
             used.claims += 1;
             return;
         }
-        if self.used.len() >= HISTORY
+        if self.used.len() >= MAX_REMEMBERED_SERVERS
             && let Some(oldest) = self.used.iter().position(|used| used.claims == 0)
         {
             self.used.remove(oldest);
         }
-        self.used.push(Use { server, claims: 1, until: Instant::now() });
+        self.used.push(ServerUse { server, claims: 1, until: Instant::now() });
     }
 }
 
 impl Claim {
-    /// Resolves when the stream, which has asked for `asked`, must not go on: with an error if its server is the wrong one,
-    /// and without if only a new stream can tell.
+    /// Resolves when the stream that expected the name `asked` has to end. Returns an error if its server has turned
+    /// out to be wrong, and `Ok` if a new stream is needed to check the server's cluster.
     pub(crate) async fn outdated(&self, channel: &Channel, asked: NodeName) -> Result<(), WrongServer> {
-        let mut review = self.claims.review.subscribe();
+        let mut recheck_signal = self.claims.recheck_signal.subscribe();
         loop {
             self.claims.state.lock().check_name(channel, self.server)?;
             if self.server.cluster_id().is_none() && self.claims.expected(channel).cluster != asked.cluster {
                 return Ok(());
             }
-            // Cannot fail, as `self` keeps the sender.
-            let _ = review.changed().await;
+            // `changed` cannot fail, because `self.claims` keeps the sender alive.
+            let _ = recheck_signal.changed().await;
         }
     }
 }

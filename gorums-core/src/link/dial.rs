@@ -28,7 +28,8 @@ use crate::link::stream::driver::End;
 use crate::sync::watch;
 use crate::transport::TransportError;
 
-/// Returns what makes the task for each channel to the node of `main`. A task runs until its channel is closed and drained.
+/// Returns a factory for the tasks that serve the channels to the node of `main`. Each task runs until its channel is
+/// closed and drained.
 pub(crate) fn tasks(
     main: &Arc<Channel>,
     claims: Arc<Claims>,
@@ -51,12 +52,12 @@ struct Dialler {
     remote: Arc<Remote>,
     opener: Opener,
     redialling: Redialling,
-    /// Seeded only if the jitter has to be reproducible.
+    /// A seeded generator for reproducible back-off jitter; `None` to use the thread's generator.
     rng: Option<fastrand::Rng>,
     /// Older streams and connections that still carry calls.
     draining: TaskTracker,
-    /// Keeps the last stream open until the next one was tried.
-    successor: Option<DropGuard>,
+    /// Keeps the previous, retired stream open until the attempt to open its successor has ended.
+    previous_stream_guard: Option<DropGuard>,
 }
 
 impl Dialler {
@@ -68,7 +69,7 @@ impl Dialler {
             redialling: Redialling::new(options.backoff),
             rng: seed.map(fastrand::Rng::with_seed),
             draining: TaskTracker::new(),
-            successor: None,
+            previous_stream_guard: None,
             channel,
             remote,
         }
@@ -78,7 +79,7 @@ impl Dialler {
         let channel = self.channel.clone();
         channel.pool().aborting().run_until_cancelled(self.keep_open()).await;
         channel.end(None);
-        self.publish(Route::Dialling);
+        self.publish_route(Route::Dialling);
         self.draining.close();
         self.draining.wait().await;
         if let Some(handling) = &self.opener.handling {
@@ -98,10 +99,10 @@ impl Dialler {
             let opened = tokio::select! {
                 biased;
                 () = channel.drained() => return,
-                // Boxed, so that its memory is free again when it is done.
+                // Box the large future of `open`, so that its memory is freed once the stream is open.
                 opened = Box::pin(self.opener.open()) => opened,
             };
-            self.successor = None;
+            self.previous_stream_guard = None;
             let ended = match opened {
                 Ok(stream) => Box::pin(self.serve(stream)).await,
                 Err(error) => Err(error),
@@ -109,7 +110,7 @@ impl Dialler {
             let jitter = self.rng.as_mut().map_or_else(fastrand::f64, fastrand::Rng::f64);
             let pause = match ended {
                 Ok(()) => self.redialling.retired(Instant::now(), jitter),
-                Err(error) => self.lost(error, jitter),
+                Err(error) => self.handle_failure(error, jitter),
             };
             self.pause(pause).await;
         }
@@ -121,7 +122,7 @@ impl Dialler {
         tracing::debug!(%node, key, epoch, "stream accepted");
         self.redialling.connected(Instant::now());
         let mut served = stream.serve().await;
-        self.publish(Route::Dialling);
+        self.publish_route(Route::Dialling);
         if served.is_ok() {
             tracing::debug!(%node, key, epoch, "stream retires");
             stream.shared.retired.cancel();
@@ -138,7 +139,7 @@ impl Dialler {
         let limit = self.channel.pool().options().drain_timeout;
         let Err(end) = served else {
             let tried = CancellationToken::new();
-            self.successor = Some(tried.clone().drop_guard());
+            self.previous_stream_guard = Some(tried.clone().drop_guard());
             self.opener.set_draining();
             self.spawn(async move {
                 let end = stream.drain(tried).await;
@@ -158,14 +159,16 @@ impl Dialler {
         self.draining.spawn(self.channel.pool().aborting().clone().run_until_cancelled_owned(draining));
     }
 
-    /// Tells the channels of other order keys, if this is the main one.
-    fn publish(&self, route: Route) {
+    /// Tells the node's other channels the state of the shared connection. Does nothing unless this is the main
+    /// channel.
+    fn publish_route(&self, route: Route) {
         if self.channel.is_main() {
             self.remote.route.send_replace(route);
         }
     }
 
-    /// Waits before the next dial, unless there is a reason not to.
+    /// Waits before the next dial. The wait ends early if the channel has drained, the node has dialled this process,
+    /// or the main channel's connection changes.
     async fn pause(&mut self, pause: Duration) {
         let route = &mut self.opener.route;
         let is_back = tokio::select! {
@@ -178,12 +181,12 @@ impl Dialler {
         if is_back {
             self.redialling.peer_seen();
             self.channel.with_queue(Queue::go_up);
-            self.publish(Route::Dialling);
+            self.publish_route(Route::Dialling);
         }
     }
 
-    /// Decides how to go on after a failure, and gives the pause before the next attempt.
-    fn lost(&mut self, error: TransportError, jitter: f64) -> Duration {
+    /// Marks the channel as down after a failed dial or a broken stream. Returns the pause before the next attempt.
+    fn handle_failure(&mut self, error: TransportError, jitter: f64) -> Duration {
         self.opener.tcp.record_failure();
         if error.is_too_many_pings() {
             self.opener.ping_policy.complained();
@@ -194,7 +197,8 @@ impl Dialler {
         channel.counters().failed(lost);
         let mut redial = self.redialling.failed(now, jitter);
         if let TransportError::Unconnected(_) = error {
-            // The main channel dials, and knows how long the node has been down.
+            // This channel shares the main channel's connection, which is down. Wait until the main channel reconnects,
+            // and copy its decision on whether requests fail at once.
             let fail_fast = matches!(*self.opener.route.borrow(), Route::Down { fail_fast: true, .. });
             redial = Redial { after: NEVER, fail_fast };
         }
@@ -202,7 +206,7 @@ impl Dialler {
         tracing::debug!(%node, %address, key, %error, retry_in = ?redial.after, "no connection");
         let source = error.into_source();
         channel.go_down(source.clone(), redial.fail_fast);
-        self.publish(Route::Down { source, fail_fast: redial.fail_fast });
+        self.publish_route(Route::Down { source, fail_fast: redial.fail_fast });
         redial.after
     }
 }

@@ -87,7 +87,7 @@ impl Directory {
     pub(crate) async fn close(&self) {
         self.pool.close().await;
         if let Some(callbacks) = &self.callbacks {
-            callbacks.end();
+            callbacks.on_no_more_callbacks();
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What lives as long as a node: its id, address, state and counters, over all of its order keys.
+//! The state that all channels of a node share: its id, address, connectivity and counters.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -21,11 +21,11 @@ pub(crate) struct Endpoint {
     pub(crate) counters: CachePadded<Counters>,
     ledger: CachePadded<Mutex<Ledger>>,
     connectivity: watch::Sender<Connectivity>,
-    keys: Mutex<BTreeMap<u8, Key>>,
+    keys: Mutex<BTreeMap<u8, OrderKeyState>>,
 }
 
-/// What the channel of one order key adds to the state of its node.
-struct Key {
+/// The queue and lag flag of one channel, from which the node's state and statistics are computed.
+struct OrderKeyState {
     ordinal: Ordinal,
     queue: SharedQueue,
     lags: bool,
@@ -44,7 +44,7 @@ impl Endpoint {
     }
 
     pub(crate) fn register_channel(&self, key: u8, ordinal: Ordinal, queue: SharedQueue) {
-        self.keys.lock().insert(key, Key { ordinal, queue, lags: false });
+        self.keys.lock().insert(key, OrderKeyState { ordinal, queue, lags: false });
     }
 
     /// Records the state of a channel. The node is connected if its main stream is, and lags if any channel does.
@@ -75,12 +75,12 @@ impl Endpoint {
         self.connectivity.borrow().is_up()
     }
 
-    /// How many calls the node owes a reply, given that number for each channel.
-    pub(crate) fn owes(&self, owed: &HashMap<Ordinal, usize>) -> usize {
+    /// Returns how many calls wait for this node, by adding up the counts in `owed` for the node's channels.
+    pub(crate) fn unanswered_calls(&self, owed: &HashMap<Ordinal, usize>) -> usize {
         self.keys.lock().values().filter_map(|key| owed.get(&key.ordinal)).sum()
     }
 
-    /// The counters, given how many calls the node owes a reply.
+    /// Returns a snapshot of the node's counters. `pending` is the number of calls that wait for the node.
     pub(crate) fn stats(&self, pending: usize) -> NodeStats {
         let mut counts = QueueCounts::default();
         let mut missed = {

@@ -55,7 +55,7 @@ pub(crate) enum Incoming {
     /// One of many replies from this process, and the length that it would have if it were encoded.
     Update(Payload, usize),
     Failure(Fault),
-    /// A streaming call ended well at this target.
+    /// The node has ended its stream of replies without an error.
     End,
 }
 
@@ -79,7 +79,7 @@ pub(crate) struct Effect {
     pub(crate) wake: Option<Waker>,
 }
 
-/// One call in flight, or the memory for one.
+/// The shared state of one call in flight. A vacant entry keeps its allocations for the next call.
 ///
 /// The most used fields come first, because threads pass an entry back and forth, and pay for each cache line.
 #[derive(Debug)]
@@ -106,9 +106,9 @@ pub(crate) struct Entry {
     windows: Option<Box<streamed::Windows>>,
 }
 
-/// What the caller finds in its entry.
+/// The result of checking a call's entry for the next reply.
 pub(crate) enum Look {
-    /// Nothing yet. The waker was registered.
+    /// No reply is ready yet. The caller's waker was registered.
     Wait,
     /// The next reply, in order of arrival.
     Reply(RawReply),
@@ -224,7 +224,7 @@ impl Entry {
 
     #[inline]
     fn record_mut(&mut self, target: Target) -> &mut Record {
-        // Through a slice, because the indexing of `SmallVec` is not inlined.
+        // Index through a slice, because the indexing of `SmallVec` is not inlined.
         &mut (*self.records)[target.index()]
     }
 
@@ -247,8 +247,9 @@ impl Entry {
         self.target_of(ordinal).is_some_and(|target| self.progress(target) == Progress::Sent(epoch))
     }
 
-    /// Whether this call already has an answer from `other`, given up to `until`, and could add one from `open`. If both lead to
-    /// the same server, it would count that server twice.
+    /// Whether this call could count one server twice, if the node `other` led to that server up to `until` and the
+    /// node `open` leads to it now. That is so if the call started no later than `until`, has an answer from `other`,
+    /// and may also count one from `open`.
     pub(crate) fn may_count_server_twice(
         &self,
         open: &Arc<Endpoint>,

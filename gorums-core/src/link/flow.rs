@@ -12,16 +12,17 @@ use std::mem;
 
 use bytes::Bytes;
 
-/// No window grows beyond this.
+/// The largest size, in bytes, to which one flow-control window grows.
 pub(crate) const MAX_WINDOW: usize = 16 << 20;
-/// The windows of one call, or of the uploads on one stream, grow up to equal shares of this.
-const BUDGET: usize = 24 << 20;
-/// Less credit is not worth a message.
+/// The bytes that the windows of one call, or of all uploads on one stream, share equally as they grow.
+const TOTAL_WINDOW_BYTES: usize = 24 << 20;
+/// The smallest credit, in bytes, that is worth sending in a message.
 const MIN_GRANT: usize = 256 << 10;
-/// Shorter payloads are copied if they have to wait.
-const SHORT: usize = 16 << 10;
+/// Unread payloads below this size are copied, so that they do not keep a large receive buffer alive.
+const COPY_BELOW_BYTES: usize = 16 << 10;
 
-/// What a sender may still send. The last message may overdraw it, so that one of any length gets through.
+/// The bytes that a sender may still send. The last message may overdraw the credit, so that a message of any length
+/// gets through.
 #[derive(Debug, Default)]
 pub(crate) struct Credit {
     left: i64,
@@ -36,7 +37,8 @@ impl Credit {
 
     pub(crate) fn add(&mut self, credit: u64) {
         self.left = self.left.saturating_add_unsigned(credit);
-        // A grant that allows no message gets no answer. Otherwise, a peer that does not read could pile answers up.
+        // Allow another "blocked" signal only once the credit is positive. Otherwise, tiny grants from a peer that does
+        // not read would pile up such signals.
         self.is_reported &= !self.is_left();
     }
 
@@ -58,7 +60,7 @@ impl Credit {
     }
 }
 
-/// How far a sender may be ahead of its reader.
+/// The receiver's side of flow control: it limits how many bytes a sender may be ahead of the reader.
 #[derive(Clone, Debug)]
 pub(crate) struct Window {
     size: usize,
@@ -92,16 +94,19 @@ impl Window {
         self.free += cost;
     }
 
-    /// The sender has run out of credit.
+    /// Records that the sender has run out of credit.
     pub(crate) fn blocked(&mut self) {
         self.is_blocked = true;
     }
 
-    /// Takes the credit to grant now. The window doubles if both ends had to wait, since then it is too small for the
-    /// link. `windows` is how many share the budget.
+    /// Returns the credit to grant now, if any. If the sender is blocked although everything was read, the window is
+    /// too small and doubles. `windows` is the number of windows that share `TOTAL_WINDOW_BYTES`.
     pub(crate) fn grant(&mut self, windows: usize) -> Option<u64> {
         if self.unread == 0 && mem::take(&mut self.is_blocked) {
-            let more = (BUDGET / windows.max(1)).min(MAX_WINDOW).saturating_sub(self.size).min(self.size);
+            let more = (TOTAL_WINDOW_BYTES / windows.max(1))
+                .min(MAX_WINDOW)
+                .saturating_sub(self.size)
+                .min(self.size);
             self.size += more;
             self.free += more;
         }
@@ -109,13 +114,13 @@ impl Window {
     }
 
     /// Grants a blocked sender unlimited credit, once.
-    pub(crate) fn lift(&mut self) -> Option<u64> {
+    pub(crate) fn grant_unlimited(&mut self) -> Option<u64> {
         (self.is_blocked && mem::replace(&mut self.size, usize::MAX) != usize::MAX).then_some(u64::MAX)
     }
 
-    /// Copies a short payload that waits behind others. As a slice, it would keep all data that arrived with it.
+    /// Copies a short payload that has to wait behind others, so that it does not keep its whole receive buffer alive.
     pub(crate) fn detach(&self, payload: &mut Bytes) {
-        if self.unread > 0 && payload.len() < SHORT {
+        if self.unread > 0 && payload.len() < COPY_BELOW_BYTES {
             *payload = Bytes::copy_from_slice(payload);
         }
     }

@@ -14,7 +14,8 @@ use crate::sync::Mutex;
 #[derive(Default)]
 pub(crate) struct Functions(Mutex<State>);
 
-/// Identifies a function that is running on its own, or whose call is blocked.
+/// Identifies one straggler of `each` at a node: a function that is still running after its call has reached its
+/// quorum.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct FunctionId(u64);
 

@@ -1,4 +1,5 @@
-//! What the calls of a handler inherit from the request that it handles (G8).
+//! The context that calls inherit from the handler that makes them, such as its deadline and cancellation (guarantee
+//! G8).
 //!
 //! Only the task of the handler has this information, while it runs. Work that a handler hands to another task inherits
 //! nothing.
@@ -19,11 +20,11 @@ use crate::link::channel::Channel;
 
 thread_local! {
     /// The request whose handler runs on this thread at the moment. Tokio's task-locals would do, at five times the cost.
-    static CURRENT: RefCell<Option<Arc<dyn Handled>>> = const { RefCell::new(None) };
+    static CURRENT: RefCell<Option<Arc<dyn CurrentRequest>>> = const { RefCell::new(None) };
 }
 
-/// A request that is handled.
-pub(crate) trait Handled: Send + Sync {
+/// The request that a running handler serves, as seen by the calls which that handler makes.
+pub(crate) trait CurrentRequest: Send + Sync {
     fn method(&self) -> &'static str;
 
     fn is_one_way(&self) -> bool;
@@ -33,20 +34,20 @@ pub(crate) trait Handled: Send + Sync {
     /// Cancelled when the caller has gone.
     fn cancellation(&self) -> CancellationToken;
 
-    /// Its metadata, if it has any.
+    /// The metadata of the request, if it has any.
     fn metadata(&self) -> Option<MetadataMap>;
 
-    /// The way to the caller.
+    /// The channel that leads back to the sender of the request.
     fn channel(&self) -> &Arc<Channel>;
 
     /// Whether the request holds the turn, so that no other request of the same sender can start.
     fn holds_turn(&self) -> bool;
 
-    /// The handler waits for a call.
-    fn calls_begin(&self);
+    /// Records that the handler has begun to wait for a call of its own.
+    fn on_nested_call_start(&self);
 
-    /// A call of the handler has ended.
-    fn calls_end(&self);
+    /// Records that the handler no longer waits for one of its own calls.
+    fn on_nested_call_end(&self);
 }
 
 /// A call to a node failed while the handler that made it kept that node's turn.
@@ -59,34 +60,34 @@ struct TurnHeld {
     method: &'static str,
 }
 
-/// Handles a request for as long as `handling` runs.
-pub(crate) async fn scope<F: Future>(request: Arc<impl Handled + 'static>, handling: F) -> F::Output {
+/// Runs the future `handling`, with `request` as the thread's current request during each poll.
+pub(crate) async fn scope<F: Future>(request: Arc<impl CurrentRequest + 'static>, handling: F) -> F::Output {
     let mut handling = pin!(handling);
-    let mut request: Option<Arc<dyn Handled>> = Some(request);
+    let mut request: Option<Arc<dyn CurrentRequest>> = Some(request);
     poll_fn(|cx| {
-        let _back = Lent::new(&mut request);
+        let _guard = CurrentRequestGuard::new(&mut request);
         handling.as_mut().poll(cx)
     })
     .await
 }
 
-/// Handles a request while `run` runs.
+/// Calls `run` with `request` as the thread's current request.
 #[inline(always)]
-pub(crate) fn within<T>(request: &Arc<impl Handled + 'static>, run: impl FnOnce() -> T) -> T {
-    let mut before: Option<Arc<dyn Handled>> = Some(request.clone());
-    let _back = Lent::new(&mut before);
+pub(crate) fn within<T>(request: &Arc<impl CurrentRequest + 'static>, run: impl FnOnce() -> T) -> T {
+    let mut before: Option<Arc<dyn CurrentRequest>> = Some(request.clone());
+    let _guard = CurrentRequestGuard::new(&mut before);
     run()
 }
 
 /// Sets the current request of this thread. When dropped, even by a panic of the handler, it restores the previous one.
-struct Lent<'a>(&'a mut Option<Arc<dyn Handled>>);
+struct CurrentRequestGuard<'a>(&'a mut Option<Arc<dyn CurrentRequest>>);
 
-impl<'a> Lent<'a> {
+impl<'a> CurrentRequestGuard<'a> {
     #[inline(always)]
-    fn new(request: &'a mut Option<Arc<dyn Handled>>) -> Self {
-        let mut lent = Self(request);
-        lent.swap();
-        lent
+    fn new(request: &'a mut Option<Arc<dyn CurrentRequest>>) -> Self {
+        let mut guard = Self(request);
+        guard.swap();
+        guard
     }
 
     #[inline(always)]
@@ -95,7 +96,7 @@ impl<'a> Lent<'a> {
     }
 }
 
-impl Drop for Lent<'_> {
+impl Drop for CurrentRequestGuard<'_> {
     #[inline(always)]
     fn drop(&mut self) {
         self.swap();
@@ -103,7 +104,7 @@ impl Drop for Lent<'_> {
 }
 
 #[inline(always)]
-fn current<T>(ask: impl FnOnce(&Arc<dyn Handled>) -> Option<T>) -> Option<T> {
+fn current<T>(ask: impl FnOnce(&Arc<dyn CurrentRequest>) -> Option<T>) -> Option<T> {
     CURRENT.try_with(|current| current.borrow().as_ref().and_then(ask)).ok().flatten()
 }
 
@@ -113,7 +114,7 @@ pub(crate) fn is_in_handler() -> bool {
     current(|_| Some(())).is_some()
 }
 
-/// What a call has from the handler that makes it.
+/// The deadline and cancellation that a call inherits from the handler that makes it.
 pub(crate) struct Inherited {
     /// When the caller of the handler stops waiting.
     pub(crate) deadline: Option<Instant>,
@@ -138,22 +139,22 @@ pub(crate) fn inherit(for_replies: bool) -> Option<Inherited> {
 
 /// Marks a handler that waits for a call of its own. Such a handler does not count towards its node's limit of
 /// handlers. Otherwise, handlers that wait for one another's nodes could use up all limits, and wait for ever.
-pub(crate) struct WaitsForOthers(Arc<dyn Handled>);
+pub(crate) struct WaitsForOthers(Arc<dyn CurrentRequest>);
 
 impl WaitsForOthers {
-    fn new(handler: Arc<dyn Handled>) -> Self {
-        handler.calls_begin();
+    fn new(handler: Arc<dyn CurrentRequest>) -> Self {
+        handler.on_nested_call_start();
         Self(handler)
     }
 }
 
 impl Drop for WaitsForOthers {
     fn drop(&mut self) {
-        self.0.calls_end();
+        self.0.on_nested_call_end();
     }
 }
 
-/// Shows the metadata of the request of the current handler, if there is any.
+/// Calls `show` with the metadata of the current handler's request, if there is any.
 #[inline]
 pub(crate) fn with_metadata(show: impl FnOnce(&MetadataMap)) {
     if let Some(metadata) = current(|current| current.metadata()) {
@@ -161,8 +162,8 @@ pub(crate) fn with_metadata(show: impl FnOnce(&MetadataMap)) {
     }
 }
 
-/// The channel of the own node, and the error for the call, if the current handler was called over this channel and
-/// still holds its turn.
+/// Detects a possible deadlock: the current handler was called by its own process, and still holds its turn. If so,
+/// returns the local channel and the error to report.
 #[inline]
 pub(crate) fn own_turn_held() -> Option<(Arc<Channel>, Status)> {
     current(|current| {
@@ -176,7 +177,7 @@ pub(crate) fn own_turn_held() -> Option<(Arc<Channel>, Status)> {
 
 /// A likely cause of a timeout: the calling handler still holds the turn on this channel, or the node has reported that
 /// one of its limits delays requests.
-pub(crate) fn turn_held(channel: &Arc<Channel>) -> Option<Source> {
+pub(crate) fn likely_timeout_cause(channel: &Arc<Channel>) -> Option<Source> {
     current(|current| {
         let own = Arc::ptr_eq(current.channel(), channel) && current.holds_turn();
         own.then(|| Arc::new(TurnHeld { method: current.method() }) as Source)
@@ -184,16 +185,17 @@ pub(crate) fn turn_held(channel: &Arc<Channel>) -> Option<Source> {
     .or_else(|| channel.delayed_because())
 }
 
-/// Makes work that may outlive the current handler. Its calls keep the handler's trace, but do not end with its caller.
+/// Creates a future that may outlive the current handler. Calls in the future keep the handler's trace, but are not
+/// cancelled with the handler's request.
 pub(crate) fn detached<T: 'static>(make: impl FnOnce() -> BoxFuture<'static, T>) -> BoxFuture<'static, T> {
     let Some(request) = current(|current| Some(Arc::new(Detached(current.clone())))) else { return make() };
     let work = within(&request, make);
     Box::pin(scope(request, work))
 }
 
-struct Detached(Arc<dyn Handled>);
+struct Detached(Arc<dyn CurrentRequest>);
 
-impl Handled for Detached {
+impl CurrentRequest for Detached {
     fn method(&self) -> &'static str {
         self.0.method()
     }
@@ -218,12 +220,12 @@ impl Handled for Detached {
         self.0.channel()
     }
 
-    // The handler may return without this work, and then passes its turn on.
+    // Always false: the handler can return and release its turn without waiting for detached work.
     fn holds_turn(&self) -> bool {
         false
     }
 
-    fn calls_begin(&self) {}
+    fn on_nested_call_start(&self) {}
 
-    fn calls_end(&self) {}
+    fn on_nested_call_end(&self) {}
 }

@@ -21,11 +21,11 @@ pub(crate) struct Members {
     nodes: Vec<Node>,
     ids: Vec<NodeId>,
     roster: Arc<Roster>,
-    /// Absent for the nodes of a server, which have connected by themselves.
+    /// The directory of the pool's dialled nodes; `None` if the nodes are clients that have connected to a server.
     directory: Option<Arc<Directory>>,
-    /// What holds for calls that do not say otherwise.
+    /// The default options of calls. Each call can override them.
     call_options: Option<Arc<CallOptions>>,
-    /// The same nodes, for calls with other order keys.
+    /// A cache with a copy of these members for each order key that calls have used.
     ordered: Mutex<BTreeMap<u8, Arc<Self>>>,
 }
 
@@ -41,7 +41,7 @@ impl Members {
         Self { pool, nodes, ids, roster, directory, call_options, ordered: Mutex::default() }
     }
 
-    /// Other nodes of the same pool.
+    /// Creates a set of other nodes that shares this set's pool and directory.
     pub(crate) fn derive(&self, nodes: Vec<Node>, call_options: Option<Arc<CallOptions>>) -> Self {
         Self::new(self.pool.clone(), self.directory.clone(), nodes, call_options)
     }
@@ -72,7 +72,7 @@ impl Members {
         self.call_options.as_ref()
     }
 
-    /// The same nodes, for calls with this order key.
+    /// Returns the same nodes, with handles that use the channels of this order key.
     pub(crate) fn ordered_by(&self, key: u8) -> Arc<Self> {
         let mut ordered = self.ordered.lock();
         let nodes = || self.nodes.iter().map(|node| node.with_order_key(key)).collect();
@@ -90,7 +90,7 @@ impl fmt::Debug for Members {
 /// The nodes of one call, in order.
 #[derive(Clone, Debug, Default)]
 pub(crate) enum Targets {
-    /// What is left of a description that has given its nodes to the call.
+    /// No nodes. This placeholder remains in a description after the started call has taken its targets.
     #[default]
     Nobody,
     One(Node),
@@ -107,7 +107,7 @@ impl Targets {
         }
     }
 
-    /// Shows the ids of the nodes.
+    /// Calls `show` with the ids of the nodes.
     #[inline]
     pub(crate) fn with_ids<T>(&self, show: impl FnOnce(&[NodeId]) -> T) -> T {
         match self {
@@ -117,7 +117,7 @@ impl Targets {
         }
     }
 
-    /// The same nodes, for calls with this order key.
+    /// Returns the same nodes, with handles that use the channels of this order key.
     pub(crate) fn ordered_by(&self, key: u8) -> Self {
         match self {
             Self::Nobody => Self::Nobody,
@@ -151,7 +151,7 @@ impl Targets {
         &self.nodes()[index]
     }
 
-    /// The same targets, for the table of calls.
+    /// Returns the channels of these nodes, in the form that a call's entry stores.
     #[inline]
     pub(crate) fn roster(&self) -> Option<Arc<Roster>> {
         match self {

@@ -19,22 +19,23 @@ use crate::observe::metrics::{describe, of_method};
 use crate::observe::{CallOutcome, type_label};
 use crate::sync::Mutex;
 
-/// What is measured of a configuration and all that are made from it.
+/// The metrics of a configuration and of all configurations derived from it.
 pub(crate) struct Metrics {
     name: SharedString,
     gauges: Arc<Gauges>,
     methods: DashMap<&'static str, Arc<MethodMetrics>>,
-    /// The nodes whose channel is there, by its ordinal: of two with the same labels, the newer has the last word. Held for
-    /// a whole publication, so that nothing is counted twice, and nothing older is published after something newer.
-    nodes: Mutex<BTreeMap<Ordinal, Published>>,
+    /// The metrics of each live node, by ordinal, so that the newer of two nodes with equal labels is published last.
+    /// The lock is held for a whole publication, so that no count is added twice and no stale value overwrites a newer
+    /// one.
+    nodes: Mutex<BTreeMap<Ordinal, NodeMetrics>>,
 }
 
-/// What was published of a node.
-struct Published {
+/// The gauges of one node, and the counter values that were last published for it.
+struct NodeMetrics {
     endpoint: Arc<Endpoint>,
     gauges: Arc<Gauges>,
-    /// The counters, of which only what was added since is published: a recorder goes on with those of an earlier node of
-    /// the same name.
+    /// The counter values that were last published. Only increments are published, because the recorder may continue
+    /// the counters of an earlier node with the same labels.
     counters: [u64; COUNTERS.len()],
 }
 
@@ -49,7 +50,7 @@ const COUNTERS: [&str; 8] = [
     "gorums_node_calls_refused_total",
 ];
 
-/// What is measured of the calls of one method.
+/// The metrics of the calls of one method.
 pub(crate) struct MethodMetrics {
     configuration: SharedString,
     method: &'static str,
@@ -74,7 +75,8 @@ impl Metrics {
         })
     }
 
-    /// Records the latencies of a node, and publishes what is counted of it until its channel is [gone](Self::gone).
+    /// Starts to record the latencies of a node and to publish its counters, until the node is
+    /// [removed](Self::remove_node).
     pub(crate) fn watch(&self, ordinal: Ordinal, node: &Arc<Endpoint>) {
         let gauges = Gauges::of(vec![
             ("configuration", self.name.clone()),
@@ -82,22 +84,22 @@ impl Metrics {
             ("address", node.address.to_string().into()),
         ]);
         node.counters.record_in(|| histogram!("gorums_node_latency_seconds", gauges.labels()));
-        let published = Published { endpoint: node.clone(), gauges, counters: [0; COUNTERS.len()] };
+        let published = NodeMetrics { endpoint: node.clone(), gauges, counters: [0; COUNTERS.len()] };
         self.nodes.lock().insert(ordinal, published);
     }
 
-    /// Publishes what is counted anyway.
+    /// Copies the number of pending calls and the current statistics of each node to the metrics recorder.
     pub(crate) fn publish(&self, pending: &PendingTable) {
         let mut nodes = self.nodes.lock();
         let owed = pending.unanswered_calls_by_channel();
         self.gauges.set("gorums_client_pending_calls", pending.open() as f64);
         for node in nodes.values_mut() {
-            node.publish(node.endpoint.owes(&owed));
+            node.publish(node.endpoint.unanswered_calls(&owed));
         }
     }
 
-    /// A channel is dropped: nothing more is counted of it.
-    pub(crate) fn gone(&self, ordinal: Ordinal) {
+    /// Publishes the final counts of a node whose channel is dropped, and stops tracking the node.
+    pub(crate) fn remove_node(&self, ordinal: Ordinal) {
         let gone = self.nodes.lock().remove(&ordinal);
         if let Some(mut node) = gone {
             node.count(&node.endpoint.stats(0));
@@ -105,7 +107,7 @@ impl Metrics {
     }
 }
 
-impl Published {
+impl NodeMetrics {
     fn publish(&mut self, pending: usize) {
         let stats = self.endpoint.stats(pending);
         self.count(&stats);
@@ -139,7 +141,8 @@ impl Published {
             stats.refused,
         ];
         for ((name, before), now) in COUNTERS.into_iter().zip(&mut self.counters).zip(counted) {
-            // A request that is sent again was not sent after all: that counter may go back for a while.
+            // The count of sent requests falls when requests are requeued after a reconnect, but a published counter
+            // must never fall.
             let added = now.saturating_sub(*before);
             counter!(name, self.gauges.labels()).increment(added);
             *before += added;
@@ -163,7 +166,7 @@ impl MethodMetrics {
         }
     }
 
-    /// A node is asked again.
+    /// Counts one retry of a request.
     pub(crate) fn retried(&self) {
         let counter = self.retries.get_or_init(|| {
             counter!(
@@ -174,7 +177,7 @@ impl MethodMetrics {
         counter.increment(1);
     }
 
-    /// A call has ended after this time.
+    /// Records the outcome and duration of a call that has ended.
     pub(crate) fn ended(&self, outcome: CallOutcome, after: Duration) {
         let counter = self.calls[outcome as usize].get_or_init(|| {
             counter!(

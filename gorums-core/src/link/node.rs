@@ -56,10 +56,10 @@ impl Handle {
     /// dialled, and for servers that do not say it: Go nodes, and those before 0.1.2.
     pub fn identity(&self) -> Option<ServerIdentity> {
         let node = self.node.as_deref().unwrap_or(self);
-        node.owner.as_ref()?.directory.claims.seen(&node.channel)
+        node.channels.as_ref()?.directory.claims.seen(&node.channel)
     }
 
-    /// The channel of the node itself, whatever the order key.
+    /// The node's main channel, even if this handle has another order key.
     pub(crate) fn own_channel(&self) -> &Arc<Channel> {
         self.node.as_ref().map_or(&self.channel, Node::channel)
     }
@@ -70,8 +70,8 @@ impl Handle {
 // Closes the channel when the last handle to the node is gone, unless the channel has another owner.
 pub struct Handle {
     channel: Arc<Channel>,
-    owner: Option<Box<Owner>>,
-    /// The node itself, if this handle has an order key of its own.
+    channels: Option<Box<NodeChannels>>,
+    /// The original handle, if this one was derived from it with an order key or call options.
     node: Option<Node>,
     /// Replaces the options of the pool for calls on this handle.
     call_options: Option<Arc<CallOptions>>,
@@ -81,18 +81,21 @@ impl Node {
     /// A node whose channels close with its last handle.
     pub(crate) fn owned(directory: Arc<Directory>, channel: Arc<Channel>, serve: Option<Serve>) -> Self {
         let serve = serve.map(|serve| (serve, runtime::Handle::current()));
-        let owner = Box::new(Owner { directory, serve, others: Mutex::default() });
-        owner.start(&channel);
-        Self { handle: Arc::new(Handle { channel, owner: Some(owner), node: None, call_options: None }) }
+        let channels = Box::new(NodeChannels { directory, serve, by_order_key: Mutex::default() });
+        channels.start(&channel);
+        Self {
+            handle: Arc::new(Handle { channel, channels: Some(channels), node: None, call_options: None }),
+        }
     }
 
     pub(crate) fn downgrade(&self) -> Weak<Handle> {
         Arc::downgrade(&self.handle)
     }
 
-    /// A node whose channel lives as long as its stream.
+    /// Creates a handle that does not own its channel. The channel closes with its stream, and not with the last
+    /// handle.
     pub(crate) fn borrowed(channel: Arc<Channel>) -> Self {
-        Self { handle: Arc::new(Handle { channel, owner: None, node: None, call_options: None }) }
+        Self { handle: Arc::new(Handle { channel, channels: None, node: None, call_options: None }) }
     }
 
     pub(crate) fn from_handle(handle: Arc<Handle>) -> Self {
@@ -118,9 +121,9 @@ impl Node {
     /// ```
     #[must_use]
     pub fn with_order_key(&self, key: u8) -> Self {
-        let node = self.itself();
-        let channel = match &node.handle.owner {
-            Some(owner) if key != 0 => owner.channel(node.channel(), key),
+        let node = self.base_node();
+        let channel = match &node.handle.channels {
+            Some(channels) if key != 0 => channels.channel(node.channel(), key),
             // If the peer made the connection, there is only one channel.
             _ => node.channel().clone(),
         };
@@ -136,8 +139,8 @@ impl Node {
         Self {
             handle: Arc::new(Handle {
                 channel,
-                owner: None,
-                node: Some(self.itself().clone()),
+                channels: None,
+                node: Some(self.base_node().clone()),
                 call_options,
             }),
         }
@@ -154,13 +157,13 @@ impl Node {
         self.handle.node.as_ref().map(|_| self.channel().key())
     }
 
-    /// The node, whatever the order key of this handle is.
-    fn itself(&self) -> &Self {
+    /// The original handle of the node, which uses the main channel.
+    fn base_node(&self) -> &Self {
         self.handle.node.as_ref().unwrap_or(self)
     }
 
-    /// Why a request that waited for this node was not sent.
-    pub(crate) fn gone(&self) -> NodeError {
+    /// Builds the error for a queued request that was never sent, because the node is closed or unreachable.
+    pub(crate) fn unsent_error(&self) -> NodeError {
         let channel = self.channel();
         let kind = if channel.is_closed() { NodeErrorKind::Closed } else { NodeErrorKind::Unavailable };
         Fault::unsent(kind, channel.down_because()).of(self)
@@ -223,7 +226,7 @@ impl Node {
 
     /// Why the node is [unreachable](NodeState::Unreachable); `None` if it is not.
     pub fn connect_error(&self) -> Option<Arc<dyn std::error::Error + Send + Sync>> {
-        self.itself().channel().down_because()
+        self.base_node().channel().down_because()
     }
 
     /// The counters of the node, as they are at this moment.
@@ -245,10 +248,11 @@ impl NodeError {
     }
 }
 
-type Watched = Option<(watch::Receiver<Connectivity>, Option<NodeState>)>;
+type StateWatch = Option<(watch::Receiver<Connectivity>, Option<NodeState>)>;
 
-/// The next state that differs from the last one, and what to watch after it: nothing once the node is closed.
-async fn next_state(watched: Watched) -> Option<(NodeState, Watched)> {
+/// Waits until the node's state changes. Returns the new state and the watch for the next change, which is `None` once
+/// the node is closed.
+async fn next_state(watched: StateWatch) -> Option<(NodeState, StateWatch)> {
     let (mut connectivity, last) = watched?;
     let differs = |now: &Connectivity| last != Some(now.into());
     let state = NodeState::from(&*connectivity.wait_for(differs).await.ok()?);
@@ -258,7 +262,7 @@ async fn next_state(watched: Watched) -> Option<(NodeState, Watched)> {
 
 impl PartialEq for Node {
     fn eq(&self, other: &Self) -> bool {
-        Arc::ptr_eq(self.itself().channel(), other.itself().channel())
+        Arc::ptr_eq(self.base_node().channel(), other.base_node().channel())
     }
 }
 
@@ -266,7 +270,7 @@ impl Eq for Node {}
 
 impl Hash for Node {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        Arc::as_ptr(self.itself().channel()).hash(state);
+        Arc::as_ptr(self.base_node().channel()).hash(state);
     }
 }
 
@@ -280,9 +284,9 @@ impl fmt::Display for Node {
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        if let Some(owner) = &self.owner {
-            let others = std::mem::take(&mut *owner.others.lock());
-            others.values().chain([&self.channel]).for_each(|channel| channel.close());
+        if let Some(channels) = &self.channels {
+            let by_order_key = std::mem::take(&mut *channels.by_order_key.lock());
+            by_order_key.values().chain([&self.channel]).for_each(|channel| channel.close());
         }
     }
 }
@@ -290,16 +294,17 @@ impl Drop for Handle {
 /// Makes the task that serves a channel.
 pub(crate) type Serve = Arc<dyn Fn(Arc<Channel>) -> BoxFuture<'static, ()> + Send + Sync>;
 
-/// Opens the channels of a node.
-struct Owner {
+/// Opens the channels of a node on demand, and starts their tasks.
+struct NodeChannels {
     directory: Arc<Directory>,
-    /// All tasks of a node run on one runtime, whichever runtime first uses an order key.
+    /// The factory for channel tasks, and the runtime on which all of them run, even if an order key is first used on
+    /// another runtime.
     serve: Option<(Serve, runtime::Handle)>,
     /// The channels for order keys other than 0.
-    others: Mutex<BTreeMap<u8, Arc<Channel>>>,
+    by_order_key: Mutex<BTreeMap<u8, Arc<Channel>>>,
 }
 
-impl Owner {
+impl NodeChannels {
     fn channel(&self, main: &Channel, key: u8) -> Arc<Channel> {
         let open = || {
             let channel = main.sibling(key);
@@ -309,7 +314,7 @@ impl Owner {
             self.start(&channel);
             channel
         };
-        self.others.lock().entry(key).or_insert_with(open).clone()
+        self.by_order_key.lock().entry(key).or_insert_with(open).clone()
     }
 
     fn start(&self, channel: &Arc<Channel>) {

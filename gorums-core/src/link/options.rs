@@ -187,7 +187,7 @@ impl CallOptions {
     pub fn with_defaults(self, defaults: &Self) -> Self {
         Self {
             timeout: self.timeout.or(defaults.timeout),
-            metadata: joined(self.metadata, defaults.metadata.as_deref()),
+            metadata: merge_metadata(self.metadata, defaults.metadata.as_deref()),
             wait_for_ready: self.wait_for_ready.or(defaults.wait_for_ready),
             essential: self.essential.or(defaults.essential),
             overflow: self.overflow.or(defaults.overflow),
@@ -198,8 +198,8 @@ impl CallOptions {
     }
 }
 
-/// The entries of `own`, and those of `others` with other keys.
-fn joined(own: Option<Box<MetadataMap>>, others: Option<&MetadataMap>) -> Option<Box<MetadataMap>> {
+/// Merges two metadata maps. If both have a key, only the values of `own` are kept.
+fn merge_metadata(own: Option<Box<MetadataMap>>, others: Option<&MetadataMap>) -> Option<Box<MetadataMap>> {
     let Some(others) = others else { return own };
     let Some(own) = own else { return Some(Box::new(others.clone())) };
     let mut headers = own.into_headers();

@@ -1,4 +1,5 @@
-//! What lives as long as one stream, and is shared with its handlers: the replies that wait to be written.
+//! The outbox of a stream: the replies and control messages that wait to be written. The driver shares it with the
+//! handlers.
 //!
 //! A handler holds the outbox of the stream on which its request came. So a reply can leave on no other stream (I3).
 
@@ -22,25 +23,25 @@ pub(crate) struct Outbox {
     /// The number of the stream among those of its channel.
     epoch: Epoch,
     state: Mutex<State>,
-    /// The length of the messages in `state`. Read for every request that is started.
+    /// The bytes of messages in `state`. This copy can be read without the lock before each request starts.
     len: AtomicUsize,
     /// Notified when messages were taken out.
     room: Notify,
-    /// The peer wants to be told about requests that are given up.
+    /// Whether the peer understands messages that cancel a request.
     supports_cancel: AtomicBool,
-    /// The peer grants credit for streams of replies, and waits for it.
+    /// Whether the peer uses credit-based flow control for streamed replies.
     supports_credit: AtomicBool,
-    /// An upload can go on over this stream. Written under the lock of the channel's uploads.
+    /// Whether an upload has data ready to send on this stream. Written under the lock of the channel's uploads.
     has_uploads: AtomicBool,
     flows: Flows,
 }
 
 #[derive(Default)]
 struct State {
-    /// Replies and control messages, encoded one behind the other. They pass the requests.
+    /// The encoded replies and control messages, back to back. They are written ahead of queued requests.
     messages: Buffer,
     driver: Option<Waker>,
-    /// The driver was woken while it was at work.
+    /// Set by a wake-up, so that a running driver checks for work again before it sleeps.
     is_due: bool,
     has_ended: bool,
 }
@@ -127,7 +128,7 @@ impl Outbox {
         Some(messages)
     }
 
-    /// Waits until fewer than `bytes` wait, or the stream has ended.
+    /// Waits until the outbox holds fewer than `bytes` bytes, or the stream has ended.
     pub(crate) async fn wait_below(&self, bytes: usize) {
         loop {
             let notified = self.room.notified();
@@ -138,13 +139,14 @@ impl Outbox {
         }
     }
 
-    /// The driver is at work, and calls [`park`](Self::park) before it waits again.
+    /// Notes that the driver is running and needs no wake-up. It calls [`park`](Self::park) before it sleeps again.
     pub(crate) fn unpark(&self) {
         let mut state = self.state.lock();
         (state.driver, state.is_due) = (None, false);
     }
 
-    /// Lets the driver wait, unless it was woken meanwhile, or more than the `seen` bytes wait. Returns whether it may.
+    /// Registers the driver's waker, and returns true if the driver may sleep. Returns false if it was woken meanwhile,
+    /// or the outbox has grown beyond `seen` bytes.
     pub(crate) fn park(&self, waker: &Waker, seen: usize) -> bool {
         let mut state = self.state.lock();
         let may_wait = !mem::take(&mut state.is_due) && state.messages.len() <= seen;
@@ -154,7 +156,7 @@ impl Outbox {
         may_wait
     }
 
-    /// Makes the driver look again.
+    /// Wakes the stream's driver or, if it is running, makes it check for work once more.
     pub(crate) fn wake(&self) {
         let mut state = self.state.lock();
         state.is_due = true;

@@ -23,9 +23,10 @@ use crate::sync::{AtomicU64, CachePadded, Mutex, MutexGuard};
 
 const SLOT_BITS: u32 = 20;
 const MAX_SLOTS: u32 = (1 << SLOT_BITS) - 1;
-/// The slot that no call has: ids of one-way calls, which nobody waits for.
+/// A reserved slot number for the ids of one-way messages that have no entry in the table.
 const NO_SLOT: u64 = MAX_SLOTS as u64;
-/// The number of slots in the first segment. Models use one, so that they have fewer states to explore.
+/// The number of slots in the table's first segment. Loom models use a single slot, so that they have fewer states to
+/// explore.
 const FIRST_SEGMENT: u32 = if cfg!(gorums_model) { 1 } else { 64 };
 /// With more calls in flight than this, only one call in this many is timed. That is enough for an average.
 const LATENCY_SAMPLING_INTERVAL: usize = 8;
@@ -48,9 +49,9 @@ type Segment = Box<[CachePadded<Mutex<Slot>>]>;
 struct Slot {
     generation: u64,
     is_open: bool,
-    /// Its memory is used again by the next call.
+    /// The state of the slot's current call. The next call in this slot reuses its allocations.
     entry: Entry,
-    /// When the call of the last generation started, for the latency of replies that come after its end.
+    /// When the previous call in this slot started. It is kept to measure the latency of that call's late replies.
     last_started: Option<Started>,
     /// Tells which earlier calls in this slot were one-way, so that their late refusals can be counted as missed. Bit 0 is the
     /// previous call, and the highest bit stands for all older ones.
@@ -60,7 +61,7 @@ struct Slot {
 /// An answer that no call has accepted: its call has ended, or was never made.
 #[derive(Debug, Default)]
 pub(crate) struct Late {
-    /// When the node was asked, unless the slot of the call has been used several times since.
+    /// When the request was sent. It is known only if the call was timed, and is the latest to have ended in its slot.
     pub(crate) asked: Option<Instant>,
     /// The answer is the refusal of a one-way message.
     pub(crate) is_one_way: bool,
@@ -78,7 +79,7 @@ impl PendingTable {
     }
 
     #[cfg(feature = "metrics")]
-    pub(crate) fn timing_all(self) -> Self {
+    pub(crate) fn without_latency_sampling(self) -> Self {
         Self { samples_latency: false, ..self }
     }
 
@@ -222,8 +223,8 @@ impl PendingTable {
         }
     }
 
-    /// How many calls each node still owes a reply, by ordinal, if it owes any: in one pass, whose cost does not depend on
-    /// how many nodes there are.
+    /// Counts the calls that wait for an answer on each channel, in one scan of the table. Channels without such calls
+    /// are omitted.
     pub(crate) fn unanswered_calls_by_channel(&self) -> HashMap<Ordinal, usize> {
         let used = self.free.lock().slots_ever_used();
         let mut owed = HashMap::new();
@@ -265,7 +266,7 @@ impl PendingTable {
         }
     }
 
-    /// Changes an entry in any other way.
+    /// Runs `change` on the entry of a call, under its lock. Returns `None` if the call has ended.
     pub(crate) fn with<T>(&self, id: MessageId, change: impl FnOnce(&mut Entry) -> T) -> Option<T> {
         self.lock(id).map(|mut slot| change(&mut slot.entry))
     }
@@ -297,7 +298,7 @@ impl PendingTable {
         (slot.generation == id.sequence() >> SLOT_BITS && slot.is_open).then_some(slot)
     }
 
-    /// The slot that a call has or had, if there is one.
+    /// The slot to which a message id points, even if its call has ended; `None` if this table has no such slot.
     #[inline]
     fn slot_of(&self, id: MessageId) -> Option<&Mutex<Slot>> {
         if id.initiator() != self.initiator {
@@ -317,7 +318,7 @@ impl PendingTable {
         &slots[offset]
     }
 
-    /// Leaves no room for further calls.
+    /// Marks all slots as used, so that tests can see how a full table refuses calls.
     #[cfg(test)]
     pub(crate) fn fill(&self) {
         self.free.lock().fill();
@@ -330,7 +331,7 @@ impl Slot {
         Self { generation: 1, is_open: false, entry: Entry::vacant(), last_started: None, one_way_history: 0 }
     }
 
-    /// The target with this ordinal of the call that is here, if there is one.
+    /// The target of this slot's call that uses the channel `ordinal`; `None` if there is no such call or target.
     #[inline]
     fn target_of(&self, ordinal: Ordinal) -> Option<Target> {
         if self.is_open { self.entry.target_of(ordinal) } else { None }

@@ -17,32 +17,32 @@ use crate::link::options::CallOptions;
 use crate::link::pending::PendingTable;
 use crate::link::queue;
 use crate::link::redial::Backoff;
-use crate::link::spares::Spares;
+use crate::link::spares::SpareBuffers;
 use crate::observe::Propagator;
 use crate::transport::{ClientSecurity, Connector, TransportOptions};
 
-/// What holds for all the nodes of a pool unless a call says otherwise.
+/// The settings that all nodes of a pool share, including the defaults for calls.
 #[derive(Clone)]
 pub(crate) struct PoolOptions {
     /// The deadline of calls that do not give one.
     pub(crate) timeout: Duration,
     pub(crate) queue_limit: usize,
-    /// Calls are refused under overload.
+    /// Whether calls are refused when their nodes are overloaded.
     pub(crate) admission_control: bool,
     pub(crate) backoff: Backoff,
     pub(crate) connect_timeout: Duration,
-    /// How long closing waits for what is queued to be written.
+    /// How long a closed channel may take to write its queued requests.
     pub(crate) drain_timeout: Duration,
     pub(crate) transport: TransportOptions,
-    /// Absent for TCP.
+    /// The user's connector for opening connections; `None` to use TCP.
     pub(crate) connector: Option<Arc<dyn Connector>>,
     pub(crate) security: ClientSecurity,
     pub(crate) access: Arc<Access>,
-    /// Sent with the headers of each stream.
+    /// Extra HTTP headers that are sent when a stream is opened.
     pub(crate) headers: http::HeaderMap,
-    /// What the jitter of the back-off is drawn from; from the operating system if absent.
+    /// A seed that makes the back-off jitter reproducible; `None` for random jitter.
     pub(crate) jitter_seed: Option<u64>,
-    /// What holds for calls that do not say otherwise.
+    /// The default options of calls. Each call can override them.
     pub(crate) call_options: Option<Arc<CallOptions>>,
     pub(crate) propagator: Option<Arc<dyn Propagator>>,
     /// The name under which metrics are published, and how often.
@@ -77,14 +77,15 @@ pub(crate) struct Pool {
     pending: PendingTable,
     options: PoolOptions,
     pub(crate) gates: Gates,
-    ordinals: AtomicU32,
+    next_ordinal: AtomicU32,
     tasks: TaskTracker,
-    /// The number of the runtime on which the [clock] runs, or 0.
+    /// The id of the Tokio runtime on which the pool's [clock] task runs; 0 if the task is not running.
     clock: AtomicU64,
-    /// Open while the clock runs, which gives up what is not used.
-    pub(crate) spares: Spares,
+    /// Reusable buffers for large requests. They are kept only while the clock task runs, because that task frees the
+    /// unused ones.
+    pub(crate) spares: SpareBuffers,
     closing: CancellationToken,
-    /// What is not done yet is given up.
+    /// Cancelled when the pool is aborted: its tasks then stop without writing their queued requests.
     aborting: CancellationToken,
     #[cfg(feature = "metrics")]
     metrics: Option<crate::link::metrics::Metrics>,
@@ -94,7 +95,7 @@ impl Pool {
     pub(crate) fn new(initiator: Initiator, options: PoolOptions) -> Arc<Self> {
         let pending = PendingTable::new(initiator);
         #[cfg(feature = "metrics")]
-        let pending = if options.metrics.is_some() { pending.timing_all() } else { pending };
+        let pending = if options.metrics.is_some() { pending.without_latency_sampling() } else { pending };
         Arc::new(Self {
             pending,
             #[cfg(feature = "metrics")]
@@ -104,10 +105,10 @@ impl Pool {
                 .map(|(name, _)| crate::link::metrics::Metrics::new(name.clone())),
             options,
             gates: Gates::default(),
-            ordinals: AtomicU32::new(0),
+            next_ordinal: AtomicU32::new(0),
             tasks: TaskTracker::new(),
             clock: AtomicU64::new(0),
-            spares: Spares::default(),
+            spares: SpareBuffers::default(),
             closing: CancellationToken::new(),
             aborting: CancellationToken::new(),
         })
@@ -132,21 +133,21 @@ impl Pool {
         &self.options
     }
 
-    /// What is measured, if anything is.
+    /// The metrics of the pool; `None` unless the user has enabled them.
     #[cfg(feature = "metrics")]
     pub(crate) fn metrics(&self) -> Option<&crate::link::metrics::Metrics> {
         self.metrics.as_ref()
     }
 
     pub(crate) fn next_ordinal(&self) -> Ordinal {
-        Ordinal(self.ordinals.fetch_add(1, Relaxed))
+        Ordinal(self.next_ordinal.fetch_add(1, Relaxed))
     }
 
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.tasks.spawn(task);
     }
 
-    /// How many tasks there are.
+    /// How many of the pool's background tasks are running.
     #[cfg(feature = "testing")]
     pub(crate) fn tasks(&self) -> usize {
         self.tasks.len()
@@ -157,8 +158,8 @@ impl Pool {
         &self.closing
     }
 
-    /// Closes every node: what is queued is written if that is possible within the drain timeout, calls in
-    /// flight end as `Closed`, connections are closed, and every task has ended when this returns.
+    /// Closes every node, and waits until all tasks and connections have ended. Queued requests are still written
+    /// within the drain timeout, and calls in flight end as `Closed`.
     pub(crate) async fn close(&self) {
         self.closing.cancel();
         self.tasks.close();
@@ -169,12 +170,12 @@ impl Pool {
         }
     }
 
-    /// Resolves when nothing is to be waited for any more.
+    /// The token that is cancelled when the pool's tasks have to stop at once, without draining.
     pub(crate) fn aborting(&self) -> &CancellationToken {
         &self.aborting
     }
 
-    /// Closes every node at once: what is queued is not written, and calls in flight end as `Closed`.
+    /// Closes every node at once. Queued requests are not written, and calls in flight end as `Closed`.
     pub(crate) async fn abort(&self) {
         self.closing.cancel();
         self.aborting.cancel();
@@ -197,7 +198,7 @@ impl Pool {
 }
 
 impl Drop for Pool {
-    /// Nobody is left to close it, and whoever waits for that, as the task that publishes metrics, would wait on.
+    /// Signals that the pool is closed, so that tasks which wait for this signal, such as the metrics publisher, end.
     fn drop(&mut self) {
         self.closing.cancel();
     }

@@ -29,7 +29,7 @@ use crate::link::ids::Place;
 
 /// The default limit, in bytes, for queued requests that no call holds.
 pub(crate) const DEFAULT_LIMIT: usize = 16 << 20;
-/// Requests that were sent ahead, to be awaited later, may take this many times the limit.
+/// Calls that were started with `send()` and expect replies may fill the queue up to this multiple of its limit.
 const SENT_AHEAD_FACTOR: usize = 16;
 
 #[derive(Debug, Default)]
@@ -53,7 +53,8 @@ pub(crate) enum Push {
     Refused(NodeErrorKind, Option<Source>),
 }
 
-/// The fields that each request changes come first, because threads pass the queue back and forth, and pay for each cache line.
+/// The requests that wait to be written on one channel. The fields that every request changes come first, so that
+/// threads exchange few cache lines.
 #[derive(Debug, Default)]
 #[repr(C)]
 pub(crate) struct Queue {
@@ -61,10 +62,12 @@ pub(crate) struct Queue {
     driver: Option<Waker>,
     /// When the first request entered the empty queue. `None` after a requeue, whose requests are older.
     filled_at: Option<Instant>,
-    /// The driver waits until the peer accepts more data. Another waker tells it, so further requests need not wake it.
+    /// Whether the driver is waiting for window or credit from the peer. New requests do not wake it then, because it
+    /// could not send them.
     waits_for_room: bool,
     admission: Admission,
-    /// The most [weight](Outgoing::weight) of requests that the queue [holds](Holder::Queue).
+    /// The most bytes, by [weight](Outgoing::weight), of requests that the queue [holds](Holder::Queue) without a
+    /// waiting call.
     limit: usize,
     counts: QueueCounts,
     budget: WaitBudget,
@@ -113,7 +116,8 @@ impl Queue {
         self.requests.is_empty()
     }
 
-    /// Whether there is room for a request. There always is if its caller awaits it.
+    /// Whether the queue has room for a request. A request with `Overflow::Wait` always fits, because its waiting call
+    /// holds the memory.
     #[inline]
     fn fits(&self, request: &Outgoing) -> bool {
         if request.overflow == Overflow::Wait {
@@ -209,7 +213,7 @@ impl Queue {
         self.missed += requests.iter().filter(|request| request.is_untracked_one_way()).count() as u64;
     }
 
-    /// Removes a request from `lost`. Returns whether it was there.
+    /// Forgets a failed request whose call has yet to learn of the failure. Returns whether there was such a request.
     fn take_failed_unreported(&mut self, id: MessageId, place: Option<Place>) -> bool {
         let lost = self.lost.iter().position(|lost| *lost == (id, place));
         lost.is_some_and(|index| {
@@ -225,12 +229,13 @@ impl Queue {
         self.budget.update(Event::Other, self.load(), now);
     }
 
-    /// The size of the requests that wait.
+    /// The total size of the queued requests, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.requests.bytes()
     }
 
-    /// Whether a request may have waited for over a hundredth of its time, so that the timeout in its message is too long.
+    /// Whether a request may have spent over 1% of its remaining time in the queue, so that the timeout encoded in its
+    /// message has to be updated.
     pub(crate) fn has_stale_timeouts(&self, now: Instant) -> bool {
         // Skips the division for waits that are far below the resolution of timers.
         if self.filled_at.is_some_and(|since| now <= since + Duration::from_micros(100)) {
@@ -238,7 +243,7 @@ impl Queue {
         }
         let is_stale =
             |deadline: Instant| self.filled_at.is_none_or(|since| now - since > (deadline - now) / 100);
-        self.requests.earliest.is_some_and(is_stale)
+        self.requests.earliest_deadline.is_some_and(is_stale)
     }
 
     /// Takes requests that together have at most `room` bytes, or the first one alone if it is longer. Those whose
@@ -299,7 +304,8 @@ impl Queue {
         self.withdrawn.clear();
     }
 
-    /// Puts requests that were sent back in front of all others, in their order.
+    /// Returns the unanswered requests of a broken stream to the front of the queue, in their original order, so that
+    /// they are resent first.
     pub(crate) fn requeue(&mut self, requests: impl Iterator<Item = Outgoing>) {
         self.finish_sending();
         self.filled_at = None;

@@ -52,27 +52,28 @@ impl Backoff {
 }
 
 /// After a stream that lived this long, the next dial is immediate.
-const SETTLED: Duration = Duration::from_secs(1);
+const STABLE_STREAM_AGE: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(crate) struct Redialling {
     backoff: Backoff,
-    /// Failures in a row.
+    /// How many connection attempts in a row have failed.
     failures: u32,
-    /// Since when there has been no connection, unless there is one or none was asked for.
+    /// When the current outage began; `None` while the node is known to be up, and before the first dial.
     down_since: Option<Instant>,
     up_since: Option<Instant>,
     answered: bool,
-    /// When a stream retired last.
+    /// When a stream to this node was last retired, which means replaced without an error.
     retired_at: Option<Instant>,
 }
 
-/// What to do after a failure.
+/// The decision after a failed dial or a broken stream: when to dial again, and whether requests fail meanwhile.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Redial {
     /// How long to wait before the next dial.
     pub(crate) after: Duration,
-    /// The node has been down for longer than a back-off: fail what waits for it.
+    /// Whether requests should fail instead of waiting for the next dial. Set after repeated failures, or an outage as
+    /// long as the initial back-off.
     pub(crate) fail_fast: bool,
 }
 
@@ -81,50 +82,54 @@ impl Redialling {
         Self { backoff, failures: 0, down_since: None, up_since: None, answered: false, retired_at: None }
     }
 
-    /// A dial begins.
+    /// Records that a connection attempt begins.
     pub(crate) fn dialling(&mut self, now: Instant) {
         self.down_since.get_or_insert(now);
     }
 
-    /// A dial succeeded.
+    /// Records that a connection attempt has succeeded.
     pub(crate) fn connected(&mut self, now: Instant) {
         self.up_since = Some(now);
         self.answered = false;
     }
 
-    /// The peer has answered on the stream, or only a ping. A Go server has nothing else to answer before the first
-    /// request. But a peer that ends stream after stream without a word is dialled less and less often.
+    /// Records that the peer has sent data (`on_stream`) or only answered a ping, as an idle Go server does. A ping
+    /// resets the back-off only for a long-lived stream, so a peer that keeps ending streams silently is dialled less
+    /// and less often.
     pub(crate) fn answered(&mut self, now: Instant, on_stream: bool) {
         self.down_since = None;
-        if on_stream || self.has_settled(now) {
+        if on_stream || self.is_stream_stable(now) {
             self.answered = true;
             self.failures = 0;
         }
     }
 
-    fn has_settled(&self, now: Instant) -> bool {
-        self.up_since.is_some_and(|since| now - since >= SETTLED)
+    fn is_stream_stable(&self, now: Instant) -> bool {
+        self.up_since.is_some_and(|since| now - since >= STABLE_STREAM_AGE)
     }
 
-    /// The peer is known to run: its failures are history.
+    /// Resets the back-off, because the peer is known to be running.
     pub(crate) fn peer_seen(&mut self) {
         self.failures = 0;
         self.down_since = None;
     }
 
-    /// A stream has retired. Gives the pause before the next dial: none, unless streams retire in quick succession.
+    /// Records that a stream has retired without an error. Returns the pause before the next dial, which is zero unless
+    /// streams retire in quick succession.
     pub(crate) fn retired(&mut self, now: Instant, jitter: f64) -> Duration {
         (self.answered, self.failures, self.down_since) = (false, 0, None);
-        let is_frequent = self.retired_at.replace(now).is_some_and(|last| now - last < SETTLED);
+        let is_frequent = self.retired_at.replace(now).is_some_and(|last| now - last < STABLE_STREAM_AGE);
         if is_frequent { self.backoff.wait(1, jitter) } else { Duration::ZERO }
     }
 
-    /// A dial failed or the stream ended. `jitter` is evenly distributed from 0 to 1.
+    /// Records a failed dial or a broken stream, and decides when to dial again. `jitter` is evenly distributed from 0
+    /// to 1.
     pub(crate) fn failed(&mut self, now: Instant, jitter: f64) -> Redial {
         if mem::take(&mut self.answered) {
             self.failures = 0;
             self.down_since = Some(now);
-            let after = if self.has_settled(now) { Duration::ZERO } else { self.backoff.wait(1, jitter) };
+            let after =
+                if self.is_stream_stable(now) { Duration::ZERO } else { self.backoff.wait(1, jitter) };
             return Redial { after, fail_fast: false };
         }
         self.failures = self.failures.saturating_add(1);
@@ -171,7 +176,10 @@ mod tests {
         link.dialling(now);
         link.connected(now);
         link.answered(now, true);
-        assert_eq!(link.failed(now + SETTLED, 1.0), Redial { after: Duration::ZERO, fail_fast: false });
+        assert_eq!(
+            link.failed(now + STABLE_STREAM_AGE, 1.0),
+            Redial { after: Duration::ZERO, fail_fast: false }
+        );
         link.connected(now);
         link.answered(now, true);
         assert_eq!(link.failed(now, 1.0), Redial { after: 100 * MS, fail_fast: false });
@@ -184,12 +192,15 @@ mod tests {
         for (after, fail_fast) in [(100 * MS, false), (200 * MS, true), (400 * MS, true)] {
             link.dialling(now);
             link.connected(now);
-            link.answered(now + SETTLED / 2, false);
-            assert_eq!(link.failed(now + SETTLED / 2, 1.0), Redial { after, fail_fast });
+            link.answered(now + STABLE_STREAM_AGE / 2, false);
+            assert_eq!(link.failed(now + STABLE_STREAM_AGE / 2, 1.0), Redial { after, fail_fast });
         }
         link.connected(now);
-        link.answered(now + SETTLED, false);
-        assert_eq!(link.failed(now + SETTLED, 1.0), Redial { after: Duration::ZERO, fail_fast: false });
+        link.answered(now + STABLE_STREAM_AGE, false);
+        assert_eq!(
+            link.failed(now + STABLE_STREAM_AGE, 1.0),
+            Redial { after: Duration::ZERO, fail_fast: false }
+        );
     }
 
     #[test]
@@ -214,7 +225,7 @@ mod tests {
         for failures in 1..4 {
             link.dialling(now);
             link.connected(now);
-            assert_eq!(link.failed(now + SETTLED, 1.0).after, 100 * MS * (1 << (failures - 1)));
+            assert_eq!(link.failed(now + STABLE_STREAM_AGE, 1.0).after, 100 * MS * (1 << (failures - 1)));
         }
     }
 

@@ -39,9 +39,10 @@ impl Roster {
         self.gates.enter(gates, || self.ordinals(), call)
     }
 
-    /// The overloaded method that the function of the `each` with this name has called on these targets.
-    pub(crate) fn inner_method(&self, gates: &Gates, name: &'static str) -> Option<&'static str> {
-        self.gates.inner_method(gates, name, || self.ordinals())
+    /// Returns the overloaded method that the `each` function called `name` has used. The nodes' reported wait for that
+    /// method decides whether the `each` is admitted.
+    pub(crate) fn overloaded_nested_method(&self, gates: &Gates, name: &'static str) -> Option<&'static str> {
+        self.gates.overloaded_nested_method(gates, name, || self.ordinals())
     }
 
     fn ordinals(&self) -> Vec<u32> {
@@ -56,7 +57,7 @@ impl Roster {
     /// The target that uses the channel with this ordinal.
     #[inline]
     pub(crate) fn target_of(&self, ordinal: Ordinal) -> Option<Target> {
-        // The nodes of most configurations are the first ones of their pool.
+        // Fast path: in most configurations, the ordinal of a node equals its index among the targets.
         if self.targets.get(ordinal.0 as usize).is_some_and(|target| target.ordinal == ordinal) {
             return Some(Target::at(ordinal.0 as usize));
         }

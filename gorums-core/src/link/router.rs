@@ -34,11 +34,11 @@ pub(crate) struct MessageRouter {
     /// Which end of the stream this is.
     own: Initiator,
     max_metadata_size: usize,
-    /// Absent on a stream whose peer may not call back.
+    /// Starts the handlers for the peer's requests; `None` if this end serves no requests.
     dispatcher: Option<Box<dyn Dispatch>>,
-    /// The size of the requests that were dropped, if they are. The peer learns that with the end of the stream. Until then
-    /// they count as waiting, so that it keeps the rest for its next connection.
-    dropped: Option<usize>,
+    /// The bytes of requests that were discarded since this end stopped taking requests; `None` before that. They count
+    /// as waiting, so flow control makes the peer keep further requests for its next connection.
+    dropped_request_bytes: Option<usize>,
     /// Limits the requests that this end sends.
     pub(super) request_credit: RequestCredit,
     /// Limits the requests of the peer, if it has the feature `backlog`.
@@ -61,7 +61,8 @@ pub(crate) struct MessageRouter {
 pub(super) struct GoAway {
     pub(super) is_sent: bool,
     pub(super) is_received: bool,
-    /// Cancelled with `is_received`, which can be read without a lock.
+    /// Cancelled when the peer's `GO_AWAY` arrives. `is_received` mirrors this token, because checking a token takes a
+    /// lock.
     pub(super) received: CancellationToken,
 }
 
@@ -77,7 +78,7 @@ impl MessageRouter {
             channel,
             outbox,
             dispatcher,
-            dropped: None,
+            dropped_request_bytes: None,
             request_credit: RequestCredit::default(),
             request_window: RequestWindow::default(),
             replies: 0,
@@ -101,14 +102,15 @@ impl MessageRouter {
         }
     }
 
-    /// Drops the last report of the peer, because this stream takes no more calls.
+    /// Clears the peer's load report when this stream stops taking calls. A retired stream leaves the report to its
+    /// successor.
     pub(super) fn forget_load(&self) {
         if !self.is_retired {
             self.channel.set_load(LoadReport::default());
         }
     }
 
-    /// Asks the peer to retire the stream. Its requests are handled until it has.
+    /// Asks the peer to retire the stream. The peer's requests are still handled until it does so.
     pub(super) fn send_go_away(&mut self) {
         if !mem::replace(&mut self.go_away.is_sent, true) {
             self.outbox.control(MessageId::new(self.own, 0), wire::GO_AWAY);
@@ -119,7 +121,7 @@ impl MessageRouter {
         self.is_retired
     }
 
-    /// Lets the requests of the next stream follow those that have arrived.
+    /// Allows the next stream to start its requests, once the requests received on this stream have had their turns.
     pub(super) fn hand_over(&mut self) {
         if let Some(dispatcher) = &mut self.dispatcher {
             dispatcher.hand_over();
@@ -158,7 +160,7 @@ impl MessageRouter {
             self.refuse(id, reason, size, now, cx);
         } else if message.method_bytes().starts_with(wire::CONTROL) && self.control(&message) {
             self.note_unused_bytes(size);
-        } else if let (Some(dispatcher), None) = (&mut self.dispatcher, self.dropped) {
+        } else if let (Some(dispatcher), None) = (&mut self.dispatcher, self.dropped_request_bytes) {
             self.request_window.arrived(size);
             dispatcher.receive(&message, now, cx);
         } else {
@@ -168,19 +170,20 @@ impl MessageRouter {
         Ok(())
     }
 
-    /// False if the message is no control message.
+    /// Handles a control message, such as a cancellation or load report. Returns false if the message is not one.
     #[cold]
     pub(crate) fn control(&mut self, message: &Message<'_>) -> bool {
         match message.method() {
             wire::CANCEL => self.cancel(MessageId::from_wire(message.id())),
-            // An end that drops requests must not confirm that it has them all.
-            wire::RETIRE if self.dropped.is_some() => {}
+            // Ignore the peer's retirement while discarding requests, because confirming it would claim that all
+            // requests were accepted.
+            wire::RETIRE if self.dropped_request_bytes.is_some() => {}
             wire::RETIRE => self.peer_retired.cancel(),
             wire::GO_AWAY => {
                 self.go_away.is_received = true;
                 self.go_away.received.cancel();
             }
-            // New calls go to the next stream.
+            // Ignore load reports on a retired stream, because new calls use the next stream.
             wire::LOAD if self.is_retired => {}
             wire::LOAD => self.channel.set_load(LoadReport::read(&message.payload())),
             _ => return self.signal(message),
@@ -188,7 +191,7 @@ impl MessageRouter {
         true
     }
 
-    /// The caller has given a request up.
+    /// Cancels a request that the peer has sent, because its caller no longer waits for it.
     fn cancel(&mut self, id: MessageId) {
         if let Some(flow) = self.outbox.flows().get(id.sequence()) {
             flow.cancel();
@@ -200,8 +203,8 @@ impl MessageRouter {
 
     /// Routes a request, which is handled after those before it.
     pub(crate) fn request(&mut self, request: Request, cx: &mut Context<'_>) {
-        if let Some(dropped) = &mut self.dropped {
-            *dropped += request.size;
+        if let Some(dropped_request_bytes) = &mut self.dropped_request_bytes {
+            *dropped_request_bytes += request.size;
         } else if let Some(dispatcher) = &mut self.dispatcher {
             dispatcher.push(request, cx);
         } else if self.outbox.len() < MAX_REPLY_BYTES {
@@ -213,11 +216,13 @@ impl MessageRouter {
         }
     }
 
-    /// Refuses a message in its turn. Until then, it counts as `size` waiting bytes.
+    /// Queues a refusal, which is sent when the request's turn comes. Until then, the request counts as `size` waiting
+    /// bytes.
     #[cold]
     fn refuse(&mut self, id: MessageId, reason: String, size: usize, now: Instant, cx: &mut Context<'_>) {
         if let Some(flow) = self.outbox.flows().get(id.sequence()) {
-            // An upload must not go on with a gap.
+            // The refused message belongs to a running flow. Fail the flow, so that an upload cannot continue with a
+            // missing chunk.
             flow.fail(Status::data_loss(reason));
             return self.note_unused_bytes(size);
         }
@@ -242,11 +247,12 @@ impl MessageRouter {
         if id.initiator() == self.own {
             let failure = Incoming::Failure(Fault::sent(NodeErrorKind::Decode, Some(Arc::new(error))));
             if self.channel.deliver(id, failure, now) {
-                // A node that streams its replies need not go on.
+                // Cancel the failed request, so that a node which streams its replies stops sending.
                 self.channel.cancel(id);
             }
         } else if Message::method_of_head(head) == Some(signal::DATA.as_bytes()) {
-            // An upload must not go on with a gap. One that has ended already needs no answer.
+            // The skipped message is a chunk, so fail its upload instead of leaving a gap. If the upload has already
+            // ended, ignore the chunk.
             if let Some(flow) = self.outbox.flows().get(id.sequence()) {
                 flow.fail(Status::data_loss(error.to_string()));
             }
@@ -257,7 +263,8 @@ impl MessageRouter {
         Ok(())
     }
 
-    /// Notes that this many bytes have arrived that belong to no request, but maybe share memory with waiting requests.
+    /// Records received bytes that belong to no request. Waiting requests may keep them in memory, by sharing their
+    /// receive buffer.
     pub(crate) fn note_unused_bytes(&mut self, bytes: usize) {
         if let Some(dispatcher) = &mut self.dispatcher {
             dispatcher.note_unused_bytes(bytes);
@@ -267,7 +274,7 @@ impl MessageRouter {
     #[inline(always)]
     fn reply(&self, id: MessageId, message: &Message<'_>, now: Instant) {
         match message.status() {
-            // The answer to a probe.
+            // No call has the sequence number 0, so this status answers a probe of the stream and can be ignored.
             Some(_) if id.sequence() == 0 => false,
             Some(status) => self.channel.deliver(id, Incoming::of(self.with_metadata(&status, message)), now),
             None => self.channel.deliver_reply(id, || Payload::Encoded(message.payload()), now),
@@ -285,12 +292,13 @@ impl MessageRouter {
         status
     }
 
-    /// The peer has told what it understands.
+    /// Enables the protocol features that the peer has announced in its headers.
     pub(crate) fn announced(&mut self, headers: &HeaderMap) {
         self.is_announced = true;
         self.peer_can_retire = announces(headers, wire::FEATURE_RETIRE);
         if mem::take(&mut self.is_retired) {
-            // The peer could not be told before.
+            // The stream was retired before the peer's features were known. Retire it again, so that the peer is now
+            // told.
             self.retire();
         }
         if announces(headers, wire::FEATURE_CREDIT) {
@@ -310,17 +318,18 @@ impl MessageRouter {
         }
     }
 
-    /// Requests that come from now on are dropped.
+    /// Discards all requests that arrive from now on. Replies are still routed.
     pub(crate) fn take_no_more_requests(&mut self) {
-        self.dropped.get_or_insert(0);
+        self.dropped_request_bytes.get_or_insert(0);
     }
 
-    /// Whether the peer may call.
+    /// Whether this end has handlers for requests from the peer.
     pub(crate) fn serves(&self) -> bool {
         self.dispatcher.is_some()
     }
 
-    /// Messages are about to be [routed](Self::route). To be followed by [`start_requests`](Self::start_requests).
+    /// Prepares for a batch of messages to be [routed](Self::route). Call [`start_requests`](Self::start_requests)
+    /// after the batch.
     pub(crate) fn begin(&mut self) {
         self.replies = 0;
         if let Some(dispatcher) = &mut self.dispatcher {
@@ -335,7 +344,7 @@ impl MessageRouter {
         }
     }
 
-    /// Whether it is the turn of a request.
+    /// Whether a waiting request has its turn, so that its handler can start now.
     pub(crate) fn may_start(&self) -> bool {
         self.dispatcher.as_ref().is_some_and(|dispatcher| dispatcher.may_start())
     }
@@ -343,7 +352,7 @@ impl MessageRouter {
     /// The size of the requests that wait for their turn, or were dropped.
     pub(crate) fn waiting_bytes(&self) -> usize {
         let waiting = self.dispatcher.as_ref().map_or(0, |dispatcher| dispatcher.waiting_bytes());
-        waiting + self.dropped.unwrap_or(0)
+        waiting + self.dropped_request_bytes.unwrap_or(0)
     }
 
     /// How many of the `waiting` bytes the peer has sent without credit.
@@ -353,7 +362,8 @@ impl MessageRouter {
         self.request_window.bytes_beyond_credit(waiting, newest)
     }
 
-    /// Returns the credit of the requests that no longer wait. False if there is too little for a message.
+    /// Sends the peer new credit for its requests that no longer wait. Returns false if the credit is too small to be
+    /// worth a message.
     #[inline]
     pub(super) fn grant_requests(&mut self, waiting: usize, link_window: impl FnOnce() -> usize) -> bool {
         let Some(credit) = self.request_window.grant(waiting, link_window) else { return false };
@@ -361,12 +371,13 @@ impl MessageRouter {
         true
     }
 
-    /// Whether further requests should wait elsewhere, if they can.
+    /// Whether so many requests wait for their turn that a caller in this process should keep further ones in its own
+    /// queue.
     pub(crate) fn is_crowded(&self) -> bool {
         self.dispatcher.as_ref().is_some_and(|dispatcher| dispatcher.is_crowded())
     }
 
-    /// No request waits or runs, and nothing waits to be sent.
+    /// Whether the stream has no work left: no request waits or runs, and nothing remains to be sent.
     pub(crate) fn is_idle(&self) -> bool {
         self.dispatcher.as_ref().is_none_or(|dispatcher| dispatcher.is_idle())
             && self.outbox.len() == 0

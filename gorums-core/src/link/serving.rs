@@ -26,14 +26,14 @@ pub(crate) const MAX_REPLY_BYTES: usize = 1 << 20;
 pub(crate) struct Request {
     pub(crate) id: MessageId,
     pub(crate) content: Content,
-    /// Its length on the wire.
+    /// The length of the request on the wire, in bytes.
     pub(crate) size: usize,
     pub(crate) received: Instant,
     pub(crate) deadline: Option<Instant>,
 }
 
 impl Request {
-    /// Keeps a request that cannot start at once.
+    /// Creates an owned request from a received message, so that it can wait for its turn.
     pub(crate) fn of(message: &Message<'_>, received: Instant) -> Self {
         let content = Content::Received(message.to_bytes());
         let deadline = message.deadline(received);
@@ -45,12 +45,12 @@ impl Request {
 pub(crate) enum Content {
     /// A valid [`Message`].
     Received(Bytes),
-    /// From a caller in this process.
+    /// An unencoded request from a caller in this process.
     Local(Box<LocalRequest>),
-    /// One that this end does not take. It is refused in its turn: so a client that does not read the answers is soon no
-    /// longer read from.
+    /// A request that will be refused with this status. The refusal waits for its turn, so that backpressure also stops
+    /// a client that does not read its answers.
     Refused(Box<Status>),
-    /// Cancelled or expired before its turn.
+    /// The placeholder of a request that was cancelled or has expired before its turn.
     Cancelled,
 }
 
@@ -63,7 +63,7 @@ impl Content {
         }
     }
 
-    /// What the caller is told if there is no handler for it.
+    /// The error status for a request that no handler will serve.
     pub(crate) fn refusal(&self) -> Status {
         match self {
             Self::Refused(status) => Status::clone(status),
@@ -78,23 +78,25 @@ pub(crate) trait Dispatch: Send {
     /// are passed on without a wake-up.
     fn begin(&mut self);
 
-    /// Takes a request, and starts it if it is its turn. A handler that finishes at once does so here.
+    /// Accepts a request, and starts its handler if the request has the turn. A handler that never waits finishes
+    /// within this call.
     fn push(&mut self, request: Request, cx: &mut Context<'_>);
 
-    /// The same, for a request that is still a part of the received data.
+    /// Like [`push`](Self::push), for a request that still borrows from the receive buffer.
     fn receive(&mut self, message: &Message<'_>, now: Instant, cx: &mut Context<'_>);
 
-    /// The caller has given a request up.
+    /// Cancels a request that the peer has sent, because its caller no longer waits for it.
     fn cancel(&mut self, id: MessageId);
 
-    /// Notes that this many bytes have arrived that belong to no request.
+    /// Records received bytes that belong to no request. Waiting requests may keep them in memory, by sharing their
+    /// receive buffer.
     fn note_unused_bytes(&mut self, bytes: usize);
 
     /// Starts the requests whose turn it is, and drops those that have expired. A handler that finishes at once does so
     /// here; another one goes on in a task of its own.
     fn start(&mut self, cx: &mut Context<'_>);
 
-    /// Whether a request waits and it is its turn.
+    /// Whether a waiting request has its turn, so that its handler can start now.
     fn may_start(&self) -> bool;
 
     /// The size of the requests that wait.
@@ -103,19 +105,20 @@ pub(crate) trait Dispatch: Send {
     /// The size of the newest request that waits.
     fn newest_waiting_bytes(&self) -> usize;
 
-    /// Whether further requests should wait elsewhere, if they can.
+    /// Whether so many requests wait for their turn that a caller in this process should keep further ones in its own
+    /// queue.
     fn is_crowded(&self) -> bool;
 
-    /// No request waits or runs.
+    /// Whether no request is waiting for its turn and no handler is running.
     fn is_idle(&self) -> bool;
 
-    /// The caller has told which extensions of the wire format it understands.
+    /// Enables the protocol features that the peer has announced in its headers.
     fn announced(&self, headers: &HeaderMap);
 
-    /// The next stream may start its requests once those that have arrived here have had their turns.
+    /// Allows the next stream to start its requests, once the requests received on this stream have had their turns.
     fn hand_over(&mut self);
 
-    /// The stream has ended.
+    /// Tells the dispatcher that its stream has ended.
     fn close(&self);
 
     /// Starts the requests that still wait after the stream has ended, in turn: the one-way requests, and those before
@@ -126,19 +129,20 @@ pub(crate) trait Dispatch: Send {
 
 /// What a process offers to the nodes that it dials, so that they can call it back.
 pub(crate) trait Callbacks: Send + Sync {
-    /// What the process says of itself.
+    /// The value of the node id header, with which this process identifies itself to the nodes that it dials.
     fn claim(&self) -> HeaderValue;
 
-    /// What handles the calls back that come over a channel.
+    /// Creates the state for handling the calls that a node makes back to this process over `channel`.
     fn handling(&self, channel: Arc<Channel>) -> Arc<dyn Handling>;
 
-    /// No call back will come any more.
-    fn end(&self);
+    /// Withdraws the services that nodes could call back. Called once the pool has closed.
+    fn on_no_more_callbacks(&self);
 }
 
 /// Handles the requests that come over a dialled or local channel, in order across its streams.
 pub(crate) trait Handling: Send + Sync {
-    /// What starts the handlers of a new stream, once those of the last one have had their turns.
+    /// Creates the dispatcher for a new stream. It starts handlers only after the requests of the previous stream have
+    /// had their turns.
     fn dispatcher(
         &self,
         outbox: Arc<Outbox>,
@@ -146,9 +150,10 @@ pub(crate) trait Handling: Send + Sync {
         permit: Option<Arc<Permit>>,
     ) -> Box<dyn Dispatch>;
 
-    /// A stream has ended: what it has left to start is started.
+    /// Takes over the dispatcher of a stream that has ended, and lets it [finish](Dispatch::finish) its waiting
+    /// requests.
     fn detach(&self, dispatcher: Box<dyn Dispatch>);
 
-    /// Waits for what still runs, up to the drain timeout, and then drops it.
+    /// Waits for the running handlers up to the drain timeout, and then drops those that remain.
     fn end(&self) -> BoxFuture<'_, ()>;
 }

@@ -1,4 +1,4 @@
-//! The memory of large requests, which later ones use again.
+//! Reuses the buffers of large requests for later requests.
 //!
 //! Callers move between threads, and glibc has a heap for each thread. If each request were allocated anew, every heap
 //! would grow to hold all requests that are in flight.
@@ -7,29 +7,29 @@ use bytes::{Bytes, BytesMut};
 
 use crate::sync::Mutex;
 
-/// Further requests in flight get memory that is not kept.
+/// The most buffers that are kept for reuse. Further buffers are freed with their requests.
 const MAX_SPARES: usize = 32;
 
-/// Keeps nothing before it is [opened](Self::open).
+/// A cache of reusable buffers for large requests. It keeps none until it is [enabled](Self::enable).
 #[derive(Default)]
-pub(crate) struct Spares(Mutex<Option<Vec<Spare>>>);
+pub(crate) struct SpareBuffers(Mutex<Option<Vec<Spare>>>);
 
 struct Spare {
-    /// The part of the memory that is behind the request.
+    /// The unused tail of a request's buffer. Through it, the whole buffer is reclaimed once the request is dropped.
     rest: BytesMut,
     capacity: usize,
     is_recent: bool,
 }
 
 impl Spare {
-    /// Makes `rest` all of the memory. False while the request uses it.
+    /// Tries to reclaim the whole buffer for reuse. Returns false while a request still uses it.
     fn reclaim(&mut self) -> bool {
         self.rest.try_reclaim(self.capacity)
     }
 }
 
-impl Spares {
-    /// The message that `encode` writes, which has about `len` bytes.
+impl SpareBuffers {
+    /// Lets `encode` write a message of about `len` bytes, into a reused buffer if one fits. Returns the message.
     pub(crate) fn encode(&self, len: usize, encode: impl FnOnce(&mut BytesMut)) -> Bytes {
         let mut memory = self.take(len).unwrap_or_else(|| BytesMut::with_capacity(len));
         encode(&mut memory);
@@ -40,33 +40,35 @@ impl Spares {
         message
     }
 
-    /// The free one that was used last, so that those go unused that are not needed.
+    /// Takes a free buffer that fits `len` bytes. It prefers the most recently used one, so that surplus buffers stay
+    /// unused and are evicted.
     fn take(&self, len: usize) -> Option<BytesMut> {
         let mut spares = self.0.lock();
         let spares = spares.as_mut()?;
-        // A request weighs its length in a queue, so it must not keep much more.
+        // Queue limits count the length of a request and not its capacity, so reject buffers that are much larger.
         let fits = |spare: &mut Spare| (len..=len + len / 8).contains(&spare.capacity) && spare.reclaim();
         if let Some(index) = spares.iter_mut().rposition(fits) {
             return Some(spares.remove(index).rest);
         }
-        // So there is never more memory than requests have needed at once.
+        // No buffer fits. Free the idle ones, so that the cache never holds more memory than requests have needed at
+        // once.
         spares.retain_mut(|spare| !spare.reclaim());
         None
     }
 
-    pub(crate) fn open(&self) {
+    pub(crate) fn enable(&self) {
         self.0.lock().get_or_insert_default();
     }
 
-    /// Gives up those that no request has taken since this was last called. Returns how many are left.
-    pub(crate) fn age(&self) -> usize {
+    /// Evicts the buffers that no request has taken since the last eviction. Returns how many buffers are left.
+    pub(crate) fn evict_unused(&self) -> usize {
         self.0.lock().as_mut().map_or(0, |spares| {
             spares.retain_mut(|spare| std::mem::take(&mut spare.is_recent));
             spares.len()
         })
     }
 
-    pub(crate) fn close(&self) {
+    pub(crate) fn disable(&self) {
         *self.0.lock() = None;
     }
 }
@@ -75,19 +77,19 @@ impl Spares {
 mod tests {
     use super::*;
 
-    fn opened() -> Spares {
-        let spares = Spares::default();
-        spares.open();
+    fn opened() -> SpareBuffers {
+        let spares = SpareBuffers::default();
+        spares.enable();
         spares
     }
 
-    fn request(spares: &Spares, byte: u8, len: usize) -> Bytes {
+    fn request(spares: &SpareBuffers, byte: u8, len: usize) -> Bytes {
         let message = spares.encode(len, |memory| memory.resize(memory.len() + len, byte));
         assert_eq!(message, vec![byte; len]);
         message
     }
 
-    fn kept(spares: &Spares) -> Vec<usize> {
+    fn kept(spares: &SpareBuffers) -> Vec<usize> {
         spares.0.lock().iter().flatten().map(|spare| spare.capacity).collect()
     }
 
@@ -121,7 +123,7 @@ mod tests {
         drop([1, 2, 3].map(|byte| request(&spares, byte, 1_000)));
         for left in [3, 1, 1] {
             (0..5).for_each(|_| drop(request(&spares, 4, 1_000)));
-            assert_eq!((spares.age(), kept(&spares).len()), (left, left));
+            assert_eq!((spares.evict_unused(), kept(&spares).len()), (left, left));
         }
     }
 }

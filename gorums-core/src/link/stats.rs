@@ -74,12 +74,12 @@ pub(crate) struct Counters {
     refused: AtomicU64,
     /// The waits that the node reports, by order key.
     waits: Mutex<BTreeMap<u8, Duration>>,
-    window: AtomicU64,
+    granted_window_bytes: AtomicU64,
     /// The shortest ping of the connection, in nanoseconds.
     round_trip: AtomicU64,
-    /// Nanoseconds, or 0 before the first reply.
+    /// The moving average of the reply latency in nanoseconds, or 0 before the first reply.
     latency: AtomicU64,
-    /// Nanoseconds, or 0 before the first answer.
+    /// The round-trip time of the last ping in nanoseconds, or 0 before the first answer.
     ping: AtomicU64,
     last_error: Mutex<Option<(NodeErrorKind, Instant)>>,
     /// Whether `last_error` may be recent; changed under its lock. Each call reads this while another node lags.
@@ -88,7 +88,8 @@ pub(crate) struct Counters {
     histogram: OnceLock<metrics::Histogram>,
 }
 
-/// A counter that threads increment in different cache lines, because each call does so while the node lags.
+/// A counter that is spread over several cache lines, to avoid contention: while a node lags, every call increments its
+/// count of missed requests.
 #[derive(Default)]
 struct StripedCounter(OnceLock<Box<[CachePadded<AtomicU64>; 8]>>);
 
@@ -105,7 +106,8 @@ impl StripedCounter {
     }
 }
 
-/// Each reply moves the average by this part of the difference, as TCP's smoothed round-trip time (RFC 6298).
+/// Each reply moves the average latency by its difference divided by this number, as in TCP's smoothed round-trip time
+/// (RFC 6298).
 const SMOOTHING: u64 = 8;
 /// For this long after a node has failed, calls do not count on it when they decide whether to skip a lagging node.
 const DISTRUST_AFTER_FAILURE: Duration = Duration::from_secs(10);
@@ -138,10 +140,10 @@ impl Counters {
     }
 
     pub(crate) fn set_window(&self, bytes: usize) {
-        self.window.store(bytes as u64, Relaxed);
+        self.granted_window_bytes.store(bytes as u64, Relaxed);
     }
 
-    /// How far away the node is; zero if that is not known.
+    /// The shortest ping time of the current connection, capped at 1 s; zero if it is not known.
     pub(crate) fn round_trip(&self) -> Duration {
         duration(&self.round_trip).unwrap_or_default().min(Duration::from_secs(1))
     }
@@ -151,7 +153,7 @@ impl Counters {
         self.connections.fetch_add(1, Relaxed);
     }
 
-    /// If two replies are counted at once, one of them may be lost, which does no harm to an average.
+    /// Records the latency of a reply. Of two concurrent updates, one may be lost, which does no harm to an average.
     #[inline]
     pub(crate) fn replied_after(&self, latency: Duration) {
         #[cfg(feature = "metrics")]
@@ -171,20 +173,20 @@ impl Counters {
         self.latency.store(average, Relaxed);
     }
 
-    /// A reply has not come within this time.
+    /// Records that a request is still unanswered after `time`. This can only raise the average latency.
     pub(crate) fn took_at_least(&self, time: Duration) {
         if self.latency().is_none_or(|average| average < time) {
             self.average(time);
         }
     }
 
-    /// From now on latencies are recorded here too.
+    /// Sets a metrics histogram that also receives all further latencies.
     #[cfg(feature = "metrics")]
     pub(crate) fn record_in(&self, histogram: impl FnOnce() -> metrics::Histogram) {
         self.histogram.get_or_init(histogram);
     }
 
-    /// A ping was answered after this time.
+    /// Records the round-trip time of a ping.
     pub(crate) fn pinged(&self, time: Duration) {
         let nanos = u64::try_from(time.as_nanos()).unwrap_or(u64::MAX).max(1);
         self.ping.store(nanos, Relaxed);
@@ -229,7 +231,7 @@ impl Counters {
             ping: duration(&self.ping),
             refused: self.refused.load(Relaxed),
             wait: self.waits.lock().values().max().copied().unwrap_or_default(),
-            window: Some(self.window.load(Relaxed)).filter(|window| *window > 0),
+            window: Some(self.granted_window_bytes.load(Relaxed)).filter(|window| *window > 0),
         }
     }
 }

@@ -13,7 +13,7 @@ use tokio_util::task::TaskTracker;
 use tonic::Status;
 
 use crate::id::{AsNodeId, NodeId};
-use crate::link::handling::Handled;
+use crate::link::handling::CurrentRequest;
 use crate::membership::decree::{Accepted, Acceptor, Vote};
 use crate::membership::format;
 use crate::membership::gate::{Caller, Gate, Running};

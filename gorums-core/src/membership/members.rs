@@ -283,7 +283,7 @@ impl Members {
                     break 'rounds;
                 }
             }
-            if !errors.iter().any(|error| retry.follows(error, round)) {
+            if !errors.iter().any(|error| retry.wants_retry(error, round)) {
                 break;
             }
             sleep(retry.wait(round, 0.5).min(left())).await;

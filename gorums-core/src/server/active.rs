@@ -12,7 +12,7 @@ use tonic::metadata::MetadataMap;
 
 use crate::id::MessageId;
 use crate::link::channel::Channel;
-use crate::link::handling::Handled;
+use crate::link::handling::CurrentRequest;
 use crate::method::CallType;
 use crate::server::session::Session;
 use crate::wire::Message;
@@ -108,7 +108,7 @@ impl Active {
     }
 }
 
-impl Handled for Active {
+impl CurrentRequest for Active {
     fn method(&self) -> &'static str {
         self.facts.method
     }
@@ -138,13 +138,13 @@ impl Handled for Active {
         self.session.cancellation(self.facts.id, self.facts.turn)
     }
 
-    fn calls_begin(&self) {
+    fn on_nested_call_start(&self) {
         if self.calls.fetch_add(1, Relaxed) == 0 {
             self.session.handler_waits();
         }
     }
 
-    fn calls_end(&self) {
+    fn on_nested_call_end(&self) {
         if self.calls.fetch_sub(1, Relaxed) == 1 {
             self.session.handler_goes_on();
         }

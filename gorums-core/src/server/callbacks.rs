@@ -90,7 +90,7 @@ impl Callbacks for Offered {
     }
 
     /// The services of a system end with the system.
-    fn end(&self) {
+    fn on_no_more_callbacks(&self) {
         if self.registry.is_none() {
             self.services.withdraw();
         }
@@ -139,7 +139,7 @@ impl Handling for Requests {
                 tokio::select! {
                     biased;
                     () = self.tasks.tracker.wait() => {}
-                    () = sleep_until(self.channel.drained_by().unwrap_or_else(Instant::now)) => {}
+                    () = sleep_until(self.channel.drain_deadline().unwrap_or_else(Instant::now)) => {}
                     () = self.channel.pool().aborting().cancelled() => {}
                 }
             }

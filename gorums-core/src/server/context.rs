@@ -12,7 +12,7 @@ use tonic::metadata::MetadataMap;
 use crate::configuration::Configuration;
 use crate::id::NodeId;
 use crate::link::access::PeerId;
-use crate::link::handling::Handled;
+use crate::link::handling::CurrentRequest;
 use crate::link::node::Node;
 use crate::server::active::Active;
 use crate::server::registry::Registry;

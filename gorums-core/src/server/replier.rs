@@ -12,7 +12,7 @@ use crate::codec::payload::Payload;
 use crate::codec::{Format, MessageError};
 use crate::id::MessageId;
 use crate::link::entry::Incoming;
-use crate::link::handling::Handled;
+use crate::link::handling::CurrentRequest;
 use crate::link::serving::MAX_REPLY_BYTES;
 use crate::server::active::Active;
 use crate::server::flow::FlowHandle;

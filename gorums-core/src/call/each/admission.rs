@@ -12,26 +12,27 @@ use crate::link::channel::quorum_wait;
 use crate::link::members::Members;
 use crate::quorum::tally::Quorum;
 
-/// The part of an `each` on a configuration in admission control.
+/// The admission control state of one `each` call on a configuration.
 pub(crate) struct Admission {
     members: Arc<Members>,
-    /// The name of the function's type, which stands in for a method.
+    /// The type name of the user's function. Admission control uses it in place of a method name.
     name: &'static str,
     pub(super) is_essential: bool,
-    /// The decision and the deadline, until the call is decided.
+    /// The admission ticket and the deadline of the call. Taken when the call succeeds or fails.
     ticket: Option<(Ticket, Instant)>,
-    /// Tells the gate which overloaded method the function calls. Set once the call is admitted.
-    recorder: Option<Arc<dyn Fn(&'static str) + Send + Sync>>,
+    /// Tells admission control which overloaded method the user's function calls. Set once the call is admitted.
+    nested_method_recorder: Option<Arc<dyn Fn(&'static str) + Send + Sync>>,
 }
 
 impl Admission {
     pub(crate) fn new(members: Arc<Members>, name: &'static str) -> Self {
         let is_essential = members.call_options().and_then(|options| options.essential).unwrap_or(false);
-        Self { members, name, is_essential, ticket: None, recorder: None }
+        Self { members, name, is_essential, ticket: None, nested_method_recorder: None }
     }
 
-    /// Decides on a call that starts `now`. If it is refused, returns how long it waits for its error.
-    pub(super) fn refuses(
+    /// Admits or refuses a call that starts `now`. Returns the delay before the error if the call is refused, and
+    /// otherwise `None`.
+    pub(super) fn refusal_delay(
         &mut self,
         quorum: Option<Quorum>,
         now: Instant,
@@ -39,12 +40,13 @@ impl Admission {
     ) -> Option<Duration> {
         let (pool, nodes, roster) = (self.members.pool(), self.members.nodes(), self.members.roster());
         let Some(deadline) = deadline.filter(|_| pool.options().admission_control) else {
-            self.recorder = Some(Arc::new(|_| {}));
+            self.nested_method_recorder = Some(Arc::new(|_| {}));
             return None;
         };
         let needed = quorum.map_or(1, |quorum| quorum.needed(nodes.len()));
         let channels = nodes.iter().map(|node| &**node.channel());
-        let reported_wait = quorum_wait(channels, roster.inner_method(&pool.gates, self.name), needed);
+        let reported_wait =
+            quorum_wait(channels, roster.overloaded_nested_method(&pool.gates, self.name), needed);
         let (method, is_essential) = (self.name, self.is_essential);
         let call = Candidate { method, now, deadline, reported_wait, is_essential };
         let ticket = roster.admit(&pool.gates, &call);
@@ -54,7 +56,7 @@ impl Admission {
             }
             return Some(Ticket::error_delay(deadline - now));
         }
-        self.recorder = Some(Arc::new(ticket.inner_method_recorder()));
+        self.nested_method_recorder = Some(Arc::new(ticket.nested_method_recorder()));
         self.ticket = Some((ticket, deadline));
         None
     }
@@ -64,13 +66,14 @@ impl Admission {
         &self,
         start: impl FnOnce() -> BoxFuture<'static, T>,
     ) -> BoxFuture<'static, T> {
-        let Some(recorder) = self.recorder.clone() else { return start() };
-        let record = move |method| recorder(method);
+        let Some(nested_method_recorder) = self.nested_method_recorder.clone() else { return start() };
+        let record = move |method| nested_method_recorder(method);
         let running = essential::within(&record, start);
         Box::pin(essential::scope(record, running))
     }
 
-    /// Takes a retry for the node with this index from the budget.
+    /// Returns whether admission control allows a retry at this node. Under overload, the retry is charged to the retry
+    /// budget.
     pub(super) fn take_retry(&self, target: usize) -> bool {
         let reports_wait = self.members.nodes()[target].channel().reports_wait();
         self.ticket.as_ref().is_none_or(|(ticket, _)| ticket.take_retry(reports_wait))

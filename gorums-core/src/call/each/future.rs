@@ -26,10 +26,10 @@ use crate::quorum::{FirstReply, QuorumRule, Verdict};
 /// Dropping it before the rule has decided drops the functions of all nodes.
 #[must_use = "futures do nothing unless awaited"]
 pub struct EachFuture<'a, T: 'static, R = FirstReply<T>> {
-    /// Taken when there is a result.
+    /// The running functions and the quorum rule; `None` once the future has resolved.
     call: Option<(Run<'a, T>, R)>,
     decision: Decision,
-    /// The caller drives the stragglers, so they need no room.
+    /// Whether the caller polls the stragglers itself. If so, the call does not wait for room in the nodes' backlogs.
     keeps_stragglers: bool,
 }
 

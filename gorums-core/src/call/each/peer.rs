@@ -49,7 +49,8 @@ impl Peer {
         }
     }
 
-    /// Records the result of a function for a client. The calls to a node record theirs.
+    /// Updates the latency or last error of a user's own client. Does nothing for a `Node`, whose calls update its
+    /// counters themselves.
     pub(super) fn record_result(&self, fault: Option<&Fault>, took: Duration) {
         match (self, fault) {
             (Self::Node(_), _) => {}

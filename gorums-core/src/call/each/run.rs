@@ -51,7 +51,7 @@ pub(crate) struct Run<'a, T: 'static> {
     expiry: Expiry,
     /// The timer of the next check while the call waits for room for its stragglers.
     next_check: Option<Pin<Box<Sleep>>>,
-    /// Failures to yield before anything else.
+    /// Node errors that the caller has not seen yet. They are yielded before any other result.
     pub(super) unreported: VecDeque<NodeError>,
     successes: usize,
     failures: usize,
@@ -76,7 +76,7 @@ enum State {
     Unasked,
     /// An attempt has been running since this time.
     Running(Instant),
-    /// Waits for its next attempt, after this failure.
+    /// The last attempt failed with this error, and the retry is not due yet.
     Paused(NodeError),
     Succeeded,
     Failed,
@@ -136,14 +136,14 @@ impl<'a, T> Run<'a, T> {
             Expiry::new(self.options.timeout.and_then(|timeout| self.started.checked_add(timeout)), true);
         let (now, deadline) = (self.started, self.deadline());
         if let Some(pause) =
-            self.admission.as_mut().and_then(|admission| admission.refuses(quorum, now, deadline))
+            self.admission.as_mut().and_then(|admission| admission.refusal_delay(quorum, now, deadline))
         {
             self.refusal = Some(Box::pin(sleep(pause)));
             return;
         }
         let left = deadline.map(|deadline| deadline - now);
         let Some(stage) = self.options.stage else {
-            return (0..self.nodes.len()).for_each(|target| self.ask(target));
+            return (0..self.nodes.len()).for_each(|target| self.start_attempt(target));
         };
         let ranks: Vec<_> = self.nodes.iter().map(|target| target.peer.rank()).collect();
         let (selection, delay) = stage.select(&self.ids, &ranks, |_| true, (quorum, rule));
@@ -163,7 +163,7 @@ impl<'a, T> Run<'a, T> {
     }
 
     /// Begins an attempt for a node.
-    fn ask(&mut self, target: usize) {
+    fn start_attempt(&mut self, target: usize) {
         let (now, NodeRun { peer, state, attempts, .. }) = (Instant::now(), &mut self.nodes[target]);
         (*state, *attempts) = (State::Running(now), attempts.saturating_add(1));
         let limit = self.options.retry.and_then(|retry| retry.attempt_deadline(now));
@@ -174,7 +174,7 @@ impl<'a, T> Run<'a, T> {
         };
         let peer = peer.clone();
         let running = Box::pin(async move {
-            let result = until(limit, running).await;
+            let result = run_until_deadline(limit, running).await;
             peer.record_result(result.as_ref().err(), now.elapsed());
             result
         });
@@ -182,19 +182,23 @@ impl<'a, T> Run<'a, T> {
     }
 
     /// Begins the retries and stages that are due.
-    fn ask_due(&mut self, cx: &mut Context<'_>) {
+    fn start_due_attempts(&mut self, cx: &mut Context<'_>) {
         while let Poll::Ready(Some(target)) = self.pauses.poll_next_unpin(cx) {
-            self.ask(target);
+            self.start_attempt(target);
         }
         let Some((mut selection, mut delay)) = self.stages.take() else { return };
         if delay.poll_unpin(cx).is_ready() {
             selection.widen(usize::MAX);
         }
-        selection.take_due((self.successes, self.failures)).iter().for_each(|target| self.ask(*target));
+        selection
+            .take_due((self.successes, self.failures))
+            .iter()
+            .for_each(|target| self.start_attempt(*target));
         self.stages = (selection.unasked() > 0).then_some((selection, delay));
     }
 
-    /// The last result of the next node; `None` when every node has one.
+    /// Polls for the next node whose result is final, after any retries. Returns `None` when all nodes have been
+    /// reported.
     pub(crate) fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<NodeReply<T>>> {
         loop {
             if let Some(error) = self.unreported.pop_front() {
@@ -204,10 +208,10 @@ impl<'a, T> Run<'a, T> {
                 return Poll::Ready(None);
             }
             if self.deadline().is_none_or(|deadline| Instant::now() < deadline) {
-                self.ask_due(cx);
+                self.start_due_attempts(cx);
             }
             if let Poll::Ready(Some((target, result))) = self.attempts.poll_next_unpin(cx) {
-                if let Some(result) = self.settle(target, result) {
+                if let Some(result) = self.record_attempt_result(target, result) {
                     return Poll::Ready(Some(NodeReply { node: self.ids[target], result }));
                 }
             } else if let Some(pause) = &mut self.refusal {
@@ -220,15 +224,19 @@ impl<'a, T> Run<'a, T> {
         }
     }
 
-    /// Takes the result of an attempt. `None` if another follows.
-    fn settle(&mut self, target: usize, result: Result<T, Fault>) -> Option<Result<T, NodeError>> {
+    /// Records the result of an attempt. Returns the node's final result, or `None` if a retry was scheduled.
+    fn record_attempt_result(
+        &mut self,
+        target: usize,
+        result: Result<T, Fault>,
+    ) -> Option<Result<T, NodeError>> {
         let NodeRun { peer, state, attempts, permit } = &mut self.nodes[target];
         let result = result.map_err(|fault| peer.error(fault));
         permit.take().into_iter().for_each(|permit| permit.finish(result.is_ok()));
         match (&result, self.options.retry) {
             (Ok(_), _) => (*state, self.successes) = (State::Succeeded, self.successes + 1),
             (Err(error), Some(retry))
-                if retry.follows(error, *attempts)
+                if retry.wants_retry(error, *attempts)
                     && self.admission.as_ref().is_none_or(|admission| admission.take_retry(target)) =>
             {
                 *state = State::Paused(error.clone());
@@ -257,7 +265,8 @@ impl<'a, T> Run<'a, T> {
                 State::Paused(error) => error.clone(),
                 State::Running(since) => {
                     if self.options.stage.is_some() {
-                        // Without this, a node that hangs would stay in the first stage.
+                        // Raise the node's latency estimate, or later calls would keep choosing a hung node for their
+                        // first stage.
                         peer.counters().took_at_least(since.elapsed());
                     }
                     peer.error(Fault::sent(kind.clone(), None))
@@ -313,7 +322,7 @@ impl<T> Results<T> for Run<'_, T> {
 
     fn replace_failed(&mut self, failed: &[NodeError], rule: WouldDecide<'_>) {
         if let Some((selection, _)) = &mut self.stages {
-            selection.fit(&self.ids, failed, rule);
+            selection.select_minimal_quorum(&self.ids, failed, rule);
         }
     }
 
@@ -345,7 +354,7 @@ impl<T> Drop for Run<'_, T> {
                 peer.record_missed("it has no room for more stragglers");
                 continue;
             };
-            let (peer, running) = (peer.clone(), until(deadline, running));
+            let (peer, running) = (peer.clone(), run_until_deadline(deadline, running));
             let straggler = async move {
                 let has_succeeded = running.await.is_ok();
                 permit.finish(has_succeeded);
@@ -361,7 +370,7 @@ impl<T> Drop for Run<'_, T> {
 }
 
 /// Runs a function, and fails it at the deadline.
-async fn until<T>(
+async fn run_until_deadline<T>(
     deadline: Option<Instant>,
     running: BoxFuture<'static, Result<T, Fault>>,
 ) -> Result<T, Fault> {

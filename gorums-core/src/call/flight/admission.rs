@@ -28,7 +28,8 @@ impl Flight {
             Kind::Streaming | Kind::Upload | Kind::OneWay => false,
         };
         if let (true, Some(roster), Some(deadline)) = (is_controlled, &roster, deadline) {
-            // If the rule does not count, one node may be enough for it.
+            // The quorum size is known only for rules that count replies. For other rules, assume that one node is
+            // enough.
             let needed = if let Mode::Counted(tally) = &mode { tally.needed() } else { 1 };
             let (method, channels) = (self.method, self.targets.iter().map(|node| &**node.channel()));
             let reported_wait = quorum_wait(channels, Some(method), needed);
@@ -52,7 +53,7 @@ impl Flight {
     /// Fails the call at every node, after a pause if one is given.
     #[cold]
     fn refuse(&mut self, kind: NodeErrorKind, pause: Option<Duration>) {
-        // `send` may be called outside of a runtime.
+        // A timer needs a Tokio runtime, and `send()` may be called outside of one. In that case, skip the pause.
         let pause = pause.filter(|_| tokio::runtime::Handle::try_current().is_ok());
         self.omitted = Target::all(self.size()).collect();
         self.phase = Phase::Refused(Box::new(Refusal { kind, error_delay: pause.map(sleep).map(Box::pin) }));
@@ -79,7 +80,8 @@ impl Flight {
         ticket.end(ending, deadline);
     }
 
-    /// Takes a retry for this target from the budget.
+    /// Returns whether admission control allows a retry at this node. Under overload, the retry is charged to the retry
+    /// budget.
     pub(in crate::call) fn take_retry(&self, target: Target) -> bool {
         self.ticket
             .as_ref()

@@ -154,7 +154,8 @@ impl Flight {
                     continue;
                 }
                 Progress::Sent(_) => channel.cancel(id),
-                // Nodes keep replying to an overrun call until they are told to stop, and others may not have it yet.
+                // After a mailbox overrun, cancel the request at nodes that are still replying, and withdraw it where
+                // it is still queued.
                 _ if is_overrun => channel.give_up(id, self.place(target)),
                 _ if self.kind == Kind::Upload => channel.uploads().remove(id),
                 Progress::Held
@@ -251,9 +252,10 @@ impl Flight {
         let (kind, source) = match kind {
             NodeErrorKind::DeadlineExceeded => {
                 channel.counters().failed(kind.clone());
-                (kind.clone(), handling::turn_held(channel).or(down))
+                (kind.clone(), handling::likely_timeout_cause(channel).or(down))
             }
-            // "No connection" says more than "the call ended".
+            // If the request was never sent because the node is down, report `Unavailable`, which is more useful than
+            // `Cancelled`.
             NodeErrorKind::Cancelled if !sent && down.is_some() => (NodeErrorKind::Unavailable, down),
             _ => (kind.clone(), None),
         };
@@ -264,7 +266,7 @@ impl Flight {
 impl Drop for Flight {
     #[inline]
     fn drop(&mut self) {
-        if self.observed.is_some() {
+        if self.telemetry.is_some() {
             let outcome = if self.is_open() { CallOutcome::Dropped } else { CallOutcome::Ended };
             self.record_outcome(outcome);
         }

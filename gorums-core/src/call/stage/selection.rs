@@ -22,13 +22,13 @@ pub(in crate::call) struct Selection {
     /// The order in which the nodes are preferred.
     preferred: Order,
     asked: usize,
-    /// How many nodes have to be asked, beside those that have failed.
+    /// How many nodes the call should have asked by now, not counting nodes that have failed.
     width: usize,
-    /// The width that the user has asked for.
+    /// The size of the first stage that the user has set, or 0. It is the lower bound when a quorum is selected.
     min_width: usize,
-    /// How many nodes are not in the order. They get no request, and fail at once.
+    /// How many nodes of the call are missing from `order` because there is no request for them. They fail at once.
     skipped: usize,
-    /// The rule only counts, so the next node can replace any that fails.
+    /// Whether the rule only counts replies, so that any node can replace a failed one.
     pub(super) is_counted: bool,
 }
 
@@ -47,7 +47,12 @@ impl Selection {
 
     /// Selects the most preferred nodes that complete a quorum, without any that the quorum does not need. Changes nothing
     /// if the rule names no quorum among the nodes that are left.
-    pub(in crate::call) fn fit(&mut self, ids: &[NodeId], failed: &[NodeError], rule: WouldDecide<'_>) {
+    pub(in crate::call) fn select_minimal_quorum(
+        &mut self,
+        ids: &[NodeId],
+        failed: &[NodeError],
+        rule: WouldDecide<'_>,
+    ) {
         if self.is_counted || self.unasked() == 0 {
             return;
         }
@@ -89,7 +94,7 @@ impl Selection {
     /// Takes the nodes to ask now, given the numbers of successes and failures so far.
     pub(in crate::call) fn take_due(&mut self, (successes, failures): (usize, usize)) -> &[usize] {
         let due = if successes >= self.width {
-            // The rule needs more successes than expected.
+            // All selected nodes have succeeded and the rule is still undecided, so ask all remaining nodes.
             self.order.len()
         } else {
             self.width + failures.saturating_sub(self.skipped)
@@ -119,7 +124,7 @@ mod tests {
             let mut selection = Selection::new((0..size).collect(), size, size, 0);
             let (mut asked, mut alive, mut failed) = (0, 0, Vec::new());
             while let Some(best) = (0..1 << size).find(|more| more & asked == 0 && is_quorum(alive | more)) {
-                selection.fit(&ids, &failed, rule);
+                selection.select_minimal_quorum(&ids, &failed, rule);
                 let due: u32 = selection.take_due((0, failed.len())).iter().map(|bit| 1 << bit).sum();
                 assert_eq!(due, best, "seed {seed}");
                 (asked, alive) = (asked | due, alive | due);

@@ -12,7 +12,8 @@ use crate::link::access::bucket::Bucket;
 use crate::link::access::{ConnectionId, Held, Limits, PeerId};
 use crate::transport::Revocation;
 
-/// A refusal costs about as much as a quick handler, so a peer that causes more of them is read more slowly.
+/// How many refusals a peer may cause per second before its streams are read more slowly. A refusal costs about as much
+/// as a quick handler.
 const REFUSALS_PER_SECOND: u64 = 2_000;
 /// A peer is evicted for the request of another only if it holds this many times as much. Peers of similar size get refusals,
 /// which fail no call in flight.
@@ -30,20 +31,21 @@ pub(super) struct Accounts {
     peers: BTreeMap<PeerId, Account>,
     /// The nodes that have left the committee, and the refusal for each.
     former_members: BTreeMap<NodeId, Status>,
-    /// The sum over all accounts.
+    /// The bytes of memory that all peers hold together.
     memory: usize,
-    opened: u64,
+    streams_opened: u64,
     /// Unused accounts are removed when there are more accounts than this.
     prune_above: usize,
     revoked: Vec<(Revocation, Status)>,
 }
 
-/// Outlives the streams of its peer for as long as it matters, so that reconnecting resets no limit.
+/// The resource usage of one peer. It is kept after a disconnect while a ban or rate limit is in effect, so that
+/// reconnecting resets no limit.
 #[derive(Default)]
 struct Account {
     /// The streams that were not revoked, by their numbers.
     streams: BTreeMap<u64, Stream>,
-    /// Held by its streams and by its running handlers.
+    /// The bytes of memory that the peer's streams and running handlers hold.
     memory: usize,
     /// The start and the length of the last ban.
     ban: Option<(Instant, Duration)>,
@@ -101,10 +103,10 @@ impl Accounts {
                 )));
             }
         }
-        self.opened += 1;
+        self.streams_opened += 1;
         let revocation = Revocation::default();
-        streams.insert(self.opened, Stream { revocation: revocation.clone(), connection, memory: 0 });
-        Ok((StreamId { peer, number: self.opened }, revocation))
+        streams.insert(self.streams_opened, Stream { revocation: revocation.clone(), connection, memory: 0 });
+        Ok((StreamId { peer, number: self.streams_opened }, revocation))
     }
 
     pub(super) fn leave_connection(&mut self, id: StreamId) {
@@ -134,7 +136,7 @@ impl Accounts {
         }
     }
 
-    /// Replaces an earlier ban, so a duration of zero lifts that.
+    /// Bans a peer, and revokes its streams. The ban replaces any earlier one, so a duration of zero lifts a ban.
     pub(super) fn ban(&mut self, peer: PeerId, duration: Duration, now: Instant) {
         self.prune(now);
         self.peers.entry(peer).or_default().ban = Some((now, duration));
@@ -258,7 +260,7 @@ impl Account {
         Some(length.saturating_sub(now - start)).filter(|left| !left.is_zero())
     }
 
-    /// Whether a new account would act the same.
+    /// Whether the account can be removed: it has no streams, memory or ban, and its token buckets are full.
     fn is_unused(&self, now: Instant) -> bool {
         self.streams.is_empty()
             && self.memory == 0

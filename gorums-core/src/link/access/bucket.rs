@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// A full bucket holds the tokens of this time.
+/// The capacity of a bucket, given as the time that an empty bucket needs to refill.
 const BURST: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, Default)]

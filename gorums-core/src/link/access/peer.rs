@@ -24,7 +24,7 @@ impl PeerId {
         address.map_or(Ipv4Addr::UNSPECIFIED.into(), |address| address.ip()).into()
     }
 
-    /// The form under which the peer has its account.
+    /// Normalizes the id for use as the key of an account. For example, an IPv6 address is reduced to its /64 network.
     pub(crate) fn canonical(self) -> Self {
         match self {
             Self::Node(_) => self,
@@ -105,7 +105,7 @@ impl PeerLimits {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Limits {
     pub(crate) each: PeerLimits,
-    /// For all peers together, in bytes.
+    /// The most bytes of memory that all peers together may hold; `None` for no limit.
     pub(crate) memory: Option<usize>,
 }
 

@@ -10,7 +10,7 @@ use tokio::time::{Instant, Sleep, sleep};
 use crate::link::access::{Charge, Held, Permit};
 use crate::transport::{Duplex, Received, TransportError};
 
-/// Data keeps arriving during a pause, so the stream wakes this often to count it.
+/// How often a throttled stream wakes to measure its buffers, which keep filling while reading is paused.
 const RECOUNT_INTERVAL: Duration = Duration::from_millis(50);
 /// An estimate of the memory of an idle stream, so that many of them do not go uncounted.
 const STREAM_OVERHEAD: usize = 32 << 10;
@@ -22,7 +22,7 @@ pub(crate) struct Throttle {
 }
 
 impl Throttle {
-    /// `None` if there are no limits on messages.
+    /// Creates the throttle of a stream, or returns `None` if the server limits neither rates nor memory.
     pub(crate) fn new(permit: &Arc<Permit>) -> Option<Box<Self>> {
         let buffers = permit.charge(Held::ByStream, STREAM_OVERHEAD);
         permit.is_metered().then(|| Box::new(Self { permit: permit.clone(), pause: None, buffers }))
@@ -38,7 +38,8 @@ impl Throttle {
         let received = duplex.poll_receive(cx);
         if let Poll::Ready(Ok(Some(Received::Data(data)))) = &received {
             self.permit.access.accounts.lock().record_read(self.permit.peer(), data.len(), Instant::now());
-            // Buffered data may become requests now, and must not count twice. The end of the pass counts it again.
+            // Reset the charge for buffers, because their data may now be charged as requests. The driver measures the
+            // buffers again after it has sent.
             self.record_buffers(|| 0);
         }
         received
@@ -46,7 +47,7 @@ impl Throttle {
 
     /// Ready if the stream may be read.
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        // The revocation wakes the task, which then ends the stream.
+        // A revoked stream stays `Pending` here. The revocation itself wakes the stream's task, which ends the stream.
         while !self.permit.is_revoked() {
             if let Some(pause) = &mut self.pause {
                 ready!(pause.as_mut().poll(cx));

@@ -14,42 +14,54 @@ use tokio::time::Instant;
 
 /// The moving averages span at least this many requests, so that a few unlucky ones do not start an overload.
 const MIN_SAMPLES: f64 = 12.0;
-/// They also span this share of the latency. Misses have to go on for as long, because those of a stall come all at once.
+/// The moving averages span at least this fraction of the latency. Missed deadlines must last for this fraction of the
+/// callers' patience to count as overload, because a brief stall causes its misses all at once.
 const AVERAGING_SHARE: f64 = 0.25;
-/// The rate of answers is averaged this many times as long, because its error goes straight into the wait.
+/// The answer rate is averaged over this many times the span of the other averages, because any noise in the rate
+/// directly distorts the estimated wait.
 const RATE_AVERAGING_FACTOR: f64 = 2.0;
-/// The service time is the median of this many requests that arrived alone. A stall spoils at most two.
+/// The service time (the latency without queueing) is the median of this many samples. A stall distorts at most two of
+/// them.
 const SERVICE_SAMPLES: usize = 5;
-/// A shorter share of the timeout is no wait to speak of. A caller that gives up so soon has had its answer elsewhere, say.
+/// A latency below this fraction of the timeout is negligible. A request that is cancelled so early is no sign of
+/// overload: another node may have answered its caller.
 const SHORT_WAIT_SHARE: f64 = 1.0 / 8.0;
-/// Answers are slow if they take this share of the callers' patience. Long polls that succeed average a half.
+/// Answers count as slow above this fraction of the time that callers are willing to wait. It is above 0.5, the average
+/// of successful long polls.
 const SLOW_ANSWER_SHARE: f64 = 0.7;
-/// A wait of this many timeouts makes misses certain, even if the capacity should double.
+/// With an estimated wait of this many timeouts, requests would miss their deadlines even if the node became twice as
+/// fast.
 const HOPELESS_WAIT: f64 = 2.0;
-/// The gain steers answers towards this share of the callers' patience: just above the share at which refusals begin.
+/// The latency to aim for under overload, as a fraction of the time that callers are willing to wait. It is just above
+/// the fraction at which refusals begin.
 const TARGET_LATENCY_SHARE: f64 = 0.75;
-/// For the gain, a miss counts as an answer that took this many timeouts. So the gain rises until few requests miss.
+/// When the gain (the factor on the estimated wait) is adjusted, a missed deadline counts as a latency of this many
+/// timeouts. So the gain rises until few requests miss.
 const MISS_LATENCY: f64 = 3.0;
-/// How fast the gain follows, per pass through the queue. Its effect shows one pass later, so a faster gain would oscillate.
+/// How strongly the gain (the factor on the estimated wait) is adjusted per full queue of requests. An adjustment shows
+/// only one queue later, so a higher value would oscillate.
 const GAIN_SPEED: f64 = 0.5;
-/// The gain at the start of an overload. It errs on the side of a short queue.
+/// The factor on the estimated wait at the start of an overload. It is above 1, to err on the side of a short queue.
 const FIRST_GAIN: f64 = 1.25;
-/// With a lower gain, callers would admit calls whose measured wait is longer than their timeout.
+/// The lowest factor on the estimated wait. Below it, callers would admit calls whose measured wait exceeds their
+/// timeout.
 const MIN_GAIN: f64 = 0.9;
-/// The highest gain leaves a queue of a fifth of the timeout, so that workers stay busy even if misses go on.
+/// The highest factor on the estimated wait. It still allows a queue of a fifth of the timeout, so that the node stays
+/// busy even if deadlines keep being missed.
 const MAX_GAIN: f64 = 4.0;
 /// No call is refused while the corrected wait of its quorum is below this share of its timeout, however slow other nodes are.
 const CALM_WAIT_SHARE: f64 = 0.35;
-/// An overload ends after this many timeouts with such a wait. Refusals can empty a queue for up to one.
+/// An overload ends once the wait has stayed below `CALM_WAIT_SHARE` for this many timeouts. Refusals alone can keep a
+/// queue empty for up to one timeout.
 const CALM_TIMEOUTS: f64 = 3.0;
 
 /// How a request ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
     InTime,
-    /// The work was done, but nobody waited for it any more.
+    /// The request was answered after its caller had stopped waiting.
     Late,
-    /// It expired or was cancelled without an answer.
+    /// The request expired or was cancelled without an answer.
     Missed,
 }
 
@@ -59,7 +71,7 @@ pub(crate) struct Sample {
     pub(crate) arrived: Instant,
     pub(crate) ended: Instant,
     pub(crate) deadline: Instant,
-    /// How many others were unanswered when it arrived, if that is known.
+    /// How many other requests were unanswered when this one arrived, if known.
     pub(crate) ahead: Option<usize>,
     pub(crate) outcome: Outcome,
 }
@@ -68,37 +80,43 @@ pub(crate) struct Sample {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Estimate {
     pub(crate) wait: Duration,
-    /// The wait with the gain applied. Callers compare it with their timeout.
+    /// The wait, scaled by a feedback factor (the gain) and for callers that give up early. Callers compare this value
+    /// with their timeout.
     pub(crate) corrected: Duration,
     /// How long the callers are willing to wait.
     pub(crate) timeout: Duration,
 }
 
-/// All times are in seconds.
+/// Detects overload and estimates the queueing delay from the requests that have ended. Times of type `f64` are in
+/// seconds.
 #[derive(Debug, Default)]
 pub(crate) struct Meter {
     last_end: Option<Instant>,
     last_answer: Option<Instant>,
-    /// Set if the last request that was timed had no wait to speak of, and there is no overload.
+    /// When the last measured request ended, if it was answered quickly and without overload. Other answers of that
+    /// instant are only counted.
     last_quick_answer: Option<Instant>,
-    /// Recent answers, and the time that the queue needed for them. Both fade.
+    /// The number of recent answers. With `busy_time`, it gives the answer rate. Both decay exponentially.
     answers: f64,
     busy_time: f64,
-    /// Recent requests, and those of them that got no answer in time. Both fade.
+    /// The number of recent requests, of which `misses` got no answer in time. Both decay exponentially.
     requests: f64,
     misses: f64,
-    /// The moving average over the answers.
+    /// The moving average of the latency of answered requests, in seconds.
     latency: f64,
-    /// The timeout of the last request. Under overload, requests with time to spare leave it alone.
+    /// The timeout of the latest request, in seconds. Under overload, only requests that miss their deadline or take
+    /// longer than this value update it.
     timeout: f64,
     /// The share of their timeout that callers leave unused when they give up.
-    impatience: f64,
-    /// The latencies of the last requests that arrived alone, and how many there have been.
+    unused_timeout_share: f64,
+    /// A ring buffer with the latencies of recent requests that did not have to queue. `service_samples` counts all
+    /// samples so far.
     service_times: [f64; SERVICE_SAMPLES],
     service_samples: usize,
     /// Since when most requests have missed their deadlines.
     missing_since: Option<Instant>,
-    /// Set while the wait is longer than the timeout: the latency at the start of that time.
+    /// The latency at the moment when the estimated wait rose above the timeout; `None` while the wait is below the
+    /// timeout.
     latency_before_backlog: Option<f64>,
     overload: Option<Overload>,
 }
@@ -120,7 +138,8 @@ impl Meter {
     /// Records a request that has ended while `unanswered` others remain.
     #[inline]
     pub(crate) fn record(&mut self, sample: &Sample, unanswered: usize) {
-        // Replies arrive in batches. If the first of a batch was quick, it is enough to count the others.
+        // Fast path: replies of one batch share their arrival time. If the first was quick, only count the others, and
+        // skip the costly update of the averages.
         if sample.outcome == Outcome::InTime && self.last_quick_answer == Some(sample.ended) {
             (self.answers, self.requests) = (self.answers + 1.0, self.requests + 1.0);
         } else {
@@ -133,7 +152,7 @@ impl Meter {
     pub(crate) fn estimate(&mut self, unanswered: usize, now: Instant) -> Option<Estimate> {
         let wait = self.is_overloaded().then(|| self.wait(unanswered))?;
         let overload = self.overload.as_mut()?;
-        let corrected = overload.gain * wait / (1.0 - self.impatience);
+        let corrected = overload.gain * wait / (1.0 - self.unused_timeout_share);
         if corrected > CALM_WAIT_SHARE * self.timeout {
             overload.last_long_wait = now;
         } else if (now - overload.last_long_wait).as_secs_f64() > CALM_TIMEOUTS * self.timeout {
@@ -163,8 +182,8 @@ impl Meter {
         if is_early_cancellation {
             return;
         }
-        if is_miss || used_share > 1.0 - self.impatience {
-            self.impatience += (1.0 - used_share - self.impatience) / MIN_SAMPLES;
+        if is_miss || used_share > 1.0 - self.unused_timeout_share {
+            self.unused_timeout_share += (1.0 - used_share - self.unused_timeout_share) / MIN_SAMPLES;
         }
         let elapsed = (ended - self.last_end.replace(ended).unwrap_or(arrived)).as_secs_f64();
         let kept = 1.0 - self.weight(elapsed, latency);
@@ -180,7 +199,8 @@ impl Meter {
     }
 
     fn record_answer(&mut self, &Sample { arrived, ended, ahead, .. }: &Sample, latency: f64) {
-        // Before this request arrived, the queue may have been idle. A pause of more than a timeout was a stall.
+        // Count only time in which the queue was busy: leave out the time before this request arrived, and cap a stall
+        // at one timeout.
         let busy_since = self.last_answer.replace(ended).map_or(arrived, |last| last.max(arrived));
         let busy_time = (ended - busy_since).as_secs_f64().min(self.timeout);
         let weight = self.weight(busy_time, latency);
@@ -191,13 +211,14 @@ impl Meter {
             self.service_times[self.service_samples % SERVICE_SAMPLES] = latency;
             self.service_samples = self.service_samples.wrapping_add(1);
         } else {
-            // A busy queue may never be empty again, so follow handlers that have become quicker.
+            // A busy queue may never yield another sample of the service time. Cap the old samples at the current
+            // latency, in case the handlers have become faster.
             self.service_times = self.service_times.map(|time| time.min(self.latency));
         }
     }
 
-    /// Whether a request that found `ahead` others shows the service time. The first answers of all do, and so do those
-    /// behind the shortest queue that refusals can achieve.
+    /// Whether the latency of a request with `ahead` others before it is a sample of the service time. That holds for a
+    /// nearly empty queue, for the first few answers, and for the shortest queue that refusals can achieve.
     fn counts_as_alone(&self, ahead: usize, arrived: Instant) -> bool {
         let is_throttled = self.overload.as_ref().is_some_and(|overload| arrived >= overload.began);
         ahead <= 1
@@ -212,7 +233,7 @@ impl Meter {
 
     /// How long callers wait before they give up.
     fn patience(&self) -> f64 {
-        self.timeout * (1.0 - self.impatience)
+        self.timeout * (1.0 - self.unused_timeout_share)
     }
 
     fn service_time(&self) -> f64 {
@@ -235,7 +256,8 @@ impl Meter {
         self.latency - latency > SHORT_WAIT_SHARE * self.timeout
     }
 
-    /// Returns whether most requests are lost in a queue. Stalls and long polls lose requests, too, but their answers are quick.
+    /// Detects overload from missed deadlines: returns true if most requests miss them and answers are slow. Stalls and
+    /// long polls also cause misses, but their answers are quick.
     fn check_misses(&mut self, sample: &Sample, latency: f64, unanswered: usize) -> bool {
         if 2.0 * self.misses < self.requests.max(MIN_SAMPLES) || unanswered == 0 {
             self.missing_since = None;
@@ -252,7 +274,8 @@ impl Meter {
             && self.is_slower_than(self.service_time())
     }
 
-    /// Returns whether the wait is hopeless, and answers confirm it by getting slower. Handlers that run side by side do not.
+    /// Detects overload early: returns true if the estimated wait far exceeds the timeout and latency is rising. Many
+    /// handlers that merely run concurrently do not raise the latency.
     fn check_backlog(&mut self, sample: &Sample, latency: f64, unanswered: usize) -> bool {
         let wait = self.time_to_answer(unanswered);
         if wait < self.timeout {
@@ -260,7 +283,8 @@ impl Meter {
             return false;
         }
         let before = *self.latency_before_backlog.get_or_insert(self.latency.max(latency));
-        // Once answers are slow, misses will soon tell for certain.
+        // Use this early detection only while answers are still fast. Once they are slow, `check_misses` is more
+        // reliable.
         let is_early =
             sample.outcome == Outcome::InTime && self.latency.max(latency) < SLOW_ANSWER_SHARE * self.timeout;
         is_early && wait > HOPELESS_WAIT * self.timeout && self.is_slower_than(before)
@@ -268,14 +292,15 @@ impl Meter {
 
     fn adjust_gain(&mut self, sample: &Sample, latency: f64, unanswered: usize) {
         let (patience, wait) = (self.patience(), self.wait(unanswered));
-        // Requests from before the overload say nothing about the gain.
+        // Ignore requests that arrived before the overload began, because the gain had no effect on their admission.
         let Some(overload) = self.overload.as_mut().filter(|overload| sample.arrived >= overload.began)
         else {
             return;
         };
         let latency_share = if sample.outcome == Outcome::InTime { latency / patience } else { MISS_LATENCY };
         let error = latency_share - TARGET_LATENCY_SHARE;
-        // An early answer shows that the gain is too high only if it has been in the queue, and was expected to be slow.
+        // A slow answer always raises the gain. A fast answer lowers it only if the request had to queue and was
+        // predicted to be slow.
         if error > 0.0
             || latency_share > SHORT_WAIT_SHARE && overload.gain * wait > SLOW_ANSWER_SHARE * patience
         {

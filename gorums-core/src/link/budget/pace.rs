@@ -22,7 +22,8 @@ const SHORT_BACKLOG_DECAY: f64 = 7.0 / 8.0;
 #[derive(Debug, Default)]
 pub(super) struct Pace {
     measured: WorkOverTime,
-    /// Measures calls that started after blocking began. Only the time in which they waited for their quorum counts.
+    /// The pace of the calls that started after the backlog began to block calls. It counts only their time until the
+    /// quorum.
     throttled: WorkOverTime,
     last_call_end: Option<Instant>,
 }
@@ -54,7 +55,7 @@ impl Pace {
     }
 
     /// Records a call that started after the node had begun to block calls.
-    pub(super) fn record_throttled(&mut self, work: usize, call: Range<Instant>, limit: usize) {
+    pub(super) fn record_call_since_blocking(&mut self, work: usize, call: Range<Instant>, limit: usize) {
         let since = self.replace_last_call_end(&call).max(call.start);
         self.throttled.add(work as f64, call.end - since);
         let WorkOverTime { work, seconds, .. } = self.throttled;

@@ -12,7 +12,7 @@ use crate::error::{NodeErrorKind, Source};
 use crate::link::queue::Queue;
 use crate::link::state::Connectivity;
 
-/// A day: what counts as never.
+/// A delay that stands for "never", but can be added to an `Instant` without overflow.
 pub(crate) const NEVER: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(Debug, thiserror::Error)]
@@ -32,7 +32,7 @@ impl Drop for Hold {
 }
 
 impl Channel {
-    /// Takes no more requests; the driver writes what waits, if it can, and then ends.
+    /// Closes the queue to new requests. The driver still tries to write the queued ones, and then ends.
     pub(crate) fn close(&self) {
         self.close_because(None);
     }
@@ -52,7 +52,8 @@ impl Channel {
         }
     }
 
-    /// Fails the requests that still wait, because no stream will follow. `lost` is the reason if the last one broke.
+    /// Closes the channel for good, and fails its queued requests. `lost` is the error of the last stream, if that
+    /// stream broke.
     pub(crate) fn end(&self, lost: Option<&Source>) {
         self.close();
         self.set_connectivity(Connectivity::Closed);
@@ -65,8 +66,8 @@ impl Channel {
         self.closed_at.get().is_some()
     }
 
-    /// When the driver of a closed channel gives up writing the rest.
-    pub(crate) fn drained_by(&self) -> Option<Instant> {
+    /// The time at which a closed channel stops trying to write its queued requests; `None` while the channel is open.
+    pub(crate) fn drain_deadline(&self) -> Option<Instant> {
         let closed_at = *self.closed_at.get()?;
         closed_at.checked_add(self.pool.options().drain_timeout).or_else(|| closed_at.checked_add(NEVER))
     }
@@ -87,7 +88,7 @@ impl Channel {
             () = poll_fn(|cx| self.poll_queue(cx, Queue::is_closed)) => {}
             () = self.pool.closing().cancelled() => self.close(),
         }
-        if let Some(end) = self.drained_by().filter(|end| Instant::now() < *end) {
+        if let Some(end) = self.drain_deadline().filter(|end| Instant::now() < *end) {
             let unused = poll_fn(|cx| self.poll_queue(cx, |queue| queue.is_empty() && !self.is_held()));
             let _ = timeout_at(end, unused).await;
         }

@@ -14,17 +14,18 @@ use crate::link::state::{Connectivity, NodeState};
 /// A node counts as responsive for this long, plus a round trip, after data has arrived from it.
 const RESPONSIVE_FOR: Duration = Duration::from_millis(50);
 /// The resolution, in milliseconds, of the time at which data last arrived.
-const HEARD_RESOLUTION: u64 = 10;
+const LAST_RECEIVED_RESOLUTION_MILLIS: u64 = 10;
 
 impl Channel {
-    /// There is a stream, and its peer is there.
+    /// Marks the channel as connected, so that its queue accepts requests again.
     pub(super) fn go_up(&self) {
         self.with_queue(Queue::go_up);
         self.set_connectivity(Connectivity::Up);
         self.take_peer_seen();
     }
 
-    /// There is no stream. With `fail_fast`, requests fail from now on, unless they want to wait for one.
+    /// Marks the channel as disconnected. With `fail_fast`, queued and new requests fail unless they have
+    /// `wait_for_ready`.
     pub(crate) fn go_down(&self, source: Source, fail_fast: bool) {
         if fail_fast {
             let failed = self.with_queue(|queue| queue.go_down(Some(source.clone())));
@@ -58,7 +59,7 @@ impl Channel {
         self.liveness.connectivity.lock().is_up()
     }
 
-    /// Whether calls leave the node behind.
+    /// Whether the node lags on this channel, so that calls which have their quorum do not wait for it.
     #[inline]
     pub(crate) fn is_lagging(&self) -> bool {
         self.liveness.state.load(Relaxed) == NodeState::Lagging as u8
@@ -67,17 +68,19 @@ impl Channel {
     /// Whether the node is connected, does not lag, and has just answered.
     pub(crate) fn is_responsive(&self, now: Instant) -> bool {
         let until = self.liveness.created
-            + (Duration::from_millis(self.liveness.heard.load(Relaxed)) + RESPONSIVE_FOR);
+            + (Duration::from_millis(self.liveness.last_received_millis.load(Relaxed)) + RESPONSIVE_FOR);
         self.liveness.state.load(Relaxed) == NodeState::Connected as u8
             && (self.is_local() || now <= until || now <= until + self.counters().round_trip())
     }
 
     /// Records that data has arrived from the node.
-    pub(crate) fn heard(&self, now: Instant) {
-        let heard = (now - self.liveness.created).as_millis() as u64;
-        // Written seldom, because every call reads this cache line.
-        if heard >= self.liveness.heard.load(Relaxed) + HEARD_RESOLUTION {
-            self.liveness.heard.store(heard, Relaxed);
+    pub(crate) fn record_data_received(&self, now: Instant) {
+        let last_received_millis = (now - self.liveness.created).as_millis() as u64;
+        // Update the timestamp only in coarse steps, because each write invalidates a cache line that every call reads.
+        if last_received_millis
+            >= self.liveness.last_received_millis.load(Relaxed) + LAST_RECEIVED_RESOLUTION_MILLIS
+        {
+            self.liveness.last_received_millis.store(last_received_millis, Relaxed);
         }
     }
 
@@ -87,7 +90,7 @@ impl Channel {
         self.wake();
     }
 
-    /// Ready when a connection is wanted, or never will be.
+    /// Ready when the channel needs a connection, or has been closed.
     pub(crate) fn poll_wanted(&self, cx: &mut Context<'_>) -> Poll<()> {
         self.poll_queue(cx, |queue| {
             !queue.is_empty() || queue.is_closed() || self.liveness.wanted.load(Relaxed)
@@ -104,7 +107,7 @@ impl Channel {
         }
     }
 
-    /// Whether the node has dialled this process since this was last asked.
+    /// Returns and clears the flag that says that the node has dialled this process.
     fn take_peer_seen(&self) -> bool {
         self.liveness.peer_seen.swap(false, Relaxed)
     }

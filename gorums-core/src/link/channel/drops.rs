@@ -1,4 +1,4 @@
-//! Says in the log that messages are dropped: at once, then once in each window while it goes on, and the rest at its end.
+//! Logs the messages that a full queue drops: the first drop at once, and further ones in periodic summaries.
 
 use std::mem;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -12,32 +12,35 @@ use crate::link::state::Connectivity;
 use crate::sync::{Mutex, watch};
 
 /// Drops are logged at most this often.
-const WINDOW: Duration = Duration::from_secs(30);
+const LOG_INTERVAL: Duration = Duration::from_secs(30);
 
-/// What has been said of a node's drops.
+/// The state that limits how often a channel logs dropped messages.
 #[derive(Debug, Default)]
 pub(crate) struct DropLog {
-    /// Drops that the log has told of.
-    told: Mutex<u64>,
-    /// A window is open, and a task tells of the rest at its end. Looked at for every drop.
-    open: AtomicBool,
+    /// How many dropped messages have been reported in the log.
+    logged_drops: Mutex<u64>,
+    /// Whether a task is running that will log further drops at the end of the current interval.
+    is_log_task_running: AtomicBool,
 }
 
-/// A message was dropped, and counted.
+/// Called after the queue has dropped a message. Logs the drop and starts the periodic log task, unless that task is
+/// already running.
 pub(crate) fn dropped(channel: &Arc<Channel>) {
-    let open = &channel.drop_log.open;
-    if !open.load(SeqCst) && !open.swap(true, SeqCst) {
-        tell(channel);
-        channel.pool().spawn(windows(Arc::downgrade(channel), channel.endpoint.connectivity()));
+    let is_log_task_running = &channel.drop_log.is_log_task_running;
+    if !is_log_task_running.load(SeqCst) && !is_log_task_running.swap(true, SeqCst) {
+        log_new_drops(channel);
+        channel
+            .pool()
+            .spawn(log_drops_periodically(Arc::downgrade(channel), channel.endpoint.connectivity()));
     }
 }
 
-/// Tells of the drops that nothing was said of yet. False if there are none.
-fn tell(channel: &Channel) -> bool {
+/// Logs how many messages were dropped since the last log line. Returns false if there were none.
+fn log_new_drops(channel: &Channel) -> bool {
     let (new, total) = {
-        let mut told = channel.drop_log.told.lock();
+        let mut logged_drops = channel.drop_log.logged_drops.lock();
         let total = channel.with_queue(|queue| queue.dropped());
-        (total - mem::replace(&mut *told, total), total)
+        (total - mem::replace(&mut *logged_drops, total), total)
     };
     if new > 0 {
         let (node, address) = (channel.id(), channel.address());
@@ -46,17 +49,18 @@ fn tell(channel: &Channel) -> bool {
     new > 0
 }
 
-/// Tells of drops at the end of each window, until there were none or the node is closed.
-async fn windows(channel: Weak<Channel>, mut connectivity: watch::Receiver<Connectivity>) {
+/// Logs new drops after each interval, until an interval has none or the node is closed.
+async fn log_drops_periodically(channel: Weak<Channel>, mut connectivity: watch::Receiver<Connectivity>) {
     loop {
-        // Also ends when the channel is gone.
+        // This wait also ends when the node is dropped, because that drops the sender.
         let closed = connectivity.wait_for(|state| matches!(state, Connectivity::Closed));
-        let closed = timeout(WINDOW, closed).await.is_ok();
+        let closed = timeout(LOG_INTERVAL, closed).await.is_ok();
         let Some(channel) = channel.upgrade() else { return };
-        // Closed before the drops are counted: one that is not among them opens the next window.
-        let open = &channel.drop_log.open;
-        open.store(false, SeqCst);
-        if !tell(&channel) || closed || open.swap(true, SeqCst) {
+        // Clear the flag before counting the drops, so that a concurrent drop is either counted here or starts a new
+        // log task.
+        let is_log_task_running = &channel.drop_log.is_log_task_running;
+        is_log_task_running.store(false, SeqCst);
+        if !log_new_drops(&channel) || closed || is_log_task_running.swap(true, SeqCst) {
             return;
         }
     }

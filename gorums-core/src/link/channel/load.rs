@@ -1,4 +1,4 @@
-//! What the node has reported of its load.
+//! The load reports that a node sends, and the wait that a quorum call has to expect from them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -13,11 +13,11 @@ use crate::wire::LoadReport;
 #[derive(Default)]
 pub(super) struct ReportedLoad {
     report: Mutex<LoadReport>,
-    /// Whether `report` has any wait. Each call reads this.
+    /// Whether `report` contains a wait. Every call checks this flag, to avoid locking `report`.
     has_wait: AtomicBool,
 }
 
-/// A call got no answer while the node started no more handlers for this caller.
+/// The cause of a timeout if the node had reached its limit of concurrent handlers for this caller.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the node runs as many handlers for this caller as its `max_concurrent_requests` of {limit} allows: raise that \
@@ -53,11 +53,11 @@ impl Channel {
     }
 }
 
-/// The wait of a node that a call does not need counts for at most this many times that of its quorum. So replicas of
-/// about the same speed stay alike, while a slow minority only shortens the queues of the others.
+/// Admission uses the wait of the slowest node, capped at this multiple of the quorum's wait. So nodes of similar speed
+/// all keep up, while a very slow minority cannot get all calls refused.
 const STRAGGLER_FACTOR: u32 = 2;
 
-/// The wait by which a call on these channels is admitted, if it needs `needed` of their nodes.
+/// Estimates, from the nodes' load reports, the wait of a call that needs `needed` of these channels.
 #[inline]
 pub(crate) fn quorum_wait<'a>(
     channels: impl Iterator<Item = &'a Channel> + Clone,
@@ -67,7 +67,7 @@ pub(crate) fn quorum_wait<'a>(
     if !channels.clone().any(Channel::reports_wait) {
         return Duration::ZERO;
     }
-    // A node that is down reports nothing, but is no help either.
+    // Leave out disconnected nodes: they report no wait, but cannot contribute to a quorum.
     let connected = channels.filter(|channel| channel.is_up());
     let mut waits: Vec<_> = connected.map(|channel| channel.reported_wait(method)).collect();
     waits.sort_unstable();

@@ -15,7 +15,7 @@ use crate::error::Source;
 use crate::link::claims::Claim;
 use crate::transport::{ClientConnection, PeerCertificates, Streams, Traffic, TransportError};
 
-/// What the main channel of a node offers to the channels of other order keys.
+/// The state of the main channel's connection, on which the channels of other order keys open their streams.
 #[derive(Clone)]
 pub(super) enum Route {
     Dialling,
@@ -28,21 +28,21 @@ pub(super) enum Route {
 pub(super) struct Shared {
     /// Cancelled when the streams are to move to a new connection.
     pub(super) retired: CancellationToken,
-    /// The streams of other order keys.
-    pub(super) riders: TaskTracker,
+    /// Tracks the streams of order keys other than 0, which keep the connection open.
+    pub(super) secondary_streams: TaskTracker,
     /// Why the connection was given up.
     pub(super) failure: OnceLock<Source>,
-    /// Lasts as long as any of the streams.
+    /// The node's claim on the server of this connection. It is released when the last stream has ended.
     pub(super) claim: SetOnce<Claim>,
     pub(super) certificates: Option<PeerCertificates>,
 }
 
 pub(super) struct Connection {
-    /// Absent once it has ended.
+    /// The HTTP/2 connection; `None` once it has ended.
     http2: Option<Box<ClientConnection>>,
     pub(super) shared: Arc<Shared>,
     traffic: Traffic,
-    /// Why it has ended.
+    /// The error with which the connection has ended.
     reason: Option<TransportError>,
 }
 
@@ -95,17 +95,18 @@ impl Connection {
         poll_fn(|cx| self.poll(self.traffic, cx)).await;
     }
 
-    /// Runs the connection after its main stream has ended, until the others have. Their last bytes may take up to `limit`.
+    /// Keeps polling the connection after its main stream has ended, until all other streams have ended too. Then waits
+    /// up to `limit` for their last bytes to be written.
     pub(super) async fn finish(mut self, limit: Duration) {
-        let riders = self.shared.riders.clone();
-        if riders.is_empty() {
+        let secondary_streams = self.shared.secondary_streams.clone();
+        if secondary_streams.is_empty() {
             return;
         }
-        riders.close();
+        secondary_streams.close();
         tokio::select! {
             biased;
             () = self.ended() => {}
-            () = riders.wait() => drop(timeout(limit, self.ended()).await),
+            () = secondary_streams.wait() => drop(timeout(limit, self.ended()).await),
         }
     }
 }

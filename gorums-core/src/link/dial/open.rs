@@ -25,7 +25,7 @@ use crate::wire;
 /// What the channels to one dialled node share.
 pub(super) struct Remote {
     pub(super) main: Arc<Channel>,
-    /// The name of the main channel.
+    /// The random token by which the server recognizes the streams of the main channel.
     pub(super) name: Token,
     pub(super) route: watch::Sender<Route>,
     pub(super) claims: Arc<Claims>,
@@ -35,12 +35,13 @@ pub(super) struct Remote {
 pub(super) struct Opener {
     channel: Arc<Channel>,
     remote: Arc<Remote>,
-    /// Tells the node that the streams of this channel belong together. No other node learns it, so none can end a stream by
-    /// opening a newer one under this name.
+    /// A random token that tells the server which streams belong to this channel. No other node learns the token, so
+    /// none can use it to replace a stream.
     name: Token,
-    /// Attempts so far.
+    /// How many times this channel has tried to open a stream.
     dials: u64,
-    /// The attempt whose stream the next one follows without ending it.
+    /// The attempt number of a retired stream that is still draining. The next stream sends it, so that the server
+    /// keeps the retired stream open.
     draining: Option<u64>,
     pub(super) tcp: TcpDialler,
     pub(super) ping_policy: PingPolicy,
@@ -65,7 +66,7 @@ impl Opener {
         }
     }
 
-    /// The last stream drains beside the next one.
+    /// Notes that the current stream will keep draining while the next one opens.
     pub(super) fn set_draining(&mut self) {
         self.draining = Some(self.dials);
     }
@@ -73,7 +74,8 @@ impl Opener {
     /// Returns a stream that the right node has accepted.
     pub(super) async fn open(&mut self) -> Result<Box<Dialled>, TransportError> {
         self.dials += 1;
-        let stream = if self.channel.is_main() { self.dial().await? } else { self.ride().await? };
+        let stream =
+            if self.channel.is_main() { self.dial().await? } else { self.open_secondary_stream().await? };
         self.draining = None;
         Ok(stream)
     }
@@ -124,14 +126,15 @@ impl Opener {
         check(headers.as_ref().unwrap_or(&HeaderMap::new()))?;
         self.remote.route.send_replace(Route::Up(streams, shared.clone()));
         let mut stream = self.start(duplex, headers, permit, shared, Role::Main(connection, asked));
-        // What looks like a Go node may be a proxy. Then the server is checked before its first reply counts.
+        // A peer that has sent no headers yet may be a Go node or a proxy. If headers arrive later, check the server's
+        // identity before any reply is accepted.
         stream.driver.transport().check_late_headers(Box::new(check));
         Ok(stream)
     }
 
-    async fn ride(&mut self) -> Result<Box<Dialled>, TransportError> {
+    async fn open_secondary_stream(&mut self) -> Result<Box<Dialled>, TransportError> {
         self.remote.main.want();
-        // The main channel has a time limit for the connection.
+        // Wait for the main channel's connection. This needs no timeout, because the main channel's dial has one.
         let (mut streams, shared) = loop {
             match &*self.route.borrow_and_update() {
                 Route::Up(streams, shared) if !shared.retired.is_cancelled() => {
@@ -142,7 +145,7 @@ impl Opener {
             }
             self.route.changed().await.map_err(|_| TransportError::Ended)?;
         };
-        let role = Role::Rider { _token: shared.riders.token() };
+        let role = Role::Secondary { _token: shared.secondary_streams.token() };
         let limit = self.channel.pool().options().connect_timeout;
         let mut duplex = self.request(&mut streams, self.remote.claims.expected(&self.remote.main))?;
         timeout(limit, streams.ready()).await.map_err(|_| TransportError::NoMoreStreams(limit))??;
@@ -150,14 +153,16 @@ impl Opener {
         Ok(self.start(duplex, headers, self.permit(&shared)?, shared, role))
     }
 
-    /// Fails if the node was shut out, or has lost its key, while the stream was being opened.
+    /// Gets the access permit for a new stream. Fails if the node was banned, left the committee, or lost its pinned
+    /// key while the stream was being opened.
     fn permit(&self, connection: &Shared) -> Result<Arc<Permit>, TransportError> {
         let (options, node) = (self.channel.pool().options(), self.channel.id());
         let pin = options.security.watch_key(node, connection.certificates.as_ref());
         pin.and_then(|pin| options.access.enter(node.into(), None, pin)).map_err(TransportError::Revoked)
     }
 
-    /// Asks for a stream. It carries all that the node needs to know, because a proxy may move it to another connection.
+    /// Sends the HTTP/2 request that opens a stream. Each stream repeats all headers, because a proxy may move it to
+    /// another connection.
     fn request(&self, streams: &mut Streams, expected: NodeName) -> Result<Duplex, TransportError> {
         let Self { channel, remote, name, dials, .. } = self;
         let options = channel.pool().options();

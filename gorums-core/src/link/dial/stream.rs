@@ -24,9 +24,9 @@ use crate::link::stream::driver::{Driver, End};
 use crate::link::stream::network::Network;
 use crate::transport::TransportError;
 
-/// The shortest and the longest pause between two looks at the calls of a stream that drains.
-const FIRST_LOOK: Duration = Duration::from_millis(2);
-const LAST_LOOK: Duration = Duration::from_millis(500);
+/// The first pause between checks for unanswered calls on a draining stream. The pause doubles up to the maximum below.
+const MIN_DRAIN_CHECK_INTERVAL: Duration = Duration::from_millis(2);
+const MAX_DRAIN_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) struct Dialled {
     pub(super) driver: Driver<Network>,
@@ -40,7 +40,7 @@ pub(super) enum Role {
     /// The stream of the key 0, which polls the connection. It has asked for a server with this name.
     Main(Connection, NodeName),
     /// The stream of another key, which keeps the connection open.
-    Rider { _token: TaskTrackerToken },
+    Secondary { _token: TaskTrackerToken },
 }
 
 impl Dialled {
@@ -54,26 +54,29 @@ impl Dialled {
                 None => pending().await,
             }
         };
-        let outdated = self.driver.peer_goes_away().run_until_cancelled_owned(outdated);
+        let outdated = self.driver.peer_shutdown_token().run_until_cancelled_owned(outdated);
         let verdict = self.run(shared.retired.run_until_cancelled(outdated)).await?;
         verdict.flatten().unwrap_or(Ok(())).map_err(|wrong| End::Lost(wrong.into()))
     }
 
-    /// Takes no more requests, and runs the stream until the next one may start.
+    /// Stops sending new requests on this stream, and runs it until the next stream can start without reordering
+    /// requests.
     pub(super) async fn retire(&mut self) -> Result<(), End> {
         let limit = self.driver.channel().pool().options().connect_timeout;
         let confirmed = self.driver.peer_retired();
         self.driver.retire();
         if self.driver.peer_can_retire() {
-            // The confirmation may wait behind a backlog. Only a node that shuts down sends none.
-            let goes_away = self.driver.peer_goes_away();
+            // Wait for the node to confirm the retirement, which can take long behind a backlog. Time out only if the
+            // node shuts down, because it then sends no confirmation.
+            let goes_away = self.driver.peer_shutdown_token();
             self.run_while_alive(confirmed.run_until_cancelled(async {
                 goes_away.cancelled().await;
                 sleep(limit).await;
             }))
             .await?;
         } else {
-            // Any other node shows by its replies, and by the end of the stream, that it has read the requests.
+            // This node cannot confirm a retirement. Wait for its replies and for the end of the stream, which show
+            // that it has read all requests.
             self.wait_for_calls(|entry| !entry.is_streaming()).await?;
             if let Ok(end) = timeout(limit, self.finish()).await {
                 return Err(end);
@@ -101,8 +104,8 @@ impl Dialled {
         }
     }
 
-    /// Runs a retired stream to its end. It stays open until the next stream was `tried`, so that the node knows this client
-    /// all the time.
+    /// Runs a retired stream to its end. It stays open until `tried` signals the attempt to open the next stream, so
+    /// that the server never sees this client as disconnected.
     pub(super) async fn drain(&mut self, tried: CancellationToken) -> End {
         match self.run(tried.cancelled()).await {
             Ok(()) => self.finish().await,
@@ -124,14 +127,14 @@ impl Dialled {
     async fn wait_for_calls(&mut self, kind: fn(&Entry) -> bool) -> Result<(), End> {
         let (channel, epoch) = (self.driver.channel().clone(), self.driver.epoch());
         let answered = async {
-            let mut pause = FIRST_LOOK;
+            let mut pause = MIN_DRAIN_CHECK_INTERVAL;
             while channel
                 .pool()
                 .pending()
                 .any(|entry| kind(entry) && entry.was_sent_on(channel.ordinal(), epoch))
             {
                 sleep(pause).await;
-                pause = (2 * pause).min(LAST_LOOK);
+                pause = (2 * pause).min(MAX_DRAIN_CHECK_INTERVAL);
             }
         };
         self.run(answered).await
@@ -140,7 +143,8 @@ impl Dialled {
     async fn run<T>(&mut self, until: impl Future<Output = T>) -> Result<T, End> {
         let Self { driver, role, shared, permit, .. } = self;
         let beside = |driver: &mut Driver<Network>, cx: &mut std::task::Context<'_>| {
-            // When the connection ends, the stream reads what has arrived, and then fails.
+            // The end of the connection needs no handling here: the stream reads its remaining data, and then fails by
+            // itself.
             if let Role::Main(connection, _) = role
                 && connection.poll(driver.transport().traffic(), cx) == Poll::Pending
                 && let Some(ping) = connection.ping()
@@ -177,9 +181,10 @@ impl Dialled {
             if matches!(error, TransportError::WrongServer(_) | TransportError::Revoked(_)) {
                 connection.abort(error);
             }
-            // The node knows the other streams by this one.
+            // Retire the streams of the other order keys too, because the server ties them to the main stream that was
+            // just lost.
             self.shared.retired.cancel();
         }
-        (!self.shared.riders.is_empty()).then_some(connection)
+        (!self.shared.secondary_streams.is_empty()).then_some(connection)
     }
 }

@@ -14,7 +14,7 @@ pub(crate) struct Started {
     /// The channels that were asked after the start, each with the time of its last attempt.
     later: Vec<(Ordinal, Instant)>,
     is_staged: bool,
-    /// The replies count for the latencies of their nodes.
+    /// Whether the replies to this call update the latency averages of their nodes.
     pub(super) is_timed: bool,
 }
 
@@ -56,7 +56,8 @@ impl Entry {
         true
     }
 
-    /// Holds a request that has ended for another attempt. `may_have_run` says whether the last attempt may have taken effect.
+    /// Moves an ended request back to `Held`, so that it can be retried. `may_have_run` says whether the last attempt
+    /// may have taken effect.
     pub(crate) fn reopen(&mut self, target: Target, may_have_run: bool) {
         if !self.progress(target).is_unfinished() {
             self.records[target.index()].progress = Progress::Held;
@@ -89,7 +90,8 @@ impl Entry {
         started.is_timed.then_some(started)
     }
 
-    /// Leaves the call out of the latencies, unless it is staged: stages are chosen by them.
+    /// Excludes this call from the nodes' latency averages. Staged calls are always timed, because they choose their
+    /// nodes by latency.
     pub(crate) fn skip_timing(&mut self) {
         self.started.is_timed &= self.started.is_staged;
     }

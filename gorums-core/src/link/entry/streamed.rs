@@ -37,7 +37,7 @@ pub enum MailboxOverflow {
 #[derive(Debug)]
 pub(super) struct Windows {
     of_targets: Vec<Window>,
-    /// What each unread reply has cost, in order of arrival.
+    /// The credit, in bytes, that each unread reply has used, in order of arrival.
     costs: VecDeque<usize>,
 }
 
@@ -84,14 +84,14 @@ impl Entry {
         self.grant(target)
     }
 
-    /// Takes the credit that is due to a target. A call with a mailbox lets no node wait.
+    /// Returns the credit to send to a target now, if any. A call with a mailbox grants unlimited credit.
     pub(crate) fn grant(&mut self, target: Target) -> Option<u64> {
         let (is_in_flight, open) = (self.progress(target).is_in_flight(), self.open as usize);
         let window = &mut self.windows.as_mut()?.of_targets[target.index()];
         let credit = if let Mode::Streaming { mailbox: None } = self.mode {
             window.grant(open)
         } else {
-            window.lift()
+            window.grant_unlimited()
         };
         credit.filter(|_| is_in_flight)
     }
@@ -102,7 +102,8 @@ impl Entry {
             .get_or_insert_with(|| Box::new(Windows { of_targets: of_targets(), costs: VecDeque::new() }))
     }
 
-    /// `local_len` is the length that a payload from this process would have if it were encoded.
+    /// Stores a streamed reply, within the limit of the mailbox or window. `local_len` is the encoded size of a payload
+    /// that comes from this process.
     #[inline(never)]
     pub(super) fn push_streamed(&mut self, target: Target, mut payload: Payload, local_len: usize) -> Effect {
         match self.mode {
@@ -120,7 +121,8 @@ impl Entry {
             _ => {
                 let Windows { of_targets, costs } = self.windows();
                 let (window, mut len) = (&mut of_targets[target.index()], local_len);
-                // Only a node that ignores credit gets this far.
+                // Only a node that ignores its credit can fill the largest window. Fail its request, to bound the
+                // memory.
                 if window.unread() >= MAX_WINDOW {
                     return self.fail_with_overrun([target]);
                 }

@@ -1,4 +1,4 @@
-//! The handlers' ends of the flows on one stream: credit for their replies, and the requests of uploads.
+//! Flow control on the handlers' side of a stream: the credit for streamed replies, and the unread chunks of uploads.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem;
@@ -12,7 +12,7 @@ use super::{Credit, Window};
 use crate::sync::Mutex;
 use crate::wire::signal::{REPLY_CREDIT, Signal, cost};
 
-/// The first window of an upload.
+/// The initial flow-control window of an upload, in bytes.
 pub(crate) const UPLOAD_WINDOW: usize = 1 << 20;
 
 /// The flows of one stream, by the sequence numbers of their calls.
@@ -26,7 +26,7 @@ struct Table {
     has_ended: bool,
 }
 
-/// What one handler shares with the driver of its stream.
+/// The flow-control state of one streaming call or upload, shared by its handler and the stream's driver.
 pub(crate) struct Flow {
     is_upload: bool,
     pub(crate) state: Mutex<State>,
@@ -87,7 +87,7 @@ impl Flows {
         self.0.lock().flows.get(&call).cloned()
     }
 
-    /// Nothing more comes from the peer.
+    /// Fails all unfinished and future flows of the stream, because the peer will send nothing more.
     pub(crate) fn end(&self) {
         let table = mem::replace(&mut *self.0.lock(), Table { has_ended: true, ..Table::default() });
         table.flows.values().for_each(|flow| flow.fail(disconnected()));
@@ -95,7 +95,7 @@ impl Flows {
 }
 
 impl Flow {
-    /// Takes a signal of the caller.
+    /// Applies a flow-control signal or upload chunk from the caller, and wakes the handler.
     pub(crate) fn receive(&self, signal: Signal) {
         let mut state = self.state.lock();
         match signal {
@@ -119,7 +119,7 @@ impl Flow {
         self.changed.notify_one();
     }
 
-    /// Breaks the flow, unless it has ended.
+    /// Ends the flow with an error unless it has already ended, and wakes the handler.
     pub(crate) fn fail(&self, status: Status) {
         self.state.lock().end.get_or_insert(Err(status));
         self.changed.notify_one();

@@ -79,7 +79,7 @@ impl RequestWindow {
         }
         let (before, keeps_up) = (self.size, waiting < self.size / 2);
         let largest = if keeps_up { usize::MAX } else { before };
-        // Credit cannot be taken back, so the window shrinks by a part of what is returned.
+        // Granted credit cannot be revoked. So the window shrinks only by withholding up to half of the freed bytes.
         let smallest = before.saturating_sub(freed / 2).max(REQUEST_CREDIT);
         self.size = link_window().clamp(smallest, largest);
         self.unreturned = waiting;

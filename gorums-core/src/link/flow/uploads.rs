@@ -26,11 +26,11 @@ pub(crate) const READ_AHEAD: usize = 512 << 10;
 const MAX_BACKLOG: usize = 8 << 20;
 /// The least number of chunks kept for the slowest node. A fast node takes two at once, so a smaller backlog would fill at once.
 const MIN_BACKLOG_CHUNKS: usize = 5;
-/// With large chunks, the budget takes this many pushes for a full backlog. It then covers a gap of two chunks, which
-/// arises whenever two uploads take turns.
+/// With large chunks, the budget treats this many pushes of chunks as a full backlog. The budget then tolerates a pause
+/// of two chunks, which occurs whenever two uploads alternate.
 const PUSHES_PER_BACKLOG: usize = 8;
 /// How many bytes of one upload are written before other calls have their turn.
-const PORTION: usize = 256 << 10;
+const BYTES_PER_TURN: usize = 256 << 10;
 /// Chunks shorter than this are copied into one piece, which is cheaper to write.
 const MAX_JOINED_CHUNK_LEN: usize = 32 << 10;
 /// Bytes added to the size of each upload, so that the backlog and the budget also account for the number of small uploads.
@@ -58,7 +58,7 @@ struct Table {
     last_served: Option<MessageId>,
     /// When a call last pushed chunks.
     last_push: Option<Instant>,
-    /// How many bytes that call pushed.
+    /// The size, in bytes, of the most recent push of chunks.
     last_push_len: usize,
     budget: WaitBudget,
 }
@@ -71,8 +71,8 @@ struct Lane {
     backlog: usize,
     /// The call has pushed its last chunk.
     is_complete: bool,
-    /// Bytes sent on the first credit. Even a node that reads nothing accepts these, so they count as its progress only when
-    /// the whole upload has been sent.
+    /// The bytes sent within the upload's initial window. Even a hung node accepts these, so they count as the node's
+    /// progress only when the whole upload has been sent.
     first_window_bytes: usize,
     credit: Credit,
     stream: Option<Arc<Outbox>>,
@@ -218,8 +218,9 @@ impl Uploads {
         if table.check_lag() { Detach::Dropped } else { Detach::Blocked }
     }
 
-    /// Whether an upload needs `stream`. One without credit so far may need the current stream.
-    pub(crate) fn need(&self, stream: &Outbox, is_current: bool) -> bool {
+    /// Whether an unexpired upload still needs `stream`. An upload that has had no credit yet is not bound to a stream,
+    /// and is assumed to need the current one.
+    pub(crate) fn needs_stream(&self, stream: &Outbox, is_current: bool) -> bool {
         let needs = |lane: &Lane| lane.is_on(stream) || is_current && lane.stream.is_none();
         self.0.lock().lanes.values().any(|lane| needs(lane) && !lane.is_late(Instant::now()))
     }
@@ -248,7 +249,7 @@ impl Table {
         for lane in self.lanes.values().filter(|lane| !lane.is_late(now)) {
             load.is_blocked |= matches!(lane.state, LaneState::BlocksQuorum | LaneState::BlocksCaller);
             load.backlog += match lane.state {
-                // Leave out the read-ahead, which waits for even the fastest node.
+                // Do not count the read-ahead as backlog, because even the fastest node has that many bytes waiting.
                 LaneState::Running | LaneState::BlocksQuorum => lane.backlog.saturating_sub(READ_AHEAD),
                 LaneState::BlocksCaller | LaneState::Detached => lane.weight() + lane.first_window_bytes,
             };
@@ -285,7 +286,7 @@ impl Lane {
 
     fn take(&mut self, id: MessageId) -> Vec<Bytes> {
         let (mut pieces, mut joined, before) = (Vec::new(), BytesMut::new(), self.backlog);
-        while before - self.backlog < PORTION
+        while before - self.backlog < BYTES_PER_TURN
             && self.credit.is_left()
             && let Some(Chunk { message, cost }) = self.chunks.pop_front()
         {

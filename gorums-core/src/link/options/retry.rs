@@ -53,10 +53,10 @@ pub struct Retry {
     filter: Option<fn(&NodeError) -> bool>,
 }
 
-/// The shortest wait.
-const LEAST: Duration = Duration::from_millis(1);
-/// The longest wait: beyond any deadline, and short enough to be added to the time.
-const LONGEST: Duration = Duration::from_secs(24 * 60 * 60);
+/// The shortest delay before a retry.
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(1);
+/// The longest delay before a retry. The cap keeps the sum with an `Instant` from overflowing.
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 impl Retry {
     /// Asks each node up to `attempts` times in all, so that 1 means no retry. The first wait is up to 20 ms,
@@ -105,13 +105,13 @@ impl Retry {
         now.checked_add(self.attempt_timeout?)
     }
 
-    /// Whether another attempt is wanted after so many, of which the last had this error.
-    pub(crate) fn follows(&self, error: &NodeError, attempts: u32) -> bool {
+    /// Whether the policy wants another attempt, after `attempts` attempts of which the last failed with `error`.
+    pub(crate) fn wants_retry(&self, error: &NodeError, attempts: u32) -> bool {
         attempts < self.attempts && error.is_transient() && self.filter.is_none_or(|picks| picks(error))
     }
 
     /// How long to wait for a node that has failed `failures` times.
     pub(crate) fn wait(&self, failures: u32, jitter: f64) -> Duration {
-        self.backoff.wait(failures, jitter).clamp(LEAST, LONGEST)
+        self.backoff.wait(failures, jitter).clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY)
     }
 }

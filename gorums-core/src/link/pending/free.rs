@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use super::MAX_SLOTS;
 
-/// Hands out free slots in ascending order, and starts over when it is well past the number of those in use.
+/// Hands out free slots in ascending order. The search wraps around at 1.5 times the number of slots in use.
 ///
 /// Requests are sent and answered in about the order of their calls. So the stream of each node goes through the table from
 /// front to back, and the processor fetches the slots ahead of it. That counts when they no longer fit into its cache.
@@ -13,12 +13,12 @@ pub(super) struct FreeSlots {
     /// Whether each slot is free. It covers only the slots that were needed so far.
     is_free: Vec<bool>,
     in_use: usize,
-    /// Where the search for the next one starts.
+    /// The index at which the search for the next free slot starts.
     next: usize,
 }
 
 impl FreeSlots {
-    /// `None` if all are in use.
+    /// Takes a free slot and returns its index; `None` if all slots are in use.
     #[inline]
     pub(super) fn take(&mut self) -> Option<u32> {
         if self.in_use == MAX_SLOTS as usize {
@@ -48,12 +48,12 @@ impl FreeSlots {
         self.in_use
     }
 
-    /// No slot beyond these was ever in use.
+    /// A range of indices that covers every slot that has ever been in use.
     pub(super) fn slots_ever_used(&self) -> Range<u32> {
         0..self.is_free.len() as u32
     }
 
-    /// Leaves no slot free.
+    /// Marks all slots as used, so that tests can see how a full table refuses calls.
     #[cfg(test)]
     pub(super) fn fill(&mut self) {
         self.in_use = MAX_SLOTS as usize;

@@ -1,4 +1,4 @@
-//! Tests of what streams that break, and callers that go, do to the calls of others.
+//! Tests that a broken stream or a cancelled call does not disturb other calls.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 
@@ -21,8 +21,8 @@ fn lost() -> Fault {
     Fault::sent(NodeErrorKind::ConnectionLost, None)
 }
 
-/// I3: what waits to be sent again, and what was sent again, is no business of the stream that broke: neither of its
-/// end, nor of a reply that comes from it after all.
+/// Once a request is requeued or resent, the end of its old stream must not fail it. While it is requeued, a reply from
+/// the old stream is ignored (invariant I3).
 ///
 /// After `TestChannelStaleReceiverDoesNotRequeueCurrentPending` of Go Gorums.
 #[test]
@@ -40,7 +40,8 @@ fn a_stream_that_broke_does_not_touch_what_has_left_it() {
     assert!([waits, resent, new].iter().all(|&id| reply(&table, id)));
 }
 
-/// I1: the end of a stream fails each call on it, also those after one that was given up.
+/// When a stream ends, every call that waits on it fails, even if an earlier call on that stream was just cancelled
+/// (invariant I1).
 ///
 /// After `TestChannelLateCancelWatcherRequeuesPending` of Go Gorums.
 #[test]
@@ -55,7 +56,7 @@ fn a_call_that_is_given_up_late_keeps_no_other_from_its_end() {
     assert!(matches!(&reply.result, Err(fault) if matches!(fault.kind, NodeErrorKind::ConnectionLost)));
 }
 
-/// G2, I6: a reader that delivers to a full mailbox, while its caller goes, is not held up.
+/// Delivering replies to a full mailbox never blocks, even while the caller ends the call (guarantee G2, invariant I6).
 ///
 /// After `TestRouterDeliverPendingDoesNotBlockOnCanceledRequest` of Go Gorums.
 #[test]
@@ -74,7 +75,7 @@ fn a_caller_that_goes_does_not_block_the_reader() {
                     }
                     assert!(!reply(&table, id), "delivered to nobody");
                 });
-                // More than the mailbox holds.
+                // Wait until more replies were delivered than the mailbox holds.
                 while reads.load(SeqCst) < 3 {
                     std::thread::yield_now();
                 }

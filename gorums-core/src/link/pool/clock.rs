@@ -19,46 +19,47 @@ use super::Pool;
 use crate::link::entry::Entry;
 
 const TICK: Duration = Duration::from_millis(500);
-/// A deadline that is nearer than this may pass before the clock has ticked twice.
-const NEAR: Duration = Duration::from_secs(1);
+/// A call whose deadline is at most this far away (two ticks) needs a timer of its own, because the shared clock is too
+/// coarse.
+const NEAR_DEADLINE: Duration = Duration::from_secs(1);
 
 impl Pool {
     /// Whether a call that is [registered](crate::link::pending::PendingTable::register) is woken some time before this
     /// deadline, so that it needs no timer yet.
     pub(crate) fn wakes_before(self: &Arc<Self>, deadline: Instant) -> bool {
-        if deadline <= Instant::now() + NEAR {
+        if deadline <= Instant::now() + NEAR_DEADLINE {
             return false;
         }
         let runtime = runtime();
         match self.clock.load(Relaxed) {
-            0 => self.starts_clock(runtime),
+            0 => self.try_start_clock(runtime),
             clock => clock == runtime,
         }
     }
 
     #[cold]
-    fn starts_clock(self: &Arc<Self>, runtime: u64) -> bool {
+    fn try_start_clock(self: &Arc<Self>, runtime: u64) -> bool {
         let starts =
             !self.closing.is_cancelled() && self.clock.compare_exchange(0, runtime, Relaxed, Relaxed).is_ok();
         if starts {
-            self.spares.open();
-            self.spawn(tick(Stopping(Arc::downgrade(self))));
+            self.spares.enable();
+            self.spawn(tick(ClockGuard(Arc::downgrade(self))));
         }
         starts
     }
 }
 
-/// The number of the runtime on which this runs.
+/// The id of the current Tokio runtime, as an integer.
 fn runtime() -> u64 {
-    let mut number = Number(0);
+    let mut number = RuntimeIdHasher(0);
     Handle::current().id().hash(&mut number);
     number.0
 }
 
-/// A number that is only told to hashers.
-struct Number(u64);
+/// Extracts the integer from a Tokio runtime id, which exposes it through `Hash`.
+struct RuntimeIdHasher(u64);
 
-impl Hasher for Number {
+impl Hasher for RuntimeIdHasher {
     fn write(&mut self, bytes: &[u8]) {
         self.0 = bytes.iter().fold(self.0, |number, byte| number.rotate_left(8) ^ u64::from(*byte));
     }
@@ -72,7 +73,7 @@ impl Hasher for Number {
     }
 }
 
-async fn tick(clock: Stopping) {
+async fn tick(clock: ClockGuard) {
     let Some(closing) = clock.0.upgrade().map(|pool| pool.closing.clone()) else { return };
     loop {
         tokio::select! {
@@ -81,22 +82,22 @@ async fn tick(clock: Stopping) {
             () = sleep(TICK) => {}
         }
         let Some(pool) = clock.0.upgrade() else { return };
-        let near = Instant::now() + NEAR;
+        let near = Instant::now() + NEAR_DEADLINE;
         pool.pending.wake(|entry| entry.waker_if_deadline_near(near));
-        if pool.spares.age() == 0 && pool.pending.open() == 0 {
+        if pool.spares.evict_unused() == 0 && pool.pending.open() == 0 {
             return;
         }
     }
 }
 
-/// The clock stops when this is dropped: it has nothing to do, the pool is being closed, or the runtime has ended. Whoever waits is
-/// woken, and sets a timer or starts it again.
-struct Stopping(Weak<Pool>);
+/// Marks the pool's clock as stopped when the clock task ends or is dropped. It wakes all waiting calls, so that each
+/// sets its own timer or restarts the clock.
+struct ClockGuard(Weak<Pool>);
 
-impl Drop for Stopping {
+impl Drop for ClockGuard {
     fn drop(&mut self) {
         if let Some(pool) = self.0.upgrade() {
-            pool.spares.close();
+            pool.spares.disable();
             pool.clock.store(0, Relaxed);
             pool.pending.wake(Entry::waker);
         }

@@ -17,7 +17,7 @@ use crate::link::ids::Place;
 
 /// The most bytes in the contiguous buffer. Further requests get an allocation each, which a withdrawal frees at once.
 const MAX_COPIED_BYTES: usize = 256 << 10;
-/// Up to this many tombstones are not worth removing.
+/// Up to this many tombstones (placeholders of withdrawn requests) are not worth compacting the queue for.
 const MAX_TOMBSTONES: usize = 64;
 /// The queue is searched for expired requests at most this often.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(10);
@@ -29,12 +29,13 @@ pub(super) struct Backlog {
     /// The messages of the copied requests, in queue order.
     copied: Buffer,
     bytes: usize,
-    /// The [weight](Outgoing::weight) of the requests that the queue holds.
+    /// The total [weight](Outgoing::weight), in bytes, of the requests that count against the queue's limit and not
+    /// against a call.
     held: usize,
     /// How many requests the queue has ever accepted. It gives the next request its place.
     accepted: u64,
-    /// No request that waits expires before this.
-    pub(super) earliest: Option<Instant>,
+    /// A lower bound for the deadlines of all queued requests.
+    pub(super) earliest_deadline: Option<Instant>,
     tombstones: usize,
     first_tombstone: Option<Place>,
     /// No request before this place is [droppable](Outgoing::is_droppable).
@@ -55,7 +56,8 @@ impl Backlog {
         self.bytes
     }
 
-    /// The weight of the requests that the queue holds.
+    /// The total [weight](Outgoing::weight), in bytes, of the requests that count against the queue's limit and not
+    /// against a call.
     pub(super) fn held(&self) -> usize {
         self.held
     }
@@ -76,7 +78,7 @@ impl Backlog {
         self.copied.bytes.len()
     }
 
-    /// Whether the queue can hold one more request of this weight: always, if it holds none.
+    /// Whether a request of `weight` bytes fits within `limit`. The first held request always fits, whatever its size.
     pub(super) fn can_hold(&self, weight: usize, limit: usize) -> bool {
         self.held == 0 || self.held + weight <= limit
     }
@@ -93,9 +95,9 @@ impl Backlog {
             self.held += request.weight();
         }
         if let Some(deadline) = request.deadline
-            && self.earliest.is_none_or(|earliest| deadline < earliest)
+            && self.earliest_deadline.is_none_or(|earliest_deadline| deadline < earliest_deadline)
         {
-            self.earliest = Some(deadline);
+            self.earliest_deadline = Some(deadline);
         }
         let body = match &mut request.body {
             Body::Short(message) if self.copied.bytes.len() < MAX_COPIED_BYTES => {
@@ -141,7 +143,7 @@ impl Backlog {
         &mut self.requests[index]
     }
 
-    /// The queue holds the request at this index from now on.
+    /// Takes the request at this index over from its call, so that it counts against the queue's limit.
     pub(super) fn hold(&mut self, index: usize) {
         let request = &mut self.requests[index];
         if mem::replace(&mut request.holder, Holder::Queue) != Holder::Queue {
@@ -210,7 +212,7 @@ impl Backlog {
 
     /// Whether the deadline of some queued request may have passed.
     pub(super) fn may_be_late(&self, now: Instant) -> bool {
-        self.earliest.is_some_and(|earliest| now >= earliest)
+        self.earliest_deadline.is_some_and(|earliest_deadline| now >= earliest_deadline)
     }
 
     /// Takes out the requests whose deadlines have passed, unless that was done a moment ago.
@@ -220,7 +222,7 @@ impl Backlog {
             return Vec::new();
         }
         let expired = self.take_out(|request| request.is_late(now));
-        self.earliest = self.requests.iter().filter_map(|request| request.deadline).min();
+        self.earliest_deadline = self.requests.iter().filter_map(|request| request.deadline).min();
         self.last_expiry = Some(now);
         expired
     }
@@ -240,8 +242,8 @@ impl Backlog {
         dropped
     }
 
-    /// Takes the requests at the front that are at most `room` long in all, and at least one if `taken` is empty.
-    /// Returns the messages of the copied ones.
+    /// Moves up to `room` bytes of requests from the front into `taken`, and at least one request if `taken` is empty.
+    /// Returns their part of the contiguous buffer.
     #[inline]
     pub(super) fn take(&mut self, room: usize, taken: &mut VecDeque<Outgoing>) -> BytesMut {
         if self.tombstones > 0 {
@@ -249,7 +251,7 @@ impl Backlog {
         }
         if self.bytes <= room && taken.is_empty() {
             mem::swap(&mut self.requests, taken);
-            (self.bytes, self.held, self.earliest) = (0, 0, None);
+            (self.bytes, self.held, self.earliest_deadline) = (0, 0, None);
             return self.copied.take();
         }
         let (mut bytes, mut copied) = (0, 0);
@@ -278,13 +280,13 @@ impl Backlog {
         Some(request)
     }
 
-    /// Puts requests that were sent in front of all others, in their order. Returns their number.
+    /// Returns already sent requests to the front of the queue, in their original order. Returns how many there were.
     pub(super) fn requeue(&mut self, requests: impl Iterator<Item = Outgoing>) -> usize {
         let (waiting, copied) = (mem::take(&mut self.requests), self.copied.take());
         for mut request in requests {
             request.sent_before = true;
             if request.holder == Holder::BlockedCall {
-                // Its call is no longer blocked, because sending the request had released it.
+                // The request's call is no longer blocked: it was released when the request was first sent.
                 request.holder = Holder::Call;
             }
             self.append(&mut request);

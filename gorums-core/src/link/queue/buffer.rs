@@ -6,25 +6,25 @@ use std::mem;
 use bytes::BytesMut;
 
 /// A buffer up to this size is kept for the next batch. Larger ones are released, so that idle nodes hold little memory.
-const KEPT: usize = 64 << 10;
+const MAX_RETAINED_BYTES: usize = 64 << 10;
 /// A released buffer up to this size is kept by the thread. Freeing it could return it to the system, which is slow.
-const KEPT_BY_THREAD: usize = 2 << 20;
+const MAX_THREAD_SPARE_BYTES: usize = 2 << 20;
 
 thread_local! {
-    /// The memory of the last long batch of this thread. It is free when that batch is written.
+    /// The buffer of this thread's last large batch. It can be reused once that batch has been written.
     static SPARE: Cell<Option<BytesMut>> = const { Cell::new(None) };
 }
 
-/// Messages, one behind the other.
+/// A buffer that collects encoded messages, back to back, for the next batch.
 #[derive(Debug, Default)]
 pub(crate) struct Buffer {
     pub(super) bytes: BytesMut,
-    /// How long the last batch was: the next one is likely to be as long.
+    /// The size of the previous batch in bytes, which is reserved for the next one.
     last: usize,
 }
 
 impl Buffer {
-    /// For a message to be appended.
+    /// Returns the buffer for appending a message. An empty buffer first reserves the size of the previous batch.
     #[inline]
     pub(crate) fn tail(&mut self) -> &mut BytesMut {
         if self.bytes.is_empty() && self.bytes.capacity() < self.last {
@@ -34,7 +34,7 @@ impl Buffer {
     }
 
     fn make_room(&mut self) {
-        if self.last > KEPT
+        if self.last > MAX_RETAINED_BYTES
             && let Ok(Some(spare)) = SPARE.try_with(Cell::take)
         {
             self.bytes = spare;
@@ -42,12 +42,12 @@ impl Buffer {
         self.bytes.reserve(self.last);
     }
 
-    /// Lets `encode` append a message: all of it, or nothing if that panics.
+    /// Lets `encode` append a message. If `encode` panics, the partial message is removed.
     #[inline(always)]
     pub(crate) fn append(&mut self, encode: impl FnOnce(&mut BytesMut)) {
-        let mut whole = Whole { start: self.bytes.len(), buffer: self.tail(), written: false };
-        encode(whole.buffer);
-        whole.written = true;
+        let mut guard = TruncateOnPanic { start: self.bytes.len(), buffer: self.tail(), written: false };
+        encode(guard.buffer);
+        guard.written = true;
     }
 
     /// Takes all messages.
@@ -55,16 +55,16 @@ impl Buffer {
         self.last = self.bytes.len();
         let messages = self.bytes.split();
         let size = self.last.max(self.bytes.capacity() / 2);
-        if size > KEPT {
+        if size > MAX_RETAINED_BYTES {
             let spare = mem::take(&mut self.bytes);
-            if size <= KEPT_BY_THREAD {
+            if size <= MAX_THREAD_SPARE_BYTES {
                 let _ = SPARE.try_with(|kept| kept.set(Some(spare)));
             }
         }
         messages
     }
 
-    /// Takes the last bytes. They are copied, so that the others keep the memory behind them.
+    /// Removes and returns the last `len` bytes. They are copied, so that the buffer keeps its spare capacity.
     pub(crate) fn take_back(&mut self, len: usize) -> BytesMut {
         let start = self.bytes.len() - len;
         let last = BytesMut::from(&self.bytes[start..]);
@@ -77,14 +77,14 @@ impl Buffer {
     }
 }
 
-/// A message that is being written into a buffer: all of it, or nothing if that panics.
-struct Whole<'a> {
+/// A guard that removes a partly written message from the buffer if encoding panics.
+struct TruncateOnPanic<'a> {
     buffer: &'a mut BytesMut,
     start: usize,
     written: bool,
 }
 
-impl Drop for Whole<'_> {
+impl Drop for TruncateOnPanic<'_> {
     fn drop(&mut self) {
         if !self.written {
             self.buffer.truncate(self.start);
@@ -100,24 +100,25 @@ mod tests {
     fn memory_is_used_again_unless_there_is_much() {
         let mut buffer = Buffer::default();
         for _ in 0..3 {
-            buffer.tail().resize(KEPT, 0);
+            buffer.tail().resize(MAX_RETAINED_BYTES, 0);
             let at = buffer.take().as_ptr();
-            buffer.tail().resize(KEPT, 0);
+            buffer.tail().resize(MAX_RETAINED_BYTES, 0);
             assert_eq!(buffer.take().as_ptr(), at);
         }
-        buffer.tail().resize(KEPT + 1, 0);
+        buffer.tail().resize(MAX_RETAINED_BYTES + 1, 0);
         drop(buffer.take());
         assert_eq!(buffer.bytes.capacity(), 0);
         buffer.tail();
-        assert!(buffer.bytes.capacity() > KEPT);
+        assert!(buffer.bytes.capacity() > MAX_RETAINED_BYTES);
     }
 
     #[test]
     fn much_memory_serves_the_next_long_batch_of_any_node() {
-        let [mut first, mut second] = [(); 2].map(|()| Buffer { last: 8 * KEPT, ..Buffer::default() });
-        first.tail().resize(8 * KEPT, 0);
+        let [mut first, mut second] =
+            [(); 2].map(|()| Buffer { last: 8 * MAX_RETAINED_BYTES, ..Buffer::default() });
+        first.tail().resize(8 * MAX_RETAINED_BYTES, 0);
         let at = first.take().as_ptr();
-        let other = vec![0_u8; 8 * KEPT];
+        let other = vec![0_u8; 8 * MAX_RETAINED_BYTES];
         second.tail().resize(1, 0);
         assert_eq!(second.take().as_ptr(), at);
         assert_eq!((first.bytes.capacity(), second.bytes.capacity()), (0, 0));

@@ -11,7 +11,7 @@ use tonic::metadata::MetadataMap;
 use crate::codec::payload::Payload;
 use crate::id::MessageId;
 use crate::link::ids::Place;
-use crate::link::spares::Spares;
+use crate::link::spares::SpareBuffers;
 
 /// What happens to a one-way message for which a node's queue has [no room](crate::ConfigurationBuilder::queue_limit).
 ///
@@ -63,7 +63,7 @@ pub(crate) enum Holder {
     Call,
     /// The request counts against its successful call, which waits until the queue has room to take it over.
     BlockedCall,
-    /// The queue, up to its limit.
+    /// The request counts against the limit of the queue.
     Queue,
     /// The request was withdrawn or has expired. It counts against no limit, and is not sent.
     Nobody,
@@ -75,10 +75,10 @@ pub(crate) const LARGE: usize = 128 << 10;
 /// count that threads share.
 pub(crate) const SHORT: usize = 4 << 10;
 /// Bytes to reserve for the envelope in front of a payload.
-const HEAD: usize = 128;
+const ENVELOPE_RESERVE: usize = 128;
 
 thread_local! {
-    /// Where short messages are encoded.
+    /// This thread's reusable buffer for encoding short messages.
     static SCRATCH: Cell<Option<BytesMut>> = const { Cell::new(None) };
 }
 
@@ -89,19 +89,19 @@ pub(crate) enum Body {
     Shared(Bytes),
     /// The length of a message that was copied into the buffer of the queue.
     Copied(usize),
-    /// For a handler of this process.
+    /// An unencoded request for a handler in this process.
     Local(Box<LocalRequest>),
 }
 
 impl Body {
     /// Has `encode` write a message whose payload has `len` bytes.
     #[inline]
-    pub(crate) fn encode(len: usize, spares: &Spares, encode: impl FnOnce(&mut BytesMut)) -> Self {
+    pub(crate) fn encode(len: usize, spares: &SpareBuffers, encode: impl FnOnce(&mut BytesMut)) -> Self {
         if len >= LARGE {
-            return Self::Shared(spares.encode(HEAD + len, encode));
+            return Self::Shared(spares.encode(ENVELOPE_RESERVE + len, encode));
         }
         if len > SHORT {
-            let mut message = BytesMut::with_capacity(HEAD);
+            let mut message = BytesMut::with_capacity(ENVELOPE_RESERVE);
             encode(&mut message);
             return Self::Shared(message.freeze());
         }
@@ -149,11 +149,11 @@ pub(crate) struct Outgoing {
     pub(crate) deadline: Option<Instant>,
     pub(crate) awaits: Awaits,
     pub(crate) overflow: Overflow,
-    /// May be sent again after a reconnect although it may have reached the node.
+    /// Whether the request is idempotent, so that it may be resent after a reconnect even if it has reached the node.
     pub(crate) may_resend: bool,
-    /// Waits for a node that is down, instead of failing.
+    /// Whether the request stays queued while the node is down, instead of failing.
     pub(crate) wait_for_ready: bool,
-    /// Was sent before, on a stream that broke.
+    /// Whether the request was already sent once, on a stream that broke.
     pub(crate) sent_before: bool,
     pub(crate) holder: Holder,
     /// The position of the request in its queue; `None` until a queue has accepted it.
@@ -194,7 +194,7 @@ impl Outgoing {
         self.len() + size_of::<Self>()
     }
 
-    /// How many of its bytes the queue has copied.
+    /// How many bytes of this request are stored in the queue's contiguous buffer.
     pub(crate) fn copied_len(&self) -> usize {
         if let Body::Copied(len) = self.body { len } else { 0 }
     }
@@ -218,7 +218,7 @@ impl Outgoing {
         self.deadline.is_some_and(|deadline| now >= deadline)
     }
 
-    /// Whether [`Overflow::DropOldest`] may drop it.
+    /// Whether [`Overflow::DropOldest`] may drop this request: it has to be a one-way message that the queue holds.
     pub(crate) fn is_droppable(&self) -> bool {
         self.holder == Holder::Queue && matches!(self.awaits, Awaits::Handover | Awaits::Nothing)
     }

@@ -7,11 +7,11 @@ use proptest::prelude::*;
 use super::*;
 use crate::id::Initiator;
 use crate::link::budget::{CHECK_INTERVAL, Detach};
-use crate::link::spares::Spares;
+use crate::link::spares::SpareBuffers;
 
 /// A one-way message, which the queue holds.
 fn request(id: u64, len: usize) -> Outgoing {
-    let body = Body::encode(len, &Spares::default(), |buf| buf.resize(len, id as u8));
+    let body = Body::encode(len, &SpareBuffers::default(), |buf| buf.resize(len, id as u8));
     Outgoing {
         deadline: Some(Instant::now() + Duration::from_secs(1)),
         overflow: Overflow::Fail,

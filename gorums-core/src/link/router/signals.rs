@@ -7,7 +7,7 @@ use crate::wire::signal::Signal;
 use crate::wire::{self, Message};
 
 impl MessageRouter {
-    /// False if the message is no signal.
+    /// Handles a flow-control signal. Returns false if the message is not one.
     #[cold]
     pub(crate) fn signal(&mut self, message: &Message<'_>) -> bool {
         let Some(signal) = Signal::read(message) else { return false };
@@ -23,7 +23,8 @@ impl MessageRouter {
             }
             Signal::DataCredit(credit) => {
                 if !channel.uploads().grant(id, credit, &self.outbox) {
-                    // The handler ignores this if it has the whole upload.
+                    // The node has granted credit for an upload that is gone, so abort its handler. A handler that
+                    // already has the whole upload ignores the abort.
                     self.answer(|| self.outbox.signal(id, &Signal::DataAbort));
                 }
             }
@@ -38,19 +39,21 @@ impl MessageRouter {
         true
     }
 
-    /// A call may end before it is known that the peer takes cancellations.
+    /// Cancels a call that has already ended at this end. It may have ended before the peer announced that it supports
+    /// cancellation.
     fn cancel_unknown(&self, id: MessageId) {
         self.answer(|| self.outbox.control(id, wire::CANCEL));
     }
 
-    /// Answers a signal, unless the peer does not read.
+    /// Calls `push` to queue the answer to a signal, unless the outbox is full because the peer does not read.
     fn answer(&self, push: impl FnOnce()) {
         if self.outbox.len() < MAX_REPLY_BYTES {
             push();
         }
     }
 
-    /// Whether calls of a dialler still have to send credit or requests, so that it cannot close its side of the stream.
+    /// Whether this end has dialled the stream and must keep it open, to send upload chunks or credit for streamed
+    /// replies.
     pub(super) fn has_flows(&self) -> bool {
         let (channel, epoch) = (&self.channel, self.outbox.epoch());
         let has_replies = || {
@@ -59,10 +62,12 @@ impl MessageRouter {
                 .pending()
                 .any(|entry| entry.is_streaming() && entry.was_sent_on(channel.ordinal(), epoch))
         };
-        // The stream of an order key is used before its node has announced anything.
+        // The stream of an order key other than 0 can be in use before the node's features are known. Until then,
+        // assume that the node needs credit.
         let may_need_credit = self.outbox.supports_credit() || !channel.is_main() && !self.is_announced;
         self.own == Initiator::Client
             && !channel.is_local()
-            && (channel.uploads().need(&self.outbox, !self.is_retired) || may_need_credit && has_replies())
+            && (channel.uploads().needs_stream(&self.outbox, !self.is_retired)
+                || may_need_credit && has_replies())
     }
 }

@@ -20,11 +20,12 @@ pub(crate) const RESTAMP_GROWTH: usize = 7;
 ///
 /// Short requests are one piece: the buffer into which callers copied them. A longer one is a piece that all nodes share.
 pub(crate) struct Batch {
-    /// The number of the connection.
+    /// The epoch of the stream on which the batch is written.
     epoch: Epoch,
     pieces: VecDeque<Bytes>,
     len: usize,
-    /// Empty between calls; kept to reuse its memory.
+    /// Scratch space for the requests that were just taken from the queue. It is a field so that its allocation is
+    /// reused.
     taken: VecDeque<Outgoing>,
     resend: Resend,
 }
@@ -82,17 +83,17 @@ impl Batch {
     }
 
     fn add(&mut self, channel: &Channel, copied: &mut BytesMut) {
-        let mut run = Run::default();
+        let mut run = ContiguousRequests::default();
         let mut taken = std::mem::take(&mut self.taken);
         for request in &taken {
             let Some(awaited) = channel.mark_sent(request, self.epoch) else {
-                self.end(&mut run, copied, channel);
+                self.flush_run(&mut run, copied, channel);
                 copied.advance(request.copied_len());
                 continue;
             };
             let resent = awaited && resend::is_repeatable(request);
             if let Body::Shared(message) = &request.body {
-                self.end(&mut run, copied, channel);
+                self.flush_run(&mut run, copied, channel);
                 self.push(message.clone());
                 if resent {
                     self.resend.remember(std::iter::once(request.clone()), message.len(), channel);
@@ -103,10 +104,10 @@ impl Batch {
         }
         taken.clear();
         self.taken = taken;
-        self.end(&mut run, copied, channel);
+        self.flush_run(&mut run, copied, channel);
     }
 
-    /// The same as [`add`](Self::add), with the time that is left `now` in each message.
+    /// Like [`add`](Self::add), but rewrites the timeout in each message to the time that is left `now`.
     #[cold]
     fn add_restamped(&mut self, channel: &Channel, copied: &mut BytesMut, now: Instant) {
         let mut joined = BytesMut::new();
@@ -116,7 +117,8 @@ impl Batch {
                 _ => copied.split_to(request.copied_len()).freeze(),
             };
             let Some(awaited) = channel.mark_sent(&request, self.epoch) else { continue };
-            // A new timeout must not take a message over its limit.
+            // The new timeout may have more digits. Keep the old one if the message could otherwise exceed
+            // `max_message_size`.
             let has_room = message.len() + RESTAMP_GROWTH
                 <= wire::PREFIX.saturating_add(channel.pool().options().transport.max_message_size);
             let head = request
@@ -140,12 +142,12 @@ impl Batch {
         self.push(joined.freeze());
     }
 
-    /// Makes a piece of a run.
-    fn end(&mut self, run: &mut Run, copied: &mut BytesMut, channel: &Channel) {
+    /// Moves the requests of `run` from `copied` into the batch as one piece, and remembers those that may be resent.
+    fn flush_run(&mut self, run: &mut ContiguousRequests, copied: &mut BytesMut, channel: &Channel) {
         if run.len == 0 {
             return;
         }
-        let Run { len, resent } = std::mem::take(run);
+        let ContiguousRequests { len, resent } = std::mem::take(run);
         let bytes = copied.split_to(len).freeze();
         if !resent.is_empty() {
             let requests = resent.into_iter().map(|(request, range)| {
@@ -163,15 +165,15 @@ impl Batch {
     }
 }
 
-/// Copied requests that lie one behind the other.
+/// A run of short requests that are adjacent in the queue's buffer, and can be written as one piece.
 #[derive(Default)]
-struct Run {
+struct ContiguousRequests {
     len: usize,
-    /// Those that are sent again if the connection breaks, and where they are.
+    /// The requests to resend if the stream breaks, each with its byte range within the run.
     resent: Vec<(Outgoing, Range<usize>)>,
 }
 
-impl Run {
+impl ContiguousRequests {
     fn add(&mut self, request: &Outgoing, resent: bool) {
         let start = self.len;
         self.len += request.copied_len();

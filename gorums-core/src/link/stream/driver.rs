@@ -23,7 +23,7 @@ use crate::link::stream::resend;
 use crate::parts::{Part, Parts};
 use crate::transport::TransportError;
 
-/// How many passes are made before other tasks get their turn.
+/// How many rounds of receiving and sending the driver makes before it yields to other tasks.
 const MAX_PASSES: usize = 16;
 
 /// Carries the messages of a channel: over a [network](super::network), or [within the process](super::loopback).
@@ -33,28 +33,29 @@ pub(crate) trait Transport {
     /// Gives the messages that have arrived to the router. True if there may be more.
     fn receive(&mut self, router: &mut MessageRouter, cx: &mut Context<'_>) -> Result<bool, TransportError>;
 
-    /// Sends what waits in the queue of the router's channel, as far as the peer has room.
+    /// Sends queued requests and replies, as far as flow control allows. Returns when the driver should run again.
     fn send(&mut self, router: &mut MessageRouter, cx: &mut Context<'_>) -> Result<Next, TransportError>;
 
-    /// Closes the stream step by step, if one of its ends wants that. True when it is closed.
+    /// Advances the graceful shutdown of the stream, if either end has begun one. Returns true once the stream is
+    /// closed.
     fn close(&mut self, router: &mut MessageRouter) -> bool;
 
-    /// Gives up what is left of the stream. Returns the requests that were sent and may be sent again, oldest first.
+    /// Stops using the stream. Returns the requests that were sent and may be resent, oldest first.
     fn abandon(&mut self, end: &End) -> Vec<Outgoing>;
 }
 
-/// When the next pass is due.
+/// When the driver should next receive and send.
 #[derive(Clone, Copy)]
 pub(crate) enum Next {
     Now,
     AfterOtherTasks,
-    /// The transport has seen so many bytes in the outbox, and cannot write them yet.
+    /// The driver may sleep until it is woken, unless the outbox has meanwhile grown beyond this number of bytes.
     WhenWoken(usize),
 }
 
 /// How a stream ended.
 pub(crate) enum End {
-    /// This end closed it, or the peer did after this end had finished.
+    /// The stream ended without an error: this end closed it, or the peer did after this end had finished sending.
     Closed,
     Lost(TransportError),
 }
@@ -63,16 +64,16 @@ pub(crate) enum End {
 pub(crate) struct Driver<T: Transport> {
     transport: T,
     router: MessageRouter,
-    /// The next stream of the channel may have started.
+    /// Whether this retired stream has allowed the channel's next stream to start.
     is_handed_over: bool,
     has_ended: bool,
-    /// Ready when the time is over that closing may take.
-    draining: Option<Pin<Box<Sleep>>>,
+    /// The timer for the drain timeout. It is created once the channel is closed.
+    drain_timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl<T: Transport> Driver<T> {
     pub(crate) fn new(transport: T, router: MessageRouter) -> Self {
-        Self { transport, router, is_handed_over: false, has_ended: false, draining: None }
+        Self { transport, router, is_handed_over: false, has_ended: false, drain_timer: None }
     }
 
     pub(crate) fn channel(&self) -> &Arc<Channel> {
@@ -102,7 +103,7 @@ impl<T: Transport> Driver<T> {
     }
 
     /// Cancelled when the peer shuts down.
-    pub(crate) fn peer_goes_away(&self) -> CancellationToken {
+    pub(crate) fn peer_shutdown_token(&self) -> CancellationToken {
         self.router.go_away.received.clone()
     }
 
@@ -118,7 +119,7 @@ impl<T: Transport> Driver<T> {
         self.run_beside(|_, _| {}, until)
     }
 
-    /// The same, while `beside` is polled in the same task.
+    /// Like [`run`](Self::run), but also polls `beside` in the same task, for example to drive the connection.
     pub(crate) async fn run_beside<U>(
         &mut self,
         mut beside: impl FnMut(&mut Self, &mut Context<'_>),
@@ -151,7 +152,8 @@ impl<T: Transport> Driver<T> {
         .await
     }
 
-    /// A server keeps the channel open if it can ask its client to leave: handlers may still have to call back.
+    /// Begins a graceful shutdown by closing the channel. A server sends `GO_AWAY` instead if its client understands
+    /// that, because running handlers may still call the client back.
     #[cold]
     fn shut_down(&mut self) {
         if self.channel().pool().is_inbound() && self.router.peer_can_retire {
@@ -161,16 +163,16 @@ impl<T: Transport> Driver<T> {
         }
     }
 
-    /// Does what can be done now. Ready when the stream is over.
+    /// Receives and sends until there is no more work, or it is time to yield. Ready when the stream has ended.
     fn poll<U>(&mut self, cx: &mut Context<'_>) -> Part<Result<U, End>> {
         self.router.outbox().unpark();
         if !self.router.is_retired() {
             self.channel().with_queue(Queue::unpark);
         }
         for _ in 0..MAX_PASSES {
-            match self.pass(cx) {
+            match self.receive_dispatch_send(cx) {
                 Err(error) => return Part::Ready(Err(End::Lost(error))),
-                Ok(_) if self.transport.close(&mut self.router) || self.is_late(cx) => {
+                Ok(_) if self.transport.close(&mut self.router) || self.is_drain_time_over(cx) => {
                     return Part::Ready(Err(End::Closed));
                 }
                 Ok(Next::AfterOtherTasks) => break,
@@ -183,19 +185,20 @@ impl<T: Transport> Driver<T> {
         Part::Yields
     }
 
-    fn pass(&mut self, cx: &mut Context<'_>) -> Result<Next, TransportError> {
+    fn receive_dispatch_send(&mut self, cx: &mut Context<'_>) -> Result<Next, TransportError> {
         self.router.begin();
         let more_to_receive = self.transport.receive(&mut self.router, cx)?;
         self.router.start_requests(cx);
         let next = self.transport.send(&mut self.router, cx)?;
-        // Replies that were sent make room for the replies of others.
+        // Sending may have emptied a full outbox, which allows waiting requests to start. If so, or if more data may
+        // have arrived, run again at once.
         Ok(if more_to_receive || self.router.may_start() { Next::Now } else { next })
     }
 
-    /// Whether the channel has been closed for longer than closing may take.
-    fn is_late(&mut self, cx: &mut Context<'_>) -> bool {
-        self.channel().drained_by().is_some_and(|end| {
-            self.draining.get_or_insert_with(|| Box::pin(sleep_until(end))).as_mut().poll(cx).is_ready()
+    /// Whether the channel is closed and its drain timeout has passed.
+    fn is_drain_time_over(&mut self, cx: &mut Context<'_>) -> bool {
+        self.channel().drain_deadline().is_some_and(|end| {
+            self.drain_timer.get_or_insert_with(|| Box::pin(sleep_until(end))).as_mut().poll(cx).is_ready()
         })
     }
 
@@ -211,11 +214,13 @@ impl<T: Transport> Driver<T> {
         let pool = channel.pool();
         channel.end_stream(self.router.outbox());
         match end {
-            // Only the end that dialled can connect again. After a hand-over, that would put requests behind later ones (G1).
+            // Resend only if this end dials, because only it can reconnect. Once the next stream has started, resending
+            // would break the order of requests (guarantee G1).
             End::Lost(error) if !pool.is_inbound() && !self.is_handed_over => {
                 resend::settle(channel, epoch, unanswered, error);
             }
-            // An aborted server may drop a connection before its streams. For callers, it was closed and did not break.
+            // Report a lost connection only if the pool is not closing. An aborted server may drop a connection before
+            // its streams, and its callers should see `Closed`.
             End::Lost(error) if !pool.closing().is_cancelled() => self.fail_calls(Some(error.to_source())),
             End::Lost(_) | End::Closed => self.fail_calls(None),
         }

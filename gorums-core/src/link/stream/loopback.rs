@@ -15,7 +15,7 @@ use crate::link::stream::driver::{Driver, End, Next, Transport};
 use crate::transport::TransportError;
 use crate::wire::{Message, Messages};
 
-/// Has what callers queue handled in this process, until the channel is closed.
+/// Passes the queued requests of a local channel to the handlers of this process, until the channel is closed.
 pub(crate) async fn run(channel: Arc<Channel>, handling: Arc<dyn Handling>) {
     let outbox = channel.open_stream();
     outbox.set_supports_cancel();
@@ -30,7 +30,8 @@ pub(crate) async fn run(channel: Arc<Channel>, handling: Arc<dyn Handling>) {
 
 #[derive(Default)]
 struct Loopback {
-    /// Empty between passes; kept to reuse its memory.
+    /// Scratch space for the requests that were just taken from the queue. It is a field so that its allocation is
+    /// reused.
     taken: VecDeque<Outgoing>,
 }
 
@@ -59,7 +60,8 @@ impl Transport for Loopback {
         Ok(false)
     }
 
-    /// Handlers give their replies to the calls themselves, and the next pass receives what is queued.
+    /// Only decides when the driver runs again. There is nothing to write: local handlers deliver their replies
+    /// directly, and `receive` takes the queued requests.
     fn send(&mut self, router: &mut MessageRouter, cx: &mut Context<'_>) -> Result<Next, TransportError> {
         Ok(router.channel().with_queue(|queue| {
             if (queue.is_empty() || router.is_crowded()) && !router.outbox().has_uploads() {

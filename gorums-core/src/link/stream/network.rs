@@ -21,7 +21,7 @@ use crate::transport::{Duplex, Received, Traffic, TransportError, announces};
 use crate::wire::{self, Cut, Messages};
 
 /// The window that is requested from the stream for one batch, in bytes.
-const BATCH: usize = 1 << 20;
+const MAX_BATCH_BYTES: usize = 1 << 20;
 /// The part of the stream's window that requests leave free for replies, in bytes, if the peer lacks the feature `backlog`.
 /// Requests that wait for their turn at such a peer use up the window, while the handler that holds the turn may wait for
 /// a reply from this end.
@@ -29,14 +29,14 @@ const REPLY_RESERVE: usize = 1 << 20;
 /// How many frames are read in one pass.
 const MAX_READS: usize = 32;
 
-/// A node stream, from either of its ends.
+/// The transport for one stream to another process. Both the dialling and the accepting end use it.
 pub(crate) struct Network {
     duplex: Duplex,
     channel: Arc<Channel>,
     messages: Messages,
     /// Received bytes that were not yet returned to the peer as window.
-    held: usize,
-    backlog: Backlog,
+    unreleased_window_bytes: usize,
+    backpressure: Backpressure,
     batch: Batch,
     /// Bytes of the window that requests leave to replies.
     reserve: usize,
@@ -45,16 +45,17 @@ pub(crate) struct Network {
     portions: Portions,
     is_finishing: bool,
     ended: Ended,
-    check: Option<Check>,
-    /// Present if the peer has limits.
+    check: Option<HeaderCheck>,
+    /// Enforces the server's rate and memory limits on the peer; `None` if there are no such limits.
     throttle: Option<Box<Throttle>>,
-    /// Reported after all that has arrived was read: replies, and the status with which the peer ended the stream.
+    /// The error of a failed write. It is reported only after all received data was read, so that replies and the
+    /// peer's final status are not lost.
     write_error: Option<TransportError>,
 }
 
 /// How the peer is slowed down while its requests wait for their turn.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Backlog {
+enum Backpressure {
     /// Waiting requests keep their part of the transport's window, which holds up all messages. For Go nodes and earlier releases.
     HoldsWindow,
     /// Waiting requests give the window back, and keep only their [credit](crate::link::flow::requests).
@@ -63,7 +64,7 @@ enum Backlog {
     GrantQueued,
 }
 
-type Check = Box<dyn FnOnce(&HeaderMap) -> Result<(), TransportError> + Send>;
+type HeaderCheck = Box<dyn FnOnce(&HeaderMap) -> Result<(), TransportError> + Send>;
 
 /// Which directions of the stream have ended.
 #[derive(Default)]
@@ -80,8 +81,8 @@ impl Network {
             duplex,
             messages: Messages::new(channel.pool().options().transport.max_message_size),
             channel,
-            held: 0,
-            backlog: Backlog::HoldsWindow,
+            unreleased_window_bytes: 0,
+            backpressure: Backpressure::HoldsWindow,
             batch: Batch::new(router.outbox().epoch()),
             reserve: 0,
             precedence: Precedence::default(),
@@ -95,20 +96,21 @@ impl Network {
         }
     }
 
-    /// The peer has announced its features.
+    /// Enables the protocol features that the peer has announced in its headers.
     pub(crate) fn announced(&mut self, router: &mut MessageRouter, headers: &HeaderMap) {
         router.announced(headers);
-        // A proxy passes the header on, but has a window of its own.
+        // Trust the announced window only if the next hop has it too: a proxy forwards the header, but has a window of
+        // its own.
         let has_full_window = announces(headers, wire::FEATURE_WINDOW) && self.duplex.hop().has_full_window();
         if announces(headers, wire::FEATURE_BACKLOG) {
-            self.backlog = Backlog::HoldsCredit;
+            self.backpressure = Backpressure::HoldsCredit;
         } else if has_full_window && router.serves() {
             self.reserve = REPLY_RESERVE;
         }
     }
 
-    /// Has headers that are yet to come pass this check.
-    pub(crate) fn check_late_headers(&mut self, check: Check) {
+    /// Sets a check for the peer's headers, in case they arrive later. If the check fails, so does the stream.
+    pub(crate) fn check_late_headers(&mut self, check: HeaderCheck) {
         self.check = Some(check);
     }
 
@@ -117,17 +119,17 @@ impl Network {
         self.is_finishing = true;
     }
 
-    /// What has happened on the stream so far.
+    /// The traffic counters of the stream, which show whether it is making progress.
     pub(crate) fn traffic(&self) -> Traffic {
         self.duplex.traffic()
     }
 
-    /// Whether the connection is known to lead to the node itself.
+    /// Whether the connection is known to lead straight to a Rust node, without a proxy.
     pub(crate) fn is_direct(&self) -> bool {
         self.duplex.hop().is_rust_node()
     }
 
-    /// Ready when the stream was reset or its connection has ended. Nothing is read for that.
+    /// Ready when the stream was reset or its connection has ended. It consumes no data from the stream.
     pub(crate) fn poll_gone(&mut self, cx: &mut Context<'_>) -> Poll<TransportError> {
         match self.duplex.poll_gone(cx) {
             Ok(()) => Poll::Pending,
@@ -135,17 +137,18 @@ impl Network {
         }
     }
 
-    /// Whether the peer dialled.
+    /// Whether this is the server's end of the stream.
     fn is_accepted(&self) -> bool {
         self.channel.pool().is_inbound()
     }
 
-    /// Whether the stream has come to its end in good order.
+    /// Whether the stream has closed gracefully: this end has finished sending and, if it is the client, so has the
+    /// server.
     fn is_done(&self) -> bool {
         self.ended.output && (self.ended.input || self.is_accepted())
     }
 
-    /// Takes the next step towards an orderly end. True when that is reached.
+    /// Advances the graceful shutdown of the stream. Returns true once the shutdown is complete.
     #[cold]
     fn wind_down(&mut self, router: &mut MessageRouter) -> bool {
         if !self.ended.output {
@@ -166,10 +169,11 @@ impl Network {
     fn server_ends(&self, router: &mut MessageRouter) -> bool {
         let (is_closed, is_held) = (self.channel.is_closed(), self.channel.is_held());
         if is_closed {
-            // Replies are still taken, as handlers may wait for them.
+            // Discard new requests but keep reading, because running handlers may wait for replies from the client.
             router.take_no_more_requests();
         }
-        // Until then, the handlers of a client that leaves may call it back.
+        // Retire the stream of a departing client only once it is idle, because running handlers may still call that
+        // client back.
         if router.go_away.is_received && !is_held && router.is_idle() {
             router.retire();
         }
@@ -177,7 +181,8 @@ impl Network {
         self.ended.input || (is_closed || has_last_request) && !is_held
     }
 
-    /// Whether a dialled stream ends once it is idle. After that, it could not answer calls back that are on their way.
+    /// Whether the client should close its side of the stream once it is idle. A closed channel waits while the server
+    /// may still call back, because it could not answer afterwards.
     fn client_ends(&self, router: &mut MessageRouter) -> bool {
         let is_closed = self.channel.is_closed() && !self.channel.is_held();
         let may_be_called = router.serves() && router.peer_can_retire && !router.peer_retired.is_cancelled();
@@ -190,27 +195,32 @@ impl Network {
     /// Counts the buffers of the stream against the memory of its peer.
     #[cold]
     fn count_buffers(&mut self, router: &MessageRouter) {
-        let Self { throttle: Some(throttle), duplex, messages, batch, held, .. } = self else { return };
+        let Self { throttle: Some(throttle), duplex, messages, batch, unreleased_window_bytes, .. } = self
+        else {
+            return;
+        };
         throttle.record_buffers(|| {
             messages.release_spare();
-            let incoming = duplex.unread(*held) + messages.buffered() + router.outbox().flows().unread();
+            let incoming = duplex.unread(*unreleased_window_bytes)
+                + messages.buffered()
+                + router.outbox().flows().unread();
             incoming + router.outbox().len() + batch.len()
         });
     }
 
-    /// Routes the messages that have come. Pauses once the router has had `most` replies.
+    /// Routes the received messages, and pauses once the router has delivered `max_replies` replies.
     fn route(
         &mut self,
         router: &mut MessageRouter,
-        most: usize,
+        max_replies: usize,
         now: Instant,
         cx: &mut Context<'_>,
     ) -> Result<(), TransportError> {
         loop {
             self.messages.take_whole(|data, message| {
-                router.route(data, message, now, cx).map(|()| router.replies < most)
+                router.route(data, message, now, cx).map(|()| router.replies < max_replies)
             })?;
-            if router.replies >= most {
+            if router.replies >= max_replies {
                 self.portions.pause(now);
                 break;
             }
@@ -248,7 +258,7 @@ impl Network {
             });
         }
         if router.outbox().has_uploads() {
-            return Some(Load { bytes: BATCH, ..load });
+            return Some(Load { bytes: MAX_BATCH_BYTES, ..load });
         }
         (load.has_replies || load.requests > 0).then_some(load)
     }
@@ -257,17 +267,21 @@ impl Network {
     #[inline]
     fn release(&mut self, router: &mut MessageRouter) {
         let waiting = router.waiting_bytes();
-        // The window still stops a peer that ignores its credit.
-        let kept =
-            if self.backlog == Backlog::HoldsWindow { waiting } else { router.bytes_beyond_credit(waiting) };
-        if self.held > kept {
-            self.duplex.release(self.held - kept);
-            self.held = kept;
+        // With credit, withhold window only for bytes beyond the credit, so that a peer which ignores its credit is
+        // still stopped.
+        let kept = if self.backpressure == Backpressure::HoldsWindow {
+            waiting
+        } else {
+            router.bytes_beyond_credit(waiting)
+        };
+        if self.unreleased_window_bytes > kept {
+            self.duplex.release(self.unreleased_window_bytes - kept);
+            self.unreleased_window_bytes = kept;
         }
-        if self.backlog == Backlog::HoldsCredit
+        if self.backpressure == Backpressure::HoldsCredit
             && router.grant_requests(waiting, || self.duplex.receive_window())
         {
-            self.backlog = Backlog::GrantQueued;
+            self.backpressure = Backpressure::GrantQueued;
         }
     }
 
@@ -276,13 +290,14 @@ impl Network {
         while !self.ended.output {
             let replies = router.outbox().len();
             let Some(load) = self.waiting(router, replies, cx) else {
-                // Room that is not used is kept from the other streams of the connection.
+                // There is nothing to write, so release the reserved send window for the other streams of the
+                // connection.
                 self.duplex.give_room_back();
                 return Ok(Next::WhenWoken(0));
             };
             let replies_pass = load.has_replies && !(load.requests > 0 && self.precedence.poll_paused(cx));
             let leave = if self.batch.is_empty() && !replies_pass { self.reserve } else { 0 };
-            let wanted = (load.bytes + load.requests * RESTAMP_GROWTH).min(BATCH)
+            let wanted = (load.bytes + load.requests * RESTAMP_GROWTH).min(MAX_BATCH_BYTES)
                 + if load.requests > 0 { self.reserve } else { leave };
             let Poll::Ready(room) = self.duplex.poll_room(cx, leave, wanted)? else {
                 if !router.is_retired() {
@@ -295,7 +310,8 @@ impl Network {
                 match self.delay.next(load, calls, Instant::now) {
                     Some(Round::Tasks) => return Ok(Next::AfterOtherTasks),
                     Some(Round::Sockets) => {
-                        // Unlike a task that wakes itself, this is woken only after the runtime has polled its sockets.
+                        // Polling `yield_now` schedules a wake-up for after the runtime has polled its sockets. Waking
+                        // the task directly would run it too early.
                         let _ = pin!(yield_now()).poll(cx);
                         break;
                     }
@@ -303,8 +319,8 @@ impl Network {
                 }
                 if let Some(replies) = router.outbox().take() {
                     self.batch.push(replies.freeze());
-                    if self.backlog == Backlog::GrantQueued {
-                        self.backlog = Backlog::HoldsCredit;
+                    if self.backpressure == Backpressure::GrantQueued {
+                        self.backpressure = Backpressure::HoldsCredit;
                         // The previous grant is now being written, so grant the credit that has become free since it was queued.
                         self.release(router);
                     }
@@ -338,16 +354,17 @@ impl Network {
 impl Transport for Network {
     fn receive(&mut self, router: &mut MessageRouter, cx: &mut Context<'_>) -> Result<bool, TransportError> {
         let was_paused = self.portions.is_paused();
-        let most = self.portions.next(Instant::now);
+        let max_replies = self.portions.next(Instant::now);
         if was_paused {
-            self.route(router, most, Instant::now(), cx)?;
+            self.route(router, max_replies, Instant::now(), cx)?;
         }
         for _ in 0..MAX_READS {
             if self.is_done() || self.portions.is_paused() {
                 return Ok(false);
             }
             if self.ended.input {
-                // Nothing is read, but the end of the stream is still noticed: handlers may wait for it.
+                // The peer has finished sending, but still watch for a reset of the stream, which running handlers may
+                // be waiting for.
                 self.duplex.poll_gone(cx)?;
                 return self.write_error.take().map_or(Ok(false), Err);
             }
@@ -357,7 +374,8 @@ impl Transport for Network {
             };
             match received? {
                 Poll::Pending => return self.write_error.take().map_or(Ok(false), Err),
-                // A peer that dialled still gets the replies to its requests.
+                // The peer has finished sending. That is no error here: a server keeps its own side open to send the
+                // remaining replies.
                 Poll::Ready(None) if self.ended.output || self.is_accepted() => {
                     self.ended.input = true;
                     router.outbox().flows().end();
@@ -370,11 +388,11 @@ impl Transport for Network {
                 Poll::Ready(Some(Received::Data(data))) => {
                     #[cfg(feature = "testing")]
                     self.duplex.trace_received(data.len());
-                    self.held += data.len();
+                    self.unreleased_window_bytes += data.len();
                     self.messages.add(data);
                     let now = Instant::now();
-                    self.channel.heard(now);
-                    self.route(router, most, now, cx)?;
+                    self.channel.record_data_received(now);
+                    self.route(router, max_replies, now, cx)?;
                 }
             }
         }

@@ -10,33 +10,35 @@ use std::time::Duration;
 
 use tokio::time::{Instant, Sleep, sleep};
 
-/// So many bytes of replies lead to the first pause. It takes twice as many after each pause that did not help.
-const FIRST: usize = 1 << 20;
+/// Replies are paused after this many bytes of them have overtaken waiting requests. The threshold doubles after each
+/// pause that did not help.
+const BYTES_BEFORE_FIRST_PAUSE: usize = 1 << 20;
 const MAX_DOUBLINGS: u32 = 6;
 const MAX_PAUSE: Duration = Duration::from_secs(2);
 
-/// What has happened since requests last had room.
+/// Tracks how long replies have overtaken waiting requests, and pauses the replies so that the requests get window.
 #[derive(Default)]
 pub(super) struct Precedence {
-    /// Since when replies have passed requests, and how many bytes.
+    /// When replies began to overtake waiting requests, and how many bytes of replies have done so.
     passed: Option<(Instant, usize)>,
     pause: Option<Pin<Box<Sleep>>>,
     pauses: u32,
 }
 
 impl Precedence {
-    /// Records a batch with so many bytes of replies, and with no room for the requests that wait.
+    /// Records that `bytes` of replies were written while waiting requests had no window. Starts a pause above the
+    /// threshold.
     #[cold]
     pub(super) fn record_passed(&mut self, bytes: usize) {
         let (since, passed) = self.passed.get_or_insert((Instant::now(), 0));
         *passed += bytes;
-        if *passed >= FIRST << self.pauses {
-            // In this time, the link has carried as much as the requests need.
+        if *passed >= BYTES_BEFORE_FIRST_PAUSE << self.pauses {
+            // Pause for as long as these replies took to send, which should free enough window for the requests.
             self.pause = Some(Box::pin(sleep(since.elapsed().min(MAX_PAUSE))));
         }
     }
 
-    /// Whether replies wait for the same room as requests. Has the task woken when they no longer do.
+    /// Whether replies are paused, which means that they may not overtake requests. Wakes the task when the pause ends.
     pub(super) fn poll_paused(&mut self, cx: &mut Context<'_>) -> bool {
         if self.pause.take_if(|pause| pause.as_mut().poll(cx).is_ready()).is_some() {
             (self.passed, self.pauses) = (None, MAX_DOUBLINGS.min(self.pauses + 1));

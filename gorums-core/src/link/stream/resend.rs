@@ -19,9 +19,11 @@ pub(super) fn is_repeatable(request: &Outgoing) -> bool {
 pub(super) fn settle(channel: &Channel, epoch: Epoch, sent: Vec<Outgoing>, error: &TransportError) {
     let pool = channel.pool();
     let ordinal = channel.ordinal();
-    // Newest first: a call that has asked this node more than once waits for the last of its requests.
+    // The requests are checked newest first below, because a call that has retried at this node waits only for its
+    // latest request.
     let may_have_run = !error.took_nothing();
-    // A request may be the reason why the node ended the stream. Then it gets one more try, and not one on every stream.
+    // A request may itself have made the node end the stream. After such an error, resend it only once, so that it
+    // cannot break every new stream.
     let is_suspect = |request: &Outgoing| request.sent_before && error.may_recur();
     let out = |request: &Outgoing| {
         !is_suspect(request) && pool.pending().requeued(request.id, ordinal, epoch, may_have_run)
@@ -37,7 +39,8 @@ pub(super) fn settle(channel: &Channel, epoch: Epoch, sent: Vec<Outgoing>, error
     channel.fail_sent(epoch, &fault);
     let places: Vec<_> = again.iter().map(|request| (request.id, request.place)).collect();
     channel.with_queue(|queue| queue.requeue(again.into_iter()));
-    // A call that ended before its request was back in the queue could not withdraw it.
+    // Withdraw the requests whose calls have ended meanwhile. Those calls could not do so themselves, because the
+    // requests were not in the queue.
     for (id, place) in places {
         if !pool.pending().is_open(id, ordinal) {
             channel.withdraw(id, place);
@@ -49,19 +52,19 @@ pub(super) fn settle(channel: &Channel, epoch: Epoch, sent: Vec<Outgoing>, error
 #[derive(Default)]
 pub(super) struct Resend {
     requests: VecDeque<Outgoing>,
-    /// How many of them, from the first on, were there when those that were answered were last removed.
-    old: usize,
-    /// The length of the batches that the requests are parts of, without those of the old ones.
+    /// How many requests at the front of `requests` were already there at the last pruning.
+    survivors_of_last_prune: usize,
+    /// The bytes of batch memory that the requests added since the last pruning keep alive.
     bytes: usize,
-    /// When there are more than this, those that were answered are removed.
+    /// The number of requests and the number of bytes above which answered requests are removed.
     prune_above: (usize, usize),
 }
 
-/// Requests and bytes that were answered and may be kept for a while, to look for them less often.
-const KEPT: (usize, usize) = (64, 256 << 10);
+/// The extra requests and bytes that may accumulate before answered requests are removed, so that pruning is rare.
+const PRUNE_SLACK: (usize, usize) = (64, 256 << 10);
 
 impl Resend {
-    /// Remembers requests that are slices of one piece, of so many bytes.
+    /// Remembers sent requests for a possible resend. They share one buffer, whose size is `bytes`.
     pub(super) fn remember(
         &mut self,
         requests: impl Iterator<Item = Outgoing>,
@@ -75,23 +78,23 @@ impl Resend {
         }
     }
 
-    /// Removes the requests that were answered. Most are, before this has happened twice. The others then get memory of
-    /// their own, as each of them would keep all that was written with it.
+    /// Removes the requests that were answered. A request that survives two prunings is copied, so that it does not
+    /// keep its whole batch in memory.
     fn prune(&mut self, channel: &Channel) {
-        let mut old = std::mem::take(&mut self.old);
+        let mut survivors_of_last_prune = std::mem::take(&mut self.survivors_of_last_prune);
         self.requests.retain_mut(|request| {
-            let is_old = old > 0;
-            old -= usize::from(is_old);
+            let is_old = survivors_of_last_prune > 0;
+            survivors_of_last_prune -= usize::from(is_old);
             let is_open = channel.pool().pending().is_open(request.id, channel.ordinal());
             if is_open && is_old {
                 request.copy_out_of_batch();
             }
             is_open
         });
-        self.old = self.requests.len();
+        self.survivors_of_last_prune = self.requests.len();
         self.bytes = 0;
         let weight: usize = self.requests.iter().map(Outgoing::weight).sum();
-        self.prune_above = (2 * self.old + KEPT.0, weight + KEPT.1);
+        self.prune_above = (2 * self.survivors_of_last_prune + PRUNE_SLACK.0, weight + PRUNE_SLACK.1);
     }
 
     pub(super) fn into_requests(self) -> Vec<Outgoing> {
