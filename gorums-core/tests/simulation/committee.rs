@@ -200,9 +200,9 @@ impl Voter {
             return system.server().disconnect(peer);
         }
         if duration.is_zero() {
-            system.server().unban(peer)
+            system.server().unban(peer);
         } else {
-            system.server().ban(peer, duration)
+            system.server().ban(peer, duration);
         }
         self.policy.lock().unwrap().banned_until.insert(peer.get(), Instant::now() + duration);
     }
