@@ -213,7 +213,7 @@ impl Dispatcher {
     fn spawn(&self, place: usize, request: &Arc<Active>, size: usize, received: Instant, running: Running) {
         let load = self.methods.as_ref().and_then(|methods| methods.handler(place).load());
         let measurement =
-            load.map(|load| Measurement::begin(load, self.reporter.overloads(), request, received));
+            load.and_then(|load| Measurement::begin(load, self.reporter.overloads(), request, received));
         let (facts, handler) = (request.facts(), handling::scope(request.clone(), running));
         let permit = self.session.peer().permit.as_ref();
         let charge = permit.and_then(|permit| permit.charge(Held::ByHandler, size + REQUEST_OVERHEAD));

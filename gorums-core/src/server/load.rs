@@ -93,42 +93,44 @@ pub(super) struct Measurement {
     request: Arc<Active>,
     arrived: Instant,
     ahead: usize,
-    /// An earlier attempt of the same call was still running, and may answer it.
-    is_repeat: bool,
 }
 
 impl Measurement {
+    /// Returns `None` if an earlier attempt of the same call is still running: each call is measured once.
     pub(super) fn begin(
         load: &Arc<MethodLoad>,
         overloads: &Arc<Overloads>,
         request: &Arc<Active>,
         arrived: Instant,
-    ) -> Self {
-        let is_repeat = request.session().has_other_attempt(request.facts().id, request.facts().turn);
+    ) -> Option<Self> {
+        if request.session().has_other_attempt(request.facts().id, request.facts().turn) {
+            return None;
+        }
         let mut state = load.state.lock();
         let ahead = state.running;
         state.running += 1;
-        Self {
+        Some(Self {
             load: load.clone(),
             overloads: overloads.clone(),
             request: request.clone(),
             arrived,
             ahead,
-            is_repeat,
-        }
+        })
     }
 
-    /// `None` if the request has no deadline, or if it is not known whether its call got an answer in time.
+    /// `None` if the request has no deadline.
     fn sample(&self) -> Option<Sample> {
         let (session, facts, ended) = (self.request.session(), self.request.facts(), Instant::now());
         let (deadline, is_ok) = (facts.deadline?, self.request.code() == Code::Ok);
-        // The reply to an attempt that was cancelled still counts if the call is trying again.
+        // The reply to an attempt that was cancelled still counts if the call is trying again. Under overload, it is late
+        // all the same, so that the queue shrinks until calls need no second attempt.
         let is_wanted = ended < deadline
             && (!session.is_cancelled(facts.id, facts.turn)
-                || is_ok && session.has_other_attempt(facts.id, facts.turn));
+                || is_ok
+                    && !self.load.state.lock().meter.is_overloaded()
+                    && session.has_other_attempt(facts.id, facts.turn));
         let outcome = match (is_wanted, is_ok) {
             (true, _) => Outcome::InTime,
-            (false, true) if self.is_repeat => return None,
             (false, true) => Outcome::Late,
             (false, false) => Outcome::Missed,
         };

@@ -1,4 +1,4 @@
-//! Admission control under loads that are drawn from seeds. Its constants were tuned on the seeds below 1,000.
+//! Admission control under loads that are drawn from seeds. Its constants were tuned on the seeds below 2,000.
 //!
 //! `GORUMS_SHAPES=2000..2500` runs other seeds.
 

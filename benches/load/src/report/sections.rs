@@ -206,7 +206,7 @@ impl Section {
             _ if is_quick => QUICK,
             // It takes a while until queues are full.
             Some("black-hole") => "--duration 6s --rounds 1",
-            _ if command.contains("--work ") => "--warm-up 12s --duration 4s --rounds 1",
+            _ if command.contains("--work ") => "--warm-up 30s --duration 5s --rounds 1",
             _ if command.contains("--round-trips") => "--warm-up 5s --duration 10s --rounds 1",
             Some("idle") => "--rounds 3",
             // There are many values.

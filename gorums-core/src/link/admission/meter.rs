@@ -2,7 +2,7 @@
 //!
 //! 1. **The wait** follows from Little's law: the unanswered requests divided by the rate of answers, less the *service time*
 //!    that a request takes alone.
-//! 2. **An overload begins** when most requests miss their deadlines while the answers are slow, too, or when the wait grows
+//! 2. **An overload begins** when many requests miss their deadlines while the answers are slow, too, or when the wait grows
 //!    to two timeouts. Until then there is no estimate, because a long wait may still fit its deadline.
 //! 3. **A gain corrects the wait** for whatever the law gets wrong. Missed deadlines raise it, and answers with time to spare
 //!    lower it.
@@ -14,8 +14,7 @@ use tokio::time::Instant;
 
 /// The moving averages span at least this many requests, so that a few unlucky ones do not start an overload.
 const MIN_SAMPLES: f64 = 12.0;
-/// The moving averages span at least this fraction of the latency. Missed deadlines must last for this fraction of the
-/// callers' patience to count as overload, because a brief stall causes its misses all at once.
+/// The moving averages span at least this fraction of the latency.
 const AVERAGING_SHARE: f64 = 0.25;
 /// The answer rate is averaged over this many times the span of the other averages, because any noise in the rate
 /// directly distorts the estimated wait.
@@ -26,6 +25,9 @@ const SERVICE_SAMPLES: usize = 5;
 /// A latency below this fraction of the timeout is negligible. A request that is cancelled so early is no sign of
 /// overload: another node may have answered its caller.
 const SHORT_WAIT_SHARE: f64 = 1.0 / 8.0;
+/// The fraction of missed deadlines from which a queue can count as overloaded. Handlers that merely vary in length
+/// rarely lose as many.
+const OVERLOAD_MISS_SHARE: f64 = 0.4;
 /// Answers count as slow above this fraction of the time that callers are willing to wait. It is above 0.5, the average
 /// of successful long polls.
 const SLOW_ANSWER_SHARE: f64 = 0.7;
@@ -113,7 +115,7 @@ pub(crate) struct Meter {
     /// samples so far.
     service_times: [f64; SERVICE_SAMPLES],
     service_samples: usize,
-    /// Since when most requests have missed their deadlines.
+    /// Since when the fraction of missed deadlines has been at least `OVERLOAD_MISS_SHARE`.
     missing_since: Option<Instant>,
     /// The latency at the moment when the estimated wait rose above the timeout; `None` while the wait is below the
     /// timeout.
@@ -182,7 +184,10 @@ impl Meter {
         if is_early_cancellation {
             return;
         }
-        if is_miss || used_share > 1.0 - self.unused_timeout_share {
+        // An early miss shows that callers give up sooner than assumed, and a late success that they wait longer. A late
+        // miss shows nothing, because its handler may have ignored the cancellation.
+        let is_later_than_assumed = used_share > 1.0 - self.unused_timeout_share;
+        if is_miss != is_later_than_assumed {
             self.unused_timeout_share += (1.0 - used_share - self.unused_timeout_share) / MIN_SAMPLES;
         }
         let elapsed = (ended - self.last_end.replace(ended).unwrap_or(arrived)).as_secs_f64();
@@ -256,10 +261,14 @@ impl Meter {
         self.latency - latency > SHORT_WAIT_SHARE * self.timeout
     }
 
-    /// Detects overload from missed deadlines: returns true if most requests miss them and answers are slow. Stalls and
+    fn has_many_misses(&self) -> bool {
+        self.misses >= OVERLOAD_MISS_SHARE * self.requests.max(MIN_SAMPLES)
+    }
+
+    /// Detects overload from missed deadlines: returns true if many requests miss them and answers are slow. Stalls and
     /// long polls also cause misses, but their answers are quick.
     fn check_misses(&mut self, sample: &Sample, latency: f64, unanswered: usize) -> bool {
-        if 2.0 * self.misses < self.requests.max(MIN_SAMPLES) || unanswered == 0 {
+        if !self.has_many_misses() || unanswered == 0 {
             self.missing_since = None;
             return false;
         }
@@ -269,7 +278,8 @@ impl Meter {
             Outcome::Late => latency,
             Outcome::Missed => self.latency,
         };
-        lasted > AVERAGING_SHARE * self.patience()
+        // The misses have to last, because calls that are cancelled together cause theirs all at once.
+        lasted > SHORT_WAIT_SHARE * self.patience()
             && answer_latency > SLOW_ANSWER_SHARE * self.patience()
             && self.is_slower_than(self.service_time())
     }
@@ -278,16 +288,14 @@ impl Meter {
     /// handlers that merely run concurrently do not raise the latency.
     fn check_backlog(&mut self, sample: &Sample, latency: f64, unanswered: usize) -> bool {
         let wait = self.time_to_answer(unanswered);
-        if wait < self.timeout {
+        if wait < self.timeout || self.has_many_misses() {
             self.latency_before_backlog = None;
             return false;
         }
         let before = *self.latency_before_backlog.get_or_insert(self.latency.max(latency));
-        // Use this early detection only while answers are still fast. Once they are slow, `check_misses` is more
-        // reliable.
-        let is_early =
-            sample.outcome == Outcome::InTime && self.latency.max(latency) < SLOW_ANSWER_SHARE * self.timeout;
-        is_early && wait > HOPELESS_WAIT * self.timeout && self.is_slower_than(before)
+        sample.outcome == Outcome::InTime
+            && wait > HOPELESS_WAIT * self.timeout
+            && self.is_slower_than(before)
     }
 
     fn adjust_gain(&mut self, sample: &Sample, latency: f64, unanswered: usize) {
