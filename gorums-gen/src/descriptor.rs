@@ -13,7 +13,7 @@ use quote::quote;
 
 use crate::adoption;
 use crate::model::{CallType, Codec, Method, Service};
-use crate::settings::Settings;
+use crate::settings::{Settings, path_matches};
 use crate::validate::{self, Mistake, call_type};
 
 /// Services as far as they could be read, and what is wrong with them.
@@ -269,29 +269,5 @@ fn place(file: &FileDescriptor, path: &[i32], full_name: &str) -> String {
             format!("{name}:{}:{}: {full_name}", i64::from(*line) + 1, i64::from(*column) + 1)
         }
         _ => format!("{name}: {full_name}"),
-    }
-}
-
-/// Whether prost would match the path of a setting with a full name: `.` matches everything,
-/// `.a.b` what is in it, `b.c` what ends with it.
-pub(crate) fn path_matches(path: &str, full_name: &str) -> bool {
-    let Some(prefix) = path.strip_prefix('.') else {
-        let suffix = full_name.strip_suffix(path);
-        return suffix.is_some_and(|rest| rest.is_empty() || rest.ends_with('.'));
-    };
-    let rest = full_name.strip_prefix(prefix);
-    prefix.is_empty() || rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::path_matches;
-
-    #[test]
-    fn paths_match_as_in_prost() {
-        let matching = [".", ".a", ".a.B", ".a.B.C", "C", "B.C", "a.B.C"];
-        assert_eq!(matching.map(|path| path_matches(path, "a.B.C")), [true; 7]);
-        let other = [".B", ".a.B.Cc", "B", "a.B", "bC", ".a.B.C.D"];
-        assert_eq!(other.map(|path| path_matches(path, "a.B.C")), [false; 6]);
     }
 }

@@ -7,8 +7,8 @@ pub(crate) mod source;
 
 use prost_reflect::{DynamicMessage, ReflectMessage, Value};
 
-use crate::descriptor::path_matches;
 use crate::error::{Error, ErrorKind};
+use crate::settings::path_matches;
 
 pub(crate) fn is_edition(file: &DynamicMessage) -> bool {
     text(file, "syntax") == "editions"

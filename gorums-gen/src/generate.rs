@@ -15,12 +15,12 @@ use prost_reflect::{DescriptorPool, DynamicMessage, ReflectMessage, ServiceDescr
 use prost_types::{FileDescriptorProto, FileDescriptorSet};
 
 use crate::adoption;
-use crate::descriptor::{self, Context, Services, path_matches};
+use crate::descriptor::{self, Context, Services};
 use crate::editions;
 use crate::emit;
 use crate::error::{Error, ErrorKind};
 use crate::resolver::GO_FEATURES_NAME;
-use crate::settings::Settings;
+use crate::settings::{Settings, path_matches};
 use crate::validate::{self, Mistake};
 
 /// Protobuf files with all that they import, as a compiler describes them.

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use quote::ToTokens;
 
-use crate::descriptor::path_matches;
 use crate::emit::{Codecs, Options};
 use crate::error::{Error, ErrorKind};
 use crate::model::Service;
@@ -43,5 +42,29 @@ impl Settings {
             );
         }
         Ok(codecs)
+    }
+}
+
+/// Whether prost would match the path of a setting with a full name: `.` matches everything,
+/// `.a.b` what is in it, `b.c` what ends with it.
+pub(crate) fn path_matches(path: &str, full_name: &str) -> bool {
+    let Some(prefix) = path.strip_prefix('.') else {
+        let suffix = full_name.strip_suffix(path);
+        return suffix.is_some_and(|rest| rest.is_empty() || rest.ends_with('.'));
+    };
+    let rest = full_name.strip_prefix(prefix);
+    prefix.is_empty() || rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::path_matches;
+
+    #[test]
+    fn paths_match_as_in_prost() {
+        let matching = [".", ".a", ".a.B", ".a.B.C", "C", "B.C", "a.B.C"];
+        assert_eq!(matching.map(|path| path_matches(path, "a.B.C")), [true; 7]);
+        let other = [".B", ".a.B.Cc", "B", "a.B", "bC", ".a.B.C.D"];
+        assert_eq!(other.map(|path| path_matches(path, "a.B.C")), [false; 6]);
     }
 }
