@@ -24,6 +24,7 @@ use crate::link::serving::{Content, Dispatch, MAX_REPLY_BYTES, Request};
 use crate::server::active::{Active, Facts, Metadata, RequestSlot};
 use crate::server::context::ServerContext;
 use crate::server::expiry::ExpiryTimer;
+use crate::server::fence::ExpiredRequests;
 use crate::server::handler::{Handler, Methods};
 use crate::server::load::Measurement;
 use crate::server::memory::{HandlerMemory, Running};
@@ -42,6 +43,7 @@ pub(crate) struct Dispatcher {
     session: Arc<Session>,
     waiting: TurnQueue,
     expiry: ExpiryTimer,
+    expired_requests: ExpiredRequests,
     reporter: Reporter,
     /// The method of the last request that was started.
     last: Option<usize>,
@@ -78,6 +80,7 @@ impl Dispatcher {
             session,
             waiting,
             expiry: ExpiryTimer::default(),
+            expired_requests: ExpiredRequests::default(),
             reporter,
             last: None,
             expired: None,
@@ -103,6 +106,12 @@ impl Dispatcher {
     /// The caller has got this report with the headers.
     pub(super) fn reported(mut self, report: LoadReport) -> Self {
         self.reporter.assume_sent(report);
+        self
+    }
+
+    /// Shares the record of expired requests with the client's previous and next stream.
+    pub(super) fn with_expired_requests(mut self, expired_requests: ExpiredRequests) -> Self {
+        self.expired_requests = expired_requests;
         self
     }
 
@@ -174,7 +183,12 @@ impl Dispatcher {
         let handler = methods.handler(found);
         let (turn, method, call_type) = (self.next, handler.name(), handler.call_type());
         // One-way messages are refused, too, so that their senders count them as missed.
-        if deadline.is_some_and(|deadline| now >= deadline || self.slice.is_past(deadline)) {
+        if deadline.is_some_and(|deadline| now >= deadline || self.slice.is_past(deadline))
+            || self.expired_requests.take_previous(id) && handler.is_sent_again()
+        {
+            if self.session.is_closed() {
+                self.expired_requests.record(id);
+            }
             let last = self.last.map(|last| methods.handler(last).name());
             return self.session.reply_status(id, method, self.expired.get_or_insert_with(|| expired(last)));
         }
@@ -232,6 +246,9 @@ impl Dispatcher {
                 let has_room = session.reply_bytes() < MAX_REPLY_BYTES;
                 if has_room {
                     session.reply_status(request.id, request.content.method(), &status);
+                    if session.is_closed() {
+                        self.expired_requests.record(request.id);
+                    }
                     count += 1;
                     self.reporter.record_loss(request, now, waiting - count);
                 }

@@ -8,6 +8,7 @@
 //! its requests wait for their turns. Otherwise, the new one waits for the end of the old one.
 
 mod departed;
+mod expired;
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
@@ -18,6 +19,8 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use self::departed::Departed;
+use self::expired::ExpiredIds;
+pub(super) use self::expired::ExpiredRequests;
 use crate::server::registry::{Caller, Claim, Registration};
 use crate::sync::Mutex;
 use crate::wire;
@@ -55,6 +58,7 @@ struct Marks {
     ended: CancellationToken,
     caller: OnceLock<Caller>,
     handover: Mutex<Option<Handover>>,
+    expired: ExpiredIds,
 }
 
 /// What a retired stream leaves to the next one.
@@ -81,6 +85,8 @@ pub(crate) struct Fence {
     own: Arc<Marks>,
     /// The stream before this one, while it may drain.
     draining: Mutex<Option<Arc<Marks>>>,
+    /// The expired requests of the stream that was being served when this one was opened.
+    previous_expired: Option<ExpiredIds>,
 }
 
 impl Fences {
@@ -93,9 +99,15 @@ impl Fences {
     pub(crate) fn enter(self: &Arc<Self>, headers: &HeaderMap) -> Option<Fence> {
         let own = Arc::<Marks>::default();
         let Some((client, dial)) = named(headers) else {
-            return Some(Fence { fences: self.clone(), client: None, own, draining: Mutex::default() });
+            return Some(Fence {
+                fences: self.clone(),
+                client: None,
+                own,
+                draining: Mutex::default(),
+                previous_expired: None,
+            });
         };
-        let (drains, mut older) = {
+        let (drains, mut older, previous_expired) = {
             let mut clients = self.clients.lock();
             let newest = clients.get(&client).map(|streams| streams.dial);
             if newest.map_or_else(|| self.departed.lock().had_newer(&client, dial), |newest| newest > dial) {
@@ -106,12 +118,19 @@ impl Fences {
             (
                 is_draining(headers, std::mem::replace(&mut streams.dial, dial)),
                 streams.newest.replace(own.clone()),
+                streams.served.as_ref().map(|served| served.expired.clone()),
             )
         };
         if let Some(older) = older.take_if(|_| !drains) {
             older.superseded.cancel();
         }
-        Some(Fence { fences: self.clone(), client: Some(client), own, draining: Mutex::new(older) })
+        Some(Fence {
+            fences: self.clone(),
+            client: Some(client),
+            own,
+            draining: Mutex::new(older),
+            previous_expired,
+        })
     }
 
     /// Who has opened the newest stream with this name.
@@ -136,6 +155,11 @@ fn is_draining(headers: &HeaderMap, dial: u64) -> bool {
 impl Fence {
     pub(crate) fn set_caller(&self, caller: Caller) {
         self.own.caller.get_or_init(|| caller);
+    }
+
+    /// The record of expired requests, for the dispatcher of this stream.
+    pub(super) fn expired_requests(&self) -> ExpiredRequests {
+        ExpiredRequests { own: self.own.expired.clone(), previous: self.previous_expired.clone() }
     }
 
     pub(crate) fn offer(&self, handover: Handover) {

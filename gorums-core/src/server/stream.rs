@@ -77,8 +77,10 @@ impl Admitted {
         let channel = registration.channel().clone();
         let (outbox, registry) = (channel.open_stream(), Some(server.registry.clone()));
         let session = Session::new(peer, channel.clone(), outbox.clone(), server.tasks.clone(), registry);
-        let dispatcher =
-            Dispatcher::new(server.services.clone(), session.clone()).after(after).reported(load);
+        let dispatcher = Dispatcher::new(server.services.clone(), session.clone())
+            .after(after)
+            .reported(load)
+            .with_expired_requests(fence.expired_requests());
         let (passed, headers) = (dispatcher.passed(), session.peer().metadata.as_ref());
         let mut router = MessageRouter::new(channel, outbox, Some(with_limits(dispatcher)));
         #[cfg(feature = "testing")]

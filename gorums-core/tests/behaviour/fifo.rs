@@ -199,6 +199,28 @@ async fn what_is_sent_again_is_not_overtaken_by_what_had_arrived() {
     assert_eq!(first, [1, 2, 3], "of {:?}", numbers());
 }
 
+/// G1, across a reconnect: the server reads the second copy of a request late, so that copy's timeout has not passed yet.
+#[tokio::test(start_paused = true)]
+async fn a_request_that_expired_on_a_broken_stream_does_not_run_on_the_next() {
+    // The request is dropped when its turn comes, or long before that.
+    for busy in ["sleep:2005", "sleep:5000"] {
+        let (mut cluster, nodes) = crate::common::faulty(crate::common::Transport::Memory, 1).await;
+        let configuration = cluster.configuration();
+        let node = &configuration.nodes()[0];
+        let numbered = |text: &str, number| Text { text: text.into(), number };
+        node.rpc(&ECHO, numbered("", 1)).await.unwrap();
+        let _busy = node.rpc(&ECHO, numbered(busy, 2)).send();
+        let expires =
+            node.rpc(&SAFE, numbered("", 3)).wait_for_ready(true).timeout(Duration::from_secs(2)).send();
+        node.unicast(&NOTE, numbered("", 4)).send().unwrap();
+        sleep(Duration::from_millis(100)).await;
+        cluster.faults(1).reset();
+        expires.await.unwrap_err();
+        node.rpc(&SAFE, numbered("", 5)).await.unwrap();
+        assert_eq!(*nodes[0].seen.numbers.lock().unwrap(), [1, 2, 4, 5], "{busy}");
+    }
+}
+
 const MEET: Method<Text, Text> = Method::prost("test.Meeting.Meet", CallType::QuorumCall).concurrent();
 
 /// Its handlers wait for one another.
