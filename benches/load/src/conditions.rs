@@ -1,4 +1,4 @@
-//! What a deployment adds to a bare loop of calls: processes, TLS, metrics, work and distance.
+//! What a deployment adds to a bare loop of calls: processes, TLS, metrics, work, distance and spikes.
 
 use std::time::Duration;
 
@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 /// The conditions of a measurement. By default there are none.
 #[derive(Args, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag of the command line")]
 pub(crate) struct Conditions {
     /// Run each node in a process of its own
     #[arg(long, conflicts_with = "remotes")]
@@ -25,14 +26,27 @@ pub(crate) struct Conditions {
     #[arg(long, value_name = "TIMES", value_parser = humantime::parse_duration, value_delimiter = ',')]
     #[arg(conflicts_with = "remotes")]
     pub(crate) round_trips: Vec<Duration>,
+    /// Turn the lean frames of gorums off, as a proxy or a Go node does
+    #[arg(long, conflicts_with = "remotes")]
+    pub(crate) no_lean_frames: bool,
+    /// Start this number of extra calls each second during the warm-up, and measure the recovery: the time after it until no
+    /// more calls fail or take over 100 ms
+    #[arg(long, value_name = "CALLS", value_parser = clap::value_parser!(u64).range(1..), requires = "rate")]
+    pub(crate) spike: Option<u64>,
 }
 
 impl Conditions {
     /// Those that are set, in words.
     pub(crate) fn describe(&self) -> String {
-        let flags = [(self.processes, "processes"), (self.tls, "mutual TLS"), (self.metrics, "metrics")];
+        let flags = [
+            (self.processes, "processes"),
+            (self.tls, "mutual TLS"),
+            (self.metrics, "metrics"),
+            (self.no_lean_frames, "no lean frames"),
+        ];
         let mut parts: Vec<String> = flags.iter().filter(|flag| flag.0).map(|flag| flag.1.into()).collect();
         parts.extend(self.work.map(|work| format!("{work:?} of work")));
+        parts.extend(self.spike.map(|rate| format!("a spike of {rate}/s")));
         if !self.round_trips.is_empty() {
             parts.push(format!("round trips {:?}", self.round_trips));
         }

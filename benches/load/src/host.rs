@@ -16,6 +16,8 @@ const WORKERS: usize = 4;
 pub(crate) struct HostOptions {
     pub(crate) tls: Option<Certificates>,
     pub(crate) metrics: bool,
+    #[serde(default)]
+    pub(crate) no_lean_frames: bool,
     pub(crate) work: Option<Duration>,
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 
@@ -30,6 +30,7 @@ pub(crate) struct Recorder {
     done: AtomicU64,
     errors: AtomicU64,
     first_error: Mutex<Option<String>>,
+    last_degraded: Mutex<Option<Instant>>,
     shards: Vec<Mutex<Histogram<u64>>>,
 }
 
@@ -40,6 +41,7 @@ impl Recorder {
             done: AtomicU64::new(0),
             errors: AtomicU64::new(0),
             first_error: Mutex::new(None),
+            last_degraded: Mutex::new(None),
             shards: (0..SHARDS).map(|_| Mutex::new(histogram())).collect(),
         }
     }
@@ -78,6 +80,17 @@ impl Recorder {
         if self.errors.fetch_add(1, Relaxed) == 0 {
             *lock(&self.first_error) = Some(format!("{error:#}"));
         }
+    }
+
+    /// Records that the call which was due at this time has failed or was slow.
+    pub(crate) fn record_degraded(&self, due: Instant) {
+        let mut last = lock(&self.last_degraded);
+        *last = (*last).max(Some(due));
+    }
+
+    /// When the last call that failed or was slow was due.
+    pub(crate) fn last_degraded(&self) -> Option<Instant> {
+        *lock(&self.last_degraded)
     }
 
     pub(crate) fn done(&self) -> u64 {

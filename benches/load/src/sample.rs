@@ -30,6 +30,9 @@ pub(crate) struct Sample {
     /// The requests that the node with the fewest has got, as a part of those of the node with the most.
     #[serde(default)]
     pub(crate) least_share: f64,
+    /// Seconds from the end of a spike to the start of the last call that failed or was slow; 0 without a spike.
+    #[serde(default)]
+    pub(crate) recovery_s: f64,
     /// What happened in each second, where that is of interest.
     pub(crate) seconds: Vec<Second>,
     /// What servers in other processes used.
@@ -152,6 +155,7 @@ pub(crate) fn median(samples: &[Sample]) -> Option<Sample> {
         allocated_bytes_per_call: of(|s| s.allocated_bytes_per_call),
         resident_kib: of(|s| s.resident_kib),
         kib_per_node: of(|s| s.kib_per_node),
+        recovery_s: of(|s| s.recovery_s),
         ..middle.clone()
     })
 }

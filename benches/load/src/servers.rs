@@ -41,7 +41,12 @@ impl Servers {
     pub(crate) async fn start<C: Contender>(setup: &Setup, environment: &Environment) -> Result<Self> {
         let (remotes, conditions) = (&environment.remotes, &setup.conditions);
         let tls = conditions.tls.then(Certificates::new).transpose()?;
-        let options = HostOptions { tls, metrics: conditions.metrics, work: conditions.work };
+        let options = HostOptions {
+            tls,
+            metrics: conditions.metrics,
+            no_lean_frames: conditions.no_lean_frames,
+            work: conditions.work,
+        };
         let local = setup.local_node.then(|| Host::new(options.clone()));
         let mut servers = Self { options, local, ..Self::default() };
         let others = setup.nodes - usize::from(setup.local_node);

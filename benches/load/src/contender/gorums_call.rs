@@ -95,7 +95,7 @@ impl Contender for Gorums {
                 accepted.and_then(|(stream, _)| stream.set_nodelay(true).map(|()| Incoming::from(stream)));
             Some((incoming, listener))
         });
-        let mut server = Server::builder();
+        let mut server = Server::builder().lean_frames(!host.options.no_lean_frames);
         if let Some(tls) = &host.options.tls {
             server = server.tls(ServerTls::from_pem(&tls.certificate, &tls.key)?.client_ca_pem(&tls.ca)?);
         }

@@ -2,11 +2,14 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::contender::{Contender, Job};
 use crate::pace::Pace;
 use crate::recorder::{Phase, Recorder};
+
+/// A call that takes longer shows that the nodes have not recovered from a spike. People notice about this delay.
+const SLOW_CALL: Duration = Duration::from_millis(100);
 
 /// One caller.
 pub(super) struct Caller<C> {
@@ -63,6 +66,7 @@ impl<C: Contender> Caller<C> {
                 Ok(()) => {}
                 Err(error) => {
                     self.recorder.failed(&error);
+                    self.recorder.record_degraded(intended);
                     tokio::task::yield_now().await;
                 }
             }
@@ -95,7 +99,11 @@ struct PacedCall<'a> {
 impl Drop for PacedCall<'_> {
     fn drop(&mut self) {
         if self.counts {
-            self.recorder.latency(self.index, self.intended.elapsed());
+            let latency = self.intended.elapsed();
+            self.recorder.latency(self.index, latency);
+            if latency > SLOW_CALL {
+                self.recorder.record_degraded(self.intended);
+            }
         }
     }
 }

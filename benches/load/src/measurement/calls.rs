@@ -56,11 +56,18 @@ impl Measurement {
     ) -> Result<Sample> {
         let from = Instant::now() + self.timing.warm_up;
         let pacer = self.setup.rate.map(Pacer::start);
+        // The extra calls of a spike have their own callers, and count in no figure.
+        let spike = self.setup.conditions.spike.map(|rate| (Pacer::start(rate), Arc::new(Recorder::new())));
         let window = Window { from, until: from + self.timing.duration };
         let mut callers = JoinSet::new();
         let job = Arc::new(self.job());
         for index in 0..self.setup.callers() {
             let client = clients[index % clients.len()].clone();
+            if let Some((pacer, recorder)) = &spike {
+                let caller =
+                    Caller { client: client.clone(), job: job.clone(), recorder: recorder.clone(), index };
+                callers.spawn(caller.call_at_pace(pacer.pace(), window));
+            }
             let caller = Caller { client, job: job.clone(), recorder: recorder.clone(), index };
             match &pacer {
                 Some(pacer) => callers.spawn(caller.call_at_pace(pacer.pace(), window)),
@@ -69,6 +76,9 @@ impl Measurement {
             };
         }
         sleep_until(window.from.into()).await;
+        if let Some((pacer, _)) = &spike {
+            pacer.pace().stop();
+        }
         let before = Marks::take(servers).await?;
         recorder.enter(Phase::Measure);
         let seconds = self.watch(recorder).await;
@@ -91,6 +101,9 @@ impl Measurement {
                 recorder.latency(0, intended.elapsed());
                 sample.missed += 1;
             }
+        }
+        if let Some(last) = recorder.last_degraded().filter(|_| spike.is_some()) {
+            sample.recovery_s = last.saturating_duration_since(window.from).as_secs_f64();
         }
         sample.errors = recorder.errors();
         sample.error = recorder.first_error();

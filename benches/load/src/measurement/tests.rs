@@ -89,3 +89,15 @@ fn calls_that_could_not_even_start_are_not_forgotten() {
     assert!(sample.latency.p50 >= SHOWS, "{:?}", sample.latency);
     assert!(sample.calls < 200, "{}", sample.calls);
 }
+
+#[test]
+fn recovery_from_a_spike_lasts_until_the_last_slow_call() {
+    let mut measurement = measurement(Some(100));
+    measurement.setup.in_flight = 100;
+    assert!(measurement.run_as::<Stalling>().unwrap().recovery_s <= 0.0, "there was no spike");
+    measurement.setup.conditions.spike = Some(10_000);
+    let sample = measurement.run_as::<Stalling>().unwrap();
+    // The stall ends 300 ms after the spike, so the calls of the first 200 ms are slow.
+    assert!(sample.recovery_s >= 0.1, "{}", sample.recovery_s);
+    assert!(sample.calls <= 60, "the extra calls were counted: {}", sample.calls);
+}

@@ -86,6 +86,7 @@ fn figures(rows: &[Row], baseline: Kind) -> Vec<Column<'_>> {
     figure("allocations/call", 2, true, |s| s.allocations_per_call);
     figure("bytes/call", 0, false, |s| s.allocated_bytes_per_call);
     figure("KiB/node", 1, true, |s| s.kib_per_node);
+    figure("recovery, s", 1, false, |s| s.recovery_s);
     figure("not started", 0, false, |s| s.missed as f64);
     figure("errors", 0, false, |s| s.errors as f64);
     if rows.iter().any(|row| !row.sample.seconds.is_empty()) {

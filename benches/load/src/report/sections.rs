@@ -1,7 +1,7 @@
 //! The sections of the page.
 
 use super::summary::{
-    CPU, ERRORS, IDLE, LONGEST_MS, MEDIAN_MS, MEDIAN_US, RATE, REACHED, Shown, TAIL_MS, TAIL_US,
+    CPU, ERRORS, IDLE, LONGEST_MS, MEDIAN_MS, MEDIAN_US, RATE, REACHED, RECOVERY, Shown, TAIL_MS, TAIL_US,
 };
 use crate::args::Axis;
 use crate::plot::Figure;
@@ -79,6 +79,23 @@ pub(super) const PAGE: &[Section] = &[
         drawings: &[],
     },
     Section {
+        name: "lean-frames",
+        commands: &[
+            "run --contenders gorums,raw-tcp --in-flight 1",
+            "run --contenders gorums,raw-tcp --in-flight 1 --no-lean-frames",
+            "run --contenders gorums,raw-tcp",
+            "run --contenders gorums,raw-tcp --no-lean-frames",
+        ],
+        summary: &[RATE],
+        drawings: &[],
+    },
+    Section {
+        name: "clients",
+        commands: &["run --contenders all --clients 1000 --in-flight 1000"],
+        summary: &[RATE, TAIL_MS],
+        drawings: &[],
+    },
+    Section {
         name: "nodes",
         commands: &["sweep --axis nodes --values 3,9,100,1000 --in-flight 16 --contenders all"],
         summary: &[CPU],
@@ -98,6 +115,12 @@ pub(super) const PAGE: &[Section] = &[
         ],
         summary: &[RATE],
         drawings: &[Drawing::Sweep(Figure::Rate, Axis::Rate)],
+    },
+    Section {
+        name: "spike",
+        commands: &["run --rate 150 --spike 600 --work 20ms --in-flight 4000 --contenders gorums,tonic"],
+        summary: &[RECOVERY, RATE],
+        drawings: &[],
     },
     Section {
         name: "regions",
@@ -206,6 +229,7 @@ impl Section {
             _ if is_quick => QUICK,
             // It takes a while until queues are full.
             Some("black-hole") => "--duration 6s --rounds 1",
+            _ if command.contains("--spike ") => "--warm-up 15s --duration 40s --rounds 1",
             _ if command.contains("--work ") => "--warm-up 30s --duration 5s --rounds 1",
             _ if command.contains("--round-trips") => "--warm-up 5s --duration 10s --rounds 1",
             Some("idle") => "--rounds 3",

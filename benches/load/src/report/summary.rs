@@ -20,6 +20,7 @@ pub(super) const TAIL_MS: Shown = Shown("p99, ms", 0, |sample| sample.latency.p9
 pub(super) const LONGEST_MS: Shown = Shown("longest call, ms", 0, |sample| sample.latency.max / 1e3);
 pub(super) const ERRORS: Shown = Shown("failed calls", 0, |sample| sample.errors as f64);
 pub(super) const REACHED: Shown = Shown("% that reach all nodes", 0, |sample| 100.0 * sample.least_share);
+pub(super) const RECOVERY: Shown = Shown("recovery, s", 1, |sample| sample.recovery_s);
 pub(super) const IDLE: Shown = Shown("KiB for each node", 0, |sample| sample.kib_per_node);
 
 /// The table, in Markdown.
