@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use crate::codec::payload::Payload;
 use crate::id::{Initiator, MessageId};
-use crate::link::entry::{Entry, Incoming, Look, Mode};
+use crate::link::entry::{Entry, Incoming, Mode, ReplyPoll};
 use crate::link::ids::Epoch;
 use crate::link::members::Targets;
 use crate::link::node::Node;
@@ -99,17 +99,17 @@ impl Calls {
         let Some(id) = self.table.register(begin) else { return 0 };
         let ordinals = || self.targets.iter().map(|node| node.channel().ordinal());
         for ordinal in ordinals() {
-            self.table.sent(id, ordinal, Epoch(1));
+            self.table.mark_sent(id, ordinal, Epoch(1));
         }
-        self.table.look(id, Waker::noop());
+        self.table.poll_reply(id, Waker::noop());
         for ordinal in ordinals() {
             if self.table.deliver(id, ordinal, || Incoming::Reply(Payload::default()), self.now).is_err() {
                 return 0;
             }
         }
-        let replies = std::iter::from_fn(|| match self.table.look(id, Waker::noop()) {
-            Look::Reply(reply) => Some(reply),
-            Look::Wait | Look::Done => None,
+        let replies = std::iter::from_fn(|| match self.table.poll_reply(id, Waker::noop()) {
+            ReplyPoll::Reply(reply) => Some(reply),
+            ReplyPoll::Wait | ReplyPoll::Done => None,
         });
         let replies = replies.count();
         self.table.end(id, |_| ());

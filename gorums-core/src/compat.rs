@@ -121,7 +121,7 @@ impl NodeExt {
     /// The earlier name of [`connect_error`](crate::Node::connect_error).
     #[deprecated(note = "use `connect_error`")]
     pub fn unreachable_because(&self) -> Option<Arc<dyn Error + Send + Sync>> {
-        self.own_channel().down_because()
+        self.main_channel().disconnect_cause()
     }
 }
 

@@ -63,7 +63,7 @@ pub struct Configuration {
 impl Node {
     /// Nodes with ids from 1 to `size`, without the tasks that drive them.
     pub(crate) fn detached(size: u32) -> Configuration {
-        let directory = Directory::new(Pool::detached(), crate::link::claims::Naming::Position, None);
+        let directory = Directory::new(Pool::for_tests(), crate::link::claims::Naming::Position, None);
         let nodes = (1..=size).filter_map(NodeId::new).map(|id| {
             let address = format!("node{id}:1").into();
             directory.add(crate::link::channel::Channel::new(directory.pool.clone(), id, address), None)
@@ -164,7 +164,7 @@ impl Configuration {
             Some(others) => options.with_defaults(others),
             None => options,
         };
-        Self::from_members(self.members().derive(self.nodes().to_vec(), Some(Arc::new(options))))
+        Self::from_members(self.members().with_nodes(self.nodes().to_vec(), Some(Arc::new(options))))
     }
 
     /// Connects to all nodes, and waits until every node is connected.
@@ -184,7 +184,7 @@ impl Configuration {
     /// How many calls are in flight, including one-way calls that somebody awaits. Calls on other
     /// configurations that share nodes with this one count, too.
     pub fn pending(&self) -> usize {
-        self.pool().pending().open()
+        self.pool().pending().calls_in_flight()
     }
 
     /// Closes the connections to the nodes of this configuration, and of all configurations that were derived

@@ -18,12 +18,12 @@ use crate::error::{Fault, NodeErrorKind};
 use crate::id::MessageId;
 use crate::link::budget::Detach;
 use crate::link::channel::Channel;
-use crate::link::entry::{Entry, Incoming, Look, Mode, Progress, RawReply};
+use crate::link::entry::{Entry, Incoming, Mode, Progress, RawReply, ReplyPoll};
 use crate::link::ids::{Epoch, Target};
 use crate::link::members::Targets;
 use crate::link::node::Node;
 use crate::link::pool::Pool;
-use crate::link::queue::{Awaits, Body, Outgoing, Queue, Unsent};
+use crate::link::queue::{Awaits, Body, Outgoing, Queue, UnsentRequest};
 use crate::parts::{Part, Parts};
 use crate::sync::{AtomicUsize, Ordering::SeqCst};
 
@@ -79,15 +79,15 @@ impl Client {
     }
 
     fn sent(&self, id: MessageId, epoch: Epoch) -> bool {
-        self.pool().pending().sent(id, self.channel().ordinal(), epoch)
+        self.pool().pending().mark_sent(id, self.channel().ordinal(), epoch)
     }
 
     /// What a caller does: waits until there is something to take.
     fn reply(&self, id: MessageId) -> Option<RawReply> {
-        block_on(poll_fn(|cx| match self.pool().pending().look(id, cx.waker()) {
-            Look::Wait => Poll::Pending,
-            Look::Reply(reply) => Poll::Ready(Some(reply)),
-            Look::Done => Poll::Ready(None),
+        block_on(poll_fn(|cx| match self.pool().pending().poll_reply(id, cx.waker()) {
+            ReplyPoll::Wait => Poll::Pending,
+            ReplyPoll::Reply(reply) => Poll::Ready(Some(reply)),
+            ReplyPoll::Done => Poll::Ready(None),
         }))
     }
 
@@ -155,7 +155,7 @@ fn a_call_ends_once_and_its_caller_hears_of_it() {
         assert_eq!(reply.result.is_ok(), delivered);
         assert!(client.reply(id).is_none());
         client.give_up(id);
-        assert_eq!(client.pool().pending().open(), 0);
+        assert_eq!(client.pool().pending().calls_in_flight(), 0);
     });
 }
 
@@ -170,9 +170,9 @@ fn a_reply_is_taken_or_late() {
             let client = client.clone();
             move || client.deliver(id)
         });
-        let looked = match client.pool().pending().look(id, futures_util::task::noop_waker_ref()) {
-            Look::Reply(_) => 1,
-            Look::Wait | Look::Done => 0,
+        let looked = match client.pool().pending().poll_reply(id, futures_util::task::noop_waker_ref()) {
+            ReplyPoll::Reply(_) => 1,
+            ReplyPoll::Wait | ReplyPoll::Done => 0,
         };
         let last = |entry: &mut Entry| (entry.progress(Target::at(0)), entry.take_replies().len());
         let (progress, left) = client.pool().pending().end(id, last).unwrap();
@@ -197,10 +197,10 @@ fn a_late_reply_never_reaches_the_successor() {
         let new = client.register();
         assert!(client.sent(new, FIRST_STREAM));
         reader.join().unwrap();
-        let open = client.pool().pending().is_open(new, client.channel().ordinal());
+        let open = client.pool().pending().awaits_answer(new, client.channel().ordinal());
         assert!(open, "the reply to {old} has ended {new}");
         client.give_up(new);
-        assert_eq!(client.pool().pending().open(), 0);
+        assert_eq!(client.pool().pending().calls_in_flight(), 0);
     });
 }
 
@@ -224,7 +224,7 @@ fn detaching_a_stream_leaves_the_next_one_alone() {
         client.give_up(old);
         let new = client.start();
         driver.join().unwrap();
-        let progress = client.pool().pending().with(new, |entry| entry.progress(Target::at(0)));
+        let progress = client.pool().pending().with_entry(new, |entry| entry.progress(Target::at(0)));
         assert_eq!(progress, Some(Progress::Sent(SECOND_STREAM)));
         client.give_up(new);
     });
@@ -264,7 +264,7 @@ fn a_request_is_sent_or_withdrawn() {
         let counts = client.channel().stats().queue;
         assert_eq!((counts.sent, counts.failed), if sent.is_some() { (1, 0) } else { (0, 1) });
         client.check_counts();
-        assert_eq!(client.pool().pending().open(), 0);
+        assert_eq!(client.pool().pending().calls_in_flight(), 0);
     });
 }
 
@@ -293,14 +293,15 @@ fn who_waits_for_room_hears_of_it() {
         let client = Client::new();
         client.channel().with_queue(|queue| *queue = Queue::new(1));
         let started = Instant::now();
-        let unsent = |id| Unsent { id, place: None, awaits: Awaits::NoLonger, is_needed: true, started };
+        let unsent =
+            |id| UnsentRequest { id, place: None, awaits: Awaits::NoLonger, call_needs_node: true, started };
         let (first, second) = (client.start(), client.start());
         assert_eq!(client.channel().detach(unsent(first), None), Detach::Accepted);
         let driver = thread::spawn({
             let client = client.clone();
             move || {
                 assert_eq!(client.take().unwrap().id, first);
-                let admitted = client.channel().with_queue(Queue::admit);
+                let admitted = client.channel().with_queue(Queue::unblock_calls);
                 crate::link::queue::wake_all(&admitted);
             }
         });

@@ -35,9 +35,9 @@ use crate::error::{NodeError, QuorumError};
 pub struct Correctable<Resp> {
     /// `None` once the call has failed.
     replies: Option<Replies<Resp>>,
-    target: usize,
+    target_level: usize,
     level: usize,
-    latest: Option<Resp>,
+    latest_reply: Option<Resp>,
     failures: Vec<NodeError>,
     error: Option<QuorumError>,
 }
@@ -48,25 +48,32 @@ impl<Resp> Correctable<Resp> {
         if replies.call().interceptors.is_none() {
             replies.call().keep_only_newest_replies();
         }
-        Self { replies: Some(replies), target, level: 0, latest: None, failures: Vec::new(), error: None }
+        Self {
+            replies: Some(replies),
+            target_level: target,
+            level: 0,
+            latest_reply: None,
+            failures: Vec::new(),
+            error: None,
+        }
     }
 
     /// The number of successful replies so far. It starts at 0 and never falls.
     pub fn level(&mut self) -> usize {
-        self.take_arrived();
+        self.record_arrived_replies();
         self.level
     }
 
     /// The latest reply; `None` before the first.
     pub fn latest(&mut self) -> Option<&Resp> {
-        self.take_arrived();
-        self.latest.as_ref()
+        self.record_arrived_replies();
+        self.latest_reply.as_ref()
     }
 
     /// Whether the last level was reached, or can no longer be reached.
     pub fn is_done(&mut self) -> bool {
-        self.take_arrived();
-        self.replies.is_none() || self.level >= self.target || self.is_out_of_reach(self.target)
+        self.record_arrived_replies();
+        self.replies.is_none() || self.level >= self.target_level || self.is_out_of_reach(self.target_level)
     }
 
     /// Waits until the level is at least `level`, and returns the latest reply.
@@ -81,8 +88,8 @@ impl<Resp> Correctable<Resp> {
     /// You can drop the future and call this again; no reply is lost.
     pub async fn wait_for(&mut self, level: usize) -> Result<&Resp, QuorumError> {
         let level = level.max(1);
-        poll_fn(|cx| self.poll_until(cx, Some(level))).await;
-        match (&self.latest, &self.error) {
+        poll_fn(|cx| self.poll_until_level(cx, Some(level))).await;
+        match (&self.latest_reply, &self.error) {
             (Some(latest), _) if self.level >= level => Ok(latest),
             (_, Some(error)) => Err(error.clone()),
             _ => unreachable!("a call that does not reach a level ends with an error"),
@@ -99,28 +106,28 @@ impl<Resp> Correctable<Resp> {
     ///
     /// You can drop the future and call this again; no reply is lost.
     pub async fn done(&mut self) -> Result<&Resp, QuorumError> {
-        self.wait_for(self.target).await
+        self.wait_for(self.target_level).await
     }
 
-    /// Takes the replies that have arrived.
-    fn take_arrived(&mut self) {
+    /// Records the replies that have already arrived, without waiting for more.
+    fn record_arrived_replies(&mut self) {
         // Bypass Tokio's cooperative budget, which could otherwise hide replies that have already arrived.
-        unconstrained(poll_fn(|cx| self.poll_until(cx, None))).now_or_never();
+        unconstrained(poll_fn(|cx| self.poll_until_level(cx, None))).now_or_never();
     }
 
-    /// Whether too many nodes have failed for this level.
+    /// Whether so many nodes have failed that the call can no longer get `level` successful replies.
     fn is_out_of_reach(&self, level: usize) -> bool {
         let one_each = self.replies.as_ref().filter(|replies| !replies.flight().is_streaming());
-        one_each.is_some_and(|replies| replies.size() < self.failures.len() + level.min(self.target))
+        one_each.is_some_and(|replies| replies.size() < self.failures.len() + level.min(self.target_level))
     }
 
     /// Takes replies until the level, if one is given, is reached or out of reach, or until the call has ended.
-    fn poll_until(&mut self, cx: &mut Context<'_>, level: Option<usize>) -> Poll<()> {
+    fn poll_until_level(&mut self, cx: &mut Context<'_>, level: Option<usize>) -> Poll<()> {
         loop {
             let is_out_of_reach = level.is_some_and(|level| self.is_out_of_reach(level));
-            let needed = self.target.max(level.unwrap_or(0));
+            let needed = self.target_level.max(level.unwrap_or(0));
             let Some(replies) = &mut self.replies else { return Poll::Ready(()) };
-            let is_last = self.level >= self.target;
+            let is_last = self.level >= self.target_level;
             if is_last {
                 ready!(replies.flight_mut().poll_succeed(cx));
             }
@@ -134,22 +141,22 @@ impl<Resp> Correctable<Resp> {
                 self.fail(needed);
                 return Poll::Ready(());
             }
-            match replies.poll_received(NO_RULE, cx) {
+            match replies.poll_unfiltered_result(NO_RULE, cx) {
                 Poll::Pending => return Poll::Pending,
-                Poll::Ready(Some((_, reply))) => self.record(reply),
+                Poll::Ready(Some((_, reply))) => self.record_reply(reply),
                 Poll::Ready(None) => self.fail(needed),
             }
         }
     }
 
-    fn record(&mut self, reply: Result<Resp, NodeError>) {
+    fn record_reply(&mut self, reply: Result<Resp, NodeError>) {
         match reply {
             Ok(value) => {
                 let unintercepted =
                     self.replies.as_mut().filter(|replies| replies.call().interceptors.is_none());
                 let replaced = unintercepted.map_or(0, Replies::take_replaced_count);
                 self.level += 1 + replaced;
-                self.latest = Some(value);
+                self.latest_reply = Some(value);
             }
             Err(error) => error.replace_in(&mut self.failures),
         }
@@ -158,11 +165,12 @@ impl<Resp> Correctable<Resp> {
     /// Ends the call with an error, because it cannot reach the level `needed`.
     fn fail(&mut self, needed: usize) {
         let Some(mut replies) = self.replies.take() else { return };
-        replies.close().for_each(|(_, reply)| self.record(reply));
-        // Replies that were read before the `Correctable` was created count for the error, but not for the level.
-        let before = replies.flight().counts().0.saturating_sub(self.level);
+        replies.close().for_each(|(_, reply)| self.record_reply(reply));
+        // Count the successes that were read before this `Correctable` existed. The error includes them, but `level`
+        // does not.
+        let before = replies.flight().success_and_failure_counts().0.saturating_sub(self.level);
         self.error = Some(replies.fail(before + needed, mem::take(&mut self.failures)));
     }
 }
 
-impl_debug! { Correctable<Resp: Debug>, |value| level = value.level, target = value.target, latest = value.latest }
+impl_debug! { Correctable<Resp: Debug>, |value| level = value.level, target = value.target_level, latest = value.latest_reply }

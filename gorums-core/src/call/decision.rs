@@ -32,7 +32,7 @@ pub(super) trait Results<T> {
 /// The state of the loop that feeds a rule. The future keeps the rule itself, because `write_back` changes the rule's type.
 #[derive(Default)]
 pub(super) struct Decision {
-    /// `None` until the rule has been given the nodes.
+    /// The rule's latest verdict on the results so far; `None` until the rule has been started.
     pub(super) verdict: Option<Verdict>,
     /// The latest error of each node that has failed.
     pub(super) errors: Vec<NodeError>,
@@ -110,7 +110,7 @@ impl Decision {
 
 /// Why a rule has no output, for the error of its call.
 pub(super) struct RuleFailure {
-    /// How many replies the rule needs; 0 if it does more than count.
+    /// How many successful replies the rule needs; 0 if the rule is not a simple threshold.
     pub(super) needed: usize,
     pub(super) reason: Option<crate::error::Reason>,
 }

@@ -31,7 +31,7 @@ pub(crate) struct Description<Req: 'static, Resp: 'static> {
     pub(crate) telemetry: Option<Box<Observed>>,
     /// Set if only some nodes are asked at first.
     pub(crate) stage: Option<Box<Stage>>,
-    is_sent_ahead: bool,
+    is_sent_eagerly: bool,
 }
 
 impl<Req, Resp> Description<Req, Resp> {
@@ -49,27 +49,31 @@ impl<Req, Resp> Description<Req, Resp> {
             interceptors: None,
             telemetry: None,
             stage: None,
-            is_sent_ahead: false,
+            is_sent_eagerly: false,
         }
     }
 
-    pub(crate) fn add_interceptor(&mut self, takes_replies: bool, link: impl CallInterceptor<Req, Resp>) {
-        self.interceptors.get_or_insert_default().add(takes_replies, link);
+    pub(crate) fn add_interceptor(
+        &mut self,
+        intercepts_replies: bool,
+        interceptor: impl CallInterceptor<Req, Resp>,
+    ) {
+        self.interceptors.get_or_insert_default().add(intercepts_replies, interceptor);
     }
 
     pub(crate) fn order_key(&self) -> u8 {
         self.options.order_key.unwrap_or(0)
     }
 
-    pub(crate) fn size(&self) -> usize {
+    pub(crate) fn node_count(&self) -> usize {
         self.targets.len()
     }
 
-    /// Marks a call that is sent now, and awaited later or never. Its requests wait in the queues of the nodes only up
-    /// to a limit.
+    /// Marks the call as sent eagerly by `send()`. It may never be awaited, so a full queue fails its request instead
+    /// of making it wait.
     #[inline]
-    pub(crate) fn sent_ahead(mut self) -> Self {
-        self.is_sent_ahead = true;
+    pub(crate) fn with_eager_send(mut self) -> Self {
+        self.is_sent_eagerly = true;
         self
     }
 
@@ -82,22 +86,26 @@ impl<Req, Resp> Description<Req, Resp> {
                 return Err(Fault::unsent(NodeErrorKind::Skipped, None));
             }
             let (message, metadata) = self.message_and_metadata(node_override);
-            let encoded = codec.encoded(message).map_err(|error| self.unencodable(error))?;
+            let encoded = codec.encoded(message).map_err(|error| self.encoding_fault(error))?;
             let local = has_local.then(|| (codec.keep)((codec.copy)(message), codec));
-            Ok(Prepared { encoded, local, metadata: metadata.cloned().map(Box::new) })
+            Ok(Prepared { encoded, local_payload: local, metadata: metadata.cloned().map(Box::new) })
         };
         let overrides = overrides
             .iter()
             .map(|node_override| (!node_override.is_empty()).then(|| prepare(Some(node_override))));
-        PreparedRequests { template: self.template(), shared: prepare(None), overrides: overrides.collect() }
+        PreparedRequests {
+            template: self.request_template(),
+            shared_request: prepare(None),
+            overrides: overrides.collect(),
+        }
     }
 
     #[inline]
-    pub(crate) fn template(&self) -> Template {
-        Template::new(self.method, &self.options, self.is_sent_ahead)
+    pub(crate) fn request_template(&self) -> Template {
+        Template::new(self.method, &self.options, self.is_sent_eagerly)
     }
 
-    /// The message for a node that does not get the same bytes as the others.
+    /// Builds a separate request body for a node that cannot share the call's common encoding.
     pub(super) fn body_for_one_node(
         &self,
         id: MessageId,
@@ -122,8 +130,8 @@ impl<Req, Resp> Description<Req, Resp> {
         node_override: Option<&Override<Req>>,
     ) -> Result<Body, Fault> {
         let (message, metadata) = self.message_and_metadata(node_override);
-        let message = self.method.request.prepare(message).map_err(|error| self.unencodable(error))?;
-        let outline = self.template().outline(id, timing, metadata);
+        let message = self.method.request.prepare(message).map_err(|error| self.encoding_fault(error))?;
+        let outline = self.request_template().envelope_outline(id, timing, metadata);
         Ok(encode(node, &outline, message.len(), |buf| message.write(buf)))
     }
 
@@ -136,12 +144,17 @@ impl<Req, Resp> Description<Req, Resp> {
     ) -> Result<Body, Fault> {
         let (message, metadata) = self.message_and_metadata(node_override);
         let codec = &self.method.request;
-        let len = codec.len(message).map_err(|error| self.unencodable(error))?;
-        let len = self.template().outline(id, timing, metadata).encoded_len(len);
-        Ok(self.template().local((codec.keep)((codec.copy)(message), codec), timing, metadata, len))
+        let len = codec.len(message).map_err(|error| self.encoding_fault(error))?;
+        let len = self.request_template().envelope_outline(id, timing, metadata).encoded_len(len);
+        Ok(self.request_template().local_body(
+            (codec.keep)((codec.copy)(message), codec),
+            timing,
+            metadata,
+            len,
+        ))
     }
 
-    fn unencodable(&self, error: MessageError) -> Fault {
+    fn encoding_fault(&self, error: MessageError) -> Fault {
         Fault::unsent(NodeErrorKind::Encode, Some(Arc::new(error.of(self.method.name()))))
     }
 

@@ -15,20 +15,20 @@ use crate::error::{Fault, NodeErrorKind};
 use crate::id::MessageId;
 use crate::link::budget::{CHECK_INTERVAL, Detach};
 use crate::link::node::Node;
-use crate::link::queue::Unsent;
+use crate::link::queue::UnsentRequest;
 
 /// What a call has yet to send to one node.
 #[derive(Clone, Copy)]
 pub(super) enum UnsentWork {
     /// A request in the queue of the node.
-    Request(Unsent),
+    Request(UnsentRequest),
     /// The remaining chunks of the upload with this id.
     Upload(MessageId),
 }
 
 impl UnsentWork {
-    /// Tries to let the work go on without its call. If the node has no room, a request stores `waker` and an upload stores `task`,
-    /// to be woken when there is room.
+    /// Tries to let the work continue after its call returns. If the node's backlog is full, the call is woken when
+    /// there is room: through `waker` for a request, and through `task` for an upload.
     fn detach(self, node: &Node, waker: Option<&Arc<AtomicWaker>>, task: &Waker) -> Detach {
         let channel = node.channel();
         match self {
@@ -36,19 +36,19 @@ impl UnsentWork {
             Self::Upload(id) => {
                 let outcome = channel.uploads().detach(id, channel.pool().options().queue_limit, task);
                 if outcome == Detach::Dropped {
-                    self.give_up(node);
+                    self.withdraw_or_cancel(node);
                 }
                 outcome
             }
         }
     }
 
-    fn give_up(self, node: &Node) {
+    fn withdraw_or_cancel(self, node: &Node) {
         match self {
-            Self::Request(unsent) => node.channel().give_up(unsent.id, unsent.place),
+            Self::Request(unsent) => node.channel().withdraw_or_cancel(unsent.id, unsent.place),
             Self::Upload(id) => {
                 node.channel().fail(id, Fault::sent(NodeErrorKind::Lagging, None));
-                node.channel().give_up(id, None);
+                node.channel().withdraw_or_cancel(id, None);
             }
         }
     }
@@ -56,19 +56,19 @@ impl UnsentWork {
 
 /// The work of one call for which nodes have no room yet. Dropping this value withdraws or cancels that work.
 #[derive(Default)]
-pub(super) struct Detaching {
-    blocked: SmallVec<[(Node, UnsentWork); 2]>,
+pub(super) struct PendingDetach {
+    blocked_work: SmallVec<[(Node, UnsentWork); 2]>,
     /// The nodes whose work was dropped while the call waited.
-    pub(super) dropped: SmallVec<[Node; 2]>,
+    pub(super) nodes_with_dropped_work: SmallVec<[Node; 2]>,
     waker: Arc<AtomicWaker>,
     next_check: Option<Pin<Box<Sleep>>>,
     deadline: Option<Instant>,
 }
 
-impl Detaching {
+impl PendingDetach {
     /// Detaches `work` at once if the node has room. Otherwise adds it to `detaching`, which the call then has to poll.
     #[inline]
-    pub(super) fn begin(
+    pub(super) fn detach_or_block(
         detaching: &mut Option<Box<Self>>,
         node: &Node,
         work: UnsentWork,
@@ -78,7 +78,7 @@ impl Detaching {
         if outcome == Detach::Blocked {
             tracing::debug!(node = %node.id(), "call waits for room in the node's backlog");
             let detaching = detaching.get_or_insert_default();
-            detaching.blocked.push((node.clone(), work));
+            detaching.blocked_work.push((node.clone(), work));
             detaching.deadline = deadline;
         }
         outcome
@@ -88,14 +88,14 @@ impl Detaching {
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.waker.register(cx.waker());
         loop {
-            self.blocked.retain(|(node, work)| {
+            self.blocked_work.retain(|(node, work)| {
                 let outcome = work.detach(node, Some(&self.waker), cx.waker());
                 if outcome == Detach::Dropped {
-                    self.dropped.push(node.clone());
+                    self.nodes_with_dropped_work.push(node.clone());
                 }
                 outcome == Detach::Blocked
             });
-            if self.blocked.is_empty() {
+            if self.blocked_work.is_empty() {
                 return Poll::Ready(());
             }
             let next_check = self.next_check.get_or_insert_with(|| {
@@ -104,19 +104,19 @@ impl Detaching {
             });
             ready!(next_check.as_mut().poll(cx));
             self.next_check = None;
-            self.blocked.iter().for_each(|(node, _)| node.channel().make_room());
+            self.blocked_work.iter().for_each(|(node, _)| node.channel().expire_to_unblock_calls());
         }
     }
 
     /// Withdraws the requests that still have no room. Returns their nodes.
-    pub(super) fn withdraw(&mut self) -> impl Iterator<Item = Node> {
+    pub(super) fn withdraw_blocked_requests(&mut self) -> impl Iterator<Item = Node> {
         let is_withdrawn = |(node, work): &(Node, UnsentWork)| matches!(work, UnsentWork::Request(unsent) if node.channel().withdraw(unsent.id, unsent.place));
-        std::mem::take(&mut self.blocked).into_iter().filter(is_withdrawn).map(|(node, _)| node)
+        std::mem::take(&mut self.blocked_work).into_iter().filter(is_withdrawn).map(|(node, _)| node)
     }
 }
 
-impl Drop for Detaching {
+impl Drop for PendingDetach {
     fn drop(&mut self) {
-        self.blocked.iter().for_each(|(node, work)| work.give_up(node));
+        self.blocked_work.iter().for_each(|(node, work)| work.withdraw_or_cancel(node));
     }
 }

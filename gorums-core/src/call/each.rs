@@ -58,7 +58,7 @@ impl<'a, T, E> Each<'a, T, E> {
         Self { peers, function, classify: None, options, admission: None }
     }
 
-    pub(crate) fn admitted_by(self, admission: Admission) -> Self {
+    pub(crate) fn with_admission(self, admission: Admission) -> Self {
         Self { admission: Some(admission), ..self }
     }
 
@@ -136,22 +136,22 @@ impl<'a, T: 'static, E: Into<Box<dyn Error + Send + Sync>> + 'static> Each<'a, T
 
     /// Waits for the first success.
     pub fn first(self) -> EachFuture<'a, T> {
-        self.reach(Quorum::First)
+        self.wait_for_quorum(Quorum::First)
     }
 
     /// Waits for successes of more than half of the nodes, and returns the first of them.
     pub fn majority(self) -> EachFuture<'a, T> {
-        self.reach(Quorum::Majority)
+        self.wait_for_quorum(Quorum::Majority)
     }
 
     /// Waits for successes of all nodes, and returns the first of them.
     pub fn all(self) -> EachFuture<'a, T> {
-        self.reach(Quorum::All)
+        self.wait_for_quorum(Quorum::All)
     }
 
     /// Waits for successes of this number of nodes, and returns the first of them.
     pub fn threshold(self, nodes: usize) -> EachFuture<'a, T> {
-        self.reach(Quorum::Threshold(nodes))
+        self.wait_for_quorum(Quorum::Threshold(nodes))
     }
 
     /// Waits for successes of more than half of the nodes, and returns the newest of them.
@@ -167,12 +167,12 @@ impl<'a, T: 'static, E: Into<Box<dyn Error + Send + Sync>> + 'static> Each<'a, T
         self.decide(FunctionRule::new(function))
     }
 
-    fn reach(self, quorum: Quorum) -> EachFuture<'a, T> {
+    fn wait_for_quorum(self, quorum: Quorum) -> EachFuture<'a, T> {
         self.decide(FirstReply::new(quorum, Vec::new()))
     }
 }
 
-/// The fault of a function that has returned an error.
+/// Converts the error that the user's function has returned into a node's fault.
 fn fault(class: Option<ErrorClass>, error: Source) -> Fault {
     let class_of = |error: &(dyn Error + 'static)| {
         let node = error.downcast_ref().map(NodeError::class);

@@ -8,7 +8,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use crate::error::QuorumErrorKind;
-use crate::link::handling::{self, WaitsForOthers};
+use crate::link::handling::{self, NestedCallGuard};
 use crate::link::pool::Pool;
 
 #[derive(Default)]
@@ -20,32 +20,36 @@ pub(super) struct Expiry {
     handler: Option<Box<CallingHandler>>,
 }
 
-/// The handler that made a call. It can cancel the call, and does not count towards the node's limit while it waits.
+/// The handler that made a call. Cancelling that handler cancels the call. While it waits for the call, it does not
+/// count towards `max_concurrent_handlers`.
 struct CallingHandler {
     /// Resolves when the caller of the handler has gone.
     caller_gone: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
-    _waits: WaitsForOthers,
+    _nested_call_guard: NestedCallGuard,
 }
 
 impl Expiry {
     /// Creates the expiry of a call that starts now. If the call awaits replies, it inherits the deadline and the cancellation of the
     /// handler that makes it.
     #[inline(always)]
-    pub(super) fn new(deadline: Option<Instant>, with_replies: bool) -> Self {
-        let Some(inherited) = handling::inherit(with_replies) else {
+    pub(super) fn new(deadline: Option<Instant>, awaits_replies: bool) -> Self {
+        let Some(inherited) = handling::inherit_from_handler(awaits_replies) else {
             return Self { deadline, ..Self::default() };
         };
         let caller_gone = inherited.cancellation.map(|caller| Box::pin(caller.cancelled_owned()));
         Self {
             deadline: deadline.into_iter().chain(inherited.deadline).min(),
             timer: None,
-            handler: Some(Box::new(CallingHandler { caller_gone, _waits: inherited.waits })),
+            handler: Some(Box::new(CallingHandler {
+                caller_gone,
+                _nested_call_guard: inherited.nested_call_guard,
+            })),
         }
     }
 
     /// Whether a handler has made the call, and may have shortened its deadline.
     #[inline]
-    pub(super) fn is_inherited(&self) -> bool {
+    pub(super) fn has_calling_handler(&self) -> bool {
         self.handler.is_some()
     }
 
@@ -66,7 +70,7 @@ impl Expiry {
     #[inline]
     pub(super) fn poll(&mut self, pool: Option<&Arc<Pool>>, cx: &mut Context<'_>) -> Poll<QuorumErrorKind> {
         if let Some(deadline) = self.deadline
-            && (self.timer.is_some() || !pool.is_some_and(|pool| pool.wakes_before(deadline)))
+            && (self.timer.is_some() || !pool.is_some_and(|pool| pool.try_schedule_wake_before(deadline)))
             && self.timer.get_or_insert_with(|| Box::pin(sleep_until(deadline))).as_mut().poll(cx).is_ready()
         {
             return Poll::Ready(QuorumErrorKind::DeadlineExceeded);

@@ -26,15 +26,15 @@ use crate::link::flow::uploads::{Chunk, READ_AHEAD, backlog_limit};
 use crate::link::node::Node;
 use crate::wire::{self, signal};
 
-/// How long a quorum waits for a node that takes no chunk of this upload. The budget alone would not drop such a node if it
-/// takes other uploads meanwhile.
+/// How long a quorum may be blocked without interruption before the upload drops the nodes whose backlogs are full. The
+/// wait budget alone would not drop a node that keeps taking other uploads.
 const DEFAULT_PATIENCE: Duration = Duration::from_secs(2);
 
 /// Polls the user's stream, and encodes its next request for the call with this id.
 pub(super) type Chunks = SyncWrapper<Box<PollChunk>>;
 type PollChunk = dyn FnMut(MessageId, &mut Context<'_>) -> Poll<Option<Result<Chunk, Source>>> + Send;
 
-pub(super) fn chunks<Req>(
+pub(super) fn encode_chunks<Req>(
     codec: &'static Format<Req>,
     requests: impl Stream<Item = Result<Req, Source>> + Send + 'static,
 ) -> Chunks {
@@ -61,9 +61,9 @@ pub(super) struct Feed {
     /// The user's [patience](crate::QuorumUpload::patience). If set, it decides when a node is dropped, and the budget is ignored.
     patience: Option<Duration>,
     /// The nodes that have replied successfully.
-    replied: SmallVec<[NodeId; 4]>,
-    last_read: Instant,
-    largest_chunk: usize,
+    replied_nodes: SmallVec<[NodeId; 4]>,
+    last_read_at: Instant,
+    largest_chunk_cost: usize,
     /// Since when a quorum has been waiting for slower nodes, and the timer of the next check.
     quorum_wait: Option<(Instant, Pin<Box<Sleep>>)>,
 }
@@ -73,9 +73,9 @@ impl Feed {
         Self {
             chunks: Some(chunks),
             patience,
-            replied: SmallVec::new(),
-            last_read: now,
-            largest_chunk: 0,
+            replied_nodes: SmallVec::new(),
+            last_read_at: now,
+            largest_chunk_cost: 0,
             quorum_wait: None,
         }
     }
@@ -87,14 +87,14 @@ impl Feed {
             node.channel().uploads().remove(id);
         }
         if reply.result.is_ok() {
-            self.replied.push(node.id());
+            self.replied_nodes.push(node.id());
         }
     }
 
     /// Reads as many chunks as the nodes have room for, or drops the nodes that hold up a quorum.
     pub(super) fn poll(&mut self, flight: &Flight, rule: WouldDecide<'_>, cx: &mut Context<'_>) {
         let Some(id) = flight.id().filter(|_| self.chunks.is_some()) else { return };
-        let limit = backlog_limit(self.largest_chunk);
+        let limit = backlog_limit(self.largest_chunk_cost);
         let with_backlog = |node| Some((node, Node::channel(node).uploads().backlog(id, cx.waker())?));
         let backlogs: SmallVec<[(&Node, usize); 8]> =
             flight.targets.iter().filter_map(with_backlog).collect();
@@ -103,7 +103,7 @@ impl Feed {
         if most < limit || !self.is_quorum_waiting_for_slow_nodes(flight, &backlogs, rule) {
             self.quorum_wait = None;
             let room = READ_AHEAD.saturating_sub(least).min(limit.saturating_sub(most));
-            return self.read(id, flight.targets.nodes(), room, cx);
+            return self.read_and_push_chunks(id, flight.targets.nodes(), room, cx);
         }
         let now = Instant::now();
         let (since, timer) = self.quorum_wait.get_or_insert_with(|| (now, Box::pin(sleep(Duration::ZERO))));
@@ -115,7 +115,7 @@ impl Feed {
                 && node.channel().uploads().record_quorum_blocked(id, node.counters().round_trip());
             if is_lagging || waited >= self.patience.unwrap_or(DEFAULT_PATIENCE) {
                 tracing::debug!(node = %node.id(), ?waited, is_lagging, "upload goes on without a slow node");
-                give_up(
+                fail_upload_at_node(
                     node,
                     id,
                     Fault::sent(NodeErrorKind::DeadlineExceeded, Some(Arc::new(Stalled(waited)))),
@@ -138,16 +138,17 @@ impl Feed {
         rule: WouldDecide<'_>,
     ) -> bool {
         let is_ready = |id| {
-            self.replied.contains(&id)
+            self.replied_nodes.contains(&id)
                 || backlogs.iter().any(|(node, backlog)| node.id() == id && *backlog == 0)
         };
-        // If the rule does not know its quorums, one waiting node is enough, but only if the user has set a patience.
+        // Fallback for a rule that cannot say which nodes form a quorum: if the user has set `patience`, one ready node
+        // counts as a waiting quorum.
         let by_patience = |ids: &[NodeId]| self.patience.is_some() && ids.iter().any(|id| is_ready(*id));
         flight.targets.with_ids(|ids| rule(ids, &is_ready).unwrap_or_else(|| by_patience(ids)))
     }
 
     /// Reads up to `room` bytes of chunks, and pushes them to every node.
-    fn read(&mut self, id: MessageId, nodes: &[Node], mut room: usize, cx: &mut Context<'_>) {
+    fn read_and_push_chunks(&mut self, id: MessageId, nodes: &[Node], mut room: usize, cx: &mut Context<'_>) {
         let limit = nodes[0].channel().pool().options().transport.max_message_size;
         let mut read = Vec::new();
         while room > 0
@@ -163,32 +164,32 @@ impl Feed {
                         return self.abort(id, nodes, Arc::new(wire::FrameError::TooLong { len, limit }));
                     }
                     room = room.saturating_sub(chunk.cost);
-                    self.largest_chunk = self.largest_chunk.max(chunk.cost);
+                    self.largest_chunk_cost = self.largest_chunk_cost.max(chunk.cost);
                     read.push(chunk);
                 }
             }
         }
         if !read.is_empty() || self.chunks.is_none() {
-            let started = std::mem::replace(&mut self.last_read, Instant::now());
+            let started = std::mem::replace(&mut self.last_read_at, Instant::now());
             for node in nodes {
                 node.channel().uploads().push(id, &read, self.chunks.is_none(), started);
             }
         }
     }
 
-    /// Breaks the upload at every node, because the user's stream has failed.
+    /// Fails the upload at every node, because the user's stream has failed.
     fn abort(&mut self, id: MessageId, nodes: &[Node], error: Source) {
         self.chunks = None;
         let status = Status::cancelled(format!("the stream of requests failed at the caller: {error}"));
         let fault = Fault::sent(NodeErrorKind::Status(status), Some(error));
         for node in nodes {
-            give_up(node, id, fault.clone());
+            fail_upload_at_node(node, id, fault.clone());
         }
     }
 }
 
 /// Fails the upload at one node, which wakes the call, and stops the node's handler.
-fn give_up(node: &Node, id: MessageId, fault: Fault) {
+fn fail_upload_at_node(node: &Node, id: MessageId, fault: Fault) {
     node.channel().fail(id, fault);
-    node.channel().give_up(id, None);
+    node.channel().withdraw_or_cancel(id, None);
 }

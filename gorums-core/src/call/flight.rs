@@ -14,13 +14,13 @@ use smallvec::SmallVec;
 use tokio::time::{Instant, Sleep};
 use tonic::Code;
 
-use crate::call::detach::Detaching;
+use crate::call::detach::PendingDetach;
 use crate::call::expiry::Expiry;
 use crate::call::observed::Observed;
 use crate::error::{Fault, NodeError, NodeErrorKind, QuorumError, QuorumErrorKind};
 use crate::id::MessageId;
 use crate::link::admission::Ticket;
-use crate::link::entry::{Entry, Look, Progress, Records};
+use crate::link::entry::{Entry, Progress, Records, ReplyPoll};
 use crate::link::handling;
 use crate::link::ids::{Place, Target};
 use crate::link::members::Targets;
@@ -33,12 +33,12 @@ use crate::observe::CallOutcome;
 /// the arrival of the request, in whole milliseconds.
 const CLOCK_TOLERANCE: Duration = Duration::from_millis(5);
 
-/// The place of the request in the queue of each target, if it got one.
+/// For each target, the position of its request in the node's queue; `None` if it was not queued.
 pub(super) type Places = SmallVec<[Option<Place>; INLINE_PLACES]>;
-/// Calls to the usual three or four nodes need no allocation for their places.
+/// How many queue positions are stored inline, so that calls to three or four nodes need no allocation.
 pub(super) const INLINE_PLACES: usize = 4;
 
-/// A call in flight. Dropping it removes the call everywhere at once (G4).
+/// A call in flight. Dropping it ends the call, and frees its entry in the table of calls (guarantee G4).
 pub(crate) struct Flight {
     pub(super) phase: Phase,
     pub(super) kind: Kind,
@@ -47,13 +47,13 @@ pub(crate) struct Flight {
     pub(super) started: Instant,
     pub(super) expiry: Expiry,
     pub(super) counts: Counts,
-    pub(super) places: Places,
+    pub(super) queue_places: Places,
     /// Nodes that were not asked, because they lag or the call was refused. Each is removed when its error is reported.
-    pub(super) omitted: SmallVec<[Target; 2]>,
+    pub(super) unasked_targets: SmallVec<[Target; 2]>,
     /// After success: the requests for which slower nodes have no room yet.
-    pub(super) detaching: Option<Box<Detaching>>,
-    /// The decision of admission control, until the call is decided.
-    pub(super) ticket: Option<Ticket>,
+    pub(super) detaching: Option<Box<PendingDetach>>,
+    /// The ticket from admission control. It is taken when the end of the call is reported there.
+    pub(super) admission_ticket: Option<Ticket>,
     /// The span and metrics of the call, if it is observed.
     pub(super) telemetry: Option<Box<Observed>>,
 }
@@ -126,7 +126,7 @@ pub(super) struct Counts {
     pub(super) successes: usize,
     pub(super) failures: usize,
     /// In a streaming call, the nodes that were already counted.
-    counted: Vec<Target>,
+    counted_targets: Vec<Target>,
 }
 
 impl Flight {
@@ -145,7 +145,7 @@ impl Flight {
     }
 
     #[inline]
-    pub(crate) fn size(&self) -> usize {
+    pub(crate) fn node_count(&self) -> usize {
         self.targets.len()
     }
 
@@ -154,8 +154,8 @@ impl Flight {
         self.targets.get(target.index())
     }
 
-    pub(super) fn place(&self, target: Target) -> Option<Place> {
-        self.places.get(target.index()).copied().flatten()
+    pub(super) fn queue_place(&self, target: Target) -> Option<Place> {
+        self.queue_places.get(target.index()).copied().flatten()
     }
 
     pub(crate) fn deadline(&self) -> Option<Instant> {
@@ -163,7 +163,7 @@ impl Flight {
     }
 
     /// Whether the deadline has passed.
-    pub(crate) fn is_late(&self) -> bool {
+    pub(crate) fn is_past_deadline(&self) -> bool {
         self.deadline().is_some_and(|deadline| Instant::now() >= deadline)
     }
 
@@ -174,62 +174,62 @@ impl Flight {
     }
 
     /// Whether admission control has refused the call.
-    pub(super) fn is_overloaded(&self) -> bool {
+    pub(super) fn was_refused_as_overloaded(&self) -> bool {
         matches!(&self.phase, Phase::Refused(refusal) if matches!(refusal.kind, NodeErrorKind::Overloaded))
     }
 
     /// How many nodes have succeeded, and how many have failed.
-    pub(crate) fn counts(&self) -> (usize, usize) {
+    pub(crate) fn success_and_failure_counts(&self) -> (usize, usize) {
         (self.counts.successes, self.counts.failures)
     }
 
     /// Counts a reply or error that the caller gets.
     #[inline]
-    pub(super) fn count(&mut self, target: Target, is_success: bool) {
+    pub(super) fn count_result(&mut self, target: Target, is_success: bool) {
         if self.is_streaming() {
-            if self.counts.counted.contains(&target) {
+            if self.counts.counted_targets.contains(&target) {
                 return;
             }
-            self.counts.counted.push(target);
+            self.counts.counted_targets.push(target);
         }
         *(if is_success { &mut self.counts.successes } else { &mut self.counts.failures }) += 1;
         debug_assert!(
-            self.counts.successes + self.counts.failures <= self.size(),
+            self.counts.successes + self.counts.failures <= self.node_count(),
             "a node was counted twice"
         );
     }
 
     /// Runs `change` on the entry of the call; `None` if it has none.
     pub(crate) fn with_entry<T>(&self, change: impl FnOnce(&mut Entry) -> T) -> Option<T> {
-        self.pool()?.pending().with(self.id()?, change)
+        self.pool()?.pending().with_entry(self.id()?, change)
     }
 
-    /// Whether a node has yet to answer.
-    pub(crate) fn is_open(&self) -> bool {
-        self.with_entry(|entry| entry.is_open()).unwrap_or(false)
+    /// Whether the request to any node has yet to end.
+    pub(crate) fn has_unfinished_requests(&self) -> bool {
+        self.with_entry(|entry| entry.has_unfinished_requests()).unwrap_or(false)
     }
 
     /// Takes the next reply, or registers `waker` for it.
     #[inline(always)]
-    pub(super) fn look(&mut self, waker: &Waker) -> Look {
+    pub(super) fn poll_reply(&mut self, waker: &Waker) -> ReplyPoll {
         let (Some(id), Some(pool)) = (self.id(), self.pool()) else {
-            return self.look_without_entry(waker);
+            return self.poll_reply_without_entry(waker);
         };
-        match pool.pending().look(id, waker) {
-            Look::Wait if handling::is_in_handler() && self.fail_if_own_turn_is_held() => {
-                pool.pending().look(id, waker)
+        match pool.pending().poll_reply(id, waker) {
+            ReplyPoll::Wait if handling::is_in_handler() && self.fail_if_self_deadlocked() => {
+                pool.pending().poll_reply(id, waker)
             }
             look => look,
         }
     }
 
     #[cold]
-    fn look_without_entry(&mut self, waker: &Waker) -> Look {
-        let Phase::Refused(refusal) = &mut self.phase else { return Look::Done };
+    fn poll_reply_without_entry(&mut self, waker: &Waker) -> ReplyPoll {
+        let Phase::Refused(refusal) = &mut self.phase else { return ReplyPoll::Done };
         let cx = &mut Context::from_waker(waker);
         let is_pausing =
             refusal.error_delay.as_mut().is_some_and(|pause| pause.as_mut().poll(cx).is_pending());
-        if is_pausing { Look::Wait } else { Look::Done }
+        if is_pausing { ReplyPoll::Wait } else { ReplyPoll::Done }
     }
 
     /// Ready, with the reason, when the call has to end without its replies. Check for replies first, so that a reply which has
@@ -247,12 +247,12 @@ impl Flight {
     /// Breaks a deadlock: the call only waits for this process's own node, which cannot start the request before the calling
     /// handler returns or releases its turn. Returns whether the request was failed.
     #[cold]
-    fn fail_if_own_turn_is_held(&self) -> bool {
+    fn fail_if_self_deadlocked(&self) -> bool {
         // A one-way call cannot deadlock, because it does not wait for the node's handler to start.
         if self.kind == Kind::OneWay {
             return false;
         }
-        let Some((own, status)) = handling::own_turn_held() else { return false };
+        let Some((own, status)) = handling::possible_self_deadlock() else { return false };
         let progress_at_own_node = |entry: &mut Entry| {
             let target = entry.sole_unfinished_target()?;
             Arc::ptr_eq(&own, self.node(target).channel()).then(|| entry.progress(target))
@@ -264,13 +264,13 @@ impl Flight {
         if matches!(progress, Progress::Sent(_)) {
             own.cancel(id);
         } else {
-            own.give_up(id, None);
+            own.withdraw_or_cancel(id, None);
         }
         true
     }
 
     /// Whether the deadline has passed, or is so near that a node may have seen it pass.
-    pub(super) fn is_at_deadline(&self) -> bool {
+    pub(super) fn is_near_or_past_deadline(&self) -> bool {
         self.deadline().is_some_and(|deadline| Instant::now() + CLOCK_TOLERANCE >= deadline)
     }
 
@@ -281,27 +281,29 @@ impl Flight {
     pub(super) fn error(&self, target: Target, mut fault: Fault) -> NodeError {
         if let NodeErrorKind::Status(status) = &fault.kind
             && status.code() == Code::DeadlineExceeded
-            && self.is_at_deadline()
+            && self.is_near_or_past_deadline()
         {
             fault.sent &= fault.handled || fault.kind.may_have_run();
             fault.source = Some(Arc::new(status.clone()));
             fault.kind = NodeErrorKind::DeadlineExceeded;
         }
-        fault.of(self.node(target))
+        fault.into_node_error(self.node(target))
     }
 
     /// Takes an error for each node that was not asked because it lags, or because the call was refused.
     pub(crate) fn take_errors_of_omitted_nodes(&mut self) -> Vec<(Target, NodeError)> {
-        let omitted = std::mem::take(&mut self.omitted).into_iter();
+        let omitted = std::mem::take(&mut self.unasked_targets).into_iter();
         let kind = || match &self.phase {
             Phase::Refused(refusal) => refusal.kind.clone(),
             _ => NodeErrorKind::Lagging,
         };
-        omitted.map(|target| (target, Fault::unsent(kind(), None).of(self.node(target)))).collect()
+        omitted
+            .map(|target| (target, Fault::unsent(kind(), None).into_node_error(self.node(target))))
+            .collect()
     }
 
     /// The kind of the error if the call fails before its deadline.
-    pub(crate) fn failure(&self) -> QuorumErrorKind {
+    pub(crate) fn failure_kind(&self) -> QuorumErrorKind {
         match self.kind {
             Kind::OneWay => QuorumErrorKind::SendFailure,
             Kind::Unary | Kind::Streaming | Kind::Upload => QuorumErrorKind::Incomplete,
@@ -323,7 +325,11 @@ impl Flight {
         needed: usize,
         nodes: Vec<NodeError>,
     ) -> QuorumError {
-        self.record_outcome(if self.is_overloaded() { CallOutcome::Overloaded } else { kind.into() });
-        QuorumError::new(kind, self.method, (needed, self.counts.successes, self.size()), nodes)
+        self.record_outcome(if self.was_refused_as_overloaded() {
+            CallOutcome::Overloaded
+        } else {
+            kind.into()
+        });
+        QuorumError::new(kind, self.method, (needed, self.counts.successes, self.node_count()), nodes)
     }
 }

@@ -55,17 +55,21 @@ pub struct QuorumFuture<Req: 'static, Resp: 'static, R = FirstReply<Resp>> {
 impl<Req, Resp, R: QuorumRule<Resp>> QuorumFuture<Req, Resp, R> {
     #[inline]
     pub(crate) fn new(description: Description<Req, Resp>, rule: R) -> Self {
-        Self::with(Lazy::Described(description), rule, Vec::new())
+        Self::from_parts(Lazy::Described(description), rule, Vec::new())
     }
 
     /// Waits for a call that was already sent. `failures` are those that are known so far.
     #[inline]
-    pub(crate) fn sent(replies: Replies<Resp>, rule: R, failures: Vec<NodeError>) -> Self {
-        Self::with(Lazy::Started(replies), rule, failures)
+    pub(crate) fn from_replies(replies: Replies<Resp>, rule: R, failures: Vec<NodeError>) -> Self {
+        Self::from_parts(Lazy::Started(replies), rule, failures)
     }
 
     #[inline]
-    fn with(call: Lazy<Description<Req, Resp>, Replies<Resp>>, rule: R, errors: Vec<NodeError>) -> Self {
+    fn from_parts(
+        call: Lazy<Description<Req, Resp>, Replies<Resp>>,
+        rule: R,
+        errors: Vec<NodeError>,
+    ) -> Self {
         Self { call, rule: Some(rule), decision: Decision::with_errors(errors) }
     }
 
@@ -125,12 +129,13 @@ impl<Req, Resp, R: QuorumRule<Resp>> QuorumFuture<Req, Resp, R> {
         succeed: fn(&mut Flight, &mut Context<'_>) -> Poll<()>,
     ) -> Poll<Result<R::Output, QuorumError>> {
         let (Some(rule), decision) = (&mut self.rule, &mut self.decision) else { return Poll::Pending };
-        let replies = self.call.started(|description| {
-            // During a grace period, every reply has to be reported.
+        let replies = self.call.get_or_start(|description| {
+            // Without a grace period, wake the caller only when the quorum is decided. With one, wake it for every
+            // reply.
             let wakes_once = decision.grace.is_zero();
             Replies::new(
                 description
-                    .start_deciding(rule.counts(), wakes_once, &|nodes, has| rule.would_decide(nodes, has)),
+                    .start_with_rule(rule.counts(), wakes_once, &|nodes, has| rule.would_decide(nodes, has)),
             )
         });
         if decision.verdict.is_none() {
@@ -138,7 +143,7 @@ impl<Req, Resp, R: QuorumRule<Resp>> QuorumFuture<Req, Resp, R> {
         }
         ready!(decision.poll(rule, replies, cx));
         // A custom rule may decide on errors alone. A call that was refused as overloaded has to fail even then.
-        let is_refused = !decision.errors.is_empty() && replies.flight().is_overloaded();
+        let is_refused = !decision.errors.is_empty() && replies.flight().was_refused_as_overloaded();
         if decision.is_decided() && !is_refused {
             ready!(succeed(replies.flight_mut(), cx));
         }
@@ -214,7 +219,7 @@ pub(super) enum Lazy<D, F> {
 impl<D, F> Lazy<D, F> {
     /// The started call. If it has not been started yet, `start` starts it.
     #[inline]
-    pub(super) fn started(&mut self, start: impl FnOnce(&mut D) -> F) -> &mut F {
+    pub(super) fn get_or_start(&mut self, start: impl FnOnce(&mut D) -> F) -> &mut F {
         if let Self::Described(description) = self {
             *self = Self::Started(start(description));
         }

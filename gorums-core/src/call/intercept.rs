@@ -66,7 +66,7 @@ pub trait CallInterceptor<Req, Resp>: Send + 'static {
 /// example.
 pub struct NodeRequest<'a, Req> {
     node: &'a Node,
-    shared: &'a Req,
+    shared_request: &'a Req,
     options: &'a CallOptions,
     node_override: Override<Req>,
 }
@@ -93,7 +93,7 @@ impl<'a, Req> NodeRequest<'a, Req> {
 
     /// The request, as earlier interceptors have left it.
     pub fn message(&self) -> &Req {
-        self.node_override.message.as_ref().unwrap_or(self.shared)
+        self.node_override.message.as_ref().unwrap_or(self.shared_request)
     }
 
     /// Replaces the request for this node.
@@ -127,34 +127,34 @@ impl<Req: fmt::Debug> fmt::Debug for NodeRequest<'_, Req> {
 pub(crate) struct Chain<Req: 'static, Resp: 'static> {
     /// The interceptors. Only the owner of the call uses them, so `SyncWrapper` can make the chain `Sync` without a
     /// lock.
-    links: SyncWrapper<Vec<Box<dyn CallInterceptor<Req, Resp>>>>,
+    interceptors: SyncWrapper<Vec<Box<dyn CallInterceptor<Req, Resp>>>>,
     /// Whether any interceptor in the chain may inspect or change replies.
-    takes_replies: bool,
+    intercepts_replies: bool,
 }
 
 impl<Req, Resp> Default for Chain<Req, Resp> {
     fn default() -> Self {
-        Self { links: SyncWrapper::new(Vec::new()), takes_replies: false }
+        Self { interceptors: SyncWrapper::new(Vec::new()), intercepts_replies: false }
     }
 }
 
 impl<Req: 'static, Resp: 'static> Chain<Req, Resp> {
-    pub(crate) fn add(&mut self, takes_replies: bool, link: impl CallInterceptor<Req, Resp>) {
-        self.takes_replies |= takes_replies;
-        self.links.get_mut().push(Box::new(link));
+    pub(crate) fn add(&mut self, intercepts_replies: bool, interceptor: impl CallInterceptor<Req, Resp>) {
+        self.intercepts_replies |= intercepts_replies;
+        self.interceptors.get_mut().push(Box::new(interceptor));
     }
 
-    pub(crate) fn takes_replies(&self) -> bool {
-        self.takes_replies
+    pub(crate) fn intercepts_replies(&self) -> bool {
+        self.intercepts_replies
     }
 
     /// Runs the interceptors on the request for `node`, and returns their changes.
     pub(crate) fn request(&mut self, node: &Node, shared: &Req, options: &CallOptions) -> Override<Req> {
         let node_override = Override { message: None, metadata: None, skipped: false };
-        let mut request = NodeRequest { node, shared, options, node_override };
-        for link in self.links.get_mut() {
+        let mut request = NodeRequest { node, shared_request: shared, options, node_override };
+        for interceptor in self.interceptors.get_mut() {
             if !request.node_override.skipped {
-                link.request(&mut request);
+                interceptor.request(&mut request);
             }
         }
         request.node_override
@@ -163,8 +163,8 @@ impl<Req: 'static, Resp: 'static> Chain<Req, Resp> {
 
 /// The part of a chain that replies go through.
 pub(crate) trait ReplyChain<Resp>: Send + Sync {
-    /// Takes a reply or error of a node; `last` says whether it is the last one. If an interceptor leaves it out, this
-    /// returns `None` while more may come. For the last one, it returns an error that [marks](NodeError::was_left_out)
+    /// Runs the interceptors on a node's reply or error; `last` says whether the node will send no more. If an
+    /// interceptor filters it out, returns `None`, or for the last one an error that [marks](NodeError::was_left_out)
     /// the omission.
     fn receive(
         &mut self,
@@ -183,13 +183,13 @@ impl<Req: 'static, Resp: 'static> ReplyChain<Resp> for Chain<Req, Resp> {
     ) -> Option<Result<Resp, NodeError>> {
         let failed = reply.as_ref().err().cloned();
         let mut reply = reply;
-        for link in self.links.get_mut() {
+        for interceptor in self.interceptors.get_mut() {
             let error = reply.as_ref().err().cloned();
-            reply = match link.reply(node, reply) {
+            reply = match interceptor.reply(node, reply) {
                 Some(reply) => reply.map_err(|error| error.in_place_of(failed.as_ref())),
                 None if failed.is_none() && !last => return None,
                 None => {
-                    let filtered = || Fault::sent(NodeErrorKind::Filtered, None).of(node);
+                    let filtered = || Fault::sent(NodeErrorKind::Filtered, None).into_node_error(node);
                     return Some(Err(error.or(failed).unwrap_or_else(filtered).left_out()));
                 }
             };
@@ -199,9 +199,9 @@ impl<Req: 'static, Resp: 'static> ReplyChain<Resp> for Chain<Req, Resp> {
 }
 
 /// Calls a closure with the request for each node.
-pub(crate) struct ChangeRequest<F>(pub(crate) F);
+pub(crate) struct RequestInterceptorFn<F>(pub(crate) F);
 
-impl<Req, Resp, F> CallInterceptor<Req, Resp> for ChangeRequest<F>
+impl<Req, Resp, F> CallInterceptor<Req, Resp> for RequestInterceptorFn<F>
 where
     F: FnMut(&mut NodeRequest<'_, Req>) + Send + 'static,
 {
@@ -211,9 +211,9 @@ where
 }
 
 /// Calls a closure with each reply.
-pub(crate) struct TakeReply<F>(pub(crate) F);
+pub(crate) struct ReplyInterceptorFn<F>(pub(crate) F);
 
-impl<Req, Resp, F> CallInterceptor<Req, Resp> for TakeReply<F>
+impl<Req, Resp, F> CallInterceptor<Req, Resp> for ReplyInterceptorFn<F>
 where
     F: FnMut(&Node, Result<Resp, NodeError>) -> Option<Result<Resp, NodeError>> + Send + 'static,
 {
@@ -222,7 +222,7 @@ where
     }
 }
 
-/// The methods with which interceptors of requests are added, for a type with a method `describe`.
+/// Generates the methods that add request interceptors. The call type needs a method `configure_call`.
 macro_rules! request_interceptors {
     () => {
         /// Gives each node its own request. `None` skips the node: nothing is sent to it, and its error is
@@ -259,14 +259,14 @@ macro_rules! request_interceptors {
         where
             F: FnMut(&mut crate::call::intercept::NodeRequest<'_, Req>) + Send + 'static,
         {
-            let change = crate::call::intercept::ChangeRequest(change);
-            self.describe(|description| description.add_interceptor(false, change))
+            let change = crate::call::intercept::RequestInterceptorFn(change);
+            self.configure_call(|description| description.add_interceptor(false, change))
         }
     };
 }
 pub(crate) use request_interceptors;
 
-/// The methods with which interceptors are added, for a type with a method `describe`.
+/// Generates the methods that add request and reply interceptors. The call type needs a method `configure_call`.
 macro_rules! call_interceptors {
     ($resp:ty) => {
         crate::call::intercept::request_interceptors!();
@@ -276,7 +276,7 @@ macro_rules! call_interceptors {
             self,
             interceptor: impl crate::call::intercept::CallInterceptor<Req, $resp>,
         ) -> Self {
-            self.describe(|description| description.add_interceptor(true, interceptor))
+            self.configure_call(|description| description.add_interceptor(true, interceptor))
         }
 
         /// Replaces each reply and each error of a node. You can turn a reply into an error, and an error
@@ -330,7 +330,7 @@ macro_rules! call_interceptors {
                 + Send
                 + 'static,
         {
-            self.intercept(crate::call::intercept::TakeReply(take))
+            self.intercept(crate::call::intercept::ReplyInterceptorFn(take))
         }
     };
 }

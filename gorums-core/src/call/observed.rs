@@ -88,7 +88,7 @@ impl Observed {
     pub(crate) fn retried(&self, error: &NodeError, after: Duration) {
         #[cfg(feature = "metrics")]
         if let Some(metrics) = &self.metrics {
-            metrics.retried();
+            metrics.record_retry();
         }
         let node = error.node().get();
         tracing::debug!(target: TARGET, parent: &self.span, node, ?after, %error, "failed, asked again");
@@ -113,7 +113,7 @@ impl Observed {
         self.span.record("otel.status_code", status);
         #[cfg(feature = "metrics")]
         if let Some(metrics) = &self.metrics {
-            metrics.ended(outcome, self.started.elapsed());
+            metrics.record_call_end(outcome, self.started.elapsed());
         }
     }
 }

@@ -8,7 +8,7 @@ use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, timeout_at};
 
 use crate::call::description::Description;
-use crate::call::detach::{Detaching, UnsentWork};
+use crate::call::detach::{PendingDetach, UnsentWork};
 use crate::call::flight::{Kind, Places};
 use crate::call::intercept::{Override, request_interceptors};
 use crate::call::observed::Observed;
@@ -23,12 +23,12 @@ use crate::link::entry::Mode;
 use crate::link::members::Targets;
 use crate::link::node::Node;
 use crate::link::options::common_options;
-use crate::link::queue::{Awaits, Overflow, Unsent};
+use crate::link::queue::{Awaits, Overflow, UnsentRequest};
 use crate::method::Method;
 use crate::quorum::tally::{Quorum, Tally};
 
 /// A one-way message that was offered to the queues of its nodes, without an entry in the table of calls.
-struct Offered {
+struct OfferedMessage {
     /// The id of the message; `None` if there are no nodes.
     id: Option<MessageId>,
     places: Places,
@@ -43,34 +43,34 @@ impl<Req> Description<Req, ()> {
     fn send(&mut self, quorum: Quorum) -> Result<(), QuorumError> {
         let overrides = self.prepare();
         let offered = self.offer_unregistered(&overrides);
-        self.check_queued(quorum, offered)
+        self.check_quorum_queued(quorum, offered)
     }
 
     /// Queues the message, and waits until there is room for it.
-    async fn queued(&mut self, quorum: Quorum) -> Result<(), QuorumError> {
+    async fn enqueue_when_room(&mut self, quorum: Quorum) -> Result<(), QuorumError> {
         let overrides = self.prepare();
         let mut offered = self.offer_unregistered(&overrides);
         drop(overrides);
         offered.wait_for_room(&self.targets).await;
-        self.check_queued(quorum, offered)
+        self.check_quorum_queued(quorum, offered)
     }
 
     /// Offers the message to every node, without registering a call.
-    fn offer_unregistered(&mut self, overrides: &[Override<Req>]) -> Offered {
+    fn offer_unregistered(&mut self, overrides: &[Override<Req>]) -> OfferedMessage {
         let now = Instant::now();
         let (timing, mut errors) = (Timing::new(self.deadline_from_options(now), now), Vec::new());
-        let id = self.targets.iter().next().map(|node| node.channel().pool().pending().one_way_id());
-        let recipients = Recipients { targets: &self.targets, overrides, omitted: &[] };
-        let on_refusal = |node: &Node, fault: Fault| errors.push(fault.of(node));
+        let id = self.targets.iter().next().map(|node| node.channel().pool().pending().next_one_way_id());
+        let recipients = Recipients { targets: &self.targets, overrides, lagging_targets: &[] };
+        let on_refusal = |node: &Node, fault: Fault| errors.push(fault.into_node_error(node));
         let places =
             id.map(|id| self.offer(id, Awaits::Nothing, timing, recipients, on_refusal)).unwrap_or_default();
-        Offered { id, places, errors, timing, telemetry: self.telemetry.take() }
+        OfferedMessage { id, places, errors, timing, telemetry: self.telemetry.take() }
     }
 
-    /// Succeeds if a quorum of the nodes has queued the message; the others have then missed it. `All` means all nodes that
-    /// are not skipped.
-    fn check_queued(&self, quorum: Quorum, offered: Offered) -> Result<(), QuorumError> {
-        let (size, errors) = (self.size(), offered.errors);
+    /// Succeeds if a quorum of the nodes' queues has accepted the message, and then counts a miss for each node that
+    /// refused it. `Quorum::All` excludes skipped nodes.
+    fn check_quorum_queued(&self, quorum: Quorum, offered: OfferedMessage) -> Result<(), QuorumError> {
+        let (size, errors) = (self.node_count(), offered.errors);
         let skipped = errors.iter().filter(|error| error.is_left_out()).count();
         let needed = quorum.needed(size) - if quorum == Quorum::All { skipped } else { 0 };
         let queued = size - errors.len();
@@ -90,18 +90,18 @@ impl<Req> Description<Req, ()> {
 
     /// Starts a one-way call, and waits until the transports of a quorum have taken the message. If one node fails, the
     /// others still get it.
-    async fn hand_over(mut self, quorum: Quorum) -> Result<(), QuorumError> {
+    async fn hand_to_transports(mut self, quorum: Quorum) -> Result<(), QuorumError> {
         let overrides = self.prepare();
-        let Some(quorum) = without_skipped(quorum, &overrides) else {
+        let Some(quorum) = quorum_without_skipped_nodes(quorum, &overrides) else {
             let offered = self.offer_unregistered(&overrides);
-            return self.check_queued(quorum, offered);
+            return self.check_quorum_queued(quorum, offered);
         };
-        let (needed, tally) = (quorum.needed(self.size()), Tally::new(quorum, self.size()));
+        let (needed, tally) = (quorum.needed(self.node_count()), Tally::new(quorum, self.node_count()));
         let mut replies = Replies::new(self.start(Kind::OneWay, Mode::Handover(tally), &overrides));
         drop((self, overrides));
         let (mut handed_over, mut errors) = (0, Vec::new());
         while handed_over < needed {
-            match poll_fn(|cx| replies.poll_received(NO_RULE, cx)).await {
+            match poll_fn(|cx| replies.poll_unfiltered_result(NO_RULE, cx)).await {
                 Some((_, Ok(()))) => handed_over += 1,
                 Some((_, Err(error))) => errors.push(error),
                 None => return Err(replies.fail(needed, errors)),
@@ -114,7 +114,7 @@ impl<Req> Description<Req, ()> {
 
 /// The quorum of a one-way call that skips nodes: `All` means all nodes that are not skipped. `None` if all are
 /// skipped.
-fn without_skipped<Req>(quorum: Quorum, overrides: &[Override<Req>]) -> Option<Quorum> {
+fn quorum_without_skipped_nodes<Req>(quorum: Quorum, overrides: &[Override<Req>]) -> Option<Quorum> {
     match overrides.iter().filter(|node_override| !node_override.skipped).count() {
         called if called == overrides.len() || quorum != Quorum::All => Some(quorum),
         0 => None,
@@ -122,14 +122,16 @@ fn without_skipped<Req>(quorum: Quorum, overrides: &[Override<Req>]) -> Option<Q
     }
 }
 
-impl Offered {
+impl OfferedMessage {
     /// Waits until the queues hold the message. Nodes without room before the deadline get an error.
     async fn wait_for_room(&mut self, targets: &Targets) {
         let (Some(id), Timing { deadline, now: started, .. }) = (self.id, self.timing) else { return };
         let mut detaching = None;
         for (node, &place) in targets.iter().zip(&self.places).filter(|(_, place)| place.is_some()) {
-            let unsent = Unsent { id, place, awaits: Awaits::Nothing, is_needed: true, started };
-            if Detaching::begin(&mut detaching, node, UnsentWork::Request(unsent), None) == Detach::Dropped {
+            let unsent = UnsentRequest { id, place, awaits: Awaits::Nothing, call_needs_node: true, started };
+            if PendingDetach::detach_or_block(&mut detaching, node, UnsentWork::Request(unsent), None)
+                == Detach::Dropped
+            {
                 self.errors.push(node.unsent_error());
             }
         }
@@ -142,20 +144,25 @@ impl Offered {
             Some(deadline) => timeout_at(deadline, room).await.unwrap_or_default(),
             None => room.await,
         }
-        let late = |node: &Node| Fault::unsent(NodeErrorKind::DeadlineExceeded, None).of(node);
+        let late = |node: &Node| Fault::unsent(NodeErrorKind::DeadlineExceeded, None).into_node_error(node);
         // A queue may drop an expired message before this call's timer fires. Check the deadline, so that such a drop
         // is reported as a timeout.
         let is_late = deadline.is_some_and(|deadline| Instant::now() >= deadline);
         self.errors.extend(
-            detaching.dropped.iter().map(|node| if is_late { late(node) } else { node.unsent_error() }),
+            detaching
+                .nodes_with_dropped_work
+                .iter()
+                .map(|node| if is_late { late(node) } else { node.unsent_error() }),
         );
-        self.errors.extend(detaching.withdraw().map(|node| late(&node)));
+        self.errors.extend(detaching.withdraw_blocked_requests().map(|node| late(&node)));
     }
 }
 
 /// The error of the only node that was called.
 fn sole_error(error: QuorumError, node: &Node) -> NodeError {
-    error.into_first().unwrap_or_else(|| Fault::unsent(NodeErrorKind::Unavailable, None).of(node))
+    error
+        .into_first()
+        .unwrap_or_else(|| Fault::unsent(NodeErrorKind::Unavailable, None).into_node_error(node))
 }
 
 /// The options that one-way calls have in addition to those of all calls.
@@ -166,10 +173,10 @@ macro_rules! oneway_options {
         /// What happens when the queue of a node has no room for the message. By default, the message waits
         /// for room.
         pub fn overflow(self, overflow: Overflow) -> Self {
-            self.describe(|description| description.options.overflow = Some(overflow))
+            self.configure_call(|description| description.options.overflow = Some(overflow))
         }
 
-        fn describe(mut self, change: impl FnOnce(&mut Description<Req, ()>)) -> Self {
+        fn configure_call(mut self, change: impl FnOnce(&mut Description<Req, ()>)) -> Self {
             change(&mut self.description);
             self
         }
@@ -221,7 +228,7 @@ impl<Req> Unicast<Req> {
     /// The message was not queued: the queue is full, or the node is down or closed. If the connection breaks
     /// later, you get no error.
     pub fn send(self) -> Result<(), NodeError> {
-        let mut description = self.description.sent_ahead();
+        let mut description = self.description.with_eager_send();
         description.send(Quorum::All).map_err(|error| sole_error(error, description.targets.get(0)))
     }
 
@@ -240,7 +247,7 @@ impl<Req> Unicast<Req> {
     /// queued.
     pub async fn queued(mut self) -> Result<(), NodeError> {
         self.description
-            .queued(Quorum::All)
+            .enqueue_when_room(Quorum::All)
             .await
             .map_err(|error| sole_error(error, self.description.targets.get(0)))
     }
@@ -253,7 +260,7 @@ impl<Req: Send + Sync + 'static> IntoFuture for Unicast<Req> {
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
             let node = self.description.targets.get(0).clone();
-            self.description.hand_over(Quorum::All).await.map_err(|error| sole_error(error, &node))
+            self.description.hand_to_transports(Quorum::All).await.map_err(|error| sole_error(error, &node))
         })
     }
 }
@@ -325,22 +332,22 @@ impl<Req> Multicast<Req> {
 
     /// Waits until the message has been handed to the transport for every node.
     pub async fn all(self) -> Result<(), QuorumError> {
-        self.description.hand_over(Quorum::All).await
+        self.description.hand_to_transports(Quorum::All).await
     }
 
     /// Waits until the message has been handed to the transport for more than half of the nodes.
     pub async fn majority(self) -> Result<(), QuorumError> {
-        self.description.hand_over(Quorum::Majority).await
+        self.description.hand_to_transports(Quorum::Majority).await
     }
 
     /// Waits until the message has been handed to the transport for one node.
     pub async fn first(self) -> Result<(), QuorumError> {
-        self.description.hand_over(Quorum::First).await
+        self.description.hand_to_transports(Quorum::First).await
     }
 
     /// Waits until the message has been handed to the transport for this number of nodes; 0 counts as 1.
     pub async fn threshold(self, nodes: usize) -> Result<(), QuorumError> {
-        self.description.hand_over(Quorum::Threshold(nodes)).await
+        self.description.hand_to_transports(Quorum::Threshold(nodes)).await
     }
 
     /// Queues the message for every node now, without waiting.
@@ -350,7 +357,7 @@ impl<Req> Multicast<Req> {
     /// [`QuorumErrorKind::SendFailure`] if the message could not be queued for as many nodes as the call needs. It
     /// still goes to the others. If a connection breaks later, you get no error.
     pub fn send(self) -> Result<(), QuorumError> {
-        self.description.sent_ahead().send(self.quorum)
+        self.description.with_eager_send().send(self.quorum)
     }
 
     /// Waits until the queue of every node has room, and queues the message. Use it to send many messages as
@@ -368,7 +375,7 @@ impl<Req> Multicast<Req> {
     /// If the future is dropped, the message stays queued for the nodes that had room, and is withdrawn from
     /// the others.
     pub async fn queued(mut self) -> Result<(), QuorumError> {
-        self.description.queued(self.quorum).await
+        self.description.enqueue_when_room(self.quorum).await
     }
 }
 
@@ -377,7 +384,7 @@ impl<Req: Send + Sync + 'static> IntoFuture for Multicast<Req> {
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(self.description.hand_over(self.quorum))
+        Box::pin(self.description.hand_to_transports(self.quorum))
     }
 }
 

@@ -66,7 +66,7 @@ impl<Req, Resp, Q> QuorumCall<Req, Resp, Q> {
         Self { description: Description::new(targets, method, request), quorum }
     }
 
-    fn describe(mut self, change: impl FnOnce(&mut Description<Req, Resp>)) -> Self {
+    fn configure_call(mut self, change: impl FnOnce(&mut Description<Req, Resp>)) -> Self {
         change(&mut self.description);
         self
     }
@@ -116,7 +116,7 @@ impl<Req, Resp, Q> QuorumCall<Req, Resp, Q> {
     }
 
     #[inline]
-    fn reach(self, quorum: Quorum) -> QuorumFuture<Req, Resp> {
+    fn wait_for_quorum(self, quorum: Quorum) -> QuorumFuture<Req, Resp> {
         self.decide(FirstReply::new(quorum, Vec::new()))
     }
 
@@ -179,7 +179,7 @@ impl<Req, Resp, Q> QuorumCall<Req, Resp, Q> {
     ///
     /// [`NodeErrorKind::Cancelled`]: crate::NodeErrorKind::Cancelled
     pub fn staged(self, stage: Stage) -> Self {
-        self.describe(|description| description.stage = Some(Box::new(stage)))
+        self.configure_call(|description| description.stage = Some(Box::new(stage)))
     }
 
     /// Sends the request now. You can read the replies, or use a terminal on them, later.
@@ -205,7 +205,7 @@ impl<Req, Resp, Q> QuorumCall<Req, Resp, Q> {
     /// ```
     #[inline]
     pub fn send(self) -> Replies<Resp> {
-        Replies::new(self.description.sent_ahead().start_unary())
+        Replies::new(self.description.with_eager_send().start_unary())
     }
 
     /// Sends the request now, and returns a result that improves with each reply, up to `level` replies.
@@ -239,7 +239,7 @@ impl<Req, Resp> IntoFuture for QuorumCall<Req, Resp, Decided> {
     #[inline]
     fn into_future(self) -> Self::IntoFuture {
         let Decided(quorum) = self.quorum;
-        self.reach(quorum)
+        self.wait_for_quorum(quorum)
     }
 }
 

@@ -19,7 +19,7 @@ use crate::call::terminal::terminals;
 use crate::call::typed::Call;
 use crate::error::{NodeError, QuorumError, QuorumErrorKind};
 use crate::id::{AsNodeId, NodeId};
-use crate::link::entry::{Entry, Look};
+use crate::link::entry::{Entry, ReplyPoll};
 use crate::link::ids::Target;
 use crate::observe::CallOutcome;
 use crate::quorum::function::{FunctionRule, NodeReply, QuorumFunction};
@@ -58,22 +58,23 @@ use crate::quorum::{FirstReply, NewestReply, QuorumRule};
 #[must_use = "dropping the replies cancels the call"]
 pub struct Replies<Resp> {
     call: Call<Resp>,
-    /// Results to yield before anything else: the last ones of a call that has ended, or failures that a terminal took earlier.
-    buffered: std::vec::IntoIter<NodeResult<Resp>>,
+    /// Results to yield first: those that were unread when the call ended, or failures that a terminal such as
+    /// `majority()` has put back.
+    buffered_results: std::vec::IntoIter<NodeResult<Resp>>,
     /// The nodes whose first result was a success that the caller has already read. They count towards the quorum if
     /// the caller later uses a terminal, such as `majority()`.
-    succeeded: Vec<NodeId>,
+    succeeded_nodes: Vec<NodeId>,
     /// The errors that were read, one for each node.
     failures: Vec<NodeError>,
     /// How many streamed replies had been replaced by newer ones when the call was closed.
-    replaced: usize,
+    replaced_reply_count: usize,
     /// Why the call had to end before all nodes had replied.
-    expired: Option<QuorumErrorKind>,
+    expiry_reason: Option<QuorumErrorKind>,
     /// Whether the call has ended, so that only the results in `buffered` are left to yield.
     ended: bool,
     /// Whether the call has already returned `Pending` or used Tokio's cooperative budget. A failing call does so once,
     /// so that retry loops cannot starve other tasks.
-    has_yielded: bool,
+    has_yielded_to_runtime: bool,
 }
 
 impl<Resp> Replies<Resp> {
@@ -82,19 +83,19 @@ impl<Resp> Replies<Resp> {
         let (buffered, succeeded, failures) = (Vec::new().into_iter(), Vec::new(), Vec::new());
         Self {
             call,
-            buffered,
-            succeeded,
+            buffered_results: buffered,
+            succeeded_nodes: succeeded,
             failures,
-            replaced: 0,
-            expired: None,
+            replaced_reply_count: 0,
+            expiry_reason: None,
             ended: false,
-            has_yielded: false,
+            has_yielded_to_runtime: false,
         }
     }
 
     /// How many nodes were called.
     pub fn size(&self) -> usize {
-        self.call.flight.size()
+        self.call.flight.node_count()
     }
 
     /// Waits for the next reply; `None` after the last. The same as `next` of futures' `StreamExt`.
@@ -173,17 +174,18 @@ impl<Resp> Replies<Resp> {
 
     /// Ends the call. Returns the results that have arrived and were not read.
     pub(crate) fn close(&mut self) -> impl Iterator<Item = NodeResult<Resp>> + use<Resp> {
-        let mut all: Vec<_> = mem::take(&mut self.buffered).collect();
-        let (unread, replaced) = self.call.flight.close();
-        self.replaced += replaced;
+        let mut all: Vec<_> = mem::take(&mut self.buffered_results).collect();
+        let (unread, replaced) = self.call.flight.close_and_take_unread();
+        self.replaced_reply_count += replaced;
         for reply in unread {
             let node = self.call.flight.node(reply.target).id();
-            all.extend(self.call.receive(reply).map(|reply| (node, reply)));
+            all.extend(self.call.decode_and_intercept(reply).map(|reply| (node, reply)));
         }
         all.into_iter()
     }
 
-    /// Ends a call that lacks the `needed` replies. Its error names the nodes of `errors`, and all that have not answered.
+    /// Ends a call that lacks the `needed` replies. The returned error contains `errors`, plus an error for each node
+    /// that has not answered.
     #[cold]
     pub(super) fn fail(&mut self, needed: usize, mut errors: Vec<NodeError>) -> QuorumError {
         self.close().filter_map(|(_, reply)| reply.err()).for_each(|error| error.replace_in(&mut errors));
@@ -191,8 +193,8 @@ impl<Resp> Replies<Resp> {
         // A slow node that an upload has dropped reports `DeadlineExceeded`. Before the real deadline, that error must
         // not turn the call's error into a timeout.
         let evidence =
-            if flight.kind == Kind::Upload && !flight.is_at_deadline() { &[] } else { &errors[..] };
-        let (kind, of_unanswered) = self.expired.unwrap_or(flight.failure()).given(evidence);
+            if flight.kind == Kind::Upload && !flight.is_near_or_past_deadline() { &[] } else { &errors[..] };
+        let (kind, of_unanswered) = self.expiry_reason.unwrap_or(flight.failure_kind()).given(evidence);
         for (_, error) in self.call.take_unanswered_errors(&of_unanswered) {
             if errors.iter().all(|known| known.node() != error.node()) {
                 errors.push(error);
@@ -201,22 +203,22 @@ impl<Resp> Replies<Resp> {
         self.call.flight.quorum_error(kind, needed, errors)
     }
 
-    /// Yields the failures that a terminal took earlier once more, before all other items.
+    /// Puts back the failures that a terminal such as `majority()` has consumed, so that this stream yields them first.
     pub(crate) fn with_failures(mut self, failures: Vec<NodeError>) -> Self {
         let failures = failures.into_iter().map(|error| (error.node(), Err(error)));
-        self.buffered = failures.chain(self.buffered).collect::<Vec<_>>().into_iter();
+        self.buffered_results = failures.chain(self.buffered_results).collect::<Vec<_>>().into_iter();
         self
     }
 
     /// Returns how many streamed replies were replaced by newer ones since the last call of this method.
     pub(super) fn take_replaced_count(&mut self) -> usize {
-        mem::take(&mut self.replaced)
+        mem::take(&mut self.replaced_reply_count)
             + self.flight().with_entry(Entry::take_replaced_count).unwrap_or_default()
     }
 
     /// Whether the call tries another node after this error.
-    pub(super) fn fails_over(&self, error: &NodeError) -> bool {
-        self.call.schedule.as_ref().is_some_and(|schedule| schedule.fails_over(error))
+    pub(super) fn should_fail_over(&self, error: &NodeError) -> bool {
+        self.call.schedule.as_ref().is_some_and(|schedule| schedule.should_fail_over(error))
     }
 
     pub(super) fn call(&self) -> &Call<Resp> {
@@ -248,7 +250,7 @@ impl<Resp> Replies<Resp> {
     #[inline]
     pub fn decide<R: QuorumRule<Resp>>(mut self, rule: R) -> QuorumFuture<(), Resp, R> {
         let failures = std::mem::take(&mut self.failures);
-        QuorumFuture::sent(self, rule, failures)
+        QuorumFuture::from_replies(self, rule, failures)
     }
 
     /// Returns a result that improves with each reply, up to `level` replies.
@@ -259,27 +261,27 @@ impl<Resp> Replies<Resp> {
     /// Waits for `quorum`. Replies that the caller has already read count towards it, but the returned value has to
     /// come from an unread reply.
     #[inline]
-    fn reach(self, quorum: Quorum) -> QuorumFuture<(), Resp> {
+    fn wait_for_quorum(self, quorum: Quorum) -> QuorumFuture<(), Resp> {
         let failed = self.failures.iter().map(|error| (error.node(), false));
-        let read = self.succeeded.iter().map(|node| (*node, true)).chain(failed).collect();
+        let read = self.succeeded_nodes.iter().map(|node| (*node, true)).chain(failed).collect();
         self.decide(FirstReply::new(quorum, read))
     }
 
     /// The next reply or error of a node, including those that interceptors have
     /// [left out](NodeError::was_left_out).
     #[inline(always)]
-    pub(super) fn poll_received(
+    pub(super) fn poll_unfiltered_result(
         &mut self,
         rule: WouldDecide<'_>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<NodeResult<Resp>>> {
         let Poll::Ready(next) = self.poll_call(rule, cx) else {
-            self.has_yielded = true;
+            self.has_yielded_to_runtime = true;
             return Poll::Pending;
         };
         if !matches!(next, Some((_, Ok(_)))) && self.poll_yield_once(cx).is_pending() {
-            self.buffered =
-                next.into_iter().chain(mem::take(&mut self.buffered)).collect::<Vec<_>>().into_iter();
+            self.buffered_results =
+                next.into_iter().chain(mem::take(&mut self.buffered_results)).collect::<Vec<_>>().into_iter();
             return Poll::Pending;
         }
         Poll::Ready(next)
@@ -288,39 +290,40 @@ impl<Resp> Replies<Resp> {
     #[inline(always)]
     fn poll_call(&mut self, rule: WouldDecide<'_>, cx: &mut Context<'_>) -> Poll<Option<NodeResult<Resp>>> {
         loop {
-            if let Some(next) = self.buffered.next() {
+            if let Some(next) = self.buffered_results.next() {
                 return Poll::Ready(Some(next));
             }
             if self.ended {
                 return Poll::Ready(None);
             }
             let is_streaming = self.flight().is_streaming();
-            if is_streaming && self.flight().is_late() && self.flight().is_open() {
+            if is_streaming && self.flight().is_past_deadline() && self.flight().has_unfinished_requests() {
                 // Check the deadline before taking a reply. Otherwise, a node that streams faster than the caller reads
                 // would keep the call alive for ever.
                 self.expire(QuorumErrorKind::DeadlineExceeded);
                 continue;
             }
-            match self.call.look(rule, cx.waker()) {
-                Look::Reply(reply) => {
+            match self.call.poll_raw_reply(rule, cx.waker()) {
+                ReplyPoll::Reply(reply) => {
                     if is_streaming {
                         self.call.return_credit(&reply);
                     }
                     let node = self.flight().node(reply.target).id();
-                    if let Some(reply) = self.call.receive(reply) {
+                    if let Some(reply) = self.call.decode_and_intercept(reply) {
                         return Poll::Ready(Some((node, reply)));
                     }
                 }
-                Look::Done => {
+                ReplyPoll::Done => {
                     let omitted = self.call.flight.take_errors_of_omitted_nodes();
-                    (self.buffered, self.ended) = (self.intercept_and_count(omitted).into_iter(), true);
-                    // If too many nodes have failed, others may still be at work. The call stays open until its error has
-                    // named them.
-                    if !self.flight().is_open() {
+                    (self.buffered_results, self.ended) =
+                        (self.intercept_and_count(omitted).into_iter(), true);
+                    // A call can fail while some requests are unfinished. Keep its entry in that case, so that its
+                    // error can list those nodes.
+                    if !self.flight().has_unfinished_requests() {
                         self.call.flight.end();
                     }
                 }
-                Look::Wait => {
+                ReplyPoll::Wait => {
                     let reason = ready!(self.call.flight.poll_expiry(cx));
                     self.expire(reason);
                 }
@@ -335,7 +338,7 @@ impl<Resp> Replies<Resp> {
         let mut last: Vec<_> = self.close().collect();
         let unanswered = self.call.take_unanswered_errors(&reason.given(&[]).1);
         last.extend(self.intercept_and_count(unanswered));
-        (self.buffered, self.expired, self.ended) = (last.into_iter(), Some(reason), true);
+        (self.buffered_results, self.expiry_reason, self.ended) = (last.into_iter(), Some(reason), true);
     }
 
     /// Passes the errors of nodes that have not answered through the interceptors.
@@ -347,7 +350,7 @@ impl<Resp> Replies<Resp> {
     }
 
     /// Like `poll_next`, for a caller that applies a rule itself. An upload uses the rule to decide whether it may drop a slow node.
-    pub(crate) fn poll_next_with(
+    pub(crate) fn poll_next_with_rule(
         &mut self,
         rule: WouldDecide<'_>,
         cx: &mut Context<'_>,
@@ -364,12 +367,14 @@ impl<Resp> Replies<Resp> {
     /// Polls for the next reply or error, and skips those that an interceptor has filtered out.
     fn poll_reply(&mut self, rule: WouldDecide<'_>, cx: &mut Context<'_>) -> Poll<Option<NodeReply<Resp>>> {
         loop {
-            let Some((node, result)) = ready!(self.poll_received(rule, cx)) else { return Poll::Ready(None) };
+            let Some((node, result)) = ready!(self.poll_unfiltered_result(rule, cx)) else {
+                return Poll::Ready(None);
+            };
             match &result {
                 Err(error) => error.clone().replace_in(&mut self.failures),
-                Ok(_) if self.succeeded.contains(&node) => {}
+                Ok(_) if self.succeeded_nodes.contains(&node) => {}
                 Ok(_) if self.failures.iter().any(|error| error.node() == node) => {}
-                Ok(_) => self.succeeded.push(node),
+                Ok(_) => self.succeeded_nodes.push(node),
             }
             if result.as_ref().err().is_none_or(|error| !error.was_left_out()) {
                 return Poll::Ready(Some(NodeReply { node, result }));
@@ -382,14 +387,14 @@ impl<Resp> Stream for Replies<Resp> {
     type Item = NodeReply<Resp>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<NodeReply<Resp>>> {
-        self.poll_next_with(NO_RULE, cx)
+        self.poll_next_with_rule(NO_RULE, cx)
     }
 }
 
 impl<Resp> Results<Resp> for Replies<Resp> {
     #[inline(always)]
     fn poll_result(&mut self, rule: WouldDecide<'_>, cx: &mut Context<'_>) -> Poll<Option<NodeResult<Resp>>> {
-        self.poll_received(rule, cx)
+        self.poll_unfiltered_result(rule, cx)
     }
 
     fn replace_failed(&mut self, failed: &[NodeError], rule: WouldDecide<'_>) {
@@ -399,7 +404,7 @@ impl<Resp> Results<Resp> for Replies<Resp> {
     }
 
     fn poll_yield_once(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        if !mem::replace(&mut self.has_yielded, true) {
+        if !mem::replace(&mut self.has_yielded_to_runtime, true) {
             ready!(poll_proceed(cx)).made_progress();
         }
         Poll::Ready(())
@@ -407,8 +412,8 @@ impl<Resp> Results<Resp> for Replies<Resp> {
 
     fn may_get_more_results_in_grace(&mut self) -> bool {
         self.call.flight.expiry.ignore_upstream_cancellation();
-        let (successes, failures) = self.flight().counts();
-        successes + failures < self.size() && !self.flight().is_late()
+        let (successes, failures) = self.flight().success_and_failure_counts();
+        successes + failures < self.size() && !self.flight().is_past_deadline()
     }
 }
 
@@ -416,7 +421,7 @@ impl<Resp> Unpin for Replies<Resp> {}
 
 impl<Resp> FusedStream for Replies<Resp> {
     fn is_terminated(&self) -> bool {
-        self.ended && self.buffered.len() == 0
+        self.ended && self.buffered_results.len() == 0
     }
 }
 

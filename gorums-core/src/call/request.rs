@@ -28,16 +28,16 @@ pub(crate) struct Template {
 }
 
 impl Template {
-    /// Collects the settings that all requests of a call share. A call that `is_sent_ahead` might never be awaited, so
+    /// Collects the settings that all requests of a call share. A call that `is_sent_eagerly` might never be awaited, so
     /// a full queue fails it instead of making it wait.
     #[inline]
     pub(super) fn new<Req, Resp>(
         method: &Method<Req, Resp>,
         options: &CallOptions,
-        is_sent_ahead: bool,
+        is_sent_eagerly: bool,
     ) -> Self {
         let overflow = match options.overflow.filter(|_| method.call_type().is_one_way()) {
-            None | Some(Overflow::Wait) if is_sent_ahead => Overflow::Fail,
+            None | Some(Overflow::Wait) if is_sent_eagerly => Overflow::Fail,
             overflow => overflow.unwrap_or_default(),
         };
         let wait_for_ready = options.wait_for_ready.unwrap_or_default();
@@ -45,7 +45,13 @@ impl Template {
     }
 
     #[inline]
-    pub(crate) fn outgoing(&self, id: MessageId, body: Body, awaits: Awaits, timing: Timing) -> Outgoing {
+    pub(crate) fn build_request(
+        &self,
+        id: MessageId,
+        body: Body,
+        awaits: Awaits,
+        timing: Timing,
+    ) -> Outgoing {
         Outgoing {
             deadline: timing.deadline,
             overflow: self.overflow,
@@ -56,7 +62,7 @@ impl Template {
     }
 
     #[inline(always)]
-    pub(crate) fn outline<'a>(
+    pub(crate) fn envelope_outline<'a>(
         &self,
         id: MessageId,
         timing: Timing,
@@ -68,7 +74,7 @@ impl Template {
     /// Builds the body of a request to a node in this process. `len` is the size that the request would have if it were
     /// encoded.
     #[inline]
-    pub(crate) fn local(
+    pub(crate) fn local_body(
         &self,
         payload: Payload,
         timing: Timing,
@@ -86,7 +92,7 @@ impl Template {
     }
 }
 
-/// A request to a `node` in another process. `message` writes its content, which is `len` long.
+/// Encodes a request for a `node` in another process. `message` writes the payload of `len` bytes.
 #[inline]
 pub(super) fn encode(
     node: &Node,
@@ -94,7 +100,7 @@ pub(super) fn encode(
     len: usize,
     message: impl FnOnce(&mut BytesMut),
 ) -> Body {
-    Body::encode(len, &node.channel().pool().spares, |buf| wire::encode(buf, outline, len, message))
+    Body::encode(len, &node.channel().pool().spare_buffers, |buf| wire::encode(buf, outline, len, message))
 }
 
 /// The deadline of a request, and the time from which its timeout is computed.
@@ -116,7 +122,7 @@ impl Timing {
 #[inline(always)]
 pub(super) fn offer(node: &Node, request: &mut Outgoing, now: Instant) -> Result<Option<Place>, Fault> {
     let limit = node.channel().pool().options().transport.max_message_size;
-    match too_long(request.len() - wire::PREFIX, limit) {
+    match fault_if_too_long(request.len() - wire::PREFIX, limit) {
         Some(fault) => Err(fault),
         None => node.channel().offer(request, now).map(|()| request.place),
     }
@@ -124,7 +130,7 @@ pub(super) fn offer(node: &Node, request: &mut Outgoing, now: Instant) -> Result
 
 /// The fault of a request of `len` bytes, if that exceeds `limit`.
 #[inline(always)]
-fn too_long(len: usize, limit: usize) -> Option<Fault> {
+fn fault_if_too_long(len: usize, limit: usize) -> Option<Fault> {
     (len > limit).then(|| {
         let reason = format!(
             "a request of {len} bytes is longer than the limit of {limit}: raise `max_message_size` on both ends"

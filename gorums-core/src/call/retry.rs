@@ -37,14 +37,14 @@ struct Attempts {
     next_attempt_at: Option<Instant>,
     /// When the current attempt times out.
     attempt_deadline: Option<Instant>,
-    /// The node has replied to the last attempt, or its error was ambiguous.
+    /// Whether the node may have executed the last attempt: it has replied, or its error was ambiguous.
     may_have_run: bool,
 }
 
 /// Wakes the call when an attempt is due or times out, or when the nodes are closed.
 struct Alarm {
     timer: Pin<Box<Sleep>>,
-    closing: Pin<Box<WaitForCancellationFutureOwned>>,
+    pool_closing: Pin<Box<WaitForCancellationFutureOwned>>,
 }
 
 impl Retries {
@@ -57,11 +57,13 @@ impl Retries {
     }
 
     /// Records the answer of a node. Returns true if it is a failure after which the node is asked again.
-    pub(super) fn record_answer(&mut self, flight: &Flight, reply: &RawReply) -> bool {
+    pub(super) fn retry_if_failed(&mut self, flight: &Flight, reply: &RawReply) -> bool {
         let (target, fault) = (reply.target, reply.result.as_ref().err());
         let attempts = &mut self.attempts[target.index()];
         (attempts.attempt_deadline, attempts.may_have_run) = (None, fault.is_none_or(Fault::is_ambiguous));
-        fault.is_some_and(|fault| self.try_retry(flight, target, &fault.clone().of(flight.node(target))))
+        fault.is_some_and(|fault| {
+            self.try_retry(flight, target, &fault.clone().into_node_error(flight.node(target)))
+        })
     }
 
     /// Schedules another attempt after this error, if one is wanted and safe. Returns whether it did.
@@ -71,13 +73,15 @@ impl Retries {
             && (self.requests.template.idempotent || !attempts.may_have_run)
             && self.requests.contains(target)
             && !flight.node(target).channel().pool().closing().is_cancelled()
-            && flight.take_retry(target);
-        if !is_wanted || flight.with_entry(|entry| entry.reopen(target, attempts.may_have_run)).is_none() {
+            && flight.try_take_retry_token(target);
+        if !is_wanted
+            || flight.with_entry(|entry| entry.reopen_for_retry(target, attempts.may_have_run)).is_none()
+        {
             return false;
         }
         attempts.failures += 1;
         let jitter = self.rng.as_mut().map_or_else(fastrand::f64, fastrand::Rng::f64);
-        let wait = self.policy.wait(attempts.failures, jitter);
+        let wait = self.policy.retry_delay(attempts.failures, jitter);
         if let Some(telemetry) = &flight.telemetry {
             telemetry.retried(error, wait);
         }
@@ -94,29 +98,29 @@ impl Retries {
             let closing = || flight.targets.get(0).channel().pool().closing().clone();
             let alarm = self.alarm.get_or_insert_with(|| Alarm {
                 timer: Box::pin(sleep_until(next)),
-                closing: Box::pin(closing().cancelled_owned()),
+                pool_closing: Box::pin(closing().cancelled_owned()),
             });
             alarm.timer.as_mut().reset(next);
-            let is_closing = alarm.closing.as_mut().poll(cx).is_ready();
+            let is_closing = alarm.pool_closing.as_mut().poll(cx).is_ready();
             if !is_closing && alarm.timer.as_mut().poll(cx).is_pending() {
                 return;
             }
             let now = Instant::now();
             let is_due = |at: &mut Instant| is_closing || *at <= now;
-            for (target, attempts) in Target::all(flight.size()).zip(&mut self.attempts) {
+            for (target, attempts) in Target::all(flight.node_count()).zip(&mut self.attempts) {
                 // While the pool closes, each channel fails its own requests, so the attempt need not be timed out
                 // here.
                 if attempts.attempt_deadline.take_if(is_due).is_some() && !is_closing {
-                    time_out(flight, target);
+                    time_out_attempt(flight, target);
                 }
                 if attempts.next_attempt_at.take_if(is_due).is_none() {
                     continue;
                 }
                 if !is_closing {
                     attempts.attempt_deadline = self.policy.attempt_deadline(now);
-                    self.requests.release(flight, target, now);
+                    self.requests.offer_held_request(flight, target, now);
                 } else if let Some(id) = flight.id() {
-                    flight.with_entry(|entry| entry.release(target, now));
+                    flight.with_entry(|entry| entry.release_held_request(target, now));
                     flight.node(target).channel().fail(id, Fault::unsent(NodeErrorKind::Closed, None));
                 }
             }
@@ -130,10 +134,10 @@ impl Retries {
 }
 
 /// Fails an attempt that has taken too long, and withdraws or cancels its request.
-fn time_out(flight: &Flight, target: Target) {
+fn time_out_attempt(flight: &Flight, target: Target) {
     let (Some(id), channel) = (flight.id(), flight.node(target).channel()) else { return };
     if flight.with_entry(|entry| entry.progress(target)) == Some(Progress::Queued) {
-        channel.withdraw(id, flight.place(target));
+        channel.withdraw(id, flight.queue_place(target));
     }
     if channel.pool().pending().time_out(id, channel.ordinal()) {
         channel.cancel(id);

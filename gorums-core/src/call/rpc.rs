@@ -13,7 +13,7 @@ use crate::call::description::Description;
 use crate::call::future::Lazy;
 use crate::call::intercept::call_interceptors;
 use crate::call::replies::Replies;
-use crate::call::stage::{NO_RULE, Stage, order};
+use crate::call::stage::{NO_RULE, Stage, indices_by_rank};
 use crate::error::{NodeError, never_sent};
 use crate::link::members::{Members, Targets};
 use crate::link::node::Node;
@@ -66,7 +66,7 @@ impl<Req, Resp> Rpc<Req, Resp> {
         Self { call: Lazy::Described(Description::new(targets, method, request)) }
     }
 
-    fn describe(mut self, change: impl FnOnce(&mut Description<Req, Resp>)) -> Self {
+    fn configure_call(mut self, change: impl FnOnce(&mut Description<Req, Resp>)) -> Self {
         if let Lazy::Described(description) = &mut self.call {
             change(description);
         }
@@ -82,7 +82,7 @@ impl<Req, Resp> Rpc<Req, Resp> {
     /// node.
     pub fn send(self) -> RpcFuture<Resp> {
         match self.call {
-            Lazy::Described(description) => RpcFuture::new(&mut description.sent_ahead()),
+            Lazy::Described(description) => RpcFuture::new(&mut description.with_eager_send()),
             Lazy::Started(call) => call,
         }
     }
@@ -99,13 +99,13 @@ impl<Req, Resp> Rpc<Req, Resp> {
             };
             return self.map_request(|_, _| None).map_reply(refuse);
         }
-        self.describe(|description| {
+        self.configure_call(|description| {
             let first = description.targets.get(0).clone();
             description.options.order_key = description.options.order_key.or(first.order_key());
-            let others = order(nodes.nodes()).into_iter().map(|index| &nodes.nodes()[index]);
+            let others = indices_by_rank(nodes.nodes()).into_iter().map(|index| &nodes.nodes()[index]);
             let others = others.filter(|node| **node != first).cloned();
             let all = iter::once(first.clone()).chain(others).collect();
-            description.targets = Targets::Many(Arc::new(nodes.derive(all, None)));
+            description.targets = Targets::Many(Arc::new(nodes.with_nodes(all, None)));
             description.stage = Some(Box::new(Stage::failover()));
         })
     }
@@ -117,7 +117,7 @@ impl<Req, Resp> Future for Rpc<Req, Resp> {
     type Output = Result<Resp, NodeError>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        Pin::new(self.call.started(RpcFuture::new)).poll(cx)
+        Pin::new(self.call.get_or_start(RpcFuture::new)).poll(cx)
     }
 }
 
@@ -137,7 +137,7 @@ impl<Req: fmt::Debug, Resp> fmt::Debug for Rpc<Req, Resp> {
 pub struct RpcFuture<Resp> {
     replies: Replies<Resp>,
     /// The last error after which another node was tried.
-    failed: Option<NodeError>,
+    last_failover_error: Option<NodeError>,
 }
 
 impl<Resp> RpcFuture<Resp> {
@@ -147,7 +147,7 @@ impl<Resp> RpcFuture<Resp> {
 
     #[inline]
     pub(super) fn from_replies(replies: Replies<Resp>) -> Self {
-        Self { replies, failed: None }
+        Self { replies, last_failover_error: None }
     }
 }
 
@@ -156,16 +156,16 @@ impl<Resp> Future for RpcFuture<Resp> {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let result = loop {
-            match ready!(self.replies.poll_received(NO_RULE, cx)) {
+            match ready!(self.replies.poll_unfiltered_result(NO_RULE, cx)) {
                 Some((_, Ok(reply))) => break Ok(reply),
                 Some((_, Err(error))) => {
-                    let error = error.after(self.failed.take());
-                    if !self.replies.fails_over(&error) {
+                    let error = error.after(self.last_failover_error.take());
+                    if !self.replies.should_fail_over(&error) {
                         break Err(error);
                     }
-                    self.failed = Some(error);
+                    self.last_failover_error = Some(error);
                 }
-                None => match self.failed.take() {
+                None => match self.last_failover_error.take() {
                     Some(error) => break Err(error),
                     None => return Poll::Pending,
                 },

@@ -8,7 +8,7 @@ use crate::call::flight::Flight;
 use crate::call::retry::Retries;
 use crate::call::stage::{Stages, WouldDecide};
 use crate::error::{Fault, NodeError};
-use crate::link::entry::Look;
+use crate::link::entry::ReplyPoll;
 use crate::link::ids::Target;
 
 pub(super) enum Schedule {
@@ -18,26 +18,34 @@ pub(super) enum Schedule {
 }
 
 impl Schedule {
-    /// Takes the next reply, except failures after which the node is asked again. If there is none, sends what is due.
+    /// Returns the next reply, skipping failures that will be retried. If no reply is ready, sends the stages, retries
+    /// or chunks that are due.
     #[cold]
-    pub(super) fn look(&mut self, flight: &mut Flight, rule: WouldDecide<'_>, cx: &mut Context<'_>) -> Look {
+    pub(super) fn poll_reply_or_send_due(
+        &mut self,
+        flight: &mut Flight,
+        rule: WouldDecide<'_>,
+        cx: &mut Context<'_>,
+    ) -> ReplyPoll {
         loop {
-            let look = flight.look(cx.waker());
+            let look = flight.poll_reply(cx.waker());
             match (&look, &mut *self) {
-                (Look::Reply(reply), Self::Retried(retries)) => {
-                    if retries.record_answer(flight, reply) {
+                (ReplyPoll::Reply(reply), Self::Retried(retries)) => {
+                    if retries.retry_if_failed(flight, reply) {
                         continue;
                     }
                 }
-                (Look::Reply(reply), Self::Upload(feed)) => feed.record_answer(flight, reply),
+                (ReplyPoll::Reply(reply), Self::Upload(feed)) => feed.record_answer(flight, reply),
                 // There is no need to check for replies again after sending: a request that fails at once wakes the
                 // call.
-                (Look::Wait, schedule) if flight.id().is_some() && !flight.is_late() => match schedule {
-                    Self::Staged(stages) => stages.poll(flight, cx),
-                    Self::Retried(retries) => retries.poll(flight, cx),
-                    Self::Upload(feed) => feed.poll(flight, rule, cx),
-                },
-                (Look::Reply(_) | Look::Wait | Look::Done, _) => {}
+                (ReplyPoll::Wait, schedule) if flight.id().is_some() && !flight.is_past_deadline() => {
+                    match schedule {
+                        Self::Staged(stages) => stages.poll(flight, cx),
+                        Self::Retried(retries) => retries.poll(flight, cx),
+                        Self::Upload(feed) => feed.poll(flight, rule, cx),
+                    }
+                }
+                (ReplyPoll::Reply(_) | ReplyPoll::Wait | ReplyPoll::Done, _) => {}
             }
             return look;
         }
@@ -59,8 +67,8 @@ impl Schedule {
     }
 
     /// Whether the call tries another node after this error.
-    pub(super) fn fails_over(&self, error: &NodeError) -> bool {
-        matches!(self, Self::Staged(stages) if stages.fails_over(error))
+    pub(super) fn should_fail_over(&self, error: &NodeError) -> bool {
+        matches!(self, Self::Staged(stages) if stages.should_fail_over(error))
     }
 
     /// The last failure of a node that is waiting for a retry.

@@ -119,8 +119,8 @@ impl Stage {
         Self { in_order: true, ..self }
     }
 
-    /// The first stage among the nodes that have a request, and the delay before the others are asked.
-    pub(super) fn select(
+    /// Chooses the nodes to ask first. Returns that selection, and the delay before the other nodes are asked.
+    pub(super) fn select_first_stage(
         self,
         ids: &[NodeId],
         ranks: &[Rank],
@@ -133,25 +133,27 @@ impl Stage {
             (_, true) => order.sort_by_key(|target| ranks[*target].is_unusable),
             (_, false) => order.sort_by_key(|target| ranks[*target]),
         }
-        let width = self.width(quorum, ids.len());
+        let width = self.first_stage_size(quorum, ids.len());
         let mut selection = Selection::new(order, ids.len(), width, self.size.unwrap_or(0).min(ids.len()));
-        selection.is_counted = quorum.is_some();
+        selection.rule_only_counts = quorum.is_some();
         selection.select_minimal_quorum(ids, &[], rule);
-        let delay = self.delay(selection.stages().0.iter().map(|target| ranks[*target].latency));
+        let delay =
+            self.delay(selection.first_and_later_stages().0.iter().map(|target| ranks[*target].latency));
         if delay.is_zero() {
             selection.widen(usize::MAX);
         }
         (selection, delay)
     }
 
-    /// Returns how many of the `size` nodes are in the first stage. `quorum` is `None` if the rule does more than count
-    /// replies.
-    fn width(self, quorum: Option<Quorum>, size: usize) -> usize {
+    /// Returns how many of the `size` nodes are in the first stage. `quorum` is `None` if the rule is not a simple
+    /// threshold.
+    fn first_stage_size(self, quorum: Option<Quorum>, size: usize) -> usize {
         let least = quorum.unwrap_or(Quorum::First).needed(size);
         self.size.unwrap_or(quorum.unwrap_or(Quorum::Majority).needed(size)).max(least).min(size)
     }
 
-    /// The delay before the other nodes are asked, for these latencies of the first stage.
+    /// Computes the delay before the remaining nodes are asked, from the average latencies of the nodes in the `first`
+    /// stage.
     pub(crate) fn delay(self, first: impl Iterator<Item = Option<Duration>>) -> Duration {
         match self.delay {
             Delay::After(delay) => delay,
@@ -168,7 +170,7 @@ impl Stage {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Rank {
     is_unusable: bool,
-    has_only_failed: bool,
+    has_failed_without_reply: bool,
     latency: Option<Duration>,
 }
 
@@ -182,12 +184,12 @@ impl Rank {
         let has_failed =
             || counters.last_error().is_some_and(|error| !matches!(error, NodeErrorKind::Unavailable));
         let latency = counters.latency();
-        Self { is_unusable: !is_usable, has_only_failed: latency.is_none() && has_failed(), latency }
+        Self { is_unusable: !is_usable, has_failed_without_reply: latency.is_none() && has_failed(), latency }
     }
 }
 
 /// The indices of nodes in the order in which a staged call asks them.
-pub(crate) fn order(nodes: &[Node]) -> Order {
+pub(crate) fn indices_by_rank(nodes: &[Node]) -> Order {
     let mut order: Order = (0..nodes.len()).collect();
     order.sort_by_cached_key(|index| Rank::of(&nodes[*index]));
     order
@@ -214,21 +216,22 @@ impl Stages {
         let ranks: SmallVec<[_; 8]> = targets.iter().map(Rank::of).collect();
         let has_request = |index| requests.contains(Target::at(index));
         let (selection, first_delay) =
-            targets.with_ids(|ids| stage.select(ids, &ranks, has_request, (quorum, rule)));
+            targets.with_ids(|ids| stage.select_first_stage(ids, &ranks, has_request, (quorum, rule)));
         let (timer, is_failover) = (Box::pin(sleep(Duration::MAX)), stage.delay == Delay::Failover);
         Self { selection, requests, first_delay, timer, is_failover }
     }
 
     /// The targets that are not in the first stage.
     pub(super) fn later_stage_targets(&self) -> impl Iterator<Item = Target> {
-        self.selection.stages().1.iter().copied().map(Target::at)
+        self.selection.first_and_later_stages().1.iter().copied().map(Target::at)
     }
 
     /// Asks the first stage. Nodes without a request fail at once.
     pub(super) fn start(&mut self, flight: &mut Flight) {
         let now = flight.started;
-        let skipped = Target::all(flight.size()).filter(|target| !self.requests.contains(*target));
-        for target in skipped.chain(self.selection.take_due((0, 0)).iter().copied().map(Target::at)) {
+        let skipped = Target::all(flight.node_count()).filter(|target| !self.requests.contains(*target));
+        for target in skipped.chain(self.selection.take_nodes_to_ask((0, 0)).iter().copied().map(Target::at))
+        {
             self.requests.offer(flight, target, now);
         }
         let delay = if self.is_failover {
@@ -241,16 +244,17 @@ impl Stages {
 
     /// Asks the nodes whose stage has begun, and sets a timer for the next stage.
     pub(super) fn poll(&mut self, flight: &mut Flight, cx: &mut Context<'_>) {
-        while self.selection.unasked() > 0 {
+        while self.selection.unasked_count() > 0 {
             if self.timer.as_mut().poll(cx).is_ready() {
                 self.selection.widen(if self.is_failover { 1 } else { usize::MAX });
             }
-            let (due, now) = (self.selection.take_due(flight.counts()), Instant::now());
+            let (due, now) =
+                (self.selection.take_nodes_to_ask(flight.success_and_failure_counts()), Instant::now());
             if due.is_empty() {
                 return;
             }
             for &index in due {
-                self.requests.release(flight, Target::at(index), now);
+                self.requests.offer_held_request(flight, Target::at(index), now);
             }
             if self.is_failover {
                 self.timer.set(sleep(self.failover_delay(flight, now)));
@@ -262,13 +266,13 @@ impl Stages {
     /// If a request is not idempotent, no other node gets it while this node may still handle it.
     fn failover_delay(&self, flight: &Flight, now: Instant) -> Duration {
         match flight.deadline().filter(|_| self.requests.template.idempotent) {
-            Some(deadline) => (deadline - now) / (self.selection.unasked() as u32 + 1),
+            Some(deadline) => (deadline - now) / (self.selection.unasked_count() as u32 + 1),
             None => Duration::MAX,
         }
     }
 
     /// Whether the call is a failover that tries another node after this error.
-    pub(super) fn fails_over(&self, error: &NodeError) -> bool {
+    pub(super) fn should_fail_over(&self, error: &NodeError) -> bool {
         // A permanent error would be the same at other nodes, unless this node lacks the method, as in a rolling upgrade.
         let is_answer = error.status().is_some_and(|status| ErrorClass::of(status) == ErrorClass::Permanent)
             && !error.fault().is_unhandled();
@@ -289,7 +293,7 @@ mod tests {
     fn the_unmeasured_are_asked_first_and_the_unreachable_last() {
         let nodes = Node::detached(6);
         for (index, latency) in [(0, 30 * MS), (1, 10 * MS), (3, 10 * MS)] {
-            nodes.nodes()[index].counters().replied_after(latency);
+            nodes.nodes()[index].counters().record_latency(latency);
         }
         let refused = Arc::new(std::io::Error::other("refused"));
         for (index, state) in
@@ -297,25 +301,25 @@ mod tests {
         {
             nodes.nodes()[index].channel().set_connectivity(state);
         }
-        assert_eq!(order(nodes.nodes()).to_vec(), [5, 1, 3, 0, 2, 4]);
+        assert_eq!(indices_by_rank(nodes.nodes()).to_vec(), [5, 1, 3, 0, 2, 4]);
     }
 
     /// A node that always fails has no latency, and would otherwise always be asked first.
     #[test]
     fn whoever_only_fails_is_asked_behind_those_that_answer() {
         let nodes = Node::detached(6);
-        let fail = |index: usize, kind| nodes.nodes()[index].counters().failed(kind);
+        let fail = |index: usize, kind| nodes.nodes()[index].counters().record_failure(kind);
         let refused = || NodeErrorKind::Status(tonic::Status::failed_precondition("no"));
         fail(0, refused());
         for (index, latency) in [(1, 30 * MS), (2, 10 * MS)] {
-            nodes.nodes()[index].counters().replied_after(latency);
+            nodes.nodes()[index].counters().record_latency(latency);
         }
         fail(2, refused());
         fail(3, NodeErrorKind::Unavailable);
         nodes.nodes()[4].channel().set_connectivity(Connectivity::Closed);
-        assert_eq!(order(nodes.nodes()).to_vec(), [3, 5, 2, 1, 0, 4]);
-        nodes.nodes()[0].counters().replied_after(MS);
-        assert_eq!(order(nodes.nodes()).to_vec(), [3, 5, 0, 2, 1, 4]);
+        assert_eq!(indices_by_rank(nodes.nodes()).to_vec(), [3, 5, 2, 1, 0, 4]);
+        nodes.nodes()[0].counters().record_latency(MS);
+        assert_eq!(indices_by_rank(nodes.nodes()).to_vec(), [3, 5, 0, 2, 1, 4]);
     }
 
     #[test]
@@ -328,10 +332,10 @@ mod tests {
             (stage.size(9), 3, 5),
             (stage, 7, 5),
         ] {
-            assert_eq!(stage.width(Some(Quorum::Threshold(needed)), 5), width, "{stage:?}");
+            assert_eq!(stage.first_stage_size(Some(Quorum::Threshold(needed)), 5), width, "{stage:?}");
         }
-        assert_eq!([0, 1, 4, 5].map(|size| stage.width(None, size)), [0, 1, 3, 3]);
-        assert_eq!([0, 2, 9].map(|first| stage.size(first).width(None, 5)), [1, 2, 5]);
+        assert_eq!([0, 1, 4, 5].map(|size| stage.first_stage_size(None, size)), [0, 1, 3, 3]);
+        assert_eq!([0, 2, 9].map(|first| stage.size(first).first_stage_size(None, 5)), [1, 2, 5]);
     }
 
     #[test]

@@ -30,13 +30,13 @@ impl<Req, Resp> Description<Req, Resp> {
     /// Starts a call with one reply from each node, and reports each reply as it arrives.
     #[inline]
     pub(crate) fn start_unary(&mut self) -> Call<Resp> {
-        self.start_deciding(None, false, &|_, _| None)
+        self.start_with_rule(None, false, &|_, _| None)
     }
 
     /// Starts a call with one reply from each node. `quorum` is set if the rule only counts successes. If `wakes_once` is
     /// set too, no reply is reported before the call is decided.
     #[inline(always)]
-    pub(crate) fn start_deciding(
+    pub(crate) fn start_with_rule(
         &mut self,
         quorum: Option<Quorum>,
         wakes_once: bool,
@@ -44,13 +44,13 @@ impl<Req, Resp> Description<Req, Resp> {
     ) -> Call<Resp> {
         let overrides = self.prepare();
         if (self.stage.is_some() || self.options.retry.is_some())
-            && let Some(call) = self.start_scheduled(&overrides, quorum, rule)
+            && let Some(call) = self.start_with_stages_or_retries(&overrides, quorum, rule)
         {
             return call;
         }
-        let takes_replies = self.interceptors.as_ref().is_some_and(|chain| chain.takes_replies());
-        let mode = match quorum.filter(|_| wakes_once && !takes_replies) {
-            Some(quorum) => Mode::Counted(Tally::new(quorum, self.size())),
+        let intercepts_replies = self.interceptors.as_ref().is_some_and(|chain| chain.intercepts_replies());
+        let mode = match quorum.filter(|_| wakes_once && !intercepts_replies) {
+            Some(quorum) => Mode::Counted(Tally::new(quorum, self.node_count())),
             None => Mode::Each,
         };
         self.start(Kind::Unary, mode, &overrides)
@@ -58,7 +58,7 @@ impl<Req, Resp> Description<Req, Resp> {
 
     /// Starts a call with stages or retries. `None` if it needs neither.
     #[inline(never)]
-    fn start_scheduled(
+    fn start_with_stages_or_retries(
         &mut self,
         overrides: &[Override<Req>],
         quorum: Option<Quorum>,
@@ -68,13 +68,14 @@ impl<Req, Resp> Description<Req, Resp> {
             let mut stages =
                 Stages::new(*stage, &self.targets, self.prepare_requests(overrides), quorum, rule);
             let mut call = self.register(Kind::Unary, Mode::Each, Instant::now(), |entry| {
-                entry.hold(stages.later_stage_targets());
+                entry.hold_for_later_stage(stages.later_stage_targets());
             });
             stages.start(&mut call.flight);
             call.schedule = Some(Box::new(Schedule::Staged(stages)));
             return Some(call);
         }
-        let retry = *self.options.retry.as_deref().filter(|retry| retry.has_effect() && self.size() > 0)?;
+        let retry =
+            *self.options.retry.as_deref().filter(|retry| retry.has_effect() && self.node_count() > 0)?;
         let retries = Retries::new(retry, &self.targets, self.prepare_requests(overrides));
         let mut call = self.start(Kind::Unary, Mode::Each, overrides);
         call.schedule = Some(Box::new(Schedule::Retried(retries)));
@@ -94,7 +95,7 @@ impl<Req, Resp> Description<Req, Resp> {
     #[inline]
     pub(super) fn prepare(&mut self) -> Vec<Override<Req>> {
         if let Some(key) = self.options.order_key {
-            self.targets = self.targets.ordered_by(key);
+            self.targets = self.targets.with_order_key(key);
         }
         self.telemetry = Observed::of(&self.targets, self.method);
         inject_context(&self.targets, self.telemetry.as_deref(), &mut self.options.metadata);
@@ -114,14 +115,16 @@ impl<Req, Resp> Description<Req, Resp> {
             .register(kind, mode, now, |entry| omitted.iter().for_each(|target| entry.skip_lagging(*target)));
         let flight = &mut call.flight;
         if let Some(id) = flight.id() {
-            let recipients = Recipients { targets: &flight.targets, overrides, omitted: &omitted };
+            let recipients = Recipients { targets: &flight.targets, overrides, lagging_targets: &omitted };
             let on_refusal = |node: &Node, fault| node.channel().fail(id, fault);
             let timing = match flight.deadline() {
-                deadline @ Some(_) if !flight.expiry.is_inherited() => Timing { deadline, now, timeout },
+                deadline @ Some(_) if !flight.expiry.has_calling_handler() => {
+                    Timing { deadline, now, timeout }
+                }
                 deadline => Timing::new(deadline, now),
             };
-            flight.places = self.offer(id, kind.awaits(), timing, recipients, on_refusal);
-            flight.omitted = omitted;
+            flight.queue_places = self.offer(id, kind.awaits(), timing, recipients, on_refusal);
+            flight.unasked_targets = omitted;
         }
         call
     }
@@ -178,7 +181,7 @@ impl<Req, Resp> Description<Req, Resp> {
         now: Instant,
         prepare: impl FnOnce(&mut Entry),
     ) -> Call<Resp> {
-        let chain = self.interceptors.take().filter(|chain| chain.takes_replies());
+        let chain = self.interceptors.take().filter(|chain| chain.intercepts_replies());
         let mut call = Call {
             flight: Flight {
                 phase: Phase::Finished,
@@ -188,17 +191,17 @@ impl<Req, Resp> Description<Req, Resp> {
                 method: self.method.name(),
                 started: now,
                 counts: Counts::default(),
-                places: Places::new(),
-                omitted: SmallVec::new(),
+                queue_places: Places::new(),
+                unasked_targets: SmallVec::new(),
                 detaching: None,
-                ticket: None,
+                admission_ticket: None,
                 telemetry: self.telemetry.take(),
             },
             decode: self.method.response.open,
             interceptors: chain.map(|chain| chain as Box<dyn ReplyChain<Resp>>),
             schedule: None,
         };
-        call.flight.admit(mode, self.options.essential == Some(true), prepare);
+        call.flight.register_or_refuse(mode, self.options.essential == Some(true), prepare);
         call
     }
 
@@ -208,11 +211,11 @@ impl<Req, Resp> Description<Req, Resp> {
         id: MessageId,
         awaits: Awaits,
         timing: Timing,
-        Recipients { targets, overrides, omitted }: Recipients<'_, Req>,
+        Recipients { targets, overrides, lagging_targets: omitted }: Recipients<'_, Req>,
         mut on_refusal: impl FnMut(&Node, Fault),
     ) -> Places {
-        let (template, now) = (self.template(), timing.now);
-        let outgoing = |body| template.outgoing(id, body, awaits, timing);
+        let (template, now) = (self.request_template(), timing.now);
+        let outgoing = |body| template.build_request(id, body, awaits, timing);
         let mut shared = None;
         let mut offer_to = |index: usize, node: &Node| {
             let node_override = overrides.get(index).filter(|node_override| !node_override.is_empty());
@@ -230,7 +233,8 @@ impl<Req, Resp> Description<Req, Resp> {
             offer(node, request, now)
         };
         let mut places = match targets.len() {
-            // An array of a fixed length is filled without a call of `memset`.
+            // For few nodes, initialize a fixed-size array, which is faster than the `memset` that a variable length
+            // needs.
             len @ ..=INLINE_PLACES => Places::from_buf_and_len([None; INLINE_PLACES], len),
             len => Places::from_elem(None, len),
         };
@@ -254,5 +258,5 @@ pub(super) struct Recipients<'a, Req> {
     pub(super) targets: &'a Targets,
     pub(super) overrides: &'a [Override<Req>],
     /// Targets that get no request because they lag.
-    pub(super) omitted: &'a [Target],
+    pub(super) lagging_targets: &'a [Target],
 }

@@ -35,7 +35,7 @@ impl<Req, Resp> StreamingCall<Req, Resp> {
         Self { description: Description::new(targets, method, request) }
     }
 
-    fn describe(mut self, change: impl FnOnce(&mut Description<Req, Resp>)) -> Self {
+    fn configure_call(mut self, change: impl FnOnce(&mut Description<Req, Resp>)) -> Self {
         change(&mut self.description);
         self
     }
@@ -49,13 +49,13 @@ impl<Req, Resp> StreamingCall<Req, Resp> {
     /// By default, a handler waits when it is 4 to 16 MiB ahead of the caller. Go nodes and those before 0.1.2 cannot
     /// wait: the call fails on such a node as [overrun](crate::NodeErrorKind::Overrun) at 16 MiB of unread replies.
     pub fn mailbox(self, replies: usize, overflow: MailboxOverflow) -> Self {
-        self.describe(|description| description.options.mailbox = Some((replies, overflow)))
+        self.configure_call(|description| description.options.mailbox = Some((replies, overflow)))
     }
 
     /// Sends the request now. Read the replies as a stream, or use a terminal such as `majority()`, which
     /// counts the first reply of each node.
     pub fn send(self) -> Replies<Resp> {
-        Replies::new(self.description.sent_ahead().start_streaming())
+        Replies::new(self.description.with_eager_send().start_streaming())
     }
 
     /// Sends the request now, and returns a result that improves with each reply, up to `level` replies. If you

@@ -15,7 +15,7 @@ pub trait HasTerminal {}
 /// is not a future.
 pub struct WithoutTerminal<Req, Resp>(PhantomData<(Req, Resp)>);
 
-/// The terminals of calls with replies, for a type with the methods `reach` and `decide`.
+/// Generates the terminals, such as `majority()`. The call type needs the methods `wait_for_quorum` and `decide`.
 macro_rules! terminals {
     ($req:ty) => {
         /// Waits for the first successful reply.
@@ -29,7 +29,7 @@ macro_rules! terminals {
         /// ```
         #[inline]
         pub fn first(self) -> QuorumFuture<$req, Resp> {
-            self.reach(Quorum::First)
+            self.wait_for_quorum(Quorum::First)
         }
 
         /// Waits for successful replies from more than half of the nodes, and returns the first of them.
@@ -46,7 +46,7 @@ macro_rules! terminals {
         /// ```
         #[inline]
         pub fn majority(self) -> QuorumFuture<$req, Resp> {
-            self.reach(Quorum::Majority)
+            self.wait_for_quorum(Quorum::Majority)
         }
 
         /// Waits for successful replies from every node, and returns the first of them.
@@ -60,7 +60,7 @@ macro_rules! terminals {
         /// ```
         #[inline]
         pub fn all(self) -> QuorumFuture<$req, Resp> {
-            self.reach(Quorum::All)
+            self.wait_for_quorum(Quorum::All)
         }
 
         /// Waits for successful replies from `replies` nodes, and returns the first of them.
@@ -74,7 +74,7 @@ macro_rules! terminals {
         /// ```
         #[inline]
         pub fn threshold(self, replies: usize) -> QuorumFuture<$req, Resp> {
-            self.reach(Quorum::Threshold(replies))
+            self.wait_for_quorum(Quorum::Threshold(replies))
         }
 
         /// Waits until a quorum function has decided. The function is called after each reply, with all replies so far.

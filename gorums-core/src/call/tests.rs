@@ -28,7 +28,7 @@ const SECOND: Duration = Duration::from_secs(1);
 fn hand_over(nodes: &Configuration) -> MessageId {
     let mut ids = nodes.iter().filter_map(|node| {
         let request = node.channel().with_queue(Queue::pop)?;
-        assert!(nodes.pool().pending().sent(request.id, node.channel().ordinal(), Epoch(1)));
+        assert!(nodes.pool().pending().mark_sent(request.id, node.channel().ordinal(), Epoch(1)));
         Some(request.id)
     });
     let id = ids.next().unwrap();
@@ -89,7 +89,7 @@ async fn a_quorum_call_gets_a_quorum_that_comes_after_its_deadline() {
 #[tokio::test(start_paused = true)]
 async fn a_call_that_is_one_too_many_names_every_node() {
     let nodes = Node::detached(3);
-    nodes.pool().pending().fill();
+    nodes.pool().pending().mark_all_slots_used();
     let call = || QuorumTarget::quorum_call(&nodes, &ASK, String::new());
     let error = call().majority().now_or_never().unwrap().unwrap_err();
     assert_eq!(error.nodes().len(), 3, "{error}");

@@ -10,7 +10,7 @@ use crate::call::stage::WouldDecide;
 use crate::codec::MessageError;
 use crate::codec::payload::Payload;
 use crate::error::{Fault, NodeError, NodeErrorKind};
-use crate::link::entry::{Entry, Look, RawReply};
+use crate::link::entry::{Entry, RawReply, ReplyPoll};
 use crate::link::ids::Target;
 
 pub(crate) struct Call<Resp> {
@@ -24,23 +24,25 @@ pub(crate) struct Call<Resp> {
 impl<Resp> Call<Resp> {
     /// Takes the next reply, or registers `waker` for it. If there is none, sends the stages, retries or chunks that are due.
     #[inline(always)]
-    pub(super) fn look(&mut self, rule: WouldDecide<'_>, waker: &Waker) -> Look {
+    pub(super) fn poll_raw_reply(&mut self, rule: WouldDecide<'_>, waker: &Waker) -> ReplyPoll {
         match &mut self.schedule {
-            Some(schedule) => schedule.look(&mut self.flight, rule, &mut Context::from_waker(waker)),
-            None => self.flight.look(waker),
+            Some(schedule) => {
+                schedule.poll_reply_or_send_due(&mut self.flight, rule, &mut Context::from_waker(waker))
+            }
+            None => self.flight.poll_reply(waker),
         }
     }
 
     /// Decodes a reply, runs the interceptors on it, and counts the result. Returns `None` if the result is withheld
     /// from the caller.
     #[inline(always)]
-    pub(super) fn receive(
+    pub(super) fn decode_and_intercept(
         &mut self,
         RawReply { target, result }: RawReply,
     ) -> Option<Result<Resp, NodeError>> {
         let reply = match result.map(self.decode) {
             Ok(Ok(response)) => Ok(response),
-            Ok(Err(error)) => Err(self.undecodable(target, error)),
+            Ok(Err(error)) => Err(self.record_decode_failure(target, error)),
             Err(fault) => Err(self.flight.error(target, fault)),
         };
         if let Some(telemetry) = &mut self.flight.telemetry {
@@ -50,16 +52,16 @@ impl<Resp> Call<Resp> {
     }
 
     #[cold]
-    fn undecodable(&self, target: Target, error: MessageError) -> NodeError {
+    fn record_decode_failure(&self, target: Target, error: MessageError) -> NodeError {
         // The entry counted the reply as a success when it arrived, so correct its tally.
-        self.flight.with_entry(Entry::retract);
+        self.flight.with_entry(Entry::recount_success_as_failure);
         let node = self.flight.node(target);
-        node.counters().failed(NodeErrorKind::Decode);
-        Fault::sent(NodeErrorKind::Decode, Some(Arc::new(error.of(self.flight.method)))).of(node)
+        node.counters().record_failure(NodeErrorKind::Decode);
+        Fault::sent(NodeErrorKind::Decode, Some(Arc::new(error.of(self.flight.method)))).into_node_error(node)
     }
 
-    /// Passes a reply or error through the interceptors, and counts the result. `None` if more may follow from this node, because
-    /// an interceptor has left a streamed reply out or the node is asked again.
+    /// Passes a reply or error through the interceptors, and counts the result. Returns `None` if an interceptor has
+    /// filtered out a streamed reply, or the request will be retried.
     #[inline(always)]
     pub(super) fn intercept_and_count(
         &mut self,
@@ -74,7 +76,7 @@ impl<Resp> Call<Resp> {
                 return None;
             }
         }
-        self.flight.count(target, reply.is_ok());
+        self.flight.count_result(target, reply.is_ok());
         Some(reply)
     }
 
@@ -87,9 +89,12 @@ impl<Resp> Call<Resp> {
     #[inline(never)]
     pub(super) fn return_credit(&self, reply: &RawReply) {
         match (&reply.result, self.flight.id()) {
-            (Ok(_), _) => self.grant(reply.target, Entry::read),
+            (Ok(_), _) => self.send_credit(reply.target, Entry::grant_after_read),
             (Err(fault), Some(id)) if matches!(fault.kind, NodeErrorKind::Overrun) => {
-                self.flight.node(reply.target).channel().give_up(id, self.flight.place(reply.target));
+                self.flight
+                    .node(reply.target)
+                    .channel()
+                    .withdraw_or_cancel(id, self.flight.queue_place(reply.target));
             }
             (Err(_), _) => {}
         }
@@ -99,16 +104,17 @@ impl<Resp> Call<Resp> {
     pub(super) fn keep_only_newest_replies(&self) {
         if self.flight.is_streaming() {
             self.flight.with_entry(Entry::keep_only_newest_replies);
-            Target::all(self.flight.size()).for_each(|target| self.grant(target, Entry::grant));
+            Target::all(self.flight.node_count())
+                .for_each(|target| self.send_credit(target, Entry::take_due_credit));
         }
     }
 
-    /// Sends a node more credit for replies, if `due` finds in the entry that some is owed.
-    fn grant(&self, target: Target, due: fn(&mut Entry, Target) -> Option<u64>) {
+    /// Sends a node the flow-control credit for replies that `due` computes from the call's entry, if any.
+    fn send_credit(&self, target: Target, due: fn(&mut Entry, Target) -> Option<u64>) {
         if let Some((id, credit)) =
             self.flight.id().zip(self.flight.with_entry(|entry| due(entry, target)).flatten())
         {
-            self.flight.node(target).channel().grant(id, credit);
+            self.flight.node(target).channel().grant_reply_credit(id, credit);
         }
     }
 }

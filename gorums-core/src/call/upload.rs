@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use crate::call::choice::{Decided, Undecided};
 use crate::call::description::Description;
-use crate::call::feed::{Chunks, Feed, chunks};
+use crate::call::feed::{Chunks, Feed, encode_chunks};
 use crate::call::flight::Kind;
 use crate::call::future::{Lazy, QuorumFuture};
 use crate::call::replies::Replies;
@@ -62,7 +62,7 @@ impl<Req, E: Into<Box<dyn Error + Send + Sync>>> UploadItem<Req> for Result<Req,
 /// Dropping it breaks the upload, unless all of it was sent.
 #[must_use = "a call does nothing until it is awaited"]
 pub struct Upload<Resp: 'static> {
-    call: Lazy<Unstarted<Resp>, RpcFuture<Resp>>,
+    call: Lazy<UnstartedUpload<Resp>, RpcFuture<Resp>>,
 }
 
 impl<Resp> Upload<Resp> {
@@ -71,10 +71,10 @@ impl<Resp> Upload<Resp> {
         method: &'static UploadMethod<Req, Resp>,
         requests: impl RequestStream<Req>,
     ) -> Self {
-        Self { call: Lazy::Described(Unstarted::new(targets, method, requests)) }
+        Self { call: Lazy::Described(UnstartedUpload::new(targets, method, requests)) }
     }
 
-    fn describe(mut self, change: impl FnOnce(&mut Description<(), Resp>)) -> Self {
+    fn configure_call(mut self, change: impl FnOnce(&mut Description<(), Resp>)) -> Self {
         if let Lazy::Described(upload) = &mut self.call {
             change(&mut upload.description);
         }
@@ -90,7 +90,7 @@ impl<Resp> Future for Upload<Resp> {
     type Output = Result<Resp, NodeError>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        Pin::new(self.call.started(|upload| RpcFuture::from_replies(upload.start(None)))).poll(cx)
+        Pin::new(self.call.get_or_start(|upload| RpcFuture::from_replies(upload.start(None)))).poll(cx)
     }
 }
 
@@ -100,7 +100,7 @@ impl<Resp> Future for Upload<Resp> {
 /// of the slowest node that does not [lag](crate::NodeState::Lagging). They are never retried or sent again.
 #[must_use = "an upload starts at a terminal such as `majority()`, and sends its chunks only while it is awaited"]
 pub struct QuorumUpload<Resp: 'static, Q = Undecided> {
-    upload: Unstarted<Resp>,
+    upload: UnstartedUpload<Resp>,
     patience: Option<Duration>,
     quorum: Q,
 }
@@ -112,10 +112,10 @@ impl<Resp, Q> QuorumUpload<Resp, Q> {
         requests: impl RequestStream<Req>,
         quorum: Q,
     ) -> Self {
-        Self { upload: Unstarted::new(targets, method, requests), patience: None, quorum }
+        Self { upload: UnstartedUpload::new(targets, method, requests), patience: None, quorum }
     }
 
-    fn describe(mut self, change: impl FnOnce(&mut Description<(), Resp>)) -> Self {
+    fn configure_call(mut self, change: impl FnOnce(&mut Description<(), Resp>)) -> Self {
         change(&mut self.upload.description);
         self
     }
@@ -160,7 +160,7 @@ impl<Resp, Q> QuorumUpload<Resp, Q> {
         self.upload.start(self.patience)
     }
 
-    fn reach(self, quorum: Quorum) -> QuorumFuture<(), Resp> {
+    fn wait_for_quorum(self, quorum: Quorum) -> QuorumFuture<(), Resp> {
         self.decide(FirstReply::new(quorum, Vec::new()))
     }
 }
@@ -179,18 +179,18 @@ impl<Resp> IntoFuture for QuorumUpload<Resp, Decided> {
 
     fn into_future(self) -> Self::IntoFuture {
         let Decided(quorum) = self.quorum;
-        self.reach(quorum)
+        self.wait_for_quorum(quorum)
     }
 }
 
 /// An upload that has not started yet.
-struct Unstarted<Resp: 'static> {
+struct UnstartedUpload<Resp: 'static> {
     /// The call that opens the upload, and gets its replies.
     description: Description<(), Resp>,
     chunks: Option<Chunks>,
 }
 
-impl<Resp> Unstarted<Resp> {
+impl<Resp> UnstartedUpload<Resp> {
     fn new<Req>(
         targets: Targets,
         method: &'static UploadMethod<Req, Resp>,
@@ -199,7 +199,7 @@ impl<Resp> Unstarted<Resp> {
         let requests = requests.map(|item| UploadItem::<Req>::into_request(item).map_err(Into::into));
         Self {
             description: Description::new(targets, &method.opening, ()),
-            chunks: Some(chunks(&method.request, requests)),
+            chunks: Some(encode_chunks(&method.request, requests)),
         }
     }
 
@@ -209,7 +209,7 @@ impl<Resp> Unstarted<Resp> {
         let (requests, now) = (self.description.prepare_requests(&overrides), Instant::now());
         let mut call = self.description.register(Kind::Upload, Mode::Each, now, |_| {});
         if let Some((id, chunks)) = call.flight.id().zip(self.chunks.take()) {
-            for target in Target::all(call.flight.size()) {
+            for target in Target::all(call.flight.node_count()) {
                 let node = call.flight.node(target);
                 node.channel().uploads().open(id, call.flight.deadline(), node.counters().round_trip());
                 requests.offer(&mut call.flight, target, now);

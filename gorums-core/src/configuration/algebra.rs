@@ -11,7 +11,7 @@ use crate::link::node::Node;
 
 impl Configuration {
     pub(super) fn with_nodes(&self, nodes: Vec<Node>) -> Self {
-        Self::from_members(self.members().derive(nodes, self.members().call_options().cloned()))
+        Self::from_members(self.members().with_nodes(nodes, self.members().call_options().cloned()))
     }
 
     fn retain(&self, keep: impl Fn(&Node) -> bool) -> Self {

@@ -413,7 +413,7 @@ pub(crate) fn add_nodes(
     specs: Vec<NodeSpec>,
 ) -> Result<Vec<Node>, ConfigError> {
     let directory = directory.ok_or(ConfigError::Inbound)?;
-    let _adding = directory.adding();
+    let _adding = directory.lock_for_adding();
     let existing = directory.nodes();
     let mut in_use = HashMap::<_, SmallVec<[_; 1]>>::with_capacity(existing.len());
     for node in existing {
@@ -501,8 +501,8 @@ pub(crate) async fn wait_connected(nodes: &[Node]) -> Result<(), ConfigError> {
 
 async fn wait_one(node: &Node) -> Option<NodeError> {
     let mut connectivity = node.channel().endpoint().connectivity();
-    node.channel().want();
-    let error = |kind, source| Some(Fault::unsent(kind, source).of(node));
+    node.channel().request_connection();
+    let error = |kind, source| Some(Fault::unsent(kind, source).into_node_error(node));
     // A node that is already down gets one more dial.
     let mut was_down = matches!(*connectivity.borrow(), Connectivity::Down(_));
     loop {

@@ -199,6 +199,8 @@ impl Configuration {
 
     /// Ends the back-off of unreachable nodes, which may have been refused under the previous committee.
     pub(crate) fn redial_unreachable(&self) {
-        self.iter().filter(|node| node.connect_error().is_some()).for_each(|node| node.channel().peer_seen());
+        self.iter()
+            .filter(|node| node.connect_error().is_some())
+            .for_each(|node| node.channel().record_peer_dialled_in());
     }
 }

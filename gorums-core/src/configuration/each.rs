@@ -38,7 +38,7 @@ impl ConfigurationExt {
             Some(Timeout::Never) => None,
         };
         let key = options.and_then(|options| options.order_key);
-        let members = key.map_or_else(|| self.members.clone(), |key| self.members.ordered_by(key));
+        let members = key.map_or_else(|| self.members.clone(), |key| self.members.with_order_key(key));
         let peers = members.nodes().iter().cloned().map(Peer::Node).collect();
         // The metadata has the epoch of a view, without which members could not fence the calls.
         let with_metadata = options.and_then(|options| options.metadata.clone()).map(|metadata| {
@@ -52,6 +52,6 @@ impl ConfigurationExt {
                 with_metadata.clone().map_or_else(|| node.clone(), |options| node.with_call_options(options)),
             ))
         };
-        Each::new(peers, timeout, Box::new(start)).admitted_by(admission)
+        Each::new(peers, timeout, Box::new(start)).with_admission(admission)
     }
 }

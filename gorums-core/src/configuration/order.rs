@@ -35,7 +35,7 @@ mod tests {
         let nodes = Node::detached(latencies.len() as u32);
         for (node, latency) in nodes.iter().zip(latencies) {
             if let Some(ms) = latency {
-                node.counters().replied_after(Duration::from_millis(*ms));
+                node.counters().record_latency(Duration::from_millis(*ms));
             }
         }
         nodes
@@ -59,7 +59,7 @@ mod tests {
     fn by_last_error_and_then_by_another_key() {
         let nodes = nodes(&[Some(30), Some(10), Some(20), Some(5)]);
         for failed in [1, 3] {
-            nodes.nodes()[failed].counters().failed(NodeErrorKind::ConnectionLost);
+            nodes.nodes()[failed].counters().record_failure(NodeErrorKind::ConnectionLost);
         }
         assert_eq!(ids(&nodes, last_error), [1, 3, 2, 4]);
         assert_eq!(ids(&nodes, |node| (last_error(node), Reverse(id(node)))), [3, 1, 4, 2]);

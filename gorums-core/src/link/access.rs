@@ -24,8 +24,8 @@ use crate::id::NodeId;
 use crate::sync::Mutex;
 use crate::transport::Revocation;
 
-/// An estimate of the memory that a request takes beside its message: its task and its context. It counts from the arrival,
-/// so that starting the handler takes no memory that was not admitted.
+/// The estimated bytes of a request's task and context. They are charged when the request arrives, so that starting its
+/// handler cannot exceed the memory limit.
 pub(crate) const REQUEST_OVERHEAD: usize = 1 << 10;
 
 /// Tells the accepted connections of a peer apart.
@@ -64,19 +64,20 @@ impl Access {
     }
 
     /// Fails if the peer is banned, or has left the committee.
-    pub(crate) fn check(&self, peer: PeerId) -> Result<(), Status> {
-        self.accounts.lock().check(peer, Instant::now())
+    pub(crate) fn check_peer_allowed(&self, peer: PeerId) -> Result<(), Status> {
+        self.accounts.lock().check_peer_allowed(peer, Instant::now())
     }
 
-    /// Admits a stream. `pin` is revoked when the key of the peer is no longer pinned.
-    pub(crate) fn enter(
+    /// Admits a peer's new stream, and returns its permit. `pin` signals when the peer's public key is no longer
+    /// trusted.
+    pub(crate) fn admit_stream(
         self: &Arc<Self>,
         peer: PeerId,
         connection: Option<ConnectionId>,
         pin: Option<Revocation>,
     ) -> Result<Arc<Permit>, Status> {
-        let (stream, revocation) = self.accounts.lock().open(peer, connection, Instant::now())?;
-        Ok(Arc::new(Permit { access: self.clone(), stream, revocation, pin }))
+        let (stream, revocation) = self.accounts.lock().open_stream(peer, connection, Instant::now())?;
+        Ok(Arc::new(Permit { access: self.clone(), stream, revocation, key_revocation: pin }))
     }
 
     pub(crate) fn disconnect(&self, peer: PeerId) {
@@ -96,7 +97,7 @@ impl Access {
     }
 
     /// The memory that all peers hold; 0 unless it is limited.
-    pub(crate) fn memory(&self) -> usize {
+    pub(crate) fn total_memory_bytes(&self) -> usize {
         self.accounts.lock().memory()
     }
 
@@ -119,7 +120,7 @@ pub(crate) struct Permit {
     access: Arc<Access>,
     stream: StreamId,
     revocation: Revocation,
-    pin: Option<Revocation>,
+    key_revocation: Option<Revocation>,
 }
 
 impl Permit {
@@ -129,23 +130,23 @@ impl Permit {
 
     /// Whether the messages of the stream have to be counted.
     pub(crate) fn is_metered(&self) -> bool {
-        self.access.limits.is_some_and(Limits::counts_messages)
+        self.access.limits.is_some_and(Limits::needs_metering)
     }
 
-    /// The signal for a disconnect, a ban, an eviction or a removal from the committee. That of a lost key follows once the
-    /// stream has [seen it](Self::revoked).
+    /// The signal that fires when the peer is disconnected, banned, evicted or removed from the committee. If its key
+    /// is no longer trusted, the signal fires only after [`revoked`](Self::revoked) has noticed that.
     pub(crate) fn revocation(&self) -> Revocation {
         self.revocation.clone()
     }
 
     pub(crate) fn is_revoked(&self) -> bool {
-        self.revocation.is_revoked() || self.pin.as_ref().is_some_and(Revocation::is_revoked)
+        self.revocation.is_revoked() || self.key_revocation.as_ref().is_some_and(Revocation::is_revoked)
     }
 
     /// Resolves to the reason when the stream has to end. Cancel safe.
     pub(crate) async fn revoked(&self) -> Status {
         let unpinned = async {
-            match &self.pin {
+            match &self.key_revocation {
                 Some(pin) => pin.revoked().await,
                 None => pending().await,
             }
@@ -161,27 +162,27 @@ impl Permit {
     }
 
     /// Counts a request of `size` bytes, or refuses it.
-    pub(crate) fn admit(&self, size: usize, now: Instant) -> Result<(), Status> {
-        self.access.update(|accounts| accounts.admit(self.peer(), size + REQUEST_OVERHEAD, now))
+    pub(crate) fn admit_request(&self, size: usize, now: Instant) -> Result<(), Status> {
+        self.access.update(|accounts| accounts.admit_request(self.peer(), size + REQUEST_OVERHEAD, now))
     }
 
     /// Records that the stream has ended, so that its connection no longer counts.
-    pub(crate) fn leave_connection(&self) {
-        self.access.accounts.lock().leave_connection(self.stream);
+    pub(crate) fn stop_counting_connection(&self) {
+        self.access.accounts.lock().stop_counting_connection(self.stream);
     }
 
-    /// Starts to count memory; `None` if that is not limited.
-    pub(crate) fn charge(self: &Arc<Self>, held: Held, bytes: usize) -> Option<Charge> {
+    /// Charges `bytes` to the peer until the returned guard is dropped; `None` if the server has no memory limit.
+    pub(crate) fn charge_memory(self: &Arc<Self>, held: Held, bytes: usize) -> Option<Charge> {
         self.access.limits?.memory?;
-        let mut charge = Charge { permit: self.clone(), held, bytes: 0 };
-        charge.set(bytes);
+        let mut charge = Charge { permit: self.clone(), holder: held, bytes: 0 };
+        charge.set_bytes(bytes);
         Some(charge)
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.access.accounts.lock().close(self.stream, Instant::now());
+        self.access.accounts.lock().close_stream(self.stream, Instant::now());
     }
 }
 
@@ -190,23 +191,23 @@ impl_debug! { Permit, |permit| peer = permit.peer() }
 /// Memory that counts against a peer until this is dropped.
 pub(crate) struct Charge {
     permit: Arc<Permit>,
-    held: Held,
+    holder: Held,
     bytes: usize,
 }
 
 impl Charge {
-    pub(crate) fn set(&mut self, bytes: usize) {
+    pub(crate) fn set_bytes(&mut self, bytes: usize) {
         let before = std::mem::replace(&mut self.bytes, bytes);
         if before != bytes {
-            self.permit
-                .access
-                .update(|accounts| accounts.resize(self.permit.stream, self.held, before, bytes));
+            self.permit.access.update(|accounts| {
+                accounts.resize_memory_charge(self.permit.stream, self.holder, before, bytes);
+            });
         }
     }
 }
 
 impl Drop for Charge {
     fn drop(&mut self) {
-        self.set(0);
+        self.set_bytes(0);
     }
 }

@@ -20,7 +20,7 @@ use self::meter::{Meter, Outcome, Sample};
 use crate::essential;
 use crate::sync::Mutex;
 
-/// With more gates than this, a pool forgets those that no call or configuration uses.
+/// Unused admission gates are removed once a pool has more gates than this.
 const GATES_BEFORE_PRUNING: usize = 1024;
 /// The chance of a refusal rises from 0 to 1 as the expected wait, divided by the call's timeout, goes through this
 /// range. A sharp limit would make all clients stop and start together. The range ends below 1 as a margin for stale
@@ -74,39 +74,44 @@ pub(crate) struct Candidate {
     pub(crate) is_essential: bool,
 }
 
-/// The gates that the calls on one set of channels have used: a list that is read without a lock.
+/// Caches the admission gate of each method for one set of channels, in a linked list that is read without a lock.
 #[derive(Debug, Default)]
 pub(crate) struct GateCache(OnceLock<Box<(&'static str, Gate, GateCache)>>);
 
 impl GateCache {
     /// Admits or refuses a call.
     #[inline(always)]
-    pub(crate) fn enter(&self, gates: &Gates, ordinals: impl Fn() -> Vec<u32>, call: &Candidate) -> Ticket {
-        let gate = self.find(gates, call.method, ordinals).clone();
+    pub(crate) fn admit_or_refuse(
+        &self,
+        gates: &Gates,
+        ordinals: impl Fn() -> Vec<u32>,
+        call: &Candidate,
+    ) -> Ticket {
+        let gate = self.get_or_insert(gates, call.method, ordinals).clone();
         let mut state = gate.lock();
         let is_calm = !state.meter.is_overloaded() && call.reported_wait.is_zero();
-        let ahead = (is_calm || state.admits(call)).then_some(state.in_flight);
+        let ahead = (is_calm || state.decide_admission(call)).then_some(state.in_flight);
         if ahead.is_some() {
             state.in_flight += 1;
             state.retry_debt = state.retry_debt.saturating_sub(1);
         }
         drop(state);
-        Ticket { gate, started: call.now, ahead }
+        Ticket { gate, started: call.now, calls_ahead: ahead }
     }
 
-    /// Returns the overloaded method that the `each` function called `name` has used. The nodes' reported wait for that
-    /// method decides whether the `each` is admitted.
+    /// Returns an overloaded method that the user's function calls, for the `each` whose function has the type name
+    /// `name`. Admission of the `each` uses the nodes' reported wait for that method.
     pub(crate) fn overloaded_nested_method(
         &self,
         gates: &Gates,
         name: &'static str,
         ordinals: impl Fn() -> Vec<u32>,
     ) -> Option<&'static str> {
-        self.find(gates, name, ordinals).lock().overloaded_nested_method
+        self.get_or_insert(gates, name, ordinals).lock().overloaded_nested_method
     }
 
     #[inline(always)]
-    fn find(&self, gates: &Gates, method: &'static str, ordinals: impl Fn() -> Vec<u32>) -> &Gate {
+    fn get_or_insert(&self, gates: &Gates, method: &'static str, ordinals: impl Fn() -> Vec<u32>) -> &Gate {
         let mut cache = self;
         loop {
             let (name, gate, next) =
@@ -123,9 +128,9 @@ impl GateState {
     /// Returns whether to admit a call under load. The closer the expected wait is to the call's timeout, the likelier
     /// a refusal is.
     #[cold]
-    fn admits(&mut self, call: &Candidate) -> bool {
+    fn decide_admission(&mut self, call: &Candidate) -> bool {
         let Candidate { method, now, deadline, reported_wait, is_essential } = *call;
-        let measured = self.meter.estimate(self.in_flight, now).map(|estimate| estimate.corrected);
+        let measured = self.meter.estimate(self.in_flight, now).map(|estimate| estimate.corrected_wait);
         let wait = reported_wait.max(measured.unwrap_or_default());
         let time = deadline - now;
         let chance =
@@ -146,7 +151,7 @@ pub(crate) struct Ticket {
     gate: Gate,
     started: Instant,
     /// How many other calls were in flight when this call was admitted; `None` if it was refused.
-    ahead: Option<usize>,
+    calls_ahead: Option<usize>,
 }
 
 /// How a call ended, as far as that matters for measuring overload.
@@ -162,7 +167,7 @@ pub(crate) enum Ending {
 
 impl Ticket {
     pub(crate) fn is_refused(&self) -> bool {
-        self.ahead.is_none()
+        self.calls_ahead.is_none()
     }
 
     /// How long a refused call waits for its error.
@@ -171,7 +176,7 @@ impl Ticket {
     }
 
     /// Takes a retry from the budget. Retries are free unless the node reports a wait, or the caller has measured one.
-    pub(crate) fn take_retry(&self, node_reports_wait: bool) -> bool {
+    pub(crate) fn try_take_retry_token(&self, node_reports_wait: bool) -> bool {
         let mut state = self.gate.lock();
         if !node_reports_wait && !state.meter.is_overloaded() {
             return true;
@@ -204,7 +209,8 @@ impl Ticket {
             Ending::Unanswered(ended) => (ended, Outcome::Missed),
             Ending::Unrelated => return,
         };
-        let sample = Sample { arrived: self.started, ended, deadline, ahead: self.ahead, outcome };
+        let sample =
+            Sample { arrived: self.started, ended, deadline, requests_ahead: self.calls_ahead, outcome };
         state.meter.record(&sample, state.in_flight);
     }
 }

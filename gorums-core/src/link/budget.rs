@@ -22,16 +22,18 @@ use self::pace::Pace;
 /// A node that takes work at this fraction of the callers' pace refills its budget as fast as it uses it up. Guarantee
 /// G2 keeps a node that runs at 0.9, and keeps callers above 0.5 of their pace. This value leaves a margin to both.
 const MIN_SHARE_OF_PACE: f64 = 0.75;
-/// The budget of a nearby node. It covers bursts, and pauses of a scheduler or garbage collector.
+/// How long calls may wait for a slow node, before allowances for distance and load. It covers bursts, and pauses of a
+/// scheduler or garbage collector.
 const BASE_BUDGET: Duration = Duration::from_millis(200);
 /// Round trips that are added to the budget, because the windows of a distant node need that long to grow.
 const BUDGET_ROUND_TRIPS: u32 = 6;
-/// A node takes work in batches, with gaps between them. The budget covers the gap for a batch of `limit / BATCHES_PER_LIMIT`.
+/// Nodes consume their backlog in batches. The budget tolerates the pause between two batches of size `limit /
+/// BATCHES_PER_LIMIT`.
 const BATCHES_PER_LIMIT: usize = 4;
 /// A backlog counts as long above `limit / LONG_BACKLOG_DIVISOR`. Healthy nodes often have a shorter one.
 const LONG_BACKLOG_DIVISOR: usize = 8;
-/// While the backlog is short, the budget refills by `elapsed / REFILL_DIVISOR`. The slow refill limits the
-/// time that callers lose to a slow node which is taken back again and again.
+/// While the backlog is short, the budget refills by `elapsed / REFILL_DIVISOR`. Refilling slowly limits how long
+/// callers wait for a node that repeatedly lags and recovers.
 const REFILL_DIVISOR: u32 = 8;
 /// The shortest time for which a node lags, so that its state does not flap.
 const MIN_LAG_DURATION: Duration = Duration::from_millis(500);
@@ -54,14 +56,14 @@ pub(crate) enum Detach {
 pub(crate) struct Load {
     pub(crate) backlog: usize,
     pub(crate) limit: usize,
-    /// At least one call waits for room although it does not need the node.
-    pub(crate) is_blocked: bool,
+    /// Whether a call that already has its quorum is waiting for room in this backlog.
+    pub(crate) has_blocked_calls: bool,
 }
 
 impl Load {
     #[inline]
-    pub(crate) fn is_long(self) -> bool {
-        self.is_blocked || self.backlog > self.limit / LONG_BACKLOG_DIVISOR
+    pub(crate) fn is_backlog_long(self) -> bool {
+        self.has_blocked_calls || self.backlog > self.limit / LONG_BACKLOG_DIVISOR
     }
 }
 
@@ -81,7 +83,7 @@ pub(crate) enum Event {
 pub(crate) struct WaitBudget {
     spent: Duration,
     load: Load,
-    updated: Option<Instant>,
+    updated_at: Option<Instant>,
     /// When the full backlog began to block calls. It is `None` if no call has been blocked since the backlog was last
     /// short.
     throttled_since: Option<Instant>,
@@ -95,7 +97,7 @@ pub(crate) struct WaitBudget {
 #[derive(Debug)]
 struct Lag {
     since: Instant,
-    /// How much of the backlog from the start of the lag the node still has to take.
+    /// The work that the node must still consume to catch up. It starts as the size of the backlog when the lag began.
     backlog: usize,
 }
 
@@ -112,15 +114,15 @@ impl WaitBudget {
     /// Records an event, and the load that results from it.
     #[inline]
     pub(crate) fn update(&mut self, event: Event, load: Load, now: Instant) {
-        let is_idle = !load.is_long() && !self.load.is_long() && self.spent.is_zero();
+        let is_idle = !load.is_backlog_long() && !self.load.is_backlog_long() && self.spent.is_zero();
         if !is_idle || matches!(event, Event::Added { .. }) {
             self.apply_event(event, load, now);
         }
     }
 
     fn apply_event(&mut self, event: Event, load: Load, now: Instant) {
-        let elapsed = self.updated.map_or(Duration::ZERO, |updated| now - updated);
-        self.updated = self.updated.max(Some(now));
+        let elapsed = self.updated_at.map_or(Duration::ZERO, |updated| now - updated);
+        self.updated_at = self.updated_at.max(Some(now));
         if let Some(lag) = &mut self.lag {
             if let Event::Taken(work) = event {
                 lag.backlog = lag.backlog.saturating_sub(work);
@@ -136,16 +138,17 @@ impl WaitBudget {
                 }
                 match self.throttled_since {
                     Some(since) if started >= since => {
-                        self.pace.record_call_since_blocking(work, started..now, load.limit);
+                        self.pace.record_throttled_call(work, started..now, load.limit);
                     }
-                    _ if self.load.is_long() => {
-                        self.pace.record_with_long_backlog(work, started..now, load.limit);
+                    _ if self.load.is_backlog_long() => {
+                        self.pace.record_call_with_idle_time(work, started..now, load.limit);
                     }
-                    _ => self.pace.record_with_short_backlog(work, started..now),
+                    _ => self.pace.record_call_without_idle_time(work, started..now),
                 }
             }
             Event::Taken(work) => {
-                self.spent = self.spent.saturating_sub(self.pace.time_for(work).div_f64(MIN_SHARE_OF_PACE));
+                self.spent =
+                    self.spent.saturating_sub(self.pace.time_to_produce(work).div_f64(MIN_SHARE_OF_PACE));
             }
             Event::Other => {}
         }
@@ -155,21 +158,21 @@ impl WaitBudget {
     /// Records a new load without reading the clock. Call it right after an [`update`](Self::update).
     pub(crate) fn set_load(&mut self, load: Load) {
         self.load = load;
-        if load.is_blocked {
-            self.throttled_since = self.throttled_since.or(self.updated);
-        } else if !load.is_long() {
+        if load.has_blocked_calls {
+            self.throttled_since = self.throttled_since.or(self.updated_at);
+        } else if !load.is_backlog_long() {
             self.throttled_since = None;
         }
     }
 
     /// Spends `elapsed` from the budget if the backlog was long, and refills the budget otherwise.
     fn account_elapsed_time(&mut self, elapsed: Duration) {
-        self.spent = if self.load.is_blocked {
+        self.spent = if self.load.has_blocked_calls {
             // Blocked calls check regularly. A longer gap means that this process was paused, which is not the node's fault.
             self.spent + elapsed.min(2 * CHECK_INTERVAL)
         } else if self.throttled_since.is_some() {
             self.spent + elapsed
-        } else if self.load.is_long() {
+        } else if self.load.is_backlog_long() {
             (self.spent + elapsed).min(self.total_budget().saturating_sub(CHECK_INTERVAL))
         } else {
             self.spent
@@ -181,7 +184,7 @@ impl WaitBudget {
     /// The size of the whole budget.
     fn total_budget(&self) -> Duration {
         let batch = (self.load.limit / BATCHES_PER_LIMIT).max(self.last_added_size);
-        self.load_independent_budget() + self.pace.time_for(batch)
+        self.load_independent_budget() + self.pace.time_to_produce(batch)
     }
 
     /// The part of the budget that does not depend on the load.
@@ -191,7 +194,7 @@ impl WaitBudget {
 
     /// Makes the node lag if calls are blocked and the budget is used up. Returns whether the lag has just begun.
     pub(crate) fn try_begin_lag(&mut self, now: Instant) -> bool {
-        let begins = self.lag.is_none() && self.load.is_blocked && self.spent >= self.total_budget();
+        let begins = self.lag.is_none() && self.load.has_blocked_calls && self.spent >= self.total_budget();
         if begins {
             self.lag = Some(Lag { since: now, backlog: self.load.backlog });
         }
@@ -202,11 +205,11 @@ impl WaitBudget {
     ///
     /// The budget stays spent, so a node that is still too slow lags again as soon as a call is blocked.
     pub(crate) fn try_end_lag(&mut self, now: Instant) -> bool {
-        let is_short = !self.load.is_long();
+        let is_short = !self.load.is_backlog_long();
         let ends =
             self.lag.take_if(|lag| now >= lag.since + MIN_LAG_DURATION && (is_short || lag.backlog == 0));
         if ends.is_some() {
-            (self.updated, self.throttled_since) = (Some(now), None);
+            (self.updated_at, self.throttled_since) = (Some(now), None);
             self.pace.ignore_time_since_last_call();
         }
         ends.is_some()
@@ -233,7 +236,7 @@ mod tests {
         }
 
         fn update(&mut self, event: Event) {
-            let load = Load { backlog: self.backlog, limit: LIMIT, is_blocked: self.backlog > LIMIT };
+            let load = Load { backlog: self.backlog, limit: LIMIT, has_blocked_calls: self.backlog > LIMIT };
             self.budget.update(event, load, self.now);
         }
 

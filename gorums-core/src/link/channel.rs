@@ -20,7 +20,7 @@ use std::task::{Context, Poll, Waker};
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
-pub(crate) use self::closing::{Hold, NEVER};
+pub(crate) use self::closing::{KeepOpenGuard, NEVER};
 use self::drops::DropLog;
 use self::load::ReportedLoad;
 pub(crate) use self::load::quorum_wait;
@@ -39,8 +39,8 @@ use crate::sync::{CachePadded, Mutex};
 pub(crate) struct Channel {
     pool: Arc<Pool>,
     endpoint: Arc<Endpoint>,
-    key: u8,
-    /// Numbers the channels of a pool, so that calls need not compare ids.
+    order_key: u8,
+    /// The number that identifies this channel within its pool.
     ordinal: Ordinal,
     /// Whether the channel leads to the handlers of this process, without a network.
     is_local: bool,
@@ -55,8 +55,8 @@ pub(crate) struct Channel {
     liveness: Liveness,
     load: ReportedLoad,
     closed_at: OnceLock<Instant>,
-    /// How many [`Hold`]s there are.
-    holds: AtomicUsize,
+    /// How many [`KeepOpenGuard`]s are keeping the stream open, even if the channel is closed.
+    keep_open_guards: AtomicUsize,
 }
 
 /// Whether the channel has a stream, or needs one.
@@ -68,29 +68,29 @@ struct Liveness {
     /// When data last arrived from the node, in milliseconds after `created`.
     last_received_millis: AtomicU64,
     /// Whether the channel should connect even if its queue is empty.
-    wanted: AtomicBool,
+    is_connection_requested: AtomicBool,
     /// Set when the node has dialled this process, which proves that it is running. The dialler then reconnects without
     /// a pause.
-    peer_seen: AtomicBool,
+    has_peer_dialled_in: AtomicBool,
 }
 
 impl Channel {
     /// The main channel to another process.
     pub(crate) fn new(pool: Arc<Pool>, id: NodeId, address: Arc<str>) -> Arc<Self> {
-        Arc::new(Self::of(pool, Endpoint::new(id, address), 0, false))
+        Arc::new(Self::from_endpoint(pool, Endpoint::new(id, address), 0, false))
     }
 
     /// The main channel to the handlers of this process.
     pub(crate) fn local(pool: Arc<Pool>, id: NodeId, address: Arc<str>) -> Arc<Self> {
-        Arc::new(Self::of(pool, Endpoint::new(id, address), 0, true))
+        Arc::new(Self::from_endpoint(pool, Endpoint::new(id, address), 0, true))
     }
 
     /// A new channel to the same node, for another order key.
-    pub(crate) fn sibling(&self, key: u8) -> Arc<Self> {
-        Arc::new(Self::of(self.pool.clone(), self.endpoint.clone(), key, self.is_local))
+    pub(crate) fn new_for_order_key(&self, key: u8) -> Arc<Self> {
+        Arc::new(Self::from_endpoint(self.pool.clone(), self.endpoint.clone(), key, self.is_local))
     }
 
-    fn of(pool: Arc<Pool>, endpoint: Arc<Endpoint>, key: u8, is_local: bool) -> Self {
+    fn from_endpoint(pool: Arc<Pool>, endpoint: Arc<Endpoint>, key: u8, is_local: bool) -> Self {
         let queue = Arc::new(CachePadded(Mutex::new(Queue::new(pool.options().queue_limit))));
         let ordinal = pool.next_ordinal();
         endpoint.register_channel(key, ordinal, queue.clone());
@@ -99,13 +99,13 @@ impl Channel {
             state: AtomicU8::new(NodeState::Idle as u8),
             created: Instant::now(),
             last_received_millis: AtomicU64::new(0),
-            wanted: AtomicBool::new(false),
-            peer_seen: AtomicBool::new(false),
+            is_connection_requested: AtomicBool::new(false),
+            has_peer_dialled_in: AtomicBool::new(false),
         };
         Self {
             pool,
             endpoint,
-            key,
+            order_key: key,
             ordinal,
             is_local,
             roster: OnceLock::new(),
@@ -117,7 +117,7 @@ impl Channel {
             liveness,
             load: ReportedLoad::default(),
             closed_at: OnceLock::new(),
-            holds: AtomicUsize::new(0),
+            keep_open_guards: AtomicUsize::new(0),
         }
     }
 
@@ -145,12 +145,12 @@ impl Channel {
         &self.uploads
     }
 
-    pub(crate) fn key(&self) -> u8 {
-        self.key
+    pub(crate) fn order_key(&self) -> u8 {
+        self.order_key
     }
 
     pub(crate) fn is_main(&self) -> bool {
-        self.key == 0
+        self.order_key == 0
     }
 
     pub(crate) fn is_local(&self) -> bool {
@@ -179,7 +179,7 @@ impl Channel {
     pub(crate) fn open_stream(&self) -> Arc<Outbox> {
         let outbox = Arc::new(Outbox::new(Epoch(self.next_epoch.fetch_add(1, Relaxed))));
         self.streams.lock().push(outbox.clone());
-        self.go_up();
+        self.mark_connected();
         outbox
     }
 
@@ -188,7 +188,7 @@ impl Channel {
         self.streams.lock().retain(|other| other.epoch() != outbox.epoch());
         let is_last = self.streams.lock().is_empty();
         for id in self.uploads.end_stream(outbox, is_last) {
-            self.give_up(id, None);
+            self.withdraw_or_cancel(id, None);
         }
     }
 
@@ -198,7 +198,7 @@ impl Channel {
 
     /// Wakes the tasks that serve this channel, so that they notice a change of its state.
     fn wake(&self) {
-        wake(self.with_queue(Queue::wake));
+        wake(self.with_queue(Queue::take_driver_waker));
         self.streams().for_each(|stream| stream.wake());
     }
 
@@ -227,7 +227,7 @@ impl Drop for Channel {
     }
 }
 
-impl_debug! { Channel, |channel| endpoint = channel.endpoint, key = channel.key }
+impl_debug! { Channel, |channel| endpoint = channel.endpoint, key = channel.order_key }
 
 #[inline]
 fn wake(waker: Option<Waker>) {

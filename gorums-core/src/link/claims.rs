@@ -14,10 +14,10 @@ use crate::link::ids::Ordinal;
 use crate::link::state::NodeState;
 use crate::sync::{Mutex, watch};
 
-/// How many servers that a node has led to are remembered, for the calls that are still in flight.
+/// How many past servers are remembered for each node's address, because calls in flight may still hold their replies.
 const MAX_REMEMBERED_SERVERS: usize = 8;
 
-/// What the id of a node says about its server.
+/// Where a node's id came from. That decides how strictly it is checked against the id that the server reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Naming {
     /// The id is only the node's position in a list of addresses, and says nothing about the server.
@@ -25,15 +25,15 @@ pub(crate) enum Naming {
     /// The id is a position in the seed list from which `Members` learns its view. `Members` itself checks the clusters
     /// of these nodes.
     Seed,
-    /// The user chose the id. A server refuses it if it belongs to another member, and otherwise treats it as a label.
+    /// The user chose the id. The server rejects it only if it is the id of another member of its cluster.
     Given,
     /// The id comes from a membership view, so the server must have exactly this id.
     Member,
 }
 
 impl Naming {
-    /// Whether the user has listed the node, in order to call it.
-    fn is_listed(self) -> bool {
+    /// Whether the node comes from the user's configuration, and not from a seed list or a membership view.
+    fn is_user_listed(self) -> bool {
         matches!(self, Self::Position | Self::Given)
     }
 }
@@ -51,15 +51,15 @@ struct State {
     /// The record of each node, keyed by the ordinal of the node's main channel.
     nodes: BTreeMap<Ordinal, Record>,
     /// The records of dropped nodes are removed when there are more records than this.
-    prune_above: usize,
+    prune_threshold: usize,
 }
 
 struct Record {
     endpoint: Weak<Endpoint>,
     naming: Naming,
     /// The server that accepted the last stream, even if the stream was not used.
-    seen: Option<ServerIdentity>,
-    used: Vec<ServerUse>,
+    last_seen_server: Option<ServerIdentity>,
+    server_uses: Vec<ServerUse>,
 }
 
 /// A server to which the requests for a node are sent, or were sent earlier.
@@ -67,10 +67,10 @@ struct ServerUse {
     server: ServerIdentity,
     claims: usize,
     /// When the node last released a claim on this server.
-    until: Instant,
+    last_released_at: Instant,
 }
 
-/// The right of a node to send requests to a server.
+/// Reserves a server for one node, so that a call cannot count that server twice through two addresses.
 pub(crate) struct Claim {
     claims: Arc<Claims>,
     ordinal: Ordinal,
@@ -79,9 +79,13 @@ pub(crate) struct Claim {
 
 impl Claims {
     pub(crate) fn add(&self, channel: &Channel, naming: Naming) {
-        let record =
-            Record { endpoint: Arc::downgrade(channel.endpoint()), naming, seen: None, used: Vec::new() };
-        let State { nodes, prune_above, .. } = &mut *self.state.lock();
+        let record = Record {
+            endpoint: Arc::downgrade(channel.endpoint()),
+            naming,
+            last_seen_server: None,
+            server_uses: Vec::new(),
+        };
+        let State { nodes, prune_threshold: prune_above, .. } = &mut *self.state.lock();
         if nodes.len() > *prune_above {
             nodes.retain(|_, node| node.endpoint.strong_count() > 0);
             *prune_above = 2 * nodes.len();
@@ -111,7 +115,7 @@ impl Claims {
     }
 
     /// Returns the node id and cluster that the next stream on this channel expects of its server.
-    pub(crate) fn expected(&self, channel: &Channel) -> NodeName {
+    pub(crate) fn expected_name(&self, channel: &Channel) -> NodeName {
         let state = self.state.lock();
         let is_named = state
             .nodes
@@ -121,8 +125,8 @@ impl Claims {
     }
 
     /// The server that accepted the last stream of a node.
-    pub(crate) fn seen(&self, channel: &Channel) -> Option<ServerIdentity> {
-        self.state.lock().nodes.get(&channel.ordinal())?.seen
+    pub(crate) fn last_seen_server(&self, channel: &Channel) -> Option<ServerIdentity> {
+        self.state.lock().nodes.get(&channel.ordinal())?.last_seen_server
     }
 
     /// Checks the server that has accepted a stream, and reserves it for this node. With `is_proven`, the server's
@@ -135,7 +139,7 @@ impl Claims {
         is_proven: bool,
     ) -> Result<Option<Claim>, WrongServer> {
         let (mut state, ordinal) = (self.state.lock(), channel.ordinal());
-        state.nodes.entry(ordinal).and_modify(|node| node.seen = server);
+        state.nodes.entry(ordinal).and_modify(|node| node.last_seen_server = server);
         let Some(server) = server else { return Ok(None) };
         let mut verdict = state.check_name(channel, server);
         if !is_proven {
@@ -144,8 +148,9 @@ impl Claims {
         if verdict.is_ok() {
             state.nodes.entry(ordinal).and_modify(|node| node.begin_use(server));
         }
-        let concerns_others = state.of_other_cluster(server).is_some()
-            || state.is_member(channel) && state.alias(channel, server, Naming::is_listed).is_some();
+        let concerns_others = state.find_node_in_other_cluster(server).is_some()
+            || state.is_member(channel)
+                && state.find_alias(channel, server, Naming::is_user_listed).is_some();
         drop(state);
         if concerns_others {
             self.recheck_signal.send_replace(());
@@ -156,7 +161,7 @@ impl Claims {
 
 impl State {
     /// The live nodes that do not come from a membership view. Members of views are checked by their ids instead.
-    fn listed(&self) -> impl Iterator<Item = (Arc<Endpoint>, &Record)> {
+    fn non_member_nodes(&self) -> impl Iterator<Item = (Arc<Endpoint>, &Record)> {
         let listed = self.nodes.values().filter(|node| node.naming != Naming::Member);
         listed.filter_map(|node| Some((node.endpoint.upgrade()?, node)))
     }
@@ -167,13 +172,14 @@ impl State {
 
     /// Finds another node that leads to `server` under a different id and address, among the nodes whose naming
     /// satisfies `kind`.
-    fn alias(
+    fn find_alias(
         &self,
         channel: &Channel,
         server: ServerIdentity,
         kind: fn(Naming) -> bool,
     ) -> Option<Arc<Endpoint>> {
-        let is_same = |node: &&Record| node.seen.is_some_and(|seen| seen.instance == server.instance);
+        let is_same =
+            |node: &&Record| node.last_seen_server.is_some_and(|seen| seen.instance == server.instance);
         let nodes = self.nodes.values().filter(|node| kind(node.naming)).filter(is_same);
         let own = channel.endpoint();
         nodes
@@ -183,12 +189,12 @@ impl State {
 
     /// Finds a node whose server is in a different cluster than `server`. Returns `None` if the pool already knows its
     /// cluster.
-    fn of_other_cluster(&self, server: ServerIdentity) -> Option<(Arc<Endpoint>, ServerIdentity)> {
+    fn find_node_in_other_cluster(&self, server: ServerIdentity) -> Option<(Arc<Endpoint>, ServerIdentity)> {
         let cluster = server.cluster_id().filter(|_| self.cluster.is_none())?;
         let mut seen = self
-            .listed()
+            .non_member_nodes()
             .filter(|(_, node)| node.naming != Naming::Seed)
-            .filter_map(|(endpoint, node)| Some((endpoint, node.seen?)));
+            .filter_map(|(endpoint, node)| Some((endpoint, node.last_seen_server?)));
         seen.find(|(endpoint, other)| {
             differ(other.cluster_id(), Some(cluster)) && endpoint.state() != NodeState::Closed
         })
@@ -201,19 +207,23 @@ impl State {
         NodeName { node: is_member.then(|| channel.id()), cluster: self.cluster }.check(server)?;
         // If a node from the user's list and a member of a view lead to the same server, refuse the listed node, even
         // if it connected first.
-        if self.nodes.get(&channel.ordinal()).is_some_and(|node| node.naming.is_listed())
-            && let Some(member) = self.alias(channel, server, |naming| naming == Naming::Member)
+        if self.nodes.get(&channel.ordinal()).is_some_and(|node| node.naming.is_user_listed())
+            && let Some(member) = self.find_alias(channel, server, |naming| naming == Naming::Member)
         {
-            return Err(conflict(server, &member, server));
+            return Err(conflict_error(server, &member, server));
         }
-        let Some((endpoint, other)) = self.of_other_cluster(server).filter(|_| !is_member) else {
+        let Some((endpoint, other)) = self.find_node_in_other_cluster(server).filter(|_| !is_member) else {
             return Ok(());
         };
-        let agrees = |node: &Record| node.seen.is_some_and(|seen| seen.cluster_id() == server.cluster_id());
-        if 2 * self.listed().filter(|(_, node)| agrees(node)).count() > self.listed().count() {
+        let agrees = |node: &Record| {
+            node.last_seen_server.is_some_and(|seen| seen.cluster_id() == server.cluster_id())
+        };
+        if 2 * self.non_member_nodes().filter(|(_, node)| agrees(node)).count()
+            > self.non_member_nodes().count()
+        {
             return Ok(());
         }
-        Err(conflict(server, &endpoint, other))
+        Err(conflict_error(server, &endpoint, other))
     }
 
     /// Fails if a call could count this server twice through two nodes, or together with a server of another cluster.
@@ -223,9 +233,10 @@ impl State {
         }
         let own = channel.endpoint();
         // Nodes with the same id or address are never in one configuration.
-        let others = self.listed().filter(|(other, _)| other.id != own.id && other.address != own.address);
+        let others =
+            self.non_member_nodes().filter(|(other, _)| other.id != own.id && other.address != own.address);
         for (endpoint, node) in others {
-            for used in &node.used {
+            for used in &node.server_uses {
                 let has_same_name = server.node_id().is_some() && used.server.name == server.name;
                 let is_same =
                     used.server.instance == server.instance || has_same_name && server.cluster_id().is_some();
@@ -240,10 +251,10 @@ impl State {
                         && channel
                             .pool()
                             .pending()
-                            .any(|entry| entry.may_count_server_twice(own, &endpoint, used.until))
+                            .any(|entry| entry.may_count_server_twice(own, &endpoint, used.last_released_at))
                 };
                 if conflicts {
-                    return Err(conflict(server, &endpoint, used.server));
+                    return Err(conflict_error(server, &endpoint, used.server));
                 }
             }
         }
@@ -251,7 +262,7 @@ impl State {
     }
 }
 
-fn conflict(server: ServerIdentity, rival: &Endpoint, other: ServerIdentity) -> WrongServer {
+fn conflict_error(server: ServerIdentity, rival: &Endpoint, other: ServerIdentity) -> WrongServer {
     let Endpoint { id, address, .. } = rival;
     let fault = if differ(server.cluster_id(), other.cluster_id()) {
         "the list of nodes mixes two clusters"
@@ -265,27 +276,33 @@ fn conflict(server: ServerIdentity, rival: &Endpoint, other: ServerIdentity) -> 
 
 impl Record {
     fn begin_use(&mut self, server: ServerIdentity) {
-        if let Some(used) = self.used.iter_mut().find(|used| used.server == server) {
+        if let Some(used) = self.server_uses.iter_mut().find(|used| used.server == server) {
             used.claims += 1;
             return;
         }
-        if self.used.len() >= MAX_REMEMBERED_SERVERS
-            && let Some(oldest) = self.used.iter().position(|used| used.claims == 0)
+        if self.server_uses.len() >= MAX_REMEMBERED_SERVERS
+            && let Some(oldest) = self.server_uses.iter().position(|used| used.claims == 0)
         {
-            self.used.remove(oldest);
+            self.server_uses.remove(oldest);
         }
-        self.used.push(ServerUse { server, claims: 1, until: Instant::now() });
+        self.server_uses.push(ServerUse { server, claims: 1, last_released_at: Instant::now() });
     }
 }
 
 impl Claim {
     /// Resolves when the stream that expected the name `asked` has to end. Returns an error if its server has turned
     /// out to be wrong, and `Ok` if a new stream is needed to check the server's cluster.
-    pub(crate) async fn outdated(&self, channel: &Channel, asked: NodeName) -> Result<(), WrongServer> {
+    pub(crate) async fn wait_until_outdated(
+        &self,
+        channel: &Channel,
+        asked: NodeName,
+    ) -> Result<(), WrongServer> {
         let mut recheck_signal = self.claims.recheck_signal.subscribe();
         loop {
             self.claims.state.lock().check_name(channel, self.server)?;
-            if self.server.cluster_id().is_none() && self.claims.expected(channel).cluster != asked.cluster {
+            if self.server.cluster_id().is_none()
+                && self.claims.expected_name(channel).cluster != asked.cluster
+            {
                 return Ok(());
             }
             // `changed` cannot fail, because `self.claims` keeps the sender alive.
@@ -297,9 +314,9 @@ impl Claim {
 impl Drop for Claim {
     fn drop(&mut self) {
         let mut state = self.claims.state.lock();
-        let uses = state.nodes.get_mut(&self.ordinal).into_iter().flat_map(|node| &mut node.used);
+        let uses = state.nodes.get_mut(&self.ordinal).into_iter().flat_map(|node| &mut node.server_uses);
         for used in uses.filter(|used| used.server == self.server) {
-            (used.claims, used.until) = (used.claims - 1, Instant::now());
+            (used.claims, used.last_released_at) = (used.claims - 1, Instant::now());
         }
     }
 }

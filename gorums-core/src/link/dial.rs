@@ -16,13 +16,13 @@ use tokio_util::task::TaskTracker;
 
 use self::connection::Route;
 use self::open::{Opener, Remote};
-use self::stream::Dialled;
+use self::stream::DialledStream;
 use crate::error::NodeErrorKind;
 use crate::identity::Token;
 use crate::link::channel::{Channel, NEVER};
 use crate::link::claims::Claims;
 use crate::link::queue::Queue;
-use crate::link::redial::{Redial, Redialling};
+use crate::link::redial::{Redial, RedialState};
 use crate::link::serving::Callbacks;
 use crate::link::stream::driver::End;
 use crate::sync::watch;
@@ -30,15 +30,21 @@ use crate::transport::TransportError;
 
 /// Returns a factory for the tasks that serve the channels to the node of `main`. Each task runs until its channel is
 /// closed and drained.
-pub(crate) fn tasks(
+pub(crate) fn channel_task_factory(
     main: &Arc<Channel>,
     claims: Arc<Claims>,
     callbacks: Option<Arc<dyn Callbacks>>,
 ) -> impl Fn(Arc<Channel>) -> BoxFuture<'static, ()> + use<> {
     let route = watch::Sender::new(Route::Dialling);
-    let remote = Arc::new(Remote { main: main.clone(), name: Token::random(), route, claims, callbacks });
+    let remote = Arc::new(Remote {
+        main_channel: main.clone(),
+        channel_token: Token::random(),
+        route,
+        claims,
+        callbacks,
+    });
     move |channel| {
-        let hold = (!channel.is_main()).then(|| remote.main.hold());
+        let hold = (!channel.is_main()).then(|| remote.main_channel.keep_open());
         let dialler = Dialler::new(channel, remote.clone());
         Box::pin(async move {
             dialler.run().await;
@@ -51,11 +57,11 @@ struct Dialler {
     channel: Arc<Channel>,
     remote: Arc<Remote>,
     opener: Opener,
-    redialling: Redialling,
+    redialling: RedialState,
     /// A seeded generator for reproducible back-off jitter; `None` to use the thread's generator.
     rng: Option<fastrand::Rng>,
     /// Older streams and connections that still carry calls.
-    draining: TaskTracker,
+    drain_tasks: TaskTracker,
     /// Keeps the previous, retired stream open until the attempt to open its successor has ended.
     previous_stream_guard: Option<DropGuard>,
 }
@@ -66,9 +72,9 @@ impl Dialler {
         let seed = options.jitter_seed.map(|seed| seed.wrapping_add(u64::from(channel.ordinal().0)));
         Self {
             opener: Opener::new(channel.clone(), remote.clone()),
-            redialling: Redialling::new(options.backoff),
+            redialling: RedialState::new(options.backoff),
             rng: seed.map(fastrand::Rng::with_seed),
-            draining: TaskTracker::new(),
+            drain_tasks: TaskTracker::new(),
             previous_stream_guard: None,
             channel,
             remote,
@@ -77,25 +83,25 @@ impl Dialler {
 
     async fn run(mut self) {
         let channel = self.channel.clone();
-        channel.pool().aborting().run_until_cancelled(self.keep_open()).await;
-        channel.end(None);
+        channel.pool().aborting().run_until_cancelled(self.dial_and_serve_repeatedly()).await;
+        channel.close_and_fail_queued(None);
         self.publish_route(Route::Dialling);
-        self.draining.close();
-        self.draining.wait().await;
-        if let Some(handling) = &self.opener.handling {
+        self.drain_tasks.close();
+        self.drain_tasks.wait().await;
+        if let Some(handling) = &self.opener.callback_handling {
             handling.end().await;
         }
     }
 
-    async fn keep_open(&mut self) {
+    async fn dial_and_serve_repeatedly(&mut self) {
         let channel = self.channel.clone();
         tokio::select! {
             biased;
-            () = poll_fn(|cx| channel.poll_wanted(cx)) => {}
+            () = poll_fn(|cx| channel.poll_connection_needed(cx)) => {}
             () = channel.pool().closing().cancelled() => channel.close(),
         }
         loop {
-            self.redialling.dialling(Instant::now());
+            self.redialling.record_dial_start(Instant::now());
             let opened = tokio::select! {
                 biased;
                 () = channel.drained() => return,
@@ -109,23 +115,23 @@ impl Dialler {
             };
             let jitter = self.rng.as_mut().map_or_else(fastrand::f64, fastrand::Rng::f64);
             let pause = match ended {
-                Ok(()) => self.redialling.retired(Instant::now(), jitter),
+                Ok(()) => self.redialling.record_retirement(Instant::now(), jitter),
                 Err(error) => self.handle_failure(error, jitter),
             };
             self.pause(pause).await;
         }
     }
 
-    /// Runs a stream for as long as it takes the requests of the channel.
-    async fn serve(&mut self, mut stream: Box<Dialled>) -> Result<(), TransportError> {
-        let (node, key, epoch) = (self.channel.id(), self.channel.key(), stream.driver.epoch().0);
+    /// Runs a stream until it is retired, closed or broken.
+    async fn serve(&mut self, mut stream: Box<DialledStream>) -> Result<(), TransportError> {
+        let (node, key, epoch) = (self.channel.id(), self.channel.order_key(), stream.driver.epoch().0);
         tracing::debug!(%node, key, epoch, "stream accepted");
-        self.redialling.connected(Instant::now());
+        self.redialling.record_connected(Instant::now());
         let mut served = stream.serve().await;
         self.publish_route(Route::Dialling);
         if served.is_ok() {
             tracing::debug!(%node, key, epoch, "stream retires");
-            stream.shared.retired.cancel();
+            stream.connection_state.retire_signal.cancel();
             served = Box::pin(stream.retire()).await;
         }
         let has_answered = stream.driver.transport().traffic().received > 0;
@@ -134,7 +140,7 @@ impl Dialler {
         }
         // A node that answers pings but refuses the stream is treated like one that is down.
         if has_answered || !matches!(&served, Err(End::Lost(error)) if error.is_refusal()) {
-            self.redialling.answered(Instant::now(), has_answered);
+            self.redialling.record_answer(Instant::now(), has_answered);
         }
         let limit = self.channel.pool().options().drain_timeout;
         let Err(end) = served else {
@@ -156,7 +162,7 @@ impl Dialler {
     }
 
     fn spawn(&self, draining: impl Future<Output = ()> + Send + 'static) {
-        self.draining.spawn(self.channel.pool().aborting().clone().run_until_cancelled_owned(draining));
+        self.drain_tasks.spawn(self.channel.pool().aborting().clone().run_until_cancelled_owned(draining));
     }
 
     /// Tells the node's other channels the state of the shared connection. Does nothing unless this is the main
@@ -176,11 +182,11 @@ impl Dialler {
             () = sleep(pause) => false,
             () = self.channel.drained() => false,
             _ = route.changed(), if !self.channel.is_main() => !matches!(*route.borrow(), Route::Down { .. }),
-            () = poll_fn(|cx| self.channel.poll_peer_seen(cx)) => true,
+            () = poll_fn(|cx| self.channel.poll_peer_dialled_in(cx)) => true,
         };
         if is_back {
-            self.redialling.peer_seen();
-            self.channel.with_queue(Queue::go_up);
+            self.redialling.reset_backoff();
+            self.channel.with_queue(Queue::resume_accepting);
             self.publish_route(Route::Dialling);
         }
     }
@@ -192,21 +198,21 @@ impl Dialler {
             self.opener.ping_policy.complained();
         }
         let (channel, now) = (&self.channel, Instant::now());
-        channel.expire(now);
+        channel.remove_expired_requests(now);
         let lost = if channel.is_up() { NodeErrorKind::ConnectionLost } else { NodeErrorKind::Unavailable };
-        channel.counters().failed(lost);
-        let mut redial = self.redialling.failed(now, jitter);
+        channel.counters().record_failure(lost);
+        let mut redial = self.redialling.record_failure(now, jitter);
         if let TransportError::Unconnected(_) = error {
             // This channel shares the main channel's connection, which is down. Wait until the main channel reconnects,
             // and copy its decision on whether requests fail at once.
             let fail_fast = matches!(*self.opener.route.borrow(), Route::Down { fail_fast: true, .. });
-            redial = Redial { after: NEVER, fail_fast };
+            redial = Redial { delay: NEVER, fail_fast };
         }
-        let (node, address, key) = (channel.id(), channel.address(), channel.key());
-        tracing::debug!(%node, %address, key, %error, retry_in = ?redial.after, "no connection");
+        let (node, address, key) = (channel.id(), channel.address(), channel.order_key());
+        tracing::debug!(%node, %address, key, %error, retry_in = ?redial.delay, "no connection");
         let source = error.into_source();
-        channel.go_down(source.clone(), redial.fail_fast);
+        channel.mark_disconnected(source.clone(), redial.fail_fast);
         self.publish_route(Route::Down { source, fail_fast: redial.fail_fast });
-        redial.after
+        redial.delay
     }
 }

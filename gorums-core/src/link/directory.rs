@@ -15,25 +15,32 @@ use crate::sync::{Mutex, MutexGuard};
 pub(crate) struct Directory {
     pub(crate) pool: Arc<Pool>,
     pub(crate) claims: Arc<Claims>,
-    /// What the ids of nodes mean that the user adds later.
+    /// Where the ids of nodes that are added later come from, which decides how they are checked.
     pub(crate) naming: Naming,
-    /// What the nodes may call.
+    /// The services of this process that the dialled nodes may call back.
     callbacks: Option<Arc<dyn Callbacks>>,
     /// Held while nodes are added, so that no two have the same id and address.
-    adding: Mutex<()>,
-    /// The oldest first. A node that has moved is there twice while its old address is in use.
+    add_lock: Mutex<()>,
+    /// All nodes, oldest first. A node whose address has changed appears twice while its old address is in use.
     nodes: Mutex<Vec<Weak<Handle>>>,
 }
 
 impl Directory {
     pub(crate) fn new(pool: Arc<Pool>, naming: Naming, callbacks: Option<Arc<dyn Callbacks>>) -> Arc<Self> {
         let claims = Arc::default();
-        Arc::new(Self { pool, claims, naming, callbacks, adding: Mutex::default(), nodes: Mutex::default() })
+        Arc::new(Self {
+            pool,
+            claims,
+            naming,
+            callbacks,
+            add_lock: Mutex::default(),
+            nodes: Mutex::default(),
+        })
     }
 
-    /// To be held from looking at the nodes there are until new ones were added.
-    pub(crate) fn adding(&self) -> MutexGuard<'_, ()> {
-        self.adding.lock()
+    /// Locks out other additions. Hold the guard from the check for existing nodes until the new ones are added.
+    pub(crate) fn lock_for_adding(&self) -> MutexGuard<'_, ()> {
+        self.add_lock.lock()
     }
 
     /// The nodes that are still in use somewhere, the oldest first.
@@ -55,7 +62,7 @@ impl Directory {
         let channel = new(self.pool.clone(), id, address);
         let serve = local.unwrap_or_else(|| {
             self.claims.add(&channel, naming);
-            Arc::new(dial::tasks(&channel, self.claims.clone(), self.callbacks.clone()))
+            Arc::new(dial::channel_task_factory(&channel, self.claims.clone(), self.callbacks.clone()))
         });
         self.add(channel, Some(serve))
     }
@@ -64,14 +71,15 @@ impl Directory {
     pub(crate) fn add(self: &Arc<Self>, channel: Arc<Channel>, serve: Option<Serve>) -> Node {
         #[cfg(feature = "metrics")]
         if let Some(metrics) = self.pool.metrics() {
-            metrics.watch(channel.ordinal(), channel.endpoint());
+            metrics.add_node(channel.ordinal(), channel.endpoint());
         }
-        let node = Node::owned(self.clone(), channel, serve);
+        let node = Node::owning_channel(self.clone(), channel, serve);
         self.nodes.lock().push(node.downgrade());
         node
     }
 
-    /// Expects another cluster from now on. Nodes that were refused may belong to it, so they are dialled at once.
+    /// Sets the cluster id that servers must have. Redials rejected nodes at once, because they may belong to that
+    /// cluster.
     pub(crate) fn set_cluster(&self, id: ClusterId) {
         if self.claims.cluster() != Some(id) {
             self.claims.set_cluster(id);
@@ -79,15 +87,15 @@ impl Directory {
             nodes
                 .iter()
                 .filter(|node| node.connect_error().is_some())
-                .for_each(|node| node.channel().peer_seen());
+                .for_each(|node| node.channel().record_peer_dialled_in());
         }
     }
 
-    /// [Closes](Pool::close) the pool, and withdraws the services for calls back.
+    /// [Closes](Pool::close) the pool, and removes the services that nodes could call back.
     pub(crate) async fn close(&self) {
         self.pool.close().await;
         if let Some(callbacks) = &self.callbacks {
-            callbacks.on_no_more_callbacks();
+            callbacks.remove_services();
         }
     }
 }

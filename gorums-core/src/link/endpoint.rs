@@ -21,21 +21,21 @@ pub(crate) struct Endpoint {
     pub(crate) counters: CachePadded<Counters>,
     ledger: CachePadded<Mutex<Ledger>>,
     connectivity: watch::Sender<Connectivity>,
-    keys: Mutex<BTreeMap<u8, OrderKeyState>>,
+    order_keys: Mutex<BTreeMap<u8, OrderKeyState>>,
 }
 
 /// The queue and lag flag of one channel, from which the node's state and statistics are computed.
 struct OrderKeyState {
     ordinal: Ordinal,
     queue: SharedQueue,
-    lags: bool,
+    is_lagging: bool,
 }
 
 impl Endpoint {
     pub(crate) fn new(id: NodeId, address: Arc<str>) -> Arc<Self> {
         let connectivity = watch::Sender::new(Connectivity::Waiting);
         let (counters, ledger, keys) = Default::default();
-        Arc::new(Self { id, address, counters, ledger, connectivity, keys })
+        Arc::new(Self { id, address, counters, ledger, connectivity, order_keys: keys })
     }
 
     #[inline]
@@ -44,20 +44,23 @@ impl Endpoint {
     }
 
     pub(crate) fn register_channel(&self, key: u8, ordinal: Ordinal, queue: SharedQueue) {
-        self.keys.lock().insert(key, OrderKeyState { ordinal, queue, lags: false });
+        self.order_keys.lock().insert(key, OrderKeyState { ordinal, queue, is_lagging: false });
     }
 
     /// Records the state of a channel. The node is connected if its main stream is, and lags if any channel does.
-    pub(crate) fn report(&self, key: u8, reported: &Connectivity) {
+    pub(crate) fn record_connectivity(&self, key: u8, reported: &Connectivity) {
         self.connectivity.send_if_modified(|state| {
-            let mut keys = self.keys.lock();
-            keys.entry(key).and_modify(|key| key.lags = matches!(reported, Connectivity::Lagging));
+            let mut keys = self.order_keys.lock();
+            keys.entry(key).and_modify(|key| key.is_lagging = matches!(reported, Connectivity::Lagging));
             if key == 0 {
                 *state = reported.clone();
             }
             if state.is_up() {
-                *state =
-                    if keys.values().any(|key| key.lags) { Connectivity::Lagging } else { Connectivity::Up };
+                *state = if keys.values().any(|key| key.is_lagging) {
+                    Connectivity::Lagging
+                } else {
+                    Connectivity::Up
+                };
             }
             key == 0 || state.is_up()
         });
@@ -77,7 +80,7 @@ impl Endpoint {
 
     /// Returns how many calls wait for this node, by adding up the counts in `owed` for the node's channels.
     pub(crate) fn unanswered_calls(&self, owed: &HashMap<Ordinal, usize>) -> usize {
-        self.keys.lock().values().filter_map(|key| owed.get(&key.ordinal)).sum()
+        self.order_keys.lock().values().filter_map(|key| owed.get(&key.ordinal)).sum()
     }
 
     /// Returns a snapshot of the node's counters. `pending` is the number of calls that wait for the node.
@@ -86,12 +89,12 @@ impl Endpoint {
         let mut missed = {
             let mut ledger = self.ledger();
             ledger.expire(Instant::now());
-            ledger.missed()
+            ledger.missed_count()
         };
-        for key in self.keys.lock().values() {
+        for key in self.order_keys.lock().values() {
             let queue = key.queue.lock();
             counts = counts + queue.counts();
-            missed += queue.missed();
+            missed += queue.missed_one_way_count();
         }
         self.counters.snapshot(counts, pending, missed)
     }

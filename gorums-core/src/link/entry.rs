@@ -14,8 +14,8 @@ use std::task::Waker;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
-pub(crate) use self::record::{Doubt, Progress, Record, Records};
-pub(crate) use self::staged::Started;
+pub(crate) use self::record::{AmbiguityCause, Progress, Record, Records};
+pub(crate) use self::staged::StartTimes;
 pub use self::streamed::MailboxOverflow;
 use crate::codec::payload::Payload;
 use crate::error::{Fault, NodeErrorKind};
@@ -44,7 +44,8 @@ pub(crate) enum Mode {
     /// No replies: a request ends when it is handed to the transport. The caller is woken when a quorum of requests was handed over, or all
     /// have ended. The call does not fail earlier, because that would withdraw the message from the other nodes.
     Handover(Tally),
-    /// Any number of replies from each target. Without a mailbox, the nodes wait for the caller.
+    /// Any number of replies from each target. `mailbox` limits the unread replies; without it, flow control pauses the
+    /// nodes until the caller reads.
     Streaming { mailbox: Option<(usize, MailboxOverflow)> },
 }
 
@@ -61,7 +62,7 @@ pub(crate) enum Incoming {
 
 impl Incoming {
     /// The answer for a status that a node has sent.
-    pub(crate) fn of(status: Status) -> Self {
+    pub(crate) fn from_status(status: Status) -> Self {
         if status.code() == Code::Ok {
             Self::End
         } else {
@@ -74,9 +75,9 @@ impl Incoming {
 #[derive(Debug, Default)]
 pub(crate) struct Effect {
     /// False if the change came too late, and was ignored.
-    pub(crate) taken: bool,
+    pub(crate) was_applied: bool,
     /// The caller, to be woken once no lock is held.
-    pub(crate) wake: Option<Waker>,
+    pub(crate) caller_to_wake: Option<Waker>,
 }
 
 /// The shared state of one call in flight. A vacant entry keeps its allocations for the next call.
@@ -87,27 +88,27 @@ pub(crate) struct Effect {
 pub(crate) struct Entry {
     roster: Option<Arc<Roster>>,
     /// How many requests have not ended yet.
-    open: u32,
-    /// The caller has not taken its streamed replies in time.
-    is_overrun: bool,
+    unfinished_requests: u32,
+    /// Whether the call has failed because its unread streamed replies exceeded the mailbox limit.
+    is_mailbox_overrun: bool,
     /// The clock of the pool has woken the caller, which now has its own timer for the deadline.
-    has_timer: bool,
+    has_deadline_timer: bool,
     records: Records,
     mode: Mode,
     waker: Option<Waker>,
     deadline: Option<Instant>,
-    started: Started,
+    started: StartTimes,
     /// When the last answer arrived.
-    pub(crate) answered: Option<Instant>,
+    pub(crate) last_answer_at: Option<Instant>,
     replies: VecDeque<RawReply>,
     /// How many streamed replies were replaced by newer ones.
-    replaced: usize,
+    replaced_reply_count: usize,
     /// The flow control of a streaming call.
     windows: Option<Box<streamed::Windows>>,
 }
 
 /// The result of checking a call's entry for the next reply.
-pub(crate) enum Look {
+pub(crate) enum ReplyPoll {
     /// No reply is ready yet. The caller's waker was registered.
     Wait,
     /// The next reply, in order of arrival.
@@ -121,17 +122,17 @@ impl Entry {
     pub(crate) fn vacant() -> Self {
         Self {
             roster: None,
-            open: 0,
-            is_overrun: false,
-            has_timer: false,
+            unfinished_requests: 0,
+            is_mailbox_overrun: false,
+            has_deadline_timer: false,
             records: Records::new(),
             mode: Mode::Each,
             waker: None,
             deadline: None,
-            started: Started::at(Instant::now()),
-            answered: None,
+            started: StartTimes::at(Instant::now()),
+            last_answer_at: None,
             replies: VecDeque::new(),
-            replaced: 0,
+            replaced_reply_count: 0,
             windows: None,
         }
     }
@@ -145,16 +146,16 @@ impl Entry {
         );
         self.roster = roster;
         let size = self.target_channels().len();
-        self.open = size as u32;
+        self.unfinished_requests = size as u32;
         if size <= self.records.inline_size() && !self.records.spilled() {
             self.records = Records::from_buf_and_len([Record::QUEUED; 4], size);
         } else {
             self.records.resize(size, Record::QUEUED);
         }
         self.mode = mode;
-        self.answered = None;
-        self.started = Started::at(started);
-        self.started.is_timed = !self.is_streaming();
+        self.last_answer_at = None;
+        self.started = StartTimes::at(started);
+        self.started.measures_latency = !self.is_streaming();
     }
 
     /// Ends the request to a lagging node before it is offered.
@@ -169,16 +170,18 @@ impl Entry {
         self.deadline = deadline;
     }
 
-    pub(crate) fn is_late(&self, now: Instant) -> bool {
+    pub(crate) fn is_past_deadline(&self, now: Instant) -> bool {
         self.deadline.is_some_and(|deadline| now >= deadline)
     }
 
     /// Returns the caller's waker if the deadline is at or before `by`. It does so only once, because the caller then sets a timer.
-    pub(crate) fn waker_if_deadline_near(&mut self, by: Instant) -> Option<Waker> {
-        (self.is_late(by) && !mem::replace(&mut self.has_timer, true)).then(|| self.waker()).flatten()
+    pub(crate) fn waker_once_if_deadline_near(&mut self, by: Instant) -> Option<Waker> {
+        (self.is_past_deadline(by) && !mem::replace(&mut self.has_deadline_timer, true))
+            .then(|| self.caller_waker())
+            .flatten()
     }
 
-    pub(crate) fn waker(&mut self) -> Option<Waker> {
+    pub(crate) fn caller_waker(&mut self) -> Option<Waker> {
         self.waker.clone()
     }
 
@@ -186,12 +189,13 @@ impl Entry {
     #[inline(always)]
     pub(crate) fn clear(&mut self) -> impl Sized + use<> {
         debug_assert_eq!(
-            self.open as usize,
+            self.unfinished_requests as usize,
             self.records.iter().filter(|one| one.progress.is_unfinished()).count()
         );
         self.records.clear();
         self.windows = None;
-        (self.replaced, self.is_overrun, self.has_timer, self.deadline) = (0, false, false, None);
+        (self.replaced_reply_count, self.is_mailbox_overrun, self.has_deadline_timer, self.deadline) =
+            (0, false, false, None);
         // Drop only encoded replies under the lock. Dropping local values or the sources of errors may run user code.
         while let Some(RawReply { result: Ok(Payload::Encoded(_)), .. }) = self.replies.front() {
             self.replies.pop_front();
@@ -238,8 +242,8 @@ impl Entry {
     }
 
     /// Whether any request has yet to end.
-    pub(crate) fn is_open(&self) -> bool {
-        self.open > 0
+    pub(crate) fn has_unfinished_requests(&self) -> bool {
+        self.unfinished_requests > 0
     }
 
     /// Whether the call waits for a reply on the stream `epoch` of this channel.
@@ -247,9 +251,9 @@ impl Entry {
         self.target_of(ordinal).is_some_and(|target| self.progress(target) == Progress::Sent(epoch))
     }
 
-    /// Whether this call could count one server twice, if the node `other` led to that server up to `until` and the
-    /// node `open` leads to it now. That is so if the call started no later than `until`, has an answer from `other`,
-    /// and may also count one from `open`.
+    /// Whether this call could count one server's reply twice. The channel `other` was connected to that server up to
+    /// `until`, and `open` is connected to it now. True if the call started by `until`, has an answer from `other`, and
+    /// may also count one from `open`.
     pub(crate) fn may_count_server_twice(
         &self,
         open: &Arc<Endpoint>,
@@ -274,11 +278,11 @@ impl Entry {
     /// If exactly one request has not ended, and it is queued or sent, returns its target.
     pub(crate) fn sole_unfinished_target(&self) -> Option<Target> {
         let in_flight = || self.records.iter().position(|record| record.progress.is_in_flight());
-        (self.open == 1).then(in_flight).flatten().map(Target::at)
+        (self.unfinished_requests == 1).then(in_flight).flatten().map(Target::at)
     }
 
     /// Wakes the caller for each further reply, because it reads the stragglers of a call that has succeeded.
-    pub(crate) fn report_each_reply(&mut self) {
+    pub(crate) fn wake_on_each_reply(&mut self) {
         if matches!(self.mode, Mode::Counted(_)) {
             self.mode = Mode::Each;
         }
@@ -286,7 +290,7 @@ impl Entry {
 
     /// Records that the request is about to go out on the stream `epoch`.
     #[inline(always)]
-    pub(crate) fn sent(&mut self, target: Target, epoch: Epoch) -> Effect {
+    pub(crate) fn mark_sent(&mut self, target: Target, epoch: Epoch) -> Effect {
         if !self.progress(target).is_in_flight() {
             return Effect::default();
         }
@@ -294,24 +298,25 @@ impl Entry {
             return self.end_with_result(target, Ok(Payload::default()));
         }
         self.record_mut(target).progress = Progress::Sent(epoch);
-        Effect { taken: true, wake: None }
+        Effect { was_applied: true, caller_to_wake: None }
     }
 
     /// Marks a request as queued again, because the stream `epoch` broke. Returns false if it was not in flight on that stream.
-    pub(crate) fn requeued(&mut self, target: Target, epoch: Epoch, may_have_run: bool) -> bool {
+    pub(crate) fn mark_requeued(&mut self, target: Target, epoch: Epoch, may_have_run: bool) -> bool {
         let is_on_stream = self.progress(target) == Progress::Sent(epoch);
         if is_on_stream {
             self.record_mut(target).progress = Progress::Queued;
             if may_have_run {
-                self.add_doubt(target, Doubt::EarlierAttempt);
+                self.mark_may_have_run(target, AmbiguityCause::EarlierAttempt);
             }
         }
         is_on_stream
     }
 
-    /// Makes every later error at this target ambiguous.
-    pub(crate) fn add_doubt(&mut self, target: Target, doubt: Doubt) {
-        self.record_mut(target).add_doubt(doubt);
+    /// Records that the request may have been executed, so that any later error for this target is reported as
+    /// ambiguous.
+    pub(crate) fn mark_may_have_run(&mut self, target: Target, doubt: AmbiguityCause) {
+        self.record_mut(target).mark_may_have_run(doubt);
     }
 
     /// Takes an answer of a node. It is ignored unless the request was sent and has not ended.
@@ -320,20 +325,22 @@ impl Entry {
         if !matches!(self.progress(target), Progress::Sent(_)) {
             return Effect::default();
         }
-        if matches!(incoming, Incoming::Reply(_)) && self.started.is_timed {
+        if matches!(incoming, Incoming::Reply(_)) && self.started.measures_latency {
             let node = &self.target_channels()[target.index()];
-            node.endpoint.counters.replied_after(now - self.started.of(node.ordinal));
+            node.endpoint.counters.record_latency(now - self.started.asked_at(node.ordinal));
         }
-        self.answered = Some(now);
+        self.last_answer_at = Some(now);
         match (incoming, &self.mode) {
             (Incoming::Failure(fault), _) if self.is_of_cancelled_attempt(target, &fault) => {
                 Effect::default()
             }
             (Incoming::Failure(fault), _) => self.end_with_result(target, Err(fault)),
-            (Incoming::End, Mode::Streaming { .. }) => self.end_streamed(target),
-            (Incoming::Reply(payload), Mode::Streaming { .. }) => self.push_streamed(target, payload, 0),
+            (Incoming::End, Mode::Streaming { .. }) => self.end_reply_stream(target),
+            (Incoming::Reply(payload), Mode::Streaming { .. }) => {
+                self.push_streamed_reply(target, payload, 0)
+            }
             (Incoming::Update(payload, len), Mode::Streaming { .. }) => {
-                self.push_streamed(target, payload, len)
+                self.push_streamed_reply(target, payload, len)
             }
             (Incoming::Reply(payload) | Incoming::Update(payload, _), _) => {
                 self.end_with_result(target, Ok(payload))
@@ -353,20 +360,20 @@ impl Entry {
 
     /// Takes the next reply, or registers `waker` for it. With a tally, replies are held back until it is decided.
     #[inline]
-    pub(crate) fn look(&mut self, waker: &Waker) -> Look {
+    pub(crate) fn poll_reply(&mut self, waker: &Waker) -> ReplyPoll {
         if self.should_wake_caller() {
-            return self.replies.pop_front().map_or(Look::Done, Look::Reply);
+            return self.replies.pop_front().map_or(ReplyPoll::Done, ReplyPoll::Reply);
         }
         if !self.waker.as_ref().is_some_and(|kept| kept.will_wake(waker)) {
             self.waker = Some(waker.clone());
         }
-        Look::Wait
+        ReplyPoll::Wait
     }
 
     /// Whether the caller should be woken: it has a reply to take, or its tally is decided.
     #[inline(always)]
     fn should_wake_caller(&self) -> bool {
-        self.open == 0
+        self.unfinished_requests == 0
             || match &self.mode {
                 Mode::Counted(tally) => tally.outcome() != Outcome::Pending,
                 Mode::Handover(tally) => tally.outcome() == Outcome::Reached,
@@ -380,7 +387,7 @@ impl Entry {
     }
 
     /// Recounts one success as a failure, because its reply could not be decoded.
-    pub(crate) fn retract(&mut self) {
+    pub(crate) fn recount_success_as_failure(&mut self) {
         if let Mode::Counted(tally) = &mut self.mode {
             tally.retract();
         }
@@ -392,7 +399,7 @@ impl Entry {
         let progress = &mut self.record_mut(target).progress;
         debug_assert!(progress.is_unfinished() && !end.is_unfinished(), "{progress:?} cannot end as {end:?}");
         *progress = end;
-        self.open -= 1;
+        self.unfinished_requests -= 1;
     }
 
     /// Ends a request, and passes its result to the caller.
@@ -407,7 +414,10 @@ impl Entry {
             tally.count(result.is_ok());
         }
         self.replies.push_back(RawReply { target, result });
-        Effect { taken: true, wake: if self.should_wake_caller() { self.waker.take() } else { None } }
+        Effect {
+            was_applied: true,
+            caller_to_wake: if self.should_wake_caller() { self.waker.take() } else { None },
+        }
     }
 
     /// Makes the fault ambiguous if the request may have run, and notes it as the node's last error. Returns the request's final state.
@@ -417,7 +427,7 @@ impl Entry {
             return Progress::Skipped;
         }
         self.records[target.index()].mark_ambiguous_if_in_doubt(fault);
-        self.target_channels()[target.index()].endpoint.counters.failed(fault.kind.clone());
+        self.target_channels()[target.index()].endpoint.counters.record_failure(fault.kind.clone());
         if fault.is_missed() { Progress::Undelivered } else { Progress::Failed }
     }
 }

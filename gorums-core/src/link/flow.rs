@@ -14,7 +14,8 @@ use bytes::Bytes;
 
 /// The largest size, in bytes, to which one flow-control window grows.
 pub(crate) const MAX_WINDOW: usize = 16 << 20;
-/// The bytes that the windows of one call, or of all uploads on one stream, share equally as they grow.
+/// The total bytes up to which flow-control windows may grow, divided equally among the nodes of one call or the
+/// uploads of one stream.
 const TOTAL_WINDOW_BYTES: usize = 24 << 20;
 /// The smallest credit, in bytes, that is worth sending in a message.
 const MIN_GRANT: usize = 256 << 10;
@@ -25,38 +26,38 @@ const COPY_BELOW_BYTES: usize = 16 << 10;
 /// gets through.
 #[derive(Debug, Default)]
 pub(crate) struct Credit {
-    left: i64,
+    remaining_bytes: i64,
     /// The receiver was told that the credit is used up.
-    is_reported: bool,
+    is_exhaustion_reported: bool,
 }
 
 impl Credit {
     pub(crate) fn new(initial: usize) -> Self {
-        Self { left: i64::try_from(initial).unwrap_or(i64::MAX), is_reported: false }
+        Self { remaining_bytes: i64::try_from(initial).unwrap_or(i64::MAX), is_exhaustion_reported: false }
     }
 
     pub(crate) fn add(&mut self, credit: u64) {
-        self.left = self.left.saturating_add_unsigned(credit);
+        self.remaining_bytes = self.remaining_bytes.saturating_add_unsigned(credit);
         // Allow another "blocked" signal only once the credit is positive. Otherwise, tiny grants from a peer that does
         // not read would pile up such signals.
-        self.is_reported &= !self.is_left();
+        self.is_exhaustion_reported &= !self.has_remaining();
     }
 
-    pub(crate) fn left(&self) -> usize {
-        usize::try_from(self.left.max(0)).unwrap_or(usize::MAX)
+    pub(crate) fn remaining_bytes(&self) -> usize {
+        usize::try_from(self.remaining_bytes.max(0)).unwrap_or(usize::MAX)
     }
 
     pub(crate) fn spend(&mut self, cost: usize) {
-        self.left = self.left.saturating_sub_unsigned(cost as u64);
+        self.remaining_bytes = self.remaining_bytes.saturating_sub_unsigned(cost as u64);
     }
 
-    pub(crate) fn is_left(&self) -> bool {
-        self.left > 0
+    pub(crate) fn has_remaining(&self) -> bool {
+        self.remaining_bytes > 0
     }
 
     /// Whether to tell the receiver that a message waits for credit. True once each time that the credit runs out.
-    pub(crate) fn report_blocked(&mut self) -> bool {
-        !self.is_left() && !mem::replace(&mut self.is_reported, true)
+    pub(crate) fn take_blocked_signal(&mut self) -> bool {
+        !self.has_remaining() && !mem::replace(&mut self.is_exhaustion_reported, true)
     }
 }
 
@@ -64,63 +65,63 @@ impl Credit {
 #[derive(Clone, Debug)]
 pub(crate) struct Window {
     size: usize,
-    unread: usize,
-    /// Credit that is free, and was not granted yet.
-    free: usize,
-    is_blocked: bool,
+    unread_bytes: usize,
+    /// Bytes of the window that have become free, but were not yet granted to the sender.
+    ungranted_credit: usize,
+    is_sender_blocked: bool,
 }
 
 impl Window {
     pub(crate) fn new(size: usize) -> Self {
-        Self { size, unread: 0, free: 0, is_blocked: false }
+        Self { size, unread_bytes: 0, ungranted_credit: 0, is_sender_blocked: false }
     }
 
-    pub(crate) fn unread(&self) -> usize {
-        self.unread
+    pub(crate) fn unread_bytes(&self) -> usize {
+        self.unread_bytes
     }
 
-    /// Whether a sender that keeps to its credit can send nothing.
+    /// Whether unread data fills the window, so that the sender has no credit left.
     pub(crate) fn is_full(&self) -> bool {
-        self.unread >= self.size
+        self.unread_bytes >= self.size
     }
 
-    pub(crate) fn arrived(&mut self, cost: usize) {
-        self.unread += cost;
+    pub(crate) fn record_arrival(&mut self, cost: usize) {
+        self.unread_bytes += cost;
     }
 
-    pub(crate) fn read(&mut self, cost: usize) {
-        debug_assert!(cost <= self.unread, "read {cost} bytes of {}", self.unread);
-        self.unread -= cost;
-        self.free += cost;
+    pub(crate) fn record_read(&mut self, cost: usize) {
+        debug_assert!(cost <= self.unread_bytes, "read {cost} bytes of {}", self.unread_bytes);
+        self.unread_bytes -= cost;
+        self.ungranted_credit += cost;
     }
 
     /// Records that the sender has run out of credit.
-    pub(crate) fn blocked(&mut self) {
-        self.is_blocked = true;
+    pub(crate) fn record_sender_blocked(&mut self) {
+        self.is_sender_blocked = true;
     }
 
     /// Returns the credit to grant now, if any. If the sender is blocked although everything was read, the window is
     /// too small and doubles. `windows` is the number of windows that share `TOTAL_WINDOW_BYTES`.
-    pub(crate) fn grant(&mut self, windows: usize) -> Option<u64> {
-        if self.unread == 0 && mem::take(&mut self.is_blocked) {
+    pub(crate) fn take_due_credit(&mut self, windows: usize) -> Option<u64> {
+        if self.unread_bytes == 0 && mem::take(&mut self.is_sender_blocked) {
             let more = (TOTAL_WINDOW_BYTES / windows.max(1))
                 .min(MAX_WINDOW)
                 .saturating_sub(self.size)
                 .min(self.size);
             self.size += more;
-            self.free += more;
+            self.ungranted_credit += more;
         }
-        (self.free >= MIN_GRANT).then(|| mem::take(&mut self.free) as u64)
+        (self.ungranted_credit >= MIN_GRANT).then(|| mem::take(&mut self.ungranted_credit) as u64)
     }
 
     /// Grants a blocked sender unlimited credit, once.
     pub(crate) fn grant_unlimited(&mut self) -> Option<u64> {
-        (self.is_blocked && mem::replace(&mut self.size, usize::MAX) != usize::MAX).then_some(u64::MAX)
+        (self.is_sender_blocked && mem::replace(&mut self.size, usize::MAX) != usize::MAX).then_some(u64::MAX)
     }
 
     /// Copies a short payload that has to wait behind others, so that it does not keep its whole receive buffer alive.
-    pub(crate) fn detach(&self, payload: &mut Bytes) {
-        if self.unread > 0 && payload.len() < COPY_BELOW_BYTES {
+    pub(crate) fn copy_if_short_and_queued(&self, payload: &mut Bytes) {
+        if self.unread_bytes > 0 && payload.len() < COPY_BELOW_BYTES {
             *payload = Bytes::copy_from_slice(payload);
         }
     }

@@ -22,29 +22,34 @@ pub(crate) struct FunctionId(u64);
 #[derive(Default)]
 struct State {
     /// How many functions were accepted and have not ended.
-    running: usize,
+    running_stragglers: usize,
     /// The `max_stragglers` of the latest call.
-    limit: usize,
+    max_stragglers: usize,
     /// The wakers of the blocked calls, oldest first.
-    blocked: BTreeMap<FunctionId, Waker>,
+    blocked_callers: BTreeMap<FunctionId, Waker>,
     last_id: FunctionId,
     budget: WaitBudget,
 }
 
 impl Functions {
-    /// Registers a straggler whose call began at `started`; `None` if the node lags. Use [`poll`](Self::poll) to learn whether there is
+    /// Registers a straggler whose call began at `started`; `None` if the node lags. Use [`try_detach`](Self::try_detach) to learn whether there is
     /// room for it, and always [remove](Self::remove) it in the end.
-    pub(crate) fn add(&self, limit: usize, started: Instant, round_trip: Duration) -> Option<FunctionId> {
+    pub(crate) fn add_straggler(
+        &self,
+        limit: usize,
+        started: Instant,
+        round_trip: Duration,
+    ) -> Option<FunctionId> {
         let mut state = self.0.lock();
         if limit == 0 || state.is_lagging() {
             return None;
         }
-        (state.last_id, state.limit) = (FunctionId(state.last_id.0 + 1), limit);
+        (state.last_id, state.max_stragglers) = (FunctionId(state.last_id.0 + 1), limit);
         let id = state.last_id;
-        if state.running < limit {
-            state.running += 1;
+        if state.running_stragglers < limit {
+            state.running_stragglers += 1;
         } else {
-            state.blocked.insert(id, Waker::noop().clone());
+            state.blocked_callers.insert(id, Waker::noop().clone());
         }
         state.budget.set_round_trip(round_trip);
         state.update_budget(Event::Added { work: 1, started });
@@ -52,9 +57,9 @@ impl Functions {
     }
 
     /// Whether a function may go on without its call. If the call is blocked, `caller` is woken when there is room.
-    pub(crate) fn poll(&self, id: FunctionId, caller: &Waker) -> Detach {
+    pub(crate) fn try_detach(&self, id: FunctionId, caller: &Waker) -> Detach {
         let mut state = self.0.lock();
-        let Some(waker) = state.blocked.get_mut(&id) else { return Detach::Accepted };
+        let Some(waker) = state.blocked_callers.get_mut(&id) else { return Detach::Accepted };
         waker.clone_from(caller);
         state.update_budget(Event::Other);
         state.budget.try_begin_lag(Instant::now());
@@ -65,10 +70,10 @@ impl Functions {
     pub(crate) fn remove(&self, id: FunctionId, has_succeeded: bool) {
         let mut state = self.0.lock();
         let mut admitted = None;
-        if state.blocked.remove(&id).is_none() {
-            debug_assert!(state.running > 0, "a function was removed twice");
-            admitted = state.blocked.pop_first();
-            state.running -= usize::from(admitted.is_none());
+        if state.blocked_callers.remove(&id).is_none() {
+            debug_assert!(state.running_stragglers > 0, "a function was removed twice");
+            admitted = state.blocked_callers.pop_first();
+            state.running_stragglers -= usize::from(admitted.is_none());
         }
         state.update_budget(if has_succeeded { Event::Taken(1) } else { Event::Other });
         drop(state);
@@ -84,7 +89,11 @@ impl Functions {
 
 impl State {
     fn update_budget(&mut self, event: Event) {
-        let load = Load { backlog: self.running, limit: self.limit, is_blocked: !self.blocked.is_empty() };
+        let load = Load {
+            backlog: self.running_stragglers,
+            limit: self.max_stragglers,
+            has_blocked_calls: !self.blocked_callers.is_empty(),
+        };
         let now = Instant::now();
         self.budget.update(event, load, now);
         self.budget.try_end_lag(now);

@@ -50,7 +50,8 @@ pub(crate) trait CurrentRequest: Send + Sync {
     fn on_nested_call_end(&self);
 }
 
-/// A call to a node failed while the handler that made it kept that node's turn.
+/// The likely cause of a failed nested call: its handler had not released its turn, which blocks further requests from
+/// the same node.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the handler of {method} waits for another request of its own caller, which cannot start before the handler \
@@ -73,7 +74,10 @@ pub(crate) async fn scope<F: Future>(request: Arc<impl CurrentRequest + 'static>
 
 /// Calls `run` with `request` as the thread's current request.
 #[inline(always)]
-pub(crate) fn within<T>(request: &Arc<impl CurrentRequest + 'static>, run: impl FnOnce() -> T) -> T {
+pub(crate) fn run_with_current_request<T>(
+    request: &Arc<impl CurrentRequest + 'static>,
+    run: impl FnOnce() -> T,
+) -> T {
     let mut before: Option<Arc<dyn CurrentRequest>> = Some(request.clone());
     let _guard = CurrentRequestGuard::new(&mut before);
     run()
@@ -86,12 +90,12 @@ impl<'a> CurrentRequestGuard<'a> {
     #[inline(always)]
     fn new(request: &'a mut Option<Arc<dyn CurrentRequest>>) -> Self {
         let mut guard = Self(request);
-        guard.swap();
+        guard.swap_with_thread_local();
         guard
     }
 
     #[inline(always)]
-    fn swap(&mut self) {
+    fn swap_with_thread_local(&mut self) {
         let _ = CURRENT.try_with(|current| std::mem::swap(&mut *current.borrow_mut(), self.0));
     }
 }
@@ -99,56 +103,56 @@ impl<'a> CurrentRequestGuard<'a> {
 impl Drop for CurrentRequestGuard<'_> {
     #[inline(always)]
     fn drop(&mut self) {
-        self.swap();
+        self.swap_with_thread_local();
     }
 }
 
 #[inline(always)]
-fn current<T>(ask: impl FnOnce(&Arc<dyn CurrentRequest>) -> Option<T>) -> Option<T> {
+fn with_current_request<T>(ask: impl FnOnce(&Arc<dyn CurrentRequest>) -> Option<T>) -> Option<T> {
     CURRENT.try_with(|current| current.borrow().as_ref().and_then(ask)).ok().flatten()
 }
 
 /// Whether a handler runs on this thread.
 #[inline]
 pub(crate) fn is_in_handler() -> bool {
-    current(|_| Some(())).is_some()
+    with_current_request(|_| Some(())).is_some()
 }
 
 /// The deadline and cancellation that a call inherits from the handler that makes it.
-pub(crate) struct Inherited {
+pub(crate) struct InheritedContext {
     /// When the caller of the handler stops waiting.
     pub(crate) deadline: Option<Instant>,
     /// Cancelled when the caller of the handler has gone.
     pub(crate) cancellation: Option<CancellationToken>,
-    pub(crate) waits: WaitsForOthers,
+    pub(crate) nested_call_guard: NestedCallGuard,
 }
 
-/// What a call inherits from the current handler, if there is one. The call ends with the caller of the handler only if
-/// both the call and that caller wait for replies.
+/// Returns the deadline and cancellation that a call inherits from the current handler, if there is one. They apply
+/// only if neither the call nor the handler's request is one-way.
 #[inline(always)]
-pub(crate) fn inherit(for_replies: bool) -> Option<Inherited> {
-    current(|current| {
-        let ends_with_caller = for_replies && !current.is_one_way();
-        Some(Inherited {
+pub(crate) fn inherit_from_handler(awaits_replies: bool) -> Option<InheritedContext> {
+    with_current_request(|current| {
+        let ends_with_caller = awaits_replies && !current.is_one_way();
+        Some(InheritedContext {
             deadline: current.deadline().filter(|_| ends_with_caller),
             cancellation: ends_with_caller.then(|| current.cancellation()),
-            waits: WaitsForOthers::new(current.clone()),
+            nested_call_guard: NestedCallGuard::new(current.clone()),
         })
     })
 }
 
 /// Marks a handler that waits for a call of its own. Such a handler does not count towards its node's limit of
 /// handlers. Otherwise, handlers that wait for one another's nodes could use up all limits, and wait for ever.
-pub(crate) struct WaitsForOthers(Arc<dyn CurrentRequest>);
+pub(crate) struct NestedCallGuard(Arc<dyn CurrentRequest>);
 
-impl WaitsForOthers {
+impl NestedCallGuard {
     fn new(handler: Arc<dyn CurrentRequest>) -> Self {
         handler.on_nested_call_start();
         Self(handler)
     }
 }
 
-impl Drop for WaitsForOthers {
+impl Drop for NestedCallGuard {
     fn drop(&mut self) {
         self.0.on_nested_call_end();
     }
@@ -157,7 +161,7 @@ impl Drop for WaitsForOthers {
 /// Calls `show` with the metadata of the current handler's request, if there is any.
 #[inline]
 pub(crate) fn with_metadata(show: impl FnOnce(&MetadataMap)) {
-    if let Some(metadata) = current(|current| current.metadata()) {
+    if let Some(metadata) = with_current_request(|current| current.metadata()) {
         show(&metadata);
     }
 }
@@ -165,8 +169,8 @@ pub(crate) fn with_metadata(show: impl FnOnce(&MetadataMap)) {
 /// Detects a possible deadlock: the current handler was called by its own process, and still holds its turn. If so,
 /// returns the local channel and the error to report.
 #[inline]
-pub(crate) fn own_turn_held() -> Option<(Arc<Channel>, Status)> {
-    current(|current| {
+pub(crate) fn possible_self_deadlock() -> Option<(Arc<Channel>, Status)> {
+    with_current_request(|current| {
         let held = current.channel().is_local() && current.holds_turn();
         held.then(|| {
             let status = Status::internal(TurnHeld { method: current.method() }.to_string());
@@ -178,18 +182,22 @@ pub(crate) fn own_turn_held() -> Option<(Arc<Channel>, Status)> {
 /// A likely cause of a timeout: the calling handler still holds the turn on this channel, or the node has reported that
 /// one of its limits delays requests.
 pub(crate) fn likely_timeout_cause(channel: &Arc<Channel>) -> Option<Source> {
-    current(|current| {
+    with_current_request(|current| {
         let own = Arc::ptr_eq(current.channel(), channel) && current.holds_turn();
         own.then(|| Arc::new(TurnHeld { method: current.method() }) as Source)
     })
-    .or_else(|| channel.delayed_because())
+    .or_else(|| channel.reported_delay_cause())
 }
 
 /// Creates a future that may outlive the current handler. Calls in the future keep the handler's trace, but are not
 /// cancelled with the handler's request.
-pub(crate) fn detached<T: 'static>(make: impl FnOnce() -> BoxFuture<'static, T>) -> BoxFuture<'static, T> {
-    let Some(request) = current(|current| Some(Arc::new(Detached(current.clone())))) else { return make() };
-    let work = within(&request, make);
+pub(crate) fn detach_from_handler<T: 'static>(
+    make: impl FnOnce() -> BoxFuture<'static, T>,
+) -> BoxFuture<'static, T> {
+    let Some(request) = with_current_request(|current| Some(Arc::new(Detached(current.clone())))) else {
+        return make();
+    };
+    let work = run_with_current_request(&request, make);
     Box::pin(scope(request, work))
 }
 

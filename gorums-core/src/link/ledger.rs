@@ -27,10 +27,10 @@ pub(crate) struct Ledger {
     stragglers: HashMap<MessageId, Straggler, BuildHasherDefault<IdHasher>>,
     /// How many stragglers were left after the last search for expired ones.
     len_after_expiry: usize,
-    missed: u64,
+    missed_count: u64,
 }
 
-/// The record of one request.
+/// A request that was still unanswered when its call succeeded.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Straggler {
     pub(crate) channel: Ordinal,
@@ -42,9 +42,9 @@ pub(crate) struct Straggler {
 }
 
 impl Ledger {
-    /// How many stragglers the node has missed.
-    pub(crate) fn missed(&self) -> u64 {
-        self.missed
+    /// How many of the tracked requests have failed, expired or were dropped without a successful reply.
+    pub(crate) fn missed_count(&self) -> u64 {
+        self.missed_count
     }
 
     #[inline]
@@ -53,7 +53,7 @@ impl Ledger {
             self.expire(now());
         }
         if self.stragglers.len() >= MAX_STRAGGLERS {
-            self.missed += 1;
+            self.missed_count += 1;
             return;
         }
         let replaced = self.stragglers.insert(id, straggler);
@@ -63,7 +63,7 @@ impl Ledger {
     /// Records that a queued straggler goes out on this stream.
     pub(crate) fn mark_sent(&mut self, id: MessageId, epoch: Epoch) {
         match self.stragglers.get_mut(&id) {
-            Some(straggler) if straggler.is_one_way => self.confirm(id),
+            Some(straggler) if straggler.is_one_way => self.remove_replied(id),
             Some(straggler) => straggler.sent_on = Some(epoch),
             None => {}
         }
@@ -71,7 +71,7 @@ impl Ledger {
 
     /// Removes a straggler to which the node has replied successfully.
     #[inline]
-    pub(crate) fn confirm(&mut self, id: MessageId) {
+    pub(crate) fn remove_replied(&mut self, id: MessageId) {
         self.stragglers.remove(&id);
         if self.stragglers.is_empty() && self.stragglers.capacity() > SMALL_LEDGER_LEN {
             self.shrink();
@@ -79,13 +79,13 @@ impl Ledger {
     }
 
     /// Counts a straggler as missed. Returns false if the request is no straggler, or has already left the ledger.
-    pub(crate) fn miss(&mut self, id: MessageId) -> bool {
+    pub(crate) fn record_missed(&mut self, id: MessageId) -> bool {
         let is_known = self.stragglers.remove(&id).is_some();
-        self.missed += u64::from(is_known);
+        self.missed_count += u64::from(is_known);
         is_known
     }
 
-    /// Counts the stragglers that a stream has carried as missed, because it has ended. Returns their ids, in order.
+    /// Counts the unanswered requests of an ended stream as missed. Returns their ids, in order.
     pub(crate) fn end_stream(&mut self, channel: Ordinal, epoch: Epoch) -> Vec<MessageId> {
         let mut missed =
             self.take_missed(|straggler| straggler.channel == channel && straggler.sent_on == Some(epoch));
@@ -106,7 +106,7 @@ impl Ledger {
     fn take_missed(&mut self, is_missed: impl Fn(&Straggler) -> bool) -> Vec<MessageId> {
         let missed: Vec<_> =
             self.stragglers.extract_if(|_, straggler| is_missed(straggler)).map(|(id, _)| id).collect();
-        self.missed += missed.len() as u64;
+        self.missed_count += missed.len() as u64;
         if self.stragglers.is_empty() {
             self.shrink();
         }
@@ -155,10 +155,13 @@ mod tests {
     fn a_straggler_is_missed_once_whatever_ends_it() {
         let (now, id) = (Instant::now(), MessageId::from_wire(1));
         let (channel, deadline) = (Ordinal(0), Some(now + SECOND));
-        let ends: [&dyn Fn(&mut Ledger); 3] =
-            [&|ledger| _ = ledger.miss(id), &|ledger| _ = ledger.end_stream(channel, Epoch(1)), &|ledger| {
+        let ends: [&dyn Fn(&mut Ledger); 3] = [
+            &|ledger| _ = ledger.record_missed(id),
+            &|ledger| _ = ledger.end_stream(channel, Epoch(1)),
+            &|ledger| {
                 ledger.expire(now + SECOND + REPLY_GRACE);
-            }];
+            },
+        ];
         for (first, is_confirmed) in ends.iter().flat_map(|end| [(end, false), (end, true)]) {
             let mut ledger = Ledger::default();
             ledger.insert(id, Straggler { channel, sent_on: None, deadline, is_one_way: false }, || now);
@@ -166,16 +169,16 @@ mod tests {
             ledger.end_stream(channel, Epoch(2));
             ledger.end_stream(Ordinal(1), Epoch(1));
             ledger.expire(now + SECOND);
-            assert_eq!(ledger.missed(), 0);
+            assert_eq!(ledger.missed_count(), 0);
             if is_confirmed {
-                ledger.confirm(id);
+                ledger.remove_replied(id);
             }
             first(&mut ledger);
-            assert_eq!(ledger.missed(), u64::from(!is_confirmed));
+            assert_eq!(ledger.missed_count(), u64::from(!is_confirmed));
             for end in ends {
                 end(&mut ledger);
             }
-            assert_eq!(ledger.missed(), u64::from(!is_confirmed));
+            assert_eq!(ledger.missed_count(), u64::from(!is_confirmed));
         }
     }
 
@@ -185,6 +188,6 @@ mod tests {
         let late = Straggler { channel: Ordinal(0), sent_on: None, deadline: Some(now), is_one_way: false };
         (0..10_000).for_each(|id| ledger.insert(MessageId::from_wire(id), late, || now));
         assert!(ledger.stragglers.len() <= SMALL_LEDGER_LEN + 1);
-        assert_eq!(ledger.missed() + ledger.stragglers.len() as u64, 10_000);
+        assert_eq!(ledger.missed_count() + ledger.stragglers.len() as u64, 10_000);
     }
 }

@@ -26,7 +26,7 @@ pub(crate) struct Members {
     /// The default options of calls. Each call can override them.
     call_options: Option<Arc<CallOptions>>,
     /// A cache with a copy of these members for each order key that calls have used.
-    ordered: Mutex<BTreeMap<u8, Arc<Self>>>,
+    by_order_key: Mutex<BTreeMap<u8, Arc<Self>>>,
 }
 
 impl Members {
@@ -38,11 +38,11 @@ impl Members {
     ) -> Self {
         let roster = Roster::new(nodes.iter().map(|node| node.channel().as_target_channel()).collect());
         let ids = nodes.iter().map(Node::id).collect();
-        Self { pool, nodes, ids, roster, directory, call_options, ordered: Mutex::default() }
+        Self { pool, nodes, ids, roster, directory, call_options, by_order_key: Mutex::default() }
     }
 
     /// Creates a set of other nodes that shares this set's pool and directory.
-    pub(crate) fn derive(&self, nodes: Vec<Node>, call_options: Option<Arc<CallOptions>>) -> Self {
+    pub(crate) fn with_nodes(&self, nodes: Vec<Node>, call_options: Option<Arc<CallOptions>>) -> Self {
         Self::new(self.pool.clone(), self.directory.clone(), nodes, call_options)
     }
 
@@ -73,10 +73,10 @@ impl Members {
     }
 
     /// Returns the same nodes, with handles that use the channels of this order key.
-    pub(crate) fn ordered_by(&self, key: u8) -> Arc<Self> {
-        let mut ordered = self.ordered.lock();
+    pub(crate) fn with_order_key(&self, key: u8) -> Arc<Self> {
+        let mut ordered = self.by_order_key.lock();
         let nodes = || self.nodes.iter().map(|node| node.with_order_key(key)).collect();
-        let members = || Arc::new(self.derive(nodes(), self.call_options.clone()));
+        let members = || Arc::new(self.with_nodes(nodes(), self.call_options.clone()));
         ordered.entry(key).or_insert_with(members).clone()
     }
 }
@@ -118,11 +118,11 @@ impl Targets {
     }
 
     /// Returns the same nodes, with handles that use the channels of this order key.
-    pub(crate) fn ordered_by(&self, key: u8) -> Self {
+    pub(crate) fn with_order_key(&self, key: u8) -> Self {
         match self {
             Self::Nobody => Self::Nobody,
             Self::One(node) => Self::One(node.with_order_key(key)),
-            Self::Many(members) => Self::Many(members.ordered_by(key)),
+            Self::Many(members) => Self::Many(members.with_order_key(key)),
         }
     }
 

@@ -36,7 +36,7 @@ struct NodeMetrics {
     gauges: Arc<Gauges>,
     /// The counter values that were last published. Only increments are published, because the recorder may continue
     /// the counters of an earlier node with the same labels.
-    counters: [u64; COUNTERS.len()],
+    published_counts: [u64; COUNTERS.len()],
 }
 
 const COUNTERS: [&str; 8] = [
@@ -77,14 +77,14 @@ impl Metrics {
 
     /// Starts to record the latencies of a node and to publish its counters, until the node is
     /// [removed](Self::remove_node).
-    pub(crate) fn watch(&self, ordinal: Ordinal, node: &Arc<Endpoint>) {
+    pub(crate) fn add_node(&self, ordinal: Ordinal, node: &Arc<Endpoint>) {
         let gauges = Gauges::of(vec![
             ("configuration", self.name.clone()),
             ("node", node.id.to_string().into()),
             ("address", node.address.to_string().into()),
         ]);
-        node.counters.record_in(|| histogram!("gorums_node_latency_seconds", gauges.labels()));
-        let published = NodeMetrics { endpoint: node.clone(), gauges, counters: [0; COUNTERS.len()] };
+        node.counters.set_latency_histogram(|| histogram!("gorums_node_latency_seconds", gauges.labels()));
+        let published = NodeMetrics { endpoint: node.clone(), gauges, published_counts: [0; COUNTERS.len()] };
         self.nodes.lock().insert(ordinal, published);
     }
 
@@ -92,7 +92,7 @@ impl Metrics {
     pub(crate) fn publish(&self, pending: &PendingTable) {
         let mut nodes = self.nodes.lock();
         let owed = pending.unanswered_calls_by_channel();
-        self.gauges.set("gorums_client_pending_calls", pending.open() as f64);
+        self.gauges.set("gorums_client_pending_calls", pending.calls_in_flight() as f64);
         for node in nodes.values_mut() {
             node.publish(node.endpoint.unanswered_calls(&owed));
         }
@@ -102,7 +102,7 @@ impl Metrics {
     pub(crate) fn remove_node(&self, ordinal: Ordinal) {
         let gone = self.nodes.lock().remove(&ordinal);
         if let Some(mut node) = gone {
-            node.count(&node.endpoint.stats(0));
+            node.publish_counters(&node.endpoint.stats(0));
         }
     }
 }
@@ -110,7 +110,7 @@ impl Metrics {
 impl NodeMetrics {
     fn publish(&mut self, pending: usize) {
         let stats = self.endpoint.stats(pending);
-        self.count(&stats);
+        self.publish_counters(&stats);
         for (name, value) in [
             ("gorums_node_connected", f64::from(u8::from(self.endpoint.is_up()))),
             ("gorums_node_lagging", f64::from(u8::from(self.endpoint.state() == NodeState::Lagging))),
@@ -129,7 +129,7 @@ impl NodeMetrics {
         }
     }
 
-    fn count(&mut self, stats: &NodeStats) {
+    fn publish_counters(&mut self, stats: &NodeStats) {
         let counted = [
             stats.queue.offered,
             stats.queue.sent,
@@ -140,7 +140,7 @@ impl NodeMetrics {
             stats.connections,
             stats.refused,
         ];
-        for ((name, before), now) in COUNTERS.into_iter().zip(&mut self.counters).zip(counted) {
+        for ((name, before), now) in COUNTERS.into_iter().zip(&mut self.published_counts).zip(counted) {
             // The count of sent requests falls when requests are requeued after a reconnect, but a published counter
             // must never fall.
             let added = now.saturating_sub(*before);
@@ -167,7 +167,7 @@ impl MethodMetrics {
     }
 
     /// Counts one retry of a request.
-    pub(crate) fn retried(&self) {
+    pub(crate) fn record_retry(&self) {
         let counter = self.retries.get_or_init(|| {
             counter!(
                 "gorums_client_retries_total",
@@ -178,7 +178,7 @@ impl MethodMetrics {
     }
 
     /// Records the outcome and duration of a call that has ended.
-    pub(crate) fn ended(&self, outcome: CallOutcome, after: Duration) {
+    pub(crate) fn record_call_end(&self, outcome: CallOutcome, after: Duration) {
         let counter = self.calls[outcome as usize].get_or_init(|| {
             counter!(
                 "gorums_client_calls_total",
@@ -209,9 +209,9 @@ mod tests {
         let pool = Pool::new(Initiator::Client, options);
         let node = Channel::new(pool.clone(), NodeId::new(1).unwrap(), "node1:1".into());
         let publish = || pool.metrics().unwrap().publish(pool.pending());
-        pool.metrics().unwrap().watch(node.ordinal(), node.endpoint());
+        pool.metrics().unwrap().add_node(node.ordinal(), node.endpoint());
         for _ in 0..5 {
-            node.counters().connected();
+            node.counters().record_connection();
         }
         std::thread::scope(|scope| {
             for _ in 0..4 {

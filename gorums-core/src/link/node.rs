@@ -55,13 +55,13 @@ impl Handle {
     /// Who the server said it is when it last accepted a stream. `None` before that, for nodes that this process has not
     /// dialled, and for servers that do not say it: Go nodes, and those before 0.1.2.
     pub fn identity(&self) -> Option<ServerIdentity> {
-        let node = self.node.as_deref().unwrap_or(self);
-        node.channels.as_ref()?.directory.claims.seen(&node.channel)
+        let node = self.base_node.as_deref().unwrap_or(self);
+        node.channels.as_ref()?.directory.claims.last_seen_server(&node.channel)
     }
 
     /// The node's main channel, even if this handle has another order key.
-    pub(crate) fn own_channel(&self) -> &Arc<Channel> {
-        self.node.as_ref().map_or(&self.channel, Node::channel)
+    pub(crate) fn main_channel(&self) -> &Arc<Channel> {
+        self.base_node.as_ref().map_or(&self.channel, Node::channel)
     }
 }
 
@@ -72,19 +72,29 @@ pub struct Handle {
     channel: Arc<Channel>,
     channels: Option<Box<NodeChannels>>,
     /// The original handle, if this one was derived from it with an order key or call options.
-    node: Option<Node>,
+    base_node: Option<Node>,
     /// Replaces the options of the pool for calls on this handle.
     call_options: Option<Arc<CallOptions>>,
 }
 
 impl Node {
     /// A node whose channels close with its last handle.
-    pub(crate) fn owned(directory: Arc<Directory>, channel: Arc<Channel>, serve: Option<Serve>) -> Self {
+    pub(crate) fn owning_channel(
+        directory: Arc<Directory>,
+        channel: Arc<Channel>,
+        serve: Option<Serve>,
+    ) -> Self {
         let serve = serve.map(|serve| (serve, runtime::Handle::current()));
-        let channels = Box::new(NodeChannels { directory, serve, by_order_key: Mutex::default() });
-        channels.start(&channel);
+        let channels =
+            Box::new(NodeChannels { directory, task_factory: serve, by_order_key: Mutex::default() });
+        channels.spawn_channel_task(&channel);
         Self {
-            handle: Arc::new(Handle { channel, channels: Some(channels), node: None, call_options: None }),
+            handle: Arc::new(Handle {
+                channel,
+                channels: Some(channels),
+                base_node: None,
+                call_options: None,
+            }),
         }
     }
 
@@ -94,8 +104,8 @@ impl Node {
 
     /// Creates a handle that does not own its channel. The channel closes with its stream, and not with the last
     /// handle.
-    pub(crate) fn borrowed(channel: Arc<Channel>) -> Self {
-        Self { handle: Arc::new(Handle { channel, channels: None, node: None, call_options: None }) }
+    pub(crate) fn borrowing_channel(channel: Arc<Channel>) -> Self {
+        Self { handle: Arc::new(Handle { channel, channels: None, base_node: None, call_options: None }) }
     }
 
     pub(crate) fn from_handle(handle: Arc<Handle>) -> Self {
@@ -124,23 +134,27 @@ impl Node {
         let node = self.base_node();
         let channel = match &node.handle.channels {
             Some(channels) if key != 0 => channels.channel(node.channel(), key),
-            // If the peer made the connection, there is only one channel.
+            // A node that has dialled this process has only one channel, which all order keys share.
             _ => node.channel().clone(),
         };
-        self.derive(channel, self.handle.call_options.clone())
+        self.with_channel_and_options(channel, self.handle.call_options.clone())
     }
 
     /// The same node with the same order key, whose calls have these options.
     pub(crate) fn with_call_options(&self, options: Arc<CallOptions>) -> Self {
-        self.derive(self.channel().clone(), Some(options))
+        self.with_channel_and_options(self.channel().clone(), Some(options))
     }
 
-    fn derive(&self, channel: Arc<Channel>, call_options: Option<Arc<CallOptions>>) -> Self {
+    fn with_channel_and_options(
+        &self,
+        channel: Arc<Channel>,
+        call_options: Option<Arc<CallOptions>>,
+    ) -> Self {
         Self {
             handle: Arc::new(Handle {
                 channel,
                 channels: None,
-                node: Some(self.base_node().clone()),
+                base_node: Some(self.base_node().clone()),
                 call_options,
             }),
         }
@@ -154,19 +168,19 @@ impl Node {
 
     /// The order key of this handle, if it has one of its own.
     pub(crate) fn order_key(&self) -> Option<u8> {
-        self.handle.node.as_ref().map(|_| self.channel().key())
+        self.handle.base_node.as_ref().map(|_| self.channel().order_key())
     }
 
     /// The original handle of the node, which uses the main channel.
     fn base_node(&self) -> &Self {
-        self.handle.node.as_ref().unwrap_or(self)
+        self.handle.base_node.as_ref().unwrap_or(self)
     }
 
     /// Builds the error for a queued request that was never sent, because the node is closed or unreachable.
     pub(crate) fn unsent_error(&self) -> NodeError {
         let channel = self.channel();
         let kind = if channel.is_closed() { NodeErrorKind::Closed } else { NodeErrorKind::Unavailable };
-        Fault::unsent(kind, channel.down_because()).of(self)
+        Fault::unsent(kind, channel.disconnect_cause()).into_node_error(self)
     }
 
     pub(crate) fn counters(&self) -> &Counters {
@@ -226,7 +240,7 @@ impl Node {
 
     /// Why the node is [unreachable](NodeState::Unreachable); `None` if it is not.
     pub fn connect_error(&self) -> Option<Arc<dyn std::error::Error + Send + Sync>> {
-        self.base_node().channel().down_because()
+        self.base_node().channel().disconnect_cause()
     }
 
     /// The counters of the node, as they are at this moment.
@@ -236,7 +250,7 @@ impl Node {
 }
 
 impl Fault {
-    pub(crate) fn of(self, node: &Node) -> NodeError {
+    pub(crate) fn into_node_error(self, node: &Node) -> NodeError {
         self.at(node.id(), node.channel().address().clone())
     }
 }
@@ -244,7 +258,7 @@ impl Fault {
 impl NodeError {
     /// Creates an error of `node`, with which an interceptor of a call can replace a reply or another error.
     pub fn from_status(node: &Node, status: Status) -> Self {
-        Fault::sent(NodeErrorKind::Status(status), None).of(node)
+        Fault::sent(NodeErrorKind::Status(status), None).into_node_error(node)
     }
 }
 
@@ -299,7 +313,7 @@ struct NodeChannels {
     directory: Arc<Directory>,
     /// The factory for channel tasks, and the runtime on which all of them run, even if an order key is first used on
     /// another runtime.
-    serve: Option<(Serve, runtime::Handle)>,
+    task_factory: Option<(Serve, runtime::Handle)>,
     /// The channels for order keys other than 0.
     by_order_key: Mutex<BTreeMap<u8, Arc<Channel>>>,
 }
@@ -307,18 +321,18 @@ struct NodeChannels {
 impl NodeChannels {
     fn channel(&self, main: &Channel, key: u8) -> Arc<Channel> {
         let open = || {
-            let channel = main.sibling(key);
+            let channel = main.new_for_order_key(key);
             if main.pool().closing().is_cancelled() {
                 channel.close();
             }
-            self.start(&channel);
+            self.spawn_channel_task(&channel);
             channel
         };
         self.by_order_key.lock().entry(key).or_insert_with(open).clone()
     }
 
-    fn start(&self, channel: &Arc<Channel>) {
-        let Some((serve, runtime)) = &self.serve else { return };
+    fn spawn_channel_task(&self, channel: &Arc<Channel>) {
+        let Some((serve, runtime)) = &self.task_factory else { return };
         let (task, guard) = (serve(channel.clone()), EndOnDrop(channel.clone()));
         let _runtime = runtime.enter();
         self.directory.pool.spawn(async move {
@@ -333,7 +347,7 @@ struct EndOnDrop(Arc<Channel>);
 
 impl Drop for EndOnDrop {
     fn drop(&mut self) {
-        self.0.task_dropped();
-        self.0.end(None);
+        self.0.on_task_dropped();
+        self.0.close_and_fail_queued(None);
     }
 }

@@ -213,20 +213,20 @@ fn merge_metadata(own: Option<Box<MetadataMap>>, others: Option<&MetadataMap>) -
     Some(Box::new(MetadataMap::from_headers(headers)))
 }
 
-/// The options that every kind of call has, as methods of a type with a method `describe`.
+/// The options that every kind of call has, as methods of a type with a method `configure_call`.
 macro_rules! common_options {
     () => {
         /// Ends the call after this time. The default is that of the configuration, 5 s unless it was
         /// changed. The remaining time travels with the request.
         pub fn timeout(self, timeout: ::std::time::Duration) -> Self {
             let timeout = crate::link::options::Timeout::After(timeout);
-            self.describe(|description| description.options.timeout = Some(timeout))
+            self.configure_call(|description| description.options.timeout = Some(timeout))
         }
 
         /// Lets the call last until it ends by itself, or you drop it. See
         /// [`CallOptions::no_timeout`](crate::CallOptions::no_timeout).
         pub fn no_timeout(self) -> Self {
-            self.describe(|description| {
+            self.configure_call(|description| {
                 description.options.timeout = Some(crate::link::options::Timeout::Never)
             })
         }
@@ -240,18 +240,18 @@ macro_rules! common_options {
         /// Whether the request waits, within its deadline, for a node that is known to be down. By default, the
         /// call fails at once on such a node, so quorum calls decide early.
         pub fn wait_for_ready(self, wait: bool) -> Self {
-            self.describe(|description| description.options.wait_for_ready = Some(wait))
+            self.configure_call(|description| description.options.wait_for_ready = Some(wait))
         }
 
         /// Keeps the call in order only with calls of the same key; 0 by default. See
         /// [`CallOptions::order_key`](crate::CallOptions::order_key).
         pub fn order_key(self, key: u8) -> Self {
-            self.describe(|description| description.options.order_key = Some(key))
+            self.configure_call(|description| description.options.order_key = Some(key))
         }
 
         /// Sets several options at once. Options that `options` does not contain stay as they are.
         pub fn options(self, options: crate::link::options::CallOptions) -> Self {
-            self.describe(|description| {
+            self.configure_call(|description| {
                 let said = ::std::mem::take(&mut description.options);
                 description.options = options.with_defaults(&said);
             })
@@ -265,12 +265,12 @@ macro_rules! single_reply_options {
     () => {
         /// Whether the call is never refused as overloaded. See [`CallOptions::essential`](crate::CallOptions::essential).
         pub fn essential(self, is_essential: bool) -> Self {
-            self.describe(|description| description.options.essential = Some(is_essential))
+            self.configure_call(|description| description.options.essential = Some(is_essential))
         }
 
         /// Asks nodes again after transient errors, where that is safe. See [`Retry`](crate::Retry).
         pub fn retry(self, retry: crate::link::options::Retry) -> Self {
-            self.describe(|description| description.options.retry = Some(::std::sync::Arc::new(retry)))
+            self.configure_call(|description| description.options.retry = Some(::std::sync::Arc::new(retry)))
         }
     };
 }

@@ -26,7 +26,7 @@ pub(crate) struct Outbox {
     /// The bytes of messages in `state`. This copy can be read without the lock before each request starts.
     len: AtomicUsize,
     /// Notified when messages were taken out.
-    room: Notify,
+    room_freed: Notify,
     /// Whether the peer understands messages that cancel a request.
     supports_cancel: AtomicBool,
     /// Whether the peer uses credit-based flow control for streamed replies.
@@ -42,7 +42,7 @@ struct State {
     messages: Buffer,
     driver: Option<Waker>,
     /// Set by a wake-up, so that a running driver checks for work again before it sleeps.
-    is_due: bool,
+    was_woken: bool,
     has_ended: bool,
 }
 
@@ -55,8 +55,8 @@ impl Outbox {
         self.epoch
     }
 
-    /// Lets `encode` append a message, unless the stream has ended. There is always room: replies are bounded because no
-    /// further requests start while many wait.
+    /// Lets `encode` append a message, unless the stream has ended. No limit is checked here, because no new handlers
+    /// start while the outbox is full.
     #[inline]
     pub(crate) fn push(&self, encode: impl FnOnce(&mut BytesMut)) {
         let mut state = self.state.lock();
@@ -72,11 +72,11 @@ impl Outbox {
     }
 
     /// Appends a control message.
-    pub(crate) fn control(&self, id: MessageId, method: &str) {
+    pub(crate) fn push_control(&self, id: MessageId, method: &str) {
         self.push(|buf| wire::encode(buf, &wire::Outline::reply(id.to_wire(), method), 0, |_| {}));
     }
 
-    pub(crate) fn signal(&self, id: MessageId, signal: &Signal) {
+    pub(crate) fn push_signal(&self, id: MessageId, signal: &Signal) {
         self.push(|buf| signal.write(id.to_wire(), buf));
     }
 
@@ -124,14 +124,14 @@ impl Outbox {
         let messages = state.messages.take();
         self.len.store(0, Relaxed);
         drop(state);
-        self.room.notify_waiters();
+        self.room_freed.notify_waiters();
         Some(messages)
     }
 
     /// Waits until the outbox holds fewer than `bytes` bytes, or the stream has ended.
     pub(crate) async fn wait_below(&self, bytes: usize) {
         loop {
-            let notified = self.room.notified();
+            let notified = self.room_freed.notified();
             if self.state.lock().messages.len() < bytes {
                 return;
             }
@@ -142,14 +142,14 @@ impl Outbox {
     /// Notes that the driver is running and needs no wake-up. It calls [`park`](Self::park) before it sleeps again.
     pub(crate) fn unpark(&self) {
         let mut state = self.state.lock();
-        (state.driver, state.is_due) = (None, false);
+        (state.driver, state.was_woken) = (None, false);
     }
 
     /// Registers the driver's waker, and returns true if the driver may sleep. Returns false if it was woken meanwhile,
     /// or the outbox has grown beyond `seen` bytes.
     pub(crate) fn park(&self, waker: &Waker, seen: usize) -> bool {
         let mut state = self.state.lock();
-        let may_wait = !mem::take(&mut state.is_due) && state.messages.len() <= seen;
+        let may_wait = !mem::take(&mut state.was_woken) && state.messages.len() <= seen;
         if may_wait {
             state.driver = Some(waker.clone());
         }
@@ -159,7 +159,7 @@ impl Outbox {
     /// Wakes the stream's driver or, if it is running, makes it check for work once more.
     pub(crate) fn wake(&self) {
         let mut state = self.state.lock();
-        state.is_due = true;
+        state.was_woken = true;
         if let Some(driver) = state.driver.take() {
             drop(state);
             driver.wake();
@@ -169,8 +169,8 @@ impl Outbox {
     /// Drops the waiting messages, and all later ones.
     pub(crate) fn end(&self) {
         *self.state.lock() = State { has_ended: true, ..State::default() };
-        self.flows.end();
+        self.flows.fail_all();
         self.len.store(0, Relaxed);
-        self.room.notify_waiters();
+        self.room_freed.notify_waiters();
     }
 }

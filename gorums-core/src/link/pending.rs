@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use self::free::FreeSlots;
 use crate::error::Fault;
 use crate::id::{Initiator, MessageId};
-use crate::link::entry::{Doubt, Effect, Entry, Incoming, Look, Progress, Started};
+use crate::link::entry::{AmbiguityCause, Effect, Entry, Incoming, Progress, ReplyPoll, StartTimes};
 use crate::link::ids::{Epoch, Ordinal, Target};
 use crate::sync::{AtomicU64, CachePadded, Mutex, MutexGuard};
 
@@ -27,7 +27,7 @@ const MAX_SLOTS: u32 = (1 << SLOT_BITS) - 1;
 const NO_SLOT: u64 = MAX_SLOTS as u64;
 /// The number of slots in the table's first segment. Loom models use a single slot, so that they have fewer states to
 /// explore.
-const FIRST_SEGMENT: u32 = if cfg!(gorums_model) { 1 } else { 64 };
+const FIRST_SEGMENT_SLOTS: u32 = if cfg!(gorums_model) { 1 } else { 64 };
 /// With more calls in flight than this, only one call in this many is timed. That is enough for an average.
 const LATENCY_SAMPLING_INTERVAL: usize = 8;
 const SEGMENTS: usize = 15;
@@ -39,7 +39,7 @@ pub(crate) struct PendingTable {
     samples_latency: bool,
     segments: [OnceLock<Segment>; SEGMENTS],
     free: CachePadded<Mutex<FreeSlots>>,
-    one_way: CachePadded<AtomicU64>,
+    one_way_id_counter: CachePadded<AtomicU64>,
 }
 
 type Segment = Box<[CachePadded<Mutex<Slot>>]>;
@@ -48,21 +48,21 @@ type Segment = Box<[CachePadded<Mutex<Slot>>]>;
 #[repr(C)]
 struct Slot {
     generation: u64,
-    is_open: bool,
+    is_occupied: bool,
     /// The state of the slot's current call. The next call in this slot reuses its allocations.
     entry: Entry,
     /// When the previous call in this slot started. It is kept to measure the latency of that call's late replies.
-    last_started: Option<Started>,
-    /// Tells which earlier calls in this slot were one-way, so that their late refusals can be counted as missed. Bit 0 is the
-    /// previous call, and the highest bit stands for all older ones.
+    previous_call_start: Option<StartTimes>,
+    /// A bit mask of which earlier calls in this slot were one-way, so that a late refusal can be counted as a miss.
+    /// Bit 0 is the previous call; the highest bit covers all calls too old for a bit of their own.
     one_way_history: u64,
 }
 
 /// An answer that no call has accepted: its call has ended, or was never made.
 #[derive(Debug, Default)]
-pub(crate) struct Late {
+pub(crate) struct LateAnswer {
     /// When the request was sent. It is known only if the call was timed, and is the latest to have ended in its slot.
-    pub(crate) asked: Option<Instant>,
+    pub(crate) request_sent_at: Option<Instant>,
     /// The answer is the refusal of a one-way message.
     pub(crate) is_one_way: bool,
 }
@@ -74,7 +74,7 @@ impl PendingTable {
             samples_latency: true,
             segments: std::array::from_fn(|_| OnceLock::new()),
             free: CachePadded::default(),
-            one_way: CachePadded(AtomicU64::new(1)),
+            one_way_id_counter: CachePadded(AtomicU64::new(1)),
         }
     }
 
@@ -88,7 +88,7 @@ impl PendingTable {
     }
 
     /// How many calls are in flight.
-    pub(crate) fn open(&self) -> usize {
+    pub(crate) fn calls_in_flight(&self) -> usize {
         self.free.lock().in_use()
     }
 
@@ -105,15 +105,15 @@ impl PendingTable {
             && open > LATENCY_SAMPLING_INTERVAL
             && !(slot.generation + u64::from(index)).is_multiple_of(LATENCY_SAMPLING_INTERVAL as u64)
         {
-            slot.entry.skip_timing();
+            slot.entry.skip_latency_measurement();
         }
-        slot.is_open = true;
+        slot.is_occupied = true;
         Some(MessageId::new(self.initiator, slot.generation << SLOT_BITS | u64::from(index)))
     }
 
     /// An id for a one-way call that nobody waits for.
-    pub(crate) fn one_way_id(&self) -> MessageId {
-        let generation = self.one_way.fetch_add(1, Relaxed);
+    pub(crate) fn next_one_way_id(&self) -> MessageId {
+        let generation = self.one_way_id_counter.fetch_add(1, Relaxed);
         MessageId::new(self.initiator, generation << SLOT_BITS | NO_SLOT)
     }
 
@@ -122,36 +122,42 @@ impl PendingTable {
     pub(crate) fn end<T>(&self, id: MessageId, last: impl FnOnce(&mut Entry) -> T) -> Option<T> {
         let mut slot = self.lock(id)?;
         let result = last(&mut slot.entry);
-        slot.last_started = slot.entry.take_started();
+        slot.previous_call_start = slot.entry.take_start_times();
         let oldest = slot.one_way_history & (1 << (u64::BITS - 1));
         slot.one_way_history = oldest | slot.one_way_history << 1 | u64::from(slot.entry.is_one_way());
         let kept = slot.entry.clear();
-        slot.is_open = false;
+        slot.is_occupied = false;
         slot.generation += 1;
         drop(slot);
         // Dropping these values may run user code, so no lock may be held.
         drop(kept);
-        self.free.lock().give_back(Self::index(id));
+        self.free.lock().give_back(Self::slot_index(id));
         Some(result)
     }
 
     /// Marks a request as handed to a connection. False if nobody waits for it any more at this node.
     #[inline(always)]
-    pub(crate) fn sent(&self, id: MessageId, ordinal: Ordinal, epoch: Epoch) -> bool {
+    pub(crate) fn mark_sent(&self, id: MessageId, ordinal: Ordinal, epoch: Epoch) -> bool {
         self.change(
             id,
             ordinal,
             #[inline(always)]
-            |entry, target| entry.sent(target, epoch),
+            |entry, target| entry.mark_sent(target, epoch),
         )
     }
 
     /// Marks a request of the broken stream `epoch` as queued again. Returns false if the call no longer waits for a reply on that
     /// stream: the node has answered, or a later attempt with the same id is under way.
-    pub(crate) fn requeued(&self, id: MessageId, ordinal: Ordinal, epoch: Epoch, may_have_run: bool) -> bool {
+    pub(crate) fn mark_requeued(
+        &self,
+        id: MessageId,
+        ordinal: Ordinal,
+        epoch: Epoch,
+        may_have_run: bool,
+    ) -> bool {
         self.change(id, ordinal, |entry, target| {
-            let taken = entry.requeued(target, epoch, may_have_run);
-            Effect { taken, ..Effect::default() }
+            let taken = entry.mark_requeued(target, epoch, may_have_run);
+            Effect { was_applied: taken, ..Effect::default() }
         })
     }
 
@@ -163,20 +169,30 @@ impl PendingTable {
         ordinal: Ordinal,
         incoming: impl FnOnce() -> Incoming,
         now: Instant,
-    ) -> Result<(), Late> {
+    ) -> Result<(), LateAnswer> {
         let Some(mut slot) = self.slot_of(id).map(|slot| slot.lock()) else {
-            return Err(Late { asked: None, is_one_way: u64::from(Self::index(id)) == NO_SLOT });
+            return Err(LateAnswer {
+                request_sent_at: None,
+                is_one_way: u64::from(Self::slot_index(id)) == NO_SLOT,
+            });
         };
         let age = slot.generation.wrapping_sub(id.sequence() >> SLOT_BITS);
-        if age != 0 || !slot.is_open {
-            let asked = slot.last_started.as_ref().filter(|_| age == 1).map(|started| started.of(ordinal));
+        if age != 0 || !slot.is_occupied {
+            let asked = slot
+                .previous_call_start
+                .as_ref()
+                .filter(|_| age == 1)
+                .map(|started| started.asked_at(ordinal));
             let bit = age.wrapping_sub(1).min(u64::from(u64::BITS - 1));
-            return Err(Late { asked, is_one_way: slot.one_way_history >> bit & 1 == 1 });
+            return Err(LateAnswer {
+                request_sent_at: asked,
+                is_one_way: slot.one_way_history >> bit & 1 == 1,
+            });
         }
-        let Some(target) = slot.target_of(ordinal) else { return Err(Late::default()) };
+        let Some(target) = slot.target_of(ordinal) else { return Err(LateAnswer::default()) };
         let effect = slot.entry.deliver(target, incoming(), now);
-        if !effect.taken {
-            return Err(Late { asked: None, is_one_way: slot.entry.is_one_way() });
+        if !effect.was_applied {
+            return Err(LateAnswer { request_sent_at: None, is_one_way: slot.entry.is_one_way() });
         }
         drop(slot);
         wake(effect);
@@ -184,11 +200,11 @@ impl PendingTable {
     }
 
     /// Whether a call still waits for a node.
-    pub(crate) fn is_open(&self, id: MessageId, ordinal: Ordinal) -> bool {
+    pub(crate) fn awaits_answer(&self, id: MessageId, ordinal: Ordinal) -> bool {
         let open = |entry: &mut Entry| {
             entry.target_of(ordinal).is_some_and(|target| entry.progress(target).is_unfinished())
         };
-        self.with(id, open).unwrap_or(false)
+        self.with_entry(id, open).unwrap_or(false)
     }
 
     /// Fails a call at a node.
@@ -199,7 +215,7 @@ impl PendingTable {
     /// Records that the first chunk of an upload goes to a node. From now on, any error there is ambiguous.
     pub(crate) fn record_chunks_sent(&self, id: MessageId, ordinal: Ordinal) {
         self.change(id, ordinal, |entry, target| {
-            entry.add_doubt(target, Doubt::ChunksSent);
+            entry.mark_may_have_run(target, AmbiguityCause::ChunksSent);
             Effect::default()
         });
     }
@@ -230,7 +246,7 @@ impl PendingTable {
         let mut owed = HashMap::new();
         for index in used {
             let slot = self.slot(index).lock();
-            if slot.is_open {
+            if slot.is_occupied {
                 slot.entry.channels_in_flight().for_each(|ordinal| *owed.entry(ordinal).or_default() += 1);
             }
         }
@@ -241,7 +257,7 @@ impl PendingTable {
     pub(crate) fn any(&self, holds: impl Fn(&Entry) -> bool) -> bool {
         let (used, now) = (self.free.lock().slots_ever_used(), Instant::now());
         let mut slots = used.map(|index| self.slot(index).lock());
-        slots.any(|slot| slot.is_open && !slot.entry.is_late(now) && holds(&slot.entry))
+        slots.any(|slot| slot.is_occupied && !slot.entry.is_past_deadline(now) && holds(&slot.entry))
     }
 
     /// Calls `select` for each call in flight, and wakes the wakers that it returns.
@@ -249,7 +265,7 @@ impl PendingTable {
         let used = self.free.lock().slots_ever_used();
         for index in used {
             let mut slot = self.slot(index).lock();
-            let waker = if slot.is_open { select(&mut slot.entry) } else { None };
+            let waker = if slot.is_occupied { select(&mut slot.entry) } else { None };
             drop(slot);
             if let Some(waker) = waker {
                 waker.wake();
@@ -259,15 +275,15 @@ impl PendingTable {
 
     /// Takes the next reply of a call, or registers `waker` for it.
     #[inline(always)]
-    pub(crate) fn look(&self, id: MessageId, waker: &Waker) -> Look {
+    pub(crate) fn poll_reply(&self, id: MessageId, waker: &Waker) -> ReplyPoll {
         match self.lock(id) {
-            Some(mut slot) => slot.entry.look(waker),
-            None => Look::Done,
+            Some(mut slot) => slot.entry.poll_reply(waker),
+            None => ReplyPoll::Done,
         }
     }
 
     /// Runs `change` on the entry of a call, under its lock. Returns `None` if the call has ended.
-    pub(crate) fn with<T>(&self, id: MessageId, change: impl FnOnce(&mut Entry) -> T) -> Option<T> {
+    pub(crate) fn with_entry<T>(&self, id: MessageId, change: impl FnOnce(&mut Entry) -> T) -> Option<T> {
         self.lock(id).map(|mut slot| change(&mut slot.entry))
     }
 
@@ -282,12 +298,12 @@ impl PendingTable {
         let Some(target) = slot.target_of(ordinal) else { return false };
         let effect = change(&mut slot.entry, target);
         drop(slot);
-        let taken = effect.taken;
+        let taken = effect.was_applied;
         wake(effect);
         taken
     }
 
-    fn index(id: MessageId) -> u32 {
+    fn slot_index(id: MessageId) -> u32 {
         (id.sequence() & u64::from(MAX_SLOTS)) as u32
     }
 
@@ -295,7 +311,7 @@ impl PendingTable {
     #[inline(always)]
     fn lock(&self, id: MessageId) -> Option<MutexGuard<'_, Slot>> {
         let slot = self.slot_of(id)?.lock();
-        (slot.generation == id.sequence() >> SLOT_BITS && slot.is_open).then_some(slot)
+        (slot.generation == id.sequence() >> SLOT_BITS && slot.is_occupied).then_some(slot)
     }
 
     /// The slot to which a message id points, even if its call has ended; `None` if this table has no such slot.
@@ -304,7 +320,7 @@ impl PendingTable {
         if id.initiator() != self.initiator {
             return None;
         }
-        let (segment, offset) = segment_and_offset(Self::index(id));
+        let (segment, offset) = segment_and_offset(Self::slot_index(id));
         Some(self.segments[segment].get()?.get(offset)?)
     }
 
@@ -312,7 +328,7 @@ impl PendingTable {
     fn slot(&self, index: u32) -> &Mutex<Slot> {
         let (segment, offset) = segment_and_offset(index);
         let slots = self.segments[segment].get_or_init(|| {
-            let len = FIRST_SEGMENT << segment;
+            let len = FIRST_SEGMENT_SLOTS << segment;
             (0..len).map(|_| CachePadded(Mutex::new(Slot::new()))).collect()
         });
         &slots[offset]
@@ -320,28 +336,34 @@ impl PendingTable {
 
     /// Marks all slots as used, so that tests can see how a full table refuses calls.
     #[cfg(test)]
-    pub(crate) fn fill(&self) {
-        self.free.lock().fill();
+    pub(crate) fn mark_all_slots_used(&self) {
+        self.free.lock().mark_all_used();
     }
 }
 
 impl Slot {
     fn new() -> Self {
         // Generations start at 1, so that no id is 0.
-        Self { generation: 1, is_open: false, entry: Entry::vacant(), last_started: None, one_way_history: 0 }
+        Self {
+            generation: 1,
+            is_occupied: false,
+            entry: Entry::vacant(),
+            previous_call_start: None,
+            one_way_history: 0,
+        }
     }
 
     /// The target of this slot's call that uses the channel `ordinal`; `None` if there is no such call or target.
     #[inline]
     fn target_of(&self, ordinal: Ordinal) -> Option<Target> {
-        if self.is_open { self.entry.target_of(ordinal) } else { None }
+        if self.is_occupied { self.entry.target_of(ordinal) } else { None }
     }
 }
 
 /// Wakes the caller; to be called with no lock held.
 #[inline]
 fn wake(effect: Effect) {
-    if let Some(waker) = effect.wake {
+    if let Some(waker) = effect.caller_to_wake {
         waker.wake();
     }
 }
@@ -349,9 +371,9 @@ fn wake(effect: Effect) {
 /// The segment of a slot, and its offset there. Segment `n` has the 64 * 2^n slots from 64 * (2^n - 1) on.
 #[inline]
 fn segment_and_offset(index: u32) -> (usize, usize) {
-    let shifted = index + FIRST_SEGMENT;
+    let shifted = index + FIRST_SEGMENT_SLOTS;
     let bit = shifted.ilog2();
-    ((bit - FIRST_SEGMENT.ilog2()) as usize, (shifted ^ (1 << bit)) as usize)
+    ((bit - FIRST_SEGMENT_SLOTS.ilog2()) as usize, (shifted ^ (1 << bit)) as usize)
 }
 
 #[cfg(test)]
@@ -381,30 +403,30 @@ mod tests {
     fn a_late_reply_finds_nothing_although_its_slot_is_in_use_again() {
         let table = PendingTable::new(Initiator::Client);
         let old = register(&table);
-        assert!(table.sent(old, Ordinal(0), Epoch(1)));
+        assert!(table.mark_sent(old, Ordinal(0), Epoch(1)));
         assert!(reply(&table, old, 0));
         end(&table, old).unwrap();
         let new = register(&table);
-        assert_eq!(PendingTable::index(old), PendingTable::index(new));
+        assert_eq!(PendingTable::slot_index(old), PendingTable::slot_index(new));
         assert_ne!(old, new);
-        assert!(table.sent(new, Ordinal(1), Epoch(1)));
+        assert!(table.mark_sent(new, Ordinal(1), Epoch(1)));
         assert!(!reply(&table, old, 1));
         assert!(end(&table, old).is_none());
         assert!(reply(&table, new, 1));
-        assert_eq!(table.open(), 1);
+        assert_eq!(table.calls_in_flight(), 1);
     }
 
     #[test]
     fn ids_that_were_never_given_find_nothing() {
         let table = PendingTable::new(Initiator::Client);
         let id = register(&table);
-        assert!(table.sent(id, Ordinal(0), Epoch(1)));
+        assert!(table.mark_sent(id, Ordinal(0), Epoch(1)));
         for wrong in [
             MessageId::from_wire(0),
             MessageId::from_wire(u64::MAX),
             MessageId::from_wire(id.to_wire() + 1),
             MessageId::new(Initiator::Server, id.sequence()),
-            table.one_way_id(),
+            table.next_one_way_id(),
         ] {
             assert!(!reply(&table, wrong, 0), "{wrong}");
         }
@@ -417,12 +439,12 @@ mod tests {
         let table = PendingTable::new(Initiator::Client);
         let [queued, sent, resent] = [(); 3].map(|()| register(&table));
         assert!(
-            table.sent(sent, Ordinal(0), Epoch(1))
-                && table.sent(resent, Ordinal(0), Epoch(1))
-                && table.sent(resent, Ordinal(0), Epoch(2))
+            table.mark_sent(sent, Ordinal(0), Epoch(1))
+                && table.mark_sent(resent, Ordinal(0), Epoch(1))
+                && table.mark_sent(resent, Ordinal(0), Epoch(2))
         );
         table.fail_sent(Ordinal(0), Epoch(1), &Fault::sent(crate::NodeErrorKind::ConnectionLost, None));
-        let failed = |id| !table.is_open(id, Ordinal(0));
+        let failed = |id| !table.awaits_answer(id, Ordinal(0));
         assert_eq!([queued, sent, resent].map(failed), [false, true, false]);
     }
 
@@ -432,8 +454,8 @@ mod tests {
         assert_eq!(table.unanswered_calls_by_channel(), HashMap::new());
         let [both, one, ended] = [(); 3].map(|()| register(&table));
         assert!(
-            table.sent(both, Ordinal(0), Epoch(1))
-                && table.sent(one, Ordinal(1), Epoch(1))
+            table.mark_sent(both, Ordinal(0), Epoch(1))
+                && table.mark_sent(one, Ordinal(1), Epoch(1))
                 && reply(&table, one, 1)
         );
         end(&table, ended).unwrap();
@@ -446,7 +468,7 @@ mod tests {
         let table = PendingTable::new(Initiator::Client);
         for _ in 0..2_000 {
             let id = register(&table);
-            assert!(table.sent(id, Ordinal(0), Epoch(1)));
+            assert!(table.mark_sent(id, Ordinal(0), Epoch(1)));
             let ended = AtomicUsize::new(0);
             std::thread::scope(|scope| {
                 scope.spawn(|| ended.fetch_add(usize::from(reply(&table, id, 0)), Relaxed));
@@ -456,7 +478,7 @@ mod tests {
             assert_eq!(ended.into_inner(), 1);
             assert_eq!(end(&table, id).unwrap().len(), 1);
         }
-        assert_eq!(table.open(), 0);
+        assert_eq!(table.calls_in_flight(), 0);
     }
 
     #[test]
@@ -465,7 +487,7 @@ mod tests {
         for index in 0..MAX_SLOTS {
             assert_eq!(segment_and_offset(index), expected);
             expected.1 += 1;
-            if expected.1 == (FIRST_SEGMENT as usize) << expected.0 {
+            if expected.1 == (FIRST_SEGMENT_SLOTS as usize) << expected.0 {
                 expected = (expected.0 + 1, 0);
             }
         }

@@ -76,14 +76,14 @@ impl Default for PoolOptions {
 pub(crate) struct Pool {
     pending: PendingTable,
     options: PoolOptions,
-    pub(crate) gates: Gates,
+    pub(crate) admission_gates: Gates,
     next_ordinal: AtomicU32,
     tasks: TaskTracker,
     /// The id of the Tokio runtime on which the pool's [clock] task runs; 0 if the task is not running.
-    clock: AtomicU64,
+    clock_runtime_id: AtomicU64,
     /// Reusable buffers for large requests. They are kept only while the clock task runs, because that task frees the
     /// unused ones.
-    pub(crate) spares: SpareBuffers,
+    pub(crate) spare_buffers: SpareBuffers,
     closing: CancellationToken,
     /// Cancelled when the pool is aborted: its tasks then stop without writing their queued requests.
     aborting: CancellationToken,
@@ -104,11 +104,11 @@ impl Pool {
                 .as_ref()
                 .map(|(name, _)| crate::link::metrics::Metrics::new(name.clone())),
             options,
-            gates: Gates::default(),
+            admission_gates: Gates::default(),
             next_ordinal: AtomicU32::new(0),
             tasks: TaskTracker::new(),
-            clock: AtomicU64::new(0),
-            spares: SpareBuffers::default(),
+            clock_runtime_id: AtomicU64::new(0),
+            spare_buffers: SpareBuffers::default(),
             closing: CancellationToken::new(),
             aborting: CancellationToken::new(),
         })
@@ -116,7 +116,7 @@ impl Pool {
 
     /// A pool for tests without connections.
     #[cfg(any(test, feature = "bench"))]
-    pub(crate) fn detached() -> Arc<Self> {
+    pub(crate) fn for_tests() -> Arc<Self> {
         Self::new(Initiator::Client, PoolOptions::default())
     }
 
@@ -149,7 +149,7 @@ impl Pool {
 
     /// How many of the pool's background tasks are running.
     #[cfg(feature = "testing")]
-    pub(crate) fn tasks(&self) -> usize {
+    pub(crate) fn task_count(&self) -> usize {
         self.tasks.len()
     }
 

@@ -17,20 +17,20 @@ use tokio::time::Instant;
 use self::backlog::Backlog;
 pub(crate) use self::buffer::Buffer;
 use self::detach::BlockedCall;
-pub(crate) use self::detach::{Unsent, wake_all};
+pub(crate) use self::detach::{UnsentRequest, wake_all};
 #[cfg(test)]
-pub(crate) use self::request::LARGE;
-pub(crate) use self::request::{Awaits, Body, Holder, LocalRequest, Outgoing, SHORT};
+pub(crate) use self::request::MIN_ZERO_COPY_LEN;
+pub(crate) use self::request::{Awaits, Body, Holder, LocalRequest, MAX_SCRATCH_PAYLOAD_LEN, Outgoing};
 pub use self::request::{Overflow, QueueCounts};
 use crate::error::{NodeErrorKind, Source};
 use crate::id::MessageId;
 use crate::link::budget::{Event, WaitBudget};
 use crate::link::ids::Place;
 
-/// The default limit, in bytes, for queued requests that no call holds.
+/// The default limit, in bytes, for queued requests whose callers are not waiting for them.
 pub(crate) const DEFAULT_LIMIT: usize = 16 << 20;
 /// Calls that were started with `send()` and expect replies may fill the queue up to this multiple of its limit.
-const SENT_AHEAD_FACTOR: usize = 16;
+const EAGER_SEND_LIMIT_FACTOR: usize = 16;
 
 #[derive(Debug, Default)]
 enum Admission {
@@ -61,29 +61,29 @@ pub(crate) struct Queue {
     requests: Backlog,
     driver: Option<Waker>,
     /// When the first request entered the empty queue. `None` after a requeue, whose requests are older.
-    filled_at: Option<Instant>,
+    non_empty_since: Option<Instant>,
     /// Whether the driver is waiting for window or credit from the peer. New requests do not wake it then, because it
     /// could not send them.
-    waits_for_room: bool,
+    driver_awaits_window: bool,
     admission: Admission,
-    /// The most bytes, by [weight](Outgoing::weight), of requests that the queue [holds](Holder::Queue) without a
-    /// waiting call.
+    /// The limit on the total [memory size](Outgoing::memory_size), in bytes, of [detached](Holder::Queue) requests, for
+    /// which no call waits.
     limit: usize,
     counts: QueueCounts,
     budget: WaitBudget,
-    missed: u64,
+    missed_one_way_count: u64,
     /// The calls that wait for room, oldest first.
-    blocked: VecDeque<BlockedCall>,
+    blocked_calls: VecDeque<BlockedCall>,
     /// How many blocked calls already have their quorum. The others need this node.
     blocked_with_quorum: usize,
     /// Roughly how many entries of `blocked` belong to calls that have stopped waiting.
     abandoned_waits: usize,
     /// Requests that have failed in the queue. They are kept until [`detach`](Self::detach) reports the failure to their calls.
-    lost: Vec<(MessageId, Option<Place>)>,
+    unreported_failures: Vec<(MessageId, Option<Place>)>,
     /// The driver has taken requests, and may not have marked them as sent yet.
     is_sending: bool,
     /// Requests that were withdrawn while the driver held them in a batch. The driver leaves them out.
-    withdrawn: Vec<MessageId>,
+    withdrawn_from_batch: Vec<MessageId>,
 }
 
 impl Queue {
@@ -99,13 +99,13 @@ impl Queue {
         counts
     }
 
-    pub(crate) fn dropped(&self) -> u64 {
+    pub(crate) fn dropped_count(&self) -> u64 {
         self.counts.dropped
     }
 
     /// How many one-way messages the queue has dropped or expired. The ledger counts all other missed requests.
-    pub(crate) fn missed(&self) -> u64 {
-        self.missed
+    pub(crate) fn missed_one_way_count(&self) -> u64 {
+        self.missed_one_way_count
     }
 
     pub(crate) fn is_closed(&self) -> bool {
@@ -125,9 +125,9 @@ impl Queue {
         }
         if matches!(request.awaits, Awaits::Reply | Awaits::Replies) {
             let waits = self.bytes();
-            return waits == 0 || waits + request.len() <= self.limit.saturating_mul(SENT_AHEAD_FACTOR);
+            return waits == 0 || waits + request.len() <= self.limit.saturating_mul(EAGER_SEND_LIMIT_FACTOR);
         }
-        self.requests.can_hold(request.weight(), self.limit)
+        self.requests.can_hold(request.memory_size(), self.limit)
     }
 
     #[inline(always)]
@@ -137,10 +137,10 @@ impl Queue {
         request.holder = if is_held { Holder::Call } else { Holder::Queue };
         self.requests.append(request);
         // Skip the budget while the backlog is short, to keep one-way messages cheap.
-        if !is_held && self.load().is_long() {
-            self.budget.update(Event::Added { work: request.weight(), started: now }, self.load(), now);
+        if !is_held && self.load().is_backlog_long() {
+            self.budget.update(Event::Added { work: request.memory_size(), started: now }, self.load(), now);
         }
-        if self.waits_for_room { None } else { self.driver.take() }
+        if self.driver_awaits_window { None } else { self.driver.take() }
     }
 
     /// Queues a request. Without room, it first removes expired requests, and then applies the overflow policy.
@@ -160,7 +160,7 @@ impl Queue {
             return Push::Refused(kind, source);
         }
         if self.requests.is_empty() {
-            self.filled_at = Some(now);
+            self.non_empty_since = Some(now);
         }
         if !self.fits(request) {
             self.expire(now);
@@ -179,7 +179,7 @@ impl Queue {
     }
 
     fn replace_oldest(&mut self, request: &mut Outgoing, now: Instant) -> Push {
-        let mut dropped = self.requests.drop_oldest(request.weight(), self.limit);
+        let mut dropped = self.requests.drop_oldest_one_way(request.memory_size(), self.limit);
         let mut waker = None;
         if self.fits(request) {
             waker = self.append(request, now);
@@ -191,33 +191,37 @@ impl Queue {
 
     fn record_dropped(&mut self, dropped: Vec<Outgoing>, waker: Option<Waker>) -> Push {
         self.counts.dropped += dropped.len() as u64;
-        self.missed += dropped.len() as u64;
+        self.missed_one_way_count += dropped.len() as u64;
         Push::Dropped(dropped, waker)
     }
 
     /// Counts queued requests that will not be sent.
     fn record_failed(&mut self, requests: &[Outgoing]) {
         self.counts.failed += requests.len() as u64;
-        // Remember the requests whose calls cannot get an error through an entry. `detach` tells these calls instead.
+        // Select the failed requests whose calls have no entry to receive an error. Those calls learn of the failure
+        // when they call `detach`.
         let will_ask = |request: &&Outgoing| match request.holder {
             Holder::BlockedCall => true,
             Holder::Call => !request.is_awaited(),
             Holder::Queue | Holder::Nobody => false,
         };
-        self.lost.extend(requests.iter().filter(will_ask).map(|request| (request.id, request.place)));
+        self.unreported_failures
+            .extend(requests.iter().filter(will_ask).map(|request| (request.id, request.place)));
     }
 
-    /// Counts requests whose deadlines have passed. Calls and the ledger notice deadlines by themselves.
+    /// Updates the queue's counters for expired requests. Their calls need no notification, because they have their own
+    /// timers.
     fn record_expired(&mut self, requests: &[Outgoing]) {
         self.record_failed(requests);
-        self.missed += requests.iter().filter(|request| request.is_untracked_one_way()).count() as u64;
+        self.missed_one_way_count +=
+            requests.iter().filter(|request| request.is_untracked_one_way()).count() as u64;
     }
 
     /// Forgets a failed request whose call has yet to learn of the failure. Returns whether there was such a request.
     fn take_failed_unreported(&mut self, id: MessageId, place: Option<Place>) -> bool {
-        let lost = self.lost.iter().position(|lost| *lost == (id, place));
+        let lost = self.unreported_failures.iter().position(|lost| *lost == (id, place));
         lost.is_some_and(|index| {
-            self.lost.swap_remove(index);
+            self.unreported_failures.swap_remove(index);
             true
         })
     }
@@ -237,18 +241,19 @@ impl Queue {
     /// Whether a request may have spent over 1% of its remaining time in the queue, so that the timeout encoded in its
     /// message has to be updated.
     pub(crate) fn has_stale_timeouts(&self, now: Instant) -> bool {
-        // Skips the division for waits that are far below the resolution of timers.
-        if self.filled_at.is_some_and(|since| now <= since + Duration::from_micros(100)) {
+        // Fast path: a wait of up to 100 microseconds is far below the resolution of timers, so the timeouts are still
+        // accurate.
+        if self.non_empty_since.is_some_and(|since| now <= since + Duration::from_micros(100)) {
             return false;
         }
         let is_stale =
-            |deadline: Instant| self.filled_at.is_none_or(|since| now - since > (deadline - now) / 100);
+            |deadline: Instant| self.non_empty_since.is_none_or(|since| now - since > (deadline - now) / 100);
         self.requests.earliest_deadline.is_some_and(is_stale)
     }
 
     /// Takes requests that together have at most `room` bytes, or the first one alone if it is longer. Those whose
     /// deadlines have passed by `now` have [nobody](Holder::Nobody) as their holder, and are not to be sent.
-    /// Returns the bytes of the copied requests. Call [`admit`](Self::admit) afterwards.
+    /// Returns the bytes of the copied requests. Call [`unblock_calls`](Self::unblock_calls) afterwards.
     pub(crate) fn take(
         &mut self,
         room: usize,
@@ -256,15 +261,15 @@ impl Queue {
         now: impl Fn() -> Instant,
     ) -> BytesMut {
         // The previous batch is complete, so its withdrawals no longer matter.
-        self.withdrawn.clear();
-        let has_backlog = self.requests.held() > 0;
+        self.withdrawn_from_batch.clear();
+        let has_backlog = self.requests.detached_bytes() > 0;
         let now = (!self.requests.is_empty()).then(now);
-        let late = now.filter(|now| self.requests.may_be_late(*now));
+        let late = now.filter(|now| self.requests.may_have_expired_requests(*now));
         let copied = self.requests.take(room, taken);
         self.counts.sent += taken.len() as u64;
         self.is_sending = true;
         if let Some(now) = late {
-            for request in taken.iter_mut().filter(|request| request.is_late(now)) {
+            for request in taken.iter_mut().filter(|request| request.is_past_deadline(now)) {
                 self.counts.sent -= 1;
                 self.record_expired(std::slice::from_ref(request));
                 request.holder = Holder::Nobody;
@@ -273,7 +278,7 @@ impl Queue {
         if let Some(now) = now.filter(|_| has_backlog) {
             let is_backlog =
                 |request: &&Outgoing| matches!(request.holder, Holder::Queue | Holder::BlockedCall);
-            let work = taken.iter().filter(is_backlog).map(Outgoing::weight).sum();
+            let work = taken.iter().filter(is_backlog).map(Outgoing::memory_size).sum();
             self.budget.update(Event::Taken(work), self.load(), now);
         }
         copied
@@ -288,9 +293,10 @@ impl Queue {
         Some(request)
     }
 
-    /// Whether a request was withdrawn after the driver took it. If so, it is recounted as failed.
-    pub(crate) fn take_withdrawn(&mut self, id: MessageId) -> bool {
-        let is_withdrawn = self.withdrawn.contains(&id);
+    /// Checks whether the call withdrew this request after the driver had dequeued it. If so, counts it as failed
+    /// instead of sent, and returns true: it must not be written.
+    pub(crate) fn fail_if_withdrawn(&mut self, id: MessageId) -> bool {
+        let is_withdrawn = self.withdrawn_from_batch.contains(&id);
         if is_withdrawn {
             self.counts.sent -= 1;
             self.counts.failed += 1;
@@ -298,17 +304,18 @@ impl Queue {
         is_withdrawn
     }
 
-    /// Notes that the driver holds no more requests which could still be withdrawn.
+    /// Records that the driver has finished with the requests that it dequeued, so withdrawals need no longer be
+    /// tracked for them.
     fn finish_sending(&mut self) {
         self.is_sending = false;
-        self.withdrawn.clear();
+        self.withdrawn_from_batch.clear();
     }
 
     /// Returns the unanswered requests of a broken stream to the front of the queue, in their original order, so that
     /// they are resent first.
     pub(crate) fn requeue(&mut self, requests: impl Iterator<Item = Outgoing>) {
         self.finish_sending();
-        self.filled_at = None;
+        self.non_empty_since = None;
         self.counts.sent -= self.requests.requeue(requests) as u64;
     }
 
@@ -317,7 +324,7 @@ impl Queue {
         let Some(index) = self.requests.find(id, place) else {
             let is_lost = self.take_failed_unreported(id, place);
             if self.is_sending && !is_lost {
-                self.withdrawn.push(id);
+                self.withdrawn_from_batch.push(id);
             }
             return is_lost;
         };
@@ -330,27 +337,27 @@ impl Queue {
     }
 
     /// Removes the requests for which `which` is true, and counts them as failed.
-    fn fail(&mut self, which: impl Fn(&Outgoing) -> bool) -> Vec<Outgoing> {
-        let failed = self.requests.take_out(which);
+    fn fail_matching(&mut self, which: impl Fn(&Outgoing) -> bool) -> Vec<Outgoing> {
+        let failed = self.requests.remove_matching(which);
         self.record_failed(&failed);
         failed
     }
 
     /// Refuses requests without `wait_for_ready` from now on. Removes and returns those that are queued.
-    pub(crate) fn go_down(&mut self, source: Option<Source>) -> Vec<Outgoing> {
+    pub(crate) fn start_failing_fast(&mut self, source: Option<Source>) -> Vec<Outgoing> {
         if !self.is_closed() {
             self.admission = Admission::Down(source);
         }
         self.budget = WaitBudget::default();
-        self.fail(|request| !request.wait_for_ready)
+        self.fail_matching(|request| !request.wait_for_ready)
     }
 
-    pub(crate) fn closed_because(&self) -> Option<Source> {
+    pub(crate) fn close_cause(&self) -> Option<Source> {
         if let Admission::Closed(cause) = &self.admission { cause.clone() } else { None }
     }
 
     /// Accepts all requests again, and resets the budget, because there is a new connection or soon will be.
-    pub(crate) fn go_up(&mut self) {
+    pub(crate) fn resume_accepting(&mut self) {
         self.budget = WaitBudget::default();
         if matches!(self.admission, Admission::Down(_)) {
             self.admission = Admission::Open;
@@ -368,31 +375,31 @@ impl Queue {
     /// Removes and returns all requests, and counts them as failed.
     pub(crate) fn clear(&mut self) -> Vec<Outgoing> {
         self.finish_sending();
-        self.fail(|_| true)
+        self.fail_matching(|_| true)
     }
 
     /// Notes that the driver is running. It needs no wake-up, because it checks the queue before it waits again.
     pub(crate) fn unpark(&mut self) {
         self.driver = None;
-        self.waits_for_room = false;
+        self.driver_awaits_window = false;
     }
 
     /// Parks a driver that waits for the peer's window. New requests do not wake it, but other events do.
-    pub(crate) fn park_for_room(&mut self, waker: &Waker) {
+    pub(crate) fn park_until_window(&mut self, waker: &Waker) {
         self.park(waker);
-        self.waits_for_room = true;
+        self.driver_awaits_window = true;
     }
 
     /// Parks a driver that has nothing to send.
     pub(crate) fn park(&mut self, waker: &Waker) {
         self.finish_sending();
-        self.waits_for_room = false;
+        self.driver_awaits_window = false;
         if !self.driver.as_ref().is_some_and(|kept| kept.will_wake(waker)) {
             self.driver = Some(waker.clone());
         }
     }
 
-    pub(crate) fn wake(&mut self) -> Option<Waker> {
+    pub(crate) fn take_driver_waker(&mut self) -> Option<Waker> {
         self.driver.take()
     }
 }

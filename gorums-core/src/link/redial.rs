@@ -40,12 +40,12 @@ impl Default for Backoff {
 
 impl Backoff {
     /// The wait after this many failures in a row, from 1 up. `jitter` is evenly distributed from 0 to 1.
-    pub(crate) fn wait(&self, failures: u32, jitter: f64) -> Duration {
-        self.ceiling(failures).mul_f64(jitter.clamp(0.0, 1.0))
+    pub(crate) fn jittered_delay(&self, failures: u32, jitter: f64) -> Duration {
+        self.max_delay(failures).mul_f64(jitter.clamp(0.0, 1.0))
     }
 
     /// The longest wait after this many failures in a row, from 1 up.
-    fn ceiling(&self, failures: u32) -> Duration {
+    fn max_delay(&self, failures: u32) -> Duration {
         let doublings = failures.saturating_sub(1).min(20);
         self.initial.saturating_mul(1 << doublings).min(self.max)
     }
@@ -55,14 +55,14 @@ impl Backoff {
 const STABLE_STREAM_AGE: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
-pub(crate) struct Redialling {
+pub(crate) struct RedialState {
     backoff: Backoff,
     /// How many connection attempts in a row have failed.
     failures: u32,
     /// When the current outage began; `None` while the node is known to be up, and before the first dial.
     down_since: Option<Instant>,
     up_since: Option<Instant>,
-    answered: bool,
+    has_peer_answered: bool,
     /// When a stream to this node was last retired, which means replaced without an error.
     retired_at: Option<Instant>,
 }
@@ -71,35 +71,42 @@ pub(crate) struct Redialling {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Redial {
     /// How long to wait before the next dial.
-    pub(crate) after: Duration,
+    pub(crate) delay: Duration,
     /// Whether requests should fail instead of waiting for the next dial. Set after repeated failures, or an outage as
     /// long as the initial back-off.
     pub(crate) fail_fast: bool,
 }
 
-impl Redialling {
+impl RedialState {
     pub(crate) fn new(backoff: Backoff) -> Self {
-        Self { backoff, failures: 0, down_since: None, up_since: None, answered: false, retired_at: None }
+        Self {
+            backoff,
+            failures: 0,
+            down_since: None,
+            up_since: None,
+            has_peer_answered: false,
+            retired_at: None,
+        }
     }
 
     /// Records that a connection attempt begins.
-    pub(crate) fn dialling(&mut self, now: Instant) {
+    pub(crate) fn record_dial_start(&mut self, now: Instant) {
         self.down_since.get_or_insert(now);
     }
 
     /// Records that a connection attempt has succeeded.
-    pub(crate) fn connected(&mut self, now: Instant) {
+    pub(crate) fn record_connected(&mut self, now: Instant) {
         self.up_since = Some(now);
-        self.answered = false;
+        self.has_peer_answered = false;
     }
 
     /// Records that the peer has sent data (`on_stream`) or only answered a ping, as an idle Go server does. A ping
     /// resets the back-off only for a long-lived stream, so a peer that keeps ending streams silently is dialled less
     /// and less often.
-    pub(crate) fn answered(&mut self, now: Instant, on_stream: bool) {
+    pub(crate) fn record_answer(&mut self, now: Instant, on_stream: bool) {
         self.down_since = None;
         if on_stream || self.is_stream_stable(now) {
-            self.answered = true;
+            self.has_peer_answered = true;
             self.failures = 0;
         }
     }
@@ -109,33 +116,36 @@ impl Redialling {
     }
 
     /// Resets the back-off, because the peer is known to be running.
-    pub(crate) fn peer_seen(&mut self) {
+    pub(crate) fn reset_backoff(&mut self) {
         self.failures = 0;
         self.down_since = None;
     }
 
     /// Records that a stream has retired without an error. Returns the pause before the next dial, which is zero unless
     /// streams retire in quick succession.
-    pub(crate) fn retired(&mut self, now: Instant, jitter: f64) -> Duration {
-        (self.answered, self.failures, self.down_since) = (false, 0, None);
+    pub(crate) fn record_retirement(&mut self, now: Instant, jitter: f64) -> Duration {
+        (self.has_peer_answered, self.failures, self.down_since) = (false, 0, None);
         let is_frequent = self.retired_at.replace(now).is_some_and(|last| now - last < STABLE_STREAM_AGE);
-        if is_frequent { self.backoff.wait(1, jitter) } else { Duration::ZERO }
+        if is_frequent { self.backoff.jittered_delay(1, jitter) } else { Duration::ZERO }
     }
 
     /// Records a failed dial or a broken stream, and decides when to dial again. `jitter` is evenly distributed from 0
     /// to 1.
-    pub(crate) fn failed(&mut self, now: Instant, jitter: f64) -> Redial {
-        if mem::take(&mut self.answered) {
+    pub(crate) fn record_failure(&mut self, now: Instant, jitter: f64) -> Redial {
+        if mem::take(&mut self.has_peer_answered) {
             self.failures = 0;
             self.down_since = Some(now);
-            let after =
-                if self.is_stream_stable(now) { Duration::ZERO } else { self.backoff.wait(1, jitter) };
-            return Redial { after, fail_fast: false };
+            let after = if self.is_stream_stable(now) {
+                Duration::ZERO
+            } else {
+                self.backoff.jittered_delay(1, jitter)
+            };
+            return Redial { delay: after, fail_fast: false };
         }
         self.failures = self.failures.saturating_add(1);
         let down_for = self.down_since.map_or(Duration::ZERO, |since| now - since);
         Redial {
-            after: self.backoff.wait(self.failures, jitter),
+            delay: self.backoff.jittered_delay(self.failures, jitter),
             fail_fast: self.failures > 1 || down_for >= self.backoff.initial,
         }
     }
@@ -151,81 +161,87 @@ mod tests {
     #[test]
     fn waits_longer_and_longer_up_to_the_maximum() {
         let now = Instant::now();
-        let mut link = Redialling::new(Backoff::default());
-        link.dialling(now);
-        let waits: Vec<_> = (0..9).map(|_| link.failed(now, 1.0).after).collect();
+        let mut link = RedialState::new(Backoff::default());
+        link.record_dial_start(now);
+        let waits: Vec<_> = (0..9).map(|_| link.record_failure(now, 1.0).delay).collect();
         assert_eq!(waits, [100, 200, 400, 800, 1_600, 3_200, 5_000, 5_000, 5_000].map(|ms| ms * MS));
     }
 
     #[test]
     fn the_first_failure_is_forgiven_unless_it_took_long() {
         let now = Instant::now();
-        let mut quick = Redialling::new(Backoff::default());
-        quick.dialling(now);
-        assert!(!quick.failed(now + MS, 0.5).fail_fast);
-        assert!(quick.failed(now + 2 * MS, 0.5).fail_fast);
-        let mut slow = Redialling::new(Backoff::default());
-        slow.dialling(now);
-        assert!(slow.failed(now + 2_000 * MS, 0.5).fail_fast);
+        let mut quick = RedialState::new(Backoff::default());
+        quick.record_dial_start(now);
+        assert!(!quick.record_failure(now + MS, 0.5).fail_fast);
+        assert!(quick.record_failure(now + 2 * MS, 0.5).fail_fast);
+        let mut slow = RedialState::new(Backoff::default());
+        slow.record_dial_start(now);
+        assert!(slow.record_failure(now + 2_000 * MS, 0.5).fail_fast);
     }
 
     #[test]
     fn a_stream_that_lived_is_dialled_again_at_once() {
         let now = Instant::now();
-        let mut link = Redialling::new(Backoff::default());
-        link.dialling(now);
-        link.connected(now);
-        link.answered(now, true);
+        let mut link = RedialState::new(Backoff::default());
+        link.record_dial_start(now);
+        link.record_connected(now);
+        link.record_answer(now, true);
         assert_eq!(
-            link.failed(now + STABLE_STREAM_AGE, 1.0),
-            Redial { after: Duration::ZERO, fail_fast: false }
+            link.record_failure(now + STABLE_STREAM_AGE, 1.0),
+            Redial { delay: Duration::ZERO, fail_fast: false }
         );
-        link.connected(now);
-        link.answered(now, true);
-        assert_eq!(link.failed(now, 1.0), Redial { after: 100 * MS, fail_fast: false });
+        link.record_connected(now);
+        link.record_answer(now, true);
+        assert_eq!(link.record_failure(now, 1.0), Redial { delay: 100 * MS, fail_fast: false });
     }
 
     #[test]
     fn answers_to_pings_count_only_if_the_stream_lived() {
         let now = Instant::now();
-        let mut link = Redialling::new(Backoff::default());
+        let mut link = RedialState::new(Backoff::default());
         for (after, fail_fast) in [(100 * MS, false), (200 * MS, true), (400 * MS, true)] {
-            link.dialling(now);
-            link.connected(now);
-            link.answered(now + STABLE_STREAM_AGE / 2, false);
-            assert_eq!(link.failed(now + STABLE_STREAM_AGE / 2, 1.0), Redial { after, fail_fast });
+            link.record_dial_start(now);
+            link.record_connected(now);
+            link.record_answer(now + STABLE_STREAM_AGE / 2, false);
+            assert_eq!(
+                link.record_failure(now + STABLE_STREAM_AGE / 2, 1.0),
+                Redial { delay: after, fail_fast }
+            );
         }
-        link.connected(now);
-        link.answered(now + STABLE_STREAM_AGE, false);
+        link.record_connected(now);
+        link.record_answer(now + STABLE_STREAM_AGE, false);
         assert_eq!(
-            link.failed(now + STABLE_STREAM_AGE, 1.0),
-            Redial { after: Duration::ZERO, fail_fast: false }
+            link.record_failure(now + STABLE_STREAM_AGE, 1.0),
+            Redial { delay: Duration::ZERO, fail_fast: false }
         );
     }
 
     #[test]
     fn a_sighting_forgives_what_was_before() {
         let now = Instant::now();
-        let mut link = Redialling::new(Backoff::default());
-        link.dialling(now);
+        let mut link = RedialState::new(Backoff::default());
+        link.record_dial_start(now);
         for _ in 0..5 {
-            link.failed(now, 1.0);
+            link.record_failure(now, 1.0);
         }
-        link.peer_seen();
-        link.dialling(now + 60_000 * MS);
-        let redial = link.failed(now + 60_001 * MS, 1.0);
-        assert_eq!(redial, Redial { after: 100 * MS, fail_fast: false });
-        assert!(link.failed(now + 60_002 * MS, 1.0).fail_fast);
+        link.reset_backoff();
+        link.record_dial_start(now + 60_000 * MS);
+        let redial = link.record_failure(now + 60_001 * MS, 1.0);
+        assert_eq!(redial, Redial { delay: 100 * MS, fail_fast: false });
+        assert!(link.record_failure(now + 60_002 * MS, 1.0).fail_fast);
     }
 
     #[test]
     fn a_stream_that_the_peer_never_answered_counts_as_a_failure() {
         let now = Instant::now();
-        let mut link = Redialling::new(Backoff::default());
+        let mut link = RedialState::new(Backoff::default());
         for failures in 1..4 {
-            link.dialling(now);
-            link.connected(now);
-            assert_eq!(link.failed(now + STABLE_STREAM_AGE, 1.0).after, 100 * MS * (1 << (failures - 1)));
+            link.record_dial_start(now);
+            link.record_connected(now);
+            assert_eq!(
+                link.record_failure(now + STABLE_STREAM_AGE, 1.0).delay,
+                100 * MS * (1 << (failures - 1))
+            );
         }
     }
 
@@ -233,10 +249,10 @@ mod tests {
         #[test]
         fn never_longer_than_the_maximum(failures in 1..200_u32, jitter in 0.0..=1.0) {
             let now = Instant::now();
-            let mut link = Redialling::new(Backoff::default());
-            link.dialling(now);
+            let mut link = RedialState::new(Backoff::default());
+            link.record_dial_start(now);
             for _ in 0..failures {
-                prop_assert!(link.failed(now, jitter).after <= Duration::from_secs(5));
+                prop_assert!(link.record_failure(now, jitter).delay <= Duration::from_secs(5));
             }
         }
     }

@@ -36,11 +36,11 @@ impl Roster {
     /// Admits or refuses a call on these targets.
     #[inline(always)]
     pub(crate) fn admit(&self, gates: &Gates, call: &Candidate) -> Ticket {
-        self.gates.enter(gates, || self.ordinals(), call)
+        self.gates.admit_or_refuse(gates, || self.ordinals(), call)
     }
 
-    /// Returns the overloaded method that the `each` function called `name` has used. The nodes' reported wait for that
-    /// method decides whether the `each` is admitted.
+    /// Returns an overloaded method that the user's function calls, for the `each` whose function has the type name
+    /// `name`. Admission of the `each` uses the nodes' reported wait for that method.
     pub(crate) fn overloaded_nested_method(&self, gates: &Gates, name: &'static str) -> Option<&'static str> {
         self.gates.overloaded_nested_method(gates, name, || self.ordinals())
     }

@@ -24,15 +24,13 @@ use crate::transport::announces;
 use crate::wire::signal::{self, Signal};
 use crate::wire::{self, DecodeError, FrameError, LoadReport, Message};
 
-/// Routes the messages of one stream by who started the call: the high bit of the id tells.
-///
-/// A reply goes into the mailbox of its call and never waits for the caller. A request joins those that wait
-/// for their turn.
+/// Routes the messages of one stream. The high bit of a message's id says which end started the call, and so whether it
+/// is a reply or a request. Replies go to their calls without blocking; requests are queued for their handlers.
 pub(crate) struct MessageRouter {
     channel: Arc<Channel>,
     outbox: Arc<Outbox>,
     /// Which end of the stream this is.
-    own: Initiator,
+    local_end: Initiator,
     max_metadata_size: usize,
     /// Starts the handlers for the peer's requests; `None` if this end serves no requests.
     dispatcher: Option<Box<dyn Dispatch>>,
@@ -41,14 +39,15 @@ pub(crate) struct MessageRouter {
     dropped_request_bytes: Option<usize>,
     /// Limits the requests that this end sends.
     pub(super) request_credit: RequestCredit,
-    /// Limits the requests of the peer, if it has the feature `backlog`.
+    /// The flow-control window for the peer's requests. Used only if the peer has announced the protocol feature
+    /// `backlog`.
     request_window: RequestWindow,
-    /// How many replies were routed since the last [`begin`](Self::begin).
-    pub(super) replies: usize,
+    /// How many replies were routed since the last [`begin_batch`](Self::begin_batch).
+    pub(super) replies_in_batch: usize,
     /// This end sends no more requests on the stream.
     is_retired: bool,
     /// The headers of the peer have arrived.
-    is_announced: bool,
+    has_peer_headers: bool,
     /// The peer understands [`wire::RETIRE`].
     pub(super) peer_can_retire: bool,
     /// Cancelled when the last request of the peer has arrived.
@@ -73,7 +72,7 @@ impl MessageRouter {
         dispatcher: Option<Box<dyn Dispatch>>,
     ) -> Self {
         Self {
-            own: channel.pool().pending().initiator(),
+            local_end: channel.pool().pending().initiator(),
             max_metadata_size: channel.pool().options().transport.max_metadata_size,
             channel,
             outbox,
@@ -81,9 +80,9 @@ impl MessageRouter {
             dropped_request_bytes: None,
             request_credit: RequestCredit::default(),
             request_window: RequestWindow::default(),
-            replies: 0,
+            replies_in_batch: 0,
             is_retired: false,
-            is_announced: false,
+            has_peer_headers: false,
             peer_can_retire: false,
             peer_retired: CancellationToken::new(),
             go_away: GoAway::default(),
@@ -94,17 +93,17 @@ impl MessageRouter {
         &self.outbox
     }
 
-    /// Leaves the queued requests to the next stream, and tells the peer.
+    /// Stops sending requests on this stream, and tells the peer so. Queued requests wait for the next stream.
     pub(super) fn retire(&mut self) {
-        self.forget_load();
+        self.clear_load_report();
         if !mem::replace(&mut self.is_retired, true) && self.peer_can_retire {
-            self.outbox.control(MessageId::new(self.own, 0), wire::RETIRE);
+            self.outbox.push_control(MessageId::new(self.local_end, 0), wire::RETIRE);
         }
     }
 
-    /// Clears the peer's load report when this stream stops taking calls. A retired stream leaves the report to its
-    /// successor.
-    pub(super) fn forget_load(&self) {
+    /// Clears the peer's load report, unless this stream is retired: the report then belongs to the stream that
+    /// replaces it.
+    pub(super) fn clear_load_report(&self) {
         if !self.is_retired {
             self.channel.set_load(LoadReport::default());
         }
@@ -113,7 +112,7 @@ impl MessageRouter {
     /// Asks the peer to retire the stream. The peer's requests are still handled until it does so.
     pub(super) fn send_go_away(&mut self) {
         if !mem::replace(&mut self.go_away.is_sent, true) {
-            self.outbox.control(MessageId::new(self.own, 0), wire::GO_AWAY);
+            self.outbox.push_control(MessageId::new(self.local_end, 0), wire::GO_AWAY);
         }
     }
 
@@ -122,9 +121,9 @@ impl MessageRouter {
     }
 
     /// Allows the next stream to start its requests, once the requests received on this stream have had their turns.
-    pub(super) fn hand_over(&mut self) {
+    pub(super) fn let_next_stream_start(&mut self) {
         if let Some(dispatcher) = &mut self.dispatcher {
-            dispatcher.hand_over();
+            dispatcher.let_next_stream_start();
         }
     }
 
@@ -147,32 +146,32 @@ impl MessageRouter {
         let id = MessageId::from_wire(message.id());
         let limit = self.max_metadata_size;
         let is_too_large = message.metadata_size() > limit;
-        if id.initiator() == self.own {
+        if id.initiator() == self.local_end {
             if is_too_large && message.status().is_none() {
                 return Err(DecodeError::Metadata { limit });
             }
-            self.reply(id, &message, now);
-            self.replies += 1;
-            self.note_unused_bytes(size);
+            self.route_reply(id, &message, now);
+            self.replies_in_batch += 1;
+            self.record_non_request_bytes(size);
         } else if is_too_large {
             let reason = format!("the metadata of the request is larger than the limit of {limit} bytes");
-            self.request_window.arrived(size);
+            self.request_window.record_arrival(size);
             self.refuse(id, reason, size, now, cx);
-        } else if message.method_bytes().starts_with(wire::CONTROL) && self.control(&message) {
-            self.note_unused_bytes(size);
+        } else if message.method_bytes().starts_with(wire::CONTROL) && self.try_handle_control(&message) {
+            self.record_non_request_bytes(size);
         } else if let (Some(dispatcher), None) = (&mut self.dispatcher, self.dropped_request_bytes) {
-            self.request_window.arrived(size);
+            self.request_window.record_arrival(size);
             dispatcher.receive(&message, now, cx);
         } else {
-            self.request_window.arrived(size);
-            self.request(Request::of(&message, now), cx);
+            self.request_window.record_arrival(size);
+            self.route_request(Request::from_message(&message, now), cx);
         }
         Ok(())
     }
 
     /// Handles a control message, such as a cancellation or load report. Returns false if the message is not one.
     #[cold]
-    pub(crate) fn control(&mut self, message: &Message<'_>) -> bool {
+    pub(crate) fn try_handle_control(&mut self, message: &Message<'_>) -> bool {
         match message.method() {
             wire::CANCEL => self.cancel(MessageId::from_wire(message.id())),
             // Ignore the peer's retirement while discarding requests, because confirming it would claim that all
@@ -186,7 +185,7 @@ impl MessageRouter {
             // Ignore load reports on a retired stream, because new calls use the next stream.
             wire::LOAD if self.is_retired => {}
             wire::LOAD => self.channel.set_load(LoadReport::read(&message.payload())),
-            _ => return self.signal(message),
+            _ => return self.try_handle_signal(message),
         }
         true
     }
@@ -202,7 +201,7 @@ impl MessageRouter {
     }
 
     /// Routes a request, which is handled after those before it.
-    pub(crate) fn request(&mut self, request: Request, cx: &mut Context<'_>) {
+    pub(crate) fn route_request(&mut self, request: Request, cx: &mut Context<'_>) {
         if let Some(dropped_request_bytes) = &mut self.dropped_request_bytes {
             *dropped_request_bytes += request.size;
         } else if let Some(dispatcher) = &mut self.dispatcher {
@@ -224,15 +223,15 @@ impl MessageRouter {
             // The refused message belongs to a running flow. Fail the flow, so that an upload cannot continue with a
             // missing chunk.
             flow.fail(Status::data_loss(reason));
-            return self.note_unused_bytes(size);
+            return self.record_non_request_bytes(size);
         }
         let content = Content::Refused(Box::new(Status::out_of_range(reason)));
-        self.request(Request { id, content, size, received: now, deadline: None }, cx);
+        self.route_request(Request { id, content, size, received_at: now, deadline: None }, cx);
     }
 
     /// Skips a message that is longer than this end accepts. This fails the call that the message belongs to, but no
     /// other call.
-    pub(crate) fn too_long(
+    pub(crate) fn reject_oversized_message(
         &mut self,
         head: &[u8],
         len: usize,
@@ -244,7 +243,7 @@ impl MessageRouter {
         let id = MessageId::from_wire(Message::id_of_head(head).ok_or(error)?);
         let peer = self.channel.address();
         tracing::debug!(%peer, %error, "skipped a message");
-        if id.initiator() == self.own {
+        if id.initiator() == self.local_end {
             let failure = Incoming::Failure(Fault::sent(NodeErrorKind::Decode, Some(Arc::new(error))));
             if self.channel.deliver(id, failure, now) {
                 // Cancel the failed request, so that a node which streams its replies stops sending.
@@ -257,7 +256,7 @@ impl MessageRouter {
                 flow.fail(Status::data_loss(error.to_string()));
             }
         } else {
-            self.request_window.arrived(wire::PREFIX + len);
+            self.request_window.record_arrival(wire::PREFIX + len);
             self.refuse(id, error.to_string(), wire::PREFIX + head.len(), now, cx);
         }
         Ok(())
@@ -265,24 +264,28 @@ impl MessageRouter {
 
     /// Records received bytes that belong to no request. Waiting requests may keep them in memory, by sharing their
     /// receive buffer.
-    pub(crate) fn note_unused_bytes(&mut self, bytes: usize) {
+    pub(crate) fn record_non_request_bytes(&mut self, bytes: usize) {
         if let Some(dispatcher) = &mut self.dispatcher {
-            dispatcher.note_unused_bytes(bytes);
+            dispatcher.record_non_request_bytes(bytes);
         }
     }
 
     #[inline(always)]
-    fn reply(&self, id: MessageId, message: &Message<'_>, now: Instant) {
+    fn route_reply(&self, id: MessageId, message: &Message<'_>, now: Instant) {
         match message.status() {
             // No call has the sequence number 0, so this status answers a probe of the stream and can be ignored.
             Some(_) if id.sequence() == 0 => false,
-            Some(status) => self.channel.deliver(id, Incoming::of(self.with_metadata(&status, message)), now),
+            Some(status) => self.channel.deliver(
+                id,
+                Incoming::from_status(self.status_with_metadata(&status, message)),
+                now,
+            ),
             None => self.channel.deliver_reply(id, || Payload::Encoded(message.payload()), now),
         };
     }
 
     #[cold]
-    fn with_metadata(&self, status: &wire::RpcStatus, message: &Message<'_>) -> Status {
+    fn status_with_metadata(&self, status: &wire::RpcStatus, message: &Message<'_>) -> Status {
         let mut status = status.to_status();
         if message.metadata_size() <= self.max_metadata_size.max(wire::MAX_STATUS_METADATA)
             && let Some(message) = message.with_metadata()
@@ -293,8 +296,8 @@ impl MessageRouter {
     }
 
     /// Enables the protocol features that the peer has announced in its headers.
-    pub(crate) fn announced(&mut self, headers: &HeaderMap) {
-        self.is_announced = true;
+    pub(crate) fn apply_peer_headers(&mut self, headers: &HeaderMap) {
+        self.has_peer_headers = true;
         self.peer_can_retire = announces(headers, wire::FEATURE_RETIRE);
         if mem::take(&mut self.is_retired) {
             // The stream was retired before the peer's features were known. Retire it again, so that the peer is now
@@ -305,7 +308,7 @@ impl MessageRouter {
             self.outbox.set_supports_credit();
         }
         if announces(headers, wire::FEATURE_BACKLOG) {
-            self.request_credit.enforce();
+            self.request_credit.start_enforcing();
         }
         if let Some(report) = LoadReport::from_headers(headers).filter(|_| !self.is_retired) {
             self.channel.set_load(report);
@@ -314,7 +317,7 @@ impl MessageRouter {
             self.outbox.set_supports_cancel();
         }
         if let Some(dispatcher) = &self.dispatcher {
-            dispatcher.announced(headers);
+            dispatcher.apply_peer_headers(headers);
         }
     }
 
@@ -324,14 +327,14 @@ impl MessageRouter {
     }
 
     /// Whether this end has handlers for requests from the peer.
-    pub(crate) fn serves(&self) -> bool {
+    pub(crate) fn has_handlers(&self) -> bool {
         self.dispatcher.is_some()
     }
 
     /// Prepares for a batch of messages to be [routed](Self::route). Call [`start_requests`](Self::start_requests)
     /// after the batch.
-    pub(crate) fn begin(&mut self) {
-        self.replies = 0;
+    pub(crate) fn begin_batch(&mut self) {
+        self.replies_in_batch = 0;
         if let Some(dispatcher) = &mut self.dispatcher {
             dispatcher.begin();
         }
@@ -345,8 +348,8 @@ impl MessageRouter {
     }
 
     /// Whether a waiting request has its turn, so that its handler can start now.
-    pub(crate) fn may_start(&self) -> bool {
-        self.dispatcher.as_ref().is_some_and(|dispatcher| dispatcher.may_start())
+    pub(crate) fn can_start_handler(&self) -> bool {
+        self.dispatcher.as_ref().is_some_and(|dispatcher| dispatcher.can_start_handler())
     }
 
     /// The size of the requests that wait for their turn, or were dropped.
@@ -365,16 +368,20 @@ impl MessageRouter {
     /// Sends the peer new credit for its requests that no longer wait. Returns false if the credit is too small to be
     /// worth a message.
     #[inline]
-    pub(super) fn grant_requests(&mut self, waiting: usize, link_window: impl FnOnce() -> usize) -> bool {
-        let Some(credit) = self.request_window.grant(waiting, link_window) else { return false };
-        self.outbox.signal(MessageId::new(self.own, 0), &Signal::BacklogCredit(credit));
+    pub(super) fn grant_request_credit(
+        &mut self,
+        waiting: usize,
+        link_window: impl FnOnce() -> usize,
+    ) -> bool {
+        let Some(credit) = self.request_window.take_due_credit(waiting, link_window) else { return false };
+        self.outbox.push_signal(MessageId::new(self.local_end, 0), &Signal::BacklogCredit(credit));
         true
     }
 
     /// Whether so many requests wait for their turn that a caller in this process should keep further ones in its own
     /// queue.
-    pub(crate) fn is_crowded(&self) -> bool {
-        self.dispatcher.as_ref().is_some_and(|dispatcher| dispatcher.is_crowded())
+    pub(crate) fn has_too_many_waiting_requests(&self) -> bool {
+        self.dispatcher.as_ref().is_some_and(|dispatcher| dispatcher.has_too_many_waiting_requests())
     }
 
     /// Whether the stream has no work left: no request waits or runs, and nothing remains to be sent.
@@ -382,11 +389,11 @@ impl MessageRouter {
         self.dispatcher.as_ref().is_none_or(|dispatcher| dispatcher.is_idle())
             && self.outbox.len() == 0
             && (self.is_retired || self.channel.with_queue(|queue| queue.is_empty()))
-            && !self.has_flows()
+            && !self.is_needed_by_streaming_calls()
     }
 
-    /// Called when the stream has ended. Returns the dispatcher, which finishes the requests that still matter.
-    pub(crate) fn detach(&mut self) -> Option<Box<dyn Dispatch>> {
+    /// Takes the dispatcher once the stream has ended, so that it can finish the remaining requests.
+    pub(crate) fn take_dispatcher(&mut self) -> Option<Box<dyn Dispatch>> {
         self.dispatcher.take()
     }
 }

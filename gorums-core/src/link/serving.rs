@@ -28,16 +28,22 @@ pub(crate) struct Request {
     pub(crate) content: Content,
     /// The length of the request on the wire, in bytes.
     pub(crate) size: usize,
-    pub(crate) received: Instant,
+    pub(crate) received_at: Instant,
     pub(crate) deadline: Option<Instant>,
 }
 
 impl Request {
     /// Creates an owned request from a received message, so that it can wait for its turn.
-    pub(crate) fn of(message: &Message<'_>, received: Instant) -> Self {
+    pub(crate) fn from_message(message: &Message<'_>, received: Instant) -> Self {
         let content = Content::Received(message.to_bytes());
         let deadline = message.deadline(received);
-        Self { id: MessageId::from_wire(message.id()), content, size: message.size(), received, deadline }
+        Self {
+            id: MessageId::from_wire(message.id()),
+            content,
+            size: message.size(),
+            received_at: received,
+            deadline,
+        }
     }
 }
 
@@ -74,8 +80,8 @@ impl Content {
 
 /// Takes the requests of one stream, and starts their handlers in turn.
 pub(crate) trait Dispatch: Send {
-    /// Announces that requests will be [pushed](Self::push). Call [`start`](Self::start) afterwards. Until then, turns
-    /// are passed on without a wake-up.
+    /// Begins a batch of [`push`](Self::push) calls, which must end with [`start`](Self::start). Meanwhile, handlers
+    /// that release their turn do not wake the driver.
     fn begin(&mut self);
 
     /// Accepts a request, and starts its handler if the request has the turn. A handler that never waits finishes
@@ -90,14 +96,14 @@ pub(crate) trait Dispatch: Send {
 
     /// Records received bytes that belong to no request. Waiting requests may keep them in memory, by sharing their
     /// receive buffer.
-    fn note_unused_bytes(&mut self, bytes: usize);
+    fn record_non_request_bytes(&mut self, bytes: usize);
 
     /// Starts the requests whose turn it is, and drops those that have expired. A handler that finishes at once does so
     /// here; another one goes on in a task of its own.
     fn start(&mut self, cx: &mut Context<'_>);
 
     /// Whether a waiting request has its turn, so that its handler can start now.
-    fn may_start(&self) -> bool;
+    fn can_start_handler(&self) -> bool;
 
     /// The size of the requests that wait.
     fn waiting_bytes(&self) -> usize;
@@ -107,16 +113,16 @@ pub(crate) trait Dispatch: Send {
 
     /// Whether so many requests wait for their turn that a caller in this process should keep further ones in its own
     /// queue.
-    fn is_crowded(&self) -> bool;
+    fn has_too_many_waiting_requests(&self) -> bool;
 
     /// Whether no request is waiting for its turn and no handler is running.
     fn is_idle(&self) -> bool;
 
     /// Enables the protocol features that the peer has announced in its headers.
-    fn announced(&self, headers: &HeaderMap);
+    fn apply_peer_headers(&self, headers: &HeaderMap);
 
     /// Allows the next stream to start its requests, once the requests received on this stream have had their turns.
-    fn hand_over(&mut self);
+    fn let_next_stream_start(&mut self);
 
     /// Tells the dispatcher that its stream has ended.
     fn close(&self);
@@ -136,7 +142,7 @@ pub(crate) trait Callbacks: Send + Sync {
     fn handling(&self, channel: Arc<Channel>) -> Arc<dyn Handling>;
 
     /// Withdraws the services that nodes could call back. Called once the pool has closed.
-    fn on_no_more_callbacks(&self);
+    fn remove_services(&self);
 }
 
 /// Handles the requests that come over a dialled or local channel, in order across its streams.

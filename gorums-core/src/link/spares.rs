@@ -16,15 +16,15 @@ pub(crate) struct SpareBuffers(Mutex<Option<Vec<Spare>>>);
 
 struct Spare {
     /// The unused tail of a request's buffer. Through it, the whole buffer is reclaimed once the request is dropped.
-    rest: BytesMut,
+    unused_tail: BytesMut,
     capacity: usize,
-    is_recent: bool,
+    was_recently_used: bool,
 }
 
 impl Spare {
     /// Tries to reclaim the whole buffer for reuse. Returns false while a request still uses it.
-    fn reclaim(&mut self) -> bool {
-        self.rest.try_reclaim(self.capacity)
+    fn try_reclaim(&mut self) -> bool {
+        self.unused_tail.try_reclaim(self.capacity)
     }
 }
 
@@ -35,7 +35,7 @@ impl SpareBuffers {
         encode(&mut memory);
         let (capacity, message) = (memory.capacity(), memory.split().freeze());
         if let Some(spares) = self.0.lock().as_mut().filter(|spares| spares.len() < MAX_SPARES) {
-            spares.push(Spare { rest: memory, capacity, is_recent: true });
+            spares.push(Spare { unused_tail: memory, capacity, was_recently_used: true });
         }
         message
     }
@@ -46,13 +46,13 @@ impl SpareBuffers {
         let mut spares = self.0.lock();
         let spares = spares.as_mut()?;
         // Queue limits count the length of a request and not its capacity, so reject buffers that are much larger.
-        let fits = |spare: &mut Spare| (len..=len + len / 8).contains(&spare.capacity) && spare.reclaim();
+        let fits = |spare: &mut Spare| (len..=len + len / 8).contains(&spare.capacity) && spare.try_reclaim();
         if let Some(index) = spares.iter_mut().rposition(fits) {
-            return Some(spares.remove(index).rest);
+            return Some(spares.remove(index).unused_tail);
         }
         // No buffer fits. Free the idle ones, so that the cache never holds more memory than requests have needed at
         // once.
-        spares.retain_mut(|spare| !spare.reclaim());
+        spares.retain_mut(|spare| !spare.try_reclaim());
         None
     }
 
@@ -63,7 +63,7 @@ impl SpareBuffers {
     /// Evicts the buffers that no request has taken since the last eviction. Returns how many buffers are left.
     pub(crate) fn evict_unused(&self) -> usize {
         self.0.lock().as_mut().map_or(0, |spares| {
-            spares.retain_mut(|spare| std::mem::take(&mut spare.is_recent));
+            spares.retain_mut(|spare| std::mem::take(&mut spare.was_recently_used));
             spares.len()
         })
     }

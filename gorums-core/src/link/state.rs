@@ -21,10 +21,10 @@ pub enum NodeState {
     Idle,
     /// The node has accepted the stream. A connection to a proxy in front of it is not enough.
     Connected,
-    /// There is a connection, but the node does not keep up: it has under three quarters of the callers' pace,
-    /// and [too many](crate::ConfigurationBuilder::queue_limit) wait. Calls that do not need the node do
-    /// not wait for it, and the requests that it [misses](crate::NodeStats::missed) are counted. Once it has
-    /// caught up with every order key, it is `Connected` again.
+    /// The node is connected but too slow: it takes requests at less than three quarters of the rate at which they are
+    /// made, and its queue has reached [its limit](crate::ConfigurationBuilder::queue_limit). Calls that have their
+    /// quorum do not wait for it, and the requests that it [misses](crate::NodeStats::missed) are counted. It is
+    /// `Connected` again once it has caught up on every order key.
     Lagging,
     /// The connection broke or could not be made. gorums keeps trying to connect, with growing pauses.
     Unreachable,

@@ -68,22 +68,22 @@ pub struct NodeStats {
 pub(crate) struct Counters {
     /// Missed requests, except those that the queues and the ledger of the node count.
     missed: StripedCounter,
-    pub(crate) functions: Functions,
+    pub(crate) each_stragglers: Functions,
     late_replies: AtomicU64,
     connections: AtomicU64,
-    refused: AtomicU64,
+    refused_calls: AtomicU64,
     /// The waits that the node reports, by order key.
-    waits: Mutex<BTreeMap<u8, Duration>>,
+    reported_waits: Mutex<BTreeMap<u8, Duration>>,
     granted_window_bytes: AtomicU64,
     /// The shortest ping of the connection, in nanoseconds.
     round_trip: AtomicU64,
     /// The moving average of the reply latency in nanoseconds, or 0 before the first reply.
     latency: AtomicU64,
     /// The round-trip time of the last ping in nanoseconds, or 0 before the first answer.
-    ping: AtomicU64,
+    last_ping_nanos: AtomicU64,
     last_error: Mutex<Option<(NodeErrorKind, Instant)>>,
-    /// Whether `last_error` may be recent; changed under its lock. Each call reads this while another node lags.
-    may_have_failed: CachePadded<AtomicBool>,
+    /// False if `last_error` is certainly not recent, which lets calls skip its lock. Written only under that lock.
+    may_have_recent_error: CachePadded<AtomicBool>,
     #[cfg(feature = "metrics")]
     histogram: OnceLock<metrics::Histogram>,
 }
@@ -108,17 +108,18 @@ impl StripedCounter {
 
 /// Each reply moves the average latency by its difference divided by this number, as in TCP's smoothed round-trip time
 /// (RFC 6298).
-const SMOOTHING: u64 = 8;
-/// For this long after a node has failed, calls do not count on it when they decide whether to skip a lagging node.
+const LATENCY_SMOOTHING_DIVISOR: u64 = 8;
+/// For this long after a failure, a node does not count as one of the healthy nodes that allow a call to skip a lagging
+/// node.
 const DISTRUST_AFTER_FAILURE: Duration = Duration::from_secs(10);
 
 impl Counters {
-    pub(crate) fn late_reply(&self) {
+    pub(crate) fn record_late_reply(&self) {
         self.late_replies.fetch_add(1, Relaxed);
     }
 
     /// Counts a request that the node has missed.
-    pub(crate) fn missed(&self) {
+    pub(crate) fn record_missed(&self) {
         self.missed.increment();
     }
 
@@ -126,12 +127,12 @@ impl Counters {
         self.missed.sum()
     }
 
-    pub(crate) fn refused(&self) {
-        self.refused.fetch_add(1, Relaxed);
+    pub(crate) fn record_refusal(&self) {
+        self.refused_calls.fetch_add(1, Relaxed);
     }
 
-    pub(crate) fn set_wait(&self, key: u8, wait: Duration) {
-        let mut waits = self.waits.lock();
+    pub(crate) fn set_reported_wait(&self, key: u8, wait: Duration) {
+        let mut waits = self.reported_waits.lock();
         if wait.is_zero() {
             waits.remove(&key)
         } else {
@@ -145,64 +146,66 @@ impl Counters {
 
     /// The shortest ping time of the current connection, capped at 1 s; zero if it is not known.
     pub(crate) fn round_trip(&self) -> Duration {
-        duration(&self.round_trip).unwrap_or_default().min(Duration::from_secs(1))
+        load_duration(&self.round_trip).unwrap_or_default().min(Duration::from_secs(1))
     }
 
-    pub(crate) fn connected(&self) {
+    pub(crate) fn record_connection(&self) {
         self.round_trip.store(0, Relaxed);
         self.connections.fetch_add(1, Relaxed);
     }
 
     /// Records the latency of a reply. Of two concurrent updates, one may be lost, which does no harm to an average.
     #[inline]
-    pub(crate) fn replied_after(&self, latency: Duration) {
+    pub(crate) fn record_latency(&self, latency: Duration) {
         #[cfg(feature = "metrics")]
         if let Some(histogram) = self.histogram.get() {
             histogram.record(latency);
         }
-        self.average(latency);
+        self.update_average_latency(latency);
     }
 
     #[inline]
-    fn average(&self, latency: Duration) {
+    fn update_average_latency(&self, latency: Duration) {
         let sample = u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX).max(1);
         let average = match self.latency.load(Relaxed) {
             0 => sample,
-            old => (old - old / SMOOTHING).saturating_add(sample / SMOOTHING).max(1),
+            old => (old - old / LATENCY_SMOOTHING_DIVISOR)
+                .saturating_add(sample / LATENCY_SMOOTHING_DIVISOR)
+                .max(1),
         };
         self.latency.store(average, Relaxed);
     }
 
     /// Records that a request is still unanswered after `time`. This can only raise the average latency.
-    pub(crate) fn took_at_least(&self, time: Duration) {
+    pub(crate) fn record_latency_lower_bound(&self, time: Duration) {
         if self.latency().is_none_or(|average| average < time) {
-            self.average(time);
+            self.update_average_latency(time);
         }
     }
 
     /// Sets a metrics histogram that also receives all further latencies.
     #[cfg(feature = "metrics")]
-    pub(crate) fn record_in(&self, histogram: impl FnOnce() -> metrics::Histogram) {
+    pub(crate) fn set_latency_histogram(&self, histogram: impl FnOnce() -> metrics::Histogram) {
         self.histogram.get_or_init(histogram);
     }
 
     /// Records the round-trip time of a ping.
-    pub(crate) fn pinged(&self, time: Duration) {
+    pub(crate) fn record_ping(&self, time: Duration) {
         let nanos = u64::try_from(time.as_nanos()).unwrap_or(u64::MAX).max(1);
-        self.ping.store(nanos, Relaxed);
+        self.last_ping_nanos.store(nanos, Relaxed);
         if !(1..=nanos).contains(&self.round_trip.load(Relaxed)) {
             self.round_trip.store(nanos, Relaxed);
         }
     }
 
-    pub(crate) fn failed(&self, kind: NodeErrorKind) {
+    pub(crate) fn record_failure(&self, kind: NodeErrorKind) {
         let mut last_error = self.last_error.lock();
         *last_error = Some((kind, Instant::now()));
-        self.may_have_failed.store(true, Relaxed);
+        self.may_have_recent_error.store(true, Relaxed);
     }
 
     pub(crate) fn latency(&self) -> Option<Duration> {
-        duration(&self.latency)
+        load_duration(&self.latency)
     }
 
     pub(crate) fn last_error(&self) -> Option<NodeErrorKind> {
@@ -211,12 +214,12 @@ impl Counters {
 
     /// Whether a call or a connection has failed at the node in the last seconds.
     pub(crate) fn has_failed_lately(&self, now: Instant) -> bool {
-        if !self.may_have_failed.load(Relaxed) {
+        if !self.may_have_recent_error.load(Relaxed) {
             return false;
         }
         let last_error = self.last_error.lock();
         let is_recent = last_error.as_ref().is_some_and(|(_, failed)| now < *failed + DISTRUST_AFTER_FAILURE);
-        self.may_have_failed.store(is_recent, Relaxed);
+        self.may_have_recent_error.store(is_recent, Relaxed);
         is_recent
     }
 
@@ -228,15 +231,15 @@ impl Counters {
             late_replies: self.late_replies.load(Relaxed),
             connections: self.connections.load(Relaxed),
             latency: self.latency(),
-            ping: duration(&self.ping),
-            refused: self.refused.load(Relaxed),
-            wait: self.waits.lock().values().max().copied().unwrap_or_default(),
+            ping: load_duration(&self.last_ping_nanos),
+            refused: self.refused_calls.load(Relaxed),
+            wait: self.reported_waits.lock().values().max().copied().unwrap_or_default(),
             window: Some(self.granted_window_bytes.load(Relaxed)).filter(|window| *window > 0),
         }
     }
 }
 
-fn duration(nanos: &AtomicU64) -> Option<Duration> {
+fn load_duration(nanos: &AtomicU64) -> Option<Duration> {
     Some(nanos.load(Relaxed)).filter(|&nanos| nanos > 0).map(Duration::from_nanos)
 }
 
@@ -248,9 +251,9 @@ mod tests {
     fn latency_is_an_average_that_moves() {
         let counters = Counters::default();
         assert_eq!(counters.latency(), None);
-        counters.replied_after(Duration::from_nanos(800));
+        counters.record_latency(Duration::from_nanos(800));
         assert_eq!(counters.latency(), Some(Duration::from_nanos(800)));
-        counters.replied_after(Duration::from_nanos(1_600));
+        counters.record_latency(Duration::from_nanos(1_600));
         assert_eq!(counters.latency(), Some(Duration::from_nanos(900)));
     }
 }

@@ -92,7 +92,7 @@ impl Member {
                 // Others try as well, and each waits for a time of its own.
                 failures += 1;
                 let jitter = f64::from(self.id) * f64::from(failures) * 0.618 % 1.0;
-                sleep(Retry::until_deadline().wait(failures, jitter)).await;
+                sleep(Retry::until_deadline().retry_delay(failures, jitter)).await;
             }
         }
     }

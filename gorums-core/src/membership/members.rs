@@ -286,7 +286,7 @@ impl Members {
             if !errors.iter().any(|error| retry.wants_retry(error, round)) {
                 break;
             }
-            sleep(retry.wait(round, 0.5).min(left())).await;
+            sleep(retry.retry_delay(round, 0.5).min(left())).await;
             if left().is_zero() {
                 kind = QuorumErrorKind::DeadlineExceeded;
                 break;

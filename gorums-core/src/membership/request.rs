@@ -118,7 +118,7 @@ impl<Resp> Sent<'_, Resp> {
         cx: &mut Context<'_>,
     ) -> Poll<Option<NodeReply<Resp>>> {
         match &mut self.source {
-            Source::Replies(replies) => replies.poll_next_with(rule, cx),
+            Source::Replies(replies) => replies.poll_next_with_rule(rule, cx),
             Source::Functions(run) => run.poll_next(cx),
         }
     }
@@ -132,7 +132,7 @@ impl<Resp> Sent<'_, Resp> {
             Source::Replies(replies) => replies.flight_mut().poll_succeed(cx),
             Source::Functions(run) => {
                 run.record_success();
-                if keeps_stragglers { Poll::Ready(()) } else { run.poll_room(cx) }
+                if keeps_stragglers { Poll::Ready(()) } else { run.poll_room_for_stragglers(cx) }
             }
         })
         .await;

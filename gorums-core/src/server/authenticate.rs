@@ -39,7 +39,7 @@ pub(super) fn authenticate(server: &Shared, claim: Claim, origin: &Origin) -> Re
         (Claim::Peer(id), _) | (_, Some(&[id])) => PeerId::Node(id),
         _ => PeerId::of_client(origin.address),
     };
-    let permit = server.pool.options().access.enter(peer, origin.connection, pin);
+    let permit = server.pool.options().access.admit_stream(peer, origin.connection, pin);
     Ok(Authenticated { claim, certificates, permit: permit.inspect_err(|_| origin.hang_up())? })
 }
 

@@ -276,7 +276,7 @@ impl ServerBuilder {
     /// member sends over the connection that this one has opened.
     #[must_use]
     pub fn peer_limits(mut self, limits: PeerLimits) -> Self {
-        self.limits.each = limits;
+        self.limits.per_peer = limits;
         self
     }
 

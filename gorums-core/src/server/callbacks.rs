@@ -90,7 +90,7 @@ impl Callbacks for Offered {
     }
 
     /// The services of a system end with the system.
-    fn on_no_more_callbacks(&self) {
+    fn remove_services(&self) {
         if self.registry.is_none() {
             self.services.withdraw();
         }
@@ -113,7 +113,7 @@ impl Handling for Requests {
         certificates: Option<PeerCertificates>,
         permit: Option<Arc<Permit>>,
     ) -> Box<dyn Dispatch> {
-        let node = Some(Node::borrowed(self.channel.clone()));
+        let node = Some(Node::borrowing_channel(self.channel.clone()));
         let peer = Peer { certificates, node, permit, ..Peer::default() };
         let session = Session::new(
             peer,

@@ -32,7 +32,10 @@ impl ServerHandle {
         if let Some(members) = members {
             committee.pin(members.pool().options().security.pins());
             members.redial_unreachable();
-            members.iter().filter(|node| !node.is_connected()).for_each(|node| node.channel().want());
+            members
+                .iter()
+                .filter(|node| !node.is_connected())
+                .for_each(|node| node.channel().request_connection());
             registry.set_configuration(members);
         }
         Ok(())

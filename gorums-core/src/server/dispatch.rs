@@ -149,7 +149,7 @@ impl Dispatcher {
     }
 
     fn start_request(&mut self, request: Request, now: Instant, cx: &mut Context<'_>) {
-        let Request { id, content, received, deadline, .. } = request;
+        let Request { id, content, received_at: received, deadline, .. } = request;
         match content {
             Content::Received(message) => {
                 if let Ok(message) = Message::parse(&message) {
@@ -210,7 +210,7 @@ impl Dispatcher {
             request.release();
         }
         let context = ServerContext::new(request.clone());
-        let running = handling::within(
+        let running = handling::run_with_current_request(
             &request,
             #[inline(always)]
             || (handler.start)(context, payload, replier, &mut self.memory, cx),
@@ -230,7 +230,7 @@ impl Dispatcher {
             load.and_then(|load| Measurement::begin(load, self.reporter.overloads(), request, received));
         let (facts, handler) = (request.facts(), handling::scope(request.clone(), running));
         let permit = self.session.peer().permit.as_ref();
-        let charge = permit.and_then(|permit| permit.charge(Held::ByHandler, size + REQUEST_OVERHEAD));
+        let charge = permit.and_then(|permit| permit.charge_memory(Held::ByHandler, size + REQUEST_OVERHEAD));
         self.session.spawn(facts.id, facts.turn, handler.map(|()| drop((measurement, charge))));
     }
 
@@ -301,7 +301,7 @@ impl<'a> Opened<'a> {
 }
 
 impl Dispatch for Dispatcher {
-    fn hand_over(&mut self) {
+    fn let_next_stream_start(&mut self) {
         self.is_handing_over = true;
     }
 
@@ -309,8 +309,8 @@ impl Dispatch for Dispatcher {
         self.session.close();
     }
 
-    fn announced(&self, headers: &HeaderMap) {
-        self.session.announced(headers);
+    fn apply_peer_headers(&self, headers: &HeaderMap) {
+        self.session.apply_peer_headers(headers);
     }
 
     fn begin(&mut self) {
@@ -320,7 +320,7 @@ impl Dispatch for Dispatcher {
 
     fn push(&mut self, request: Request, cx: &mut Context<'_>) {
         if self.is_free() {
-            let now = request.received;
+            let now = request.received_at;
             self.start_request(request, now, cx);
         } else {
             self.waiting.push(request);
@@ -331,7 +331,7 @@ impl Dispatch for Dispatcher {
         if self.is_free() {
             self.start_handler(Opened::of(message, now, message.deadline(now)), now, cx);
         } else {
-            self.waiting.push(Request::of(message, now));
+            self.waiting.push(Request::from_message(message, now));
         }
     }
 
@@ -342,8 +342,8 @@ impl Dispatch for Dispatcher {
         }
     }
 
-    fn note_unused_bytes(&mut self, bytes: usize) {
-        self.waiting.note_unused_bytes(bytes);
+    fn record_non_request_bytes(&mut self, bytes: usize) {
+        self.waiting.record_non_request_bytes(bytes);
     }
 
     fn waiting_bytes(&self) -> usize {
@@ -354,8 +354,8 @@ impl Dispatch for Dispatcher {
         self.waiting.newest_bytes()
     }
 
-    fn is_crowded(&self) -> bool {
-        self.waiting.is_crowded()
+    fn has_too_many_waiting_requests(&self) -> bool {
+        self.waiting.has_too_many_waiting_requests()
     }
 
     fn is_idle(&self) -> bool {
@@ -367,7 +367,7 @@ impl Dispatch for Dispatcher {
         loop {
             // Clear `starting` before the check, so that a turn which ends after the check wakes this task.
             self.session.set_starting(false);
-            if !self.may_start() {
+            if !self.can_start_handler() {
                 break;
             }
             self.session.set_starting(true);
@@ -392,7 +392,7 @@ impl Dispatch for Dispatcher {
         }
     }
 
-    fn may_start(&self) -> bool {
+    fn can_start_handler(&self) -> bool {
         !self.waiting.is_empty() && self.after.is_empty() && self.has_turn()
     }
 

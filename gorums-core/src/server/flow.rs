@@ -59,14 +59,15 @@ impl<Req> Requests<Req> {
     ///
     /// You can drop the future and call this again; no request is lost.
     pub async fn message(&mut self) -> Result<Option<Req>, Status> {
-        if let Some(end) = self.handle.flow.state.lock().last_read.clone() {
+        if let Some(end) = self.handle.flow.state.lock().final_read_result.clone() {
             return end.map(|()| None);
         }
         self.handle.request.release();
         consume_budget().await;
         let next = self.receive().await;
         if !matches!(next, Ok(Some(_))) {
-            self.handle.flow.state.lock().last_read = Some(next.as_ref().map(drop).map_err(Status::clone));
+            self.handle.flow.state.lock().final_read_result =
+                Some(next.as_ref().map(drop).map_err(Status::clone));
         }
         next
     }
@@ -81,11 +82,12 @@ impl<Req> Requests<Req> {
     async fn receive(&self) -> Result<Option<Req>, Status> {
         let FlowHandle { request, flow } = &self.handle;
         loop {
-            let uploads = request.session().outbox().flows().uploads();
+            let uploads = request.session().outbox().flows().upload_count();
             let (next, credit, end) = {
                 let mut state = flow.state.lock();
-                let next = state.requests.pop_front().inspect(|next| state.window.read(cost(next.len())));
-                (next, state.window.grant(uploads), state.end.clone())
+                let next =
+                    state.requests.pop_front().inspect(|next| state.window.record_read(cost(next.len())));
+                (next, state.window.take_due_credit(uploads), state.input_end.clone())
             };
             if let (Some(credit), None) = (credit, &end) {
                 self.handle.signal(&Signal::DataCredit(credit));
@@ -108,7 +110,7 @@ impl<Req> Requests<Req> {
 
 impl<Req> Drop for Requests<Req> {
     fn drop(&mut self) {
-        if !matches!(self.handle.flow.state.lock().end, Some(Ok(()))) {
+        if !matches!(self.handle.flow.state.lock().input_end, Some(Ok(()))) {
             self.handle.signal(&Signal::DataStop);
         }
     }
@@ -147,11 +149,11 @@ impl FlowHandle {
         loop {
             let is_news = {
                 let mut state = self.flow.state.lock();
-                if state.credit.is_left() {
+                if state.credit.has_remaining() {
                     return Ok(());
                 }
-                state.end.clone().transpose()?;
-                state.credit.report_blocked()
+                state.input_end.clone().transpose()?;
+                state.credit.take_blocked_signal()
             };
             if is_news {
                 self.signal(&Signal::Blocked);
@@ -188,7 +190,7 @@ impl FlowHandle {
     fn signal(&self, signal: &Signal) {
         let session = self.request.session();
         let own = session.channel().pool().pending().initiator();
-        session.outbox().signal(MessageId::new(own, self.request.facts().id.sequence()), signal);
+        session.outbox().push_signal(MessageId::new(own, self.request.facts().id.sequence()), signal);
     }
 }
 
@@ -216,7 +218,7 @@ pub(super) fn ending_flow<T, F: Future<Output = Result<T, Status>>>(
     let guard = request.session().outbox().flows().get(request.facts().id.sequence()).map(Guard);
     let request = request.clone();
     futures_util::FutureExt::map(handler, move |result| {
-        let last_read = guard.and_then(|guard| guard.0.state.lock().last_read.clone());
+        let last_read = guard.and_then(|guard| guard.0.state.lock().final_read_result.clone());
         let reply = result?;
         last_read.unwrap_or_else(|| interruption(&request)).map(|()| reply)
     })

@@ -427,9 +427,9 @@ impl ServerHandle {
     pub fn stats(&self) -> ServerStats {
         let shared = &self.shared;
         ServerStats {
-            calls: shared.pool.pending().open(),
+            calls: shared.pool.pending().calls_in_flight(),
             named_clients: shared.fences.len(),
-            peer_memory: shared.pool.options().access.memory(),
+            peer_memory: shared.pool.options().access.total_memory_bytes(),
             ..shared.tasks.stats()
         }
     }

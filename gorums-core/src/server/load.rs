@@ -58,7 +58,7 @@ impl Overloads {
         methods.retain(|load| {
             let State { running, meter } = &mut *load.state.lock();
             let Some(estimate) = meter.estimate(*running, now) else { return false };
-            report.method_waits.insert(load.method.to_owned(), LoadReport::micros(estimate.corrected));
+            report.method_waits.insert(load.method.to_owned(), LoadReport::micros(estimate.corrected_wait));
             report.longest_wait = report.longest_wait.max(LoadReport::micros(estimate.wait));
             timeout = timeout.into_iter().chain([estimate.timeout]).min();
             true
@@ -134,7 +134,7 @@ impl Measurement {
             (false, true) => Outcome::Late,
             (false, false) => Outcome::Missed,
         };
-        Some(Sample { arrived: self.arrived, ended, deadline, ahead: Some(self.ahead), outcome })
+        Some(Sample { arrived: self.arrived, ended, deadline, requests_ahead: Some(self.ahead), outcome })
     }
 }
 

@@ -25,7 +25,7 @@ struct Metered {
 pub(super) fn with_limits(dispatcher: Dispatcher) -> Box<dyn Dispatch> {
     let inner = Box::new(dispatcher);
     match inner.session().peer().permit.clone().filter(|permit| permit.is_metered()) {
-        Some(permit) => Box::new(Metered { inner, waiting: permit.charge(Held::ByStream, 0), permit }),
+        Some(permit) => Box::new(Metered { inner, waiting: permit.charge_memory(Held::ByStream, 0), permit }),
         None => inner,
     }
 }
@@ -38,7 +38,7 @@ impl Metered {
         tracing::debug!(reason = status.message(), "refused a request");
         if session.reply_bytes() < MAX_REPLY_BYTES {
             session.reply_status(request.id, request.content.method(), &status);
-            self.inner.note_unused_bytes(request.size);
+            self.inner.record_non_request_bytes(request.size);
         } else {
             request.content = Content::Refused(Box::new(status));
             self.inner.push(request, cx);
@@ -47,22 +47,22 @@ impl Metered {
 
     fn count_waiting(&mut self) {
         if let Some(waiting) = &mut self.waiting {
-            waiting.set(self.inner.waiting_bytes() + REQUEST_OVERHEAD * self.inner.waiting_requests());
+            waiting.set_bytes(self.inner.waiting_bytes() + REQUEST_OVERHEAD * self.inner.waiting_requests());
         }
     }
 }
 
 impl Dispatch for Metered {
     fn receive(&mut self, message: &Message<'_>, now: Instant, cx: &mut Context<'_>) {
-        match self.permit.admit(message.size(), now) {
+        match self.permit.admit_request(message.size(), now) {
             Ok(()) => self.inner.receive(message, now, cx),
-            Err(status) => self.refuse(Request::of(message, now), status, cx),
+            Err(status) => self.refuse(Request::from_message(message, now), status, cx),
         }
         self.count_waiting();
     }
 
     fn push(&mut self, request: Request, cx: &mut Context<'_>) {
-        match self.permit.admit(request.size, request.received) {
+        match self.permit.admit_request(request.size, request.received_at) {
             Ok(()) => self.inner.push(request, cx),
             Err(status) => self.refuse(request, status, cx),
         }
@@ -71,8 +71,8 @@ impl Dispatch for Metered {
 
     fn start(&mut self, cx: &mut Context<'_>) {
         // A request that starts is charged to its handler, and must not count twice meanwhile.
-        if let Some(waiting) = self.waiting.as_mut().filter(|_| self.inner.may_start()) {
-            waiting.set(0);
+        if let Some(waiting) = self.waiting.as_mut().filter(|_| self.inner.can_start_handler()) {
+            waiting.set_bytes(0);
         }
         self.inner.start(cx);
         self.count_waiting();
@@ -91,12 +91,12 @@ impl Dispatch for Metered {
         self.inner.cancel(id);
     }
 
-    fn note_unused_bytes(&mut self, bytes: usize) {
-        self.inner.note_unused_bytes(bytes);
+    fn record_non_request_bytes(&mut self, bytes: usize) {
+        self.inner.record_non_request_bytes(bytes);
     }
 
-    fn may_start(&self) -> bool {
-        self.inner.may_start()
+    fn can_start_handler(&self) -> bool {
+        self.inner.can_start_handler()
     }
 
     fn waiting_bytes(&self) -> usize {
@@ -107,20 +107,20 @@ impl Dispatch for Metered {
         self.inner.newest_waiting_bytes()
     }
 
-    fn is_crowded(&self) -> bool {
-        self.inner.is_crowded()
+    fn has_too_many_waiting_requests(&self) -> bool {
+        self.inner.has_too_many_waiting_requests()
     }
 
     fn is_idle(&self) -> bool {
         self.inner.is_idle()
     }
 
-    fn announced(&self, headers: &HeaderMap) {
-        self.inner.announced(headers);
+    fn apply_peer_headers(&self, headers: &HeaderMap) {
+        self.inner.apply_peer_headers(headers);
     }
 
-    fn hand_over(&mut self) {
-        self.inner.hand_over();
+    fn let_next_stream_start(&mut self) {
+        self.inner.let_next_stream_start();
     }
 
     fn close(&self) {

@@ -177,7 +177,7 @@ impl Registry {
         drop(state);
         // The others are to have this process among their peers, too.
         let dialled = self.dialled.get().and_then(Weak::upgrade);
-        dialled.iter().flat_map(|pool| pool.nodes()).for_each(|node| node.channel().want());
+        dialled.iter().flat_map(|pool| pool.nodes()).for_each(|node| node.channel().request_connection());
     }
 
     /// Replaces the members by those of a committee, and returns the previous ones.
@@ -226,13 +226,16 @@ impl Registry {
     /// A member has connected, so it can be dialled.
     pub(super) fn peer_seen(&self, id: NodeId) {
         let Some(pool) = self.dialled.get().and_then(Weak::upgrade) else { return };
-        pool.nodes().iter().filter(|node| node.id() == id).for_each(|node| node.channel().peer_seen());
+        pool.nodes()
+            .iter()
+            .filter(|node| node.id() == id)
+            .for_each(|node| node.channel().record_peer_dialled_in());
     }
 
     /// Adds this process to its own peers.
     pub(crate) fn add_local(&self, channel: Arc<Channel>) {
         let mut state = self.state.lock();
-        state.peers.insert(channel.id(), vec![Node::borrowed(channel)]);
+        state.peers.insert(channel.id(), vec![Node::borrowing_channel(channel)]);
         self.publish_peers(&state);
     }
 
@@ -260,7 +263,7 @@ impl Registry {
                     self.peer_seen(id);
                 }
                 let channel = channel(id);
-                let node = Node::borrowed(channel.clone());
+                let node = Node::borrowing_channel(channel.clone());
                 let streams = state.peers.entry(id).or_default();
                 if is_known && !has_name {
                     for older in &*streams {
@@ -275,7 +278,7 @@ impl Registry {
             }
             Claim::Anonymous => {
                 let channel = channel(state.next_client());
-                let node = Node::borrowed(channel.clone());
+                let node = Node::borrowing_channel(channel.clone());
                 state.clients.insert(node.id(), vec![node.clone()]);
                 self.publish(state.clients.values(), &self.clients);
                 (channel, Some(node))
@@ -351,7 +354,7 @@ impl Registration {
 impl Drop for Registration {
     fn drop(&mut self) {
         self.leave();
-        self.channel.end(None);
+        self.channel.close_and_fail_queued(None);
     }
 }
 
@@ -362,7 +365,7 @@ mod tests {
     fn registry() -> Arc<Registry> {
         let known = [1, 2, 3].into_iter().filter_map(NodeId::new).collect();
         let membership = Membership { own: NodeId::new(1), known };
-        let registry = Registry::new(Pool::detached(), membership);
+        let registry = Registry::new(Pool::for_tests(), membership);
         registry.add_local(channel(&registry)(NodeId::new(1).unwrap()));
         registry
     }

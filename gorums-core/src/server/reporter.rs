@@ -63,7 +63,7 @@ impl Reporter {
 
     /// Records that a request has got its turn, while so many others are still `waiting`.
     pub(super) fn record_turn(&mut self, request: &Request, now: Instant, waiting: usize) {
-        let (arrived, last_start) = (request.received, self.last_start.replace(now));
+        let (arrived, last_start) = (request.received_at, self.last_start.replace(now));
         let Some(deadline) = request.deadline else { return };
         // Its handler is likely to take as long as the one before it.
         let last_took = now - last_start.map_or(now, |start| start.max(arrived));
@@ -75,14 +75,19 @@ impl Reporter {
         } else {
             Outcome::InTime
         };
-        self.turns.record(&Sample { arrived, ended: now, deadline, ahead: None, outcome }, waiting);
+        self.turns.record(&Sample { arrived, ended: now, deadline, requests_ahead: None, outcome }, waiting);
     }
 
     /// Records that a request has expired or was cancelled before its turn.
     pub(super) fn record_loss(&mut self, request: &Request, now: Instant, waiting: usize) {
         let Some(deadline) = request.deadline else { return };
-        let sample =
-            Sample { arrived: request.received, ended: now, deadline, ahead: None, outcome: Outcome::Missed };
+        let sample = Sample {
+            arrived: request.received_at,
+            ended: now,
+            deadline,
+            requests_ahead: None,
+            outcome: Outcome::Missed,
+        };
         self.turns.record(&sample, waiting);
     }
 
@@ -106,7 +111,7 @@ impl Reporter {
         let (mut report, mut timeout) = self.overloads.report(now);
         report.handler_limit = handler_limit;
         if let Some(estimate) = self.turns.estimate(waiting, now) {
-            report.turn_wait = LoadReport::micros(estimate.corrected);
+            report.turn_wait = LoadReport::micros(estimate.corrected_wait);
             report.longest_wait = report.longest_wait.saturating_add(LoadReport::micros(estimate.wait));
             timeout = timeout.into_iter().chain([estimate.timeout]).min();
         }

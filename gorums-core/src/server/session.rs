@@ -114,7 +114,7 @@ impl Session {
         })
     }
 
-    pub(crate) fn announced(&self, headers: &HeaderMap) {
+    pub(crate) fn apply_peer_headers(&self, headers: &HeaderMap) {
         self.supports_end.store(announces(headers, wire::FEATURE_END), Relaxed);
         self.supports_short.store(announces(headers, wire::FEATURE_SHORT), Relaxed);
         self.supports_load.store(announces(headers, wire::FEATURE_BACKLOG), Relaxed);
@@ -319,7 +319,7 @@ impl Session {
     /// Sends an error reply.
     pub(crate) fn reply_status(&self, id: MessageId, method: &str, status: &Status) {
         if self.is_local() {
-            self.channel.deliver(id, Incoming::of(status.clone()), Instant::now());
+            self.channel.deliver(id, Incoming::from_status(status.clone()), Instant::now());
         } else {
             self.outbox.push(|buf| wire::encode_status(buf, id.to_wire(), method, status));
         }

@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::identity::NodeName;
 use crate::link::access::Permit;
-use crate::link::channel::{Channel, Hold};
+use crate::link::channel::{Channel, KeepOpenGuard};
 use crate::link::router::MessageRouter;
 use crate::link::stream::driver::{Driver, End};
 use crate::link::stream::network::Network;
@@ -31,7 +31,7 @@ pub(super) struct Admitted {
     caller: Caller,
     /// Cancelled when the requests of the stream that this one follows have had their turns.
     after: Option<CancellationToken>,
-    hold: Option<Hold>,
+    hold: Option<KeepOpenGuard>,
     /// The report that goes with the headers of the response.
     load: LoadReport,
     permit: Arc<Permit>,
@@ -57,7 +57,7 @@ impl Admitted {
             let claim = if main.is_some() { Claim::Plain } else { claim };
             (server.registry.enter(claim, fence.has_name(), channel), None)
         };
-        let hold = main.as_ref().and_then(|main| main.node.as_ref()).map(|node| node.channel().hold());
+        let hold = main.as_ref().and_then(|main| main.node.as_ref()).map(|node| node.channel().keep_open());
         let caller = main.unwrap_or_else(|| Caller { claim, node: registration.node().cloned() });
         fence.set_caller(caller.clone());
         let (load, _) = server.services.overloads().report(Instant::now());
@@ -86,7 +86,7 @@ impl Admitted {
         #[cfg(feature = "testing")]
         let duplex = duplex.traced(headers.get(crate::wire::STREAM), crate::id::Initiator::Server);
         let mut network = Network::new(duplex, &router, &permit);
-        network.announced(&mut router, headers);
+        network.apply_peer_headers(&mut router, headers);
         NodeStream {
             driver: Driver::new(network, router),
             registration: Some(registration),
@@ -110,7 +110,7 @@ pub(super) struct NodeStream {
     expected: NodeName,
     claim: Claim,
     /// Keeps the main stream open during a shutdown, for the calls back of this stream's handlers.
-    hold: Option<Hold>,
+    hold: Option<KeepOpenGuard>,
     permit: Arc<Permit>,
     /// Closes the connection, if that belongs to this client alone.
     closer: Option<CancellationToken>,
@@ -122,7 +122,7 @@ impl NodeStream {
         if let End::Lost(error) = &end {
             tracing::debug!(peer = %self.driver.channel().address(), %error, "node stream ended");
         }
-        self.permit.leave_connection();
+        self.permit.stop_counting_connection();
         if let Some(closer) = self.closer.filter(|_| self.permit.is_revoked()) {
             closer.cancel();
         }
@@ -146,7 +146,7 @@ impl NodeStream {
         tokio::select! {
             biased;
             reason = &mut revoked => return Err(End::Lost(TransportError::Revoked(reason))),
-            may_start = Box::pin(self.may_start(server)) => if !may_start {
+            can_start_handler = Box::pin(self.can_start_handler(server)) => if !can_start_handler {
                 return Err(End::Lost(TransportError::Superseded));
             },
         }
@@ -159,14 +159,14 @@ impl NodeStream {
                 wrong = server.registry.contradicts(*expected, *claim) => wrong.into(),
             })
         });
-        let retired = driver.peer_retired();
+        let retired = driver.peer_retired_token();
         if let Some(end) = driver.run(retired.run_until_cancelled(&mut cut)).await? {
             return Err(end);
         }
         // The client's next stream takes over its channel, so that calls back go on. During a shutdown there is none.
         if !server.pool.closing().is_cancelled() {
             driver.retire();
-            driver.hand_over();
+            driver.let_next_stream_start();
             if let Some(registration) = registration.take() {
                 fence.offer(Handover { registration, passed: passed.clone() });
             }
@@ -176,14 +176,14 @@ impl NodeStream {
 
     /// Waits until an older stream of the client has ended. False if a newer one was opened first. If the client
     /// disconnects meanwhile, it can no longer be called, but its requests are still handled.
-    async fn may_start(&mut self, server: &Shared) -> bool {
+    async fn can_start_handler(&mut self, server: &Shared) -> bool {
         let mut wait = pin!(self.fence.wait(server.options.handshake_timeout));
         tokio::select! {
             biased;
-            may_start = &mut wait => return may_start,
-            error = poll_fn(|cx| self.driver.transport().poll_gone(cx)) => {
+            can_start_handler = &mut wait => return can_start_handler,
+            error = poll_fn(|cx| self.driver.transport().poll_reset_or_disconnect(cx)) => {
                 self.registration.iter().for_each(Registration::leave);
-                self.driver.channel().go_down(error.to_source(), true);
+                self.driver.channel().mark_disconnected(error.to_source(), true);
             }
         }
         wait.await

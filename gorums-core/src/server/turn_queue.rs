@@ -64,7 +64,7 @@ impl TurnQueue {
     }
 
     /// Whether further requests should wait elsewhere, if they can.
-    pub(crate) fn is_crowded(&self) -> bool {
+    pub(crate) fn has_too_many_waiting_requests(&self) -> bool {
         self.requests.len() >= CROWD
     }
 
@@ -119,7 +119,7 @@ impl TurnQueue {
         let size = vacate(request);
         self.bytes -= size;
         self.cancelled += 1;
-        self.note_unused_bytes(size);
+        self.record_non_request_bytes(size);
         true
     }
 
@@ -134,11 +134,11 @@ impl TurnQueue {
         }
         self.bytes -= freed;
         self.earliest_deadline = self.requests.iter().filter_map(|request| request.deadline).min();
-        self.note_unused_bytes(freed);
+        self.record_non_request_bytes(freed);
     }
 
     /// Records received bytes that belong to no waiting request.
-    pub(crate) fn note_unused_bytes(&mut self, bytes: usize) {
+    pub(crate) fn record_non_request_bytes(&mut self, bytes: usize) {
         if self.requests.is_empty() {
             return;
         }
@@ -209,7 +209,7 @@ mod tests {
             id: id(number),
             content,
             size: number as usize % 7,
-            received: Instant::now(),
+            received_at: Instant::now(),
             deadline: None,
         }
     }
@@ -252,7 +252,7 @@ mod tests {
             waiting.push(Request { content, ..request(number) });
         }
         assert!(!piece.is_unique());
-        waiting.note_unused_bytes(2 << 20);
+        waiting.record_non_request_bytes(2 << 20);
         assert!(piece.is_unique(), "requests of 100 bytes keep a mebibyte");
     }
 
@@ -290,7 +290,7 @@ mod tests {
                         prop_assert_eq!(waiting.cancel(id(number), |_| {}), found.is_some());
                         found.and_then(|position| model.remove(position));
                     }
-                    Step::Waste(bytes) => waiting.note_unused_bytes(bytes),
+                    Step::Waste(bytes) => waiting.record_non_request_bytes(bytes),
                 }
                 prop_assert_eq!(waiting.len(), model.len());
                 prop_assert_eq!(waiting.bytes(), model.iter().map(|number| *number as usize % 7).sum::<usize>());

@@ -136,7 +136,7 @@ impl BoundSystem {
         parts.services.offer(methods.offered_by(parts.server.registry()));
         let serving = tokio::spawn(bound.serve());
         for node in &parts.server.members() {
-            node.channel().want();
+            node.channel().request_connection();
         }
         System { parts, serving: AbortOnDropHandle::new(serving) }
     }

@@ -383,13 +383,13 @@ impl Cluster {
     pub async fn finish(mut self) {
         let mut left = String::new();
         let pools: Vec<_> = self.pools.drain(..).filter_map(|pool| pool.upgrade()).collect();
-        let calls = || pools.iter().map(|pool| pool.pending().open()).sum();
+        let calls = || pools.iter().map(|pool| pool.pending().calls_in_flight()).sum();
         // Tasks that the test has aborted end a moment later.
         eventually(AT_ONCE, || calls() == 0_usize).await;
         left_over(&mut left, calls(), "calls in flight");
         for pool in &pools {
             if tokio::time::timeout(LIMIT, pool.close()).await.is_err() {
-                left_over(&mut left, pool.tasks(), "tasks of a configuration");
+                left_over(&mut left, pool.task_count(), "tasks of a configuration");
             }
         }
         drop(pools);

@@ -16,7 +16,7 @@ use crate::quorum::tally::Quorum;
 pub(crate) struct Admission {
     members: Arc<Members>,
     /// The type name of the user's function. Admission control uses it in place of a method name.
-    name: &'static str,
+    function_type_name: &'static str,
     pub(super) is_essential: bool,
     /// The admission ticket and the deadline of the call. Taken when the call succeeds or fails.
     ticket: Option<(Ticket, Instant)>,
@@ -27,12 +27,12 @@ pub(crate) struct Admission {
 impl Admission {
     pub(crate) fn new(members: Arc<Members>, name: &'static str) -> Self {
         let is_essential = members.call_options().and_then(|options| options.essential).unwrap_or(false);
-        Self { members, name, is_essential, ticket: None, nested_method_recorder: None }
+        Self { members, function_type_name: name, is_essential, ticket: None, nested_method_recorder: None }
     }
 
     /// Admits or refuses a call that starts `now`. Returns the delay before the error if the call is refused, and
     /// otherwise `None`.
-    pub(super) fn refusal_delay(
+    pub(super) fn admit_or_refusal_delay(
         &mut self,
         quorum: Option<Quorum>,
         now: Instant,
@@ -45,14 +45,17 @@ impl Admission {
         };
         let needed = quorum.map_or(1, |quorum| quorum.needed(nodes.len()));
         let channels = nodes.iter().map(|node| &**node.channel());
-        let reported_wait =
-            quorum_wait(channels, roster.overloaded_nested_method(&pool.gates, self.name), needed);
-        let (method, is_essential) = (self.name, self.is_essential);
+        let reported_wait = quorum_wait(
+            channels,
+            roster.overloaded_nested_method(&pool.admission_gates, self.function_type_name),
+            needed,
+        );
+        let (method, is_essential) = (self.function_type_name, self.is_essential);
         let call = Candidate { method, now, deadline, reported_wait, is_essential };
-        let ticket = roster.admit(&pool.gates, &call);
+        let ticket = roster.admit(&pool.admission_gates, &call);
         if ticket.is_refused() {
             for node in nodes {
-                node.counters().refused();
+                node.counters().record_refusal();
             }
             return Some(Ticket::error_delay(deadline - now));
         }
@@ -61,8 +64,9 @@ impl Admission {
         None
     }
 
-    /// Starts the function for one node, with its calls marked as essential.
-    pub(super) fn run<T: 'static>(
+    /// Starts the user's function for one node. Its nested calls are marked as essential, so admission control does not
+    /// refuse them.
+    pub(super) fn run_as_essential<T: 'static>(
         &self,
         start: impl FnOnce() -> BoxFuture<'static, T>,
     ) -> BoxFuture<'static, T> {
@@ -74,13 +78,13 @@ impl Admission {
 
     /// Returns whether admission control allows a retry at this node. Under overload, the retry is charged to the retry
     /// budget.
-    pub(super) fn take_retry(&self, target: usize) -> bool {
-        let reports_wait = self.members.nodes()[target].channel().reports_wait();
-        self.ticket.as_ref().is_none_or(|(ticket, _)| ticket.take_retry(reports_wait))
+    pub(super) fn try_take_retry_token(&self, target: usize) -> bool {
+        let reports_wait = self.members.nodes()[target].channel().has_reported_wait();
+        self.ticket.as_ref().is_none_or(|(ticket, _)| ticket.try_take_retry_token(reports_wait))
     }
 
     /// Reports that the call has succeeded or failed. Only the first report counts.
-    pub(super) fn end(&mut self, has_succeeded: bool) {
+    pub(super) fn record_call_end(&mut self, has_succeeded: bool) {
         let (Some((ticket, deadline)), now) = (self.ticket.take(), Instant::now()) else { return };
         let ending = if has_succeeded {
             Ending::Answered(now)

@@ -30,14 +30,14 @@ pub struct EachFuture<'a, T: 'static, R = FirstReply<T>> {
     call: Option<(Run<'a, T>, R)>,
     decision: Decision,
     /// Whether the caller polls the stragglers itself. If so, the call does not wait for room in the nodes' backlogs.
-    keeps_stragglers: bool,
+    caller_polls_stragglers: bool,
 }
 
 type Outcome<'a, T, O> = Result<(O, Stragglers<'a, T>), QuorumError>;
 
 impl<'a, T, R: QuorumRule<T>> EachFuture<'a, T, R> {
     pub(super) fn new(run: Run<'a, T>, rule: R) -> Self {
-        Self { call: Some((run, rule)), decision: Decision::default(), keeps_stragglers: false }
+        Self { call: Some((run, rule)), decision: Decision::default(), caller_polls_stragglers: false }
     }
 
     /// After the rule has decided, waits up to `grace` longer for the results of other nodes.
@@ -48,7 +48,7 @@ impl<'a, T, R: QuorumRule<T>> EachFuture<'a, T, R> {
 
     /// Waits until the rule has decided, and returns its output with the nodes that have not succeeded yet.
     pub async fn with_stragglers(mut self) -> Result<(R::Output, Stragglers<'a, T>), QuorumError> {
-        self.keeps_stragglers = true;
+        self.caller_polls_stragglers = true;
         poll_fn(|cx| self.poll_outcome(cx)).await
     }
 
@@ -66,12 +66,12 @@ impl<'a, T, R: QuorumRule<T>> EachFuture<'a, T, R> {
         ready!(decision.poll(rule, run, cx));
         if decision.is_decided() {
             run.record_success();
-            if !self.keeps_stragglers {
-                ready!(run.poll_room(cx));
+            if !self.caller_polls_stragglers {
+                ready!(run.poll_room_for_stragglers(cx));
             }
         }
         let Some((mut run, rule)) = self.call.take() else { return Poll::Pending };
-        run.unreported.extend(mem::take(&mut decision.errors));
+        run.unreported_errors.extend(mem::take(&mut decision.errors));
         Poll::Ready(match decision.finish(rule, run.ids.len()) {
             Ok(output) => Ok((output, Stragglers(run))),
             Err(RuleFailure { needed, reason }) => Err(run.fail(needed).because(reason)),

@@ -38,13 +38,13 @@ impl Peer {
     pub(super) fn rank(&self) -> Rank {
         match self {
             Self::Node(node) => Rank::of(node),
-            Self::Client(_, counters) => Rank::new(!counters.functions.is_lagging(), counters),
+            Self::Client(_, counters) => Rank::new(!counters.each_stragglers.is_lagging(), counters),
         }
     }
 
     pub(super) fn error(&self, fault: Fault) -> NodeError {
         match self {
-            Self::Node(node) => fault.of(node),
+            Self::Node(node) => fault.into_node_error(node),
             Self::Client(id, _) => fault.at(*id, "your own client".into()),
         }
     }
@@ -54,20 +54,22 @@ impl Peer {
     pub(super) fn record_result(&self, fault: Option<&Fault>, took: Duration) {
         match (self, fault) {
             (Self::Node(_), _) => {}
-            (Self::Client(_, counters), None) => counters.replied_after(took),
-            (Self::Client(_, counters), Some(fault)) => counters.failed(fault.kind.clone()),
+            (Self::Client(_, counters), None) => counters.record_latency(took),
+            (Self::Client(_, counters), Some(fault)) => counters.record_failure(fault.kind.clone()),
         }
     }
 
-    /// Asks for room for the straggler of a call that began at `started`. `None` if the node lags.
-    pub(super) fn reserve(&self, limit: usize, started: Instant) -> Option<Permit> {
-        let id = self.counters().functions.add(limit, started, self.counters().round_trip())?;
+    /// Requests a permit for a function to keep running after its call, which began at `started`. Returns `None` if the
+    /// node lags.
+    pub(super) fn request_straggler_permit(&self, limit: usize, started: Instant) -> Option<Permit> {
+        let id =
+            self.counters().each_stragglers.add_straggler(limit, started, self.counters().round_trip())?;
         Some(Permit { peer: self.clone(), id, has_succeeded: false })
     }
 
     /// Counts a missed call for this node: the call has succeeded, but its function has not succeeded here.
     pub(super) fn record_missed(&self, cause: &str) {
-        self.counters().missed();
+        self.counters().record_missed();
         tracing::debug!(node = %self.id(), cause, "node missed a function of `each`");
     }
 }
@@ -81,11 +83,11 @@ pub(super) struct Permit {
 
 impl Permit {
     /// Whether the straggler may run on without its call. If the call is blocked, `caller` is woken when there is room.
-    pub(super) fn poll(&self, caller: &Waker) -> Detach {
-        self.peer.counters().functions.poll(self.id, caller)
+    pub(super) fn try_detach(&self, caller: &Waker) -> Detach {
+        self.peer.counters().each_stragglers.try_detach(self.id, caller)
     }
 
-    /// Frees the room of a straggler that has ended. A success counts as progress of the node.
+    /// Releases the permit because its function has ended. A success refills the node's wait budget.
     pub(super) fn finish(mut self, has_succeeded: bool) {
         self.has_succeeded = has_succeeded;
     }
@@ -93,6 +95,6 @@ impl Permit {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.peer.counters().functions.remove(self.id, self.has_succeeded);
+        self.peer.counters().each_stragglers.remove(self.id, self.has_succeeded);
     }
 }

@@ -44,23 +44,23 @@ pub(crate) struct Run<'a, T: 'static> {
     nodes: Vec<NodeRun>,
     attempts: FuturesUnordered<Attempt<T>>,
     /// The pauses before retries. Each yields the index of the node to ask again.
-    pauses: FuturesUnordered<BoxFuture<'static, usize>>,
+    retry_delays: FuturesUnordered<BoxFuture<'static, usize>>,
     /// The nodes of a staged call that were not asked yet, and the timer after which they are.
     stages: Option<(Selection, Pin<Box<Sleep>>)>,
     started: Instant,
     expiry: Expiry,
     /// The timer of the next check while the call waits for room for its stragglers.
-    next_check: Option<Pin<Box<Sleep>>>,
+    budget_check_timer: Option<Pin<Box<Sleep>>>,
     /// Node errors that the caller has not seen yet. They are yielded before any other result.
-    pub(super) unreported: VecDeque<NodeError>,
+    pub(super) unreported_errors: VecDeque<NodeError>,
     successes: usize,
     failures: usize,
     /// Why the call fails, if it ends without a result.
-    failure: QuorumErrorKind,
+    failure_kind: QuorumErrorKind,
     has_succeeded: bool,
     admission: Option<Admission>,
     /// Set if the call was refused as overloaded: the pause before its error.
-    refusal: Option<Pin<Box<Sleep>>>,
+    refusal_delay: Option<Pin<Box<Sleep>>>,
     rng: fastrand::Rng,
 }
 
@@ -84,14 +84,14 @@ enum State {
 
 struct Attempt<T> {
     target: usize,
-    running: BoxFuture<'static, Result<T, Fault>>,
+    future: BoxFuture<'static, Result<T, Fault>>,
 }
 
 impl<T> Future for Attempt<T> {
     type Output = (usize, Result<T, Fault>);
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        self.running.poll_unpin(cx).map(|result| (self.target, result))
+        self.future.poll_unpin(cx).map(|result| (self.target, result))
     }
 }
 
@@ -113,18 +113,18 @@ impl<'a, T> Run<'a, T> {
             ids: peers.iter().map(Peer::id).collect(),
             nodes: peers.into_iter().map(target).collect(),
             attempts: FuturesUnordered::new(),
-            pauses: FuturesUnordered::new(),
+            retry_delays: FuturesUnordered::new(),
             stages: None,
             started: Instant::now(),
             expiry: Expiry::default(),
-            next_check: None,
-            unreported: VecDeque::new(),
+            budget_check_timer: None,
+            unreported_errors: VecDeque::new(),
             successes: 0,
             failures: 0,
-            failure: QuorumErrorKind::Incomplete,
+            failure_kind: QuorumErrorKind::Incomplete,
             has_succeeded: false,
             admission,
-            refusal: None,
+            refusal_delay: None,
             rng: seed.map_or_else(fastrand::Rng::new, fastrand::Rng::with_seed),
         }
     }
@@ -135,10 +135,12 @@ impl<'a, T> Run<'a, T> {
         self.expiry =
             Expiry::new(self.options.timeout.and_then(|timeout| self.started.checked_add(timeout)), true);
         let (now, deadline) = (self.started, self.deadline());
-        if let Some(pause) =
-            self.admission.as_mut().and_then(|admission| admission.refusal_delay(quorum, now, deadline))
+        if let Some(pause) = self
+            .admission
+            .as_mut()
+            .and_then(|admission| admission.admit_or_refusal_delay(quorum, now, deadline))
         {
-            self.refusal = Some(Box::pin(sleep(pause)));
+            self.refusal_delay = Some(Box::pin(sleep(pause)));
             return;
         }
         let left = deadline.map(|deadline| deadline - now);
@@ -146,14 +148,14 @@ impl<'a, T> Run<'a, T> {
             return (0..self.nodes.len()).for_each(|target| self.start_attempt(target));
         };
         let ranks: Vec<_> = self.nodes.iter().map(|target| target.peer.rank()).collect();
-        let (selection, delay) = stage.select(&self.ids, &ranks, |_| true, (quorum, rule));
+        let (selection, delay) = stage.select_first_stage(&self.ids, &ranks, |_| true, (quorum, rule));
         self.stages = Some((selection, Box::pin(sleep(left.map_or(delay, |left| delay.min(left / 2))))));
     }
 
     /// The order key of the calls that the functions make on their nodes.
     pub(crate) fn order_key(&self) -> u8 {
         match self.nodes.first() {
-            Some(NodeRun { peer: Peer::Node(node), .. }) => node.channel().key(),
+            Some(NodeRun { peer: Peer::Node(node), .. }) => node.channel().order_key(),
             _ => 0,
         }
     }
@@ -167,9 +169,9 @@ impl<'a, T> Run<'a, T> {
         let (now, NodeRun { peer, state, attempts, .. }) = (Instant::now(), &mut self.nodes[target]);
         (*state, *attempts) = (State::Running(now), attempts.saturating_add(1));
         let limit = self.options.retry.and_then(|retry| retry.attempt_deadline(now));
-        let mut start = || handling::detached(|| (self.function)(target));
+        let mut start = || handling::detach_from_handler(|| (self.function)(target));
         let running = match &self.admission {
-            Some(admission) => admission.run(start),
+            Some(admission) => admission.run_as_essential(start),
             None => start(),
         };
         let peer = peer.clone();
@@ -178,12 +180,12 @@ impl<'a, T> Run<'a, T> {
             peer.record_result(result.as_ref().err(), now.elapsed());
             result
         });
-        self.attempts.push(Attempt { target, running });
+        self.attempts.push(Attempt { target, future: running });
     }
 
     /// Begins the retries and stages that are due.
     fn start_due_attempts(&mut self, cx: &mut Context<'_>) {
-        while let Poll::Ready(Some(target)) = self.pauses.poll_next_unpin(cx) {
+        while let Poll::Ready(Some(target)) = self.retry_delays.poll_next_unpin(cx) {
             self.start_attempt(target);
         }
         let Some((mut selection, mut delay)) = self.stages.take() else { return };
@@ -191,17 +193,17 @@ impl<'a, T> Run<'a, T> {
             selection.widen(usize::MAX);
         }
         selection
-            .take_due((self.successes, self.failures))
+            .take_nodes_to_ask((self.successes, self.failures))
             .iter()
             .for_each(|target| self.start_attempt(*target));
-        self.stages = (selection.unasked() > 0).then_some((selection, delay));
+        self.stages = (selection.unasked_count() > 0).then_some((selection, delay));
     }
 
     /// Polls for the next node whose result is final, after any retries. Returns `None` when all nodes have been
     /// reported.
     pub(crate) fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<NodeReply<T>>> {
         loop {
-            if let Some(error) = self.unreported.pop_front() {
+            if let Some(error) = self.unreported_errors.pop_front() {
                 return Poll::Ready(Some(NodeReply { node: error.node(), result: Err(error) }));
             }
             if self.successes + self.failures == self.nodes.len() {
@@ -214,12 +216,12 @@ impl<'a, T> Run<'a, T> {
                 if let Some(result) = self.record_attempt_result(target, result) {
                     return Poll::Ready(Some(NodeReply { node: self.ids[target], result }));
                 }
-            } else if let Some(pause) = &mut self.refusal {
+            } else if let Some(pause) = &mut self.refusal_delay {
                 ready!(pause.poll_unpin(cx));
-                self.stop(&NodeErrorKind::Overloaded);
+                self.fail_unfinished_nodes(&NodeErrorKind::Overloaded);
             } else {
-                self.failure = ready!(self.expiry.poll(None, cx));
-                self.stop(&self.failure.given(&[]).1);
+                self.failure_kind = ready!(self.expiry.poll(None, cx));
+                self.fail_unfinished_nodes(&self.failure_kind.given(&[]).1);
             }
         }
     }
@@ -237,11 +239,15 @@ impl<'a, T> Run<'a, T> {
             (Ok(_), _) => (*state, self.successes) = (State::Succeeded, self.successes + 1),
             (Err(error), Some(retry))
                 if retry.wants_retry(error, *attempts)
-                    && self.admission.as_ref().is_none_or(|admission| admission.take_retry(target)) =>
+                    && self
+                        .admission
+                        .as_ref()
+                        .is_none_or(|admission| admission.try_take_retry_token(target)) =>
             {
                 *state = State::Paused(error.clone());
-                self.pauses
-                    .push(Box::pin(sleep(retry.wait(*attempts, self.rng.f64())).map(move |()| target)));
+                self.retry_delays.push(Box::pin(
+                    sleep(retry.retry_delay(*attempts, self.rng.f64())).map(move |()| target),
+                ));
                 return None;
             }
             (Err(_), _) => (*state, self.failures) = (State::Failed, self.failures + 1),
@@ -250,15 +256,15 @@ impl<'a, T> Run<'a, T> {
     }
 
     /// Drops the running functions, and fails each node without a result with an error of this kind.
-    fn stop(&mut self, kind: &NodeErrorKind) {
+    fn fail_unfinished_nodes(&mut self, kind: &NodeErrorKind) {
         self.attempts.clear();
-        self.pauses.clear();
+        self.retry_delays.clear();
         self.expiry.unlink_from_handler();
         for NodeRun { peer, state, permit, .. } in &mut self.nodes {
             *permit = None;
-            self.unreported.push_back(match state {
+            self.unreported_errors.push_back(match state {
                 State::Succeeded | State::Failed => continue,
-                State::Unasked if self.refusal.is_some() => {
+                State::Unasked if self.refusal_delay.is_some() => {
                     peer.error(Fault::unsent(NodeErrorKind::Overloaded, None))
                 }
                 State::Unasked => peer.error(Fault::unsent(NodeErrorKind::Cancelled, None)),
@@ -267,7 +273,7 @@ impl<'a, T> Run<'a, T> {
                     if self.options.stage.is_some() {
                         // Raise the node's latency estimate, or later calls would keep choosing a hung node for their
                         // first stage.
-                        peer.counters().took_at_least(since.elapsed());
+                        peer.counters().record_latency_lower_bound(since.elapsed());
                     }
                     peer.error(Fault::sent(kind.clone(), None))
                 }
@@ -278,38 +284,44 @@ impl<'a, T> Run<'a, T> {
 
     /// Ends a call that lacks the `needed` successes. Its error names every node that has not succeeded.
     pub(super) fn fail(&mut self, needed: usize) -> QuorumError {
-        self.admission.iter_mut().for_each(|admission| admission.end(false));
-        self.stop(&self.failure.given(&[]).1);
-        let errors = mem::take(&mut self.unreported).into();
-        QuorumError::new(self.failure, "each", (needed, self.successes, self.ids.len()), errors)
+        self.admission.iter_mut().for_each(|admission| admission.record_call_end(false));
+        self.fail_unfinished_nodes(&self.failure_kind.given(&[]).1);
+        let errors = mem::take(&mut self.unreported_errors).into();
+        QuorumError::new(self.failure_kind, "each", (needed, self.successes, self.ids.len()), errors)
     }
 
-    /// Marks the call as a success. From now on, its functions outlive it.
+    /// Marks the call as a success, so that dropping it lets unfinished functions continue in the background.
     pub(crate) fn record_success(&mut self) {
         self.has_succeeded = true;
-        self.admission.iter_mut().for_each(|admission| admission.end(true));
+        self.admission.iter_mut().for_each(|admission| admission.record_call_end(true));
         self.expiry.unlink_from_handler();
     }
 
-    /// Ready when each straggler has room, has ended, or belongs to a node that lags. The functions keep running meanwhile.
-    pub(crate) fn poll_room(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        while self.options.stage.is_none() && self.is_blocked(cx.waker()) {
+    /// Ready when the call may return: each unfinished function has a permit to continue in the background, or its node
+    /// lags. Keeps polling the functions meanwhile.
+    pub(crate) fn poll_room_for_stragglers(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        while self.options.stage.is_none() && self.request_permits_and_check_blocked(cx.waker()) {
             if self.poll_next(cx).is_pending() {
-                ready!(self.next_check.get_or_insert_with(|| Box::pin(sleep(CHECK_INTERVAL))).poll_unpin(cx));
-                self.next_check = None;
+                ready!(
+                    self.budget_check_timer
+                        .get_or_insert_with(|| Box::pin(sleep(CHECK_INTERVAL)))
+                        .poll_unpin(cx)
+                );
+                self.budget_check_timer = None;
             }
         }
         Poll::Ready(())
     }
 
     /// Requests a permit for each running function. Returns whether the call has to wait for any of the permits.
-    fn is_blocked(&mut self, caller: &Waker) -> bool {
+    fn request_permits_and_check_blocked(&mut self, caller: &Waker) -> bool {
         let mut is_blocked = false;
         for node in self.nodes.iter_mut().filter(|node| matches!(node.state, State::Running(_))) {
             if node.permit.is_none() {
-                node.permit = node.peer.reserve(self.options.max_stragglers, self.started);
+                node.permit = node.peer.request_straggler_permit(self.options.max_stragglers, self.started);
             }
-            is_blocked |= node.permit.as_ref().is_some_and(|permit| permit.poll(caller) == Detach::Blocked);
+            is_blocked |=
+                node.permit.as_ref().is_some_and(|permit| permit.try_detach(caller) == Detach::Blocked);
         }
         is_blocked
     }
@@ -332,24 +344,25 @@ impl<T> Results<T> for Run<'_, T> {
 
     fn may_get_more_results_in_grace(&mut self) -> bool {
         self.record_success();
-        self.successes + self.failures < self.nodes.len() || !self.unreported.is_empty()
+        self.successes + self.failures < self.nodes.len() || !self.unreported_errors.is_empty()
     }
 }
 
 impl<T> Drop for Run<'_, T> {
-    /// After success, moves the stragglers that have room to tasks of their own. The other nodes without a success have missed the call.
+    /// If the call has succeeded, spawns a task for each unfinished function that has a permit. Counts a miss for every
+    /// other node that has not succeeded.
     fn drop(&mut self) {
         if self.options.stage.is_some() {
-            return self.stop(&NodeErrorKind::Cancelled);
+            return self.fail_unfinished_nodes(&NodeErrorKind::Cancelled);
         }
         if !self.has_succeeded {
             return;
         }
-        self.is_blocked(Waker::noop());
+        self.request_permits_and_check_blocked(Waker::noop());
         let deadline = self.deadline();
-        for Attempt { target, running } in mem::take(&mut self.attempts) {
+        for Attempt { target, future: running } in mem::take(&mut self.attempts) {
             let NodeRun { peer, permit, .. } = &mut self.nodes[target];
-            let permit = permit.take().filter(|permit| permit.poll(Waker::noop()) == Detach::Accepted);
+            let permit = permit.take().filter(|permit| permit.try_detach(Waker::noop()) == Detach::Accepted);
             let Some((permit, runtime)) = permit.zip(Handle::try_current().ok()) else {
                 peer.record_missed("it has no room for more stragglers");
                 continue;

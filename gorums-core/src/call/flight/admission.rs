@@ -12,9 +12,10 @@ use crate::link::entry::{Entry, Mode};
 use crate::link::ids::Target;
 
 impl Flight {
-    /// Puts the call into the table, unless it is refused. `prepare` changes its new entry.
+    /// Registers the call in the table of calls, unless the nodes are overloaded or the table is full. `prepare`
+    /// initializes the new entry.
     #[inline(always)]
-    pub(in crate::call) fn admit(
+    pub(in crate::call) fn register_or_refuse(
         &mut self,
         mode: Mode,
         is_essential: bool,
@@ -34,8 +35,8 @@ impl Flight {
             let (method, channels) = (self.method, self.targets.iter().map(|node| &**node.channel()));
             let reported_wait = quorum_wait(channels, Some(method), needed);
             let call = Candidate { method, now, deadline, reported_wait, is_essential };
-            if self.ticket.insert(roster.admit(&pool.gates, &call)).is_refused() {
-                self.targets.iter().for_each(|node| node.counters().refused());
+            if self.admission_ticket.insert(roster.admit(&pool.admission_gates, &call)).is_refused() {
+                self.targets.iter().for_each(|node| node.counters().record_refusal());
                 return self.refuse(NodeErrorKind::Overloaded, Some(Ticket::error_delay(deadline - now)));
             }
         }
@@ -55,15 +56,15 @@ impl Flight {
     fn refuse(&mut self, kind: NodeErrorKind, pause: Option<Duration>) {
         // A timer needs a Tokio runtime, and `send()` may be called outside of one. In that case, skip the pause.
         let pause = pause.filter(|_| tokio::runtime::Handle::try_current().is_ok());
-        self.omitted = Target::all(self.size()).collect();
+        self.unasked_targets = Target::all(self.node_count()).collect();
         self.phase = Phase::Refused(Box::new(Refusal { kind, error_delay: pause.map(sleep).map(Box::pin) }));
     }
 
-    /// Reports the end of the call to admission control. Its last reply came at `answered`, and `is_complete` says that it
-    /// needed no more.
+    /// Reports the end of the call to admission control. `answered` is the time of its last reply. `is_complete` is
+    /// false if the call ended while it still needed replies.
     #[inline(always)]
-    pub(super) fn end_ticket(&mut self, answered: Option<Instant>, is_complete: bool) {
-        let Some(ticket) = self.ticket.take() else { return };
+    pub(super) fn report_end_to_admission(&mut self, answered: Option<Instant>, is_complete: bool) {
+        let Some(ticket) = self.admission_ticket.take() else { return };
         let Some(deadline) = self.deadline() else { return };
         let answered = answered.map_or(Ending::Unrelated, Ending::Answered);
         if is_complete && self.counts.successes > 0 {
@@ -72,7 +73,7 @@ impl Flight {
         let now = Instant::now();
         let ending = if now + CLOCK_TOLERANCE >= deadline {
             Ending::Unanswered(deadline)
-        } else if !is_complete && self.counts() == (0, 0) {
+        } else if !is_complete && self.success_and_failure_counts() == (0, 0) {
             Ending::Unanswered(now)
         } else {
             answered
@@ -82,9 +83,9 @@ impl Flight {
 
     /// Returns whether admission control allows a retry at this node. Under overload, the retry is charged to the retry
     /// budget.
-    pub(in crate::call) fn take_retry(&self, target: Target) -> bool {
-        self.ticket
+    pub(in crate::call) fn try_take_retry_token(&self, target: Target) -> bool {
+        self.admission_ticket
             .as_ref()
-            .is_none_or(|ticket| ticket.take_retry(self.node(target).channel().reports_wait()))
+            .is_none_or(|ticket| ticket.try_take_retry_token(self.node(target).channel().has_reported_wait()))
     }
 }

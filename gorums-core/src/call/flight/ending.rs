@@ -14,18 +14,19 @@ use std::task::{Context, Poll, ready};
 use tokio::time::Instant;
 
 use super::{Flight, Kind, Phase, Summary};
-use crate::call::detach::{Detaching, UnsentWork};
+use crate::call::detach::{PendingDetach, UnsentWork};
 use crate::error::{Fault, NodeError, NodeErrorKind};
 use crate::id::MessageId;
 use crate::link::entry::{Entry, Progress, RawReply, Record, Records};
 use crate::link::handling;
 use crate::link::ids::Target;
 use crate::link::ledger::Straggler;
-use crate::link::queue::{Awaits, Unsent};
+use crate::link::queue::{Awaits, UnsentRequest};
 use crate::observe::CallOutcome;
 
 impl Flight {
-    /// Ends the call as a success. Ready once each slower node has room for its unsent request, or has been left behind.
+    /// Ends the call as a success. Ready once each unsent request was either accepted into its node's backlog or
+    /// dropped.
     #[inline(always)]
     pub(crate) fn poll_succeed(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.record_success();
@@ -39,14 +40,14 @@ impl Flight {
         let was_running = matches!(self.phase, Phase::Running(_));
         self.record_success();
         let snapshot = |entry: &mut Entry| {
-            entry.report_each_reply();
-            (Records::from_slice(entry.records()), entry.answered)
+            entry.wake_on_each_reply();
+            (Records::from_slice(entry.records()), entry.last_answer_at)
         };
         if let Some(id) = self.id().filter(|_| was_running)
             && let Some((records, answered)) = self.with_entry(snapshot)
         {
             self.expiry.ignore_upstream_cancellation();
-            self.end_ticket(answered, true);
+            self.report_end_to_admission(answered, true);
             for (target, _) in
                 progress_by_target(&records).filter(|(_, progress)| *progress == Progress::Queued)
             {
@@ -80,7 +81,8 @@ impl Flight {
         Poll::Ready(())
     }
 
-    /// Ends the call, and discards the replies that the caller has not taken.
+    /// Removes the call from the table of calls, if it is still there. Replies that have arrived but were not read are
+    /// discarded.
     #[inline]
     pub(crate) fn end(&mut self) {
         if let Some(id) = self.id() {
@@ -90,14 +92,14 @@ impl Flight {
 
     /// Ends a call whose errors will be reported. Returns the replies that the caller has not taken, and how many more were
     /// replaced by newer ones.
-    pub(in crate::call) fn close(&mut self) -> (Vec<RawReply>, usize) {
+    pub(in crate::call) fn close_and_take_unread(&mut self) -> (Vec<RawReply>, usize) {
         let mut unread = (Vec::new(), 0);
         let Some(id) = self.id() else { return unread };
         // Withdraw before removing the entry, so that a request reported as unsent cannot be sent later.
         let records = self.with_entry(|entry| Records::from_slice(entry.records())).unwrap_or_default();
         for (target, _) in progress_by_target(&records).filter(|(_, progress)| *progress == Progress::Queued)
         {
-            self.node(target).channel().withdraw(id, self.place(target));
+            self.node(target).channel().withdraw(id, self.queue_place(target));
         }
         self.remove_entry(id, Some(&mut unread));
         unread
@@ -113,17 +115,17 @@ impl Flight {
                 *unread = (entry.take_replies(), entry.take_replaced_count());
             }
             if goes_on && !is_closing && self.kind == Kind::Unary && entry.have_all_replied() {
-                return (entry.answered, None);
+                return (entry.last_answer_at, None);
             }
             if entry.is_staged() {
-                entry.measure_unanswered(Instant::now());
+                entry.record_unanswered_latencies(Instant::now());
             } else if goes_on {
                 // Done under the entry's lock, so that an arriving reply finds its record either in the entry or in the ledger.
                 self.move_to_ledgers(id, entry.records(), is_closing);
             }
             (
-                entry.answered,
-                Some((Records::from_slice(entry.records()), entry.is_staged(), entry.is_overrun())),
+                entry.last_answer_at,
+                Some((Records::from_slice(entry.records()), entry.is_staged(), entry.is_mailbox_overrun())),
             )
         };
         let removed = self.pool().and_then(|pool| pool.pending().end(id, summarize));
@@ -131,9 +133,9 @@ impl Flight {
         self.phase = Phase::Finished;
         let Some((answered, unsettled)) = removed else { return };
         let Some((records, is_staged, is_overrun)) = unsettled else {
-            return self.end_ticket(answered, true);
+            return self.report_end_to_admission(answered, true);
         };
-        self.end_ticket(
+        self.report_end_to_admission(
             answered,
             has_succeeded || records.iter().all(|record| !record.progress.is_unfinished()),
         );
@@ -142,13 +144,13 @@ impl Flight {
             let channel = self.node(target).channel();
             match progress {
                 // Withdraw again, because a broken stream may have requeued the request since `close` withdrew it.
-                Progress::Queued if is_closing => _ = channel.withdraw(id, self.place(target)),
+                Progress::Queued if is_closing => _ = channel.withdraw(id, self.queue_place(target)),
                 Progress::Queued if needs_every_node => {
                     self.detach_request(id, target, Awaits::NoLonger);
                     self.detach_upload(id, target);
                     continue;
                 }
-                Progress::Queued => channel.give_up(id, self.place(target)),
+                Progress::Queued => channel.withdraw_or_cancel(id, self.queue_place(target)),
                 Progress::Sent(_) if goes_on => {
                     self.detach_upload(id, target);
                     continue;
@@ -156,7 +158,7 @@ impl Flight {
                 Progress::Sent(_) => channel.cancel(id),
                 // After a mailbox overrun, cancel the request at nodes that are still replying, and withdraw it where
                 // it is still queued.
-                _ if is_overrun => channel.give_up(id, self.place(target)),
+                _ if is_overrun => channel.withdraw_or_cancel(id, self.queue_place(target)),
                 _ if self.kind == Kind::Upload => channel.uploads().remove(id),
                 Progress::Held
                 | Progress::Replied
@@ -176,7 +178,8 @@ impl Flight {
         }
     }
 
-    /// Enters the requests that are still in flight into the ledgers of their nodes.
+    /// Moves the unanswered requests to their nodes' ledgers, which track whether they are answered after the call has
+    /// ended.
     #[inline(always)]
     fn move_to_ledgers(&self, id: MessageId, records: &[Record], is_closing: bool) {
         for (node, record) in self.targets.iter().zip(records) {
@@ -203,8 +206,13 @@ impl Flight {
     }
 
     fn detach_request(&mut self, id: MessageId, target: Target, awaits: Awaits) {
-        let unsent =
-            Unsent { id, place: self.place(target), awaits, is_needed: false, started: self.started };
+        let unsent = UnsentRequest {
+            id,
+            place: self.queue_place(target),
+            awaits,
+            call_needs_node: false,
+            started: self.started,
+        };
         self.detach(target, UnsentWork::Request(unsent));
     }
 
@@ -216,10 +224,15 @@ impl Flight {
     }
 
     fn detach(&mut self, target: Target, work: UnsentWork) {
-        Detaching::begin(&mut self.detaching, self.targets.get(target.index()), work, self.expiry.deadline);
+        PendingDetach::detach_or_block(
+            &mut self.detaching,
+            self.targets.get(target.index()),
+            work,
+            self.expiry.deadline,
+        );
     }
 
-    /// Takes an error for each node that had not answered when the call was [closed](Self::close) for the reason `kind`.
+    /// Takes an error for each node that had not answered when the call was [closed](Self::close_and_take_unread) for the reason `kind`.
     /// For a node that was waiting for a retry, the error is its previous failure, which `last_fault` looks up.
     pub(in crate::call) fn take_unanswered_errors(
         &mut self,
@@ -248,10 +261,10 @@ impl Flight {
     /// The fault of a request that was in flight when its call ended, with the most helpful cause that is known.
     fn unanswered_fault(&self, target: Target, kind: &NodeErrorKind, sent: bool) -> Fault {
         let channel = self.node(target).channel();
-        let down = channel.down_because();
+        let down = channel.disconnect_cause();
         let (kind, source) = match kind {
             NodeErrorKind::DeadlineExceeded => {
-                channel.counters().failed(kind.clone());
+                channel.counters().record_failure(kind.clone());
                 (kind.clone(), handling::likely_timeout_cause(channel).or(down))
             }
             // If the request was never sent because the node is down, report `Unavailable`, which is more useful than
@@ -267,11 +280,12 @@ impl Drop for Flight {
     #[inline]
     fn drop(&mut self) {
         if self.telemetry.is_some() {
-            let outcome = if self.is_open() { CallOutcome::Dropped } else { CallOutcome::Ended };
+            let outcome =
+                if self.has_unfinished_requests() { CallOutcome::Dropped } else { CallOutcome::Ended };
             self.record_outcome(outcome);
         }
         self.end();
-        self.end_ticket(None, false);
+        self.report_end_to_admission(None, false);
     }
 }
 

@@ -30,7 +30,7 @@ fn hand_over(nodes: &Configuration) -> (Vec<u32>, Option<MessageId>) {
     let (mut got, mut id) = (Vec::new(), None);
     for node in nodes {
         if let Some(request) = node.channel().with_queue(Queue::pop) {
-            assert!(nodes.pool().pending().sent(request.id, node.channel().ordinal(), Epoch(1)));
+            assert!(nodes.pool().pending().mark_sent(request.id, node.channel().ordinal(), Epoch(1)));
             got.push(node.id().get());
             id = Some(request.id);
         }
@@ -73,7 +73,7 @@ async fn a_reply_that_comes_after_the_call_is_measured_from_when_its_node_was_as
     let asked = |node: &Node| {
         let (id, reply) = (id.unwrap(), Incoming::Reply(Payload::default()));
         let late = nodes.pool().pending().deliver(id, node.channel().ordinal(), || reply, Instant::now());
-        late.unwrap_err().asked.unwrap() - start
+        late.unwrap_err().request_sent_at.unwrap() - start
     };
     let asked: Vec<_> = nodes.iter().map(asked).collect();
     assert_eq!(asked, [Duration::ZERO, 10 * MS, 10 * MS]);

@@ -10,7 +10,8 @@ use crate::id::NodeId;
 /// Indices of the nodes of a call.
 pub(in crate::call) type Order = SmallVec<[usize; 8]>;
 
-/// [`QuorumRule::would_decide`](crate::quorum::QuorumRule::would_decide) of the rule of a call.
+/// A callback that tells whether replies from a subset of the nodes would decide the call: see
+/// [`QuorumRule::would_decide`](crate::quorum::QuorumRule::would_decide).
 pub(crate) type WouldDecide<'a> = &'a dyn Fn(&[NodeId], &dyn Fn(NodeId) -> bool) -> Option<bool>;
 
 /// A stand-in for callers without a rule. It answers "unknown" for every set of nodes.
@@ -18,45 +19,45 @@ pub(in crate::call) const NO_RULE: WouldDecide<'static> = &|_, _| None;
 
 pub(in crate::call) struct Selection {
     /// The nodes that were asked, and then those to ask next.
-    order: Order,
+    ask_order: Order,
     /// The order in which the nodes are preferred.
-    preferred: Order,
+    preference_order: Order,
     asked: usize,
     /// How many nodes the call should have asked by now, not counting nodes that have failed.
-    width: usize,
+    wanted_node_count: usize,
     /// The size of the first stage that the user has set, or 0. It is the lower bound when a quorum is selected.
-    min_width: usize,
-    /// How many nodes of the call are missing from `order` because there is no request for them. They fail at once.
-    skipped: usize,
+    min_node_count: usize,
+    /// How many nodes are missing from `ask_order` because the call has no request for them. They fail at once.
+    skipped_node_count: usize,
     /// Whether the rule only counts replies, so that any node can replace a failed one.
-    pub(super) is_counted: bool,
+    pub(super) rule_only_counts: bool,
 }
 
 impl Selection {
     pub(super) fn new(order: Order, size: usize, width: usize, min_width: usize) -> Self {
         Self {
-            skipped: size - order.len(),
-            preferred: order.clone(),
-            order,
+            skipped_node_count: size - order.len(),
+            preference_order: order.clone(),
+            ask_order: order,
             asked: 0,
-            width,
-            min_width,
-            is_counted: false,
+            wanted_node_count: width,
+            min_node_count: min_width,
+            rule_only_counts: false,
         }
     }
 
-    /// Selects the most preferred nodes that complete a quorum, without any that the quorum does not need. Changes nothing
-    /// if the rule names no quorum among the nodes that are left.
+    /// Selects a minimal quorum from the most preferred nodes. Changes nothing if the rule finds no quorum among the
+    /// remaining nodes.
     pub(in crate::call) fn select_minimal_quorum(
         &mut self,
         ids: &[NodeId],
         failed: &[NodeError],
         rule: WouldDecide<'_>,
     ) {
-        if self.is_counted || self.unasked() == 0 {
+        if self.rule_only_counts || self.unasked_count() == 0 {
             return;
         }
-        let mut quorum: BTreeSet<_> = self.order.iter().map(|target| ids[*target]).collect();
+        let mut quorum: BTreeSet<_> = self.ask_order.iter().map(|target| ids[*target]).collect();
         for error in failed {
             quorum.remove(&error.node());
         }
@@ -64,44 +65,44 @@ impl Selection {
         if !decides(&quorum) {
             return;
         }
-        self.order.truncate(self.asked);
+        self.ask_order.truncate(self.asked);
         let mut rest: Order =
-            self.preferred.iter().copied().filter(|target| !self.order.contains(target)).collect();
+            self.preference_order.iter().copied().filter(|target| !self.ask_order.contains(target)).collect();
         for node in rest.iter().rev().map(|target| ids[*target]) {
             if quorum.remove(&node) && !decides(&quorum) {
                 quorum.insert(node);
             }
         }
         rest.sort_by_key(|target| !quorum.contains(&ids[*target]));
-        self.order.extend(rest);
-        self.width = quorum.len().max(self.min_width);
+        self.ask_order.extend(rest);
+        self.wanted_node_count = quorum.len().max(self.min_node_count);
     }
 
     /// The nodes of the first stage, and the others.
-    pub(in crate::call) fn stages(&self) -> (&[usize], &[usize]) {
-        self.order.split_at(self.width.min(self.order.len()))
+    pub(in crate::call) fn first_and_later_stages(&self) -> (&[usize], &[usize]) {
+        self.ask_order.split_at(self.wanted_node_count.min(self.ask_order.len()))
     }
 
-    pub(in crate::call) fn unasked(&self) -> usize {
-        self.order.len() - self.asked
+    pub(in crate::call) fn unasked_count(&self) -> usize {
+        self.ask_order.len() - self.asked
     }
 
     /// Lets the call ask up to `nodes` more nodes.
     pub(in crate::call) fn widen(&mut self, nodes: usize) {
-        self.width = self.width.saturating_add(nodes).min(self.order.len());
+        self.wanted_node_count = self.wanted_node_count.saturating_add(nodes).min(self.ask_order.len());
     }
 
     /// Takes the nodes to ask now, given the numbers of successes and failures so far.
-    pub(in crate::call) fn take_due(&mut self, (successes, failures): (usize, usize)) -> &[usize] {
-        let due = if successes >= self.width {
+    pub(in crate::call) fn take_nodes_to_ask(&mut self, (successes, failures): (usize, usize)) -> &[usize] {
+        let due = if successes >= self.wanted_node_count {
             // All selected nodes have succeeded and the rule is still undecided, so ask all remaining nodes.
-            self.order.len()
+            self.ask_order.len()
         } else {
-            self.width + failures.saturating_sub(self.skipped)
+            self.wanted_node_count + failures.saturating_sub(self.skipped_node_count)
         };
         let from = self.asked;
-        self.asked = due.clamp(from, self.order.len());
-        &self.order[from..self.asked]
+        self.asked = due.clamp(from, self.ask_order.len());
+        &self.ask_order[from..self.asked]
     }
 }
 
@@ -125,7 +126,8 @@ mod tests {
             let (mut asked, mut alive, mut failed) = (0, 0, Vec::new());
             while let Some(best) = (0..1 << size).find(|more| more & asked == 0 && is_quorum(alive | more)) {
                 selection.select_minimal_quorum(&ids, &failed, rule);
-                let due: u32 = selection.take_due((0, failed.len())).iter().map(|bit| 1 << bit).sum();
+                let due: u32 =
+                    selection.take_nodes_to_ask((0, failed.len())).iter().map(|bit| 1 << bit).sum();
                 assert_eq!(due, best, "seed {seed}");
                 (asked, alive) = (asked | due, alive | due);
                 let bit =

@@ -15,13 +15,13 @@ const MS: Duration = Duration::from_millis(1);
 /// Nodes with ids from 1 up, and these latencies in milliseconds.
 fn nodes(latencies: &[u32]) -> Configuration {
     let nodes = Node::detached(latencies.len() as u32);
-    nodes.iter().zip(latencies).for_each(|(node, &latency)| node.counters().replied_after(latency * MS));
+    nodes.iter().zip(latencies).for_each(|(node, &latency)| node.counters().record_latency(latency * MS));
     nodes
 }
 
 fn becomes(node: &Node, latency: Duration) {
     for _ in 0..200 {
-        node.counters().replied_after(latency);
+        node.counters().record_latency(latency);
     }
 }
 

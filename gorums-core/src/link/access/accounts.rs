@@ -15,8 +15,8 @@ use crate::transport::Revocation;
 /// How many refusals a peer may cause per second before its streams are read more slowly. A refusal costs about as much
 /// as a quick handler.
 const REFUSALS_PER_SECOND: u64 = 2_000;
-/// A peer is evicted for the request of another only if it holds this many times as much. Peers of similar size get refusals,
-/// which fail no call in flight.
+/// To make room for one peer's request, another peer is evicted only if it holds this many times as much memory.
+/// Otherwise the request is refused, which fails no call in flight.
 const EVICTION_RATIO: usize = 8;
 
 #[derive(Clone, Copy, Debug)]
@@ -35,8 +35,8 @@ pub(super) struct Accounts {
     memory: usize,
     streams_opened: u64,
     /// Unused accounts are removed when there are more accounts than this.
-    prune_above: usize,
-    revoked: Vec<(Revocation, Status)>,
+    prune_threshold: usize,
+    pending_revocations: Vec<(Revocation, Status)>,
 }
 
 /// The resource usage of one peer. It is kept after a disconnect while a ban or rate limit is in effect, so that
@@ -70,32 +70,32 @@ impl Accounts {
     }
 
     pub(super) fn take_revoked(&mut self) -> Vec<(Revocation, Status)> {
-        mem::take(&mut self.revoked)
+        mem::take(&mut self.pending_revocations)
     }
 
     /// Fails if the peer is banned, or has left the committee.
-    pub(super) fn check(&self, peer: PeerId, now: Instant) -> Result<(), Status> {
+    pub(super) fn check_peer_allowed(&self, peer: PeerId, now: Instant) -> Result<(), Status> {
         if let PeerId::Node(id) = peer
             && let Some(refusal) = self.former_members.get(&id)
         {
             return Err(refusal.clone());
         }
-        match self.peers.get(&peer).and_then(|account| account.banned_for(now)) {
+        match self.peers.get(&peer).and_then(|account| account.remaining_ban(now)) {
             Some(left) => Err(Status::permission_denied(format!("{peer} is banned for another {left:.1?}"))),
             None => Ok(()),
         }
     }
 
-    pub(super) fn open(
+    pub(super) fn open_stream(
         &mut self,
         peer: PeerId,
         connection: Option<ConnectionId>,
         now: Instant,
     ) -> Result<(StreamId, Revocation), Status> {
-        self.check(peer, now)?;
+        self.check_peer_allowed(peer, now)?;
         self.prune(now);
         let streams = &mut self.peers.entry(peer).or_default().streams;
-        if let Some((limit, connection)) = self.limits.each.connections.zip(connection) {
+        if let Some((limit, connection)) = self.limits.per_peer.connections.zip(connection) {
             let open: BTreeSet<_> = streams.values().filter_map(|stream| stream.connection).collect();
             if open.len() >= limit && !open.contains(&connection) {
                 return Err(Status::resource_exhausted(format!(
@@ -109,7 +109,7 @@ impl Accounts {
         Ok((StreamId { peer, number: self.streams_opened }, revocation))
     }
 
-    pub(super) fn leave_connection(&mut self, id: StreamId) {
+    pub(super) fn stop_counting_connection(&mut self, id: StreamId) {
         if let Some(stream) =
             self.peers.get_mut(&id.peer).and_then(|account| account.streams.get_mut(&id.number))
         {
@@ -117,7 +117,7 @@ impl Accounts {
         }
     }
 
-    pub(super) fn close(&mut self, id: StreamId, now: Instant) {
+    pub(super) fn close_stream(&mut self, id: StreamId, now: Instant) {
         let Some(account) = self.peers.get_mut(&id.peer) else { return };
         let stream = account.streams.remove(&id.number);
         debug_assert!(stream.is_none_or(|stream| stream.memory == 0), "a charge has outlived its permit");
@@ -132,7 +132,7 @@ impl Accounts {
         for stream in mem::take(&mut account.streams).into_values() {
             account.memory -= stream.memory;
             self.memory -= stream.memory;
-            self.revoked.push((stream.revocation, reason.clone()));
+            self.pending_revocations.push((stream.revocation, reason.clone()));
         }
     }
 
@@ -140,7 +140,7 @@ impl Accounts {
     pub(super) fn ban(&mut self, peer: PeerId, duration: Duration, now: Instant) {
         self.prune(now);
         self.peers.entry(peer).or_default().ban = Some((now, duration));
-        if let Err(reason) = self.check(peer, now) {
+        if let Err(reason) = self.check_peer_allowed(peer, now) {
             self.revoke(peer, &reason);
         }
     }
@@ -158,14 +158,14 @@ impl Accounts {
     }
 
     /// Counts a request, or refuses it.
-    pub(super) fn admit(&mut self, peer: PeerId, size: usize, now: Instant) -> Result<(), Status> {
+    pub(super) fn admit_request(&mut self, peer: PeerId, size: usize, now: Instant) -> Result<(), Status> {
         let exceeded = self.limits.memory.filter(|limit| !self.make_room(peer, size, *limit));
         let account = self.peers.entry(peer).or_default();
         let reason = if let Some(limit) = exceeded {
             format!(
                 "{peer} would exceed its share of the `max_peer_memory` of {limit} bytes; send less at a time"
             )
-        } else if let Some(rate) = self.limits.each.requests
+        } else if let Some(rate) = self.limits.per_peer.requests
             && !account.requests.try_take(rate, now)
         {
             format!(
@@ -179,21 +179,21 @@ impl Accounts {
     }
 
     pub(super) fn record_read(&mut self, peer: PeerId, bytes: usize, now: Instant) {
-        if let Some(rate) = self.limits.each.bytes {
+        if let Some(rate) = self.limits.per_peer.bytes {
             self.peers.entry(peer).or_default().bytes.take(bytes as u64, rate, now);
         }
     }
 
     /// The time until the streams of a peer may be read again.
-    pub(super) fn debt(&self, peer: PeerId, now: Instant) -> Duration {
-        self.peers
-            .get(&peer)
-            .map_or(Duration::ZERO, |account| account.bytes.debt(now).max(account.refusals.debt(now)))
+    pub(super) fn read_delay(&self, peer: PeerId, now: Instant) -> Duration {
+        self.peers.get(&peer).map_or(Duration::ZERO, |account| {
+            account.bytes.time_until_debt_repaid(now).max(account.refusals.time_until_debt_repaid(now))
+        })
     }
 
     /// Records that a charge has changed its size. Replies and parts of messages cannot be refused, so if they exceed the
     /// limit, peers are disconnected.
-    pub(super) fn resize(&mut self, id: StreamId, held: Held, before: usize, after: usize) {
+    pub(super) fn resize_memory_charge(&mut self, id: StreamId, held: Held, before: usize, after: usize) {
         let account = self.peers.entry(id.peer).or_default();
         if let Held::ByStream = held {
             let Some(stream) = account.streams.get_mut(&id.number) else { return };
@@ -208,15 +208,15 @@ impl Accounts {
         }
     }
 
-    /// Returns whether a peer may hold `size` more bytes.
-    ///
-    /// A peer may hold as much as is still free. So its requests get at most half, and some is always left for a peer that
-    /// holds little. Memory that cannot be refused may take that rest, too. Then its holder is evicted.
+    /// Returns whether a peer may hold `size` more bytes, and may evict the largest holder to make room. A peer may
+    /// hold only as much as is still free, which leaves memory for smaller peers. Replies and partial messages cannot
+    /// be refused and may use up that reserve, so their holder can be evicted.
     fn make_room(&mut self, peer: PeerId, size: usize, limit: usize) -> bool {
         let needed = self.peers.get(&peer).map_or(0, |account| account.memory) + size;
         while needed > limit.saturating_sub(self.memory + size) {
             let Some(largest) = self.largest_holder() else { return false };
-            // Clients give way to a modest node, however little each of them holds.
+            // Nodes have priority over clients: even a client with little memory can be evicted for a node that is not
+            // using much.
             let has_priority = matches!((peer, largest), (PeerId::Node(_), PeerId::Client(_)));
             let held = if has_priority { limit } else { self.peers[&largest].memory };
             if needed >= held / EVICTION_RATIO {
@@ -234,8 +234,8 @@ impl Accounts {
         self.revoke(peer, &Status::resource_exhausted(reason));
     }
 
-    /// The connected peer that holds the most memory. If clients together hold more than nodes, it is one of them: many small
-    /// clients must not push a member out.
+    /// The connected peer that holds the most memory. If clients together hold more than nodes, returns the largest
+    /// client, so that many small clients cannot get a node evicted.
     fn largest_holder(&self) -> Option<PeerId> {
         let is_client = |peer: &PeerId| matches!(peer, PeerId::Client(_));
         let clients = self.peers.iter().filter(|(peer, _)| is_client(peer));
@@ -247,15 +247,15 @@ impl Accounts {
     }
 
     fn prune(&mut self, now: Instant) {
-        if self.peers.len() > self.prune_above {
+        if self.peers.len() > self.prune_threshold {
             self.peers.retain(|_, account| !account.is_unused(now));
-            self.prune_above = 2 * self.peers.len();
+            self.prune_threshold = 2 * self.peers.len();
         }
     }
 }
 
 impl Account {
-    fn banned_for(&self, now: Instant) -> Option<Duration> {
+    fn remaining_ban(&self, now: Instant) -> Option<Duration> {
         let (start, length) = self.ban?;
         Some(length.saturating_sub(now - start)).filter(|left| !left.is_zero())
     }
@@ -264,7 +264,7 @@ impl Account {
     fn is_unused(&self, now: Instant) -> bool {
         self.streams.is_empty()
             && self.memory == 0
-            && self.banned_for(now).is_none()
+            && self.remaining_ban(now).is_none()
             && [self.requests, self.bytes, self.refusals]
                 .iter()
                 .all(|bucket| bucket.time_to_fill(now).is_zero())

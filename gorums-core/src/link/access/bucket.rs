@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The capacity of a bucket, given as the time that an empty bucket needs to refill.
-const BURST: Duration = Duration::from_secs(1);
+const BURST_DURATION: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Bucket {
@@ -13,7 +13,7 @@ pub(super) struct Bucket {
 }
 
 impl Bucket {
-    /// Takes tokens from a bucket that gains `rate` a second, even if it then is in debt.
+    /// Takes `tokens`, even if the balance becomes negative. The bucket refills at `rate` tokens per second.
     pub(super) fn take(&mut self, tokens: u64, rate: u64, now: Instant) {
         let refill = Duration::from_nanos((Duration::from_secs(tokens).as_nanos() / u128::from(rate)) as u64);
         self.full_at = Some(now + self.time_to_fill(now) + refill);
@@ -23,7 +23,7 @@ impl Bucket {
     pub(super) fn try_take(&mut self, rate: u64, now: Instant) -> bool {
         let mut after = *self;
         after.take(1, rate, now);
-        let has_token = after.debt(now).is_zero();
+        let has_token = after.time_until_debt_repaid(now).is_zero();
         if has_token {
             *self = after;
         }
@@ -31,8 +31,8 @@ impl Bucket {
     }
 
     /// The time until the bucket is out of debt.
-    pub(super) fn debt(self, now: Instant) -> Duration {
-        self.time_to_fill(now).saturating_sub(BURST)
+    pub(super) fn time_until_debt_repaid(self, now: Instant) -> Duration {
+        self.time_to_fill(now).saturating_sub(BURST_DURATION)
     }
 
     pub(super) fn time_to_fill(self, now: Instant) -> Duration {

@@ -5,8 +5,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use crate::id::NodeId;
 
-/// One host can usually use all IPv6 addresses that share their first 64 bits.
-const IPV6_NETWORK: u128 = u128::MAX << 64;
+/// The mask for the /64 prefix of an IPv6 address. One host usually controls a whole /64 network.
+const IPV6_PREFIX_MASK: u128 = u128::MAX << 64;
 
 /// A peer, as [bans](crate::ServerHandle::ban) and [limits](PeerLimits) know it. A `NodeId` or an `IpAddr` converts to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -42,7 +42,7 @@ impl From<NodeId> for PeerId {
 impl From<IpAddr> for PeerId {
     fn from(address: IpAddr) -> Self {
         Self::Client(match address.to_canonical() {
-            IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() & IPV6_NETWORK).into(),
+            IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() & IPV6_PREFIX_MASK).into(),
             address @ IpAddr::V4(_) => address,
         })
     }
@@ -104,13 +104,13 @@ impl PeerLimits {
 /// All limits of a server on its peers.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Limits {
-    pub(crate) each: PeerLimits,
+    pub(crate) per_peer: PeerLimits,
     /// The most bytes of memory that all peers together may hold; `None` for no limit.
     pub(crate) memory: Option<usize>,
 }
 
 impl Limits {
-    pub(super) fn counts_messages(self) -> bool {
-        self.memory.is_some() || self.each.requests.is_some() || self.each.bytes.is_some()
+    pub(super) fn needs_metering(self) -> bool {
+        self.memory.is_some() || self.per_peer.requests.is_some() || self.per_peer.bytes.is_some()
     }
 }

@@ -11,21 +11,23 @@ use crate::link::access::{Charge, Held, Permit};
 use crate::transport::{Duplex, Received, TransportError};
 
 /// How often a throttled stream wakes to measure its buffers, which keep filling while reading is paused.
-const RECOUNT_INTERVAL: Duration = Duration::from_millis(50);
+const BUFFER_MEASURE_INTERVAL: Duration = Duration::from_millis(50);
 /// An estimate of the memory of an idle stream, so that many of them do not go uncounted.
 const STREAM_OVERHEAD: usize = 32 << 10;
 
 pub(crate) struct Throttle {
     permit: Arc<Permit>,
     pause: Option<Pin<Box<Sleep>>>,
-    buffers: Option<Charge>,
+    buffer_charge: Option<Charge>,
 }
 
 impl Throttle {
     /// Creates the throttle of a stream, or returns `None` if the server limits neither rates nor memory.
     pub(crate) fn new(permit: &Arc<Permit>) -> Option<Box<Self>> {
-        let buffers = permit.charge(Held::ByStream, STREAM_OVERHEAD);
-        permit.is_metered().then(|| Box::new(Self { permit: permit.clone(), pause: None, buffers }))
+        let buffers = permit.charge_memory(Held::ByStream, STREAM_OVERHEAD);
+        permit
+            .is_metered()
+            .then(|| Box::new(Self { permit: permit.clone(), pause: None, buffer_charge: buffers }))
     }
 
     /// Receives no faster than the limits of the peer allow.
@@ -52,8 +54,8 @@ impl Throttle {
             if let Some(pause) = &mut self.pause {
                 ready!(pause.as_mut().poll(cx));
             }
-            let debt = self.permit.access.accounts.lock().debt(self.permit.peer(), Instant::now());
-            self.pause = (!debt.is_zero()).then(|| Box::pin(sleep(debt.min(RECOUNT_INTERVAL))));
+            let debt = self.permit.access.accounts.lock().read_delay(self.permit.peer(), Instant::now());
+            self.pause = (!debt.is_zero()).then(|| Box::pin(sleep(debt.min(BUFFER_MEASURE_INTERVAL))));
             if self.pause.is_none() {
                 return Poll::Ready(());
             }
@@ -63,8 +65,8 @@ impl Throttle {
 
     /// Records the size of the stream's buffers, if memory is limited.
     pub(crate) fn record_buffers(&mut self, bytes: impl FnOnce() -> usize) {
-        if let Some(buffers) = &mut self.buffers {
-            buffers.set(STREAM_OVERHEAD + bytes());
+        if let Some(buffers) = &mut self.buffer_charge {
+            buffers.set_bytes(STREAM_OVERHEAD + bytes());
         }
     }
 }

@@ -4,7 +4,7 @@
 //!    that a request takes alone.
 //! 2. **An overload begins** when many requests miss their deadlines while the answers are slow, too, or when the wait grows
 //!    to two timeouts. Until then there is no estimate, because a long wait may still fit its deadline.
-//! 3. **A gain corrects the wait** for whatever the law gets wrong. Missed deadlines raise it, and answers with time to spare
+//! 3. **A factor corrects the wait** for whatever the law gets wrong. Missed deadlines raise it, and answers with time to spare
 //!    lower it.
 //! 4. **The overload ends** when the wait has stayed too short for refusals.
 
@@ -15,7 +15,7 @@ use tokio::time::Instant;
 /// The moving averages span at least this many requests, so that a few unlucky ones do not start an overload.
 const MIN_SAMPLES: f64 = 12.0;
 /// The moving averages span at least this fraction of the latency.
-const AVERAGING_SHARE: f64 = 0.25;
+const MIN_AVERAGING_SPAN_IN_LATENCIES: f64 = 0.25;
 /// The answer rate is averaged over this many times the span of the other averages, because any noise in the rate
 /// directly distorts the estimated wait.
 const RATE_AVERAGING_FACTOR: f64 = 2.0;
@@ -25,37 +25,38 @@ const SERVICE_SAMPLES: usize = 5;
 /// A latency below this fraction of the timeout is negligible. A request that is cancelled so early is no sign of
 /// overload: another node may have answered its caller.
 const SHORT_WAIT_SHARE: f64 = 1.0 / 8.0;
-/// The fraction of missed deadlines from which a queue can count as overloaded. Handlers that merely vary in length
-/// rarely lose as many.
+/// The fraction of requests that must miss their deadlines before a queue counts as overloaded. Normal variation in
+/// handler time rarely causes so many misses.
 const OVERLOAD_MISS_SHARE: f64 = 0.4;
-/// Answers count as slow above this fraction of the time that callers are willing to wait. It is above 0.5, the average
-/// of successful long polls.
+/// Answers count as slow above this fraction of the callers' timeout. Long polls use half of their timeout on average,
+/// and must not count as slow.
 const SLOW_ANSWER_SHARE: f64 = 0.7;
 /// With an estimated wait of this many timeouts, requests would miss their deadlines even if the node became twice as
 /// fast.
-const HOPELESS_WAIT: f64 = 2.0;
+const OVERLOAD_WAIT_IN_TIMEOUTS: f64 = 2.0;
 /// The latency to aim for under overload, as a fraction of the time that callers are willing to wait. It is just above
 /// the fraction at which refusals begin.
 const TARGET_LATENCY_SHARE: f64 = 0.75;
-/// When the gain (the factor on the estimated wait) is adjusted, a missed deadline counts as a latency of this many
-/// timeouts. So the gain rises until few requests miss.
-const MISS_LATENCY: f64 = 3.0;
-/// How strongly the gain (the factor on the estimated wait) is adjusted per full queue of requests. An adjustment shows
-/// only one queue later, so a higher value would oscillate.
-const GAIN_SPEED: f64 = 0.5;
+/// The latency, in timeouts, that a missed deadline counts as when the wait correction is adjusted. This penalty raises
+/// the correction until few requests miss.
+const MISS_PENALTY_IN_TIMEOUTS: f64 = 3.0;
+/// How strongly the correction factor of the estimated wait is adjusted per full queue of requests. An adjustment shows
+/// only after the queue has turned over, so a higher value would oscillate.
+const WAIT_CORRECTION_RATE: f64 = 0.5;
 /// The factor on the estimated wait at the start of an overload. It is above 1, to err on the side of a short queue.
-const FIRST_GAIN: f64 = 1.25;
+const INITIAL_WAIT_CORRECTION: f64 = 1.25;
 /// The lowest factor on the estimated wait. Below it, callers would admit calls whose measured wait exceeds their
 /// timeout.
-const MIN_GAIN: f64 = 0.9;
+const MIN_WAIT_CORRECTION: f64 = 0.9;
 /// The highest factor on the estimated wait. It still allows a queue of a fifth of the timeout, so that the node stays
 /// busy even if deadlines keep being missed.
-const MAX_GAIN: f64 = 4.0;
-/// No call is refused while the corrected wait of its quorum is below this share of its timeout, however slow other nodes are.
-const CALM_WAIT_SHARE: f64 = 0.35;
-/// An overload ends once the wait has stayed below `CALM_WAIT_SHARE` for this many timeouts. Refusals alone can keep a
+const MAX_WAIT_CORRECTION: f64 = 4.0;
+/// An estimated wait below this fraction of the timeout counts as short. A call whose quorum has such a short wait is
+/// never refused.
+const NO_REFUSAL_WAIT_SHARE: f64 = 0.35;
+/// An overload ends once the wait has stayed below `NO_REFUSAL_WAIT_SHARE` for this many timeouts. Refusals alone can keep a
 /// queue empty for up to one timeout.
-const CALM_TIMEOUTS: f64 = 3.0;
+const RECOVERY_TIME_IN_TIMEOUTS: f64 = 3.0;
 
 /// How a request ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,7 +75,7 @@ pub(crate) struct Sample {
     pub(crate) ended: Instant,
     pub(crate) deadline: Instant,
     /// How many other requests were unanswered when this one arrived, if known.
-    pub(crate) ahead: Option<usize>,
+    pub(crate) requests_ahead: Option<usize>,
     pub(crate) outcome: Outcome,
 }
 
@@ -82,9 +83,9 @@ pub(crate) struct Sample {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Estimate {
     pub(crate) wait: Duration,
-    /// The wait, scaled by a feedback factor (the gain) and for callers that give up early. Callers compare this value
-    /// with their timeout.
-    pub(crate) corrected: Duration,
+    /// The wait, multiplied by the correction factor and scaled for callers that give up early. Callers compare this
+    /// value with their timeout.
+    pub(crate) corrected_wait: Duration,
     /// How long the callers are willing to wait.
     pub(crate) timeout: Duration,
 }
@@ -93,17 +94,17 @@ pub(crate) struct Estimate {
 /// seconds.
 #[derive(Debug, Default)]
 pub(crate) struct Meter {
-    last_end: Option<Instant>,
+    last_request_end: Option<Instant>,
     last_answer: Option<Instant>,
-    /// When the last measured request ended, if it was answered quickly and without overload. Other answers of that
-    /// instant are only counted.
+    /// The end time of the last measured request, if it was answered quickly and without overload. Further answers with
+    /// the same end time skip the update of the averages.
     last_quick_answer: Option<Instant>,
     /// The number of recent answers. With `busy_time`, it gives the answer rate. Both decay exponentially.
-    answers: f64,
+    recent_answers: f64,
     busy_time: f64,
     /// The number of recent requests, of which `misses` got no answer in time. Both decay exponentially.
-    requests: f64,
-    misses: f64,
+    recent_requests: f64,
+    recent_misses: f64,
     /// The moving average of the latency of answered requests, in seconds.
     latency: f64,
     /// The timeout of the latest request, in seconds. Under overload, only requests that miss their deadline or take
@@ -116,7 +117,7 @@ pub(crate) struct Meter {
     service_times: [f64; SERVICE_SAMPLES],
     service_samples: usize,
     /// Since when the fraction of missed deadlines has been at least `OVERLOAD_MISS_SHARE`.
-    missing_since: Option<Instant>,
+    many_misses_since: Option<Instant>,
     /// The latency at the moment when the estimated wait rose above the timeout; `None` while the wait is below the
     /// timeout.
     latency_before_backlog: Option<f64>,
@@ -126,7 +127,7 @@ pub(crate) struct Meter {
 #[derive(Debug)]
 struct Overload {
     began: Instant,
-    gain: f64,
+    wait_correction: f64,
     /// When the corrected wait was last long enough for refusals.
     last_long_wait: Instant,
 }
@@ -143,31 +144,32 @@ impl Meter {
         // Fast path: replies of one batch share their arrival time. If the first was quick, only count the others, and
         // skip the costly update of the averages.
         if sample.outcome == Outcome::InTime && self.last_quick_answer == Some(sample.ended) {
-            (self.answers, self.requests) = (self.answers + 1.0, self.requests + 1.0);
+            (self.recent_answers, self.recent_requests) =
+                (self.recent_answers + 1.0, self.recent_requests + 1.0);
         } else {
-            self.record_timed(sample, unanswered);
+            self.update_averages_and_overload(sample, unanswered);
         }
     }
 
     /// Estimates how long a new request would wait behind `unanswered` others. Returns `None` if there is no overload, or if
     /// it ends now.
     pub(crate) fn estimate(&mut self, unanswered: usize, now: Instant) -> Option<Estimate> {
-        let wait = self.is_overloaded().then(|| self.wait(unanswered))?;
+        let wait = self.is_overloaded().then(|| self.estimated_wait(unanswered))?;
         let overload = self.overload.as_mut()?;
-        let corrected = overload.gain * wait / (1.0 - self.unused_timeout_share);
-        if corrected > CALM_WAIT_SHARE * self.timeout {
+        let corrected = overload.wait_correction * wait / (1.0 - self.unused_timeout_share);
+        if corrected > NO_REFUSAL_WAIT_SHARE * self.timeout {
             overload.last_long_wait = now;
-        } else if (now - overload.last_long_wait).as_secs_f64() > CALM_TIMEOUTS * self.timeout {
+        } else if (now - overload.last_long_wait).as_secs_f64() > RECOVERY_TIME_IN_TIMEOUTS * self.timeout {
             tracing::debug!(wait, self.timeout, "an overload is over");
-            (self.overload, self.missing_since, self.latency_before_backlog) = (None, None, None);
+            (self.overload, self.many_misses_since, self.latency_before_backlog) = (None, None, None);
             return None;
         }
-        let [wait, corrected, timeout] = [wait, corrected, self.patience()]
+        let [wait, corrected, timeout] = [wait, corrected, self.effective_timeout()]
             .map(|seconds| Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX));
-        Some(Estimate { wait, corrected, timeout })
+        Some(Estimate { wait, corrected_wait: corrected, timeout })
     }
 
-    fn record_timed(&mut self, sample: &Sample, unanswered: usize) {
+    fn update_averages_and_overload(&mut self, sample: &Sample, unanswered: usize) {
         let Sample { arrived, ended, deadline, outcome, .. } = *sample;
         let (latency, is_miss) = ((ended - arrived).as_secs_f64(), outcome != Outcome::InTime);
         let timeout = (deadline - arrived).as_secs_f64().max(f64::EPSILON);
@@ -190,29 +192,45 @@ impl Meter {
         if is_miss != is_later_than_assumed {
             self.unused_timeout_share += (1.0 - used_share - self.unused_timeout_share) / MIN_SAMPLES;
         }
-        let elapsed = (ended - self.last_end.replace(ended).unwrap_or(arrived)).as_secs_f64();
-        let kept = 1.0 - self.weight(elapsed, latency);
-        (self.requests, self.misses) = (kept * self.requests + 1.0, kept * self.misses + f64::from(is_miss));
+        let elapsed = (ended - self.last_request_end.replace(ended).unwrap_or(arrived)).as_secs_f64();
+        let kept = 1.0 - self.sample_weight(elapsed, latency);
+        (self.recent_requests, self.recent_misses) =
+            (kept * self.recent_requests + 1.0, kept * self.recent_misses + f64::from(is_miss));
         if self.is_overloaded() {
-            self.adjust_gain(sample, latency, unanswered);
-        } else if self.check_backlog(sample, latency, unanswered)
-            || self.check_misses(sample, latency, unanswered)
+            self.adjust_wait_correction(sample, latency, unanswered);
+        } else if self.detect_overload_from_backlog(sample, latency, unanswered)
+            || self.detect_overload_from_misses(sample, latency, unanswered)
         {
-            tracing::debug!(unanswered, self.misses, self.latency, self.timeout, "an overload begins");
-            self.overload = Some(Overload { began: ended, gain: FIRST_GAIN, last_long_wait: ended });
+            tracing::debug!(
+                unanswered,
+                self.misses = self.recent_misses,
+                self.latency,
+                self.timeout,
+                "an overload begins"
+            );
+            self.overload = Some(Overload {
+                began: ended,
+                wait_correction: INITIAL_WAIT_CORRECTION,
+                last_long_wait: ended,
+            });
         }
     }
 
-    fn record_answer(&mut self, &Sample { arrived, ended, ahead, .. }: &Sample, latency: f64) {
+    fn record_answer(
+        &mut self,
+        &Sample { arrived, ended, requests_ahead: ahead, .. }: &Sample,
+        latency: f64,
+    ) {
         // Count only time in which the queue was busy: leave out the time before this request arrived, and cap a stall
         // at one timeout.
         let busy_since = self.last_answer.replace(ended).map_or(arrived, |last| last.max(arrived));
         let busy_time = (ended - busy_since).as_secs_f64().min(self.timeout);
-        let weight = self.weight(busy_time, latency);
+        let weight = self.sample_weight(busy_time, latency);
         let kept = 1.0 - weight / RATE_AVERAGING_FACTOR;
-        (self.answers, self.busy_time) = (kept * self.answers + 1.0, kept * self.busy_time + busy_time);
-        self.latency += weight.max(1.0 / self.answers) * (latency - self.latency);
-        if ahead.is_some_and(|ahead| self.counts_as_alone(ahead, arrived)) {
+        (self.recent_answers, self.busy_time) =
+            (kept * self.recent_answers + 1.0, kept * self.busy_time + busy_time);
+        self.latency += weight.max(1.0 / self.recent_answers) * (latency - self.latency);
+        if ahead.is_some_and(|ahead| self.is_service_time_sample(ahead, arrived)) {
             self.service_times[self.service_samples % SERVICE_SAMPLES] = latency;
             self.service_samples = self.service_samples.wrapping_add(1);
         } else {
@@ -224,20 +242,20 @@ impl Meter {
 
     /// Whether the latency of a request with `ahead` others before it is a sample of the service time. That holds for a
     /// nearly empty queue, for the first few answers, and for the shortest queue that refusals can achieve.
-    fn counts_as_alone(&self, ahead: usize, arrived: Instant) -> bool {
+    fn is_service_time_sample(&self, ahead: usize, arrived: Instant) -> bool {
         let is_throttled = self.overload.as_ref().is_some_and(|overload| arrived >= overload.began);
         ahead <= 1
             || self.service_samples < SERVICE_SAMPLES
-            || is_throttled && MAX_GAIN * self.time_to_answer(ahead) < self.patience()
+            || is_throttled && MAX_WAIT_CORRECTION * self.time_to_answer(ahead) < self.effective_timeout()
     }
 
-    /// The weight in a moving average of a request that ended `elapsed` after the one before it.
-    fn weight(&self, elapsed: f64, latency: f64) -> f64 {
-        (elapsed / (AVERAGING_SHARE * self.latency.max(latency))).min(1.0 / MIN_SAMPLES)
+    /// The weight of a new sample in the moving averages. `elapsed` is the time since the previous sample, in seconds.
+    fn sample_weight(&self, elapsed: f64, latency: f64) -> f64 {
+        (elapsed / (MIN_AVERAGING_SPAN_IN_LATENCIES * self.latency.max(latency))).min(1.0 / MIN_SAMPLES)
     }
 
     /// How long callers wait before they give up.
-    fn patience(&self) -> f64 {
+    fn effective_timeout(&self) -> f64 {
         self.timeout * (1.0 - self.unused_timeout_share)
     }
 
@@ -249,10 +267,10 @@ impl Meter {
 
     /// The time that `requests` take at the current rate of answers.
     fn time_to_answer(&self, requests: usize) -> f64 {
-        count(requests) * self.busy_time / self.answers.max(1.0)
+        count_as_f64(requests) * self.busy_time / self.recent_answers.max(1.0)
     }
 
-    fn wait(&self, unanswered: usize) -> f64 {
+    fn estimated_wait(&self, unanswered: usize) -> f64 {
         (self.time_to_answer(unanswered) - self.service_time()).max(0.0)
     }
 
@@ -262,31 +280,31 @@ impl Meter {
     }
 
     fn has_many_misses(&self) -> bool {
-        self.misses >= OVERLOAD_MISS_SHARE * self.requests.max(MIN_SAMPLES)
+        self.recent_misses >= OVERLOAD_MISS_SHARE * self.recent_requests.max(MIN_SAMPLES)
     }
 
     /// Detects overload from missed deadlines: returns true if many requests miss them and answers are slow. Stalls and
     /// long polls also cause misses, but their answers are quick.
-    fn check_misses(&mut self, sample: &Sample, latency: f64, unanswered: usize) -> bool {
+    fn detect_overload_from_misses(&mut self, sample: &Sample, latency: f64, unanswered: usize) -> bool {
         if !self.has_many_misses() || unanswered == 0 {
-            self.missing_since = None;
+            self.many_misses_since = None;
             return false;
         }
-        let lasted = (sample.ended - *self.missing_since.get_or_insert(sample.ended)).as_secs_f64();
+        let lasted = (sample.ended - *self.many_misses_since.get_or_insert(sample.ended)).as_secs_f64();
         let answer_latency = match sample.outcome {
             Outcome::InTime => return false,
             Outcome::Late => latency,
             Outcome::Missed => self.latency,
         };
         // The misses have to last, because calls that are cancelled together cause theirs all at once.
-        lasted > SHORT_WAIT_SHARE * self.patience()
-            && answer_latency > SLOW_ANSWER_SHARE * self.patience()
+        lasted > SHORT_WAIT_SHARE * self.effective_timeout()
+            && answer_latency > SLOW_ANSWER_SHARE * self.effective_timeout()
             && self.is_slower_than(self.service_time())
     }
 
     /// Detects overload early: returns true if the estimated wait far exceeds the timeout and latency is rising. Many
     /// handlers that merely run concurrently do not raise the latency.
-    fn check_backlog(&mut self, sample: &Sample, latency: f64, unanswered: usize) -> bool {
+    fn detect_overload_from_backlog(&mut self, sample: &Sample, latency: f64, unanswered: usize) -> bool {
         let wait = self.time_to_answer(unanswered);
         if wait < self.timeout || self.has_many_misses() {
             self.latency_before_backlog = None;
@@ -294,32 +312,36 @@ impl Meter {
         }
         let before = *self.latency_before_backlog.get_or_insert(self.latency.max(latency));
         sample.outcome == Outcome::InTime
-            && wait > HOPELESS_WAIT * self.timeout
+            && wait > OVERLOAD_WAIT_IN_TIMEOUTS * self.timeout
             && self.is_slower_than(before)
     }
 
-    fn adjust_gain(&mut self, sample: &Sample, latency: f64, unanswered: usize) {
-        let (patience, wait) = (self.patience(), self.wait(unanswered));
-        // Ignore requests that arrived before the overload began, because the gain had no effect on their admission.
+    fn adjust_wait_correction(&mut self, sample: &Sample, latency: f64, unanswered: usize) {
+        let (patience, wait) = (self.effective_timeout(), self.estimated_wait(unanswered));
+        // Ignore requests that arrived before the overload began, because the wait correction had no effect on their
+        // admission.
         let Some(overload) = self.overload.as_mut().filter(|overload| sample.arrived >= overload.began)
         else {
             return;
         };
-        let latency_share = if sample.outcome == Outcome::InTime { latency / patience } else { MISS_LATENCY };
+        let latency_share =
+            if sample.outcome == Outcome::InTime { latency / patience } else { MISS_PENALTY_IN_TIMEOUTS };
         let error = latency_share - TARGET_LATENCY_SHARE;
-        // A slow answer always raises the gain. A fast answer lowers it only if the request had to queue and was
-        // predicted to be slow.
+        // A slow answer always raises the wait correction. A fast answer lowers it only if the request had to queue and
+        // was predicted to be slow.
         if error > 0.0
-            || latency_share > SHORT_WAIT_SHARE && overload.gain * wait > SLOW_ANSWER_SHARE * patience
+            || latency_share > SHORT_WAIT_SHARE
+                && overload.wait_correction * wait > SLOW_ANSWER_SHARE * patience
         {
-            let queue_len = count(unanswered.max(sample.ahead.unwrap_or(0))).max(MIN_SAMPLES);
-            overload.gain =
-                (overload.gain * (GAIN_SPEED * error / queue_len).exp()).clamp(MIN_GAIN, MAX_GAIN);
+            let queue_len = count_as_f64(unanswered.max(sample.requests_ahead.unwrap_or(0))).max(MIN_SAMPLES);
+            overload.wait_correction = (overload.wait_correction
+                * (WAIT_CORRECTION_RATE * error / queue_len).exp())
+            .clamp(MIN_WAIT_CORRECTION, MAX_WAIT_CORRECTION);
         }
     }
 }
 
-fn count(requests: usize) -> f64 {
+fn count_as_f64(requests: usize) -> f64 {
     f64::from(u32::try_from(requests).unwrap_or(u32::MAX))
 }
 

@@ -15,16 +15,14 @@ const MIN_MEASURED_CALLS: f64 = 32.0;
 /// While the backlog is short, each call keeps this share of the earlier samples, so that about eight calls count.
 const SHORT_BACKLOG_DECAY: f64 = 7.0 / 8.0;
 
-/// The pace of the callers.
-///
-/// Once calls are blocked, the slow node sets their pace, and it can no longer be measured directly. Then the last measurement
-/// stays in force, unless the quorum proves to be faster even while calls are throttled.
+/// Estimates the rate at which callers produce work. While a slow node blocks calls, that rate cannot be measured
+/// directly. The last estimate is then kept, unless the throttled calls show a higher rate.
 #[derive(Debug, Default)]
 pub(super) struct Pace {
-    measured: WorkOverTime,
+    current_estimate: WorkOverTime,
     /// The pace of the calls that started after the backlog began to block calls. It counts only their time until the
     /// quorum.
-    throttled: WorkOverTime,
+    throttled_calls: WorkOverTime,
     last_call_end: Option<Instant>,
 }
 
@@ -40,28 +38,28 @@ impl Pace {
     /// Records the `work` of a call while the backlog is short. `call` lasts from its start to its quorum.
     ///
     /// Only recent calls count, and no idle time, so that a light load does not hide the pace of a heavy one that follows.
-    pub(super) fn record_with_short_backlog(&mut self, work: usize, call: Range<Instant>) {
+    pub(super) fn record_call_without_idle_time(&mut self, work: usize, call: Range<Instant>) {
         let since = self.replace_last_call_end(&call).max(call.start);
-        self.measured.scale(SHORT_BACKLOG_DECAY);
-        self.measured.add(work as f64, call.end - since);
-        self.throttled = WorkOverTime::default();
+        self.current_estimate.scale(SHORT_BACKLOG_DECAY);
+        self.current_estimate.add(work as f64, call.end - since);
+        self.throttled_calls = WorkOverTime::default();
     }
 
     /// Records a call while the backlog is long. The time between calls counts too, because callers may have other work.
-    pub(super) fn record_with_long_backlog(&mut self, work: usize, call: Range<Instant>, limit: usize) {
+    pub(super) fn record_call_with_idle_time(&mut self, work: usize, call: Range<Instant>, limit: usize) {
         let since = self.replace_last_call_end(&call);
-        self.measured.add(work as f64, call.end - since);
-        self.measured.halve_if_full(limit as f64, call.end - call.start);
+        self.current_estimate.add(work as f64, call.end - since);
+        self.current_estimate.decay_if_enough_samples(limit as f64, call.end - call.start);
     }
 
     /// Records a call that started after the node had begun to block calls.
-    pub(super) fn record_call_since_blocking(&mut self, work: usize, call: Range<Instant>, limit: usize) {
+    pub(super) fn record_throttled_call(&mut self, work: usize, call: Range<Instant>, limit: usize) {
         let since = self.replace_last_call_end(&call).max(call.start);
-        self.throttled.add(work as f64, call.end - since);
-        let WorkOverTime { work, seconds, .. } = self.throttled;
-        let is_faster = seconds * self.measured.work < self.measured.seconds * work;
-        if self.throttled.halve_if_full(limit as f64, call.end - call.start) && is_faster {
-            self.measured = self.throttled;
+        self.throttled_calls.add(work as f64, call.end - since);
+        let WorkOverTime { work, seconds, .. } = self.throttled_calls;
+        let is_faster = seconds * self.current_estimate.work < self.current_estimate.seconds * work;
+        if self.throttled_calls.decay_if_enough_samples(limit as f64, call.end - call.start) && is_faster {
+            self.current_estimate = self.throttled_calls;
         }
     }
 
@@ -76,8 +74,8 @@ impl Pace {
     }
 
     /// How long the callers need to add this much work; zero before the first sample.
-    pub(super) fn time_for(&self, work: usize) -> Duration {
-        let WorkOverTime { work: measured, seconds, .. } = self.measured;
+    pub(super) fn time_to_produce(&self, work: usize) -> Duration {
+        let WorkOverTime { work: measured, seconds, .. } = self.current_estimate;
         Duration::try_from_secs_f64(seconds * work as f64 / measured).unwrap_or_default()
     }
 }
@@ -96,7 +94,7 @@ impl WorkOverTime {
     }
 
     /// Halves the weight of the old measurements once there are enough, so that the pace follows changes. Returns whether it did.
-    fn halve_if_full(&mut self, limit: f64, latency: Duration) -> bool {
+    fn decay_if_enough_samples(&mut self, limit: f64, latency: Duration) -> bool {
         let is_full = self.calls >= MIN_MEASURED_CALLS
             && self.work >= MIN_MEASURED_BACKLOGS * limit
             && self.seconds > MIN_MEASURED_LATENCIES * latency.as_secs_f64();

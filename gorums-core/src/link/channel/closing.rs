@@ -22,11 +22,11 @@ pub(crate) const NEVER: Duration = Duration::from_secs(24 * 3600);
 struct RuntimeGone;
 
 /// Keeps the stream of a closed main channel open while another order key still needs it, up to the drain timeout.
-pub(crate) struct Hold(Arc<Channel>);
+pub(crate) struct KeepOpenGuard(Arc<Channel>);
 
-impl Drop for Hold {
+impl Drop for KeepOpenGuard {
     fn drop(&mut self) {
-        self.0.holds.fetch_sub(1, SeqCst);
+        self.0.keep_open_guards.fetch_sub(1, SeqCst);
         self.0.wake();
     }
 }
@@ -46,7 +46,7 @@ impl Channel {
     }
 
     /// Called when a task of the channel is dropped. If nobody has closed the channel, its runtime is gone.
-    pub(crate) fn task_dropped(&self) {
+    pub(crate) fn on_task_dropped(&self) {
         if !self.pool.closing().is_cancelled() && !self.pool.is_inbound() && !std::thread::panicking() {
             self.close_because(Some(Arc::new(RuntimeGone)));
         }
@@ -54,11 +54,11 @@ impl Channel {
 
     /// Closes the channel for good, and fails its queued requests. `lost` is the error of the last stream, if that
     /// stream broke.
-    pub(crate) fn end(&self, lost: Option<&Source>) {
+    pub(crate) fn close_and_fail_queued(&self, lost: Option<&Source>) {
         self.close();
         self.set_connectivity(Connectivity::Closed);
         let kind = if lost.is_some() { NodeErrorKind::Unavailable } else { NodeErrorKind::Closed };
-        let (failed, cause) = self.with_queue(|queue| (queue.clear(), queue.closed_because()));
+        let (failed, cause) = self.with_queue(|queue| (queue.clear(), queue.close_cause()));
         self.fail_unsent(failed, &kind, lost.or(cause.as_ref()));
     }
 
@@ -72,13 +72,13 @@ impl Channel {
         closed_at.checked_add(self.pool.options().drain_timeout).or_else(|| closed_at.checked_add(NEVER))
     }
 
-    pub(crate) fn hold(self: &Arc<Self>) -> Hold {
-        self.holds.fetch_add(1, SeqCst);
-        Hold(self.clone())
+    pub(crate) fn keep_open(self: &Arc<Self>) -> KeepOpenGuard {
+        self.keep_open_guards.fetch_add(1, SeqCst);
+        KeepOpenGuard(self.clone())
     }
 
-    pub(crate) fn is_held(&self) -> bool {
-        self.holds.load(SeqCst) > 0
+    pub(crate) fn is_kept_open(&self) -> bool {
+        self.keep_open_guards.load(SeqCst) > 0
     }
 
     /// Resolves when the channel or its pool is closed, and no stream is needed any more or the time to drain is over.
@@ -89,7 +89,7 @@ impl Channel {
             () = self.pool.closing().cancelled() => self.close(),
         }
         if let Some(end) = self.drain_deadline().filter(|end| Instant::now() < *end) {
-            let unused = poll_fn(|cx| self.poll_queue(cx, |queue| queue.is_empty() && !self.is_held()));
+            let unused = poll_fn(|cx| self.poll_queue(cx, |queue| queue.is_empty() && !self.is_kept_open()));
             let _ = timeout_at(end, unused).await;
         }
     }

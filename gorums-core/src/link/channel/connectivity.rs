@@ -18,17 +18,17 @@ const LAST_RECEIVED_RESOLUTION_MILLIS: u64 = 10;
 
 impl Channel {
     /// Marks the channel as connected, so that its queue accepts requests again.
-    pub(super) fn go_up(&self) {
-        self.with_queue(Queue::go_up);
+    pub(super) fn mark_connected(&self) {
+        self.with_queue(Queue::resume_accepting);
         self.set_connectivity(Connectivity::Up);
-        self.take_peer_seen();
+        self.take_peer_dialled_in();
     }
 
     /// Marks the channel as disconnected. With `fail_fast`, queued and new requests fail unless they have
     /// `wait_for_ready`.
-    pub(crate) fn go_down(&self, source: Source, fail_fast: bool) {
+    pub(crate) fn mark_disconnected(&self, source: Source, fail_fast: bool) {
         if fail_fast {
-            let failed = self.with_queue(|queue| queue.go_down(Some(source.clone())));
+            let failed = self.with_queue(|queue| queue.start_failing_fast(Some(source.clone())));
             self.fail_unsent(failed, &NodeErrorKind::Unavailable, Some(&source));
         }
         self.set_connectivity(Connectivity::Down(source));
@@ -42,13 +42,13 @@ impl Channel {
         let mut state = self.liveness.connectivity.lock();
         if from(&state) {
             self.liveness.state.store(NodeState::from(&to) as u8, Relaxed);
-            self.endpoint.report(self.key, &to);
+            self.endpoint.record_connectivity(self.order_key, &to);
             *state = to;
         }
     }
 
     /// Why there is no connection, if the last attempt failed.
-    pub(crate) fn down_because(&self) -> Option<Source> {
+    pub(crate) fn disconnect_cause(&self) -> Option<Source> {
         match &*self.liveness.connectivity.lock() {
             Connectivity::Down(source) => Some(source.clone()),
             Connectivity::Waiting | Connectivity::Up | Connectivity::Lagging | Connectivity::Closed => None,
@@ -85,35 +85,35 @@ impl Channel {
     }
 
     /// Asks for a connection although nothing waits to be sent.
-    pub(crate) fn want(&self) {
-        self.liveness.wanted.store(true, Relaxed);
+    pub(crate) fn request_connection(&self) {
+        self.liveness.is_connection_requested.store(true, Relaxed);
         self.wake();
     }
 
     /// Ready when the channel needs a connection, or has been closed.
-    pub(crate) fn poll_wanted(&self, cx: &mut Context<'_>) -> Poll<()> {
+    pub(crate) fn poll_connection_needed(&self, cx: &mut Context<'_>) -> Poll<()> {
         self.poll_queue(cx, |queue| {
-            !queue.is_empty() || queue.is_closed() || self.liveness.wanted.load(Relaxed)
+            !queue.is_empty() || queue.is_closed() || self.liveness.is_connection_requested.load(Relaxed)
         })
     }
 
     /// Called when the node has dialled this process. This shows that the node runs, so earlier failed dials no longer
     /// matter. Requests wait for the next dial, which begins at once.
-    pub(crate) fn peer_seen(&self) {
+    pub(crate) fn record_peer_dialled_in(&self) {
         if !self.is_up() {
-            self.liveness.peer_seen.store(true, Relaxed);
-            self.with_queue(Queue::go_up);
+            self.liveness.has_peer_dialled_in.store(true, Relaxed);
+            self.with_queue(Queue::resume_accepting);
             self.wake();
         }
     }
 
     /// Returns and clears the flag that says that the node has dialled this process.
-    fn take_peer_seen(&self) -> bool {
-        self.liveness.peer_seen.swap(false, Relaxed)
+    fn take_peer_dialled_in(&self) -> bool {
+        self.liveness.has_peer_dialled_in.swap(false, Relaxed)
     }
 
     /// Ready when the node has dialled this process.
-    pub(crate) fn poll_peer_seen(&self, cx: &mut Context<'_>) -> Poll<()> {
-        self.poll_queue(cx, |_| self.take_peer_seen())
+    pub(crate) fn poll_peer_dialled_in(&self, cx: &mut Context<'_>) -> Poll<()> {
+        self.poll_queue(cx, |_| self.take_peer_dialled_in())
     }
 }

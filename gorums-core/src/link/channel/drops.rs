@@ -25,7 +25,7 @@ pub(crate) struct DropLog {
 
 /// Called after the queue has dropped a message. Logs the drop and starts the periodic log task, unless that task is
 /// already running.
-pub(crate) fn dropped(channel: &Arc<Channel>) {
+pub(crate) fn on_message_dropped(channel: &Arc<Channel>) {
     let is_log_task_running = &channel.drop_log.is_log_task_running;
     if !is_log_task_running.load(SeqCst) && !is_log_task_running.swap(true, SeqCst) {
         log_new_drops(channel);
@@ -39,7 +39,7 @@ pub(crate) fn dropped(channel: &Arc<Channel>) {
 fn log_new_drops(channel: &Channel) -> bool {
     let (new, total) = {
         let mut logged_drops = channel.drop_log.logged_drops.lock();
-        let total = channel.with_queue(|queue| queue.dropped());
+        let total = channel.with_queue(|queue| queue.dropped_count());
         (total - mem::replace(&mut *logged_drops, total), total)
     };
     if new > 0 {

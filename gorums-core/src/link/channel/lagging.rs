@@ -12,7 +12,7 @@ use crate::link::state::Connectivity;
 const RECOVERY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Marks the node as lagging, and starts a task that waits for its recovery.
-pub(crate) fn begin(channel: &Arc<Channel>) {
+pub(crate) fn mark_lagging_until_recovery(channel: &Arc<Channel>) {
     channel.change_connectivity(Connectivity::is_up, Connectivity::Lagging);
     let (node, address) = (channel.id(), channel.address());
     tracing::warn!(%node, %address, "node does not keep up: calls that do not need it no longer wait for it");
@@ -29,7 +29,7 @@ async fn await_recovery(channel: Weak<Channel>, missed_before: u64) {
         let Some(channel) = channel.upgrade() else { return };
         let (has_caught_up, is_lagging) =
             channel.with_queue(|queue| (queue.try_end_lag(Instant::now()), queue.is_lagging()));
-        // A reconnect also ends the lag, and is logged elsewhere.
+        // The lag is over if the node has caught up or reconnected. A reconnect is logged elsewhere.
         if !is_lagging {
             channel.change_connectivity(Connectivity::is_up, Connectivity::Up);
             if has_caught_up {

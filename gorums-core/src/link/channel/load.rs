@@ -29,14 +29,14 @@ struct HandlerLimit {
 
 impl Channel {
     pub(crate) fn set_load(&self, report: LoadReport) {
-        self.counters().set_wait(self.key, Duration::from_micros(report.longest_wait));
+        self.counters().set_reported_wait(self.order_key, Duration::from_micros(report.longest_wait));
         self.load.has_wait.store(report.turn_wait > 0 || !report.method_waits.is_empty(), Relaxed);
         *self.load.report.lock() = report;
     }
 
     /// Whether the node reports a wait for any method.
     #[inline]
-    pub(crate) fn reports_wait(&self) -> bool {
+    pub(crate) fn has_reported_wait(&self) -> bool {
         self.load.has_wait.load(Relaxed)
     }
 
@@ -47,7 +47,7 @@ impl Channel {
     }
 
     /// Why requests wait at the node, if it has given a reason.
-    pub(crate) fn delayed_because(&self) -> Option<Source> {
+    pub(crate) fn reported_delay_cause(&self) -> Option<Source> {
         let limit = self.load.report.lock().handler_limit;
         (limit > 0).then(|| Arc::new(HandlerLimit { limit }) as Source)
     }
@@ -55,7 +55,7 @@ impl Channel {
 
 /// Admission uses the wait of the slowest node, capped at this multiple of the quorum's wait. So nodes of similar speed
 /// all keep up, while a very slow minority cannot get all calls refused.
-const STRAGGLER_FACTOR: u32 = 2;
+const MAX_SLOWEST_TO_QUORUM_WAIT_RATIO: u32 = 2;
 
 /// Estimates, from the nodes' load reports, the wait of a call that needs `needed` of these channels.
 #[inline]
@@ -64,7 +64,7 @@ pub(crate) fn quorum_wait<'a>(
     method: Option<&str>,
     needed: usize,
 ) -> Duration {
-    if !channels.clone().any(Channel::reports_wait) {
+    if !channels.clone().any(Channel::has_reported_wait) {
         return Duration::ZERO;
     }
     // Leave out disconnected nodes: they report no wait, but cannot contribute to a quorum.
@@ -72,5 +72,7 @@ pub(crate) fn quorum_wait<'a>(
     let mut waits: Vec<_> = connected.map(|channel| channel.reported_wait(method)).collect();
     waits.sort_unstable();
     let of_quorum = waits.get(needed.saturating_sub(1)).copied().unwrap_or_default();
-    waits.last().map_or(of_quorum, |&longest| longest.min(of_quorum.saturating_mul(STRAGGLER_FACTOR)))
+    waits
+        .last()
+        .map_or(of_quorum, |&longest| longest.min(of_quorum.saturating_mul(MAX_SLOWEST_TO_QUORUM_WAIT_RATIO)))
 }

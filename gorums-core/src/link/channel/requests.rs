@@ -17,8 +17,8 @@ use crate::link::budget::Detach;
 use crate::link::entry::Incoming;
 use crate::link::ids::{Epoch, Place};
 use crate::link::outbox::Outbox;
-use crate::link::pending::Late;
-use crate::link::queue::{Awaits, Holder, Outgoing, Push, Queue, Unsent, wake_all};
+use crate::link::pending::LateAnswer;
+use crate::link::queue::{Awaits, Holder, Outgoing, Push, Queue, UnsentRequest, wake_all};
 use crate::wire;
 use crate::wire::signal::Signal;
 
@@ -32,10 +32,10 @@ impl Channel {
             Push::Dropped(dropped, waker) => {
                 wake(waker);
                 self.complete_dropped_one_way(&dropped);
-                drops::dropped(self);
+                drops::on_message_dropped(self);
             }
             Push::Refused(kind, source) => {
-                self.counters().failed(kind.clone());
+                self.counters().record_failure(kind.clone());
                 return Err(Fault::unsent(kind, source));
             }
         }
@@ -49,10 +49,10 @@ impl Channel {
         if request.holder == Holder::Nobody {
             return None;
         }
-        if request.is_awaited() && self.pool.pending().sent(request.id, self.ordinal, epoch) {
+        if request.is_awaited() && self.pool.pending().mark_sent(request.id, self.ordinal, epoch) {
             return Some(true);
         }
-        if request.is_awaited() && self.queue.lock().take_withdrawn(request.id) {
+        if request.is_awaited() && self.queue.lock().fail_if_withdrawn(request.id) {
             return None;
         }
         if request.awaits != Awaits::Nothing {
@@ -64,7 +64,7 @@ impl Channel {
     /// Takes the next chunks of an upload that can go out on `stream`.
     #[cold]
     pub(crate) fn take_chunks(&self, stream: &Outbox) -> Vec<Bytes> {
-        let (pieces, begun) = self.uploads.take(stream);
+        let (pieces, begun) = self.uploads.take_sendable_chunks(stream);
         if let Some(id) = begun {
             self.pool.pending().record_chunks_sent(id, self.ordinal);
         }
@@ -72,7 +72,7 @@ impl Channel {
     }
 
     /// Withdraws a request if it is still queued, and otherwise cancels it at the node.
-    pub(crate) fn give_up(&self, id: MessageId, place: Option<Place>) {
+    pub(crate) fn withdraw_or_cancel(&self, id: MessageId, place: Option<Place>) {
         if !self.withdraw(id, place) {
             self.cancel(id);
         }
@@ -81,40 +81,44 @@ impl Channel {
     /// Tells the node to stop working on a request. Streams that have not carried the request ignore this.
     pub(crate) fn cancel(&self, id: MessageId) {
         self.uploads.remove(id);
-        self.miss_straggler(id, &"it was cancelled");
+        self.record_straggler_missed(id, &"it was cancelled");
         self.streams()
             .filter(|stream| stream.supports_cancel())
-            .for_each(|stream| stream.control(id, wire::CANCEL));
+            .for_each(|stream| stream.push_control(id, wire::CANCEL));
     }
 
-    /// Removes a request from the queue. Returns false if it is no longer there. If the driver has just taken it, it is sent
-    /// only if the driver marks it as sent before its call ends.
+    /// Removes a request from the queue. Returns false if it is no longer there; a request that the driver has just
+    /// dequeued may then still be sent.
     pub(crate) fn withdraw(&self, id: MessageId, place: Option<Place>) -> bool {
         self.uploads.remove(id);
         let is_withdrawn = self.queue.lock().withdraw(id, place);
         if is_withdrawn {
-            self.miss_straggler(id, &"it was withdrawn");
+            self.record_straggler_missed(id, &"it was withdrawn");
         }
         is_withdrawn
     }
 
     /// Lets the node send more replies to a streaming call. Streams that have not carried the call ignore this.
-    pub(crate) fn grant(&self, id: MessageId, credit: u64) {
+    pub(crate) fn grant_reply_credit(&self, id: MessageId, credit: u64) {
         self.streams()
             .filter(|stream| stream.supports_credit())
-            .for_each(|stream| stream.signal(id, &Signal::Credit(credit)));
+            .for_each(|stream| stream.push_signal(id, &Signal::Credit(credit)));
     }
 
     /// Removes the queued requests whose deadlines have passed.
-    pub(crate) fn expire(&self, now: Instant) {
+    pub(crate) fn remove_expired_requests(&self, now: Instant) {
         wake_all(&self.with_queue(|queue| {
             queue.expire(now);
-            queue.admit()
+            queue.unblock_calls()
         }));
     }
 
     /// Lets a queued request outlive its call. If the queue has no room, `waker` is woken when the call should try again.
-    pub(crate) fn detach(self: &Arc<Self>, unsent: Unsent, waker: Option<&Arc<AtomicWaker>>) -> Detach {
+    pub(crate) fn detach(
+        self: &Arc<Self>,
+        unsent: UnsentRequest,
+        waker: Option<&Arc<AtomicWaker>>,
+    ) -> Detach {
         let now = Instant::now();
         let (outcome, released) = self.with_queue(|queue| {
             queue.set_round_trip(self.counters().round_trip());
@@ -122,7 +126,7 @@ impl Channel {
             (outcome, (outcome == Detach::Blocked).then(|| queue.try_begin_lag(now)).flatten())
         });
         if let Some(released) = released {
-            lagging::begin(self);
+            lagging::mark_lagging_until_recovery(self);
             wake_all(&released);
         }
         if outcome == Detach::Dropped {
@@ -131,9 +135,9 @@ impl Channel {
         outcome
     }
 
-    /// Removes expired requests, so that blocked calls which need the node get room.
-    pub(crate) fn make_room(&self) {
-        wake_all(&self.with_queue(|queue| queue.make_room(Instant::now())));
+    /// Removes expired requests from the queue, and wakes the blocked calls whose requests then fit.
+    pub(crate) fn expire_to_unblock_calls(&self) {
+        wake_all(&self.with_queue(|queue| queue.expire_to_unblock_calls(Instant::now())));
     }
 
     /// Delivers a reply or failure from the node. Returns false if no call waits for it.
@@ -155,17 +159,17 @@ impl Channel {
 
     /// Accounts for a reply, or for a `fault`, that has arrived after the end of its call.
     #[inline(always)]
-    fn record_late_answer(&self, id: MessageId, late: &Late, fault: Option<&Fault>, now: Instant) {
-        self.counters().late_reply();
+    fn record_late_answer(&self, id: MessageId, late: &LateAnswer, fault: Option<&Fault>, now: Instant) {
+        self.counters().record_late_reply();
         match fault {
-            None => self.endpoint.ledger().confirm(id),
-            Some(fault) if self.miss_straggler(id, &fault.kind) => {}
+            None => self.endpoint.ledger().remove_replied(id),
+            Some(fault) if self.record_straggler_missed(id, &fault.kind) => {}
             // The ledger forgets a one-way message once it is sent, so count its refusal here.
             Some(fault) if late.is_one_way && fault.is_unhandled() => self.record_missed(&fault.kind),
             Some(_) => {}
         }
-        if let Some(asked) = late.asked.filter(|_| !fault.is_some_and(Fault::is_unhandled)) {
-            self.counters().replied_after(now - asked);
+        if let Some(asked) = late.request_sent_at.filter(|_| !fault.is_some_and(Fault::is_unhandled)) {
+            self.counters().record_latency(now - asked);
         }
     }
 
@@ -174,14 +178,14 @@ impl Channel {
         self.uploads.remove(id);
         let kind = fault.kind.clone();
         if !self.pool.pending().fail(id, self.ordinal, fault) {
-            self.miss_straggler(id, &kind);
+            self.record_straggler_missed(id, &kind);
         }
     }
 
     /// Fails the unanswered requests of the stream `epoch`, which has ended.
     pub(crate) fn fail_sent(&self, epoch: Epoch, fault: &Fault) {
         // Skip the scan of the whole table if no call is in flight.
-        if self.pool.pending().open() > 0 {
+        if self.pool.pending().calls_in_flight() > 0 {
             self.pool.pending().fail_sent(self.ordinal, epoch, fault);
         }
         let missed = self.endpoint.ledger().end_stream(self.ordinal, epoch);
@@ -204,20 +208,20 @@ impl Channel {
                 self.fail(request.id, Fault::unsent(kind.clone(), source.cloned()));
             }
         }
-        let admitted = self.with_queue(Queue::admit);
+        let admitted = self.with_queue(Queue::unblock_calls);
         wake_all(&admitted);
     }
 
     /// Counts a request as missed. Only for requests that are not in the ledger, which counts its own.
     pub(crate) fn record_missed(&self, cause: &dyn std::fmt::Display) {
-        self.counters().missed();
+        self.counters().record_missed();
         tracing::debug!(node = %self.id(), %cause, "node missed a request");
     }
 
     /// Counts a request as missed if it is in the ledger. Returns whether it was.
     #[cold]
-    fn miss_straggler(&self, id: MessageId, cause: &dyn std::fmt::Display) -> bool {
-        let is_straggler = self.endpoint.ledger().miss(id);
+    fn record_straggler_missed(&self, id: MessageId, cause: &dyn std::fmt::Display) -> bool {
+        let is_straggler = self.endpoint.ledger().record_missed(id);
         if is_straggler {
             tracing::debug!(node = %self.id(), %id, %cause, "node missed a request");
         }
@@ -227,8 +231,8 @@ impl Channel {
     /// Ends one-way messages that the overflow policy has dropped. Their calls succeed, and the queue has counted them as missed.
     fn complete_dropped_one_way(&self, requests: &[Outgoing]) {
         for request in requests.iter().filter(|request| request.awaits == Awaits::Handover) {
-            if !self.pool.pending().sent(request.id, self.ordinal, Epoch::default()) {
-                self.endpoint.ledger().confirm(request.id);
+            if !self.pool.pending().mark_sent(request.id, self.ordinal, Epoch::default()) {
+                self.endpoint.ledger().remove_replied(request.id);
             }
         }
     }

@@ -62,7 +62,7 @@ async fn headers(
         // A Rust node takes any number of pings, so a link that dies before the headers come is noticed.
         let traffic = Traffic { announced: duplex.hop().is_rust_node(), ..duplex.traffic() };
         let has_pong = connection.as_mut().is_some_and(|connection| {
-            connection.poll(traffic, cx).is_pending() && connection.ping().is_some()
+            connection.poll(traffic, cx).is_pending() && connection.ping_round_trip().is_some()
         });
         match duplex.poll_headers(cx) {
             Poll::Pending if has_pong && until == Until::Pong => Poll::Ready(Ok(None)),

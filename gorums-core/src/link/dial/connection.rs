@@ -27,12 +27,13 @@ pub(super) enum Route {
 #[derive(Default)]
 pub(super) struct Shared {
     /// Cancelled when the streams are to move to a new connection.
-    pub(super) retired: CancellationToken,
+    pub(super) retire_signal: CancellationToken,
     /// Tracks the streams of order keys other than 0, which keep the connection open.
     pub(super) secondary_streams: TaskTracker,
     /// Why the connection was given up.
     pub(super) failure: OnceLock<Source>,
-    /// The node's claim on the server of this connection. It is released when the last stream has ended.
+    /// Reserves this connection's server for the node, so that no call counts the server twice. Released when the last
+    /// stream has ended.
     pub(super) claim: SetOnce<Claim>,
     pub(super) certificates: Option<PeerCertificates>,
 }
@@ -43,16 +44,16 @@ pub(super) struct Connection {
     pub(super) shared: Arc<Shared>,
     traffic: Traffic,
     /// The error with which the connection has ended.
-    reason: Option<TransportError>,
+    end_error: Option<TransportError>,
 }
 
 impl Connection {
     pub(super) fn new(http2: Box<ClientConnection>, certificates: Option<PeerCertificates>) -> Self {
         let shared = Arc::new(Shared { certificates, ..Shared::default() });
-        Self { http2: Some(http2), shared, traffic: Traffic::default(), reason: None }
+        Self { http2: Some(http2), shared, traffic: Traffic::default(), end_error: None }
     }
 
-    pub(super) fn ping(&self) -> Option<Duration> {
+    pub(super) fn ping_round_trip(&self) -> Option<Duration> {
         self.http2.as_ref()?.ping()
     }
 
@@ -62,11 +63,11 @@ impl Connection {
         self.traffic = traffic;
         if let Poll::Ready(reason) = http2.poll_ended(traffic, cx) {
             self.abort(&reason);
-            self.reason = Some(reason);
+            self.end_error = Some(reason);
             return Poll::Ready(());
         }
         if http2.take_go_away() {
-            self.shared.retired.cancel();
+            self.shared.retire_signal.cancel();
         }
         Poll::Pending
     }
@@ -80,12 +81,12 @@ impl Connection {
     }
 
     /// Replaces the error of a stream by that of the connection, if only the connection knows the reason.
-    pub(super) fn explain(&mut self, error: TransportError) -> TransportError {
+    pub(super) fn prefer_connection_error(&mut self, error: TransportError) -> TransportError {
         if !error.is_vague() {
             return error;
         }
         self.ended().now_or_never();
-        self.reason.take().filter(|reason| !matches!(reason, TransportError::Ended)).unwrap_or(error)
+        self.end_error.take().filter(|reason| !matches!(reason, TransportError::Ended)).unwrap_or(error)
     }
 
     async fn ended(&mut self) {

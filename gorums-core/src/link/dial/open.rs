@@ -11,7 +11,7 @@ use crate::link::channel::Channel;
 use crate::link::claims::Claims;
 use crate::link::dial::accept::accepted;
 use crate::link::dial::connection::{Connection, Route, Shared};
-use crate::link::dial::stream::{Dialled, Role};
+use crate::link::dial::stream::{DialledStream, Role};
 use crate::link::router::MessageRouter;
 use crate::link::serving::{Callbacks, Handling};
 use crate::link::stream::driver::Driver;
@@ -24,9 +24,9 @@ use crate::wire;
 
 /// What the channels to one dialled node share.
 pub(super) struct Remote {
-    pub(super) main: Arc<Channel>,
+    pub(super) main_channel: Arc<Channel>,
     /// The random token by which the server recognizes the streams of the main channel.
-    pub(super) name: Token,
+    pub(super) channel_token: Token,
     pub(super) route: watch::Sender<Route>,
     pub(super) claims: Arc<Claims>,
     pub(super) callbacks: Option<Arc<dyn Callbacks>>,
@@ -37,30 +37,30 @@ pub(super) struct Opener {
     remote: Arc<Remote>,
     /// A random token that tells the server which streams belong to this channel. No other node learns the token, so
     /// none can use it to replace a stream.
-    name: Token,
+    channel_token: Token,
     /// How many times this channel has tried to open a stream.
-    dials: u64,
+    open_attempts: u64,
     /// The attempt number of a retired stream that is still draining. The next stream sends it, so that the server
     /// keeps the retired stream open.
-    draining: Option<u64>,
+    draining_attempt: Option<u64>,
     pub(super) tcp: TcpDialler,
     pub(super) ping_policy: PingPolicy,
     pub(super) route: watch::Receiver<Route>,
     /// Handles the calls that the node makes back to this process. Only the main stream carries them.
-    pub(super) handling: Option<Arc<dyn Handling>>,
+    pub(super) callback_handling: Option<Arc<dyn Handling>>,
 }
 
 impl Opener {
     pub(super) fn new(channel: Arc<Channel>, remote: Arc<Remote>) -> Self {
         let callbacks = remote.callbacks.as_ref().filter(|_| channel.is_main());
         Self {
-            name: if channel.is_main() { remote.name } else { Token::random() },
-            dials: 0,
-            draining: None,
+            channel_token: if channel.is_main() { remote.channel_token } else { Token::random() },
+            open_attempts: 0,
+            draining_attempt: None,
             tcp: TcpDialler::default(),
             ping_policy: PingPolicy::default(),
             route: remote.route.subscribe(),
-            handling: callbacks.map(|callbacks| callbacks.handling(channel.clone())),
+            callback_handling: callbacks.map(|callbacks| callbacks.handling(channel.clone())),
             channel,
             remote,
         }
@@ -68,22 +68,22 @@ impl Opener {
 
     /// Notes that the current stream will keep draining while the next one opens.
     pub(super) fn set_draining(&mut self) {
-        self.draining = Some(self.dials);
+        self.draining_attempt = Some(self.open_attempts);
     }
 
-    /// Returns a stream that the right node has accepted.
-    pub(super) async fn open(&mut self) -> Result<Box<Dialled>, TransportError> {
-        self.dials += 1;
+    /// Opens a stream, and checks that the server which accepts it is the expected node.
+    pub(super) async fn open(&mut self) -> Result<Box<DialledStream>, TransportError> {
+        self.open_attempts += 1;
         let stream =
             if self.channel.is_main() { self.dial().await? } else { self.open_secondary_stream().await? };
-        self.draining = None;
+        self.draining_attempt = None;
         Ok(stream)
     }
 
-    async fn dial(&mut self) -> Result<Box<Dialled>, TransportError> {
+    async fn dial(&mut self) -> Result<Box<DialledStream>, TransportError> {
         let channel = &self.channel;
         let (options, address) = (channel.pool().options(), channel.address());
-        options.access.check(channel.id().into()).map_err(TransportError::Revoked)?;
+        options.access.check_peer_allowed(channel.id().into()).map_err(TransportError::Revoked)?;
         let connecting = async {
             let (io, found) = match &options.connector {
                 Some(connector) => connector.connect_verified(address.clone()).await?,
@@ -105,19 +105,19 @@ impl Opener {
         let connected = timeout(limit, connecting).await;
         let Connected { mut streams, connection, certificates } =
             connected.map_err(|_| self.tcp.timed_out(limit))??;
-        channel.counters().connected();
+        channel.counters().record_connection();
         let mut connection = Connection::new(connection, certificates);
-        let asked = self.remote.claims.expected(channel);
-        let mut duplex = self.request(&mut streams, asked)?;
+        let asked = self.remote.claims.expected_name(channel);
+        let mut duplex = self.send_open_request(&mut streams, asked)?;
         let headers = accepted(&mut duplex, Some(&mut connection), limit).await;
-        let headers = headers.map_err(|error| connection.explain(error))?;
+        let headers = headers.map_err(|error| connection.prefer_connection_error(error))?;
         let shared = connection.shared.clone();
-        let permit = self.permit(&shared)?;
+        let permit = self.acquire_permit(&shared)?;
         let is_proven = shared.certificates.as_ref().is_some_and(|shown| shown.node_ids() == [channel.id()]);
         let (remote, holder) = (self.remote.clone(), shared.clone());
         let check = move |headers: &HeaderMap| {
             if let Some(claim) =
-                remote.claims.claim(&remote.main, ServerIdentity::read(headers), is_proven)?
+                remote.claims.claim(&remote.main_channel, ServerIdentity::read(headers), is_proven)?
             {
                 let _ = holder.claim.set(claim);
             }
@@ -125,19 +125,19 @@ impl Opener {
         };
         check(headers.as_ref().unwrap_or(&HeaderMap::new()))?;
         self.remote.route.send_replace(Route::Up(streams, shared.clone()));
-        let mut stream = self.start(duplex, headers, permit, shared, Role::Main(connection, asked));
+        let mut stream = self.start_driver(duplex, headers, permit, shared, Role::Main(connection, asked));
         // A peer that has sent no headers yet may be a Go node or a proxy. If headers arrive later, check the server's
         // identity before any reply is accepted.
-        stream.driver.transport().check_late_headers(Box::new(check));
+        stream.driver.transport().set_late_header_check(Box::new(check));
         Ok(stream)
     }
 
-    async fn open_secondary_stream(&mut self) -> Result<Box<Dialled>, TransportError> {
-        self.remote.main.want();
+    async fn open_secondary_stream(&mut self) -> Result<Box<DialledStream>, TransportError> {
+        self.remote.main_channel.request_connection();
         // Wait for the main channel's connection. This needs no timeout, because the main channel's dial has one.
         let (mut streams, shared) = loop {
             match &*self.route.borrow_and_update() {
-                Route::Up(streams, shared) if !shared.retired.is_cancelled() => {
+                Route::Up(streams, shared) if !shared.retire_signal.is_cancelled() => {
                     break (streams.clone(), shared.clone());
                 }
                 Route::Down { source, .. } => return Err(TransportError::Unconnected(source.clone())),
@@ -147,32 +147,34 @@ impl Opener {
         };
         let role = Role::Secondary { _token: shared.secondary_streams.token() };
         let limit = self.channel.pool().options().connect_timeout;
-        let mut duplex = self.request(&mut streams, self.remote.claims.expected(&self.remote.main))?;
+        let mut duplex = self
+            .send_open_request(&mut streams, self.remote.claims.expected_name(&self.remote.main_channel))?;
         timeout(limit, streams.ready()).await.map_err(|_| TransportError::NoMoreStreams(limit))??;
         let headers = accepted(&mut duplex, None, limit).await?;
-        Ok(self.start(duplex, headers, self.permit(&shared)?, shared, role))
+        Ok(self.start_driver(duplex, headers, self.acquire_permit(&shared)?, shared, role))
     }
 
     /// Gets the access permit for a new stream. Fails if the node was banned, left the committee, or lost its pinned
     /// key while the stream was being opened.
-    fn permit(&self, connection: &Shared) -> Result<Arc<Permit>, TransportError> {
+    fn acquire_permit(&self, connection: &Shared) -> Result<Arc<Permit>, TransportError> {
         let (options, node) = (self.channel.pool().options(), self.channel.id());
         let pin = options.security.watch_key(node, connection.certificates.as_ref());
-        pin.and_then(|pin| options.access.enter(node.into(), None, pin)).map_err(TransportError::Revoked)
+        pin.and_then(|pin| options.access.admit_stream(node.into(), None, pin))
+            .map_err(TransportError::Revoked)
     }
 
     /// Sends the HTTP/2 request that opens a stream. Each stream repeats all headers, because a proxy may move it to
     /// another connection.
-    fn request(&self, streams: &mut Streams, expected: NodeName) -> Result<Duplex, TransportError> {
-        let Self { channel, remote, name, dials, .. } = self;
+    fn send_open_request(&self, streams: &mut Streams, expected: NodeName) -> Result<Duplex, TransportError> {
+        let Self { channel, remote, channel_token: name, open_attempts: dials, .. } = self;
         let options = channel.pool().options();
         let mut headers = options.headers.clone();
         expected.write(&mut headers);
         set_header(&mut headers, wire::CLIENT, Some(format!("{name}-{dials}")));
         set_header(&mut headers, wire::STREAM, Some(format!("{name}.{dials}")));
-        set_header(&mut headers, wire::DRAINING, self.draining);
-        set_header(&mut headers, wire::ORDER_KEY, (!channel.is_main()).then(|| channel.key()));
-        set_header(&mut headers, wire::MAIN_STREAM, (!channel.is_main()).then_some(remote.name));
+        set_header(&mut headers, wire::DRAINING, self.draining_attempt);
+        set_header(&mut headers, wire::ORDER_KEY, (!channel.is_main()).then(|| channel.order_key()));
+        set_header(&mut headers, wire::MAIN_STREAM, (!channel.is_main()).then_some(remote.channel_token));
         if let Some(callbacks) = remote.callbacks.as_ref().filter(|_| channel.is_main()) {
             headers.insert(wire::NODE_ID, callbacks.claim());
         }
@@ -184,23 +186,29 @@ impl Opener {
         Ok(duplex)
     }
 
-    fn start(
+    fn start_driver(
         &self,
         duplex: Duplex,
         headers: Option<HeaderMap>,
         permit: Arc<Permit>,
         shared: Arc<Shared>,
         role: Role,
-    ) -> Box<Dialled> {
-        let (outbox, handling) = (self.channel.open_stream(), self.handling.clone());
+    ) -> Box<DialledStream> {
+        let (outbox, handling) = (self.channel.open_stream(), self.callback_handling.clone());
         let dispatcher = handling.as_ref().map(|handling| {
             handling.dispatcher(outbox.clone(), shared.certificates.clone(), Some(permit.clone()))
         });
         let mut router = MessageRouter::new(self.channel.clone(), outbox, dispatcher);
         let mut network = Network::new(duplex, &router, &permit);
         if let Some(headers) = headers {
-            network.announced(&mut router, &headers);
+            network.apply_peer_headers(&mut router, &headers);
         }
-        Box::new(Dialled { driver: Driver::new(network, router), shared, role, handling, permit })
+        Box::new(DialledStream {
+            driver: Driver::new(network, router),
+            connection_state: shared,
+            role,
+            callback_handling: handling,
+            permit,
+        })
     }
 }

@@ -28,34 +28,35 @@ use crate::transport::TransportError;
 const MIN_DRAIN_CHECK_INTERVAL: Duration = Duration::from_millis(2);
 const MAX_DRAIN_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-pub(super) struct Dialled {
+pub(super) struct DialledStream {
     pub(super) driver: Driver<Network>,
-    pub(super) shared: Arc<Shared>,
+    pub(super) connection_state: Arc<Shared>,
     pub(super) role: Role,
-    pub(super) handling: Option<Arc<dyn Handling>>,
+    pub(super) callback_handling: Option<Arc<dyn Handling>>,
     pub(super) permit: Arc<Permit>,
 }
 
 pub(super) enum Role {
-    /// The stream of the key 0, which polls the connection. It has asked for a server with this name.
+    /// The stream of order key 0, which drives the connection. The `NodeName` is the identity that it expects of the
+    /// server.
     Main(Connection, NodeName),
     /// The stream of another key, which keeps the connection open.
     Secondary { _token: TaskTrackerToken },
 }
 
-impl Dialled {
+impl DialledStream {
     /// Runs the stream until it has to retire, or has ended.
     pub(super) async fn serve(&mut self) -> Result<(), End> {
-        let (shared, channel) = (self.shared.clone(), self.driver.channel().clone());
+        let (shared, channel) = (self.connection_state.clone(), self.driver.channel().clone());
         let asked = if let Role::Main(_, asked) = self.role { Some(asked) } else { None };
         let outdated = async {
             match asked {
-                Some(asked) => shared.claim.wait().await.outdated(&channel, asked).await,
+                Some(asked) => shared.claim.wait().await.wait_until_outdated(&channel, asked).await,
                 None => pending().await,
             }
         };
         let outdated = self.driver.peer_shutdown_token().run_until_cancelled_owned(outdated);
-        let verdict = self.run(shared.retired.run_until_cancelled(outdated)).await?;
+        let verdict = self.run(shared.retire_signal.run_until_cancelled(outdated)).await?;
         verdict.flatten().unwrap_or(Ok(())).map_err(|wrong| End::Lost(wrong.into()))
     }
 
@@ -63,7 +64,7 @@ impl Dialled {
     /// requests.
     pub(super) async fn retire(&mut self) -> Result<(), End> {
         let limit = self.driver.channel().pool().options().connect_timeout;
-        let confirmed = self.driver.peer_retired();
+        let confirmed = self.driver.peer_retired_token();
         self.driver.retire();
         if self.driver.peer_can_retire() {
             // Wait for the node to confirm the retirement, which can take long behind a backlog. Time out only if the
@@ -78,16 +79,16 @@ impl Dialled {
             // This node cannot confirm a retirement. Wait for its replies and for the end of the stream, which show
             // that it has read all requests.
             self.wait_for_calls(|entry| !entry.is_streaming()).await?;
-            if let Ok(end) = timeout(limit, self.finish()).await {
+            if let Ok(end) = timeout(limit, self.close_when_answered()).await {
                 return Err(end);
             }
         }
-        self.driver.hand_over();
+        self.driver.let_next_stream_start();
         Ok(())
     }
 
-    /// Runs the stream until `until` resolves. A proxy answers the pings for a node that hangs, so behind one, the stream is
-    /// lost if nothing moves on it for as long as the keepalive would take.
+    /// Runs the stream until `until` resolves. Behind a proxy, the stream fails if it has no traffic for the keepalive
+    /// time, because the proxy answers pings even if the node hangs.
     async fn run_while_alive<T>(&mut self, until: impl Future<Output = T>) -> Result<T, End> {
         let options = self.driver.channel().pool().options().transport;
         let limit = options.keepalive_interval.saturating_add(options.keepalive_timeout);
@@ -108,17 +109,17 @@ impl Dialled {
     /// that the server never sees this client as disconnected.
     pub(super) async fn drain(&mut self, tried: CancellationToken) -> End {
         match self.run(tried.cancelled()).await {
-            Ok(()) => self.finish().await,
+            Ok(()) => self.close_when_answered().await,
             Err(end) => end,
         }
     }
 
     /// Closes the stream once no call waits for it. A Go server drops the replies of a stream that is closed earlier.
-    async fn finish(&mut self) -> End {
+    async fn close_when_answered(&mut self) -> End {
         if let Err(end) = self.wait_for_calls(|_| true).await {
             return end;
         }
-        self.driver.transport().finish();
+        self.driver.transport().close_when_idle();
         let Err(end) = self.run(pending::<Infallible>()).await;
         end
     }
@@ -141,15 +142,15 @@ impl Dialled {
     }
 
     async fn run<T>(&mut self, until: impl Future<Output = T>) -> Result<T, End> {
-        let Self { driver, role, shared, permit, .. } = self;
+        let Self { driver, role, connection_state: shared, permit, .. } = self;
         let beside = |driver: &mut Driver<Network>, cx: &mut std::task::Context<'_>| {
             // The end of the connection needs no handling here: the stream reads its remaining data, and then fails by
             // itself.
             if let Role::Main(connection, _) = role
                 && connection.poll(driver.transport().traffic(), cx) == Poll::Pending
-                && let Some(ping) = connection.ping()
+                && let Some(ping) = connection.ping_round_trip()
             {
-                driver.channel().counters().pinged(ping);
+                driver.channel().counters().record_ping(ping);
             }
         };
         let until = pin!(until);
@@ -162,7 +163,9 @@ impl Dialled {
         });
         driver.run_beside(beside, until).await.unwrap_or_else(Err).map_err(|end| {
             match (end, role, shared.failure.get()) {
-                (End::Lost(error), Role::Main(connection, _), _) => End::Lost(connection.explain(error)),
+                (End::Lost(error), Role::Main(connection, _), _) => {
+                    End::Lost(connection.prefer_connection_error(error))
+                }
                 (End::Lost(error), _, Some(failure)) if error.is_vague() => {
                     End::Lost(TransportError::Connection(failure.clone()))
                 }
@@ -173,7 +176,7 @@ impl Dialled {
 
     /// Takes the stream down. Returns the connection, if other streams may still need it.
     pub(super) fn end(mut self, end: &End) -> Option<Connection> {
-        if let Some((dispatcher, handling)) = self.driver.end(end).zip(self.handling) {
+        if let Some((dispatcher, handling)) = self.driver.end(end).zip(self.callback_handling) {
             handling.detach(dispatcher);
         }
         let Role::Main(mut connection, _) = self.role else { return None };
@@ -183,8 +186,8 @@ impl Dialled {
             }
             // Retire the streams of the other order keys too, because the server ties them to the main stream that was
             // just lost.
-            self.shared.retired.cancel();
+            self.connection_state.retire_signal.cancel();
         }
-        (!self.shared.secondary_streams.is_empty()).then_some(connection)
+        (!self.connection_state.secondary_streams.is_empty()).then_some(connection)
     }
 }

@@ -8,7 +8,8 @@ use crate::link::ids::Epoch;
 /// The records of a call, by target.
 pub(crate) type Records = SmallVec<[Record; 4]>;
 
-/// The state of one request. The last four states are final, except that a retry holds the request again.
+/// The state of one request. `Replied`, `Failed`, `Undelivered` and `Skipped` are final, unless a retry resets the
+/// request to `Held`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Progress {
     /// Held back by the call, for a later stage or attempt.
@@ -41,9 +42,9 @@ impl Progress {
     }
 }
 
-/// Why a request may have taken effect, whatever error ends it. Once set, a doubt is never cleared.
+/// Why a request may have been executed even if it ends with an error. Once set, it is never cleared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Doubt {
+pub(crate) enum AmbiguityCause {
     None,
     /// The handler of an upload may have read some of its chunks.
     ChunksSent,
@@ -54,25 +55,25 @@ pub(crate) enum Doubt {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Record {
     pub(crate) progress: Progress,
-    doubt: Doubt,
+    doubt: AmbiguityCause,
     /// An earlier attempt was cancelled, so a status `CANCELLED` may belong to that attempt.
-    pub(super) was_cancelled: bool,
+    pub(super) has_cancelled_attempt: bool,
 }
 
 impl Record {
     pub(super) const QUEUED: Self =
-        Self { progress: Progress::Queued, doubt: Doubt::None, was_cancelled: false };
+        Self { progress: Progress::Queued, doubt: AmbiguityCause::None, has_cancelled_attempt: false };
 
-    pub(super) fn add_doubt(&mut self, doubt: Doubt) {
+    pub(super) fn mark_may_have_run(&mut self, doubt: AmbiguityCause) {
         self.doubt = self.doubt.max(doubt);
     }
 
     /// Makes a fault ambiguous if this request may already have taken effect.
     pub(crate) fn mark_ambiguous_if_in_doubt(self, fault: &mut Fault) {
         match self.doubt {
-            Doubt::None => {}
-            Doubt::ChunksSent => (fault.sent, fault.handled) = (true, true),
-            Doubt::EarlierAttempt => fault.earlier = true,
+            AmbiguityCause::None => {}
+            AmbiguityCause::ChunksSent => (fault.sent, fault.handled) = (true, true),
+            AmbiguityCause::EarlierAttempt => fault.earlier = true,
         }
     }
 }

@@ -3,38 +3,38 @@
 use tokio::time::Instant;
 use tonic::Code;
 
-use super::{Doubt, Effect, Entry, Progress};
+use super::{AmbiguityCause, Effect, Entry, Progress};
 use crate::error::{Fault, NodeErrorKind};
 use crate::link::ids::{Ordinal, Target};
 
 /// When a call started.
 #[derive(Clone, Debug)]
-pub(crate) struct Started {
+pub(crate) struct StartTimes {
     pub(super) at: Instant,
     /// The channels that were asked after the start, each with the time of its last attempt.
-    later: Vec<(Ordinal, Instant)>,
+    later_attempts: Vec<(Ordinal, Instant)>,
     is_staged: bool,
     /// Whether the replies to this call update the latency averages of their nodes.
-    pub(super) is_timed: bool,
+    pub(super) measures_latency: bool,
 }
 
-impl Started {
+impl StartTimes {
     #[inline]
     pub(super) fn at(at: Instant) -> Self {
-        Self { at, later: Vec::new(), is_staged: false, is_timed: true }
+        Self { at, later_attempts: Vec::new(), is_staged: false, measures_latency: true }
     }
 
     /// When the node with this ordinal was asked.
     #[inline]
-    pub(crate) fn of(&self, ordinal: Ordinal) -> Instant {
-        let later = self.later.iter().find(|(later, _)| *later == ordinal);
+    pub(crate) fn asked_at(&self, ordinal: Ordinal) -> Instant {
+        let later = self.later_attempts.iter().find(|(later, _)| *later == ordinal);
         later.map_or(self.at, |&(_, at)| at)
     }
 }
 
 impl Entry {
-    /// Makes the call a staged one. These targets are held back until they are [released](Self::release).
-    pub(crate) fn hold(&mut self, targets: impl IntoIterator<Item = Target>) {
+    /// Makes the call a staged one. These targets are held back until they are [released](Self::release_held_request).
+    pub(crate) fn hold_for_later_stage(&mut self, targets: impl IntoIterator<Item = Target>) {
         self.started.is_staged = true;
         for target in targets {
             self.records[target.index()].progress = Progress::Held;
@@ -42,13 +42,13 @@ impl Entry {
     }
 
     /// Records that a held request is about to be offered to its node. Returns false if it was not held.
-    pub(crate) fn release(&mut self, target: Target, now: Instant) -> bool {
+    pub(crate) fn release_held_request(&mut self, target: Target, now: Instant) -> bool {
         if self.progress(target) != Progress::Held {
             return false;
         }
         self.records[target.index()].progress = Progress::Queued;
         let ordinal = self.target_channels()[target.index()].ordinal;
-        let later = &mut self.started.later;
+        let later = &mut self.started.later_attempts;
         match later.iter_mut().find(|(asked, _)| *asked == ordinal) {
             Some((_, at)) => *at = now,
             None => later.push((ordinal, now)),
@@ -58,42 +58,43 @@ impl Entry {
 
     /// Moves an ended request back to `Held`, so that it can be retried. `may_have_run` says whether the last attempt
     /// may have taken effect.
-    pub(crate) fn reopen(&mut self, target: Target, may_have_run: bool) {
+    pub(crate) fn reopen_for_retry(&mut self, target: Target, may_have_run: bool) {
         if !self.progress(target).is_unfinished() {
             self.records[target.index()].progress = Progress::Held;
-            self.open += 1;
+            self.unfinished_requests += 1;
             if may_have_run {
-                self.add_doubt(target, Doubt::EarlierAttempt);
+                self.mark_may_have_run(target, AmbiguityCause::EarlierAttempt);
             }
         }
     }
 
-    /// Fails the current attempt at a target. If [`Effect::taken`] is true, the request was sent, and the caller has to cancel it.
+    /// Fails the current attempt at a target. If [`Effect::was_applied`] is true, the request was sent, and the caller has to cancel it.
     pub(crate) fn time_out(&mut self, target: Target) -> Effect {
         let sent = matches!(self.progress(target), Progress::Sent(_));
-        self.records[target.index()].was_cancelled |= sent;
+        self.records[target.index()].has_cancelled_attempt |= sent;
         let fault = Fault { sent, ..Fault::unsent(NodeErrorKind::DeadlineExceeded, None) };
-        Effect { taken: sent, ..self.fail(target, fault) }
+        Effect { was_applied: sent, ..self.fail(target, fault) }
     }
 
     /// Whether a failure may be the answer to an attempt that was cancelled. All attempts have the same id.
     #[cold]
     pub(super) fn is_of_cancelled_attempt(&self, target: Target, fault: &Fault) -> bool {
-        self.records[target.index()].was_cancelled
+        self.records[target.index()].has_cancelled_attempt
             && matches!(&fault.kind, NodeErrorKind::Status(status) if status.code() == Code::Cancelled)
     }
 
     /// Takes the start times of a call that ends, for the latency of late replies. `None` if the call is not timed.
     #[inline]
-    pub(crate) fn take_started(&mut self) -> Option<Started> {
-        let started = Started { later: std::mem::take(&mut self.started.later), ..self.started };
-        started.is_timed.then_some(started)
+    pub(crate) fn take_start_times(&mut self) -> Option<StartTimes> {
+        let started =
+            StartTimes { later_attempts: std::mem::take(&mut self.started.later_attempts), ..self.started };
+        started.measures_latency.then_some(started)
     }
 
     /// Excludes this call from the nodes' latency averages. Staged calls are always timed, because they choose their
     /// nodes by latency.
-    pub(crate) fn skip_timing(&mut self) {
-        self.started.is_timed &= self.started.is_staged;
+    pub(crate) fn skip_latency_measurement(&mut self) {
+        self.started.measures_latency &= self.started.is_staged;
     }
 
     pub(crate) fn is_staged(&self) -> bool {
@@ -103,13 +104,13 @@ impl Entry {
     /// Updates latencies at the end of a call. If a staged call had to ask more nodes, the nodes that have
     /// not answered yet are at least as slow as the time so far. Without this, a node that hangs would keep its old,
     /// low latency.
-    pub(crate) fn measure_unanswered(&self, now: Instant) {
-        if self.started.later.is_empty() {
+    pub(crate) fn record_unanswered_latencies(&self, now: Instant) {
+        if self.started.later_attempts.is_empty() {
             return;
         }
         for (node, record) in self.target_channels().iter().zip(&self.records) {
             if record.progress.is_in_flight() {
-                node.endpoint.counters.took_at_least(now - self.started.of(node.ordinal));
+                node.endpoint.counters.record_latency_lower_bound(now - self.started.asked_at(node.ordinal));
             }
         }
     }
@@ -133,7 +134,7 @@ mod tests {
     fn staged(start: Instant) -> Entry {
         let mut entry = Entry::vacant();
         entry.begin(Targets::Many(Node::detached(3).members().clone()).roster(), Mode::Each, start);
-        entry.hold([1, 2].map(Target::at));
+        entry.hold_for_later_stage([1, 2].map(Target::at));
         entry
     }
 
@@ -151,11 +152,14 @@ mod tests {
         let mut entry = staged(start);
         assert_eq!(owed(&entry), [true, false, false]);
         let fault = Fault::unsent(NodeErrorKind::Closed, None);
-        assert!(!entry.fail(Target::at(1), fault).taken && !entry.sent(Target::at(1), Epoch(1)).taken);
         assert!(
-            entry.release(Target::at(1), start)
-                && !entry.release(Target::at(1), start)
-                && !entry.release(Target::at(0), start)
+            !entry.fail(Target::at(1), fault).was_applied
+                && !entry.mark_sent(Target::at(1), Epoch(1)).was_applied
+        );
+        assert!(
+            entry.release_held_request(Target::at(1), start)
+                && !entry.release_held_request(Target::at(1), start)
+                && !entry.release_held_request(Target::at(0), start)
         );
         assert_eq!(owed(&entry), [true, true, false]);
         let _ = entry.clear();
@@ -167,13 +171,15 @@ mod tests {
         let start = Instant::now();
         let mut entry = staged(start);
         assert!(
-            entry.sent(Target::at(0), Epoch(1)).taken
-                && entry.release(Target::at(1), start + 40 * MS)
-                && entry.sent(Target::at(1), Epoch(1)).taken
+            entry.mark_sent(Target::at(0), Epoch(1)).was_applied
+                && entry.release_held_request(Target::at(1), start + 40 * MS)
+                && entry.mark_sent(Target::at(1), Epoch(1)).was_applied
         );
         for target in [0, 1] {
             assert!(
-                entry.deliver(Target::at(target), Incoming::Reply(Payload::default()), start + 50 * MS).taken
+                entry
+                    .deliver(Target::at(target), Incoming::Reply(Payload::default()), start + 50 * MS)
+                    .was_applied
             );
         }
         assert_eq!(latencies(&entry), [Some(50 * MS), Some(10 * MS), None]);
@@ -183,11 +189,11 @@ mod tests {
     fn a_node_that_was_too_slow_is_measured_by_how_long_it_was_waited_for() {
         let start = Instant::now();
         let mut entry = staged(start);
-        entry.measure_unanswered(start + 50 * MS);
+        entry.record_unanswered_latencies(start + 50 * MS);
         assert_eq!(latencies(&entry), [None; 3], "nobody was asked in its stead");
-        assert!(entry.release(Target::at(1), start + 40 * MS));
-        entry.target_channels()[1].endpoint.counters.replied_after(20 * MS);
-        entry.measure_unanswered(start + 50 * MS);
+        assert!(entry.release_held_request(Target::at(1), start + 40 * MS));
+        entry.target_channels()[1].endpoint.counters.record_latency(20 * MS);
+        entry.record_unanswered_latencies(start + 50 * MS);
         assert_eq!(latencies(&entry), [Some(50 * MS), Some(20 * MS), None], "20 ms may still be right");
     }
 }

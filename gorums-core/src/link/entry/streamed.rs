@@ -36,9 +36,9 @@ pub enum MailboxOverflow {
 
 #[derive(Debug)]
 pub(super) struct Windows {
-    of_targets: Vec<Window>,
+    by_target: Vec<Window>,
     /// The credit, in bytes, that each unread reply has used, in order of arrival.
-    costs: VecDeque<usize>,
+    unread_reply_costs: VecDeque<usize>,
 }
 
 impl Entry {
@@ -47,22 +47,26 @@ impl Entry {
     }
 
     /// Whether the call has failed because its replies were not taken in time.
-    pub(crate) fn is_overrun(&self) -> bool {
-        self.is_overrun
+    pub(crate) fn is_mailbox_overrun(&self) -> bool {
+        self.is_mailbox_overrun
     }
 
     /// Returns how many replies were replaced by newer ones since the last call of this method.
     pub(crate) fn take_replaced_count(&mut self) -> usize {
-        std::mem::take(&mut self.replaced)
+        std::mem::take(&mut self.replaced_reply_count)
     }
 
     /// Ends the replies of one node without an error.
-    pub(super) fn end_streamed(&mut self, target: Target) -> Effect {
+    pub(super) fn end_reply_stream(&mut self, target: Target) -> Effect {
         self.end_request(target, Progress::Replied);
-        Effect { taken: true, wake: if self.open == 0 { self.waker.take() } else { None } }
+        Effect {
+            was_applied: true,
+            caller_to_wake: if self.unfinished_requests == 0 { self.waker.take() } else { None },
+        }
     }
 
-    /// From now on only the newest reply of each target is kept. To be followed by a [`grant`](Self::grant) to each.
+    /// Keeps only the newest unread reply of each target from now on. Afterwards, send each target its [due
+    /// credit](Self::take_due_credit).
     pub(crate) fn keep_only_newest_replies(&mut self) {
         if let Mode::Streaming { mailbox } = &mut self.mode {
             *mailbox = Some((1, MailboxOverflow::KeepNewest));
@@ -70,26 +74,26 @@ impl Entry {
     }
 
     /// Records that the caller has taken a reply of this target. Returns the credit to grant.
-    pub(crate) fn read(&mut self, target: Target) -> Option<u64> {
+    pub(crate) fn grant_after_read(&mut self, target: Target) -> Option<u64> {
         let Mode::Streaming { mailbox: None } = self.mode else { return None };
         let windows = self.windows();
-        windows.of_targets[target.index()].read(windows.costs.pop_front()?);
-        self.grant(target)
+        windows.by_target[target.index()].record_read(windows.unread_reply_costs.pop_front()?);
+        self.take_due_credit(target)
     }
 
     /// Records that the node with this ordinal has run out of credit. Returns the credit to grant.
-    pub(crate) fn blocked(&mut self, ordinal: Ordinal) -> Option<u64> {
+    pub(crate) fn grant_to_blocked_sender(&mut self, ordinal: Ordinal) -> Option<u64> {
         let target = self.target_of(ordinal)?;
-        self.windows().of_targets[target.index()].blocked();
-        self.grant(target)
+        self.windows().by_target[target.index()].record_sender_blocked();
+        self.take_due_credit(target)
     }
 
     /// Returns the credit to send to a target now, if any. A call with a mailbox grants unlimited credit.
-    pub(crate) fn grant(&mut self, target: Target) -> Option<u64> {
-        let (is_in_flight, open) = (self.progress(target).is_in_flight(), self.open as usize);
-        let window = &mut self.windows.as_mut()?.of_targets[target.index()];
+    pub(crate) fn take_due_credit(&mut self, target: Target) -> Option<u64> {
+        let (is_in_flight, open) = (self.progress(target).is_in_flight(), self.unfinished_requests as usize);
+        let window = &mut self.windows.as_mut()?.by_target[target.index()];
         let credit = if let Mode::Streaming { mailbox: None } = self.mode {
-            window.grant(open)
+            window.take_due_credit(open)
         } else {
             window.grant_unlimited()
         };
@@ -98,14 +102,20 @@ impl Entry {
 
     fn windows(&mut self) -> &mut Windows {
         let of_targets = || vec![Window::new(REPLY_CREDIT); self.records.len()];
-        self.windows
-            .get_or_insert_with(|| Box::new(Windows { of_targets: of_targets(), costs: VecDeque::new() }))
+        self.windows.get_or_insert_with(|| {
+            Box::new(Windows { by_target: of_targets(), unread_reply_costs: VecDeque::new() })
+        })
     }
 
     /// Stores a streamed reply, within the limit of the mailbox or window. `local_len` is the encoded size of a payload
     /// that comes from this process.
     #[inline(never)]
-    pub(super) fn push_streamed(&mut self, target: Target, mut payload: Payload, local_len: usize) -> Effect {
+    pub(super) fn push_streamed_reply(
+        &mut self,
+        target: Target,
+        mut payload: Payload,
+        local_len: usize,
+    ) -> Effect {
         match self.mode {
             Mode::Streaming { mailbox: Some((limit, _)) } if self.replies.len() < limit.max(1) => {}
             Mode::Streaming { mailbox: Some((_, MailboxOverflow::Fail)) } => {
@@ -115,31 +125,31 @@ impl Entry {
                 let older = self.replies.iter().position(|old| old.target == target && old.result.is_ok());
                 if let Some(older) = older {
                     self.replies.remove(older);
-                    self.replaced += 1;
+                    self.replaced_reply_count += 1;
                 }
             }
             _ => {
-                let Windows { of_targets, costs } = self.windows();
+                let Windows { by_target: of_targets, unread_reply_costs: costs } = self.windows();
                 let (window, mut len) = (&mut of_targets[target.index()], local_len);
                 // Only a node that ignores its credit can fill the largest window. Fail its request, to bound the
                 // memory.
-                if window.unread() >= MAX_WINDOW {
+                if window.unread_bytes() >= MAX_WINDOW {
                     return self.fail_with_overrun([target]);
                 }
                 if let Payload::Encoded(bytes) = &mut payload {
-                    window.detach(bytes);
+                    window.copy_if_short_and_queued(bytes);
                     len = bytes.len();
                 }
-                window.arrived(cost(len));
+                window.record_arrival(cost(len));
                 costs.push_back(cost(len));
             }
         }
         self.replies.push_back(RawReply { target, result: Ok(payload) });
-        Effect { taken: true, wake: self.waker.take() }
+        Effect { was_applied: true, caller_to_wake: self.waker.take() }
     }
 
     fn fail_with_overrun(&mut self, targets: impl IntoIterator<Item = Target>) -> Effect {
-        self.is_overrun = true;
+        self.is_mailbox_overrun = true;
         for target in targets {
             if self.progress(target).is_unfinished() {
                 self.end_request(target, Progress::Failed);
@@ -147,6 +157,6 @@ impl Entry {
                 self.replies.push_back(RawReply { target, result });
             }
         }
-        Effect { taken: true, wake: self.waker.take() }
+        Effect { was_applied: true, caller_to_wake: self.waker.take() }
     }
 }

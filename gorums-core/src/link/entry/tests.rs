@@ -49,14 +49,14 @@ fn majority(size: usize) -> Mode {
 
 fn send(entry: &mut Entry) {
     for target in Target::all(entry.records.len()) {
-        assert!(entry.sent(target, Epoch(1)).taken);
+        assert!(entry.mark_sent(target, Epoch(1)).was_applied);
     }
 }
 
 /// Does what the table does with an effect.
 fn wake(effect: Effect) -> bool {
-    effect.wake.into_iter().for_each(Waker::wake);
-    effect.taken
+    effect.caller_to_wake.into_iter().for_each(Waker::wake);
+    effect.was_applied
 }
 
 fn reply(entry: &mut Entry, target: usize, payload: &'static str) -> bool {
@@ -70,9 +70,9 @@ fn fail(entry: &mut Entry, target: usize) -> bool {
 
 /// All that there is to report.
 fn replies(entry: &mut Entry) -> Vec<(usize, bool)> {
-    let next = || match entry.look(Waker::noop()) {
-        Look::Reply(reply) => Some((reply.target.index(), reply.result.is_ok())),
-        Look::Wait | Look::Done => None,
+    let next = || match entry.poll_reply(Waker::noop()) {
+        ReplyPoll::Reply(reply) => Some((reply.target.index(), reply.result.is_ok())),
+        ReplyPoll::Wait | ReplyPoll::Done => None,
     };
     std::iter::from_fn(next).collect()
 }
@@ -82,7 +82,7 @@ fn a_counted_call_wakes_once_at_the_decision() {
     let caller = Caller::new();
     let mut entry = entry(5, majority);
     send(&mut entry);
-    assert!(matches!(entry.look(&caller.waker), Look::Wait));
+    assert!(matches!(entry.poll_reply(&caller.waker), ReplyPoll::Wait));
     assert!(reply(&mut entry, 3, "a") && fail(&mut entry, 1) && reply(&mut entry, 0, "b"));
     assert_eq!(caller.times_woken(), 0);
     assert!(reply(&mut entry, 4, "c"));
@@ -95,7 +95,7 @@ fn an_impossible_quorum_wakes_at_once() {
     let caller = Caller::new();
     let mut entry = entry(3, majority);
     send(&mut entry);
-    assert!(matches!(entry.look(&caller.waker), Look::Wait));
+    assert!(matches!(entry.poll_reply(&caller.waker), ReplyPoll::Wait));
     fail(&mut entry, 0);
     assert_eq!(caller.times_woken(), 0);
     fail(&mut entry, 1);
@@ -123,8 +123,8 @@ fn an_undecodable_reply_is_counted_out_again() {
     reply(&mut entry, 0, "good");
     reply(&mut entry, 1, "bad");
     assert_eq!(replies(&mut entry).len(), 2);
-    entry.retract();
-    assert!(matches!(entry.look(&caller.waker), Look::Wait));
+    entry.recount_success_as_failure();
+    assert!(matches!(entry.poll_reply(&caller.waker), ReplyPoll::Wait));
     reply(&mut entry, 2, "good");
     assert_eq!(caller.times_woken(), 1);
 }
@@ -133,11 +133,11 @@ fn an_undecodable_reply_is_counted_out_again() {
 fn a_one_way_call_ends_with_the_hand_over() {
     let caller = Caller::new();
     let mut entry = entry(2, |size| Mode::Handover(Tally::new(Quorum::All, size)));
-    assert!(matches!(entry.look(&caller.waker), Look::Wait));
-    assert!(wake(entry.sent(Target::at(0), Epoch(1))));
-    assert!(wake(entry.sent(Target::at(1), Epoch(1))));
+    assert!(matches!(entry.poll_reply(&caller.waker), ReplyPoll::Wait));
+    assert!(wake(entry.mark_sent(Target::at(0), Epoch(1))));
+    assert!(wake(entry.mark_sent(Target::at(1), Epoch(1))));
     assert_eq!(caller.times_woken(), 1);
-    assert!(!entry.sent(Target::at(1), Epoch(2)).taken);
+    assert!(!entry.mark_sent(Target::at(1), Epoch(2)).was_applied);
 }
 
 #[test]
@@ -175,10 +175,10 @@ fn a_streaming_call_is_done_when_every_node_has_ended() {
     let caller = Caller::new();
     let mut entry = entry(2, |_| Mode::Streaming { mailbox: Some((8, MailboxOverflow::Fail)) });
     send(&mut entry);
-    assert!(matches!(entry.look(&caller.waker), Look::Wait));
+    assert!(matches!(entry.poll_reply(&caller.waker), ReplyPoll::Wait));
     wake(entry.deliver(Target::at(0), Incoming::End, Instant::now()));
     assert_eq!(caller.times_woken(), 0);
     wake(entry.deliver(Target::at(1), Incoming::End, Instant::now()));
     assert_eq!(caller.times_woken(), 1);
-    assert!(matches!(entry.look(&caller.waker), Look::Done));
+    assert!(matches!(entry.poll_reply(&caller.waker), ReplyPoll::Done));
 }

@@ -22,7 +22,7 @@ pub(crate) struct Flows(Mutex<Table>);
 #[derive(Default)]
 struct Table {
     flows: BTreeMap<u64, Arc<Flow>>,
-    uploads: usize,
+    upload_count: usize,
     has_ended: bool,
 }
 
@@ -38,15 +38,16 @@ pub(crate) struct State {
     pub(crate) window: Window,
     pub(crate) requests: VecDeque<Bytes>,
     /// Set when nothing more comes from the caller: `Ok` if its upload is complete.
-    pub(crate) end: Option<Result<(), Status>>,
+    pub(crate) input_end: Option<Result<(), Status>>,
     /// Set when the handler has read to the end of the upload, or has got an error instead.
-    pub(crate) last_read: Option<Result<(), Status>>,
+    pub(crate) final_read_result: Option<Result<(), Status>>,
 }
 
 impl Flows {
     pub(crate) fn open(&self, call: u64, is_upload: bool) -> Arc<Flow> {
         let (credit, window) = (Credit::new(REPLY_CREDIT), Window::new(UPLOAD_WINDOW));
-        let state = State { credit, window, requests: VecDeque::new(), end: None, last_read: None };
+        let state =
+            State { credit, window, requests: VecDeque::new(), input_end: None, final_read_result: None };
         let flow = Arc::new(Flow { is_upload, state: Mutex::new(state), changed: Notify::new() });
         let mut table = self.0.lock();
         let refusal = if table.has_ended {
@@ -54,7 +55,7 @@ impl Flows {
         } else if table.flows.contains_key(&call) {
             Status::invalid_argument("another call on this stream has the same id")
         } else {
-            table.uploads += usize::from(is_upload);
+            table.upload_count += usize::from(is_upload);
             table.flows.insert(call, flow.clone());
             return flow;
         };
@@ -66,21 +67,21 @@ impl Flows {
     pub(crate) fn remove(&self, call: u64, flow: &Arc<Flow>) {
         let mut table = self.0.lock();
         if table.flows.get(&call).is_some_and(|known| Arc::ptr_eq(known, flow)) {
-            table.uploads -= usize::from(flow.is_upload);
+            table.upload_count -= usize::from(flow.is_upload);
             table.flows.remove(&call);
         }
-        debug_assert!(table.uploads <= table.flows.len(), "more uploads than flows");
+        debug_assert!(table.upload_count <= table.flows.len(), "more uploads than flows");
     }
 
-    pub(crate) fn uploads(&self) -> usize {
-        self.0.lock().uploads
+    pub(crate) fn upload_count(&self) -> usize {
+        self.0.lock().upload_count
     }
 
     /// The bytes of all uploads that their handlers have not read.
-    pub(crate) fn unread(&self) -> usize {
+    pub(crate) fn unread_bytes(&self) -> usize {
         let table = self.0.lock();
-        let uploads = table.flows.values().filter(|flow| flow.is_upload).take(table.uploads);
-        uploads.map(|flow| flow.state.lock().window.unread()).sum()
+        let uploads = table.flows.values().filter(|flow| flow.is_upload).take(table.upload_count);
+        uploads.map(|flow| flow.state.lock().window.unread_bytes()).sum()
     }
 
     pub(crate) fn get(&self, call: u64) -> Option<Arc<Flow>> {
@@ -88,7 +89,7 @@ impl Flows {
     }
 
     /// Fails all unfinished and future flows of the stream, because the peer will send nothing more.
-    pub(crate) fn end(&self) {
+    pub(crate) fn fail_all(&self) {
         let table = mem::replace(&mut *self.0.lock(), Table { has_ended: true, ..Table::default() });
         table.flows.values().for_each(|flow| flow.fail(disconnected()));
     }
@@ -100,19 +101,19 @@ impl Flow {
         let mut state = self.state.lock();
         match signal {
             Signal::Credit(credit) => state.credit.add(credit),
-            _ if !self.is_upload || state.end.is_some() => {}
+            _ if !self.is_upload || state.input_end.is_some() => {}
             Signal::Data(_) if state.window.is_full() => {
-                state.end =
+                state.input_end =
                     Some(Err(Status::data_loss("the caller sent more requests than it had credit for")));
             }
             Signal::Data(mut request) => {
-                state.window.detach(&mut request);
-                state.window.arrived(cost(request.len()));
+                state.window.copy_if_short_and_queued(&mut request);
+                state.window.record_arrival(cost(request.len()));
                 state.requests.push_back(request);
             }
-            Signal::DataEnd => state.end = Some(Ok(())),
-            Signal::DataAbort => state.end = Some(Err(cancelled())),
-            Signal::DataBlocked => state.window.blocked(),
+            Signal::DataEnd => state.input_end = Some(Ok(())),
+            Signal::DataAbort => state.input_end = Some(Err(cancelled())),
+            Signal::DataBlocked => state.window.record_sender_blocked(),
             Signal::Blocked | Signal::DataCredit(_) | Signal::DataStop | Signal::BacklogCredit(_) => {}
         }
         drop(state);
@@ -121,7 +122,7 @@ impl Flow {
 
     /// Ends the flow with an error unless it has already ended, and wakes the handler.
     pub(crate) fn fail(&self, status: Status) {
-        self.state.lock().end.get_or_insert(Err(status));
+        self.state.lock().input_end.get_or_insert(Err(status));
         self.changed.notify_one();
     }
 

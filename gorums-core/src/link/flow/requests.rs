@@ -22,14 +22,14 @@ impl Default for RequestCredit {
 }
 
 impl RequestCredit {
-    pub(crate) fn enforce(&mut self) {
+    pub(crate) fn start_enforcing(&mut self) {
         self.is_enforced = true;
     }
 
     /// How many bytes of requests may be sent. Any credit at all allows one request of any length.
     #[inline]
     pub(crate) fn available(&self) -> usize {
-        if self.is_enforced { self.credit.left() } else { usize::MAX }
+        if self.is_enforced { self.credit.remaining_bytes() } else { usize::MAX }
     }
 
     #[inline]
@@ -47,19 +47,19 @@ impl RequestCredit {
 pub(crate) struct RequestWindow {
     size: usize,
     /// Bytes of requests that have arrived, and whose credit was not returned yet.
-    unreturned: usize,
+    unreturned_credit: usize,
 }
 
 impl Default for RequestWindow {
     fn default() -> Self {
-        Self { size: REQUEST_CREDIT, unreturned: 0 }
+        Self { size: REQUEST_CREDIT, unreturned_credit: 0 }
     }
 }
 
 impl RequestWindow {
     #[inline]
-    pub(crate) fn arrived(&mut self, bytes: usize) {
-        self.unreturned = self.unreturned.saturating_add(bytes);
+    pub(crate) fn record_arrival(&mut self, bytes: usize) {
+        self.unreturned_credit = self.unreturned_credit.saturating_add(bytes);
     }
 
     /// Returns new credit for the requests that have left the queue for turns; `None` if that is too little for a message.
@@ -67,13 +67,17 @@ impl RequestWindow {
     /// The window moves toward `link_window`, the size that suits the link. It grows only while the handlers keep up,
     /// because it would otherwise become a standing queue.
     #[inline]
-    pub(crate) fn grant(&mut self, waiting: usize, link_window: impl FnOnce() -> usize) -> Option<u64> {
+    pub(crate) fn take_due_credit(
+        &mut self,
+        waiting: usize,
+        link_window: impl FnOnce() -> usize,
+    ) -> Option<u64> {
         debug_assert!(
-            waiting <= self.unreturned,
+            waiting <= self.unreturned_credit,
             "{waiting} bytes wait, but only {} arrived",
-            self.unreturned
+            self.unreturned_credit
         );
-        let freed = self.unreturned.saturating_sub(waiting);
+        let freed = self.unreturned_credit.saturating_sub(waiting);
         if freed < MIN_GRANT {
             return None;
         }
@@ -82,7 +86,7 @@ impl RequestWindow {
         // Granted credit cannot be revoked. So the window shrinks only by withholding up to half of the freed bytes.
         let smallest = before.saturating_sub(freed / 2).max(REQUEST_CREDIT);
         self.size = link_window().clamp(smallest, largest);
-        self.unreturned = waiting;
+        self.unreturned_credit = waiting;
         Some((freed + self.size - before) as u64)
     }
 
@@ -122,30 +126,30 @@ mod tests {
     #[test]
     fn the_window_grows_only_while_handlers_keep_up() {
         let mut window = RequestWindow::default();
-        window.arrived(4 * MIB);
-        assert_eq!(window.grant(3 * MIB, || 8 * MIB), Some(MIB as u64));
-        assert_eq!(window.grant(0, || 8 * MIB), Some(7 * MIB as u64));
-        window.arrived(2 * MIB);
-        assert_eq!(window.grant(0, || 4 * MIB), Some(MIB as u64));
+        window.record_arrival(4 * MIB);
+        assert_eq!(window.take_due_credit(3 * MIB, || 8 * MIB), Some(MIB as u64));
+        assert_eq!(window.take_due_credit(0, || 8 * MIB), Some(7 * MIB as u64));
+        window.record_arrival(2 * MIB);
+        assert_eq!(window.take_due_credit(0, || 4 * MIB), Some(MIB as u64));
     }
 
     proptest! {
         #[test]
         fn a_sender_that_keeps_to_its_credit_has_no_excess_and_is_never_stuck(steps in steps()) {
             let (mut credit, mut window) = (RequestCredit::default(), RequestWindow::default());
-            credit.enforce();
+            credit.start_enforcing();
             let mut queue = VecDeque::new();
             for step in steps {
                 match step {
                     Step::Send(bytes) if credit.available() > 0 => {
                         credit.spend(bytes);
-                        window.arrived(bytes);
+                        window.record_arrival(bytes);
                         queue.push_back(bytes);
                     }
                     Step::Send(_) => {}
                     Step::Start => drop(queue.pop_front()),
                     Step::Grant { link_window } => {
-                        credit.add(window.grant(queue.iter().sum(), || link_window).unwrap_or(0));
+                        credit.add(window.take_due_credit(queue.iter().sum(), || link_window).unwrap_or(0));
                         prop_assert!(credit.available() > 0 || !queue.is_empty());
                     }
                 }

@@ -26,9 +26,9 @@ pub(crate) const READ_AHEAD: usize = 512 << 10;
 const MAX_BACKLOG: usize = 8 << 20;
 /// The least number of chunks kept for the slowest node. A fast node takes two at once, so a smaller backlog would fill at once.
 const MIN_BACKLOG_CHUNKS: usize = 5;
-/// With large chunks, the budget treats this many pushes of chunks as a full backlog. The budget then tolerates a pause
-/// of two chunks, which occurs whenever two uploads alternate.
-const PUSHES_PER_BACKLOG: usize = 8;
+/// For large chunks, the wait budget's backlog limit is this multiple of the bytes last appended to an upload. This
+/// keeps a node from counting as slow merely because it alternates between two uploads.
+const BACKLOG_LIMIT_IN_CHUNK_BATCHES: usize = 8;
 /// How many bytes of one upload are written before other calls have their turn.
 const BYTES_PER_TURN: usize = 256 << 10;
 /// Chunks shorter than this are copied into one piece, which is cheaper to write.
@@ -70,10 +70,10 @@ struct Lane {
     /// The total cost of `chunks`.
     backlog: usize,
     /// The call has pushed its last chunk.
-    is_complete: bool,
+    has_last_chunk: bool,
     /// The bytes sent within the upload's initial window. Even a hung node accepts these, so they count as the node's
     /// progress only when the whole upload has been sent.
-    first_window_bytes: usize,
+    bytes_sent_in_initial_window: usize,
     credit: Credit,
     stream: Option<Arc<Outbox>>,
     caller: Option<Waker>,
@@ -116,12 +116,12 @@ impl Uploads {
         self.change_lane(id, Event::Added { work, started }, |lane| {
             lane.backlog += bytes;
             lane.chunks.extend(chunks.iter().cloned());
-            (lane.is_complete, lane.state) = (is_complete, LaneState::Running);
+            (lane.has_last_chunk, lane.state) = (is_complete, LaneState::Running);
         });
     }
 
     /// Adds credit that has arrived on `stream`. Returns false if there is no such upload.
-    pub(crate) fn grant(&self, id: MessageId, credit: u64, stream: &Arc<Outbox>) -> bool {
+    pub(crate) fn add_credit(&self, id: MessageId, credit: u64, stream: &Arc<Outbox>) -> bool {
         self.change_lane(id, Event::Other, |lane| {
             if Arc::ptr_eq(lane.stream.get_or_insert_with(|| stream.clone()), stream) {
                 lane.credit.add(credit);
@@ -134,7 +134,7 @@ impl Uploads {
         let mut table = self.0.lock();
         let Some(lane) = table.lanes.get_mut(&id) else { return false };
         change(lane);
-        let stream = lane.stream.clone().filter(|_| lane.is_ready());
+        let stream = lane.stream.clone().filter(|_| lane.can_send());
         table.update_budget(event);
         if let Some(stream) = stream {
             stream.set_has_uploads(true);
@@ -144,10 +144,11 @@ impl Uploads {
         true
     }
 
-    /// Takes a portion of the next upload that can go on over `stream`. Also returns its id if these are its first chunks.
-    pub(crate) fn take(&self, stream: &Outbox) -> (Vec<Bytes>, Option<MessageId>) {
+    /// Dequeues some chunks of the next upload that is ready to send on `stream`. Also returns the upload's id if they
+    /// are its first chunks.
+    pub(crate) fn take_sendable_chunks(&self, stream: &Outbox) -> (Vec<Bytes>, Option<MessageId>) {
         let mut table = self.0.lock();
-        let is_ready = |lane: &Lane| lane.is_on(stream) && lane.is_ready();
+        let is_ready = |lane: &Lane| lane.uses_stream(stream) && lane.can_send();
         let behind = table.lanes.range((table.last_served.map_or(Unbounded, Excluded), Unbounded));
         table.last_served = behind.chain(&table.lanes).find(|(_, lane)| is_ready(lane)).map(|(id, _)| *id);
         let (mut pieces, mut begun, mut callers) = (Vec::new(), None, Vec::new());
@@ -155,15 +156,15 @@ impl Uploads {
             && let Some(lane) = table.lanes.get_mut(&id)
         {
             let before = lane.backlog;
-            pieces = lane.take(id);
+            pieces = lane.take_sendable_chunks(id);
             let sent = before - lane.backlog;
-            begun = (sent > 0 && lane.first_window_bytes == 0).then_some(id);
-            let in_first_window = sent.min(UPLOAD_WINDOW - lane.first_window_bytes);
-            lane.first_window_bytes += in_first_window;
+            begun = (sent > 0 && lane.bytes_sent_in_initial_window == 0).then_some(id);
+            let in_first_window = sent.min(UPLOAD_WINDOW - lane.bytes_sent_in_initial_window);
+            lane.bytes_sent_in_initial_window += in_first_window;
             let mut work = sent - in_first_window;
             callers.extend(lane.caller.take());
-            if lane.is_complete && lane.chunks.is_empty() {
-                work += lane.first_window_bytes + LANE_OVERHEAD;
+            if lane.has_last_chunk && lane.chunks.is_empty() {
+                work += lane.bytes_sent_in_initial_window + LANE_OVERHEAD;
                 table.lanes.remove(&id);
             }
             table.update_budget(Event::Taken(work));
@@ -191,38 +192,40 @@ impl Uploads {
         table.budget.set_round_trip(round_trip);
         let Some(lane) = table.lanes.get_mut(&id) else { return false };
         lane.state = LaneState::BlocksQuorum;
-        table.check_lag()
+        table.update_and_check_lag()
     }
 
-    /// Lets the rest of an upload outlive its successful call, unless all detached uploads would then exceed `limit` bytes.
-    /// If the call is blocked, `caller` is woken when it should try again.
+    /// Lets the rest of an upload outlive its successful call, if it is the only detached upload or all of them fit in
+    /// `limit` bytes. If the call is blocked, `caller` is woken when it should try again.
     pub(crate) fn detach(&self, id: MessageId, limit: usize, caller: &Waker) -> Detach {
         let (mut table, now) = (self.0.lock(), Instant::now());
-        // Also measure the time from the last push to the quorum's replies. Without it, the callers would seem too fast.
+        // Record the time between the last chunks and the quorum's replies, or the budget would overestimate how fast
+        // callers produce data.
         if let Some(started) = table.last_push.take() {
             table.update_budget(Event::Added { work: 0, started });
         }
-        table.lanes.retain(|_, lane| lane.state != LaneState::Detached || !lane.is_late(now));
+        table.lanes.retain(|_, lane| lane.state != LaneState::Detached || !lane.is_past_deadline(now));
         let detached = table.lanes.values().filter(|lane| lane.state == LaneState::Detached);
-        let (held, is_lagging) = (detached.map(Lane::weight).sum::<usize>(), table.budget.is_lagging());
+        let (held, is_lagging) =
+            (detached.map(Lane::backlog_with_overhead).sum::<usize>(), table.budget.is_lagging());
         let Some(lane) = table.lanes.get_mut(&id) else { return Detach::Accepted };
-        if !lane.is_complete || lane.is_late(now) || is_lagging {
+        if !lane.has_last_chunk || lane.is_past_deadline(now) || is_lagging {
             return Detach::Dropped;
         }
-        if held == 0 || held + lane.weight() <= limit {
+        if held == 0 || held + lane.backlog_with_overhead() <= limit {
             (lane.state, lane.caller) = (LaneState::Detached, None);
             table.update_budget(Event::Other);
             return Detach::Accepted;
         }
         (lane.state, lane.caller) = (LaneState::BlocksCaller, Some(caller.clone()));
-        if table.check_lag() { Detach::Dropped } else { Detach::Blocked }
+        if table.update_and_check_lag() { Detach::Dropped } else { Detach::Blocked }
     }
 
     /// Whether an unexpired upload still needs `stream`. An upload that has had no credit yet is not bound to a stream,
     /// and is assumed to need the current one.
     pub(crate) fn needs_stream(&self, stream: &Outbox, is_current: bool) -> bool {
-        let needs = |lane: &Lane| lane.is_on(stream) || is_current && lane.stream.is_none();
-        self.0.lock().lanes.values().any(|lane| needs(lane) && !lane.is_late(Instant::now()))
+        let needs = |lane: &Lane| lane.uses_stream(stream) || is_current && lane.stream.is_none();
+        self.0.lock().lanes.values().any(|lane| needs(lane) && !lane.is_past_deadline(Instant::now()))
     }
 
     /// Drops the uploads of a stream that has ended.
@@ -231,7 +234,7 @@ impl Uploads {
     /// because their opening requests may be lost.
     pub(crate) fn end_stream(&self, stream: &Outbox, is_last: bool) -> Vec<MessageId> {
         let mut table = self.0.lock();
-        table.lanes.retain(|_, lane| !lane.is_on(stream));
+        table.lanes.retain(|_, lane| !lane.uses_stream(stream));
         table.update_budget(Event::Other);
         let orphans = table.lanes.iter().filter(|(_, lane)| is_last && lane.state == LaneState::Detached);
         orphans.map(|(id, _)| *id).collect()
@@ -244,22 +247,24 @@ impl Table {
         if let Event::Added { work: work @ 1.., .. } = event {
             (self.last_push, self.last_push_len) = (Some(now), work);
         }
-        let limit = MAX_BACKLOG.max(PUSHES_PER_BACKLOG * self.last_push_len);
+        let limit = MAX_BACKLOG.max(BACKLOG_LIMIT_IN_CHUNK_BATCHES * self.last_push_len);
         let mut load = Load { limit, ..Load::default() };
-        for lane in self.lanes.values().filter(|lane| !lane.is_late(now)) {
-            load.is_blocked |= matches!(lane.state, LaneState::BlocksQuorum | LaneState::BlocksCaller);
+        for lane in self.lanes.values().filter(|lane| !lane.is_past_deadline(now)) {
+            load.has_blocked_calls |= matches!(lane.state, LaneState::BlocksQuorum | LaneState::BlocksCaller);
             load.backlog += match lane.state {
                 // Do not count the read-ahead as backlog, because even the fastest node has that many bytes waiting.
                 LaneState::Running | LaneState::BlocksQuorum => lane.backlog.saturating_sub(READ_AHEAD),
-                LaneState::BlocksCaller | LaneState::Detached => lane.weight() + lane.first_window_bytes,
+                LaneState::BlocksCaller | LaneState::Detached => {
+                    lane.backlog_with_overhead() + lane.bytes_sent_in_initial_window
+                }
             };
         }
         self.budget.update(event, load, now);
         self.budget.try_end_lag(now);
     }
 
-    /// Charges the time that calls have been blocked. Returns whether the node lags.
-    fn check_lag(&mut self) -> bool {
+    /// Deducts the elapsed time from the node's wait budget. Returns whether the node now counts as lagging.
+    fn update_and_check_lag(&mut self) -> bool {
         self.update_budget(Event::Other);
         self.budget.try_begin_lag(Instant::now());
         self.budget.is_lagging()
@@ -267,27 +272,27 @@ impl Table {
 }
 
 impl Lane {
-    fn weight(&self) -> usize {
+    fn backlog_with_overhead(&self) -> usize {
         self.backlog + LANE_OVERHEAD
     }
 
-    fn is_on(&self, stream: &Outbox) -> bool {
+    fn uses_stream(&self, stream: &Outbox) -> bool {
         self.stream.as_ref().is_some_and(|own| own.epoch() == stream.epoch())
     }
 
-    fn is_late(&self, now: Instant) -> bool {
+    fn is_past_deadline(&self, now: Instant) -> bool {
         self.deadline.is_some_and(|deadline| now >= deadline)
     }
 
     /// Whether the lane has something that it may send now.
-    fn is_ready(&self) -> bool {
-        if self.chunks.is_empty() { self.is_complete } else { self.credit.is_left() }
+    fn can_send(&self) -> bool {
+        if self.chunks.is_empty() { self.has_last_chunk } else { self.credit.has_remaining() }
     }
 
-    fn take(&mut self, id: MessageId) -> Vec<Bytes> {
+    fn take_sendable_chunks(&mut self, id: MessageId) -> Vec<Bytes> {
         let (mut pieces, mut joined, before) = (Vec::new(), BytesMut::new(), self.backlog);
         while before - self.backlog < BYTES_PER_TURN
-            && self.credit.is_left()
+            && self.credit.has_remaining()
             && let Some(Chunk { message, cost }) = self.chunks.pop_front()
         {
             self.credit.spend(cost);
@@ -298,9 +303,9 @@ impl Lane {
                 pieces.extend([joined.split().freeze(), message]);
             }
         }
-        if self.is_complete && self.chunks.is_empty() {
+        if self.has_last_chunk && self.chunks.is_empty() {
             Signal::DataEnd.write(id.to_wire(), &mut joined);
-        } else if self.credit.report_blocked() {
+        } else if self.credit.take_blocked_signal() {
             Signal::DataBlocked.write(id.to_wire(), &mut joined);
         }
         debug_assert!(!self.chunks.is_empty() || self.backlog == 0);

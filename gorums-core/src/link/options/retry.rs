@@ -111,7 +111,7 @@ impl Retry {
     }
 
     /// How long to wait for a node that has failed `failures` times.
-    pub(crate) fn wait(&self, failures: u32, jitter: f64) -> Duration {
-        self.backoff.wait(failures, jitter).clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY)
+    pub(crate) fn retry_delay(&self, failures: u32, jitter: f64) -> Duration {
+        self.backoff.jittered_delay(failures, jitter).clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY)
     }
 }

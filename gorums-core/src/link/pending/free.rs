@@ -14,7 +14,7 @@ pub(super) struct FreeSlots {
     is_free: Vec<bool>,
     in_use: usize,
     /// The index at which the search for the next free slot starts.
-    next: usize,
+    search_start: usize,
 }
 
 impl FreeSlots {
@@ -30,10 +30,10 @@ impl FreeSlots {
             self.is_free.resize(end, true);
         }
         let first_free = |mut slots: Range<usize>| slots.find(|&slot| self.is_free[slot]);
-        let slot = first_free(self.next..end).or_else(|| first_free(0..end))?;
+        let slot = first_free(self.search_start..end).or_else(|| first_free(0..end))?;
         self.is_free[slot] = false;
         self.in_use += 1;
-        self.next = slot + 1;
+        self.search_start = slot + 1;
         Some(slot as u32)
     }
 
@@ -55,7 +55,7 @@ impl FreeSlots {
 
     /// Marks all slots as used, so that tests can see how a full table refuses calls.
     #[cfg(test)]
-    pub(super) fn fill(&mut self) {
+    pub(super) fn mark_all_used(&mut self) {
         self.in_use = MAX_SLOTS as usize;
     }
 }

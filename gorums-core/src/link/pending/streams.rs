@@ -30,13 +30,15 @@ fn a_stream_that_broke_does_not_touch_what_has_left_it() {
     let table = PendingTable::new(Initiator::Client);
     let [waits, resent, new] = [(); 3].map(|()| register(&table, Mode::Each));
     for id in [waits, resent] {
-        assert!(table.sent(id, Ordinal(0), Epoch(1)) && table.requeued(id, Ordinal(0), Epoch(1), true));
+        assert!(
+            table.mark_sent(id, Ordinal(0), Epoch(1)) && table.mark_requeued(id, Ordinal(0), Epoch(1), true)
+        );
     }
     assert!(!reply(&table, waits), "a reply of a stream that has ended");
-    assert!(table.sent(resent, Ordinal(0), Epoch(2)) && table.sent(new, Ordinal(0), Epoch(2)));
+    assert!(table.mark_sent(resent, Ordinal(0), Epoch(2)) && table.mark_sent(new, Ordinal(0), Epoch(2)));
     table.fail_sent(Ordinal(0), Epoch(1), &lost());
-    assert!([waits, resent, new].iter().all(|&id| table.is_open(id, Ordinal(0))));
-    assert!(table.sent(waits, Ordinal(0), Epoch(2)));
+    assert!([waits, resent, new].iter().all(|&id| table.awaits_answer(id, Ordinal(0))));
+    assert!(table.mark_sent(waits, Ordinal(0), Epoch(2)));
     assert!([waits, resent, new].iter().all(|&id| reply(&table, id)));
 }
 
@@ -48,11 +50,11 @@ fn a_stream_that_broke_does_not_touch_what_has_left_it() {
 fn a_call_that_is_given_up_late_keeps_no_other_from_its_end() {
     let table = PendingTable::new(Initiator::Client);
     let [cancelled, other] = [(); 2].map(|()| register(&table, Mode::Each));
-    assert!(table.sent(cancelled, Ordinal(0), Epoch(1)) && table.sent(other, Ordinal(0), Epoch(1)));
+    assert!(table.mark_sent(cancelled, Ordinal(0), Epoch(1)) && table.mark_sent(other, Ordinal(0), Epoch(1)));
     assert!(table.end(cancelled, |_| ()).is_some());
     table.fail_sent(Ordinal(0), Epoch(1), &lost());
     assert!(table.end(cancelled, |_| ()).is_none());
-    let Look::Reply(reply) = table.look(other, Waker::noop()) else { panic!("stranded") };
+    let ReplyPoll::Reply(reply) = table.poll_reply(other, Waker::noop()) else { panic!("stranded") };
     assert!(matches!(&reply.result, Err(fault) if matches!(fault.kind, NodeErrorKind::ConnectionLost)));
 }
 
@@ -65,7 +67,7 @@ fn a_caller_that_goes_does_not_block_the_reader() {
         let table = PendingTable::new(Initiator::Client);
         for _ in 0..200 {
             let id = register(&table, Mode::Streaming { mailbox: Some((1, overflow)) });
-            assert!(table.sent(id, Ordinal(0), Epoch(1)));
+            assert!(table.mark_sent(id, Ordinal(0), Epoch(1)));
             let (reads, gone) = (AtomicUsize::new(0), AtomicBool::new(false));
             std::thread::scope(|scope| {
                 scope.spawn(|| {
@@ -83,6 +85,6 @@ fn a_caller_that_goes_does_not_block_the_reader() {
                 gone.store(true, SeqCst);
             });
         }
-        assert_eq!(table.open(), 0);
+        assert_eq!(table.calls_in_flight(), 0);
     }
 }

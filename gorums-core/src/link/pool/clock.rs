@@ -24,14 +24,14 @@ const TICK: Duration = Duration::from_millis(500);
 const NEAR_DEADLINE: Duration = Duration::from_secs(1);
 
 impl Pool {
-    /// Whether a call that is [registered](crate::link::pending::PendingTable::register) is woken some time before this
-    /// deadline, so that it needs no timer yet.
-    pub(crate) fn wakes_before(self: &Arc<Self>, deadline: Instant) -> bool {
+    /// Tries to have the pool's shared clock wake a [registered](crate::link::pending::PendingTable::register) call
+    /// before `deadline`, starting the clock if needed. Returns false if the call needs its own timer.
+    pub(crate) fn try_schedule_wake_before(self: &Arc<Self>, deadline: Instant) -> bool {
         if deadline <= Instant::now() + NEAR_DEADLINE {
             return false;
         }
-        let runtime = runtime();
-        match self.clock.load(Relaxed) {
+        let runtime = current_runtime_id();
+        match self.clock_runtime_id.load(Relaxed) {
             0 => self.try_start_clock(runtime),
             clock => clock == runtime,
         }
@@ -39,18 +39,18 @@ impl Pool {
 
     #[cold]
     fn try_start_clock(self: &Arc<Self>, runtime: u64) -> bool {
-        let starts =
-            !self.closing.is_cancelled() && self.clock.compare_exchange(0, runtime, Relaxed, Relaxed).is_ok();
+        let starts = !self.closing.is_cancelled()
+            && self.clock_runtime_id.compare_exchange(0, runtime, Relaxed, Relaxed).is_ok();
         if starts {
-            self.spares.enable();
-            self.spawn(tick(ClockGuard(Arc::downgrade(self))));
+            self.spare_buffers.enable();
+            self.spawn(run_clock(ClockGuard(Arc::downgrade(self))));
         }
         starts
     }
 }
 
 /// The id of the current Tokio runtime, as an integer.
-fn runtime() -> u64 {
+fn current_runtime_id() -> u64 {
     let mut number = RuntimeIdHasher(0);
     Handle::current().id().hash(&mut number);
     number.0
@@ -73,7 +73,7 @@ impl Hasher for RuntimeIdHasher {
     }
 }
 
-async fn tick(clock: ClockGuard) {
+async fn run_clock(clock: ClockGuard) {
     let Some(closing) = clock.0.upgrade().map(|pool| pool.closing.clone()) else { return };
     loop {
         tokio::select! {
@@ -83,8 +83,8 @@ async fn tick(clock: ClockGuard) {
         }
         let Some(pool) = clock.0.upgrade() else { return };
         let near = Instant::now() + NEAR_DEADLINE;
-        pool.pending.wake(|entry| entry.waker_if_deadline_near(near));
-        if pool.spares.evict_unused() == 0 && pool.pending.open() == 0 {
+        pool.pending.wake(|entry| entry.waker_once_if_deadline_near(near));
+        if pool.spare_buffers.evict_unused() == 0 && pool.pending.calls_in_flight() == 0 {
             return;
         }
     }
@@ -97,9 +97,9 @@ struct ClockGuard(Weak<Pool>);
 impl Drop for ClockGuard {
     fn drop(&mut self) {
         if let Some(pool) = self.0.upgrade() {
-            pool.spares.disable();
-            pool.clock.store(0, Relaxed);
-            pool.pending.wake(Entry::waker);
+            pool.spare_buffers.disable();
+            pool.clock_runtime_id.store(0, Relaxed);
+            pool.pending.wake(Entry::caller_waker);
         }
     }
 }
@@ -143,7 +143,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn spare_memory_is_kept_for_two_ticks_also_between_calls() {
         let nodes = Node::detached(3);
-        let request = || nodes.pool().spares.encode(10, |memory| memory.resize(10, 0));
+        let request = || nodes.pool().spare_buffers.encode(10, |memory| memory.resize(10, 0));
         let is_kept = |request: &bytes::Bytes| !request.is_unique();
         assert!(!is_kept(&request()));
         let meanwhile = async {

@@ -27,20 +27,21 @@ const EXPIRY_INTERVAL: Duration = Duration::from_millis(10);
 pub(super) struct Backlog {
     requests: VecDeque<Outgoing>,
     /// The messages of the copied requests, in queue order.
-    copied: Buffer,
+    copied_messages: Buffer,
     bytes: usize,
-    /// The total [weight](Outgoing::weight), in bytes, of the requests that count against the queue's limit and not
+    /// The total [weight](Outgoing::memory_size), in bytes, of the requests that count against the queue's limit and not
     /// against a call.
-    held: usize,
+    detached_bytes: usize,
     /// How many requests the queue has ever accepted. It gives the next request its place.
-    accepted: u64,
+    accepted_count: u64,
     /// A lower bound for the deadlines of all queued requests.
     pub(super) earliest_deadline: Option<Instant>,
     tombstones: usize,
     first_tombstone: Option<Place>,
-    /// No request before this place is [droppable](Outgoing::is_droppable).
+    /// Where the search for a [droppable](Outgoing::is_droppable) one-way message starts. There is none earlier in the
+    /// queue.
     first_droppable: Option<Place>,
-    last_expiry: Option<Instant>,
+    last_expiry_scan: Option<Instant>,
 }
 
 impl Backlog {
@@ -56,10 +57,10 @@ impl Backlog {
         self.bytes
     }
 
-    /// The total [weight](Outgoing::weight), in bytes, of the requests that count against the queue's limit and not
+    /// The total [weight](Outgoing::memory_size), in bytes, of the requests that count against the queue's limit and not
     /// against a call.
-    pub(super) fn held(&self) -> usize {
-        self.held
+    pub(super) fn detached_bytes(&self) -> usize {
+        self.detached_bytes
     }
 
     #[cfg(test)]
@@ -69,30 +70,31 @@ impl Backlog {
 
     /// The requests, including tombstones.
     #[cfg(test)]
-    pub(super) fn places(&self) -> &VecDeque<Outgoing> {
+    pub(super) fn requests_with_tombstones(&self) -> &VecDeque<Outgoing> {
         &self.requests
     }
 
     #[cfg(test)]
     pub(super) fn copied_len(&self) -> usize {
-        self.copied.bytes.len()
+        self.copied_messages.bytes.len()
     }
 
-    /// Whether a request of `weight` bytes fits within `limit`. The first held request always fits, whatever its size.
+    /// Whether a request of `weight` bytes can be detached without exceeding `limit`. If no other request is detached,
+    /// any size fits.
     pub(super) fn can_hold(&self, weight: usize, limit: usize) -> bool {
-        self.held == 0 || self.held + weight <= limit
+        self.detached_bytes == 0 || self.detached_bytes + weight <= limit
     }
 
     /// Appends a copy of the request. Unless it is local, the original can still be offered to another queue.
     #[inline(always)]
     pub(super) fn append(&mut self, request: &mut Outgoing) {
         if request.place.is_none() {
-            request.place = Some(Place::after(self.accepted));
-            self.accepted += 1;
+            request.place = Some(Place::after(self.accepted_count));
+            self.accepted_count += 1;
         }
         self.bytes += request.len();
         if request.holder == Holder::Queue {
-            self.held += request.weight();
+            self.detached_bytes += request.memory_size();
         }
         if let Some(deadline) = request.deadline
             && self.earliest_deadline.is_none_or(|earliest_deadline| deadline < earliest_deadline)
@@ -100,12 +102,12 @@ impl Backlog {
             self.earliest_deadline = Some(deadline);
         }
         let body = match &mut request.body {
-            Body::Short(message) if self.copied.bytes.len() < MAX_COPIED_BYTES => {
-                self.copied.tail().extend_from_slice(message);
+            Body::Short(message) if self.copied_messages.bytes.len() < MAX_COPIED_BYTES => {
+                self.copied_messages.reserve_for_append().extend_from_slice(message);
                 Body::Copied(message.len())
             }
             Body::Short(message) => Body::Shared(Bytes::copy_from_slice(message)),
-            body => body.share(),
+            body => body.clone_or_take(),
         };
         self.requests.push_back(Outgoing { body, ..*request });
     }
@@ -125,7 +127,7 @@ impl Backlog {
     /// The search covers only as many requests as were accepted since, so it is short for recent places.
     #[inline]
     fn index_of(&self, place: Option<Place>) -> usize {
-        let since = self.accepted.saturating_sub(place.map_or(0, Place::requests_before)) as usize;
+        let since = self.accepted_count.saturating_sub(place.map_or(0, Place::requests_before)) as usize;
         let (mut low, mut high) = (self.requests.len().saturating_sub(since), self.requests.len());
         while low < high {
             let middle = usize::midpoint(low, high);
@@ -144,10 +146,10 @@ impl Backlog {
     }
 
     /// Takes the request at this index over from its call, so that it counts against the queue's limit.
-    pub(super) fn hold(&mut self, index: usize) {
+    pub(super) fn detach_at(&mut self, index: usize) {
         let request = &mut self.requests[index];
         if mem::replace(&mut request.holder, Holder::Queue) != Holder::Queue {
-            self.held += request.weight();
+            self.detached_bytes += request.memory_size();
             if request.is_droppable() {
                 self.first_droppable = self.first_droppable.min(request.place);
             }
@@ -177,23 +179,23 @@ impl Backlog {
     fn subtract_from_totals(&mut self, request: &Outgoing) {
         self.bytes -= request.len();
         if request.holder == Holder::Queue {
-            self.held -= request.weight();
+            self.detached_bytes -= request.memory_size();
         }
     }
 
     fn remove_tombstones(&mut self) {
-        self.take_out_from(self.index_of(self.first_tombstone), |_| false);
+        self.remove_matching_from(self.index_of(self.first_tombstone), |_| false);
     }
 
     /// Removes and returns the requests for which `which` is true.
-    pub(super) fn take_out(&mut self, which: impl Fn(&Outgoing) -> bool) -> Vec<Outgoing> {
-        self.take_out_from(0, which)
+    pub(super) fn remove_matching(&mut self, which: impl Fn(&Outgoing) -> bool) -> Vec<Outgoing> {
+        self.remove_matching_from(0, which)
     }
 
-    /// Like [`take_out`](Self::take_out), from this index on. Also removes the tombstones there.
-    fn take_out_from(&mut self, index: usize, which: impl Fn(&Outgoing) -> bool) -> Vec<Outgoing> {
+    /// Like [`remove_matching`](Self::remove_matching), from this index on. Also removes the tombstones there.
+    fn remove_matching_from(&mut self, index: usize, which: impl Fn(&Outgoing) -> bool) -> Vec<Outgoing> {
         let behind = self.requests.split_off(index);
-        let mut copied = self.copied.take_back(behind.iter().map(Outgoing::copied_len).sum());
+        let mut copied = self.copied_messages.take_tail(behind.iter().map(Outgoing::copied_len).sum());
         let mut taken = Vec::new();
         for request in behind {
             let bytes = copied.split_to(request.copied_len());
@@ -203,7 +205,7 @@ impl Backlog {
                 self.subtract_from_totals(&request);
                 taken.push(request);
             } else {
-                self.copied.bytes.unsplit(bytes);
+                self.copied_messages.bytes.unsplit(bytes);
                 self.requests.push_back(request);
             }
         }
@@ -211,29 +213,29 @@ impl Backlog {
     }
 
     /// Whether the deadline of some queued request may have passed.
-    pub(super) fn may_be_late(&self, now: Instant) -> bool {
+    pub(super) fn may_have_expired_requests(&self, now: Instant) -> bool {
         self.earliest_deadline.is_some_and(|earliest_deadline| now >= earliest_deadline)
     }
 
     /// Takes out the requests whose deadlines have passed, unless that was done a moment ago.
     pub(super) fn expire(&mut self, now: Instant) -> Vec<Outgoing> {
-        let was_searched = self.last_expiry.is_some_and(|searched| now < searched + EXPIRY_INTERVAL);
-        if was_searched || !self.may_be_late(now) {
+        let was_searched = self.last_expiry_scan.is_some_and(|searched| now < searched + EXPIRY_INTERVAL);
+        if was_searched || !self.may_have_expired_requests(now) {
             return Vec::new();
         }
-        let expired = self.take_out(|request| request.is_late(now));
+        let expired = self.remove_matching(|request| request.is_past_deadline(now));
         self.earliest_deadline = self.requests.iter().filter_map(|request| request.deadline).min();
-        self.last_expiry = Some(now);
+        self.last_expiry_scan = Some(now);
         expired
     }
 
     /// Drops one-way messages, oldest first, until the queue can hold a request of this weight or there are no more.
-    pub(super) fn drop_oldest(&mut self, weight: usize, limit: usize) -> Vec<Outgoing> {
+    pub(super) fn drop_oldest_one_way(&mut self, weight: usize, limit: usize) -> Vec<Outgoing> {
         let mut dropped = Vec::new();
         while !self.can_hold(weight, limit) {
             let from = self.index_of(self.first_droppable);
             let Some(index) = self.requests.range(from..).position(Outgoing::is_droppable) else {
-                self.first_droppable = Some(Place::after(self.accepted));
+                self.first_droppable = Some(Place::after(self.accepted_count));
                 break;
             };
             self.first_droppable = self.requests[from + index].place;
@@ -251,8 +253,8 @@ impl Backlog {
         }
         if self.bytes <= room && taken.is_empty() {
             mem::swap(&mut self.requests, taken);
-            (self.bytes, self.held, self.earliest_deadline) = (0, 0, None);
-            return self.copied.take();
+            (self.bytes, self.detached_bytes, self.earliest_deadline) = (0, 0, None);
+            return self.copied_messages.take();
         }
         let (mut bytes, mut copied) = (0, 0);
         while let Some(request) = self.requests.front()
@@ -260,12 +262,12 @@ impl Backlog {
         {
             bytes += request.len();
             copied += request.copied_len();
-            self.held -= if request.holder == Holder::Queue { request.weight() } else { 0 };
+            self.detached_bytes -= if request.holder == Holder::Queue { request.memory_size() } else { 0 };
             taken.extend(self.requests.pop_front());
         }
         self.bytes -= bytes;
-        debug_assert!(!self.requests.is_empty() || (self.bytes, self.held) == (0, 0));
-        self.copied.bytes.split_to(copied)
+        debug_assert!(!self.requests.is_empty() || (self.bytes, self.detached_bytes) == (0, 0));
+        self.copied_messages.bytes.split_to(copied)
     }
 
     /// Takes the request at the front.
@@ -282,7 +284,7 @@ impl Backlog {
 
     /// Returns already sent requests to the front of the queue, in their original order. Returns how many there were.
     pub(super) fn requeue(&mut self, requests: impl Iterator<Item = Outgoing>) -> usize {
-        let (waiting, copied) = (mem::take(&mut self.requests), self.copied.take());
+        let (waiting, copied) = (mem::take(&mut self.requests), self.copied_messages.take());
         for mut request in requests {
             request.sent_before = true;
             if request.holder == Holder::BlockedCall {
@@ -293,7 +295,7 @@ impl Backlog {
         }
         let requeued = self.requests.len();
         self.requests.extend(waiting);
-        self.copied.bytes.unsplit(copied);
+        self.copied_messages.bytes.unsplit(copied);
         requeued
     }
 }

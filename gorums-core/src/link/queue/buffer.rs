@@ -20,41 +20,45 @@ thread_local! {
 pub(crate) struct Buffer {
     pub(super) bytes: BytesMut,
     /// The size of the previous batch in bytes, which is reserved for the next one.
-    last: usize,
+    last_batch_len: usize,
 }
 
 impl Buffer {
     /// Returns the buffer for appending a message. An empty buffer first reserves the size of the previous batch.
     #[inline]
-    pub(crate) fn tail(&mut self) -> &mut BytesMut {
-        if self.bytes.is_empty() && self.bytes.capacity() < self.last {
-            self.make_room();
+    pub(crate) fn reserve_for_append(&mut self) -> &mut BytesMut {
+        if self.bytes.is_empty() && self.bytes.capacity() < self.last_batch_len {
+            self.reserve_batch_capacity();
         }
         &mut self.bytes
     }
 
-    fn make_room(&mut self) {
-        if self.last > MAX_RETAINED_BYTES
+    fn reserve_batch_capacity(&mut self) {
+        if self.last_batch_len > MAX_RETAINED_BYTES
             && let Ok(Some(spare)) = SPARE.try_with(Cell::take)
         {
             self.bytes = spare;
         }
-        self.bytes.reserve(self.last);
+        self.bytes.reserve(self.last_batch_len);
     }
 
     /// Lets `encode` append a message. If `encode` panics, the partial message is removed.
     #[inline(always)]
     pub(crate) fn append(&mut self, encode: impl FnOnce(&mut BytesMut)) {
-        let mut guard = TruncateOnPanic { start: self.bytes.len(), buffer: self.tail(), written: false };
+        let mut guard = TruncateOnPanic {
+            start: self.bytes.len(),
+            buffer: self.reserve_for_append(),
+            is_message_complete: false,
+        };
         encode(guard.buffer);
-        guard.written = true;
+        guard.is_message_complete = true;
     }
 
     /// Takes all messages.
     pub(crate) fn take(&mut self) -> BytesMut {
-        self.last = self.bytes.len();
+        self.last_batch_len = self.bytes.len();
         let messages = self.bytes.split();
-        let size = self.last.max(self.bytes.capacity() / 2);
+        let size = self.last_batch_len.max(self.bytes.capacity() / 2);
         if size > MAX_RETAINED_BYTES {
             let spare = mem::take(&mut self.bytes);
             if size <= MAX_THREAD_SPARE_BYTES {
@@ -65,7 +69,7 @@ impl Buffer {
     }
 
     /// Removes and returns the last `len` bytes. They are copied, so that the buffer keeps its spare capacity.
-    pub(crate) fn take_back(&mut self, len: usize) -> BytesMut {
+    pub(crate) fn take_tail(&mut self, len: usize) -> BytesMut {
         let start = self.bytes.len() - len;
         let last = BytesMut::from(&self.bytes[start..]);
         self.bytes.truncate(start);
@@ -81,12 +85,12 @@ impl Buffer {
 struct TruncateOnPanic<'a> {
     buffer: &'a mut BytesMut,
     start: usize,
-    written: bool,
+    is_message_complete: bool,
 }
 
 impl Drop for TruncateOnPanic<'_> {
     fn drop(&mut self) {
-        if !self.written {
+        if !self.is_message_complete {
             self.buffer.truncate(self.start);
         }
     }
@@ -100,26 +104,26 @@ mod tests {
     fn memory_is_used_again_unless_there_is_much() {
         let mut buffer = Buffer::default();
         for _ in 0..3 {
-            buffer.tail().resize(MAX_RETAINED_BYTES, 0);
+            buffer.reserve_for_append().resize(MAX_RETAINED_BYTES, 0);
             let at = buffer.take().as_ptr();
-            buffer.tail().resize(MAX_RETAINED_BYTES, 0);
+            buffer.reserve_for_append().resize(MAX_RETAINED_BYTES, 0);
             assert_eq!(buffer.take().as_ptr(), at);
         }
-        buffer.tail().resize(MAX_RETAINED_BYTES + 1, 0);
+        buffer.reserve_for_append().resize(MAX_RETAINED_BYTES + 1, 0);
         drop(buffer.take());
         assert_eq!(buffer.bytes.capacity(), 0);
-        buffer.tail();
+        buffer.reserve_for_append();
         assert!(buffer.bytes.capacity() > MAX_RETAINED_BYTES);
     }
 
     #[test]
     fn much_memory_serves_the_next_long_batch_of_any_node() {
         let [mut first, mut second] =
-            [(); 2].map(|()| Buffer { last: 8 * MAX_RETAINED_BYTES, ..Buffer::default() });
-        first.tail().resize(8 * MAX_RETAINED_BYTES, 0);
+            [(); 2].map(|()| Buffer { last_batch_len: 8 * MAX_RETAINED_BYTES, ..Buffer::default() });
+        first.reserve_for_append().resize(8 * MAX_RETAINED_BYTES, 0);
         let at = first.take().as_ptr();
         let other = vec![0_u8; 8 * MAX_RETAINED_BYTES];
-        second.tail().resize(1, 0);
+        second.reserve_for_append().resize(1, 0);
         assert_eq!(second.take().as_ptr(), at);
         assert_eq!((first.bytes.capacity(), second.bytes.capacity()), (0, 0));
         drop(other);

@@ -19,13 +19,13 @@ const ABANDONED_WAITS_BEFORE_PRUNING: usize = 64;
 
 /// A request that is still queued when its call wants to return.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Unsent {
+pub(crate) struct UnsentRequest {
     pub(crate) id: MessageId,
     pub(crate) place: Option<Place>,
     /// What the caller still expects of the request after it is detached.
     pub(crate) awaits: Awaits,
     /// The call needs this node, so it waits for room even if the node lags.
-    pub(crate) is_needed: bool,
+    pub(crate) call_needs_node: bool,
     /// When the call started.
     pub(crate) started: Instant,
 }
@@ -35,22 +35,21 @@ pub(crate) struct Unsent {
 pub(super) struct BlockedCall {
     id: MessageId,
     place: Option<Place>,
-    is_needed: bool,
+    call_needs_node: bool,
     /// Wakes the call. It cannot be upgraded once the call has been dropped.
     waker: Weak<AtomicWaker>,
 }
 
 impl Queue {
-    /// Takes over a request from its call, if there is room. Otherwise, `waker` is woken when there is room or the node lags.
-    ///
-    /// Most calls find room, so they first try without a waker.
+    /// Lets a queued request outlive its call, if it fits within the queue's limit. Otherwise, `waker` is woken when it
+    /// fits or the node lags. Most requests fit, so calls first try without a waker.
     pub(crate) fn detach(
         &mut self,
-        unsent: Unsent,
+        unsent: UnsentRequest,
         waker: Option<&Arc<AtomicWaker>>,
         now: Instant,
     ) -> Detach {
-        let Unsent { id, place, awaits, is_needed, started } = unsent;
+        let UnsentRequest { id, place, awaits, call_needs_node: is_needed, started } = unsent;
         let Some(index) = self.requests.find(id, place) else {
             return if self.take_failed_unreported(id, place) { Detach::Dropped } else { Detach::Accepted };
         };
@@ -60,51 +59,60 @@ impl Queue {
         }
         request.awaits = awaits;
         let (work, is_new, is_late) =
-            (request.weight(), request.holder == Holder::Call, request.is_late(now));
+            (request.memory_size(), request.holder == Holder::Call, request.is_past_deadline(now));
         let is_lagging = !is_needed && self.budget.is_lagging();
         let is_down = !matches!(self.admission, Admission::Open);
-        let outcome = if !is_lagging && self.blocked.is_empty() && self.requests.can_hold(work, self.limit) {
-            self.requests.hold(index);
-            Detach::Accepted
-        } else if is_lagging || !is_needed && (is_down || is_late) {
-            self.withdraw(id, place);
-            return Detach::Dropped;
-        } else {
-            let Some(waker) = waker else { return Detach::Blocked };
-            if is_new {
-                self.requests.request(index).holder = Holder::BlockedCall;
-                self.blocked.push_back(BlockedCall { id, place, is_needed, waker: Arc::downgrade(waker) });
-                self.blocked_with_quorum += usize::from(!is_needed);
-            }
-            Detach::Blocked
-        };
+        let outcome =
+            if !is_lagging && self.blocked_calls.is_empty() && self.requests.can_hold(work, self.limit) {
+                self.requests.detach_at(index);
+                Detach::Accepted
+            } else if is_lagging || !is_needed && (is_down || is_late) {
+                self.withdraw(id, place);
+                return Detach::Dropped;
+            } else {
+                let Some(waker) = waker else { return Detach::Blocked };
+                if is_new {
+                    self.requests.request(index).holder = Holder::BlockedCall;
+                    self.blocked_calls.push_back(BlockedCall {
+                        id,
+                        place,
+                        call_needs_node: is_needed,
+                        waker: Arc::downgrade(waker),
+                    });
+                    self.blocked_with_quorum += usize::from(!is_needed);
+                }
+                Detach::Blocked
+            };
         if is_new {
             self.budget.update(Event::Added { work, started }, self.load(), now);
         }
         outcome
     }
 
-    /// Takes over the requests of blocked calls, in order, as far as there is room. Returns the wakers of these calls.
+    /// Detaches the requests of blocked calls, oldest first, while they fit within the queue's limit. Returns the
+    /// wakers of these calls.
     #[inline]
-    pub(crate) fn admit(&mut self) -> Vec<Arc<AtomicWaker>> {
-        if self.blocked.is_empty() { Vec::new() } else { self.admit_blocked() }
+    pub(crate) fn unblock_calls(&mut self) -> Vec<Arc<AtomicWaker>> {
+        if self.blocked_calls.is_empty() { Vec::new() } else { self.detach_blocked_requests() }
     }
 
     #[cold]
-    fn admit_blocked(&mut self) -> Vec<Arc<AtomicWaker>> {
+    fn detach_blocked_requests(&mut self) -> Vec<Arc<AtomicWaker>> {
         let mut admitted = Vec::new();
-        while let Some(&BlockedCall { id, place, is_needed, .. }) = self.blocked.front() {
+        while let Some(&BlockedCall { id, place, call_needs_node: is_needed, .. }) =
+            self.blocked_calls.front()
+        {
             if let Some(index) = self.requests.find(id, place) {
-                let weight = self.requests.request(index).weight();
+                let weight = self.requests.request(index).memory_size();
                 if !self.requests.can_hold(weight, self.limit) {
                     break;
                 }
-                self.requests.hold(index);
+                self.requests.detach_at(index);
             }
             self.blocked_with_quorum -= usize::from(!is_needed);
-            admitted.extend(self.blocked.pop_front().and_then(|call| call.waker.upgrade()));
+            admitted.extend(self.blocked_calls.pop_front().and_then(|call| call.waker.upgrade()));
         }
-        debug_assert!(self.blocked_with_quorum <= self.blocked.len());
+        debug_assert!(self.blocked_with_quorum <= self.blocked_calls.len());
         self.budget.set_load(self.load());
         admitted
     }
@@ -113,38 +121,41 @@ impl Queue {
     pub(super) fn record_abandoned_wait(&mut self) {
         self.abandoned_waits += 1;
         if self.abandoned_waits > ABANDONED_WAITS_BEFORE_PRUNING
-            && 2 * self.abandoned_waits > self.blocked.len()
+            && 2 * self.abandoned_waits > self.blocked_calls.len()
         {
-            self.blocked.retain(|call| call.waker.strong_count() > 0);
-            self.blocked_with_quorum = self.blocked.iter().filter(|call| !call.is_needed).count();
+            self.blocked_calls.retain(|call| call.waker.strong_count() > 0);
+            self.blocked_with_quorum = self.blocked_calls.iter().filter(|call| !call.call_needs_node).count();
             self.abandoned_waits = 0;
         }
     }
 
     #[inline]
     pub(super) fn load(&self) -> Load {
-        Load { backlog: self.requests.held(), limit: self.limit, is_blocked: self.blocked_with_quorum > 0 }
+        Load {
+            backlog: self.requests.detached_bytes(),
+            limit: self.limit,
+            has_blocked_calls: self.blocked_with_quorum > 0,
+        }
     }
 
     pub(crate) fn set_round_trip(&mut self, round_trip: Duration) {
         self.budget.set_round_trip(round_trip);
     }
 
-    /// Makes room for calls that need the node, by removing expired requests. Returns the wakers of the admitted calls.
-    ///
-    /// Does nothing while calls with a quorum are blocked. Room from expiry would keep them going slowly, and hide that the node lags.
-    pub(crate) fn make_room(&mut self, now: Instant) -> Vec<Arc<AtomicWaker>> {
-        if self.blocked.iter().any(|call| !call.is_needed && call.waker.strong_count() > 0) {
+    /// Removes expired requests, and returns the wakers of the blocked calls whose requests then fit. Does nothing
+    /// while a call that has its quorum is blocked, because the freed space would hide that the node is too slow.
+    pub(crate) fn expire_to_unblock_calls(&mut self, now: Instant) -> Vec<Arc<AtomicWaker>> {
+        if self.blocked_calls.iter().any(|call| !call.call_needs_node && call.waker.strong_count() > 0) {
             return Vec::new();
         }
         self.expire(now);
-        self.admit()
+        self.unblock_calls()
     }
 
-    /// Makes the node lag if its budget is used up. Then returns the wakers of all blocked calls.
+    /// Marks the node as lagging if its wait budget is used up. In that case, returns the wakers of all blocked calls.
     pub(crate) fn try_begin_lag(&mut self, now: Instant) -> Option<Vec<Arc<AtomicWaker>>> {
         self.budget.update(Event::Other, self.load(), now);
-        let wakers = || self.blocked.iter().filter_map(|call| call.waker.upgrade()).collect();
+        let wakers = || self.blocked_calls.iter().filter_map(|call| call.waker.upgrade()).collect();
         self.budget.try_begin_lag(now).then(wakers)
     }
 
@@ -159,7 +170,7 @@ impl Queue {
     }
 }
 
-/// Wakes the calls that the queue has [admitted](Queue::admit). Call it with no lock held.
+/// Wakes the calls that the queue has [admitted](Queue::unblock_calls). Call it with no lock held.
 pub(crate) fn wake_all(wakers: &[Arc<AtomicWaker>]) {
     for waker in wakers {
         waker.wake();

@@ -56,12 +56,12 @@ pub(crate) enum Awaits {
     NoLonger,
 }
 
-/// Whose memory limit a queued request counts against.
+/// Who accounts for the memory of a queued request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Holder {
-    /// The request counts against its running call. The queue always has room for it.
+    /// The call is still running, so the request does not count against the queue's limit.
     Call,
-    /// The request counts against its successful call, which waits until the queue has room to take it over.
+    /// The call wants to return, but is blocked until its unsent request fits within the queue's limit.
     BlockedCall,
     /// The request counts against the limit of the queue.
     Queue,
@@ -70,10 +70,10 @@ pub(crate) enum Holder {
 }
 
 /// Messages of at least this length are never copied into a batch.
-pub(crate) const LARGE: usize = 128 << 10;
+pub(crate) const MIN_ZERO_COPY_LEN: usize = 128 << 10;
 /// Payloads up to this length are encoded in a buffer of the thread, and copied for each node. That is cheaper than a reference
 /// count that threads share.
-pub(crate) const SHORT: usize = 4 << 10;
+pub(crate) const MAX_SCRATCH_PAYLOAD_LEN: usize = 4 << 10;
 /// Bytes to reserve for the envelope in front of a payload.
 const ENVELOPE_RESERVE: usize = 128;
 
@@ -97,10 +97,10 @@ impl Body {
     /// Has `encode` write a message whose payload has `len` bytes.
     #[inline]
     pub(crate) fn encode(len: usize, spares: &SpareBuffers, encode: impl FnOnce(&mut BytesMut)) -> Self {
-        if len >= LARGE {
+        if len >= MIN_ZERO_COPY_LEN {
             return Self::Shared(spares.encode(ENVELOPE_RESERVE + len, encode));
         }
-        if len > SHORT {
+        if len > MAX_SCRATCH_PAYLOAD_LEN {
             let mut message = BytesMut::with_capacity(ENVELOPE_RESERVE);
             encode(&mut message);
             return Self::Shared(message.freeze());
@@ -112,18 +112,18 @@ impl Body {
     }
 
     /// Returns a body for a queue: a shared message is cloned, and a local one is moved out.
-    pub(crate) fn share(&mut self) -> Self {
+    pub(crate) fn clone_or_take(&mut self) -> Self {
         match self {
             Self::Shared(message) => Self::Shared(message.clone()),
             body => std::mem::replace(body, Self::Copied(0)),
         }
     }
 
-    /// Keeps the memory for the next message of this thread.
+    /// Returns the buffer of a short message to the thread-local cache, for reuse.
     #[inline]
     pub(crate) fn recycle(self) {
         if let Self::Short(scratch) = self
-            && scratch.capacity() <= 4 * SHORT
+            && scratch.capacity() <= 4 * MAX_SCRATCH_PAYLOAD_LEN
         {
             SCRATCH.set(Some(scratch));
         }
@@ -190,7 +190,7 @@ impl Outgoing {
     }
 
     /// The memory that the request takes in a queue: its message and its bookkeeping.
-    pub(crate) fn weight(&self) -> usize {
+    pub(crate) fn memory_size(&self) -> usize {
         self.len() + size_of::<Self>()
     }
 
@@ -207,14 +207,14 @@ impl Outgoing {
     /// Copies the message, so that it does not keep a whole batch alive. Large messages are never part of a batch.
     pub(crate) fn copy_out_of_batch(&mut self) {
         if let Body::Shared(message) = &self.body
-            && message.len() < LARGE
+            && message.len() < MIN_ZERO_COPY_LEN
         {
             self.body = Body::Short(BytesMut::from(&message[..]));
         }
     }
 
     /// Whether its deadline has passed.
-    pub(crate) fn is_late(&self, now: Instant) -> bool {
+    pub(crate) fn is_past_deadline(&self, now: Instant) -> bool {
         self.deadline.is_some_and(|deadline| now >= deadline)
     }
 

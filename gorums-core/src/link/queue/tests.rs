@@ -34,16 +34,16 @@ fn ids(queue: &mut Queue) -> Vec<u64> {
 
 /// A queue that holds so many short requests.
 fn room_for(messages: usize) -> Queue {
-    Queue::new(messages * request(1, 1).weight())
+    Queue::new(messages * request(1, 1).memory_size())
 }
 
 fn push(queue: &mut Queue, mut request: Outgoing) -> bool {
     matches!(queue.push(&mut request, Instant::now()), Push::Queued(_))
 }
 
-fn unsent(id: u64, is_needed: bool) -> Unsent {
+fn unsent(id: u64, is_needed: bool) -> UnsentRequest {
     let awaits = if is_needed { Awaits::Nothing } else { Awaits::NoLonger };
-    Unsent { id: client(id), place: None, awaits, is_needed, started: Instant::now() }
+    UnsentRequest { id: client(id), place: None, awaits, call_needs_node: is_needed, started: Instant::now() }
 }
 
 fn leave(queue: &mut Queue, id: u64, waker: Option<&Arc<AtomicWaker>>) -> Detach {
@@ -93,7 +93,7 @@ fn drop_oldest_drops_itself_when_nothing_else_may_go() {
     assert!(
         matches!(queue.push(&mut newest, Instant::now()), Push::Dropped(dropped, _) if dropped[0].id == client(2))
     );
-    assert_eq!((ids(&mut queue), queue.missed()), (vec![1], 1));
+    assert_eq!((ids(&mut queue), queue.missed_one_way_count()), (vec![1], 1));
 }
 
 /// One that waited for room is as old as its place says.
@@ -114,7 +114,7 @@ fn drop_oldest_finds_what_has_waited_for_room() {
     };
     assert_eq!([4, 5].map(|id| drops(&mut queue, id)), [1, 3]);
     assert!(queue.withdraw(client(4), None));
-    assert_eq!(queue.admit().len(), 1);
+    assert_eq!(queue.unblock_calls().len(), 1);
     assert_eq!(drops(&mut queue, 6), 2);
 }
 
@@ -129,18 +129,18 @@ fn what_calls_leave_behind_waits_for_room() {
         assert_eq!(leave(&mut queue, id, Some(&waker)), Detach::Blocked);
         waker
     });
-    assert!(queue.admit().is_empty());
+    assert!(queue.unblock_calls().is_empty());
     // One is given up, and one is sent; the next has its room.
     assert!(queue.withdraw(client(2), None));
     assert_eq!(queue.pop().unwrap().id, client(1));
-    let admitted = queue.admit();
+    let admitted = queue.unblock_calls();
     assert_eq!(admitted.len(), 2);
     assert!(Arc::ptr_eq(&admitted[1], &wakers[1]));
     assert_eq!(leave(&mut queue, 3, Some(&wakers[1])), Detach::Accepted);
     assert_eq!(leave(&mut queue, 4, Some(&wakers[2])), Detach::Blocked);
     assert_eq!(ids(&mut queue), [3, 4, 5]);
-    assert_eq!(queue.admit().len(), 2);
-    assert_eq!((queue.counts().failed, queue.missed()), (1, 0));
+    assert_eq!(queue.unblock_calls().len(), 2);
+    assert_eq!((queue.counts().failed, queue.missed_one_way_count()), (1, 0));
 }
 
 /// A node that takes nothing misses what calls would leave to it, but nothing of what they still wait for.
@@ -159,7 +159,7 @@ fn a_node_that_lags_is_left_behind() {
     let later = now + Duration::from_secs(60);
     assert!(!queue.try_end_lag(later));
     assert_eq!(queue.pop().unwrap().id, client(1));
-    assert_eq!(queue.admit().len(), 1, "the one that has gone on");
+    assert_eq!(queue.unblock_calls().len(), 1, "the one that has gone on");
     assert!(!queue.try_end_lag(since + CHECK_INTERVAL), "a moment ago");
     assert!(queue.try_end_lag(later) && !queue.is_lagging());
     assert_eq!(leave(&mut queue, 4, None), Detach::Accepted);
@@ -175,7 +175,7 @@ fn a_node_that_stops_between_two_calls_is_left_behind() {
     assert!((5..=10).all(|id| leave(&mut queue, id, Some(&waker)) == Detach::Blocked));
     let mut taken = VecDeque::new();
     queue.take(3 * call(1).len(), &mut taken, || now);
-    assert_eq!((taken.len(), queue.admit().len()), (3, 3));
+    assert_eq!((taken.len(), queue.unblock_calls().len()), (3, 3));
     assert_eq!(wait_until_lagging(&mut queue, now).1, 3);
     assert!(queue.is_lagging());
 }
@@ -208,7 +208,7 @@ fn an_expired_straggler_is_not_counted_as_missed_by_the_queue() {
     queue.requeue([sent].into_iter());
     assert!((1..=2).all(|id| leave(&mut queue, id, None) == Detach::Accepted));
     queue.expire(now + Duration::from_secs(60));
-    assert_eq!((queue.counts().failed, queue.missed()), (2, 0));
+    assert_eq!((queue.counts().failed, queue.missed_one_way_count()), (2, 0));
 }
 
 /// Who sends a message and waits for room learns that it is gone, although it was so before that.
@@ -216,8 +216,8 @@ fn an_expired_straggler_is_not_counted_as_missed_by_the_queue() {
 fn a_message_that_fails_before_it_is_left_behind_is_missed() {
     let mut queue = room_for(4);
     assert!(push(&mut queue, Outgoing { overflow: Overflow::Wait, ..request(1, 1) }));
-    queue.go_down(None);
-    let left = Unsent { place: Some(Place::after(0)), ..unsent(1, true) };
+    queue.start_failing_fast(None);
+    let left = UnsentRequest { place: Some(Place::after(0)), ..unsent(1, true) };
     assert_eq!(
         [(); 2].map(|()| queue.detach(left, None, Instant::now())),
         [Detach::Dropped, Detach::Accepted]
@@ -235,7 +235,7 @@ fn calls_that_no_longer_wait_for_room_are_forgotten() {
         assert_eq!(leave(&mut queue, id, Some(&waker)), Detach::Blocked);
         assert!(queue.withdraw(client(id), None));
     }
-    assert!(queue.blocked.len() < 200, "{}", queue.blocked.len());
+    assert!(queue.blocked_calls.len() < 200, "{}", queue.blocked_calls.len());
 }
 
 #[test]
@@ -244,8 +244,8 @@ fn requests_that_come_too_late_make_room_for_calls_that_need_the_node() {
     assert!(push(&mut queue, request(1, 1)) && push(&mut queue, Outgoing { deadline: None, ..call(2) }));
     let left = unsent(2, true);
     assert_eq!(queue.detach(left, Some(&waker), now), Detach::Blocked);
-    assert!(queue.make_room(now).is_empty());
-    assert_eq!(queue.make_room(now + Duration::from_secs(2)).len(), 1);
+    assert!(queue.expire_to_unblock_calls(now).is_empty());
+    assert_eq!(queue.expire_to_unblock_calls(now + Duration::from_secs(2)).len(), 1);
     assert_eq!(ids(&mut queue), [2]);
 }
 
@@ -260,7 +260,11 @@ fn withdrawn_requests_leave_no_trace() {
         assert!(push(&mut queue, call(id)) && push(&mut queue, call(id + 1_000_000)));
         assert!(queue.withdraw(client(id), None) && queue.withdraw(client(id + 1_000_000), None));
     }
-    assert!(queue.requests.places().len() < 10_200, "{}", queue.requests.places().len());
+    assert!(
+        queue.requests.requests_with_tombstones().len() < 10_200,
+        "{}",
+        queue.requests.requests_with_tombstones().len()
+    );
     assert_eq!(ids(&mut queue), (1..=10_000).collect::<Vec<_>>());
 }
 
@@ -272,7 +276,7 @@ fn expired_requests_behind_a_lasting_one_make_room() {
     queue.push(&mut request(2, 1), now);
     queue.push(&mut request(3, 1), now);
     assert!(matches!(queue.push(&mut request(4, 1), now + Duration::from_secs(10)), Push::Queued(_)));
-    assert_eq!(queue.missed(), 2);
+    assert_eq!(queue.missed_one_way_count(), 2);
 }
 
 #[test]
@@ -292,13 +296,13 @@ fn a_node_that_is_down_keeps_only_what_wants_to_wait() {
     let mut queue = Queue::new(DEFAULT_LIMIT);
     queue.push(&mut request(1, 1), Instant::now());
     queue.push(&mut Outgoing { wait_for_ready: true, ..request(2, 1) }, Instant::now());
-    let failed = queue.go_down(None);
+    let failed = queue.start_failing_fast(None);
     assert_eq!(failed.iter().map(|request| request.id.sequence()).collect::<Vec<_>>(), [1]);
     assert!(matches!(
         queue.push(&mut request(3, 1), Instant::now()),
         Push::Refused(NodeErrorKind::Unavailable, _)
     ));
-    queue.go_up();
+    queue.resume_accepting();
     queue.push(&mut request(4, 1), Instant::now());
     assert_eq!(ids(&mut queue), [2, 4]);
 }
@@ -312,7 +316,7 @@ fn a_closed_queue_takes_nothing_and_keeps_what_waits() {
         queue.push(&mut request(2, 1), Instant::now()),
         Push::Refused(NodeErrorKind::Closed, _)
     ));
-    queue.go_up();
+    queue.resume_accepting();
     assert!(queue.is_closed());
     assert_eq!(ids(&mut queue), [1]);
 }
@@ -323,7 +327,7 @@ fn a_closed_queue_of_a_node_that_is_down_keeps_only_what_wants_to_wait() {
     queue.push(&mut request(1, 1), Instant::now());
     queue.push(&mut Outgoing { wait_for_ready: true, ..request(2, 1) }, Instant::now());
     queue.close(None);
-    let failed = queue.go_down(None);
+    let failed = queue.start_failing_fast(None);
     assert_eq!(failed.iter().map(|request| request.id.sequence()).collect::<Vec<_>>(), [1]);
     assert!(queue.is_closed());
     assert_eq!(ids(&mut queue), [2]);
@@ -333,13 +337,13 @@ fn a_closed_queue_of_a_node_that_is_down_keeps_only_what_wants_to_wait() {
 #[test]
 fn requests_do_not_wake_a_driver_that_waits_for_room() {
     let mut queue = Queue::new(DEFAULT_LIMIT);
-    queue.park_for_room(Waker::noop());
+    queue.park_until_window(Waker::noop());
     assert!(matches!(queue.push(&mut request(1, 1), Instant::now()), Push::Queued(None)));
-    assert!(queue.wake().is_some());
-    queue.park_for_room(Waker::noop());
+    assert!(queue.take_driver_waker().is_some());
+    queue.park_until_window(Waker::noop());
     assert!(queue.close(None).is_some());
     let mut queue = Queue::new(DEFAULT_LIMIT);
-    queue.park_for_room(Waker::noop());
+    queue.park_until_window(Waker::noop());
     queue.unpark();
     queue.park(Waker::noop());
     assert!(matches!(queue.push(&mut request(1, 1), Instant::now()), Push::Queued(Some(_))));
@@ -386,7 +390,7 @@ proptest! {
     /// G6: whatever happens, the counts add up, the bounds hold, and what is left is in order.
     #[test]
     fn counts_add_up_and_bounds_hold(steps in prop::collection::vec(step(), 0..200)) {
-        let limit = 8 * request(1, 20).weight();
+        let limit = 8 * request(1, 20).memory_size();
         let (mut queue, mut now, waker) = (Queue::new(limit), Instant::now(), Arc::new(AtomicWaker::new()));
         let (mut next, mut requeued) = (0, false);
         for step in steps {
@@ -412,13 +416,13 @@ proptest! {
                         request.body = Body::Shared(message);
                     }
                     prop_assert!(copied.is_empty());
-                    prop_assert!(taken.iter().all(|request| request.is_late(now) == (request.holder == Holder::Nobody)));
-                    taken.retain(|request| !request.is_late(now));
-                    queue.admit();
+                    prop_assert!(taken.iter().all(|request| request.is_past_deadline(now) == (request.holder == Holder::Nobody)));
+                    taken.retain(|request| !request.is_past_deadline(now));
+                    queue.unblock_calls();
                     if unsent {
                         // Their calls end at this moment.
                         for request in &taken {
-                            prop_assert!(!queue.withdraw(request.id, request.place) && queue.take_withdrawn(request.id));
+                            prop_assert!(!queue.withdraw(request.id, request.place) && queue.fail_if_withdrawn(request.id));
                         }
                     } else if requeue {
                         requeued |= taken.iter().any(|request| request.holder == Holder::Queue);
@@ -432,7 +436,7 @@ proptest! {
                     let mut waiting = queue.requests.requests();
                     let place = waiting.find(|request| request.id == client(id)).and_then(|request| request.place);
                     drop(waiting);
-                    let left = Unsent { place, awaits: Awaits::NoLonger, ..unsent(id, needed) };
+                    let left = UnsentRequest { place, awaits: Awaits::NoLonger, ..unsent(id, needed) };
                     let left = queue.detach(left, waits.then_some(&waker), now);
                     prop_assert!(left != Detach::Dropped || !needed);
                 }
@@ -444,19 +448,19 @@ proptest! {
                     now += Duration::from_secs(1);
                     queue.try_end_lag(now);
                 }
-                Step::Down => drop(queue.go_down(None)),
-                Step::Up => queue.go_up(),
+                Step::Down => drop(queue.start_failing_fast(None)),
+                Step::Up => queue.resume_accepting(),
                 Step::Clear => drop(queue.clear()),
             }
             let counts = queue.counts();
             prop_assert_eq!(counts.offered, counts.sent + counts.dropped + counts.failed + counts.queued);
             let backlog = &queue.requests;
             let held = || backlog.requests().filter(|request| request.holder == Holder::Queue);
-            let weight: usize = held().map(Outgoing::weight).sum();
-            prop_assert_eq!(backlog.held(), weight);
+            let weight: usize = held().map(Outgoing::memory_size).sum();
+            prop_assert_eq!(backlog.detached_bytes(), weight);
             prop_assert!(held().count() <= 1 || weight <= limit || requeued);
             prop_assert!(backlog.requests().map(|request| request.id).is_sorted());
-            prop_assert_eq!(backlog.copied_len(), backlog.places().iter().map(Outgoing::copied_len).sum::<usize>());
+            prop_assert_eq!(backlog.copied_len(), backlog.requests_with_tombstones().iter().map(Outgoing::copied_len).sum::<usize>());
             prop_assert_eq!(counts.queued_bytes as usize, backlog.requests().map(Outgoing::len).sum::<usize>());
             prop_assert_eq!(counts.queued as usize, backlog.len());
         }

@@ -9,23 +9,27 @@ use crate::wire::{self, Message};
 impl MessageRouter {
     /// Handles a flow-control signal. Returns false if the message is not one.
     #[cold]
-    pub(crate) fn signal(&mut self, message: &Message<'_>) -> bool {
+    pub(crate) fn try_handle_signal(&mut self, message: &Message<'_>) -> bool {
         let Some(signal) = Signal::read(message) else { return false };
         let call = MessageId::from_wire(message.id()).sequence();
-        let (id, channel) = (MessageId::new(self.own, call), &self.channel);
+        let (id, channel) = (MessageId::new(self.local_end, call), &self.channel);
         match signal {
             Signal::Blocked => {
-                match channel.pool().pending().with(id, |entry| entry.blocked(channel.ordinal())) {
-                    Some(Some(credit)) => self.outbox.signal(id, &Signal::Credit(credit)),
+                match channel
+                    .pool()
+                    .pending()
+                    .with_entry(id, |entry| entry.grant_to_blocked_sender(channel.ordinal()))
+                {
+                    Some(Some(credit)) => self.outbox.push_signal(id, &Signal::Credit(credit)),
                     Some(None) => {}
-                    None => self.cancel_unknown(id),
+                    None => self.cancel_ended_call(id),
                 }
             }
             Signal::DataCredit(credit) => {
-                if !channel.uploads().grant(id, credit, &self.outbox) {
+                if !channel.uploads().add_credit(id, credit, &self.outbox) {
                     // The node has granted credit for an upload that is gone, so abort its handler. A handler that
                     // already has the whole upload ignores the abort.
-                    self.answer(|| self.outbox.signal(id, &Signal::DataAbort));
+                    self.push_unless_outbox_full(|| self.outbox.push_signal(id, &Signal::DataAbort));
                 }
             }
             Signal::DataStop => channel.uploads().remove(id),
@@ -41,12 +45,12 @@ impl MessageRouter {
 
     /// Cancels a call that has already ended at this end. It may have ended before the peer announced that it supports
     /// cancellation.
-    fn cancel_unknown(&self, id: MessageId) {
-        self.answer(|| self.outbox.control(id, wire::CANCEL));
+    fn cancel_ended_call(&self, id: MessageId) {
+        self.push_unless_outbox_full(|| self.outbox.push_control(id, wire::CANCEL));
     }
 
     /// Calls `push` to queue the answer to a signal, unless the outbox is full because the peer does not read.
-    fn answer(&self, push: impl FnOnce()) {
+    fn push_unless_outbox_full(&self, push: impl FnOnce()) {
         if self.outbox.len() < MAX_REPLY_BYTES {
             push();
         }
@@ -54,7 +58,7 @@ impl MessageRouter {
 
     /// Whether this end has dialled the stream and must keep it open, to send upload chunks or credit for streamed
     /// replies.
-    pub(super) fn has_flows(&self) -> bool {
+    pub(super) fn is_needed_by_streaming_calls(&self) -> bool {
         let (channel, epoch) = (&self.channel, self.outbox.epoch());
         let has_replies = || {
             channel
@@ -64,8 +68,8 @@ impl MessageRouter {
         };
         // The stream of an order key other than 0 can be in use before the node's features are known. Until then,
         // assume that the node needs credit.
-        let may_need_credit = self.outbox.supports_credit() || !channel.is_main() && !self.is_announced;
-        self.own == Initiator::Client
+        let may_need_credit = self.outbox.supports_credit() || !channel.is_main() && !self.has_peer_headers;
+        self.local_end == Initiator::Client
             && !channel.is_local()
             && (channel.uploads().needs_stream(&self.outbox, !self.is_retired)
                 || may_need_credit && has_replies())

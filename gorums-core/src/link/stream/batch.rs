@@ -9,16 +9,15 @@ use tokio::time::Instant;
 
 use crate::link::channel::Channel;
 use crate::link::ids::Epoch;
-use crate::link::queue::{Body, Outgoing, SHORT, wake_all};
+use crate::link::queue::{Body, MAX_SCRATCH_PAYLOAD_LEN, Outgoing, wake_all};
 use crate::link::stream::resend::{self, Resend};
 use crate::wire;
 
 /// How many more digits the timeout of a request may have when it is written than when it was queued.
-pub(crate) const RESTAMP_GROWTH: usize = 7;
+pub(crate) const MAX_EXTRA_TIMEOUT_DIGITS: usize = 7;
 
-/// The messages that were taken out of the queue of a channel and are not written yet.
-///
-/// Short requests are one piece: the buffer into which callers copied them. A longer one is a piece that all nodes share.
+/// The messages that were dequeued from a channel and are not written yet. Short requests lie together in one buffer.
+/// Each longer request has its own buffer, which all nodes share.
 pub(crate) struct Batch {
     /// The epoch of the stream on which the batch is written.
     epoch: Epoch,
@@ -26,13 +25,19 @@ pub(crate) struct Batch {
     len: usize,
     /// Scratch space for the requests that were just taken from the queue. It is a field so that its allocation is
     /// reused.
-    taken: VecDeque<Outgoing>,
+    dequeued_requests: VecDeque<Outgoing>,
     resend: Resend,
 }
 
 impl Batch {
     pub(crate) fn new(epoch: Epoch) -> Self {
-        Self { epoch, pieces: VecDeque::new(), len: 0, taken: VecDeque::new(), resend: Resend::default() }
+        Self {
+            epoch,
+            pieces: VecDeque::new(),
+            len: 0,
+            dequeued_requests: VecDeque::new(),
+            resend: Resend::default(),
+        }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -44,7 +49,7 @@ impl Batch {
     }
 
     /// The pieces of the next frame, with at most `room` bytes.
-    pub(crate) fn next(&mut self, mut room: usize) -> SmallVec<[Bytes; 2]> {
+    pub(crate) fn take_frame(&mut self, mut room: usize) -> SmallVec<[Bytes; 2]> {
         let mut frame = SmallVec::new();
         while room > 0
             && let Some(mut piece) = self.pieces.pop_front()
@@ -72,11 +77,15 @@ impl Batch {
     pub(crate) fn fill(&mut self, channel: &Channel, room: usize) {
         let now = Instant::now();
         let (is_stale, mut copied, admitted) = channel.with_queue(|queue| {
-            (queue.has_stale_timeouts(now), queue.take(room, &mut self.taken, || now), queue.admit())
+            (
+                queue.has_stale_timeouts(now),
+                queue.take(room, &mut self.dequeued_requests, || now),
+                queue.unblock_calls(),
+            )
         });
         if is_stale {
-            self.add_restamped(channel, &mut copied, now);
-        } else if !self.taken.is_empty() {
+            self.add_with_updated_timeouts(channel, &mut copied, now);
+        } else if !self.dequeued_requests.is_empty() {
             self.add(channel, &mut copied);
         }
         wake_all(&admitted);
@@ -84,16 +93,16 @@ impl Batch {
 
     fn add(&mut self, channel: &Channel, copied: &mut BytesMut) {
         let mut run = ContiguousRequests::default();
-        let mut taken = std::mem::take(&mut self.taken);
+        let mut taken = std::mem::take(&mut self.dequeued_requests);
         for request in &taken {
             let Some(awaited) = channel.mark_sent(request, self.epoch) else {
-                self.flush_run(&mut run, copied, channel);
+                self.flush_contiguous_requests(&mut run, copied, channel);
                 copied.advance(request.copied_len());
                 continue;
             };
             let resent = awaited && resend::is_repeatable(request);
             if let Body::Shared(message) = &request.body {
-                self.flush_run(&mut run, copied, channel);
+                self.flush_contiguous_requests(&mut run, copied, channel);
                 self.push(message.clone());
                 if resent {
                     self.resend.remember(std::iter::once(request.clone()), message.len(), channel);
@@ -103,15 +112,15 @@ impl Batch {
             }
         }
         taken.clear();
-        self.taken = taken;
-        self.flush_run(&mut run, copied, channel);
+        self.dequeued_requests = taken;
+        self.flush_contiguous_requests(&mut run, copied, channel);
     }
 
     /// Like [`add`](Self::add), but rewrites the timeout in each message to the time that is left `now`.
     #[cold]
-    fn add_restamped(&mut self, channel: &Channel, copied: &mut BytesMut, now: Instant) {
+    fn add_with_updated_timeouts(&mut self, channel: &Channel, copied: &mut BytesMut, now: Instant) {
         let mut joined = BytesMut::new();
-        while let Some(request) = self.taken.pop_front() {
+        while let Some(request) = self.dequeued_requests.pop_front() {
             let message = match &request.body {
                 Body::Shared(message) => message.clone(),
                 _ => copied.split_to(request.copied_len()).freeze(),
@@ -119,14 +128,14 @@ impl Batch {
             let Some(awaited) = channel.mark_sent(&request, self.epoch) else { continue };
             // The new timeout may have more digits. Keep the old one if the message could otherwise exceed
             // `max_message_size`.
-            let has_room = message.len() + RESTAMP_GROWTH
+            let has_room = message.len() + MAX_EXTRA_TIMEOUT_DIGITS
                 <= wire::PREFIX.saturating_add(channel.pool().options().transport.max_message_size);
             let head = request
                 .deadline
                 .filter(|_| has_room)
                 .and_then(|deadline| wire::restamp(&message, deadline - now, &mut joined));
             let rest = message.slice(head.unwrap_or(0)..);
-            if message.len() <= SHORT {
+            if message.len() <= MAX_SCRATCH_PAYLOAD_LEN {
                 joined.extend_from_slice(&rest);
             } else {
                 self.push(joined.split().freeze());
@@ -143,11 +152,16 @@ impl Batch {
     }
 
     /// Moves the requests of `run` from `copied` into the batch as one piece, and remembers those that may be resent.
-    fn flush_run(&mut self, run: &mut ContiguousRequests, copied: &mut BytesMut, channel: &Channel) {
+    fn flush_contiguous_requests(
+        &mut self,
+        run: &mut ContiguousRequests,
+        copied: &mut BytesMut,
+        channel: &Channel,
+    ) {
         if run.len == 0 {
             return;
         }
-        let ContiguousRequests { len, resent } = std::mem::take(run);
+        let ContiguousRequests { len, resendable_requests: resent } = std::mem::take(run);
         let bytes = copied.split_to(len).freeze();
         if !resent.is_empty() {
             let requests = resent.into_iter().map(|(request, range)| {
@@ -170,7 +184,7 @@ impl Batch {
 struct ContiguousRequests {
     len: usize,
     /// The requests to resend if the stream breaks, each with its byte range within the run.
-    resent: Vec<(Outgoing, Range<usize>)>,
+    resendable_requests: Vec<(Outgoing, Range<usize>)>,
 }
 
 impl ContiguousRequests {
@@ -178,7 +192,7 @@ impl ContiguousRequests {
         let start = self.len;
         self.len += request.copied_len();
         if resent {
-            self.resent.push((request.without_body(), start..self.len));
+            self.resendable_requests.push((request.without_body(), start..self.len));
         }
     }
 }
@@ -191,12 +205,15 @@ mod tests {
     use crate::link::entry::Mode;
     use crate::link::members::Targets;
     use crate::link::node::Node;
-    use crate::link::queue::{Awaits, LARGE};
+    use crate::link::queue::{Awaits, MIN_ZERO_COPY_LEN};
 
     fn request(channel: &Channel, body: Body, late: bool) -> Outgoing {
         let now = Instant::now();
         let deadline = Some(if late { now } else { now + Duration::from_secs(60) });
-        Outgoing { deadline, ..Outgoing::new(channel.pool().pending().one_way_id(), body, Awaits::Nothing) }
+        Outgoing {
+            deadline,
+            ..Outgoing::new(channel.pool().pending().next_one_way_id(), body, Awaits::Nothing)
+        }
     }
 
     /// Whatever the requests are kept as, what is written is one behind the other, without those that are late.
@@ -210,7 +227,7 @@ mod tests {
             (2, 20, false),
             (3, 30, true),
             (4, 40, true),
-            (5, LARGE, true),
+            (5, MIN_ZERO_COPY_LEN, true),
             (6, 5, false),
             (7, 6, false),
             (8, 7, true),
@@ -236,7 +253,7 @@ mod tests {
         assert_eq!(batch.len(), expected.len());
         let mut written = Vec::new();
         while !batch.is_empty() {
-            let frame = batch.next(100_000).concat();
+            let frame = batch.take_frame(100_000).concat();
             assert!(frame.len() == 100_000 || batch.is_empty());
             written.extend(frame);
         }
@@ -254,7 +271,10 @@ mod tests {
         assert!(channel.offer(&mut request, Instant::now()).is_ok());
         let mut batch = Batch::new(Epoch(1));
         batch.fill(channel, 1 << 20);
-        assert_eq!(batch.next(usize::MAX).last().unwrap().as_ptr_range().end, message.as_ptr_range().end);
+        assert_eq!(
+            batch.take_frame(usize::MAX).last().unwrap().as_ptr_range().end,
+            message.as_ptr_range().end
+        );
     }
 
     /// A call that waits for long may be sent again, but does not keep what was written with it.
@@ -268,12 +288,12 @@ mod tests {
             let targets = Targets::Many(nodes.members().clone());
             let id = pending.register(|entry| entry.begin(targets.roster(), Mode::Each, now)).unwrap();
             let call = Outgoing::new(id, Body::Short(BytesMut::from("call")), Awaits::Reply);
-            let bulk = request(channel, Body::Short(BytesMut::zeroed(LARGE - 1)), false);
+            let bulk = request(channel, Body::Short(BytesMut::zeroed(MIN_ZERO_COPY_LEN - 1)), false);
             for mut request in [Outgoing { may_resend: true, ..call }, bulk] {
                 assert!(channel.offer(&mut request, now).is_ok());
             }
             batch.fill(channel, 1 << 20);
-            written.extend(batch.next(usize::MAX));
+            written.extend(batch.take_frame(usize::MAX));
         }
         let kept = written.iter().filter(|piece| !piece.is_unique()).count();
         assert!(written.len() == 100 && kept < 10, "{kept} of {}", written.len());
@@ -294,7 +314,8 @@ mod tests {
             (id, ended)
         });
         let mut batch = Batch::new(Epoch(1));
-        let mut copied = channel.with_queue(|queue| queue.take(1 << 20, &mut batch.taken, || now));
+        let mut copied =
+            channel.with_queue(|queue| queue.take(1 << 20, &mut batch.dequeued_requests, || now));
         for (id, ended) in calls {
             if ended == Some(false) {
                 assert!(!channel.withdraw(id, None), "it is in the batch");
@@ -304,7 +325,7 @@ mod tests {
             }
         }
         batch.add(channel, &mut copied);
-        assert_eq!(batch.next(100).concat(), [0, 0, 0, 1, 1, 1]);
+        assert_eq!(batch.take_frame(100).concat(), [0, 0, 0, 1, 1, 1]);
         assert!(batch.is_empty());
         let counts = channel.stats().queue;
         assert_eq!((counts.offered, counts.sent, counts.failed, counts.queued), (3, 2, 1, 0));

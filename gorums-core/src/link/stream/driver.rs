@@ -24,7 +24,7 @@ use crate::parts::{Part, Parts};
 use crate::transport::TransportError;
 
 /// How many rounds of receiving and sending the driver makes before it yields to other tasks.
-const MAX_PASSES: usize = 16;
+const MAX_PASSES_BEFORE_YIELD: usize = 16;
 
 /// Carries the messages of a channel: over a [network](super::network), or [within the process](super::loopback).
 ///
@@ -65,7 +65,7 @@ pub(crate) struct Driver<T: Transport> {
     transport: T,
     router: MessageRouter,
     /// Whether this retired stream has allowed the channel's next stream to start.
-    is_handed_over: bool,
+    may_next_stream_start: bool,
     has_ended: bool,
     /// The timer for the drain timeout. It is created once the channel is closed.
     drain_timer: Option<Pin<Box<Sleep>>>,
@@ -73,7 +73,7 @@ pub(crate) struct Driver<T: Transport> {
 
 impl<T: Transport> Driver<T> {
     pub(crate) fn new(transport: T, router: MessageRouter) -> Self {
-        Self { transport, router, is_handed_over: false, has_ended: false, drain_timer: None }
+        Self { transport, router, may_next_stream_start: false, has_ended: false, drain_timer: None }
     }
 
     pub(crate) fn channel(&self) -> &Arc<Channel> {
@@ -98,7 +98,7 @@ impl<T: Transport> Driver<T> {
     }
 
     /// Cancelled when the peer has retired the stream, and all of its requests have arrived.
-    pub(crate) fn peer_retired(&self) -> CancellationToken {
+    pub(crate) fn peer_retired_token(&self) -> CancellationToken {
         self.router.peer_retired.clone()
     }
 
@@ -108,10 +108,10 @@ impl<T: Transport> Driver<T> {
     }
 
     /// Lets the next stream start beside this retired one.
-    pub(crate) fn hand_over(&mut self) {
+    pub(crate) fn let_next_stream_start(&mut self) {
         debug_assert!(self.router.is_retired(), "two streams would take requests from one queue");
-        self.is_handed_over = true;
-        self.router.hand_over();
+        self.may_next_stream_start = true;
+        self.router.let_next_stream_start();
     }
 
     /// Runs the stream until `until` resolves, or the stream is over.
@@ -125,25 +125,25 @@ impl<T: Transport> Driver<T> {
         mut beside: impl FnMut(&mut Self, &mut Context<'_>),
         until: impl Future<Output = U>,
     ) -> Result<U, End> {
-        const BESIDE: usize = 0;
-        const UNTIL: usize = 1;
-        const STREAM: usize = 2;
-        const CLOSING: usize = 3;
+        const COMPANION_FUTURE_INDEX: usize = 0;
+        const STOP_FUTURE_INDEX: usize = 1;
+        const STREAM_FUTURE_INDEX: usize = 2;
+        const CLOSING_FUTURE_INDEX: usize = 3;
         let parts = Parts::<4>::new();
         let mut until = pin!(until);
         let mut closing = pin!(self.channel().pool().closing().clone().cancelled_owned().fuse());
         poll_fn(|cx| {
             parts.poll(cx, |part, cx| match part {
-                BESIDE => {
+                COMPANION_FUTURE_INDEX => {
                     beside(self, cx);
                     Part::Waits
                 }
-                UNTIL => until.as_mut().poll(cx).map(Ok).into(),
-                STREAM => self.poll(cx),
-                CLOSING.. => {
+                STOP_FUTURE_INDEX => until.as_mut().poll(cx).map(Ok).into(),
+                STREAM_FUTURE_INDEX => self.poll(cx),
+                CLOSING_FUTURE_INDEX.. => {
                     if closing.as_mut().poll(cx).is_ready() {
                         self.shut_down();
-                        parts.wake(STREAM);
+                        parts.wake(STREAM_FUTURE_INDEX);
                     }
                     Part::Waits
                 }
@@ -169,7 +169,7 @@ impl<T: Transport> Driver<T> {
         if !self.router.is_retired() {
             self.channel().with_queue(Queue::unpark);
         }
-        for _ in 0..MAX_PASSES {
+        for _ in 0..MAX_PASSES_BEFORE_YIELD {
             match self.receive_dispatch_send(cx) {
                 Err(error) => return Part::Ready(Err(End::Lost(error))),
                 Ok(_) if self.transport.close(&mut self.router) || self.is_drain_time_over(cx) => {
@@ -186,13 +186,13 @@ impl<T: Transport> Driver<T> {
     }
 
     fn receive_dispatch_send(&mut self, cx: &mut Context<'_>) -> Result<Next, TransportError> {
-        self.router.begin();
+        self.router.begin_batch();
         let more_to_receive = self.transport.receive(&mut self.router, cx)?;
         self.router.start_requests(cx);
         let next = self.transport.send(&mut self.router, cx)?;
         // Sending may have emptied a full outbox, which allows waiting requests to start. If so, or if more data may
         // have arrived, run again at once.
-        Ok(if more_to_receive || self.router.may_start() { Next::Now } else { next })
+        Ok(if more_to_receive || self.router.can_start_handler() { Next::Now } else { next })
     }
 
     /// Whether the channel is closed and its drain timeout has passed.
@@ -202,13 +202,12 @@ impl<T: Transport> Driver<T> {
         })
     }
 
-    /// Takes the stream down. Returns its dispatcher, which has yet to [finish](Dispatch::finish).
-    ///
-    /// The calls over the stream learn of its end first, and the handlers then. So a handler that calls its caller back gets
-    /// the cause, and not a mere cancellation.
+    /// Takes the stream down. Returns its dispatcher, which has yet to [finish](Dispatch::finish). Calls are failed
+    /// before handlers are cancelled, so that a handler which is calling its client back gets the real error instead of
+    /// a cancellation.
     pub(crate) fn end(&mut self, end: &End) -> Option<Box<dyn Dispatch>> {
         self.has_ended = true;
-        self.router.forget_load();
+        self.router.clear_load_report();
         let unanswered = self.transport.abandon(end);
         let (channel, epoch) = (self.channel(), self.epoch());
         let pool = channel.pool();
@@ -216,25 +215,25 @@ impl<T: Transport> Driver<T> {
         match end {
             // Resend only if this end dials, because only it can reconnect. Once the next stream has started, resending
             // would break the order of requests (guarantee G1).
-            End::Lost(error) if !pool.is_inbound() && !self.is_handed_over => {
-                resend::settle(channel, epoch, unanswered, error);
+            End::Lost(error) if !pool.is_inbound() && !self.may_next_stream_start => {
+                resend::requeue_or_fail(channel, epoch, unanswered, error);
             }
             // Report a lost connection only if the pool is not closing. An aborted server may drop a connection before
             // its streams, and its callers should see `Closed`.
             End::Lost(error) if !pool.closing().is_cancelled() => self.fail_calls(Some(error.to_source())),
             End::Lost(_) | End::Closed => self.fail_calls(None),
         }
-        self.router.detach().inspect(|dispatcher| dispatcher.close())
+        self.router.take_dispatcher().inspect(|dispatcher| dispatcher.close())
     }
 
     /// Fails the calls on this stream, and ends the channel unless another stream follows.
     fn fail_calls(&self, lost: Option<Source>) {
         let channel = self.channel();
         if !self.router.is_retired() {
-            channel.end(lost.as_ref());
+            channel.close_and_fail_queued(lost.as_ref());
         }
         let fault = if lost.is_none() && channel.is_closed() {
-            Fault::sent(NodeErrorKind::Closed, channel.with_queue(|queue| queue.closed_because()))
+            Fault::sent(NodeErrorKind::Closed, channel.with_queue(|queue| queue.close_cause()))
         } else {
             Fault::sent(NodeErrorKind::ConnectionLost, lost)
         };
@@ -245,7 +244,7 @@ impl<T: Transport> Driver<T> {
 impl<T: Transport> Drop for Driver<T> {
     fn drop(&mut self) {
         if !self.has_ended {
-            self.channel().task_dropped();
+            self.channel().on_task_dropped();
             self.end(&End::Closed);
         }
     }

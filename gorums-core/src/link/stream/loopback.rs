@@ -32,7 +32,7 @@ pub(crate) async fn run(channel: Arc<Channel>, handling: Arc<dyn Handling>) {
 struct Loopback {
     /// Scratch space for the requests that were just taken from the queue. It is a field so that its allocation is
     /// reused.
-    taken: VecDeque<Outgoing>,
+    dequeued_requests: VecDeque<Outgoing>,
 }
 
 impl Transport for Loopback {
@@ -40,18 +40,18 @@ impl Transport for Loopback {
         let now = Instant::now();
         let control = router.outbox().take();
         let admitted = router.channel().with_queue(|queue| {
-            if !router.is_crowded() {
-                queue.take(usize::MAX, &mut self.taken, || now);
+            if !router.has_too_many_waiting_requests() {
+                queue.take(usize::MAX, &mut self.dequeued_requests, || now);
             }
-            queue.admit()
+            queue.unblock_calls()
         });
         wake_all(&admitted);
-        for request in self.taken.drain(..) {
+        for request in self.dequeued_requests.drain(..) {
             let (id, size) = (request.id, request.len());
             if router.channel().mark_sent(&request, router.outbox().epoch()).is_some() {
                 let Body::Local(request) = request.body else { unreachable!("it is the own node's queue") };
                 let (deadline, content) = (request.deadline, Content::Local(request));
-                router.request(Request { id, content, size, received: now, deadline }, cx);
+                router.route_request(Request { id, content, size, received_at: now, deadline }, cx);
             }
         }
         if control.is_some() || router.outbox().has_uploads() {
@@ -64,7 +64,8 @@ impl Transport for Loopback {
     /// directly, and `receive` takes the queued requests.
     fn send(&mut self, router: &mut MessageRouter, cx: &mut Context<'_>) -> Result<Next, TransportError> {
         Ok(router.channel().with_queue(|queue| {
-            if (queue.is_empty() || router.is_crowded()) && !router.outbox().has_uploads() {
+            if (queue.is_empty() || router.has_too_many_waiting_requests()) && !router.outbox().has_uploads()
+            {
                 queue.park(cx.waker());
                 Next::WhenWoken(0)
             } else {
@@ -91,7 +92,7 @@ fn route_control(router: &mut MessageRouter, control: Option<BytesMut>) -> Resul
     {
         messages.add(piece);
         while let Some(message) = messages.next_message()? {
-            router.control(&Message::parse(&message)?);
+            router.try_handle_control(&Message::parse(&message)?);
         }
     }
     Ok(())

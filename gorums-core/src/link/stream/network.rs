@@ -12,7 +12,7 @@ use crate::link::access::{Permit, Throttle};
 use crate::link::channel::Channel;
 use crate::link::queue::Outgoing;
 use crate::link::router::MessageRouter;
-use crate::link::stream::batch::{Batch, RESTAMP_GROWTH};
+use crate::link::stream::batch::{Batch, MAX_EXTRA_TIMEOUT_DIGITS};
 use crate::link::stream::delay::{Delay, Load, Round};
 use crate::link::stream::driver::{End, Next, Transport};
 use crate::link::stream::portion::Portions;
@@ -27,7 +27,7 @@ const MAX_BATCH_BYTES: usize = 1 << 20;
 /// a reply from this end.
 const REPLY_RESERVE: usize = 1 << 20;
 /// How many frames are read in one pass.
-const MAX_READS: usize = 32;
+const MAX_FRAMES_PER_PASS: usize = 32;
 
 /// The transport for one stream to another process. Both the dialling and the accepting end use it.
 pub(crate) struct Network {
@@ -39,13 +39,13 @@ pub(crate) struct Network {
     backpressure: Backpressure,
     batch: Batch,
     /// Bytes of the window that requests leave to replies.
-    reserve: usize,
+    reply_reserve_bytes: usize,
     precedence: Precedence,
-    delay: Delay,
+    write_delay: Delay,
     portions: Portions,
-    is_finishing: bool,
-    ended: Ended,
-    check: Option<HeaderCheck>,
+    closes_when_idle: bool,
+    ended_directions: EndedDirections,
+    late_header_check: Option<HeaderCheck>,
     /// Enforces the server's rate and memory limits on the peer; `None` if there are no such limits.
     throttle: Option<Box<Throttle>>,
     /// The error of a failed write. It is reported only after all received data was read, so that replies and the
@@ -68,7 +68,7 @@ type HeaderCheck = Box<dyn FnOnce(&HeaderMap) -> Result<(), TransportError> + Se
 
 /// Which directions of the stream have ended.
 #[derive(Default)]
-struct Ended {
+struct EndedDirections {
     input: bool,
     output: bool,
 }
@@ -84,39 +84,39 @@ impl Network {
             unreleased_window_bytes: 0,
             backpressure: Backpressure::HoldsWindow,
             batch: Batch::new(router.outbox().epoch()),
-            reserve: 0,
+            reply_reserve_bytes: 0,
             precedence: Precedence::default(),
-            delay: Delay::default(),
+            write_delay: Delay::default(),
             portions: Portions::default(),
-            is_finishing: false,
-            ended: Ended::default(),
+            closes_when_idle: false,
+            ended_directions: EndedDirections::default(),
             write_error: None,
-            check: None,
+            late_header_check: None,
             throttle: Throttle::new(permit),
         }
     }
 
     /// Enables the protocol features that the peer has announced in its headers.
-    pub(crate) fn announced(&mut self, router: &mut MessageRouter, headers: &HeaderMap) {
-        router.announced(headers);
+    pub(crate) fn apply_peer_headers(&mut self, router: &mut MessageRouter, headers: &HeaderMap) {
+        router.apply_peer_headers(headers);
         // Trust the announced window only if the next hop has it too: a proxy forwards the header, but has a window of
         // its own.
         let has_full_window = announces(headers, wire::FEATURE_WINDOW) && self.duplex.hop().has_full_window();
         if announces(headers, wire::FEATURE_BACKLOG) {
             self.backpressure = Backpressure::HoldsCredit;
-        } else if has_full_window && router.serves() {
-            self.reserve = REPLY_RESERVE;
+        } else if has_full_window && router.has_handlers() {
+            self.reply_reserve_bytes = REPLY_RESERVE;
         }
     }
 
     /// Sets a check for the peer's headers, in case they arrive later. If the check fails, so does the stream.
-    pub(crate) fn check_late_headers(&mut self, check: HeaderCheck) {
-        self.check = Some(check);
+    pub(crate) fn set_late_header_check(&mut self, check: HeaderCheck) {
+        self.late_header_check = Some(check);
     }
 
     /// Closes the stream when it is idle, although its channel stays open.
-    pub(crate) fn finish(&mut self) {
-        self.is_finishing = true;
+    pub(crate) fn close_when_idle(&mut self) {
+        self.closes_when_idle = true;
     }
 
     /// The traffic counters of the stream, which show whether it is making progress.
@@ -130,7 +130,7 @@ impl Network {
     }
 
     /// Ready when the stream was reset or its connection has ended. It consumes no data from the stream.
-    pub(crate) fn poll_gone(&mut self, cx: &mut Context<'_>) -> Poll<TransportError> {
+    pub(crate) fn poll_reset_or_disconnect(&mut self, cx: &mut Context<'_>) -> Poll<TransportError> {
         match self.duplex.poll_gone(cx) {
             Ok(()) => Poll::Pending,
             Err(error) => Poll::Ready(error),
@@ -138,36 +138,40 @@ impl Network {
     }
 
     /// Whether this is the server's end of the stream.
-    fn is_accepted(&self) -> bool {
+    fn is_server_end(&self) -> bool {
         self.channel.pool().is_inbound()
     }
 
     /// Whether the stream has closed gracefully: this end has finished sending and, if it is the client, so has the
     /// server.
-    fn is_done(&self) -> bool {
-        self.ended.output && (self.ended.input || self.is_accepted())
+    fn has_closed_gracefully(&self) -> bool {
+        self.ended_directions.output && (self.ended_directions.input || self.is_server_end())
     }
 
     /// Advances the graceful shutdown of the stream. Returns true once the shutdown is complete.
     #[cold]
-    fn wind_down(&mut self, router: &mut MessageRouter) -> bool {
-        if !self.ended.output {
-            let ends = if self.is_accepted() { self.server_ends(router) } else { self.client_ends(router) };
+    fn advance_shutdown(&mut self, router: &mut MessageRouter) -> bool {
+        if !self.ended_directions.output {
+            let ends = if self.is_server_end() {
+                self.advance_server_shutdown(router)
+            } else {
+                self.advance_client_shutdown(router)
+            };
             if ends && self.batch.is_empty() && router.is_idle() {
-                self.ended.output = true;
-                if self.is_accepted() {
+                self.ended_directions.output = true;
+                if self.is_server_end() {
                     self.duplex.finish_with_status(&tonic::Status::ok(""));
                 } else {
                     self.duplex.finish();
                 }
             }
         }
-        self.is_done()
+        self.has_closed_gracefully()
     }
 
-    /// Whether an accepted stream ends once it is idle.
-    fn server_ends(&self, router: &mut MessageRouter) -> bool {
-        let (is_closed, is_held) = (self.channel.is_closed(), self.channel.is_held());
+    /// Advances the server's part of a graceful shutdown. Returns whether the stream should close once it is idle.
+    fn advance_server_shutdown(&self, router: &mut MessageRouter) -> bool {
+        let (is_closed, is_held) = (self.channel.is_closed(), self.channel.is_kept_open());
         if is_closed {
             // Discard new requests but keep reading, because running handlers may wait for replies from the client.
             router.take_no_more_requests();
@@ -178,23 +182,24 @@ impl Network {
             router.retire();
         }
         let has_last_request = router.go_away.is_sent && router.peer_retired.is_cancelled();
-        self.ended.input || (is_closed || has_last_request) && !is_held
+        self.ended_directions.input || (is_closed || has_last_request) && !is_held
     }
 
-    /// Whether the client should close its side of the stream once it is idle. A closed channel waits while the server
-    /// may still call back, because it could not answer afterwards.
-    fn client_ends(&self, router: &mut MessageRouter) -> bool {
-        let is_closed = self.channel.is_closed() && !self.channel.is_held();
-        let may_be_called = router.serves() && router.peer_can_retire && !router.peer_retired.is_cancelled();
+    /// Sends `GO_AWAY` if it is due. Returns whether the client should close its side of the stream once it is idle. A
+    /// closed channel waits while the server may still call back, because it could not answer afterwards.
+    fn advance_client_shutdown(&self, router: &mut MessageRouter) -> bool {
+        let is_closed = self.channel.is_closed() && !self.channel.is_kept_open();
+        let may_be_called =
+            router.has_handlers() && router.peer_can_retire && !router.peer_retired.is_cancelled();
         if is_closed && may_be_called && self.channel.with_queue(|queue| queue.is_empty()) {
             router.send_go_away();
         }
-        self.is_finishing || is_closed && !may_be_called
+        self.closes_when_idle || is_closed && !may_be_called
     }
 
     /// Counts the buffers of the stream against the memory of its peer.
     #[cold]
-    fn count_buffers(&mut self, router: &MessageRouter) {
+    fn charge_buffer_memory(&mut self, router: &MessageRouter) {
         let Self { throttle: Some(throttle), duplex, messages, batch, unreleased_window_bytes, .. } = self
         else {
             return;
@@ -203,7 +208,7 @@ impl Network {
             messages.release_spare();
             let incoming = duplex.unread(*unreleased_window_bytes)
                 + messages.buffered()
-                + router.outbox().flows().unread();
+                + router.outbox().flows().unread_bytes();
             incoming + router.outbox().len() + batch.len()
         });
     }
@@ -218,37 +223,44 @@ impl Network {
     ) -> Result<(), TransportError> {
         loop {
             self.messages.take_whole(|data, message| {
-                router.route(data, message, now, cx).map(|()| router.replies < max_replies)
+                router.route(data, message, now, cx).map(|()| router.replies_in_batch < max_replies)
             })?;
-            if router.replies >= max_replies {
+            if router.replies_in_batch >= max_replies {
                 self.portions.pause(now);
                 break;
             }
             match self.messages.next_cut()? {
                 None => break,
                 Some(Cut::Message(message)) => router.route(&message, &message, now, cx)?,
-                Some(Cut::TooLong { head, len, limit }) => router.too_long(&head, len, limit, now, cx)?,
+                Some(Cut::TooLong { head, len, limit }) => {
+                    router.reject_oversized_message(&head, len, limit, now, cx)?;
+                }
             }
         }
         match self.messages.take_skipped() {
             0 => {}
-            skipped => router.note_unused_bytes(skipped),
+            skipped => router.record_non_request_bytes(skipped),
         }
         Ok(())
     }
 
     /// Measures what waits to be written, including `replies` bytes of replies. Requests count only if there is credit for them.
     /// If no request waits, the queue will wake this task.
-    fn waiting(&self, router: &MessageRouter, replies: usize, cx: &mut Context<'_>) -> Option<Load> {
+    fn poll_pending_writes(
+        &self,
+        router: &MessageRouter,
+        replies: usize,
+        cx: &mut Context<'_>,
+    ) -> Option<Load> {
         if !self.batch.is_empty() {
-            // A batch that has been started is finished first.
+            // A partly written batch has to be finished first, so report only its remaining bytes.
             return Some(Load { bytes: self.batch.len(), ..Load::default() });
         }
         let mut load = Load { bytes: replies, requests: 0, has_replies: replies > 0 };
         if !router.is_retired() {
             self.channel.with_queue(|queue| {
                 if router.request_credit.available() == 0 {
-                    return queue.park_for_room(cx.waker());
+                    return queue.park_until_window(cx.waker());
                 }
                 if queue.is_empty() && replies == 0 {
                     queue.park(cx.waker());
@@ -263,9 +275,10 @@ impl Network {
         (load.has_replies || load.requests > 0).then_some(load)
     }
 
-    /// Returns window and credit to the peer for all received data that no longer waits for its turn.
+    /// Returns flow-control window and credit to the peer for all received data, except requests that still wait for a
+    /// handler.
     #[inline]
-    fn release(&mut self, router: &mut MessageRouter) {
+    fn return_window_and_credit(&mut self, router: &mut MessageRouter) {
         let waiting = router.waiting_bytes();
         // With credit, withhold window only for bytes beyond the credit, so that a peer which ignores its credit is
         // still stopped.
@@ -279,35 +292,36 @@ impl Network {
             self.unreleased_window_bytes = kept;
         }
         if self.backpressure == Backpressure::HoldsCredit
-            && router.grant_requests(waiting, || self.duplex.receive_window())
+            && router.grant_request_credit(waiting, || self.duplex.receive_window())
         {
             self.backpressure = Backpressure::GrantQueued;
         }
     }
 
     fn write(&mut self, router: &mut MessageRouter, cx: &mut Context<'_>) -> Result<Next, TransportError> {
-        self.release(router);
-        while !self.ended.output {
+        self.return_window_and_credit(router);
+        while !self.ended_directions.output {
             let replies = router.outbox().len();
-            let Some(load) = self.waiting(router, replies, cx) else {
+            let Some(load) = self.poll_pending_writes(router, replies, cx) else {
                 // There is nothing to write, so release the reserved send window for the other streams of the
                 // connection.
                 self.duplex.give_room_back();
                 return Ok(Next::WhenWoken(0));
             };
             let replies_pass = load.has_replies && !(load.requests > 0 && self.precedence.poll_paused(cx));
-            let leave = if self.batch.is_empty() && !replies_pass { self.reserve } else { 0 };
-            let wanted = (load.bytes + load.requests * RESTAMP_GROWTH).min(MAX_BATCH_BYTES)
-                + if load.requests > 0 { self.reserve } else { leave };
+            let leave = if self.batch.is_empty() && !replies_pass { self.reply_reserve_bytes } else { 0 };
+            let wanted = (load.bytes + load.requests * MAX_EXTRA_TIMEOUT_DIGITS).min(MAX_BATCH_BYTES)
+                + if load.requests > 0 { self.reply_reserve_bytes } else { leave };
             let Poll::Ready(room) = self.duplex.poll_room(cx, leave, wanted)? else {
                 if !router.is_retired() {
-                    self.channel.with_queue(|queue| queue.park_for_room(cx.waker()));
+                    self.channel.with_queue(|queue| queue.park_until_window(cx.waker()));
                 }
                 return Ok(Next::WhenWoken(replies));
             };
             if self.batch.is_empty() {
-                let calls = if load.requests > 0 { self.channel.pool().pending().open() } else { 0 };
-                match self.delay.next(load, calls, Instant::now) {
+                let calls =
+                    if load.requests > 0 { self.channel.pool().pending().calls_in_flight() } else { 0 };
+                match self.write_delay.next(load, calls, Instant::now) {
                     Some(Round::Tasks) => return Ok(Next::AfterOtherTasks),
                     Some(Round::Sockets) => {
                         // Polling `yield_now` schedules a wake-up for after the runtime has polled its sockets. Waking
@@ -322,17 +336,19 @@ impl Network {
                     if self.backpressure == Backpressure::GrantQueued {
                         self.backpressure = Backpressure::HoldsCredit;
                         // The previous grant is now being written, so grant the credit that has become free since it was queued.
-                        self.release(router);
+                        self.return_window_and_credit(router);
                     }
                 }
-                if load.requests > 0 && room > self.reserve {
+                if load.requests > 0 && room > self.reply_reserve_bytes {
                     let before = self.batch.len();
-                    self.batch
-                        .fill(&self.channel, (room - self.reserve).min(router.request_credit.available()));
+                    self.batch.fill(
+                        &self.channel,
+                        (room - self.reply_reserve_bytes).min(router.request_credit.available()),
+                    );
                     router.request_credit.spend(self.batch.len() - before);
                     self.precedence = Precedence::default();
                 } else if load.requests > 0 {
-                    self.precedence.record_passed(self.batch.len());
+                    self.precedence.record_overtaking_replies(self.batch.len());
                 }
                 if router.outbox().has_uploads() {
                     for piece in self.channel.take_chunks(router.outbox()) {
@@ -341,7 +357,7 @@ impl Network {
                 }
             }
             if !self.batch.is_empty() {
-                self.duplex.send(&self.batch.next(room.min(self.duplex.max_frame())))?;
+                self.duplex.send(&self.batch.take_frame(room.min(self.duplex.max_frame())))?;
                 if let Some(window) = self.duplex.take_grown_window() {
                     self.channel.counters().set_window(window);
                 }
@@ -358,11 +374,11 @@ impl Transport for Network {
         if was_paused {
             self.route(router, max_replies, Instant::now(), cx)?;
         }
-        for _ in 0..MAX_READS {
-            if self.is_done() || self.portions.is_paused() {
+        for _ in 0..MAX_FRAMES_PER_PASS {
+            if self.has_closed_gracefully() || self.portions.is_paused() {
                 return Ok(false);
             }
-            if self.ended.input {
+            if self.ended_directions.input {
                 // The peer has finished sending, but still watch for a reset of the stream, which running handlers may
                 // be waiting for.
                 self.duplex.poll_gone(cx)?;
@@ -376,14 +392,14 @@ impl Transport for Network {
                 Poll::Pending => return self.write_error.take().map_or(Ok(false), Err),
                 // The peer has finished sending. That is no error here: a server keeps its own side open to send the
                 // remaining replies.
-                Poll::Ready(None) if self.ended.output || self.is_accepted() => {
-                    self.ended.input = true;
-                    router.outbox().flows().end();
+                Poll::Ready(None) if self.ended_directions.output || self.is_server_end() => {
+                    self.ended_directions.input = true;
+                    router.outbox().flows().fail_all();
                 }
                 Poll::Ready(None) => return Err(self.duplex.ending(cx)),
                 Poll::Ready(Some(Received::Headers(headers))) => {
-                    self.check.take().map_or(Ok(()), |check| check(&headers))?;
-                    self.announced(router, &headers);
+                    self.late_header_check.take().map_or(Ok(()), |check| check(&headers))?;
+                    self.apply_peer_headers(router, &headers);
                 }
                 Poll::Ready(Some(Received::Data(data))) => {
                     #[cfg(feature = "testing")]
@@ -409,23 +425,25 @@ impl Transport for Network {
             })
         };
         if self.throttle.is_some() {
-            self.count_buffers(router);
+            self.charge_buffer_memory(router);
         }
         Ok(if self.portions.is_paused() { Next::AfterOtherTasks } else { next })
     }
 
     fn close(&mut self, router: &mut MessageRouter) -> bool {
         let goes_away = router.go_away.is_sent | router.go_away.is_received;
-        (goes_away | self.ended.input | self.is_finishing || self.channel.is_closed())
-            && self.wind_down(router)
+        (goes_away | self.ended_directions.input | self.closes_when_idle || self.channel.is_closed())
+            && self.advance_shutdown(router)
     }
 
     fn abandon(&mut self, end: &End) -> Vec<Outgoing> {
         match end {
-            End::Closed if !self.is_done() => self.duplex.reset(),
+            End::Closed if !self.has_closed_gracefully() => self.duplex.reset(),
             End::Closed => {}
             End::Lost(error) => {
-                if let Some(status) = error.status().filter(|_| self.is_accepted() && !self.ended.output) {
+                if let Some(status) =
+                    error.status().filter(|_| self.is_server_end() && !self.ended_directions.output)
+                {
                     self.duplex.finish_with_status(&status);
                 }
             }

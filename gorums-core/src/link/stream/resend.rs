@@ -16,7 +16,7 @@ pub(super) fn is_repeatable(request: &Outgoing) -> bool {
 
 /// Settles the requests that were sent on a broken stream: they are sent again if their method allows it, and fail
 /// otherwise.
-pub(super) fn settle(channel: &Channel, epoch: Epoch, sent: Vec<Outgoing>, error: &TransportError) {
+pub(super) fn requeue_or_fail(channel: &Channel, epoch: Epoch, sent: Vec<Outgoing>, error: &TransportError) {
     let pool = channel.pool();
     let ordinal = channel.ordinal();
     // The requests are checked newest first below, because a call that has retried at this node waits only for its
@@ -26,7 +26,7 @@ pub(super) fn settle(channel: &Channel, epoch: Epoch, sent: Vec<Outgoing>, error
     // cannot break every new stream.
     let is_suspect = |request: &Outgoing| request.sent_before && error.may_recur();
     let out = |request: &Outgoing| {
-        !is_suspect(request) && pool.pending().requeued(request.id, ordinal, epoch, may_have_run)
+        !is_suspect(request) && pool.pending().mark_requeued(request.id, ordinal, epoch, may_have_run)
     };
     let mut again: Vec<_> = sent.into_iter().rev().filter(out).collect();
     again.reverse();
@@ -42,7 +42,7 @@ pub(super) fn settle(channel: &Channel, epoch: Epoch, sent: Vec<Outgoing>, error
     // Withdraw the requests whose calls have ended meanwhile. Those calls could not do so themselves, because the
     // requests were not in the queue.
     for (id, place) in places {
-        if !pool.pending().is_open(id, ordinal) {
+        if !pool.pending().awaits_answer(id, ordinal) {
             channel.withdraw(id, place);
         }
     }
@@ -55,9 +55,9 @@ pub(super) struct Resend {
     /// How many requests at the front of `requests` were already there at the last pruning.
     survivors_of_last_prune: usize,
     /// The bytes of batch memory that the requests added since the last pruning keep alive.
-    bytes: usize,
+    bytes_since_prune: usize,
     /// The number of requests and the number of bytes above which answered requests are removed.
-    prune_above: (usize, usize),
+    prune_above_count_and_bytes: (usize, usize),
 }
 
 /// The extra requests and bytes that may accumulate before answered requests are removed, so that pruning is rare.
@@ -72,8 +72,10 @@ impl Resend {
         channel: &Channel,
     ) {
         self.requests.extend(requests);
-        self.bytes += bytes;
-        if self.requests.len() > self.prune_above.0 || self.bytes > self.prune_above.1 {
+        self.bytes_since_prune += bytes;
+        if self.requests.len() > self.prune_above_count_and_bytes.0
+            || self.bytes_since_prune > self.prune_above_count_and_bytes.1
+        {
             self.prune(channel);
         }
     }
@@ -85,16 +87,17 @@ impl Resend {
         self.requests.retain_mut(|request| {
             let is_old = survivors_of_last_prune > 0;
             survivors_of_last_prune -= usize::from(is_old);
-            let is_open = channel.pool().pending().is_open(request.id, channel.ordinal());
+            let is_open = channel.pool().pending().awaits_answer(request.id, channel.ordinal());
             if is_open && is_old {
                 request.copy_out_of_batch();
             }
             is_open
         });
         self.survivors_of_last_prune = self.requests.len();
-        self.bytes = 0;
-        let weight: usize = self.requests.iter().map(Outgoing::weight).sum();
-        self.prune_above = (2 * self.survivors_of_last_prune + PRUNE_SLACK.0, weight + PRUNE_SLACK.1);
+        self.bytes_since_prune = 0;
+        let weight: usize = self.requests.iter().map(Outgoing::memory_size).sum();
+        self.prune_above_count_and_bytes =
+            (2 * self.survivors_of_last_prune + PRUNE_SLACK.0, weight + PRUNE_SLACK.1);
     }
 
     pub(super) fn into_requests(self) -> Vec<Outgoing> {

@@ -88,7 +88,7 @@ async fn serve(
 async fn admit(server: &Shared, head: &Parts, origin: &Origin) -> Result<Authenticated, Status> {
     let client = authenticate(server, Claim::of(&head.headers), origin)?;
     if client.permit.is_metered() {
-        client.permit.admit(0, Instant::now())?;
+        client.permit.admit_request(0, Instant::now())?;
     }
     if server.hooks.is_empty() {
         return Ok(client);

@@ -181,9 +181,9 @@ impl<M: Service + Clone + Default> MockNodes<M> {
             return;
         }
         for channel in self.channels(member.id) {
-            if channel.down_because().is_some() {
-                channel.peer_seen();
-                channel.want();
+            if channel.disconnect_cause().is_some() {
+                channel.record_peer_dialled_in();
+                channel.request_connection();
                 let there = |state: &Connectivity| matches!(state, Connectivity::Up | Connectivity::Closed);
                 if member.faults.pass() {
                     wait_until(&channel, there).await;

@@ -21,8 +21,13 @@ impl Feed {
             self.now += 5 * MS;
             let (millis, outcome) = end(number);
             let (ended, arrived) = (self.now, self.now - millis * MS);
-            let sample =
-                Sample { arrived, ended, deadline: arrived + TIMEOUT, ahead: Some(unanswered), outcome };
+            let sample = Sample {
+                arrived,
+                ended,
+                deadline: arrived + TIMEOUT,
+                requests_ahead: Some(unanswered),
+                outcome,
+            };
             self.meter.record(&sample, unanswered);
             self.meter.estimate(unanswered, ended);
         }
@@ -35,8 +40,8 @@ impl Feed {
         feed
     }
 
-    fn gain(&self) -> f64 {
-        self.meter.overload.as_ref().unwrap().gain
+    fn wait_correction(&self) -> f64 {
+        self.meter.overload.as_ref().unwrap().wait_correction
     }
 }
 
@@ -75,8 +80,11 @@ fn callers_that_give_up_early_make_the_wait_count_for_more() {
     let mut feed = Feed::new();
     feed.run(100, 50, |number| (20 + 2 * number, Outcome::InTime));
     feed.run(60, 50, |_| (250, Outcome::Missed));
-    let Estimate { wait, corrected, .. } = feed.meter.estimate(50, feed.now).unwrap();
-    assert!((corrected.div_duration_f64(wait) / feed.gain() - 4.0).abs() < 0.1, "{wait:?}, {corrected:?}");
+    let Estimate { wait, corrected_wait: corrected, .. } = feed.meter.estimate(50, feed.now).unwrap();
+    assert!(
+        (corrected.div_duration_f64(wait) / feed.wait_correction() - 4.0).abs() < 0.1,
+        "{wait:?}, {corrected:?}"
+    );
 }
 
 #[test]
@@ -99,12 +107,12 @@ fn the_wait_follows_littles_law() {
 fn the_gain_follows_the_misses_and_the_overload_ends() {
     let mut feed = Feed::overloaded();
     feed.run(250, 200, |_| (1010, Outcome::Late));
-    let raised = feed.gain();
-    assert!((FIRST_GAIN * 1.5..=FIRST_GAIN * 2.5).contains(&raised), "{raised}");
+    let raised = feed.wait_correction();
+    assert!((INITIAL_WAIT_CORRECTION * 1.5..=INITIAL_WAIT_CORRECTION * 2.5).contains(&raised), "{raised}");
     feed.run(400, 170, |_| (750, Outcome::InTime));
-    assert!((feed.gain() - raised).abs() < 0.01);
+    assert!((feed.wait_correction() - raised).abs() < 0.01);
     feed.run(1000, 100, |_| (500, Outcome::InTime));
-    assert!(feed.gain() < 0.8 * raised);
+    assert!(feed.wait_correction() < 0.8 * raised);
     feed.run(700, 4, |_| (20, Outcome::InTime));
     assert!(!feed.meter.is_overloaded());
 }
