@@ -14,13 +14,12 @@ use redb::{Database, DatabaseError, StorageBackend};
 use self::checked::Checked;
 pub(crate) use self::deferred::Deferred;
 use self::read_only::ReadOnly;
+use crate::monitor::{CACHE_BYTES, RESERVE};
 
-/// The size of the page cache of a database.
-pub(crate) const CACHE_BYTES: usize = 64 << 20;
 /// The free space that a node needs to start, in bytes. Without this check, a node with a full disk would fail at its first
 /// write, and its supervisor would restart it again and again, which disturbs the other nodes. It is well within
 /// the reserve, so that a node which refuses new values can start again.
-const ROOM: usize = crate::monitor::RESERVE as usize / 4;
+const ROOM: usize = RESERVE as usize / 4;
 
 /// Opens or creates a file. Reads all of it and verifies the checksums. Later reads are verified, too.
 ///

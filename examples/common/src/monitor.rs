@@ -9,8 +9,8 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::sleep;
 
-use crate::database::CACHE_BYTES;
-
+/// The size of the page cache of a database.
+pub(crate) const CACHE_BYTES: usize = 64 << 20;
 /// The free space that new values leave for deletions, votes and the next start, in bytes.
 pub const RESERVE: u64 = 16 << 20;
 /// A value takes up to twice its length, because pages come in powers of two.
