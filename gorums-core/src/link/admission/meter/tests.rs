@@ -106,9 +106,17 @@ fn the_wait_follows_littles_law() {
 #[test]
 fn the_gain_follows_the_misses_and_the_overload_ends() {
     let mut feed = Feed::overloaded();
-    feed.run(250, 200, |_| (1010, Outcome::Late));
+    // Only requests that have arrived since the overload began count.
+    feed.run(120, 200, |_| (1010, Outcome::Late));
+    let before = feed.wait_correction();
+    feed.run(100, 200, |_| (1010, Outcome::Late));
     let raised = feed.wait_correction();
-    assert!((INITIAL_WAIT_CORRECTION * 1.5..=INITIAL_WAIT_CORRECTION * 2.5).contains(&raised), "{raised}");
+    let for_half_a_queue =
+        (WAIT_CORRECTION_RATE * (MISS_PENALTY_IN_TIMEOUTS - TARGET_LATENCY_SHARE) / 2.0).exp();
+    assert!(
+        raised > 1.5 * before && (raised / before - for_half_a_queue).abs() < 0.001,
+        "{before} to {raised}"
+    );
     feed.run(400, 170, |_| (750, Outcome::InTime));
     assert!((feed.wait_correction() - raised).abs() < 0.01);
     feed.run(1000, 100, |_| (500, Outcome::InTime));
