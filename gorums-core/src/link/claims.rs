@@ -270,7 +270,7 @@ fn conflict_error(server: ServerIdentity, rival: &Endpoint, other: ServerIdentit
         "two addresses lead to the same server, which counts only once"
     };
     WrongServer(format!(
-        "{fault}: this address leads to {server}, and that of node {id} ({address}) to {other}; correct the addresses"
+        "{fault}: this address leads to {server}, and the address of node {id} ({address}) leads to {other}; correct the addresses"
     ))
 }
 

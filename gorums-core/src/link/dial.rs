@@ -45,10 +45,10 @@ pub(crate) fn channel_task_factory(
     });
     move |channel| {
         let hold = (!channel.is_main()).then(|| remote.main_channel.keep_open());
-        let dialler = Dialler::new(channel, remote.clone());
+        let mut dialler = Dialler::new(channel, remote.clone());
         Box::pin(async move {
             dialler.run().await;
-            drop(hold);
+            drop((dialler, hold));
         })
     }
 }
@@ -81,7 +81,7 @@ impl Dialler {
         }
     }
 
-    async fn run(mut self) {
+    async fn run(&mut self) {
         let channel = self.channel.clone();
         channel.pool().aborting().run_until_cancelled(self.dial_and_serve_repeatedly()).await;
         channel.close_and_fail_queued(None);

@@ -154,7 +154,7 @@ async fn open(
     headers: HeaderMap,
     (body, mut respond, lean): (RecvStream, SendResponse<Bytes>, LeanStream),
     origin: Origin,
-) -> Option<NodeStream> {
+) -> Option<Box<NodeStream>> {
     let admitted = tokio::select! {
         biased;
         admitted = opening::admit(&server, headers, &origin) => admitted,

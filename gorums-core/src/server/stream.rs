@@ -72,7 +72,8 @@ impl Admitted {
         &self.load
     }
 
-    pub(super) fn start(self, server: &Shared, peer: Peer, duplex: Duplex) -> NodeStream {
+    /// The stream is boxed, because each future that it is passed through would have room for a copy.
+    pub(super) fn start(self, server: &Shared, peer: Peer, duplex: Duplex) -> Box<NodeStream> {
         let Self { fence, registration, caller, after, hold, load, permit, closer } = self;
         let channel = registration.channel().clone();
         let (outbox, registry) = (channel.open_stream(), Some(server.registry.clone()));
@@ -87,7 +88,7 @@ impl Admitted {
         let duplex = duplex.traced(headers.get(crate::wire::STREAM), crate::id::Initiator::Server);
         let mut network = Network::new(duplex, &router, &permit);
         network.apply_peer_headers(&mut router, headers);
-        NodeStream {
+        Box::new(NodeStream {
             driver: Driver::new(network, router),
             registration: Some(registration),
             fence,
@@ -97,7 +98,7 @@ impl Admitted {
             hold,
             permit,
             closer,
-        }
+        })
     }
 }
 
@@ -117,7 +118,7 @@ pub(super) struct NodeStream {
 }
 
 impl NodeStream {
-    pub(super) async fn run(mut self, server: &Shared) {
+    pub(super) async fn run(mut self: Box<Self>, server: &Shared) {
         let Err(end) = self.serve(server).await;
         if let End::Lost(error) = &end {
             tracing::debug!(peer = %self.driver.channel().address(), %error, "node stream ended");

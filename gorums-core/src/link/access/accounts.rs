@@ -28,7 +28,7 @@ pub(super) struct StreamId {
 #[derive(Default)]
 pub(super) struct Accounts {
     limits: Limits,
-    peers: BTreeMap<PeerId, Account>,
+    peers: BTreeMap<PeerId, Box<Account>>,
     /// The nodes that have left the committee, and the refusal for each.
     former_members: BTreeMap<NodeId, Status>,
     /// The bytes of memory that all peers hold together.

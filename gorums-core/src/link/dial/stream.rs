@@ -55,8 +55,9 @@ impl DialledStream {
                 None => pending().await,
             }
         };
-        let outdated = self.driver.peer_shutdown_token().run_until_cancelled_owned(outdated);
-        let verdict = self.run(shared.retire_signal.run_until_cancelled(outdated)).await?;
+        // Boxed, because each future that it is passed through would have room for a copy, for as long as the stream lasts.
+        let outdated = self.driver.peer_shutdown_token().run_until_cancelled_owned(Box::pin(outdated));
+        let verdict = self.run(Box::pin(shared.retire_signal.run_until_cancelled(outdated))).await?;
         verdict.flatten().unwrap_or(Ok(())).map_err(|wrong| End::Lost(wrong.into()))
     }
 

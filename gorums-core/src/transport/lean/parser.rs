@@ -6,8 +6,10 @@ use bytes::{Buf, BytesMut};
 
 use super::frame::{self, CREDIT, DATA, HEAD, HEADERS, Head};
 
-/// The least memory that is allocated for reading.
+/// The room that the read buffer of a busy connection has beyond the current frame, so that one read takes many short frames.
 pub(super) const READ: usize = 4 << 10;
+/// The same room for a new connection: enough for settings, headers and pings. It grows with the data that arrives.
+const INITIAL_READ: usize = 512;
 
 /// The parser of one direction of a connection, whose frames have up to `MAX` bytes of content.
 ///
@@ -20,6 +22,8 @@ pub(super) struct Parser<const MAX: usize> {
     lean: Option<bool>,
     /// The length of the last frame: the next one is likely to be as long.
     last: usize,
+    /// The room to allocate beyond the current frame, from [`INITIAL_READ`] up to [`READ`].
+    read_ahead: usize,
 }
 
 /// A part of the input.
@@ -45,7 +49,13 @@ pub(super) enum Frame {
 impl<const MAX: usize> Parser<MAX> {
     /// The first frame follows `preface` bytes. Unless this end `offers` lean frames, everything is for `h2`.
     pub(super) fn new(preface: usize, offers: bool) -> Self {
-        Self { input: BytesMut::with_capacity(preface), preface, lean: (!offers).then_some(false), last: 0 }
+        Self {
+            input: BytesMut::with_capacity(preface),
+            preface,
+            lean: (!offers).then_some(false),
+            last: 0,
+            read_ahead: INITIAL_READ,
+        }
     }
 
     /// Whether lean frames are used; `None` before the first frame.
@@ -60,7 +70,7 @@ impl<const MAX: usize> Parser<MAX> {
         let missing = Head::parse(&self.input).map(|head| (HEAD + head.len).saturating_sub(self.input.len()));
         let wanted = missing.map_or(self.last, |missing| missing.min(MAX)) + 2 * HEAD;
         if self.input.capacity() - self.input.len() < wanted && self.preface == 0 {
-            self.input.reserve(wanted + READ);
+            self.input.reserve(wanted + self.read_ahead);
         }
         &mut self.input
     }
@@ -82,6 +92,7 @@ impl<const MAX: usize> Parser<MAX> {
         self.last = len;
         Ok(Some(match kind {
             DATA => {
+                self.read_ahead = READ.min(self.read_ahead + len);
                 self.input.advance(HEAD);
                 Frame::Data { stream, content: self.input.split_to(len) }
             }

@@ -52,7 +52,8 @@ pub(super) struct State {
     /// A write has failed, so nothing more is written. What the peer has sent before it left is still read.
     is_broken: bool,
     http2: Http2,
-    streams: BTreeMap<u32, Stream>,
+    /// Boxed, because the map allocates room for eleven values, and most connections have one stream.
+    streams: BTreeMap<u32, Box<Stream>>,
     /// The id of the last stream that was opened. Streams with higher ids have data, but are yet to be accepted.
     opened: u32,
     /// The highest id in the headers that the client has sent. The data of a stream follows its headers.
@@ -216,7 +217,7 @@ impl State {
             && id <= self.begun
             && !self.streams.contains_key(&id)
         {
-            self.streams.insert(id, Stream::unused());
+            self.streams.insert(id, Stream::unused().into());
             if self.streams.range(self.opened + 1..).count() > max_streams as usize {
                 return Err("data for more streams than it may open");
             }
@@ -277,7 +278,7 @@ impl State {
         self.streams.retain(|&other, _| other <= self.opened || other >= id);
         self.opened = self.opened.max(id);
         // Otherwise, a peer that does not read could have a frame added for each stream that it opens and resets.
-        self.streams.entry(id).or_insert_with(Stream::unused).sent_at =
+        self.streams.entry(id).or_insert_with(|| Stream::unused().into()).sent_at =
             self.written + self.output.len() as u64;
     }
 
