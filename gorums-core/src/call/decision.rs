@@ -48,7 +48,7 @@ impl Decision {
     }
 
     /// Ready when the verdict is final and the grace period is over, or when there are no more results.
-    #[inline(always)]
+    #[inline]
     pub(super) fn poll<T>(
         &mut self,
         rule: &mut impl QuorumRule<T>,

@@ -35,7 +35,7 @@ pub(crate) struct Description<Req: 'static, Resp: 'static> {
 }
 
 impl<Req, Resp> Description<Req, Resp> {
-    #[inline(always)]
+    #[inline]
     pub(crate) fn new(targets: Targets, method: &'static Method<Req, Resp>, request: Req) -> Self {
         let mut options = targets.call_options().cloned().unwrap_or_default();
         if matches!(&targets, Targets::One(node) if node.order_key().is_some()) {

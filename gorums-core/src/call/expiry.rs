@@ -31,7 +31,7 @@ struct CallingHandler {
 impl Expiry {
     /// Creates the expiry of a call that starts now. If the call awaits replies, it inherits the deadline and the cancellation of the
     /// handler that makes it.
-    #[inline(always)]
+    #[inline]
     pub(super) fn new(deadline: Option<Instant>, awaits_replies: bool) -> Self {
         let Some(inherited) = handling::inherit_from_handler(awaits_replies) else {
             return Self { deadline, ..Self::default() };

@@ -132,7 +132,7 @@ impl Drop for Observed {
 const CONTEXT: [&str; 2] = ["traceparent", "tracestate"];
 
 /// Adds the context of a call to its metadata.
-#[inline(always)]
+#[inline]
 pub(crate) fn inject_context(
     targets: &Targets,
     observed: Option<&Observed>,

@@ -269,7 +269,7 @@ impl<Resp> Replies<Resp> {
 
     /// The next reply or error of a node, including those that interceptors have
     /// [left out](NodeError::was_left_out).
-    #[inline(always)]
+    #[inline]
     pub(super) fn poll_unfiltered_result(
         &mut self,
         rule: WouldDecide<'_>,
@@ -287,7 +287,7 @@ impl<Resp> Replies<Resp> {
         Poll::Ready(next)
     }
 
-    #[inline(always)]
+    #[inline]
     fn poll_call(&mut self, rule: WouldDecide<'_>, cx: &mut Context<'_>) -> Poll<Option<NodeResult<Resp>>> {
         loop {
             if let Some(next) = self.buffered_results.next() {
@@ -392,7 +392,7 @@ impl<Resp> Stream for Replies<Resp> {
 }
 
 impl<Resp> Results<Resp> for Replies<Resp> {
-    #[inline(always)]
+    #[inline]
     fn poll_result(&mut self, rule: WouldDecide<'_>, cx: &mut Context<'_>) -> Poll<Option<NodeResult<Resp>>> {
         self.poll_unfiltered_result(rule, cx)
     }

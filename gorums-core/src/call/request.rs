@@ -61,7 +61,7 @@ impl Template {
         }
     }
 
-    #[inline(always)]
+    #[inline]
     pub(crate) fn envelope_outline<'a>(
         &self,
         id: MessageId,
@@ -129,7 +129,7 @@ pub(super) fn offer(node: &Node, request: &mut Outgoing, now: Instant) -> Result
 }
 
 /// The fault of a request of `len` bytes, if that exceeds `limit`.
-#[inline(always)]
+#[inline]
 fn fault_if_too_long(len: usize, limit: usize) -> Option<Fault> {
     (len > limit).then(|| {
         let reason = format!(

@@ -35,7 +35,7 @@ impl<Req, Resp> Description<Req, Resp> {
 
     /// Starts a call with one reply from each node. `quorum` is set if the rule only counts successes. If `wakes_once` is
     /// set too, no reply is reported before the call is decided.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn start_with_rule(
         &mut self,
         quorum: Option<Quorum>,
@@ -173,7 +173,7 @@ impl<Req, Resp> Description<Req, Resp> {
     }
 
     /// Creates the call and its entry, without sending anything. The call takes the targets, and `prepare` can adjust the entry.
-    #[inline(always)]
+    #[inline]
     pub(super) fn register(
         &mut self,
         kind: Kind,

@@ -35,7 +35,7 @@ impl<Resp> Call<Resp> {
 
     /// Decodes a reply, runs the interceptors on it, and counts the result. Returns `None` if the result is withheld
     /// from the caller.
-    #[inline(always)]
+    #[inline]
     pub(super) fn decode_and_intercept(
         &mut self,
         RawReply { target, result }: RawReply,
@@ -62,7 +62,7 @@ impl<Resp> Call<Resp> {
 
     /// Passes a reply or error through the interceptors, and counts the result. Returns `None` if an interceptor has
     /// filtered out a streamed reply, or the request will be retried.
-    #[inline(always)]
+    #[inline]
     pub(super) fn intercept_and_count(
         &mut self,
         target: Target,

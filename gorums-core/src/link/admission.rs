@@ -80,7 +80,7 @@ pub(crate) struct GateCache(OnceLock<Box<(&'static str, Gate, GateCache)>>);
 
 impl GateCache {
     /// Admits or refuses a call.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn admit_or_refuse(
         &self,
         gates: &Gates,
@@ -110,7 +110,7 @@ impl GateCache {
         self.get_or_insert(gates, name, ordinals).lock().overloaded_nested_method
     }
 
-    #[inline(always)]
+    #[inline]
     fn get_or_insert(&self, gates: &Gates, method: &'static str, ordinals: impl Fn() -> Vec<u32>) -> &Gate {
         let mut cache = self;
         loop {

@@ -211,7 +211,7 @@ impl Channel {
         Poll::Pending
     }
 
-    #[inline(always)]
+    #[inline]
     pub(crate) fn with_queue<T>(&self, access: impl FnOnce(&mut Queue) -> T) -> T {
         access(&mut self.queue.lock())
     }

@@ -186,7 +186,7 @@ impl Entry {
     }
 
     /// Makes the entry vacant. Drop the returned values with no lock held.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn clear(&mut self) -> impl Sized + use<> {
         debug_assert_eq!(
             self.unfinished_requests as usize,
@@ -320,7 +320,7 @@ impl Entry {
     }
 
     /// Takes an answer of a node. It is ignored unless the request was sent and has not ended.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn deliver(&mut self, target: Target, incoming: Incoming, now: Instant) -> Effect {
         if !matches!(self.progress(target), Progress::Sent(_)) {
             return Effect::default();
@@ -371,7 +371,7 @@ impl Entry {
     }
 
     /// Whether the caller should be woken: it has a reply to take, or its tally is decided.
-    #[inline(always)]
+    #[inline]
     fn should_wake_caller(&self) -> bool {
         self.unfinished_requests == 0
             || match &self.mode {

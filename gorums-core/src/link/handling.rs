@@ -87,7 +87,7 @@ pub(crate) fn run_with_current_request<T>(
 struct CurrentRequestGuard<'a>(&'a mut Option<Arc<dyn CurrentRequest>>);
 
 impl<'a> CurrentRequestGuard<'a> {
-    #[inline(always)]
+    #[inline]
     fn new(request: &'a mut Option<Arc<dyn CurrentRequest>>) -> Self {
         let mut guard = Self(request);
         guard.swap_with_thread_local();
@@ -101,13 +101,13 @@ impl<'a> CurrentRequestGuard<'a> {
 }
 
 impl Drop for CurrentRequestGuard<'_> {
-    #[inline(always)]
+    #[inline]
     fn drop(&mut self) {
         self.swap_with_thread_local();
     }
 }
 
-#[inline(always)]
+#[inline]
 fn with_current_request<T>(ask: impl FnOnce(&Arc<dyn CurrentRequest>) -> Option<T>) -> Option<T> {
     CURRENT.try_with(|current| current.borrow().as_ref().and_then(ask)).ok().flatten()
 }
@@ -129,7 +129,7 @@ pub(crate) struct InheritedContext {
 
 /// Returns the deadline and cancellation that a call inherits from the current handler, if there is one. They apply
 /// only if neither the call nor the handler's request is one-way.
-#[inline(always)]
+#[inline]
 pub(crate) fn inherit_from_handler(awaits_replies: bool) -> Option<InheritedContext> {
     with_current_request(|current| {
         let ends_with_caller = awaits_replies && !current.is_one_way();

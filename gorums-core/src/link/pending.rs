@@ -93,7 +93,7 @@ impl PendingTable {
     }
 
     /// Registers a call, which `begin` puts into its entry; `None` when there are a million calls in flight.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn register(&self, begin: impl FnOnce(&mut Entry)) -> Option<MessageId> {
         let (index, open) = {
             let mut free = self.free.lock();
@@ -118,7 +118,7 @@ impl PendingTable {
     }
 
     /// Removes the entry of a call. Just before that, it runs `last` on the entry, under the entry's lock.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn end<T>(&self, id: MessageId, last: impl FnOnce(&mut Entry) -> T) -> Option<T> {
         let mut slot = self.lock(id)?;
         let result = last(&mut slot.entry);
@@ -308,7 +308,7 @@ impl PendingTable {
     }
 
     /// The slot of a call, if it is still in flight.
-    #[inline(always)]
+    #[inline]
     fn lock(&self, id: MessageId) -> Option<MutexGuard<'_, Slot>> {
         let slot = self.slot_of(id)?.lock();
         (slot.generation == id.sequence() >> SLOT_BITS && slot.is_occupied).then_some(slot)

@@ -34,7 +34,7 @@ impl Roster {
     }
 
     /// Admits or refuses a call on these targets.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn admit(&self, gates: &Gates, call: &Candidate) -> Ticket {
         self.gates.admit_or_refuse(gates, || self.ordinals(), call)
     }

@@ -57,7 +57,7 @@ impl<Resp> QuorumRule<Resp> for FirstReply<Resp> {
         self.verdict()
     }
 
-    #[inline(always)]
+    #[inline]
     fn reply(&mut self, node: NodeId, reply: Result<Resp, NodeError>) -> Verdict {
         if self.takes(node) {
             self.tally.count(reply.is_ok());
@@ -68,7 +68,7 @@ impl<Resp> QuorumRule<Resp> for FirstReply<Resp> {
         self.verdict()
     }
 
-    #[inline(always)]
+    #[inline]
     fn output(self) -> Option<Resp> {
         self.first.filter(|_| self.tally.outcome() == Outcome::Reached)
     }

@@ -286,7 +286,7 @@ struct Opened<'a> {
 }
 
 impl<'a> Opened<'a> {
-    #[inline(always)]
+    #[inline]
     fn of(message: &Message<'a>, received: Instant, deadline: Option<Instant>) -> Self {
         Self {
             id: MessageId::from_wire(message.id()),

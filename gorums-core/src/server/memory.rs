@@ -13,7 +13,7 @@ pub(crate) struct HandlerMemory(Option<Running>);
 
 impl HandlerMemory {
     /// Polls a handler once. One that has not finished takes the memory along.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn start(
         &mut self,
         handler: impl Future<Output = ()> + Send + 'static,

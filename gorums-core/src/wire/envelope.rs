@@ -186,7 +186,7 @@ pub(crate) struct Outline<'a> {
 }
 
 impl<'a> Outline<'a> {
-    #[inline(always)]
+    #[inline]
     pub(crate) fn request(
         id: u64,
         method: &'a str,
@@ -344,7 +344,7 @@ fn entry_len(key: usize, value: usize) -> usize {
     1 + prost::length_delimiter_len(content) + content
 }
 
-#[inline(always)]
+#[inline]
 fn put_field(buf: &mut BytesMut, key: u8, bytes: &[u8]) {
     if !bytes.is_empty() {
         put_number(buf, [key], bytes.len() as u64);

@@ -118,7 +118,7 @@ impl<'a> Message<'a> {
     }
 
     /// The deadline of a request that was `received` at this time.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn deadline(&self, received: Instant) -> Option<Instant> {
         received.checked_add(self.timeout()?)
     }
@@ -129,7 +129,7 @@ impl<'a> Message<'a> {
     }
 
     /// The status of an error reply, or of the end of a streaming call.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn status(&self) -> Option<RpcStatus> {
         if self.has_status { self.decode_status() } else { None }
     }

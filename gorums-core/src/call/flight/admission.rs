@@ -14,7 +14,7 @@ use crate::link::ids::Target;
 impl Flight {
     /// Registers the call in the table of calls, unless the nodes are overloaded or the table is full. `prepare`
     /// initializes the new entry.
-    #[inline(always)]
+    #[inline]
     pub(in crate::call) fn register_or_refuse(
         &mut self,
         mode: Mode,

@@ -27,7 +27,7 @@ use crate::observe::CallOutcome;
 impl Flight {
     /// Ends the call as a success. Ready once each unsent request was either accepted into its node's backlog or
     /// dropped.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn poll_succeed(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.record_success();
         self.expiry.unlink_from_handler();
@@ -57,7 +57,7 @@ impl Flight {
         self.poll_room_for_unsent_work(cx)
     }
 
-    #[inline(always)]
+    #[inline]
     fn record_success(&mut self) {
         self.record_outcome(CallOutcome::Ok);
         match &mut self.phase {
@@ -180,7 +180,7 @@ impl Flight {
 
     /// Moves the unanswered requests to their nodes' ledgers, which track whether they are answered after the call has
     /// ended.
-    #[inline(always)]
+    #[inline]
     fn move_to_ledgers(&self, id: MessageId, records: &[Record], is_closing: bool) {
         for (node, record) in self.targets.iter().zip(records) {
             let sent_on = match record.progress {

@@ -151,14 +151,14 @@ impl Channel {
     }
 
     /// Like [`deliver`](Self::deliver) for a reply. `reply` is only called if a call waits for it.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn deliver_reply(&self, id: MessageId, reply: impl FnOnce() -> Payload, now: Instant) -> bool {
         let delivered = self.pool.pending().deliver(id, self.ordinal, || Incoming::Reply(reply()), now);
         delivered.map_err(|late| self.record_late_answer(id, &late, None, now)).is_ok()
     }
 
     /// Accounts for a reply, or for a `fault`, that has arrived after the end of its call.
-    #[inline(always)]
+    #[inline]
     fn record_late_answer(&self, id: MessageId, late: &LateAnswer, fault: Option<&Fault>, now: Instant) {
         self.counters().record_late_reply();
         match fault {

@@ -65,7 +65,7 @@ impl<const MAX: usize> Parser<MAX> {
 
     /// Where to append input. It has room for the rest of the current frame. The preface is read alone, so that the
     /// keepalive, which starts after it, sees the first frame arrive.
-    #[inline(always)]
+    #[inline]
     pub(super) fn buffer(&mut self) -> &mut BytesMut {
         let missing = Head::parse(&self.input).map(|head| (HEAD + head.len).saturating_sub(self.input.len()));
         let wanted = missing.map_or(self.last, |missing| missing.min(MAX)) + 2 * HEAD;
@@ -76,7 +76,7 @@ impl<const MAX: usize> Parser<MAX> {
     }
 
     /// `None` if more input is needed. An error says what the peer has sent, and is final.
-    #[inline(always)]
+    #[inline]
     pub(super) fn next_frame(&mut self) -> Result<Option<Frame>, &'static str> {
         if self.lean != Some(true) {
             let unframed = self.unframed();

@@ -206,7 +206,7 @@ impl State {
         Ok(())
     }
 
-    #[inline(always)]
+    #[inline]
     fn pass_to_stream(
         &mut self,
         id: u32,
