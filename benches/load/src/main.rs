@@ -46,6 +46,7 @@ use crate::progress::Progress;
 use crate::setup::Kind;
 
 fn main() -> ExitCode {
+    usage::raise_file_limit();
     match run(Args::parse().command) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

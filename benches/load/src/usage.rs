@@ -1,10 +1,17 @@
 //! What this process has used so far.
 
-use nix::sys::resource::{UsageWho, getrusage};
+use nix::sys::resource::{Resource, UsageWho, getrlimit, getrusage, setrlimit};
 use nix::sys::time::TimeVal;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use crate::allocator;
+
+/// Raises the limit for open files as far as the system permits: 1,000 clients of three nodes need 6,000.
+pub(crate) fn raise_file_limit() {
+    // If this fails, a large measurement reports that it has run out of files.
+    let _ = getrlimit(Resource::RLIMIT_NOFILE)
+        .and_then(|(_, most)| setrlimit(Resource::RLIMIT_NOFILE, most, most));
+}
 
 /// CPU time, context switches and allocations, at one moment.
 #[derive(Clone, Copy, Debug, Default)]

@@ -72,7 +72,7 @@ pub(super) const PAGE: &[Section] = &[
         commands: &[
             "run --contenders gorums,tonic --processes",
             "run --contenders gorums,tonic --processes --tls",
-            "run --contenders gorums --processes --tls --metrics",
+            "run --contenders gorums,tonic --processes --tls --metrics",
             "run --contenders gorums,tonic --processes --tls --metrics --payload 16k",
         ],
         summary: &[RATE],
@@ -229,6 +229,7 @@ impl Section {
             _ if is_quick => QUICK,
             // It takes a while until queues are full.
             Some("black-hole") => "--duration 6s --rounds 1",
+            _ if command.contains("--clients ") => "--warm-up 1s --duration 2s --rounds 3",
             _ if command.contains("--spike ") => "--warm-up 15s --duration 40s --rounds 1",
             _ if command.contains("--work ") => "--warm-up 30s --duration 5s --rounds 1",
             _ if command.contains("--round-trips") => "--warm-up 5s --duration 10s --rounds 1",
