@@ -141,7 +141,7 @@ impl<Resp> Correctable<Resp> {
                 self.fail(needed);
                 return Poll::Ready(());
             }
-            match replies.poll_unfiltered_result(NO_RULE, cx) {
+            match replies.poll_result_including_left_out(NO_RULE, cx) {
                 Poll::Pending => return Poll::Pending,
                 Poll::Ready(Some((_, reply))) => self.record_reply(reply),
                 Poll::Ready(None) => self.fail(needed),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tonic::metadata::MetadataMap;
 
 use crate::call::intercept::{CallInterceptor, Chain, Override};
-use crate::call::observed::Observed;
+use crate::call::observed::CallTelemetry;
 use crate::call::prepared::{Prepared, PreparedRequests};
 use crate::call::request::{Template, Timing, encode};
 use crate::call::stage::Stage;
@@ -28,7 +28,7 @@ pub(crate) struct Description<Req: 'static, Resp: 'static> {
     /// The interceptors of the call. They are boxed because most calls have none.
     pub(super) interceptors: Option<Box<Chain<Req, Resp>>>,
     /// The span and metrics of the call, once it was prepared; `None` if neither is enabled.
-    pub(crate) telemetry: Option<Box<Observed>>,
+    pub(crate) telemetry: Option<Box<CallTelemetry>>,
     /// Set if only some nodes are asked at first.
     pub(crate) stage: Option<Box<Stage>>,
     is_sent_eagerly: bool,

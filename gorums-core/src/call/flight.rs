@@ -16,7 +16,7 @@ use tonic::Code;
 
 use crate::call::detach::PendingDetach;
 use crate::call::expiry::Expiry;
-use crate::call::observed::Observed;
+use crate::call::observed::CallTelemetry;
 use crate::error::{Fault, NodeError, NodeErrorKind, QuorumError, QuorumErrorKind};
 use crate::id::MessageId;
 use crate::link::admission::Ticket;
@@ -55,7 +55,7 @@ pub(crate) struct Flight {
     /// The ticket from admission control. It is taken when the end of the call is reported there.
     pub(super) admission_ticket: Option<Ticket>,
     /// The span and metrics of the call, if it is observed.
-    pub(super) telemetry: Option<Box<Observed>>,
+    pub(super) telemetry: Option<Box<CallTelemetry>>,
 }
 
 /// The phases of a call. It has an entry in the table of calls while it is `Running` or `Succeeded`.
@@ -291,7 +291,7 @@ impl Flight {
     }
 
     /// Takes an error for each node that was not asked because it lags, or because the call was refused.
-    pub(crate) fn take_errors_of_omitted_nodes(&mut self) -> Vec<(Target, NodeError)> {
+    pub(crate) fn take_errors_of_unasked_nodes(&mut self) -> Vec<(Target, NodeError)> {
         let omitted = std::mem::take(&mut self.unasked_targets).into_iter();
         let kind = || match &self.phase {
             Phase::Refused(refusal) => refusal.kind.clone(),
@@ -314,7 +314,7 @@ impl Flight {
     #[inline]
     pub(crate) fn record_outcome(&mut self, outcome: CallOutcome) {
         if let Some(mut telemetry) = self.telemetry.take() {
-            telemetry.ended(outcome);
+            telemetry.record_outcome(outcome);
         }
     }
 

@@ -118,7 +118,7 @@ impl<Req, Resp, R: QuorumRule<Resp>> QuorumFuture<Req, Resp, R> {
         let Lazy::Started(mut replies) = self.call else { unreachable!("a call that has a result was sent") };
         self.decision
             .errors
-            .extend(replies.flight_mut().take_errors_of_omitted_nodes().into_iter().map(|(_, error)| error));
+            .extend(replies.flight_mut().take_errors_of_unasked_nodes().into_iter().map(|(_, error)| error));
         Ok((value, replies.with_failures(self.decision.errors)))
     }
 

@@ -163,9 +163,9 @@ impl<Req: 'static, Resp: 'static> Chain<Req, Resp> {
 
 /// The part of a chain that replies go through.
 pub(crate) trait ReplyChain<Resp>: Send + Sync {
-    /// Runs the interceptors on a node's reply or error; `last` says whether the node will send no more. If an
-    /// interceptor filters it out, returns `None`, or for the last one an error that [marks](NodeError::was_left_out)
-    /// the omission.
+    /// Runs the interceptors on a node's reply or error; `last` says whether the node will send no more. A success that
+    /// they filter out yields `None`, unless it is the `last`. Any other filtered result yields an error that is marked
+    /// as [left out](NodeError::was_left_out).
     fn receive(
         &mut self,
         node: &Node,

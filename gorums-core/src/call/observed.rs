@@ -17,7 +17,7 @@ use crate::observe::{CallOutcome, type_label};
 const TARGET: &str = "gorums::call";
 
 /// The span and the metrics of one call.
-pub(crate) struct Observed {
+pub(crate) struct CallTelemetry {
     span: Span,
     started: Instant,
     replies: u64,
@@ -27,9 +27,12 @@ pub(crate) struct Observed {
     metrics: Option<std::sync::Arc<crate::link::metrics::MethodMetrics>>,
 }
 
-impl Observed {
-    /// Begins to observe a call, if tracing or metrics want it.
-    pub(crate) fn of<Req, Resp>(targets: &Targets, method: &Method<Req, Resp>) -> Option<Box<Self>> {
+impl CallTelemetry {
+    /// Starts the span and metrics of a call; `None` if both tracing and metrics are disabled.
+    pub(crate) fn start_if_enabled<Req, Resp>(
+        targets: &Targets,
+        method: &Method<Req, Resp>,
+    ) -> Option<Box<Self>> {
         let traced = tracing::enabled!(target: TARGET, Level::DEBUG);
         #[cfg(feature = "metrics")]
         let traced =
@@ -72,8 +75,8 @@ impl Observed {
         &self.span
     }
 
-    /// The caller has taken the reply of a node.
-    pub(crate) fn reply(&mut self, node: &Node, error: Option<&NodeError>) {
+    /// Counts and logs a node's reply or error.
+    pub(crate) fn record_result(&mut self, node: &Node, error: Option<&NodeError>) {
         let (id, after) = (node.id().get(), || self.started.elapsed());
         if let Some(error) = error {
             self.failures += 1;
@@ -84,8 +87,8 @@ impl Observed {
         }
     }
 
-    /// A node has failed, and is asked again after this time.
-    pub(crate) fn retried(&self, error: &NodeError, after: Duration) {
+    /// Counts and logs that a failed request will be retried after the delay `after`.
+    pub(crate) fn record_retry(&self, error: &NodeError, after: Duration) {
         #[cfg(feature = "metrics")]
         if let Some(metrics) = &self.metrics {
             metrics.record_retry();
@@ -96,15 +99,15 @@ impl Observed {
 
     /// Ends a one-way call for which nobody waits. `errors` are from the nodes that did not queue it, and
     /// `is_enough` says whether enough others did.
-    pub(crate) fn queued(&mut self, errors: &[NodeError], is_enough: bool) {
+    pub(crate) fn record_one_way_outcome(&mut self, errors: &[NodeError], is_enough: bool) {
         for error in errors {
             tracing::debug!(target: TARGET, parent: &self.span, node = error.node().get(), %error, "not queued");
         }
-        self.ended(if is_enough { CallOutcome::Ok } else { CallOutcome::SendFailure });
+        self.record_outcome(if is_enough { CallOutcome::Ok } else { CallOutcome::SendFailure });
     }
 
-    /// The call has ended.
-    pub(crate) fn ended(&mut self, outcome: CallOutcome) {
+    /// Records the outcome of the call in its span and metrics.
+    pub(crate) fn record_outcome(&mut self, outcome: CallOutcome) {
         self.has_ended = true;
         self.span.record("replies", self.replies);
         self.span.record("failures", self.failures);
@@ -118,28 +121,28 @@ impl Observed {
     }
 }
 
-impl Drop for Observed {
-    /// The caller gave up a one-way call that waited for room.
+impl Drop for CallTelemetry {
+    /// Records the outcome `Dropped` if the call has no outcome yet.
     fn drop(&mut self) {
         if !self.has_ended {
-            self.ended(CallOutcome::Dropped);
+            self.record_outcome(CallOutcome::Dropped);
         }
     }
 }
 
 /// The entries of the W3C recommendation "Trace Context". The calls that a handler makes inherit them from
 /// its request.
-const CONTEXT: [&str; 2] = ["traceparent", "tracestate"];
+const TRACE_CONTEXT_KEYS: [&str; 2] = ["traceparent", "tracestate"];
 
-/// Adds the context of a call to its metadata.
+/// Adds the trace context to the metadata of a call.
 #[inline]
-pub(crate) fn inject_context(
+pub(crate) fn inject_trace_context(
     targets: &Targets,
-    observed: Option<&Observed>,
+    observed: Option<&CallTelemetry>,
     metadata: &mut Option<Box<MetadataMap>>,
 ) {
     handling::with_metadata(|inherited| {
-        for key in CONTEXT {
+        for key in TRACE_CONTEXT_KEYS {
             if let Some(value) = inherited.get(key)
                 && metadata.as_ref().is_none_or(|own| !own.contains_key(key))
             {
@@ -150,7 +153,7 @@ pub(crate) fn inject_context(
     let first = targets.iter().next();
     if let Some(propagator) = first.and_then(|node| node.channel().pool().options().propagator.as_ref()) {
         let metadata = metadata.get_or_insert_default();
-        match observed.map(Observed::span).filter(|span| !span.is_disabled()) {
+        match observed.map(CallTelemetry::span).filter(|span| !span.is_disabled()) {
             Some(span) => propagator.inject(span, metadata),
             None => propagator.inject(&Span::current(), metadata),
         }

@@ -11,7 +11,7 @@ use crate::call::description::Description;
 use crate::call::detach::{PendingDetach, UnsentWork};
 use crate::call::flight::{Kind, Places};
 use crate::call::intercept::{Override, request_interceptors};
-use crate::call::observed::Observed;
+use crate::call::observed::CallTelemetry;
 use crate::call::replies::Replies;
 use crate::call::request::Timing;
 use crate::call::stage::NO_RULE;
@@ -35,7 +35,7 @@ struct OfferedMessage {
     /// The errors of the nodes whose queues did not accept the message.
     errors: Vec<NodeError>,
     timing: Timing,
-    telemetry: Option<Box<Observed>>,
+    telemetry: Option<Box<CallTelemetry>>,
 }
 
 impl<Req> Description<Req, ()> {
@@ -75,7 +75,7 @@ impl<Req> Description<Req, ()> {
         let needed = quorum.needed(size) - if quorum == Quorum::All { skipped } else { 0 };
         let queued = size - errors.len();
         if let Some(mut telemetry) = offered.telemetry {
-            telemetry.queued(&errors, queued >= needed);
+            telemetry.record_one_way_outcome(&errors, queued >= needed);
         }
         if queued < needed {
             let (kind, method) = (QuorumErrorKind::SendFailure, self.method.name());
@@ -101,7 +101,7 @@ impl<Req> Description<Req, ()> {
         drop((self, overrides));
         let (mut handed_over, mut errors) = (0, Vec::new());
         while handed_over < needed {
-            match poll_fn(|cx| replies.poll_unfiltered_result(NO_RULE, cx)).await {
+            match poll_fn(|cx| replies.poll_result_including_left_out(NO_RULE, cx)).await {
                 Some((_, Ok(()))) => handed_over += 1,
                 Some((_, Err(error))) => errors.push(error),
                 None => return Err(replies.fail(needed, errors)),

@@ -70,7 +70,7 @@ pub struct Replies<Resp> {
     replaced_reply_count: usize,
     /// Why the call had to end before all nodes had replied.
     expiry_reason: Option<QuorumErrorKind>,
-    /// Whether the call has ended, so that only the results in `buffered` are left to yield.
+    /// Whether the call has ended, so that only the results in `buffered_results` are left to yield.
     ended: bool,
     /// Whether the call has already returned `Pending` or used Tokio's cooperative budget. A failing call does so once,
     /// so that retry loops cannot starve other tasks.
@@ -270,7 +270,7 @@ impl<Resp> Replies<Resp> {
     /// The next reply or error of a node, including those that interceptors have
     /// [left out](NodeError::was_left_out).
     #[inline]
-    pub(super) fn poll_unfiltered_result(
+    pub(super) fn poll_result_including_left_out(
         &mut self,
         rule: WouldDecide<'_>,
         cx: &mut Context<'_>,
@@ -314,7 +314,7 @@ impl<Resp> Replies<Resp> {
                     }
                 }
                 ReplyPoll::Done => {
-                    let omitted = self.call.flight.take_errors_of_omitted_nodes();
+                    let omitted = self.call.flight.take_errors_of_unasked_nodes();
                     (self.buffered_results, self.ended) =
                         (self.intercept_and_count(omitted).into_iter(), true);
                     // A call can fail while some requests are unfinished. Keep its entry in that case, so that its
@@ -367,7 +367,7 @@ impl<Resp> Replies<Resp> {
     /// Polls for the next reply or error, and skips those that an interceptor has filtered out.
     fn poll_reply(&mut self, rule: WouldDecide<'_>, cx: &mut Context<'_>) -> Poll<Option<NodeReply<Resp>>> {
         loop {
-            let Some((node, result)) = ready!(self.poll_unfiltered_result(rule, cx)) else {
+            let Some((node, result)) = ready!(self.poll_result_including_left_out(rule, cx)) else {
                 return Poll::Ready(None);
             };
             match &result {
@@ -394,7 +394,7 @@ impl<Resp> Stream for Replies<Resp> {
 impl<Resp> Results<Resp> for Replies<Resp> {
     #[inline]
     fn poll_result(&mut self, rule: WouldDecide<'_>, cx: &mut Context<'_>) -> Poll<Option<NodeResult<Resp>>> {
-        self.poll_unfiltered_result(rule, cx)
+        self.poll_result_including_left_out(rule, cx)
     }
 
     fn replace_failed(&mut self, failed: &[NodeError], rule: WouldDecide<'_>) {

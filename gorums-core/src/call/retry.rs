@@ -83,7 +83,7 @@ impl Retries {
         let jitter = self.rng.as_mut().map_or_else(fastrand::f64, fastrand::Rng::f64);
         let wait = self.policy.retry_delay(attempts.failures, jitter);
         if let Some(telemetry) = &flight.telemetry {
-            telemetry.retried(error, wait);
+            telemetry.record_retry(error, wait);
         }
         attempts.last_fault = Some(error.fault().clone());
         attempts.next_attempt_at = Some(Instant::now() + wait);

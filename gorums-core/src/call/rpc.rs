@@ -156,7 +156,7 @@ impl<Resp> Future for RpcFuture<Resp> {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let result = loop {
-            match ready!(self.replies.poll_unfiltered_result(NO_RULE, cx)) {
+            match ready!(self.replies.poll_result_including_left_out(NO_RULE, cx)) {
                 Some((_, Ok(reply))) => break Ok(reply),
                 Some((_, Err(error))) => {
                     let error = error.after(self.last_failover_error.take());

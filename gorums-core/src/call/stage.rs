@@ -140,7 +140,7 @@ impl Stage {
         let delay =
             self.delay(selection.first_and_later_stages().0.iter().map(|target| ranks[*target].latency));
         if delay.is_zero() {
-            selection.widen(usize::MAX);
+            selection.raise_wanted_node_count(usize::MAX);
         }
         (selection, delay)
     }
@@ -246,7 +246,7 @@ impl Stages {
     pub(super) fn poll(&mut self, flight: &mut Flight, cx: &mut Context<'_>) {
         while self.selection.unasked_count() > 0 {
             if self.timer.as_mut().poll(cx).is_ready() {
-                self.selection.widen(if self.is_failover { 1 } else { usize::MAX });
+                self.selection.raise_wanted_node_count(if self.is_failover { 1 } else { usize::MAX });
             }
             let (due, now) =
                 (self.selection.take_nodes_to_ask(flight.success_and_failure_counts()), Instant::now());

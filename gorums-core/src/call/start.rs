@@ -10,7 +10,7 @@ use crate::call::description::Description;
 use crate::call::expiry::Expiry;
 use crate::call::flight::{Counts, Flight, INLINE_PLACES, Kind, Phase, Places};
 use crate::call::intercept::{Override, ReplyChain};
-use crate::call::observed::{Observed, inject_context};
+use crate::call::observed::{CallTelemetry, inject_trace_context};
 use crate::call::request::{Timing, offer};
 use crate::call::retry::Retries;
 use crate::call::schedule::Schedule;
@@ -97,8 +97,8 @@ impl<Req, Resp> Description<Req, Resp> {
         if let Some(key) = self.options.order_key {
             self.targets = self.targets.with_order_key(key);
         }
-        self.telemetry = Observed::of(&self.targets, self.method);
-        inject_context(&self.targets, self.telemetry.as_deref(), &mut self.options.metadata);
+        self.telemetry = CallTelemetry::start_if_enabled(&self.targets, self.method);
+        inject_trace_context(&self.targets, self.telemetry.as_deref(), &mut self.options.metadata);
         let Some(chain) = &mut self.interceptors else { return Vec::new() };
         self.targets.iter().map(|node| chain.request(node, &self.request, &self.options)).collect()
     }

@@ -46,7 +46,7 @@ impl<Resp> Call<Resp> {
             Err(fault) => Err(self.flight.error(target, fault)),
         };
         if let Some(telemetry) = &mut self.flight.telemetry {
-            telemetry.reply(self.flight.targets.get(target.index()), reply.as_ref().err());
+            telemetry.record_result(self.flight.targets.get(target.index()), reply.as_ref().err());
         }
         self.intercept_and_count(target, reply)
     }

@@ -15,7 +15,7 @@ use crate::id::{AsNodeId, Initiator, NodeId};
 use crate::identity::ClusterId;
 use crate::link::claims::Naming;
 use crate::link::directory::Directory;
-use crate::link::node::{Node, Serve};
+use crate::link::node::{ChannelTaskFactory, Node};
 use crate::link::options::CallOptions;
 use crate::link::pool::{Pool, PoolOptions};
 use crate::link::redial::Backoff;
@@ -31,7 +31,7 @@ pub(crate) struct NodeSpec {
     /// Absent if the id means as much as those of the first nodes.
     naming: Option<Naming>,
     /// For a node in this process.
-    handles: Option<Serve>,
+    handles: Option<ChannelTaskFactory>,
 }
 
 impl fmt::Debug for NodeSpec {
@@ -155,7 +155,7 @@ impl ConfigurationBuilder {
     }
 
     /// Adds a node that is in this process.
-    pub(crate) fn here(self, id: u32, address: String, handles: Serve) -> Self {
+    pub(crate) fn here(self, id: u32, address: String, handles: ChannelTaskFactory) -> Self {
         self.add(NodeSpec { id, address, naming: None, handles: Some(handles) })
     }
 

@@ -201,6 +201,6 @@ impl Configuration {
     pub(crate) fn redial_unreachable(&self) {
         self.iter()
             .filter(|node| node.connect_error().is_some())
-            .for_each(|node| node.channel().record_peer_dialled_in());
+            .for_each(|node| node.channel().request_redial());
     }
 }

@@ -4,7 +4,7 @@
 //! backlog is at its limit, calls are *blocked* until there is room. The node pays for that time from a budget:
 //!
 //! - While its backlog is long, the node spends the time that passes.
-//! - For work that it takes, it earns the time that this work would need at [`MIN_SHARE_OF_PACE`] of the callers' pace.
+//! - For work that it takes, it earns the time that this work would need at [`MIN_NODE_TO_CALLER_PACE_RATIO`] of the callers' pace.
 //!
 //! So a node that nearly keeps up never runs out. A node that does run out *lags*: calls go on without it until it has worked
 //! off its backlog. The budget is already spent while the backlog grows, so a slow node is mostly found out before any call waits.
@@ -19,9 +19,10 @@ use tokio::time::Instant;
 
 use self::pace::Pace;
 
-/// A node that takes work at this fraction of the callers' pace refills its budget as fast as it uses it up. Guarantee
-/// G2 keeps a node that runs at 0.9, and keeps callers above 0.5 of their pace. This value leaves a margin to both.
-const MIN_SHARE_OF_PACE: f64 = 0.75;
+/// The slowest speed at which a node does not run out of wait budget, as a fraction of the rate at which callers add
+/// work. It lies between the two bounds of guarantee G2: a node at 0.9 of that rate misses nothing, and callers are
+/// never slowed below 0.5 of it.
+const MIN_NODE_TO_CALLER_PACE_RATIO: f64 = 0.75;
 /// How long calls may wait for a slow node, before allowances for distance and load. It covers bursts, and pauses of a
 /// scheduler or garbage collector.
 const BASE_BUDGET: Duration = Duration::from_millis(200);
@@ -56,7 +57,7 @@ pub(crate) enum Detach {
 pub(crate) struct Load {
     pub(crate) backlog: usize,
     pub(crate) limit: usize,
-    /// Whether a call that already has its quorum is waiting for room in this backlog.
+    /// Whether a call that does not need this node is waiting for room in this backlog.
     pub(crate) has_blocked_calls: bool,
 }
 
@@ -147,8 +148,9 @@ impl WaitBudget {
                 }
             }
             Event::Taken(work) => {
-                self.spent =
-                    self.spent.saturating_sub(self.pace.time_to_produce(work).div_f64(MIN_SHARE_OF_PACE));
+                self.spent = self
+                    .spent
+                    .saturating_sub(self.pace.time_to_produce(work).div_f64(MIN_NODE_TO_CALLER_PACE_RATIO));
             }
             Event::Other => {}
         }

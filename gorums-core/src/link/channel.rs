@@ -69,9 +69,8 @@ struct Liveness {
     last_received_millis: AtomicU64,
     /// Whether the channel should connect even if its queue is empty.
     is_connection_requested: AtomicBool,
-    /// Set when the node has dialled this process, which proves that it is running. The dialler then reconnects without
-    /// a pause.
-    has_peer_dialled_in: AtomicBool,
+    /// Whether the dialler should skip its back-off and reconnect at once.
+    is_redial_requested: AtomicBool,
 }
 
 impl Channel {
@@ -100,7 +99,7 @@ impl Channel {
             created: Instant::now(),
             last_received_millis: AtomicU64::new(0),
             is_connection_requested: AtomicBool::new(false),
-            has_peer_dialled_in: AtomicBool::new(false),
+            is_redial_requested: AtomicBool::new(false),
         };
         Self {
             pool,

@@ -15,7 +15,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
 use self::connection::Route;
-use self::open::{Opener, Remote};
+use self::open::{DialledNode, Opener};
 use self::stream::DialledStream;
 use crate::error::NodeErrorKind;
 use crate::identity::Token;
@@ -36,7 +36,7 @@ pub(crate) fn channel_task_factory(
     callbacks: Option<Arc<dyn Callbacks>>,
 ) -> impl Fn(Arc<Channel>) -> BoxFuture<'static, ()> + use<> {
     let route = watch::Sender::new(Route::Dialling);
-    let remote = Arc::new(Remote {
+    let node = Arc::new(DialledNode {
         main_channel: main.clone(),
         channel_token: Token::random(),
         route,
@@ -44,8 +44,8 @@ pub(crate) fn channel_task_factory(
         callbacks,
     });
     move |channel| {
-        let hold = (!channel.is_main()).then(|| remote.main_channel.keep_open());
-        let mut dialler = Dialler::new(channel, remote.clone());
+        let hold = (!channel.is_main()).then(|| node.main_channel.keep_open());
+        let mut dialler = Dialler::new(channel, node.clone());
         Box::pin(async move {
             dialler.run().await;
             drop((dialler, hold));
@@ -55,7 +55,7 @@ pub(crate) fn channel_task_factory(
 
 struct Dialler {
     channel: Arc<Channel>,
-    remote: Arc<Remote>,
+    node: Arc<DialledNode>,
     opener: Opener,
     redialling: RedialState,
     /// A seeded generator for reproducible back-off jitter; `None` to use the thread's generator.
@@ -67,17 +67,17 @@ struct Dialler {
 }
 
 impl Dialler {
-    fn new(channel: Arc<Channel>, remote: Arc<Remote>) -> Self {
+    fn new(channel: Arc<Channel>, node: Arc<DialledNode>) -> Self {
         let options = channel.pool().options();
         let seed = options.jitter_seed.map(|seed| seed.wrapping_add(u64::from(channel.ordinal().0)));
         Self {
-            opener: Opener::new(channel.clone(), remote.clone()),
+            opener: Opener::new(channel.clone(), node.clone()),
             redialling: RedialState::new(options.backoff),
             rng: seed.map(fastrand::Rng::with_seed),
             drain_tasks: TaskTracker::new(),
             previous_stream_guard: None,
             channel,
-            remote,
+            node,
         }
     }
 
@@ -169,12 +169,12 @@ impl Dialler {
     /// channel.
     fn publish_route(&self, route: Route) {
         if self.channel.is_main() {
-            self.remote.route.send_replace(route);
+            self.node.route.send_replace(route);
         }
     }
 
-    /// Waits before the next dial. The wait ends early if the channel has drained, the node has dialled this process,
-    /// or the main channel's connection changes.
+    /// Waits before the next dial. The wait ends early if the channel has drained, a redial is requested, or the main
+    /// channel's connection changes.
     async fn pause(&mut self, pause: Duration) {
         let route = &mut self.opener.route;
         let is_back = tokio::select! {
@@ -182,7 +182,7 @@ impl Dialler {
             () = sleep(pause) => false,
             () = self.channel.drained() => false,
             _ = route.changed(), if !self.channel.is_main() => !matches!(*route.borrow(), Route::Down { .. }),
-            () = poll_fn(|cx| self.channel.poll_peer_dialled_in(cx)) => true,
+            () = poll_fn(|cx| self.channel.poll_redial_requested(cx)) => true,
         };
         if is_back {
             self.redialling.reset_backoff();

@@ -7,7 +7,7 @@ use crate::identity::ClusterId;
 use crate::link::channel::Channel;
 use crate::link::claims::{Claims, Naming};
 use crate::link::dial;
-use crate::link::node::{Handle, Node, Serve};
+use crate::link::node::{ChannelTaskFactory, Handle, Node};
 use crate::link::pool::Pool;
 use crate::link::serving::Callbacks;
 use crate::sync::{Mutex, MutexGuard};
@@ -56,7 +56,7 @@ impl Directory {
         id: NodeId,
         address: Arc<str>,
         naming: Naming,
-        local: Option<Serve>,
+        local: Option<ChannelTaskFactory>,
     ) -> Node {
         let new = if local.is_some() { Channel::local } else { Channel::new };
         let channel = new(self.pool.clone(), id, address);
@@ -68,7 +68,7 @@ impl Directory {
     }
 
     /// Adds the node of a channel. Without `serve`, no task writes its requests.
-    pub(crate) fn add(self: &Arc<Self>, channel: Arc<Channel>, serve: Option<Serve>) -> Node {
+    pub(crate) fn add(self: &Arc<Self>, channel: Arc<Channel>, serve: Option<ChannelTaskFactory>) -> Node {
         #[cfg(feature = "metrics")]
         if let Some(metrics) = self.pool.metrics() {
             metrics.add_node(channel.ordinal(), channel.endpoint());
@@ -78,8 +78,8 @@ impl Directory {
         node
     }
 
-    /// Sets the cluster id that servers must have. Redials rejected nodes at once, because they may belong to that
-    /// cluster.
+    /// Sets the cluster id that servers must have. If it has changed, redials all nodes that have a connection error,
+    /// because their servers may now be accepted.
     pub(crate) fn set_cluster(&self, id: ClusterId) {
         if self.claims.cluster() != Some(id) {
             self.claims.set_cluster(id);
@@ -87,7 +87,7 @@ impl Directory {
             nodes
                 .iter()
                 .filter(|node| node.connect_error().is_some())
-                .for_each(|node| node.channel().record_peer_dialled_in());
+                .for_each(|node| node.channel().request_redial());
         }
     }
 

@@ -331,7 +331,7 @@ impl Entry {
         }
         self.last_answer_at = Some(now);
         match (incoming, &self.mode) {
-            (Incoming::Failure(fault), _) if self.is_of_cancelled_attempt(target, &fault) => {
+            (Incoming::Failure(fault), _) if self.may_be_from_cancelled_attempt(target, &fault) => {
                 Effect::default()
             }
             (Incoming::Failure(fault), _) => self.end_with_result(target, Err(fault)),

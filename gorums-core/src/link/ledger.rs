@@ -85,7 +85,8 @@ impl Ledger {
         is_known
     }
 
-    /// Counts the unanswered requests of an ended stream as missed. Returns their ids, in order.
+    /// Removes the stragglers that were sent on a stream that has ended, and counts them as missed. Returns their ids,
+    /// sorted.
     pub(crate) fn end_stream(&mut self, channel: Ordinal, epoch: Epoch) -> Vec<MessageId> {
         let mut missed =
             self.take_missed(|straggler| straggler.channel == channel && straggler.sent_on == Some(epoch));

@@ -82,7 +82,7 @@ impl Node {
     pub(crate) fn owning_channel(
         directory: Arc<Directory>,
         channel: Arc<Channel>,
-        serve: Option<Serve>,
+        serve: Option<ChannelTaskFactory>,
     ) -> Self {
         let serve = serve.map(|serve| (serve, runtime::Handle::current()));
         let channels =
@@ -306,14 +306,14 @@ impl Drop for Handle {
 }
 
 /// Makes the task that serves a channel.
-pub(crate) type Serve = Arc<dyn Fn(Arc<Channel>) -> BoxFuture<'static, ()> + Send + Sync>;
+pub(crate) type ChannelTaskFactory = Arc<dyn Fn(Arc<Channel>) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// Opens the channels of a node on demand, and starts their tasks.
 struct NodeChannels {
     directory: Arc<Directory>,
     /// The factory for channel tasks, and the runtime on which all of them run, even if an order key is first used on
     /// another runtime.
-    task_factory: Option<(Serve, runtime::Handle)>,
+    task_factory: Option<(ChannelTaskFactory, runtime::Handle)>,
     /// The channels for order keys other than 0.
     by_order_key: Mutex<BTreeMap<u8, Arc<Channel>>>,
 }
@@ -333,7 +333,7 @@ impl NodeChannels {
 
     fn spawn_channel_task(&self, channel: &Arc<Channel>) {
         let Some((serve, runtime)) = &self.task_factory else { return };
-        let (task, guard) = (serve(channel.clone()), EndOnDrop(channel.clone()));
+        let (task, guard) = (serve(channel.clone()), CloseChannelOnDrop(channel.clone()));
         let _runtime = runtime.enter();
         self.directory.pool.spawn(async move {
             task.await;
@@ -343,9 +343,9 @@ impl NodeChannels {
 }
 
 /// Ends a channel with its task, even if the task never ran.
-struct EndOnDrop(Arc<Channel>);
+struct CloseChannelOnDrop(Arc<Channel>);
 
-impl Drop for EndOnDrop {
+impl Drop for CloseChannelOnDrop {
     fn drop(&mut self) {
         self.0.on_task_dropped();
         self.0.close_and_fail_queued(None);

@@ -61,7 +61,8 @@ struct Slot {
 /// An answer that no call has accepted: its call has ended, or was never made.
 #[derive(Debug, Default)]
 pub(crate) struct LateAnswer {
-    /// When the request was sent. It is known only if the call was timed, and is the latest to have ended in its slot.
+    /// When the request was sent, for measuring latency. `None` unless its call was sampled for latency and no later
+    /// call has ended in the same slot of the table.
     pub(crate) request_sent_at: Option<Instant>,
     /// The answer is the refusal of a one-way message.
     pub(crate) is_one_way: bool,
@@ -138,7 +139,7 @@ impl PendingTable {
     /// Marks a request as handed to a connection. False if nobody waits for it any more at this node.
     #[inline(always)]
     pub(crate) fn mark_sent(&self, id: MessageId, ordinal: Ordinal, epoch: Epoch) -> bool {
-        self.change(
+        self.update_request_and_wake(
             id,
             ordinal,
             #[inline(always)]
@@ -155,7 +156,7 @@ impl PendingTable {
         epoch: Epoch,
         may_have_run: bool,
     ) -> bool {
-        self.change(id, ordinal, |entry, target| {
+        self.update_request_and_wake(id, ordinal, |entry, target| {
             let taken = entry.mark_requeued(target, epoch, may_have_run);
             Effect { was_applied: taken, ..Effect::default() }
         })
@@ -209,12 +210,12 @@ impl PendingTable {
 
     /// Fails a call at a node.
     pub(crate) fn fail(&self, id: MessageId, ordinal: Ordinal, fault: Fault) -> bool {
-        self.change(id, ordinal, |entry, target| entry.fail(target, fault))
+        self.update_request_and_wake(id, ordinal, |entry, target| entry.fail(target, fault))
     }
 
     /// Records that the first chunk of an upload goes to a node. From now on, any error there is ambiguous.
     pub(crate) fn record_chunks_sent(&self, id: MessageId, ordinal: Ordinal) {
-        self.change(id, ordinal, |entry, target| {
+        self.update_request_and_wake(id, ordinal, |entry, target| {
             entry.mark_may_have_run(target, AmbiguityCause::ChunksSent);
             Effect::default()
         });
@@ -222,7 +223,7 @@ impl PendingTable {
 
     /// Gives up the current attempt at a node. True if its request was sent.
     pub(crate) fn time_out(&self, id: MessageId, ordinal: Ordinal) -> bool {
-        self.change(id, ordinal, Entry::time_out)
+        self.update_request_and_wake(id, ordinal, Entry::time_out)
     }
 
     /// Fails the calls whose request was handed to connection `epoch` of a node.
@@ -288,7 +289,7 @@ impl PendingTable {
     }
 
     #[inline(always)]
-    fn change(
+    fn update_request_and_wake(
         &self,
         id: MessageId,
         ordinal: Ordinal,

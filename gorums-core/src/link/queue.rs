@@ -33,7 +33,7 @@ pub(crate) const DEFAULT_LIMIT: usize = 16 << 20;
 const EAGER_SEND_LIMIT_FACTOR: usize = 16;
 
 #[derive(Debug, Default)]
-enum Admission {
+enum AcceptState {
     #[default]
     Open,
     /// The node has been down for a while. Requests without `wait_for_ready` fail at once.
@@ -65,7 +65,7 @@ pub(crate) struct Queue {
     /// Whether the driver is waiting for window or credit from the peer. New requests do not wake it then, because it
     /// could not send them.
     driver_awaits_window: bool,
-    admission: Admission,
+    accept_state: AcceptState,
     /// The limit on the total [memory size](Outgoing::memory_size), in bytes, of [detached](Holder::Queue) requests, for
     /// which no call waits.
     limit: usize,
@@ -74,9 +74,9 @@ pub(crate) struct Queue {
     missed_one_way_count: u64,
     /// The calls that wait for room, oldest first.
     blocked_calls: VecDeque<BlockedCall>,
-    /// How many blocked calls already have their quorum. The others need this node.
-    blocked_with_quorum: usize,
-    /// Roughly how many entries of `blocked` belong to calls that have stopped waiting.
+    /// How many of the blocked calls do not need this node.
+    blocked_calls_not_needing_node: usize,
+    /// Roughly how many entries of `blocked_calls` belong to calls that have stopped waiting.
     abandoned_waits: usize,
     /// Requests that have failed in the queue. They are kept until [`detach`](Self::detach) reports the failure to their calls.
     unreported_failures: Vec<(MessageId, Option<Place>)>,
@@ -109,7 +109,7 @@ impl Queue {
     }
 
     pub(crate) fn is_closed(&self) -> bool {
-        matches!(self.admission, Admission::Closed(_))
+        matches!(self.accept_state, AcceptState::Closed(_))
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -149,11 +149,11 @@ impl Queue {
     pub(crate) fn push(&mut self, request: &mut Outgoing, now: Instant) -> Push {
         self.counts.offered += 1;
         request.place = None;
-        let refusal = match &self.admission {
-            Admission::Open => None,
-            Admission::Down(_) if request.wait_for_ready => None,
-            Admission::Down(source) => Some((NodeErrorKind::Unavailable, source.clone())),
-            Admission::Closed(cause) => Some((NodeErrorKind::Closed, cause.clone())),
+        let refusal = match &self.accept_state {
+            AcceptState::Open => None,
+            AcceptState::Down(_) if request.wait_for_ready => None,
+            AcceptState::Down(source) => Some((NodeErrorKind::Unavailable, source.clone())),
+            AcceptState::Closed(cause) => Some((NodeErrorKind::Closed, cause.clone())),
         };
         if let Some((kind, source)) = refusal {
             self.counts.failed += 1;
@@ -209,8 +209,8 @@ impl Queue {
             .extend(requests.iter().filter(will_ask).map(|request| (request.id, request.place)));
     }
 
-    /// Updates the queue's counters for expired requests. Their calls need no notification, because they have their own
-    /// timers.
+    /// Counts expired requests as failed, and untracked one-way messages also as missed. Calls and the ledger are not
+    /// notified, because they notice deadlines by themselves.
     fn record_expired(&mut self, requests: &[Outgoing]) {
         self.record_failed(requests);
         self.missed_one_way_count +=
@@ -218,7 +218,7 @@ impl Queue {
     }
 
     /// Forgets a failed request whose call has yet to learn of the failure. Returns whether there was such a request.
-    fn take_failed_unreported(&mut self, id: MessageId, place: Option<Place>) -> bool {
+    fn take_unreported_failure(&mut self, id: MessageId, place: Option<Place>) -> bool {
         let lost = self.unreported_failures.iter().position(|lost| *lost == (id, place));
         lost.is_some_and(|index| {
             self.unreported_failures.swap_remove(index);
@@ -322,7 +322,7 @@ impl Queue {
     /// Withdraws a request that was not sent yet. Returns false if it is not in the queue.
     pub(crate) fn withdraw(&mut self, id: MessageId, place: Option<Place>) -> bool {
         let Some(index) = self.requests.find(id, place) else {
-            let is_lost = self.take_failed_unreported(id, place);
+            let is_lost = self.take_unreported_failure(id, place);
             if self.is_sending && !is_lost {
                 self.withdrawn_from_batch.push(id);
             }
@@ -346,28 +346,28 @@ impl Queue {
     /// Refuses requests without `wait_for_ready` from now on. Removes and returns those that are queued.
     pub(crate) fn start_failing_fast(&mut self, source: Option<Source>) -> Vec<Outgoing> {
         if !self.is_closed() {
-            self.admission = Admission::Down(source);
+            self.accept_state = AcceptState::Down(source);
         }
         self.budget = WaitBudget::default();
         self.fail_matching(|request| !request.wait_for_ready)
     }
 
     pub(crate) fn close_cause(&self) -> Option<Source> {
-        if let Admission::Closed(cause) = &self.admission { cause.clone() } else { None }
+        if let AcceptState::Closed(cause) = &self.accept_state { cause.clone() } else { None }
     }
 
     /// Accepts all requests again, and resets the budget, because there is a new connection or soon will be.
     pub(crate) fn resume_accepting(&mut self) {
         self.budget = WaitBudget::default();
-        if matches!(self.admission, Admission::Down(_)) {
-            self.admission = Admission::Open;
+        if matches!(self.accept_state, AcceptState::Down(_)) {
+            self.accept_state = AcceptState::Open;
         }
     }
 
     /// Refuses all further requests. Queued ones may still be written.
     pub(crate) fn close(&mut self, cause: Option<Source>) -> Option<Waker> {
         if !self.is_closed() {
-            self.admission = Admission::Closed(cause);
+            self.accept_state = AcceptState::Closed(cause);
         }
         self.driver.take()
     }

@@ -42,7 +42,7 @@ pub(crate) struct MessageRouter {
     /// The flow-control window for the peer's requests. Used only if the peer has announced the protocol feature
     /// `backlog`.
     request_window: RequestWindow,
-    /// How many replies were routed since the last [`begin_batch`](Self::begin_batch).
+    /// How many replies were routed since the last [`begin_incoming_batch`](Self::begin_incoming_batch).
     pub(super) replies_in_batch: usize,
     /// This end sends no more requests on the stream.
     is_retired: bool,
@@ -322,7 +322,7 @@ impl MessageRouter {
     }
 
     /// Discards all requests that arrive from now on. Replies are still routed.
-    pub(crate) fn take_no_more_requests(&mut self) {
+    pub(crate) fn discard_further_requests(&mut self) {
         self.dropped_request_bytes.get_or_insert(0);
     }
 
@@ -333,7 +333,7 @@ impl MessageRouter {
 
     /// Prepares for a batch of messages to be [routed](Self::route). Call [`start_requests`](Self::start_requests)
     /// after the batch.
-    pub(crate) fn begin_batch(&mut self) {
+    pub(crate) fn begin_incoming_batch(&mut self) {
         self.replies_in_batch = 0;
         if let Some(dispatcher) = &mut self.dispatcher {
             dispatcher.begin();

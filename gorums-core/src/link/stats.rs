@@ -111,7 +111,7 @@ impl StripedCounter {
 const LATENCY_SMOOTHING_DIVISOR: u64 = 8;
 /// For this long after a failure, a node does not count as one of the healthy nodes that allow a call to skip a lagging
 /// node.
-const DISTRUST_AFTER_FAILURE: Duration = Duration::from_secs(10);
+const RECENT_FAILURE_PERIOD: Duration = Duration::from_secs(10);
 
 impl Counters {
     pub(crate) fn record_late_reply(&self) {
@@ -218,7 +218,7 @@ impl Counters {
             return false;
         }
         let last_error = self.last_error.lock();
-        let is_recent = last_error.as_ref().is_some_and(|(_, failed)| now < *failed + DISTRUST_AFTER_FAILURE);
+        let is_recent = last_error.as_ref().is_some_and(|(_, failed)| now < *failed + RECENT_FAILURE_PERIOD);
         self.may_have_recent_error.store(is_recent, Relaxed);
         is_recent
     }

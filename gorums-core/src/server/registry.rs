@@ -226,10 +226,7 @@ impl Registry {
     /// A member has connected, so it can be dialled.
     pub(super) fn peer_seen(&self, id: NodeId) {
         let Some(pool) = self.dialled.get().and_then(Weak::upgrade) else { return };
-        pool.nodes()
-            .iter()
-            .filter(|node| node.id() == id)
-            .for_each(|node| node.channel().record_peer_dialled_in());
+        pool.nodes().iter().filter(|node| node.id() == id).for_each(|node| node.channel().request_redial());
     }
 
     /// Adds this process to its own peers.

@@ -61,10 +61,10 @@ impl Peer {
 
     /// Requests a permit for a function to keep running after its call, which began at `started`. Returns `None` if the
     /// node lags.
-    pub(super) fn request_straggler_permit(&self, limit: usize, started: Instant) -> Option<Permit> {
+    pub(super) fn request_straggler_permit(&self, limit: usize, started: Instant) -> Option<StragglerPermit> {
         let id =
             self.counters().each_stragglers.add_straggler(limit, started, self.counters().round_trip())?;
-        Some(Permit { peer: self.clone(), id, has_succeeded: false })
+        Some(StragglerPermit { peer: self.clone(), id, has_succeeded: false })
     }
 
     /// Counts a missed call for this node: the call has succeeded, but its function has not succeeded here.
@@ -75,13 +75,13 @@ impl Peer {
 }
 
 /// Permission for one function to keep running after its call, or a pending request for that permission. Dropping it frees the slot.
-pub(super) struct Permit {
+pub(super) struct StragglerPermit {
     peer: Peer,
     id: FunctionId,
     has_succeeded: bool,
 }
 
-impl Permit {
+impl StragglerPermit {
     /// Whether the straggler may run on without its call. If the call is blocked, `caller` is woken when there is room.
     pub(super) fn try_detach(&self, caller: &Waker) -> Detach {
         self.peer.counters().each_stragglers.try_detach(self.id, caller)
@@ -93,7 +93,7 @@ impl Permit {
     }
 }
 
-impl Drop for Permit {
+impl Drop for StragglerPermit {
     fn drop(&mut self) {
         self.peer.counters().each_stragglers.remove(self.id, self.has_succeeded);
     }

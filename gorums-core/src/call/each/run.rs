@@ -17,7 +17,7 @@ use tracing::Instrument;
 use crate::call::decision::{NodeResult, Results};
 use crate::call::each::Function;
 use crate::call::each::admission::Admission;
-use crate::call::each::peer::{Peer, Permit};
+use crate::call::each::peer::{Peer, StragglerPermit};
 use crate::call::expiry::Expiry;
 use crate::call::stage::{Selection, Stage, WouldDecide};
 use crate::error::{Fault, NodeError, NodeErrorKind, QuorumError, QuorumErrorKind};
@@ -69,7 +69,7 @@ struct NodeRun {
     peer: Peer,
     state: State,
     attempts: u32,
-    permit: Option<Permit>,
+    permit: Option<StragglerPermit>,
 }
 
 enum State {
@@ -190,7 +190,7 @@ impl<'a, T> Run<'a, T> {
         }
         let Some((mut selection, mut delay)) = self.stages.take() else { return };
         if delay.poll_unpin(cx).is_ready() {
-            selection.widen(usize::MAX);
+            selection.raise_wanted_node_count(usize::MAX);
         }
         selection
             .take_nodes_to_ask((self.successes, self.failures))
@@ -290,15 +290,17 @@ impl<'a, T> Run<'a, T> {
         QuorumError::new(self.failure_kind, "each", (needed, self.successes, self.ids.len()), errors)
     }
 
-    /// Marks the call as a success, so that dropping it lets unfinished functions continue in the background.
+    /// Marks the call as a success, so that dropping it lets unfinished functions continue in the background. A staged
+    /// call cancels them instead.
     pub(crate) fn record_success(&mut self) {
         self.has_succeeded = true;
         self.admission.iter_mut().for_each(|admission| admission.record_call_end(true));
         self.expiry.unlink_from_handler();
     }
 
-    /// Ready when the call may return: each unfinished function has a permit to continue in the background, or its node
-    /// lags. Keeps polling the functions meanwhile.
+    /// Ready when the call may return: each unfinished function was granted a permit to continue in the background, or
+    /// its node lags. Keeps polling the functions meanwhile. A staged call is ready at once, because it cancels them
+    /// instead.
     pub(crate) fn poll_room_for_stragglers(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         while self.options.stage.is_none() && self.request_permits_and_check_blocked(cx.waker()) {
             if self.poll_next(cx).is_pending() {
@@ -349,8 +351,8 @@ impl<T> Results<T> for Run<'_, T> {
 }
 
 impl<T> Drop for Run<'_, T> {
-    /// If the call has succeeded, spawns a task for each unfinished function that has a permit. Counts a miss for every
-    /// other node that has not succeeded.
+    /// If the call has succeeded, spawns a task for each unfinished function whose permit was granted, and counts a
+    /// miss for every other node that has not succeeded. A staged call cancels its functions instead.
     fn drop(&mut self) {
         if self.options.stage.is_some() {
             return self.fail_unfinished_nodes(&NodeErrorKind::Cancelled);

@@ -143,7 +143,7 @@ impl Flight {
         for (target, progress) in progress_by_target(&records) {
             let channel = self.node(target).channel();
             match progress {
-                // Withdraw again, because a broken stream may have requeued the request since `close` withdrew it.
+                // Withdraw again, because a broken stream may have requeued the request since `close_and_take_unread` withdrew it.
                 Progress::Queued if is_closing => _ = channel.withdraw(id, self.queue_place(target)),
                 Progress::Queued if needs_every_node => {
                     self.detach_request(id, target, Awaits::NoLonger);
@@ -239,7 +239,7 @@ impl Flight {
         kind: &NodeErrorKind,
         last_fault: impl Fn(Target) -> Option<Fault>,
     ) -> Vec<(Target, NodeError)> {
-        let mut errors = self.take_errors_of_omitted_nodes();
+        let mut errors = self.take_errors_of_unasked_nodes();
         let Phase::Closed(summary) = &mut self.phase else { return errors };
         let records = summary.records.clone();
         for record in summary.records.iter_mut().filter(|record| record.progress.is_unfinished()) {

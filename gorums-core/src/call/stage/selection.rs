@@ -88,7 +88,7 @@ impl Selection {
     }
 
     /// Lets the call ask up to `nodes` more nodes.
-    pub(in crate::call) fn widen(&mut self, nodes: usize) {
+    pub(in crate::call) fn raise_wanted_node_count(&mut self, nodes: usize) {
         self.wanted_node_count = self.wanted_node_count.saturating_add(nodes).min(self.ask_order.len());
     }
 

@@ -51,7 +51,7 @@ struct Account {
     ban: Option<(Instant, Duration)>,
     requests: Bucket,
     bytes: Bucket,
-    refusals: Bucket,
+    refusal_bucket: Bucket,
 }
 
 struct Stream {
@@ -174,7 +174,7 @@ impl Accounts {
         } else {
             return Ok(());
         };
-        account.refusals.take(1, REFUSALS_PER_SECOND, now);
+        account.refusal_bucket.take(1, REFUSALS_PER_SECOND, now);
         Err(Status::resource_exhausted(reason))
     }
 
@@ -187,7 +187,7 @@ impl Accounts {
     /// The time until the streams of a peer may be read again.
     pub(super) fn read_delay(&self, peer: PeerId, now: Instant) -> Duration {
         self.peers.get(&peer).map_or(Duration::ZERO, |account| {
-            account.bytes.time_until_debt_repaid(now).max(account.refusals.time_until_debt_repaid(now))
+            account.bytes.time_until_debt_repaid(now).max(account.refusal_bucket.time_until_debt_repaid(now))
         })
     }
 
@@ -265,7 +265,7 @@ impl Account {
         self.streams.is_empty()
             && self.memory == 0
             && self.remaining_ban(now).is_none()
-            && [self.requests, self.bytes, self.refusals]
+            && [self.requests, self.bytes, self.refusal_bucket]
                 .iter()
                 .all(|bucket| bucket.time_to_fill(now).is_zero())
     }

@@ -102,7 +102,7 @@ pub(crate) struct Meter {
     /// The number of recent answers. With `busy_time`, it gives the answer rate. Both decay exponentially.
     recent_answers: f64,
     busy_time: f64,
-    /// The number of recent requests, of which `misses` got no answer in time. Both decay exponentially.
+    /// The number of recent requests, of which `recent_misses` got no answer in time. Both decay exponentially.
     recent_requests: f64,
     recent_misses: f64,
     /// The moving average of the latency of answered requests, in seconds.

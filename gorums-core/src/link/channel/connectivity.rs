@@ -12,7 +12,7 @@ use crate::link::queue::Queue;
 use crate::link::state::{Connectivity, NodeState};
 
 /// A node counts as responsive for this long, plus a round trip, after data has arrived from it.
-const RESPONSIVE_FOR: Duration = Duration::from_millis(50);
+const MAX_SILENCE_WHILE_RESPONSIVE: Duration = Duration::from_millis(50);
 /// The resolution, in milliseconds, of the time at which data last arrived.
 const LAST_RECEIVED_RESOLUTION_MILLIS: u64 = 10;
 
@@ -21,7 +21,7 @@ impl Channel {
     pub(super) fn mark_connected(&self) {
         self.with_queue(Queue::resume_accepting);
         self.set_connectivity(Connectivity::Up);
-        self.take_peer_dialled_in();
+        self.take_redial_request();
     }
 
     /// Marks the channel as disconnected. With `fail_fast`, queued and new requests fail unless they have
@@ -68,7 +68,8 @@ impl Channel {
     /// Whether the node is connected, does not lag, and has just answered.
     pub(crate) fn is_responsive(&self, now: Instant) -> bool {
         let until = self.liveness.created
-            + (Duration::from_millis(self.liveness.last_received_millis.load(Relaxed)) + RESPONSIVE_FOR);
+            + (Duration::from_millis(self.liveness.last_received_millis.load(Relaxed))
+                + MAX_SILENCE_WHILE_RESPONSIVE);
         self.liveness.state.load(Relaxed) == NodeState::Connected as u8
             && (self.is_local() || now <= until || now <= until + self.counters().round_trip())
     }
@@ -97,23 +98,23 @@ impl Channel {
         })
     }
 
-    /// Called when the node has dialled this process. This shows that the node runs, so earlier failed dials no longer
-    /// matter. Requests wait for the next dial, which begins at once.
-    pub(crate) fn record_peer_dialled_in(&self) {
+    /// Makes a disconnected channel dial again at once, for example because the node has just dialled this process.
+    /// Requests wait for that dial instead of failing.
+    pub(crate) fn request_redial(&self) {
         if !self.is_up() {
-            self.liveness.has_peer_dialled_in.store(true, Relaxed);
+            self.liveness.is_redial_requested.store(true, Relaxed);
             self.with_queue(Queue::resume_accepting);
             self.wake();
         }
     }
 
-    /// Returns and clears the flag that says that the node has dialled this process.
-    fn take_peer_dialled_in(&self) -> bool {
-        self.liveness.has_peer_dialled_in.swap(false, Relaxed)
+    /// Returns whether a redial was requested, and clears the request.
+    fn take_redial_request(&self) -> bool {
+        self.liveness.is_redial_requested.swap(false, Relaxed)
     }
 
-    /// Ready when the node has dialled this process.
-    pub(crate) fn poll_peer_dialled_in(&self, cx: &mut Context<'_>) -> Poll<()> {
-        self.poll_queue(cx, |_| self.take_peer_dialled_in())
+    /// Ready when a redial was requested. Clears the request.
+    pub(crate) fn poll_redial_requested(&self, cx: &mut Context<'_>) -> Poll<()> {
+        self.poll_queue(cx, |_| self.take_redial_request())
     }
 }

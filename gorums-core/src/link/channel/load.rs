@@ -23,7 +23,7 @@ pub(super) struct ReportedLoad {
     "the node runs as many handlers for this caller as its `max_concurrent_requests` of {limit} allows: raise that \
      limit, or give long calls such as streams an order key of their own"
 )]
-struct HandlerLimit {
+struct HandlerLimitReached {
     limit: u64,
 }
 
@@ -49,7 +49,7 @@ impl Channel {
     /// Why requests wait at the node, if it has given a reason.
     pub(crate) fn reported_delay_cause(&self) -> Option<Source> {
         let limit = self.load.report.lock().handler_limit;
-        (limit > 0).then(|| Arc::new(HandlerLimit { limit }) as Source)
+        (limit > 0).then(|| Arc::new(HandlerLimitReached { limit }) as Source)
     }
 }
 

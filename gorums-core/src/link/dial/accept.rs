@@ -12,8 +12,8 @@ use crate::link::dial::connection::Connection;
 use crate::transport::{Duplex, Traffic, TransportError};
 use crate::wire;
 
-/// The time for connect hooks, on top of the connect timeout: the default limit of servers.
-const HOOKS: Duration = Duration::from_secs(5);
+/// Time added to the connect timeout for the server to run its connect hooks. It equals their default time limit.
+const CONNECT_HOOK_ALLOWANCE: Duration = Duration::from_secs(5);
 
 /// Returns the headers of the response, or `None` if the stream may be used before they come. `connection` is given for
 /// the main stream.
@@ -23,8 +23,10 @@ pub(super) async fn accepted(
     connect_timeout: Duration,
 ) -> Result<Option<HeaderMap>, TransportError> {
     let is_main = connection.is_some();
-    // The keepalive limits this wait.
-    if is_main && let Some(headers) = headers(duplex, connection.as_deref_mut(), Until::Pong).await? {
+    // No timeout is needed here: the keepalive ends the connection if its first ping gets no answer.
+    if is_main
+        && let Some(headers) = wait_for_headers(duplex, connection.as_deref_mut(), WaitUntil::Pong).await?
+    {
         return Ok(Some(headers));
     }
     let hop = duplex.hop();
@@ -32,40 +34,41 @@ pub(super) async fn accepted(
         return Ok(None);
     }
     if hop.is_rust_node() {
-        return headers(duplex, connection, Until::Headers).await;
+        return wait_for_headers(duplex, connection, WaitUntil::Headers).await;
     }
-    // A Go server sends its headers only with its first message. It answers an unknown method with an error.
+    // A Go server sends its headers only with its first message. Call an unknown method, so that it sends an error.
     let mut probe = BytesMut::new();
     wire::encode(&mut probe, &wire::Outline::reply(0, wire::PROBE), 0, |_| {});
     duplex.negotiated();
-    // If the stream has ended, its response tells why.
+    // Ignore a failed send: waiting for the headers below reports why the stream has ended.
     let _ = duplex.send(&[probe.freeze()]);
-    let limit = connect_timeout.saturating_add(HOOKS);
-    timeout(limit, headers(duplex, connection, Until::Headers))
+    let limit = connect_timeout.saturating_add(CONNECT_HOOK_ALLOWANCE);
+    timeout(limit, wait_for_headers(duplex, connection, WaitUntil::Headers))
         .await
         .map_err(|_| TransportError::NotAccepted(limit))?
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Until {
+enum WaitUntil {
     Headers,
-    /// The headers, or the answer to the first ping.
+    /// Wait until the response headers arrive or the first ping is answered.
     Pong,
 }
 
-async fn headers(
+async fn wait_for_headers(
     duplex: &mut Duplex,
     mut connection: Option<&mut Connection>,
-    until: Until,
+    until: WaitUntil,
 ) -> Result<Option<HeaderMap>, TransportError> {
     poll_fn(|cx| {
-        // A Rust node takes any number of pings, so a link that dies before the headers come is noticed.
+        // Rust nodes do not limit pings, so keep pinging them to detect a connection that dies before the headers
+        // arrive.
         let traffic = Traffic { announced: duplex.hop().is_rust_node(), ..duplex.traffic() };
         let has_pong = connection.as_mut().is_some_and(|connection| {
             connection.poll(traffic, cx).is_pending() && connection.ping_round_trip().is_some()
         });
         match duplex.poll_headers(cx) {
-            Poll::Pending if has_pong && until == Until::Pong => Poll::Ready(Ok(None)),
+            Poll::Pending if has_pong && until == WaitUntil::Pong => Poll::Ready(Ok(None)),
             headers => headers,
         }
     })

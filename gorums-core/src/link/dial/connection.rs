@@ -19,13 +19,13 @@ use crate::transport::{ClientConnection, PeerCertificates, Streams, Traffic, Tra
 #[derive(Clone)]
 pub(super) enum Route {
     Dialling,
-    Up(Streams, Arc<Shared>),
+    Up(Streams, Arc<SharedConnectionState>),
     Down { source: Source, fail_fast: bool },
 }
 
 /// What the streams of one connection share.
 #[derive(Default)]
-pub(super) struct Shared {
+pub(super) struct SharedConnectionState {
     /// Cancelled when the streams are to move to a new connection.
     pub(super) retire_signal: CancellationToken,
     /// Tracks the streams of order keys other than 0, which keep the connection open.
@@ -41,7 +41,7 @@ pub(super) struct Shared {
 pub(super) struct Connection {
     /// The HTTP/2 connection; `None` once it has ended.
     http2: Option<Box<ClientConnection>>,
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<SharedConnectionState>,
     traffic: Traffic,
     /// The error with which the connection has ended.
     end_error: Option<TransportError>,
@@ -49,7 +49,7 @@ pub(super) struct Connection {
 
 impl Connection {
     pub(super) fn new(http2: Box<ClientConnection>, certificates: Option<PeerCertificates>) -> Self {
-        let shared = Arc::new(Shared { certificates, ..Shared::default() });
+        let shared = Arc::new(SharedConnectionState { certificates, ..SharedConnectionState::default() });
         Self { http2: Some(http2), shared, traffic: Traffic::default(), end_error: None }
     }
 

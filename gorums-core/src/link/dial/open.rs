@@ -10,7 +10,7 @@ use crate::link::access::Permit;
 use crate::link::channel::Channel;
 use crate::link::claims::Claims;
 use crate::link::dial::accept::accepted;
-use crate::link::dial::connection::{Connection, Route, Shared};
+use crate::link::dial::connection::{Connection, Route, SharedConnectionState};
 use crate::link::dial::stream::{DialledStream, Role};
 use crate::link::router::MessageRouter;
 use crate::link::serving::{Callbacks, Handling};
@@ -23,7 +23,7 @@ use crate::transport::{
 use crate::wire;
 
 /// What the channels to one dialled node share.
-pub(super) struct Remote {
+pub(super) struct DialledNode {
     pub(super) main_channel: Arc<Channel>,
     /// The random token by which the server recognizes the streams of the main channel.
     pub(super) channel_token: Token,
@@ -34,7 +34,7 @@ pub(super) struct Remote {
 
 pub(super) struct Opener {
     channel: Arc<Channel>,
-    remote: Arc<Remote>,
+    node: Arc<DialledNode>,
     /// A random token that tells the server which streams belong to this channel. No other node learns the token, so
     /// none can use it to replace a stream.
     channel_token: Token,
@@ -51,18 +51,18 @@ pub(super) struct Opener {
 }
 
 impl Opener {
-    pub(super) fn new(channel: Arc<Channel>, remote: Arc<Remote>) -> Self {
-        let callbacks = remote.callbacks.as_ref().filter(|_| channel.is_main());
+    pub(super) fn new(channel: Arc<Channel>, node: Arc<DialledNode>) -> Self {
+        let callbacks = node.callbacks.as_ref().filter(|_| channel.is_main());
         Self {
-            channel_token: if channel.is_main() { remote.channel_token } else { Token::random() },
+            channel_token: if channel.is_main() { node.channel_token } else { Token::random() },
             open_attempts: 0,
             draining_attempt: None,
             tcp: TcpDialler::default(),
             ping_policy: PingPolicy::default(),
-            route: remote.route.subscribe(),
+            route: node.route.subscribe(),
             callback_handling: callbacks.map(|callbacks| callbacks.handling(channel.clone())),
             channel,
-            remote,
+            node,
         }
     }
 
@@ -107,24 +107,24 @@ impl Opener {
             connected.map_err(|_| self.tcp.timed_out(limit))??;
         channel.counters().record_connection();
         let mut connection = Connection::new(connection, certificates);
-        let asked = self.remote.claims.expected_name(channel);
+        let asked = self.node.claims.expected_name(channel);
         let mut duplex = self.send_open_request(&mut streams, asked)?;
         let headers = accepted(&mut duplex, Some(&mut connection), limit).await;
         let headers = headers.map_err(|error| connection.prefer_connection_error(error))?;
         let shared = connection.shared.clone();
         let permit = self.acquire_permit(&shared)?;
         let is_proven = shared.certificates.as_ref().is_some_and(|shown| shown.node_ids() == [channel.id()]);
-        let (remote, holder) = (self.remote.clone(), shared.clone());
+        let (node, holder) = (self.node.clone(), shared.clone());
         let check = move |headers: &HeaderMap| {
             if let Some(claim) =
-                remote.claims.claim(&remote.main_channel, ServerIdentity::read(headers), is_proven)?
+                node.claims.claim(&node.main_channel, ServerIdentity::read(headers), is_proven)?
             {
                 let _ = holder.claim.set(claim);
             }
             Ok(())
         };
         check(headers.as_ref().unwrap_or(&HeaderMap::new()))?;
-        self.remote.route.send_replace(Route::Up(streams, shared.clone()));
+        self.node.route.send_replace(Route::Up(streams, shared.clone()));
         let mut stream = self.start_driver(duplex, headers, permit, shared, Role::Main(connection, asked));
         // A peer that has sent no headers yet may be a Go node or a proxy. If headers arrive later, check the server's
         // identity before any reply is accepted.
@@ -133,7 +133,7 @@ impl Opener {
     }
 
     async fn open_secondary_stream(&mut self) -> Result<Box<DialledStream>, TransportError> {
-        self.remote.main_channel.request_connection();
+        self.node.main_channel.request_connection();
         // Wait for the main channel's connection. This needs no timeout, because the main channel's dial has one.
         let (mut streams, shared) = loop {
             match &*self.route.borrow_and_update() {
@@ -147,8 +147,8 @@ impl Opener {
         };
         let role = Role::Secondary { _token: shared.secondary_streams.token() };
         let limit = self.channel.pool().options().connect_timeout;
-        let mut duplex = self
-            .send_open_request(&mut streams, self.remote.claims.expected_name(&self.remote.main_channel))?;
+        let mut duplex =
+            self.send_open_request(&mut streams, self.node.claims.expected_name(&self.node.main_channel))?;
         timeout(limit, streams.ready()).await.map_err(|_| TransportError::NoMoreStreams(limit))??;
         let headers = accepted(&mut duplex, None, limit).await?;
         Ok(self.start_driver(duplex, headers, self.acquire_permit(&shared)?, shared, role))
@@ -156,7 +156,7 @@ impl Opener {
 
     /// Gets the access permit for a new stream. Fails if the node was banned, left the committee, or lost its pinned
     /// key while the stream was being opened.
-    fn acquire_permit(&self, connection: &Shared) -> Result<Arc<Permit>, TransportError> {
+    fn acquire_permit(&self, connection: &SharedConnectionState) -> Result<Arc<Permit>, TransportError> {
         let (options, node) = (self.channel.pool().options(), self.channel.id());
         let pin = options.security.watch_key(node, connection.certificates.as_ref());
         pin.and_then(|pin| options.access.admit_stream(node.into(), None, pin))
@@ -166,7 +166,7 @@ impl Opener {
     /// Sends the HTTP/2 request that opens a stream. Each stream repeats all headers, because a proxy may move it to
     /// another connection.
     fn send_open_request(&self, streams: &mut Streams, expected: NodeName) -> Result<Duplex, TransportError> {
-        let Self { channel, remote, channel_token: name, open_attempts: dials, .. } = self;
+        let Self { channel, node, channel_token: name, open_attempts: dials, .. } = self;
         let options = channel.pool().options();
         let mut headers = options.headers.clone();
         expected.write(&mut headers);
@@ -174,8 +174,8 @@ impl Opener {
         set_header(&mut headers, wire::STREAM, Some(format!("{name}.{dials}")));
         set_header(&mut headers, wire::DRAINING, self.draining_attempt);
         set_header(&mut headers, wire::ORDER_KEY, (!channel.is_main()).then(|| channel.order_key()));
-        set_header(&mut headers, wire::MAIN_STREAM, (!channel.is_main()).then_some(remote.channel_token));
-        if let Some(callbacks) = remote.callbacks.as_ref().filter(|_| channel.is_main()) {
+        set_header(&mut headers, wire::MAIN_STREAM, (!channel.is_main()).then_some(node.channel_token));
+        if let Some(callbacks) = node.callbacks.as_ref().filter(|_| channel.is_main()) {
             headers.insert(wire::NODE_ID, callbacks.claim());
         }
         #[cfg(feature = "testing")]
@@ -191,7 +191,7 @@ impl Opener {
         duplex: Duplex,
         headers: Option<HeaderMap>,
         permit: Arc<Permit>,
-        shared: Arc<Shared>,
+        shared: Arc<SharedConnectionState>,
         role: Role,
     ) -> Box<DialledStream> {
         let (outbox, handling) = (self.channel.open_stream(), self.callback_handling.clone());

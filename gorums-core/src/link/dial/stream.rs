@@ -17,7 +17,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::identity::NodeName;
 use crate::link::access::Permit;
-use crate::link::dial::connection::{Connection, Shared};
+use crate::link::dial::connection::{Connection, SharedConnectionState};
 use crate::link::entry::Entry;
 use crate::link::serving::Handling;
 use crate::link::stream::driver::{Driver, End};
@@ -30,7 +30,7 @@ const MAX_DRAIN_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) struct DialledStream {
     pub(super) driver: Driver<Network>,
-    pub(super) connection_state: Arc<Shared>,
+    pub(super) connection_state: Arc<SharedConnectionState>,
     pub(super) role: Role,
     pub(super) callback_handling: Option<Arc<dyn Handling>>,
     pub(super) permit: Arc<Permit>,
@@ -55,7 +55,7 @@ impl DialledStream {
                 None => pending().await,
             }
         };
-        // Boxed, because each future that it is passed through would have room for a copy, for as long as the stream lasts.
+        // Box the future to save memory: each future that wraps it would otherwise reserve space for its own copy.
         let outdated = self.driver.peer_shutdown_token().run_until_cancelled_owned(Box::pin(outdated));
         let verdict = self.run(Box::pin(shared.retire_signal.run_until_cancelled(outdated))).await?;
         verdict.flatten().unwrap_or(Ok(())).map_err(|wrong| End::Lost(wrong.into()))
@@ -100,7 +100,7 @@ impl DialledStream {
                 return Ok(value);
             }
             let network = self.driver.transport();
-            if network.traffic() == before && !network.is_direct() {
+            if network.traffic() == before && !network.is_next_hop_rust_node() {
                 return Err(End::Lost(TransportError::NotRetired(limit)));
             }
         }

@@ -78,7 +78,7 @@ impl Entry {
 
     /// Whether a failure may be the answer to an attempt that was cancelled. All attempts have the same id.
     #[cold]
-    pub(super) fn is_of_cancelled_attempt(&self, target: Target, fault: &Fault) -> bool {
+    pub(super) fn may_be_from_cancelled_attempt(&self, target: Target, fault: &Fault) -> bool {
         self.records[target.index()].has_cancelled_attempt
             && matches!(&fault.kind, NodeErrorKind::Status(status) if status.code() == Code::Cancelled)
     }

@@ -62,7 +62,8 @@ impl RequestWindow {
         self.unreturned_credit = self.unreturned_credit.saturating_add(bytes);
     }
 
-    /// Returns new credit for the requests that have left the queue for turns; `None` if that is too little for a message.
+    /// Returns the credit to grant the peer for requests that no longer wait for a handler; `None` if they have freed
+    /// fewer than `MIN_GRANT` bytes.
     ///
     /// The window moves toward `link_window`, the size that suits the link. It grows only while the handlers keep up,
     /// because it would otherwise become a standing queue.

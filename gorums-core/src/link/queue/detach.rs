@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::task::AtomicWaker;
 use tokio::time::Instant;
 
-use super::{Admission, Awaits, Holder, Queue};
+use super::{AcceptState, Awaits, Holder, Queue};
 use crate::id::MessageId;
 use crate::link::budget::{Detach, Event, Load};
 use crate::link::ids::Place;
@@ -41,8 +41,9 @@ pub(super) struct BlockedCall {
 }
 
 impl Queue {
-    /// Lets a queued request outlive its call, if it fits within the queue's limit. Otherwise, `waker` is woken when it
-    /// fits or the node lags. Most requests fit, so calls first try without a waker.
+    /// Lets a queued request outlive its call if it fits within the queue's limit, no earlier call is blocked, and the
+    /// node does not lag (unless the call needs it). Otherwise, the request is dropped, or the call is blocked until
+    /// `waker` is woken. Most requests fit, so calls first try without a waker.
     pub(crate) fn detach(
         &mut self,
         unsent: UnsentRequest,
@@ -51,7 +52,7 @@ impl Queue {
     ) -> Detach {
         let UnsentRequest { id, place, awaits, call_needs_node: is_needed, started } = unsent;
         let Some(index) = self.requests.find(id, place) else {
-            return if self.take_failed_unreported(id, place) { Detach::Dropped } else { Detach::Accepted };
+            return if self.take_unreported_failure(id, place) { Detach::Dropped } else { Detach::Accepted };
         };
         let request = self.requests.request(index);
         if request.holder == Holder::Queue {
@@ -61,7 +62,7 @@ impl Queue {
         let (work, is_new, is_late) =
             (request.memory_size(), request.holder == Holder::Call, request.is_past_deadline(now));
         let is_lagging = !is_needed && self.budget.is_lagging();
-        let is_down = !matches!(self.admission, Admission::Open);
+        let is_down = !matches!(self.accept_state, AcceptState::Open);
         let outcome =
             if !is_lagging && self.blocked_calls.is_empty() && self.requests.can_hold(work, self.limit) {
                 self.requests.detach_at(index);
@@ -79,7 +80,7 @@ impl Queue {
                         call_needs_node: is_needed,
                         waker: Arc::downgrade(waker),
                     });
-                    self.blocked_with_quorum += usize::from(!is_needed);
+                    self.blocked_calls_not_needing_node += usize::from(!is_needed);
                 }
                 Detach::Blocked
             };
@@ -109,10 +110,10 @@ impl Queue {
                 }
                 self.requests.detach_at(index);
             }
-            self.blocked_with_quorum -= usize::from(!is_needed);
+            self.blocked_calls_not_needing_node -= usize::from(!is_needed);
             admitted.extend(self.blocked_calls.pop_front().and_then(|call| call.waker.upgrade()));
         }
-        debug_assert!(self.blocked_with_quorum <= self.blocked_calls.len());
+        debug_assert!(self.blocked_calls_not_needing_node <= self.blocked_calls.len());
         self.budget.set_load(self.load());
         admitted
     }
@@ -124,7 +125,8 @@ impl Queue {
             && 2 * self.abandoned_waits > self.blocked_calls.len()
         {
             self.blocked_calls.retain(|call| call.waker.strong_count() > 0);
-            self.blocked_with_quorum = self.blocked_calls.iter().filter(|call| !call.call_needs_node).count();
+            self.blocked_calls_not_needing_node =
+                self.blocked_calls.iter().filter(|call| !call.call_needs_node).count();
             self.abandoned_waits = 0;
         }
     }
@@ -134,7 +136,7 @@ impl Queue {
         Load {
             backlog: self.requests.detached_bytes(),
             limit: self.limit,
-            has_blocked_calls: self.blocked_with_quorum > 0,
+            has_blocked_calls: self.blocked_calls_not_needing_node > 0,
         }
     }
 

@@ -100,7 +100,7 @@ impl Batch {
                 copied.advance(request.copied_len());
                 continue;
             };
-            let resent = awaited && resend::is_repeatable(request);
+            let resent = awaited && resend::is_resendable(request);
             if let Body::Shared(message) = &request.body {
                 self.flush_contiguous_requests(&mut run, copied, channel);
                 self.push(message.clone());
@@ -141,7 +141,7 @@ impl Batch {
                 self.push(joined.split().freeze());
                 self.push(rest);
             }
-            if awaited && resend::is_repeatable(&request) {
+            if awaited && resend::is_resendable(&request) {
                 let mut request = Outgoing { body: Body::Shared(message), ..request };
                 request.copy_out_of_batch();
                 let len = request.len();

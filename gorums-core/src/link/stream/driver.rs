@@ -38,7 +38,7 @@ pub(crate) trait Transport {
 
     /// Advances the graceful shutdown of the stream, if either end has begun one. Returns true once the stream is
     /// closed.
-    fn close(&mut self, router: &mut MessageRouter) -> bool;
+    fn advance_close_if_due(&mut self, router: &mut MessageRouter) -> bool;
 
     /// Stops using the stream. Returns the requests that were sent and may be resent, oldest first.
     fn abandon(&mut self, end: &End) -> Vec<Outgoing>;
@@ -172,7 +172,10 @@ impl<T: Transport> Driver<T> {
         for _ in 0..MAX_PASSES_BEFORE_YIELD {
             match self.receive_dispatch_send(cx) {
                 Err(error) => return Part::Ready(Err(End::Lost(error))),
-                Ok(_) if self.transport.close(&mut self.router) || self.is_drain_time_over(cx) => {
+                Ok(_)
+                    if self.transport.advance_close_if_due(&mut self.router)
+                        || self.is_drain_time_over(cx) =>
+                {
                     return Part::Ready(Err(End::Closed));
                 }
                 Ok(Next::AfterOtherTasks) => break,
@@ -186,7 +189,7 @@ impl<T: Transport> Driver<T> {
     }
 
     fn receive_dispatch_send(&mut self, cx: &mut Context<'_>) -> Result<Next, TransportError> {
-        self.router.begin_batch();
+        self.router.begin_incoming_batch();
         let more_to_receive = self.transport.receive(&mut self.router, cx)?;
         self.router.start_requests(cx);
         let next = self.transport.send(&mut self.router, cx)?;

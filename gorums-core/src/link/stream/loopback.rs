@@ -74,7 +74,7 @@ impl Transport for Loopback {
         }))
     }
 
-    fn close(&mut self, router: &mut MessageRouter) -> bool {
+    fn advance_close_if_due(&mut self, router: &mut MessageRouter) -> bool {
         router.channel().is_closed() && router.is_idle()
     }
 

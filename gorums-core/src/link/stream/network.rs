@@ -58,9 +58,11 @@ pub(crate) struct Network {
 enum Backpressure {
     /// Waiting requests keep their part of the transport's window, which holds up all messages. For Go nodes and earlier releases.
     HoldsWindow,
-    /// Waiting requests give the window back, and keep only their [credit](crate::link::flow::requests).
+    /// Requests that wait for a handler use up only the peer's [request credit](crate::link::flow::requests). Their
+    /// share of the transport's window is released, so replies and control messages still get through.
     HoldsCredit,
-    /// Like `HoldsCredit`, while a grant waits in the outbox. Only one grant is queued at a time, because the peer may not read.
+    /// Like `HoldsCredit`, but a message that grants credit is still in the outbox. No second one is queued, so that
+    /// they cannot pile up if the peer stops reading.
     GrantQueued,
 }
 
@@ -125,7 +127,7 @@ impl Network {
     }
 
     /// Whether the connection is known to lead straight to a Rust node, without a proxy.
-    pub(crate) fn is_direct(&self) -> bool {
+    pub(crate) fn is_next_hop_rust_node(&self) -> bool {
         self.duplex.hop().is_rust_node()
     }
 
@@ -174,7 +176,7 @@ impl Network {
         let (is_closed, is_held) = (self.channel.is_closed(), self.channel.is_kept_open());
         if is_closed {
             // Discard new requests but keep reading, because running handlers may wait for replies from the client.
-            router.take_no_more_requests();
+            router.discard_further_requests();
         }
         // Retire the stream of a departing client only once it is idle, because running handlers may still call that
         // client back.
@@ -430,7 +432,7 @@ impl Transport for Network {
         Ok(if self.portions.is_paused() { Next::AfterOtherTasks } else { next })
     }
 
-    fn close(&mut self, router: &mut MessageRouter) -> bool {
+    fn advance_close_if_due(&mut self, router: &mut MessageRouter) -> bool {
         let goes_away = router.go_away.is_sent | router.go_away.is_received;
         (goes_away | self.ended_directions.input | self.closes_when_idle || self.channel.is_closed())
             && self.advance_shutdown(router)

@@ -10,7 +10,7 @@ use crate::link::queue::{Awaits, Outgoing};
 use crate::transport::TransportError;
 
 /// Whether a request may be sent again although it may have reached the node.
-pub(super) fn is_repeatable(request: &Outgoing) -> bool {
+pub(super) fn is_resendable(request: &Outgoing) -> bool {
     request.may_resend && request.awaits == Awaits::Reply
 }
 

@@ -182,7 +182,7 @@ impl<M: Service + Clone + Default> MockNodes<M> {
         }
         for channel in self.channels(member.id) {
             if channel.disconnect_cause().is_some() {
-                channel.record_peer_dialled_in();
+                channel.request_redial();
                 channel.request_connection();
                 let there = |state: &Connectivity| matches!(state, Connectivity::Up | Connectivity::Closed);
                 if member.faults.pass() {
