@@ -63,7 +63,7 @@ pub struct Configuration {
 impl Node {
     /// Nodes with ids from 1 to `size`, without the tasks that drive them.
     pub(crate) fn detached(size: u32) -> Configuration {
-        let directory = Directory::new(Pool::for_tests(), crate::link::claims::Naming::Position, None);
+        let directory = Directory::new(Pool::for_tests(), crate::link::claims::IdSource::Position, None);
         let nodes = (1..=size).filter_map(NodeId::new).map(|id| {
             let address = format!("node{id}:1").into();
             directory.add(crate::link::channel::Channel::new(directory.pool.clone(), id, address), None)

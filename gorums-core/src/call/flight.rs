@@ -68,7 +68,7 @@ pub(super) enum Phase {
     Succeeded(MessageId),
     /// The call has ended without a successful reply from every node. The summary is kept to build the errors of those
     /// nodes.
-    Closed(Box<Summary>),
+    Closed(Box<FinalRecords>),
     /// The call has ended, and nothing is left to report.
     Finished,
 }
@@ -81,7 +81,7 @@ pub(super) struct Refusal {
 }
 
 /// The final state of each request of a call that has ended.
-pub(super) struct Summary {
+pub(super) struct FinalRecords {
     records: Records,
     /// If the caller later declares the call a success, the nodes without a reply have to be counted as missed.
     counts_missed_on_success: bool,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::configuration::{Configuration, ConfigurationExt, NodeSpec, builder};
 use crate::error::{ConfigError, NodeError, NodeErrorKind, QuorumError};
 use crate::id::{AsNodeId, NodeId};
-use crate::link::claims::Naming;
+use crate::link::claims::IdSource;
 use crate::link::node::Node;
 
 impl Configuration {
@@ -131,9 +131,9 @@ impl Configuration {
     /// The nodes with these ids and addresses. Those that are in use keep their connections.
     pub(crate) fn with_members(&self, members: &BTreeMap<u32, String>) -> Result<Self, ConfigError> {
         let specs =
-            members.iter().map(|(id, address)| NodeSpec::new(*id, address.clone()).named(Naming::Member));
+            members.iter().map(|(id, address)| NodeSpec::new(*id, address.clone()).named(IdSource::Member));
         let members = self.with_nodes(builder::add_nodes(self.members().directory(), &[], specs.collect())?);
-        members.set_naming(Naming::Member);
+        members.set_naming(IdSource::Member);
         Ok(members)
     }
 
@@ -142,12 +142,12 @@ impl Configuration {
         let Some(directory) = self.members().directory() else { return self.with_nodes(Vec::new()) };
         // From the top, so that no member has the same id, and takes such a node for its own.
         let ids = (1..=u32::MAX).rev().filter_map(NodeId::new);
-        let open = |(id, address): (_, &str)| directory.open(id, address.into(), Naming::Seed, None);
+        let open = |(id, address): (_, &str)| directory.open(id, address.into(), IdSource::Seed, None);
         self.with_nodes(ids.zip(addresses).map(open).collect())
     }
 
     /// Changes what the ids of these nodes say about their servers.
-    pub(crate) fn set_naming(&self, naming: Naming) {
+    pub(crate) fn set_naming(&self, naming: IdSource) {
         if let Some(directory) = self.members().directory() {
             self.iter().for_each(|node| directory.claims.set_naming(node.channel(), naming));
         }

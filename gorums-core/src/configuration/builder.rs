@@ -13,7 +13,7 @@ use crate::configuration::{Committee, Configuration};
 use crate::error::{ConfigError, Fault, NodeError, NodeErrorKind};
 use crate::id::{AsNodeId, Initiator, NodeId};
 use crate::identity::ClusterId;
-use crate::link::claims::Naming;
+use crate::link::claims::IdSource;
 use crate::link::directory::Directory;
 use crate::link::node::{ChannelTaskFactory, Node};
 use crate::link::options::CallOptions;
@@ -29,7 +29,7 @@ pub(crate) struct NodeSpec {
     id: u32,
     address: String,
     /// Absent if the id means as much as those of the first nodes.
-    naming: Option<Naming>,
+    naming: Option<IdSource>,
     /// For a node in this process.
     handles: Option<ChannelTaskFactory>,
 }
@@ -45,7 +45,7 @@ impl NodeSpec {
         Self { id, address, naming: None, handles: None }
     }
 
-    pub(crate) fn named(self, naming: Naming) -> Self {
+    pub(crate) fn named(self, naming: IdSource) -> Self {
         Self { naming: Some(naming), ..self }
     }
 
@@ -55,7 +55,7 @@ impl NodeSpec {
         let ids = highest.saturating_add(1)..;
         nodes.extend(
             ids.zip(addresses)
-                .map(|(id, address)| Self::new(id, address.to_string()).named(Naming::Position)),
+                .map(|(id, address)| Self::new(id, address.to_string()).named(IdSource::Position)),
         );
     }
 
@@ -336,10 +336,10 @@ impl ConfigurationBuilder {
             return Err(ConfigError::NoNodes);
         }
         let pool = Pool::new(Initiator::Client, self.options);
-        let has_positions = self.nodes.iter().any(|node| node.naming == Some(Naming::Position));
+        let has_positions = self.nodes.iter().any(|node| node.naming == Some(IdSource::Position));
         let directory = Directory::new(
             pool,
-            if has_positions { Naming::Position } else { Naming::Given },
+            if has_positions { IdSource::Position } else { IdSource::Given },
             self.callbacks,
         );
         if let Some(cluster) = self.cluster {

@@ -9,7 +9,7 @@ use crate::configuration::{Configuration, ConfigurationExt, NodeSpec, builder};
 use crate::error::ConfigError;
 use crate::id::{AsNodeId, NodeId};
 use crate::link::access::Access;
-use crate::link::claims::Naming;
+use crate::link::claims::IdSource;
 use crate::link::node::Node;
 use crate::transport::Pins;
 #[cfg(feature = "tls")]
@@ -104,7 +104,7 @@ impl Committee {
     }
 
     pub(crate) fn specs(&self) -> impl Iterator<Item = NodeSpec> {
-        self.ids.iter().map(|id| NodeSpec::new(id.get(), self.addresses[id].clone()).named(Naming::Given))
+        self.ids.iter().map(|id| NodeSpec::new(id.get(), self.addresses[id].clone()).named(IdSource::Given))
     }
 
     #[cfg_attr(

@@ -40,7 +40,7 @@ pub(crate) enum ConnectionId {
 
 /// The holder of memory that is charged to a peer. It determines whether disconnecting the peer frees the memory.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Held {
+pub(crate) enum MemoryHolder {
     /// Buffers and waiting requests, which are dropped if the permit is revoked.
     ByStream,
     /// The requests of running handlers, which stay until these return.
@@ -172,7 +172,7 @@ impl Permit {
     }
 
     /// Charges `bytes` to the peer until the returned guard is dropped; `None` if the server has no memory limit.
-    pub(crate) fn charge_memory(self: &Arc<Self>, held: Held, bytes: usize) -> Option<Charge> {
+    pub(crate) fn charge_memory(self: &Arc<Self>, held: MemoryHolder, bytes: usize) -> Option<Charge> {
         self.access.limits?.memory?;
         let mut charge = Charge { permit: self.clone(), holder: held, bytes: 0 };
         charge.set_bytes(bytes);
@@ -191,7 +191,7 @@ impl_debug! { Permit, |permit| peer = permit.peer() }
 /// Memory that counts against a peer until this is dropped.
 pub(crate) struct Charge {
     permit: Arc<Permit>,
-    holder: Held,
+    holder: MemoryHolder,
     bytes: usize,
 }
 

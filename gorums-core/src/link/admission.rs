@@ -156,7 +156,7 @@ pub(crate) struct Ticket {
 
 /// How a call ended, as far as that matters for measuring overload.
 #[derive(Clone, Copy)]
-pub(crate) enum Ending {
+pub(crate) enum CallEnding {
     /// The reply that decided the call arrived at this time.
     Answered(Instant),
     /// The call expired or was cancelled at this time.
@@ -197,7 +197,7 @@ impl Ticket {
     }
 
     #[inline(always)]
-    pub(crate) fn end(self, ending: Ending, deadline: Instant) {
+    pub(crate) fn end(self, ending: CallEnding, deadline: Instant) {
         if self.is_refused() {
             return;
         }
@@ -205,9 +205,9 @@ impl Ticket {
         debug_assert!(state.in_flight > 0, "more calls have ended than were admitted");
         state.in_flight -= 1;
         let (ended, outcome) = match ending {
-            Ending::Answered(ended) => (ended, Outcome::InTime),
-            Ending::Unanswered(ended) => (ended, Outcome::Missed),
-            Ending::Unrelated => return,
+            CallEnding::Answered(ended) => (ended, Outcome::InTime),
+            CallEnding::Unanswered(ended) => (ended, Outcome::Missed),
+            CallEnding::Unrelated => return,
         };
         let sample =
             Sample { arrived: self.started, ended, deadline, requests_ahead: self.calls_ahead, outcome };

@@ -19,7 +19,7 @@ const MAX_REMEMBERED_SERVERS: usize = 8;
 
 /// Where a node's id came from. That decides how strictly it is checked against the id that the server reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Naming {
+pub(crate) enum IdSource {
     /// The id is only the node's position in a list of addresses, and says nothing about the server.
     Position,
     /// The id is a position in the seed list from which `Members` learns its view. `Members` itself checks the clusters
@@ -31,7 +31,7 @@ pub(crate) enum Naming {
     Member,
 }
 
-impl Naming {
+impl IdSource {
     /// Whether the node comes from the user's configuration, and not from a seed list or a membership view.
     fn is_user_listed(self) -> bool {
         matches!(self, Self::Position | Self::Given)
@@ -56,7 +56,7 @@ struct State {
 
 struct Record {
     endpoint: Weak<Endpoint>,
-    naming: Naming,
+    naming: IdSource,
     /// The server that accepted the last stream, even if the stream was not used.
     last_seen_server: Option<ServerIdentity>,
     server_uses: Vec<ServerUse>,
@@ -78,7 +78,7 @@ pub(crate) struct Claim {
 }
 
 impl Claims {
-    pub(crate) fn add(&self, channel: &Channel, naming: Naming) {
+    pub(crate) fn add(&self, channel: &Channel, naming: IdSource) {
         let record = Record {
             endpoint: Arc::downgrade(channel.endpoint()),
             naming,
@@ -102,11 +102,11 @@ impl Claims {
         self.recheck_signal.send_replace(());
     }
 
-    /// Changes how the id of a node is checked, unless the node is already a `Naming::Member`.
-    pub(crate) fn set_naming(&self, channel: &Channel, naming: Naming) {
+    /// Changes how the id of a node is checked, unless the node is already a `IdSource::Member`.
+    pub(crate) fn set_naming(&self, channel: &Channel, naming: IdSource) {
         let mut state = self.state.lock();
         if let Some(node) =
-            state.nodes.get_mut(&channel.ordinal()).filter(|node| node.naming != Naming::Member)
+            state.nodes.get_mut(&channel.ordinal()).filter(|node| node.naming != IdSource::Member)
         {
             node.naming = naming;
             drop(state);
@@ -120,7 +120,7 @@ impl Claims {
         let is_named = state
             .nodes
             .get(&channel.ordinal())
-            .is_some_and(|node| matches!(node.naming, Naming::Given | Naming::Member));
+            .is_some_and(|node| matches!(node.naming, IdSource::Given | IdSource::Member));
         NodeName { node: is_named.then(|| channel.id()), cluster: state.cluster }
     }
 
@@ -150,7 +150,7 @@ impl Claims {
         }
         let concerns_others = state.find_node_in_other_cluster(server).is_some()
             || state.is_member(channel)
-                && state.find_alias(channel, server, Naming::is_user_listed).is_some();
+                && state.find_alias(channel, server, IdSource::is_user_listed).is_some();
         drop(state);
         if concerns_others {
             self.recheck_signal.send_replace(());
@@ -162,12 +162,12 @@ impl Claims {
 impl State {
     /// The live nodes that do not come from a membership view. Members of views are checked by their ids instead.
     fn non_member_nodes(&self) -> impl Iterator<Item = (Arc<Endpoint>, &Record)> {
-        let listed = self.nodes.values().filter(|node| node.naming != Naming::Member);
+        let listed = self.nodes.values().filter(|node| node.naming != IdSource::Member);
         listed.filter_map(|node| Some((node.endpoint.upgrade()?, node)))
     }
 
     fn is_member(&self, channel: &Channel) -> bool {
-        self.nodes.get(&channel.ordinal()).is_some_and(|node| node.naming == Naming::Member)
+        self.nodes.get(&channel.ordinal()).is_some_and(|node| node.naming == IdSource::Member)
     }
 
     /// Finds another node that leads to `server` under a different id and address, among the nodes whose naming
@@ -176,7 +176,7 @@ impl State {
         &self,
         channel: &Channel,
         server: ServerIdentity,
-        kind: fn(Naming) -> bool,
+        kind: fn(IdSource) -> bool,
     ) -> Option<Arc<Endpoint>> {
         let is_same =
             |node: &&Record| node.last_seen_server.is_some_and(|seen| seen.instance == server.instance);
@@ -193,7 +193,7 @@ impl State {
         let cluster = server.cluster_id().filter(|_| self.cluster.is_none())?;
         let mut seen = self
             .non_member_nodes()
-            .filter(|(_, node)| node.naming != Naming::Seed)
+            .filter(|(_, node)| node.naming != IdSource::Seed)
             .filter_map(|(endpoint, node)| Some((endpoint, node.last_seen_server?)));
         seen.find(|(endpoint, other)| {
             differ(other.cluster_id(), Some(cluster)) && endpoint.state() != NodeState::Closed
@@ -208,7 +208,7 @@ impl State {
         // If a node from the user's list and a member of a view lead to the same server, refuse the listed node, even
         // if it connected first.
         if self.nodes.get(&channel.ordinal()).is_some_and(|node| node.naming.is_user_listed())
-            && let Some(member) = self.find_alias(channel, server, |naming| naming == Naming::Member)
+            && let Some(member) = self.find_alias(channel, server, |naming| naming == IdSource::Member)
         {
             return Err(conflict_error(server, &member, server));
         }
@@ -241,7 +241,7 @@ impl State {
                 let is_same =
                     used.server.instance == server.instance || has_same_name && server.cluster_id().is_some();
                 let is_rival = is_same
-                    || node.naming != Naming::Seed && differ(used.server.cluster_id(), server.cluster_id());
+                    || node.naming != IdSource::Seed && differ(used.server.cluster_id(), server.cluster_id());
                 let conflicts = if used.claims > 0 {
                     is_rival
                 } else {

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
-use self::connection::Route;
+use self::connection::MainConnection;
 use self::open::{DialledNode, Opener};
 use self::stream::DialledStream;
 use crate::error::NodeErrorKind;
@@ -35,7 +35,7 @@ pub(crate) fn channel_task_factory(
     claims: Arc<Claims>,
     callbacks: Option<Arc<dyn Callbacks>>,
 ) -> impl Fn(Arc<Channel>) -> BoxFuture<'static, ()> + use<> {
-    let route = watch::Sender::new(Route::Dialling);
+    let route = watch::Sender::new(MainConnection::Dialling);
     let node = Arc::new(DialledNode {
         main_channel: main.clone(),
         channel_token: Token::random(),
@@ -85,7 +85,7 @@ impl Dialler {
         let channel = self.channel.clone();
         channel.pool().aborting().run_until_cancelled(self.dial_and_serve_repeatedly()).await;
         channel.close_and_fail_queued(None);
-        self.publish_route(Route::Dialling);
+        self.publish_route(MainConnection::Dialling);
         self.drain_tasks.close();
         self.drain_tasks.wait().await;
         if let Some(handling) = &self.opener.callback_handling {
@@ -128,7 +128,7 @@ impl Dialler {
         tracing::debug!(%node, key, epoch, "stream accepted");
         self.redialling.record_connected(Instant::now());
         let mut served = stream.serve().await;
-        self.publish_route(Route::Dialling);
+        self.publish_route(MainConnection::Dialling);
         if served.is_ok() {
             tracing::debug!(%node, key, epoch, "stream retires");
             stream.connection_state.retire_signal.cancel();
@@ -167,7 +167,7 @@ impl Dialler {
 
     /// Tells the node's other channels the state of the shared connection. Does nothing unless this is the main
     /// channel.
-    fn publish_route(&self, route: Route) {
+    fn publish_route(&self, route: MainConnection) {
         if self.channel.is_main() {
             self.node.route.send_replace(route);
         }
@@ -181,13 +181,13 @@ impl Dialler {
             biased;
             () = sleep(pause) => false,
             () = self.channel.drained() => false,
-            _ = route.changed(), if !self.channel.is_main() => !matches!(*route.borrow(), Route::Down { .. }),
+            _ = route.changed(), if !self.channel.is_main() => !matches!(*route.borrow(), MainConnection::Down { .. }),
             () = poll_fn(|cx| self.channel.poll_redial_requested(cx)) => true,
         };
         if is_back {
             self.redialling.reset_backoff();
             self.channel.with_queue(Queue::resume_accepting);
-            self.publish_route(Route::Dialling);
+            self.publish_route(MainConnection::Dialling);
         }
     }
 
@@ -205,14 +205,15 @@ impl Dialler {
         if let TransportError::Unconnected(_) = error {
             // This channel shares the main channel's connection, which is down. Wait until the main channel reconnects,
             // and copy its decision on whether requests fail at once.
-            let fail_fast = matches!(*self.opener.route.borrow(), Route::Down { fail_fast: true, .. });
+            let fail_fast =
+                matches!(*self.opener.route.borrow(), MainConnection::Down { fail_fast: true, .. });
             redial = Redial { delay: NEVER, fail_fast };
         }
         let (node, address, key) = (channel.id(), channel.address(), channel.order_key());
         tracing::debug!(%node, %address, key, %error, retry_in = ?redial.delay, "no connection");
         let source = error.into_source();
         channel.mark_disconnected(source.clone(), redial.fail_fast);
-        self.publish_route(Route::Down { source, fail_fast: redial.fail_fast });
+        self.publish_route(MainConnection::Down { source, fail_fast: redial.fail_fast });
         redial.delay
     }
 }

@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 use crate::id::NodeId;
 use crate::identity::ClusterId;
 use crate::link::channel::Channel;
-use crate::link::claims::{Claims, Naming};
+use crate::link::claims::{Claims, IdSource};
 use crate::link::dial;
 use crate::link::node::{ChannelTaskFactory, Handle, Node};
 use crate::link::pool::Pool;
@@ -16,7 +16,7 @@ pub(crate) struct Directory {
     pub(crate) pool: Arc<Pool>,
     pub(crate) claims: Arc<Claims>,
     /// Where the ids of nodes that are added later come from, which decides how they are checked.
-    pub(crate) naming: Naming,
+    pub(crate) naming: IdSource,
     /// The services of this process that the dialled nodes may call back.
     callbacks: Option<Arc<dyn Callbacks>>,
     /// Held while nodes are added, so that no two have the same id and address.
@@ -26,7 +26,7 @@ pub(crate) struct Directory {
 }
 
 impl Directory {
-    pub(crate) fn new(pool: Arc<Pool>, naming: Naming, callbacks: Option<Arc<dyn Callbacks>>) -> Arc<Self> {
+    pub(crate) fn new(pool: Arc<Pool>, naming: IdSource, callbacks: Option<Arc<dyn Callbacks>>) -> Arc<Self> {
         let claims = Arc::default();
         Arc::new(Self {
             pool,
@@ -55,7 +55,7 @@ impl Directory {
         self: &Arc<Self>,
         id: NodeId,
         address: Arc<str>,
-        naming: Naming,
+        naming: IdSource,
         local: Option<ChannelTaskFactory>,
     ) -> Node {
         let new = if local.is_some() { Channel::local } else { Channel::new };

@@ -73,7 +73,7 @@ impl Incoming {
 
 /// The result of a change to an entry.
 #[derive(Debug, Default)]
-pub(crate) struct Effect {
+pub(crate) struct EntryUpdate {
     /// False if the change came too late, and was ignored.
     pub(crate) was_applied: bool,
     /// The caller, to be woken once no lock is held.
@@ -290,15 +290,15 @@ impl Entry {
 
     /// Records that the request is about to go out on the stream `epoch`.
     #[inline(always)]
-    pub(crate) fn mark_sent(&mut self, target: Target, epoch: Epoch) -> Effect {
+    pub(crate) fn mark_sent(&mut self, target: Target, epoch: Epoch) -> EntryUpdate {
         if !self.progress(target).is_in_flight() {
-            return Effect::default();
+            return EntryUpdate::default();
         }
         if self.is_one_way() {
             return self.end_with_result(target, Ok(Payload::default()));
         }
         self.record_mut(target).progress = Progress::Sent(epoch);
-        Effect { was_applied: true, caller_to_wake: None }
+        EntryUpdate { was_applied: true, caller_to_wake: None }
     }
 
     /// Marks a request as queued again, because the stream `epoch` broke. Returns false if it was not in flight on that stream.
@@ -315,15 +315,15 @@ impl Entry {
 
     /// Records that the request may have been executed, so that any later error for this target is reported as
     /// ambiguous.
-    pub(crate) fn mark_may_have_run(&mut self, target: Target, doubt: AmbiguityCause) {
-        self.record_mut(target).mark_may_have_run(doubt);
+    pub(crate) fn mark_may_have_run(&mut self, target: Target, ambiguity: AmbiguityCause) {
+        self.record_mut(target).mark_may_have_run(ambiguity);
     }
 
     /// Takes an answer of a node. It is ignored unless the request was sent and has not ended.
     #[inline]
-    pub(crate) fn deliver(&mut self, target: Target, incoming: Incoming, now: Instant) -> Effect {
+    pub(crate) fn deliver(&mut self, target: Target, incoming: Incoming, now: Instant) -> EntryUpdate {
         if !matches!(self.progress(target), Progress::Sent(_)) {
-            return Effect::default();
+            return EntryUpdate::default();
         }
         if matches!(incoming, Incoming::Reply(_)) && self.started.measures_latency {
             let node = &self.target_channels()[target.index()];
@@ -332,7 +332,7 @@ impl Entry {
         self.last_answer_at = Some(now);
         match (incoming, &self.mode) {
             (Incoming::Failure(fault), _) if self.may_be_from_cancelled_attempt(target, &fault) => {
-                Effect::default()
+                EntryUpdate::default()
             }
             (Incoming::Failure(fault), _) => self.end_with_result(target, Err(fault)),
             (Incoming::End, Mode::Streaming { .. }) => self.end_reply_stream(target),
@@ -350,11 +350,11 @@ impl Entry {
     }
 
     /// Fails a request that is queued or sent.
-    pub(crate) fn fail(&mut self, target: Target, fault: Fault) -> Effect {
+    pub(crate) fn fail(&mut self, target: Target, fault: Fault) -> EntryUpdate {
         if self.progress(target).is_in_flight() {
             self.end_with_result(target, Err(fault))
         } else {
-            Effect::default()
+            EntryUpdate::default()
         }
     }
 
@@ -404,7 +404,7 @@ impl Entry {
 
     /// Ends a request, and passes its result to the caller.
     #[inline(always)]
-    fn end_with_result(&mut self, target: Target, mut result: Result<Payload, Fault>) -> Effect {
+    fn end_with_result(&mut self, target: Target, mut result: Result<Payload, Fault>) -> EntryUpdate {
         let end = match &mut result {
             Ok(_) => Progress::Replied,
             Err(fault) => self.record_fault(target, fault),
@@ -414,7 +414,7 @@ impl Entry {
             tally.count(result.is_ok());
         }
         self.replies.push_back(RawReply { target, result });
-        Effect {
+        EntryUpdate {
             was_applied: true,
             caller_to_wake: if self.should_wake_caller() { self.waker.take() } else { None },
         }

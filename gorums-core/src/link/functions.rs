@@ -12,7 +12,7 @@ use crate::link::budget::{Detach, Event, Load, WaitBudget};
 use crate::sync::Mutex;
 
 #[derive(Default)]
-pub(crate) struct Functions(Mutex<State>);
+pub(crate) struct EachStragglers(Mutex<State>);
 
 /// Identifies one straggler of `each` at a node: a function that is still running after its call has reached its
 /// quorum.
@@ -31,7 +31,7 @@ struct State {
     budget: WaitBudget,
 }
 
-impl Functions {
+impl EachStragglers {
     /// Registers a straggler whose call began at `started`; `None` if the node lags. Use [`try_detach`](Self::try_detach) to learn whether there is
     /// room for it, and always [remove](Self::remove) it in the end.
     pub(crate) fn add_straggler(

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use self::free::FreeSlots;
 use crate::error::Fault;
 use crate::id::{Initiator, MessageId};
-use crate::link::entry::{AmbiguityCause, Effect, Entry, Incoming, Progress, ReplyPoll, StartTimes};
+use crate::link::entry::{AmbiguityCause, Entry, EntryUpdate, Incoming, Progress, ReplyPoll, StartTimes};
 use crate::link::ids::{Epoch, Ordinal, Target};
 use crate::sync::{AtomicU64, CachePadded, Mutex, MutexGuard};
 
@@ -158,7 +158,7 @@ impl PendingTable {
     ) -> bool {
         self.update_request_and_wake(id, ordinal, |entry, target| {
             let taken = entry.mark_requeued(target, epoch, may_have_run);
-            Effect { was_applied: taken, ..Effect::default() }
+            EntryUpdate { was_applied: taken, ..EntryUpdate::default() }
         })
     }
 
@@ -217,7 +217,7 @@ impl PendingTable {
     pub(crate) fn record_chunks_sent(&self, id: MessageId, ordinal: Ordinal) {
         self.update_request_and_wake(id, ordinal, |entry, target| {
             entry.mark_may_have_run(target, AmbiguityCause::ChunksSent);
-            Effect::default()
+            EntryUpdate::default()
         });
     }
 
@@ -293,7 +293,7 @@ impl PendingTable {
         &self,
         id: MessageId,
         ordinal: Ordinal,
-        change: impl FnOnce(&mut Entry, Target) -> Effect,
+        change: impl FnOnce(&mut Entry, Target) -> EntryUpdate,
     ) -> bool {
         let Some(mut slot) = self.lock(id) else { return false };
         let Some(target) = slot.target_of(ordinal) else { return false };
@@ -363,7 +363,7 @@ impl Slot {
 
 /// Wakes the caller; to be called with no lock held.
 #[inline]
-fn wake(effect: Effect) {
+fn wake(effect: EntryUpdate) {
     if let Some(waker) = effect.caller_to_wake {
         waker.wake();
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::error::NodeErrorKind;
-use crate::link::functions::Functions;
+use crate::link::functions::EachStragglers;
 use crate::link::queue::QueueCounts;
 use crate::sync::{CachePadded, Mutex};
 
@@ -68,7 +68,7 @@ pub struct NodeStats {
 pub(crate) struct Counters {
     /// Missed requests, except those that the queues and the ledger of the node count.
     missed: StripedCounter,
-    pub(crate) each_stragglers: Functions,
+    pub(crate) each_stragglers: EachStragglers,
     late_replies: AtomicU64,
     connections: AtomicU64,
     refused_calls: AtomicU64,

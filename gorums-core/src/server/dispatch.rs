@@ -17,7 +17,7 @@ use tonic::Status;
 use crate::codec::payload::Payload;
 use crate::error::never_started;
 use crate::id::MessageId;
-use crate::link::access::{Held, REQUEST_OVERHEAD};
+use crate::link::access::{MemoryHolder, REQUEST_OVERHEAD};
 use crate::link::handling;
 use crate::link::queue::LocalRequest;
 use crate::link::serving::{Content, Dispatch, MAX_REPLY_BYTES, Request};
@@ -230,7 +230,8 @@ impl Dispatcher {
             load.and_then(|load| Measurement::begin(load, self.reporter.overloads(), request, received));
         let (facts, handler) = (request.facts(), handling::scope(request.clone(), running));
         let permit = self.session.peer().permit.as_ref();
-        let charge = permit.and_then(|permit| permit.charge_memory(Held::ByHandler, size + REQUEST_OVERHEAD));
+        let charge =
+            permit.and_then(|permit| permit.charge_memory(MemoryHolder::ByHandler, size + REQUEST_OVERHEAD));
         self.session.spawn(facts.id, facts.turn, handler.map(|()| drop((measurement, charge))));
     }
 

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use crate::id::MessageId;
-use crate::link::access::{Charge, Held, Permit, REQUEST_OVERHEAD};
+use crate::link::access::{Charge, MemoryHolder, Permit, REQUEST_OVERHEAD};
 use crate::link::serving::{Content, Dispatch, MAX_REPLY_BYTES, Request};
 use crate::server::dispatch::Dispatcher;
 use crate::wire::Message;
@@ -25,7 +25,9 @@ struct Metered {
 pub(super) fn with_limits(dispatcher: Dispatcher) -> Box<dyn Dispatch> {
     let inner = Box::new(dispatcher);
     match inner.session().peer().permit.clone().filter(|permit| permit.is_metered()) {
-        Some(permit) => Box::new(Metered { inner, waiting: permit.charge_memory(Held::ByStream, 0), permit }),
+        Some(permit) => {
+            Box::new(Metered { inner, waiting: permit.charge_memory(MemoryHolder::ByStream, 0), permit })
+        }
         None => inner,
     }
 }

@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 use crate::essential;
-use crate::link::admission::{Candidate, Ending, Ticket};
+use crate::link::admission::{CallEnding, Candidate, Ticket};
 use crate::link::channel::quorum_wait;
 use crate::link::members::Members;
 use crate::quorum::tally::Quorum;
@@ -87,11 +87,11 @@ impl Admission {
     pub(super) fn record_call_end(&mut self, has_succeeded: bool) {
         let (Some((ticket, deadline)), now) = (self.ticket.take(), Instant::now()) else { return };
         let ending = if has_succeeded {
-            Ending::Answered(now)
+            CallEnding::Answered(now)
         } else if now >= deadline {
-            Ending::Unanswered(deadline)
+            CallEnding::Unanswered(deadline)
         } else {
-            Ending::Unrelated
+            CallEnding::Unrelated
         };
         ticket.end(ending, deadline);
     }
@@ -100,7 +100,7 @@ impl Admission {
 impl Drop for Admission {
     fn drop(&mut self) {
         if let Some((ticket, deadline)) = self.ticket.take() {
-            ticket.end(Ending::Unanswered(Instant::now()), deadline);
+            ticket.end(CallEnding::Unanswered(Instant::now()), deadline);
         }
     }
 }

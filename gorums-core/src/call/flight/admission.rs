@@ -6,7 +6,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{CLOCK_TOLERANCE, Flight, Kind, Phase, Refusal};
 use crate::error::NodeErrorKind;
-use crate::link::admission::{Candidate, Ending, Ticket};
+use crate::link::admission::{CallEnding, Candidate, Ticket};
 use crate::link::channel::quorum_wait;
 use crate::link::entry::{Entry, Mode};
 use crate::link::ids::Target;
@@ -66,15 +66,15 @@ impl Flight {
     pub(super) fn report_end_to_admission(&mut self, answered: Option<Instant>, is_complete: bool) {
         let Some(ticket) = self.admission_ticket.take() else { return };
         let Some(deadline) = self.deadline() else { return };
-        let answered = answered.map_or(Ending::Unrelated, Ending::Answered);
+        let answered = answered.map_or(CallEnding::Unrelated, CallEnding::Answered);
         if is_complete && self.counts.successes > 0 {
             return ticket.end(answered, deadline);
         }
         let now = Instant::now();
         let ending = if now + CLOCK_TOLERANCE >= deadline {
-            Ending::Unanswered(deadline)
+            CallEnding::Unanswered(deadline)
         } else if !is_complete && self.success_and_failure_counts() == (0, 0) {
-            Ending::Unanswered(now)
+            CallEnding::Unanswered(now)
         } else {
             answered
         };

@@ -13,7 +13,7 @@ use std::task::{Context, Poll, ready};
 
 use tokio::time::Instant;
 
-use super::{Flight, Kind, Phase, Summary};
+use super::{FinalRecords, Flight, Kind, Phase};
 use crate::call::detach::{PendingDetach, UnsentWork};
 use crate::error::{Fault, NodeError, NodeErrorKind};
 use crate::id::MessageId;
@@ -174,7 +174,7 @@ impl Flight {
         if is_closing
             || counts_missed_on_success && records.iter().any(|record| record.progress != Progress::Replied)
         {
-            self.phase = Phase::Closed(Box::new(Summary { records, counts_missed_on_success }));
+            self.phase = Phase::Closed(Box::new(FinalRecords { records, counts_missed_on_success }));
         }
     }
 

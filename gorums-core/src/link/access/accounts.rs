@@ -9,7 +9,7 @@ use tonic::Status;
 
 use crate::id::NodeId;
 use crate::link::access::bucket::Bucket;
-use crate::link::access::{ConnectionId, Held, Limits, PeerId};
+use crate::link::access::{ConnectionId, Limits, MemoryHolder, PeerId};
 use crate::transport::Revocation;
 
 /// How many refusals a peer may cause per second before its streams are read more slowly. A refusal costs about as much
@@ -193,9 +193,15 @@ impl Accounts {
 
     /// Records that a charge has changed its size. Replies and parts of messages cannot be refused, so if they exceed the
     /// limit, peers are disconnected.
-    pub(super) fn resize_memory_charge(&mut self, id: StreamId, held: Held, before: usize, after: usize) {
+    pub(super) fn resize_memory_charge(
+        &mut self,
+        id: StreamId,
+        held: MemoryHolder,
+        before: usize,
+        after: usize,
+    ) {
         let account = self.peers.entry(id.peer).or_default();
-        if let Held::ByStream = held {
+        if let MemoryHolder::ByStream = held {
             let Some(stream) = account.streams.get_mut(&id.number) else { return };
             stream.memory = stream.memory - before + after;
         }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, Sleep, sleep};
 
-use crate::link::access::{Charge, Held, Permit};
+use crate::link::access::{Charge, MemoryHolder, Permit};
 use crate::transport::{Duplex, Received, TransportError};
 
 /// How often a throttled stream wakes to measure its buffers, which keep filling while reading is paused.
@@ -24,7 +24,7 @@ pub(crate) struct Throttle {
 impl Throttle {
     /// Creates the throttle of a stream, or returns `None` if the server limits neither rates nor memory.
     pub(crate) fn new(permit: &Arc<Permit>) -> Option<Box<Self>> {
-        let buffers = permit.charge_memory(Held::ByStream, STREAM_OVERHEAD);
+        let buffers = permit.charge_memory(MemoryHolder::ByStream, STREAM_OVERHEAD);
         permit
             .is_metered()
             .then(|| Box::new(Self { permit: permit.clone(), pause: None, buffer_charge: buffers }))

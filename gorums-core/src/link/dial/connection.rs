@@ -17,7 +17,7 @@ use crate::transport::{ClientConnection, PeerCertificates, Streams, Traffic, Tra
 
 /// The state of the main channel's connection, on which the channels of other order keys open their streams.
 #[derive(Clone)]
-pub(super) enum Route {
+pub(super) enum MainConnection {
     Dialling,
     Up(Streams, Arc<SharedConnectionState>),
     Down { source: Source, fail_fast: bool },

@@ -10,7 +10,7 @@ use crate::link::access::Permit;
 use crate::link::channel::Channel;
 use crate::link::claims::Claims;
 use crate::link::dial::accept::accepted;
-use crate::link::dial::connection::{Connection, Route, SharedConnectionState};
+use crate::link::dial::connection::{Connection, MainConnection, SharedConnectionState};
 use crate::link::dial::stream::{DialledStream, Role};
 use crate::link::router::MessageRouter;
 use crate::link::serving::{Callbacks, Handling};
@@ -27,7 +27,7 @@ pub(super) struct DialledNode {
     pub(super) main_channel: Arc<Channel>,
     /// The random token by which the server recognizes the streams of the main channel.
     pub(super) channel_token: Token,
-    pub(super) route: watch::Sender<Route>,
+    pub(super) route: watch::Sender<MainConnection>,
     pub(super) claims: Arc<Claims>,
     pub(super) callbacks: Option<Arc<dyn Callbacks>>,
 }
@@ -45,7 +45,7 @@ pub(super) struct Opener {
     draining_attempt: Option<u64>,
     pub(super) tcp: TcpDialler,
     pub(super) ping_policy: PingPolicy,
-    pub(super) route: watch::Receiver<Route>,
+    pub(super) route: watch::Receiver<MainConnection>,
     /// Handles the calls that the node makes back to this process. Only the main stream carries them.
     pub(super) callback_handling: Option<Arc<dyn Handling>>,
 }
@@ -124,7 +124,7 @@ impl Opener {
             Ok(())
         };
         check(headers.as_ref().unwrap_or(&HeaderMap::new()))?;
-        self.node.route.send_replace(Route::Up(streams, shared.clone()));
+        self.node.route.send_replace(MainConnection::Up(streams, shared.clone()));
         let mut stream = self.start_driver(duplex, headers, permit, shared, Role::Main(connection, asked));
         // A peer that has sent no headers yet may be a Go node or a proxy. If headers arrive later, check the server's
         // identity before any reply is accepted.
@@ -137,11 +137,13 @@ impl Opener {
         // Wait for the main channel's connection. This needs no timeout, because the main channel's dial has one.
         let (mut streams, shared) = loop {
             match &*self.route.borrow_and_update() {
-                Route::Up(streams, shared) if !shared.retire_signal.is_cancelled() => {
+                MainConnection::Up(streams, shared) if !shared.retire_signal.is_cancelled() => {
                     break (streams.clone(), shared.clone());
                 }
-                Route::Down { source, .. } => return Err(TransportError::Unconnected(source.clone())),
-                Route::Up(..) | Route::Dialling => {}
+                MainConnection::Down { source, .. } => {
+                    return Err(TransportError::Unconnected(source.clone()));
+                }
+                MainConnection::Up(..) | MainConnection::Dialling => {}
             }
             self.route.changed().await.map_err(|_| TransportError::Ended)?;
         };

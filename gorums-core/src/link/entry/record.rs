@@ -55,22 +55,22 @@ pub(crate) enum AmbiguityCause {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Record {
     pub(crate) progress: Progress,
-    doubt: AmbiguityCause,
+    ambiguity: AmbiguityCause,
     /// An earlier attempt was cancelled, so a status `CANCELLED` may belong to that attempt.
     pub(super) has_cancelled_attempt: bool,
 }
 
 impl Record {
     pub(super) const QUEUED: Self =
-        Self { progress: Progress::Queued, doubt: AmbiguityCause::None, has_cancelled_attempt: false };
+        Self { progress: Progress::Queued, ambiguity: AmbiguityCause::None, has_cancelled_attempt: false };
 
-    pub(super) fn mark_may_have_run(&mut self, doubt: AmbiguityCause) {
-        self.doubt = self.doubt.max(doubt);
+    pub(super) fn mark_may_have_run(&mut self, ambiguity: AmbiguityCause) {
+        self.ambiguity = self.ambiguity.max(ambiguity);
     }
 
     /// Makes a fault ambiguous if this request may already have taken effect.
     pub(crate) fn mark_ambiguous_if_in_doubt(self, fault: &mut Fault) {
-        match self.doubt {
+        match self.ambiguity {
             AmbiguityCause::None => {}
             AmbiguityCause::ChunksSent => (fault.sent, fault.handled) = (true, true),
             AmbiguityCause::EarlierAttempt => fault.earlier = true,

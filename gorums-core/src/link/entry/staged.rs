@@ -3,7 +3,7 @@
 use tokio::time::Instant;
 use tonic::Code;
 
-use super::{AmbiguityCause, Effect, Entry, Progress};
+use super::{AmbiguityCause, Entry, EntryUpdate, Progress};
 use crate::error::{Fault, NodeErrorKind};
 use crate::link::ids::{Ordinal, Target};
 
@@ -68,12 +68,12 @@ impl Entry {
         }
     }
 
-    /// Fails the current attempt at a target. If [`Effect::was_applied`] is true, the request was sent, and the caller has to cancel it.
-    pub(crate) fn time_out(&mut self, target: Target) -> Effect {
+    /// Fails the current attempt at a target. If [`EntryUpdate::was_applied`] is true, the request was sent, and the caller has to cancel it.
+    pub(crate) fn time_out(&mut self, target: Target) -> EntryUpdate {
         let sent = matches!(self.progress(target), Progress::Sent(_));
         self.records[target.index()].has_cancelled_attempt |= sent;
         let fault = Fault { sent, ..Fault::unsent(NodeErrorKind::DeadlineExceeded, None) };
-        Effect { was_applied: sent, ..self.fail(target, fault) }
+        EntryUpdate { was_applied: sent, ..self.fail(target, fault) }
     }
 
     /// Whether a failure may be the answer to an attempt that was cancelled. All attempts have the same id.

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::{Effect, Entry, Mode, Progress, RawReply};
+use super::{Entry, EntryUpdate, Mode, Progress, RawReply};
 use crate::codec::payload::Payload;
 use crate::error::{Fault, NodeErrorKind};
 use crate::link::flow::{MAX_WINDOW, Window};
@@ -57,9 +57,9 @@ impl Entry {
     }
 
     /// Ends the replies of one node without an error.
-    pub(super) fn end_reply_stream(&mut self, target: Target) -> Effect {
+    pub(super) fn end_reply_stream(&mut self, target: Target) -> EntryUpdate {
         self.end_request(target, Progress::Replied);
-        Effect {
+        EntryUpdate {
             was_applied: true,
             caller_to_wake: if self.unfinished_requests == 0 { self.waker.take() } else { None },
         }
@@ -115,7 +115,7 @@ impl Entry {
         target: Target,
         mut payload: Payload,
         local_len: usize,
-    ) -> Effect {
+    ) -> EntryUpdate {
         match self.mode {
             Mode::Streaming { mailbox: Some((limit, _)) } if self.replies.len() < limit.max(1) => {}
             Mode::Streaming { mailbox: Some((_, MailboxOverflow::Fail)) } => {
@@ -145,10 +145,10 @@ impl Entry {
             }
         }
         self.replies.push_back(RawReply { target, result: Ok(payload) });
-        Effect { was_applied: true, caller_to_wake: self.waker.take() }
+        EntryUpdate { was_applied: true, caller_to_wake: self.waker.take() }
     }
 
-    fn fail_with_overrun(&mut self, targets: impl IntoIterator<Item = Target>) -> Effect {
+    fn fail_with_overrun(&mut self, targets: impl IntoIterator<Item = Target>) -> EntryUpdate {
         self.is_mailbox_overrun = true;
         for target in targets {
             if self.progress(target).is_unfinished() {
@@ -157,6 +157,6 @@ impl Entry {
                 self.replies.push_back(RawReply { target, result });
             }
         }
-        Effect { was_applied: true, caller_to_wake: self.waker.take() }
+        EntryUpdate { was_applied: true, caller_to_wake: self.waker.take() }
     }
 }

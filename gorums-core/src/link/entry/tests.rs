@@ -54,7 +54,7 @@ fn send(entry: &mut Entry) {
 }
 
 /// Does what the table does with an effect.
-fn wake(effect: Effect) -> bool {
+fn wake(effect: EntryUpdate) -> bool {
     effect.caller_to_wake.into_iter().for_each(Waker::wake);
     effect.was_applied
 }

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use crate::link::channel::Channel;
 use crate::link::ids::Epoch;
 use crate::link::queue::{Body, MAX_SCRATCH_PAYLOAD_LEN, Outgoing, wake_all};
-use crate::link::stream::resend::{self, Resend};
+use crate::link::stream::resend::{self, ResendBuffer};
 use crate::wire;
 
 /// How many more digits the timeout of a request may have when it is written than when it was queued.
@@ -26,7 +26,7 @@ pub(crate) struct Batch {
     /// Scratch space for the requests that were just taken from the queue. It is a field so that its allocation is
     /// reused.
     dequeued_requests: VecDeque<Outgoing>,
-    resend: Resend,
+    resend: ResendBuffer,
 }
 
 impl Batch {
@@ -36,7 +36,7 @@ impl Batch {
             pieces: VecDeque::new(),
             len: 0,
             dequeued_requests: VecDeque::new(),
-            resend: Resend::default(),
+            resend: ResendBuffer::default(),
         }
     }
 

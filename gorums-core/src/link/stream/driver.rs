@@ -34,7 +34,7 @@ pub(crate) trait Transport {
     fn receive(&mut self, router: &mut MessageRouter, cx: &mut Context<'_>) -> Result<bool, TransportError>;
 
     /// Sends queued requests and replies, as far as flow control allows. Returns when the driver should run again.
-    fn send(&mut self, router: &mut MessageRouter, cx: &mut Context<'_>) -> Result<Next, TransportError>;
+    fn send(&mut self, router: &mut MessageRouter, cx: &mut Context<'_>) -> Result<NextPass, TransportError>;
 
     /// Advances the graceful shutdown of the stream, if either end has begun one. Returns true once the stream is
     /// closed.
@@ -46,7 +46,7 @@ pub(crate) trait Transport {
 
 /// When the driver should next receive and send.
 #[derive(Clone, Copy)]
-pub(crate) enum Next {
+pub(crate) enum NextPass {
     Now,
     AfterOtherTasks,
     /// The driver may sleep until it is woken, unless the outbox has meanwhile grown beyond this number of bytes.
@@ -178,24 +178,24 @@ impl<T: Transport> Driver<T> {
                 {
                     return Part::Ready(Err(End::Closed));
                 }
-                Ok(Next::AfterOtherTasks) => break,
-                Ok(Next::WhenWoken(seen)) if self.router.outbox().park(cx.waker(), seen) => {
+                Ok(NextPass::AfterOtherTasks) => break,
+                Ok(NextPass::WhenWoken(seen)) if self.router.outbox().park(cx.waker(), seen) => {
                     return Part::Waits;
                 }
-                Ok(Next::Now | Next::WhenWoken(_)) => {}
+                Ok(NextPass::Now | NextPass::WhenWoken(_)) => {}
             }
         }
         Part::Yields
     }
 
-    fn receive_dispatch_send(&mut self, cx: &mut Context<'_>) -> Result<Next, TransportError> {
+    fn receive_dispatch_send(&mut self, cx: &mut Context<'_>) -> Result<NextPass, TransportError> {
         self.router.begin_incoming_batch();
         let more_to_receive = self.transport.receive(&mut self.router, cx)?;
         self.router.start_requests(cx);
         let next = self.transport.send(&mut self.router, cx)?;
         // Sending may have emptied a full outbox, which allows waiting requests to start. If so, or if more data may
         // have arrived, run again at once.
-        Ok(if more_to_receive || self.router.can_start_handler() { Next::Now } else { next })
+        Ok(if more_to_receive || self.router.can_start_handler() { NextPass::Now } else { next })
     }
 
     /// Whether the channel is closed and its drain timeout has passed.

@@ -11,7 +11,7 @@ use crate::link::channel::Channel;
 use crate::link::queue::{Body, Outgoing, wake_all};
 use crate::link::router::MessageRouter;
 use crate::link::serving::{Content, Handling, Request};
-use crate::link::stream::driver::{Driver, End, Next, Transport};
+use crate::link::stream::driver::{Driver, End, NextPass, Transport};
 use crate::transport::TransportError;
 use crate::wire::{Message, Messages};
 
@@ -62,14 +62,14 @@ impl Transport for Loopback {
 
     /// Only decides when the driver runs again. There is nothing to write: local handlers deliver their replies
     /// directly, and `receive` takes the queued requests.
-    fn send(&mut self, router: &mut MessageRouter, cx: &mut Context<'_>) -> Result<Next, TransportError> {
+    fn send(&mut self, router: &mut MessageRouter, cx: &mut Context<'_>) -> Result<NextPass, TransportError> {
         Ok(router.channel().with_queue(|queue| {
             if (queue.is_empty() || router.has_too_many_waiting_requests()) && !router.outbox().has_uploads()
             {
                 queue.park(cx.waker());
-                Next::WhenWoken(0)
+                NextPass::WhenWoken(0)
             } else {
-                Next::AfterOtherTasks
+                NextPass::AfterOtherTasks
             }
         }))
     }

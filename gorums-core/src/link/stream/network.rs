@@ -14,9 +14,9 @@ use crate::link::queue::Outgoing;
 use crate::link::router::MessageRouter;
 use crate::link::stream::batch::{Batch, MAX_EXTRA_TIMEOUT_DIGITS};
 use crate::link::stream::delay::{Delay, Load, Round};
-use crate::link::stream::driver::{End, Next, Transport};
+use crate::link::stream::driver::{End, NextPass, Transport};
 use crate::link::stream::portion::Portions;
-use crate::link::stream::precedence::Precedence;
+use crate::link::stream::precedence::ReplyPrecedence;
 use crate::transport::{Duplex, Received, Traffic, TransportError, announces};
 use crate::wire::{self, Cut, Messages};
 
@@ -40,7 +40,7 @@ pub(crate) struct Network {
     batch: Batch,
     /// Bytes of the window that requests leave to replies.
     reply_reserve_bytes: usize,
-    precedence: Precedence,
+    precedence: ReplyPrecedence,
     write_delay: Delay,
     portions: Portions,
     closes_when_idle: bool,
@@ -87,7 +87,7 @@ impl Network {
             backpressure: Backpressure::HoldsWindow,
             batch: Batch::new(router.outbox().epoch()),
             reply_reserve_bytes: 0,
-            precedence: Precedence::default(),
+            precedence: ReplyPrecedence::default(),
             write_delay: Delay::default(),
             portions: Portions::default(),
             closes_when_idle: false,
@@ -300,7 +300,11 @@ impl Network {
         }
     }
 
-    fn write(&mut self, router: &mut MessageRouter, cx: &mut Context<'_>) -> Result<Next, TransportError> {
+    fn write(
+        &mut self,
+        router: &mut MessageRouter,
+        cx: &mut Context<'_>,
+    ) -> Result<NextPass, TransportError> {
         self.return_window_and_credit(router);
         while !self.ended_directions.output {
             let replies = router.outbox().len();
@@ -308,7 +312,7 @@ impl Network {
                 // There is nothing to write, so release the reserved send window for the other streams of the
                 // connection.
                 self.duplex.give_room_back();
-                return Ok(Next::WhenWoken(0));
+                return Ok(NextPass::WhenWoken(0));
             };
             let replies_pass = load.has_replies && !(load.requests > 0 && self.precedence.poll_paused(cx));
             let leave = if self.batch.is_empty() && !replies_pass { self.reply_reserve_bytes } else { 0 };
@@ -318,13 +322,13 @@ impl Network {
                 if !router.is_retired() {
                     self.channel.with_queue(|queue| queue.park_until_window(cx.waker()));
                 }
-                return Ok(Next::WhenWoken(replies));
+                return Ok(NextPass::WhenWoken(replies));
             };
             if self.batch.is_empty() {
                 let calls =
                     if load.requests > 0 { self.channel.pool().pending().calls_in_flight() } else { 0 };
                 match self.write_delay.next(load, calls, Instant::now) {
-                    Some(Round::Tasks) => return Ok(Next::AfterOtherTasks),
+                    Some(Round::Tasks) => return Ok(NextPass::AfterOtherTasks),
                     Some(Round::Sockets) => {
                         // Polling `yield_now` schedules a wake-up for after the runtime has polled its sockets. Waking
                         // the task directly would run it too early.
@@ -348,7 +352,7 @@ impl Network {
                         (room - self.reply_reserve_bytes).min(router.request_credit.available()),
                     );
                     router.request_credit.spend(self.batch.len() - before);
-                    self.precedence = Precedence::default();
+                    self.precedence = ReplyPrecedence::default();
                 } else if load.requests > 0 {
                     self.precedence.record_overtaking_replies(self.batch.len());
                 }
@@ -365,7 +369,7 @@ impl Network {
                 }
             }
         }
-        Ok(Next::WhenWoken(usize::MAX))
+        Ok(NextPass::WhenWoken(usize::MAX))
     }
 }
 
@@ -417,19 +421,19 @@ impl Transport for Network {
         Ok(true)
     }
 
-    fn send(&mut self, router: &mut MessageRouter, cx: &mut Context<'_>) -> Result<Next, TransportError> {
+    fn send(&mut self, router: &mut MessageRouter, cx: &mut Context<'_>) -> Result<NextPass, TransportError> {
         let next = if self.write_error.is_some() {
-            Next::Now
+            NextPass::Now
         } else {
             self.write(router, cx).unwrap_or_else(|error| {
                 self.write_error = Some(error);
-                Next::Now
+                NextPass::Now
             })
         };
         if self.throttle.is_some() {
             self.charge_buffer_memory(router);
         }
-        Ok(if self.portions.is_paused() { Next::AfterOtherTasks } else { next })
+        Ok(if self.portions.is_paused() { NextPass::AfterOtherTasks } else { next })
     }
 
     fn advance_close_if_due(&mut self, router: &mut MessageRouter) -> bool {

@@ -18,14 +18,14 @@ const MAX_PAUSE: Duration = Duration::from_secs(2);
 
 /// Tracks how long replies have overtaken waiting requests, and pauses the replies so that the requests get window.
 #[derive(Default)]
-pub(super) struct Precedence {
+pub(super) struct ReplyPrecedence {
     /// When replies began to overtake waiting requests, and how many bytes of replies have done so.
     overtaking_start_and_bytes: Option<(Instant, usize)>,
     reply_pause: Option<Pin<Box<Sleep>>>,
     pause_count: u32,
 }
 
-impl Precedence {
+impl ReplyPrecedence {
     /// Records that `bytes` of replies were written while waiting requests had no window. Starts a pause above the
     /// threshold.
     #[cold]

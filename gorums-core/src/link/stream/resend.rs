@@ -50,7 +50,7 @@ pub(super) fn requeue_or_fail(channel: &Channel, epoch: Epoch, sent: Vec<Outgoin
 
 /// The idempotent requests that were sent and not yet answered, in the order in which they were sent.
 #[derive(Default)]
-pub(super) struct Resend {
+pub(super) struct ResendBuffer {
     requests: VecDeque<Outgoing>,
     /// How many requests at the front of `requests` were already there at the last pruning.
     survivors_of_last_prune: usize,
@@ -63,7 +63,7 @@ pub(super) struct Resend {
 /// The extra requests and bytes that may accumulate before answered requests are removed, so that pruning is rare.
 const PRUNE_SLACK: (usize, usize) = (64, 256 << 10);
 
-impl Resend {
+impl ResendBuffer {
     /// Remembers sent requests for a possible resend. They share one buffer, whose size is `bytes`.
     pub(super) fn remember(
         &mut self,
