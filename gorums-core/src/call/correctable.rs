@@ -33,7 +33,7 @@ use crate::error::{NodeError, QuorumError};
 /// `Correctable` cancels the call.
 #[must_use = "dropping it cancels the call"]
 pub struct Correctable<Resp> {
-    /// `None` once the call has failed.
+    /// The source of further replies; `None` once the call has failed.
     replies: Option<Replies<Resp>>,
     target_level: usize,
     level: usize,
@@ -43,14 +43,14 @@ pub struct Correctable<Resp> {
 }
 
 impl<Resp> Correctable<Resp> {
-    pub(crate) fn new(replies: Replies<Resp>, target: usize) -> Self {
-        // Interceptors have to see every reply.
+    pub(crate) fn new(replies: Replies<Resp>, target_level: usize) -> Self {
+        // Skip older unread replies only if there are no interceptors, which have to see every reply.
         if replies.call().interceptors.is_none() {
             replies.call().keep_only_newest_replies();
         }
         Self {
             replies: Some(replies),
-            target_level: target,
+            target_level,
             level: 0,
             latest_reply: None,
             failures: Vec::new(),
@@ -73,7 +73,9 @@ impl<Resp> Correctable<Resp> {
     /// Whether the last level was reached, or can no longer be reached.
     pub fn is_done(&mut self) -> bool {
         self.record_arrived_replies();
-        self.replies.is_none() || self.level >= self.target_level || self.is_out_of_reach(self.target_level)
+        self.replies.is_none()
+            || self.level >= self.target_level
+            || self.is_level_unreachable(self.target_level)
     }
 
     /// Waits until the level is at least `level`, and returns the latest reply.
@@ -116,7 +118,7 @@ impl<Resp> Correctable<Resp> {
     }
 
     /// Whether so many nodes have failed that the call can no longer get `level` successful replies.
-    fn is_out_of_reach(&self, level: usize) -> bool {
+    fn is_level_unreachable(&self, level: usize) -> bool {
         let one_each = self.replies.as_ref().filter(|replies| !replies.flight().is_streaming());
         one_each.is_some_and(|replies| replies.size() < self.failures.len() + level.min(self.target_level))
     }
@@ -124,7 +126,7 @@ impl<Resp> Correctable<Resp> {
     /// Takes replies until the level, if one is given, is reached or out of reach, or until the call has ended.
     fn poll_until_level(&mut self, cx: &mut Context<'_>, level: Option<usize>) -> Poll<()> {
         loop {
-            let is_out_of_reach = level.is_some_and(|level| self.is_out_of_reach(level));
+            let is_out_of_reach = level.is_some_and(|level| self.is_level_unreachable(level));
             let needed = self.target_level.max(level.unwrap_or(0));
             let Some(replies) = &mut self.replies else { return Poll::Ready(()) };
             let is_last = self.level >= self.target_level;
@@ -162,14 +164,14 @@ impl<Resp> Correctable<Resp> {
         }
     }
 
-    /// Ends the call with an error, because it cannot reach the level `needed`.
-    fn fail(&mut self, needed: usize) {
+    /// Ends the call with an error, because it cannot reach the level `needed_level`.
+    fn fail(&mut self, needed_level: usize) {
         let Some(mut replies) = self.replies.take() else { return };
         replies.close().for_each(|(_, reply)| self.record_reply(reply));
         // Count the successes that were read before this `Correctable` existed. The error includes them, but `level`
         // does not.
         let before = replies.flight().success_and_failure_counts().0.saturating_sub(self.level);
-        self.error = Some(replies.fail(before + needed, mem::take(&mut self.failures)));
+        self.error = Some(replies.fail(before + needed_level, mem::take(&mut self.failures)));
     }
 }
 

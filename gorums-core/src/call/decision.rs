@@ -36,15 +36,15 @@ pub(super) struct Decision {
     pub(super) verdict: Option<Verdict>,
     /// The latest error of each node that has failed.
     pub(super) errors: Vec<NodeError>,
-    /// How long to take further results after the rule has decided.
-    pub(super) grace: Duration,
+    /// How long the call keeps collecting results after the rule has decided.
+    pub(super) grace_period: Duration,
     grace_timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl Decision {
     #[inline]
     pub(super) fn with_errors(errors: Vec<NodeError>) -> Self {
-        Self { verdict: None, errors, grace: Duration::ZERO, grace_timer: None }
+        Self { verdict: None, errors, grace_period: Duration::ZERO, grace_timer: None }
     }
 
     /// Ready when the verdict is final and the grace period is over, or when there are no more results.
@@ -60,9 +60,9 @@ impl Decision {
             match self.verdict {
                 Some(Verdict::Impossible(_)) => return results.poll_yield_once(cx),
                 Some(Verdict::Decided) => {
-                    if self.grace.is_zero()
+                    if self.grace_period.is_zero()
                         || !results.may_get_more_results_in_grace()
-                        || self.poll_grace(cx).is_ready()
+                        || self.poll_grace_period_over(cx).is_ready()
                     {
                         return Poll::Ready(());
                     }
@@ -84,8 +84,8 @@ impl Decision {
         }
     }
 
-    fn poll_grace(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        self.grace_timer.get_or_insert_with(|| Box::pin(sleep(self.grace))).as_mut().poll(cx)
+    fn poll_grace_period_over(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        self.grace_timer.get_or_insert_with(|| Box::pin(sleep(self.grace_period))).as_mut().poll(cx)
     }
 
     #[inline]
@@ -93,17 +93,19 @@ impl Decision {
         matches!(self.verdict, Some(Verdict::Decided))
     }
 
-    /// Returns the output of the rule, or the details for the error of the call. `size` is the number of nodes.
+    /// Returns the output of the rule, or the details for the error of the call. `node_count` is the number of nodes.
     #[inline]
     pub(super) fn finish<T, R: QuorumRule<T>>(
         &mut self,
         rule: R,
-        size: usize,
+        node_count: usize,
     ) -> Result<R::Output, RuleFailure> {
-        let needed = rule.counts().map_or(0, |quorum| quorum.needed(size));
+        let needed = rule.counts().map_or(0, |quorum| quorum.needed(node_count));
         match self.verdict.take() {
-            Some(Verdict::Impossible(reason)) => Err(RuleFailure { needed, reason: Some(reason) }),
-            _ => rule.output().ok_or(RuleFailure { needed, reason: None }),
+            Some(Verdict::Impossible(reason)) => {
+                Err(RuleFailure { needed_successes: needed, reason: Some(reason) })
+            }
+            _ => rule.output().ok_or(RuleFailure { needed_successes: needed, reason: None }),
         }
     }
 }
@@ -111,6 +113,6 @@ impl Decision {
 /// Why a rule has no output, for the error of its call.
 pub(super) struct RuleFailure {
     /// How many successful replies the rule needs; 0 if the rule is not a simple threshold.
-    pub(super) needed: usize,
+    pub(super) needed_successes: usize,
     pub(super) reason: Option<crate::error::Reason>,
 }

@@ -29,7 +29,7 @@ pub(crate) struct Description<Req: 'static, Resp: 'static> {
     pub(super) interceptors: Option<Box<Chain<Req, Resp>>>,
     /// The span and metrics of the call, once it was prepared; `None` if neither is enabled.
     pub(crate) telemetry: Option<Box<CallTelemetry>>,
-    /// Set if only some nodes are asked at first.
+    /// The user's settings for a staged call, which asks only some nodes at first; `None` to ask all at once.
     pub(crate) stage: Option<Box<Stage>>,
     is_sent_eagerly: bool,
 }
@@ -92,7 +92,7 @@ impl<Req, Resp> Description<Req, Resp> {
         };
         let overrides = overrides
             .iter()
-            .map(|node_override| (!node_override.is_empty()).then(|| prepare(Some(node_override))));
+            .map(|node_override| (!node_override.is_unchanged()).then(|| prepare(Some(node_override))));
         PreparedRequests {
             template: self.request_template(),
             shared_request: prepare(None),

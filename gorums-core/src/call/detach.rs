@@ -28,13 +28,14 @@ pub(super) enum UnsentWork {
 
 impl UnsentWork {
     /// Tries to let the work continue after its call returns. If the node's backlog is full, the call is woken when
-    /// there is room: through `waker` for a request, and through `task` for an upload.
-    fn detach(self, node: &Node, waker: Option<&Arc<AtomicWaker>>, task: &Waker) -> Detach {
+    /// there is room: through `request_waker` for a request, and through `upload_waker` for an upload.
+    fn detach(self, node: &Node, request_waker: Option<&Arc<AtomicWaker>>, upload_waker: &Waker) -> Detach {
         let channel = node.channel();
         match self {
-            Self::Request(unsent) => channel.detach(unsent, waker),
+            Self::Request(unsent) => channel.detach(unsent, request_waker),
             Self::Upload(id) => {
-                let outcome = channel.uploads().detach(id, channel.pool().options().queue_limit, task);
+                let outcome =
+                    channel.uploads().detach(id, channel.pool().options().queue_limit, upload_waker);
                 if outcome == Detach::Dropped {
                     self.withdraw_or_cancel(node);
                 }
@@ -54,22 +55,23 @@ impl UnsentWork {
     }
 }
 
-/// The work of one call for which nodes have no room yet. Dropping this value withdraws or cancels that work.
+/// The unsent requests and uploads of one call that do not fit in their nodes' backlogs yet. Dropping this value
+/// withdraws or cancels them.
 #[derive(Default)]
 pub(super) struct PendingDetach {
     blocked_work: SmallVec<[(Node, UnsentWork); 2]>,
     /// The nodes whose work was dropped while the call waited.
     pub(super) nodes_with_dropped_work: SmallVec<[Node; 2]>,
     waker: Arc<AtomicWaker>,
-    next_check: Option<Pin<Box<Sleep>>>,
+    budget_check_timer: Option<Pin<Box<Sleep>>>,
     deadline: Option<Instant>,
 }
 
 impl PendingDetach {
-    /// Detaches `work` at once if the node has room. Otherwise adds it to `detaching`, which the call then has to poll.
+    /// Detaches `work` at once if the node has room. Otherwise adds it to `pending_detach`, which the call then has to poll.
     #[inline]
     pub(super) fn detach_or_block(
-        detaching: &mut Option<Box<Self>>,
+        pending_detach: &mut Option<Box<Self>>,
         node: &Node,
         work: UnsentWork,
         deadline: Option<Instant>,
@@ -77,14 +79,14 @@ impl PendingDetach {
         let outcome = work.detach(node, None, Waker::noop());
         if outcome == Detach::Blocked {
             tracing::debug!(node = %node.id(), "call waits for room in the node's backlog");
-            let detaching = detaching.get_or_insert_default();
-            detaching.blocked_work.push((node.clone(), work));
-            detaching.deadline = deadline;
+            let pending_detach = pending_detach.get_or_insert_default();
+            pending_detach.blocked_work.push((node.clone(), work));
+            pending_detach.deadline = deadline;
         }
         outcome
     }
 
-    /// Ready when all work was accepted or dropped.
+    /// Ready when each blocked request or upload was accepted into its node's backlog, or dropped.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.waker.register(cx.waker());
         loop {
@@ -98,12 +100,12 @@ impl PendingDetach {
             if self.blocked_work.is_empty() {
                 return Poll::Ready(());
             }
-            let next_check = self.next_check.get_or_insert_with(|| {
+            let next_check = self.budget_check_timer.get_or_insert_with(|| {
                 let check = Instant::now() + CHECK_INTERVAL;
                 Box::pin(sleep_until(self.deadline.map_or(check, |deadline| deadline.min(check))))
             });
             ready!(next_check.as_mut().poll(cx));
-            self.next_check = None;
+            self.budget_check_timer = None;
             self.blocked_work.iter().for_each(|(node, _)| node.channel().expire_to_unblock_calls());
         }
     }

@@ -27,7 +27,7 @@ use crate::quorum::newest::Versioned;
 use crate::quorum::tally::Quorum;
 use crate::quorum::{FirstReply, NewestReply, QuorumRule};
 
-/// Starts the function for the node with this index.
+/// The user's function, which takes the index of a node and returns the future to run for that node.
 type Function<'a, T, E> = Box<dyn FnMut(usize) -> BoxFuture<'static, Result<T, E>> + Send + 'a>;
 
 /// A quorum call that runs an async function for each node. [`ConfigurationExt::each`](crate::ConfigurationExt::each)
@@ -46,7 +46,7 @@ type Function<'a, T, E> = Box<dyn FnMut(usize) -> BoxFuture<'static, Result<T, E
 pub struct Each<'a, T, E> {
     peers: Vec<Peer>,
     function: Function<'a, T, E>,
-    classify: Option<fn(&E) -> ErrorClass>,
+    classify_error: Option<fn(&E) -> ErrorClass>,
     options: Options,
     /// The call's state in admission control; `None` if the function runs on the user's own [`Clients`].
     admission: Option<Admission>,
@@ -55,7 +55,7 @@ pub struct Each<'a, T, E> {
 impl<'a, T, E> Each<'a, T, E> {
     pub(crate) fn new(peers: Vec<Peer>, timeout: Option<Duration>, function: Function<'a, T, E>) -> Self {
         let options = Options { timeout, retry: None, stage: None, max_stragglers: 1024 };
-        Self { peers, function, classify: None, options, admission: None }
+        Self { peers, function, classify_error: None, options, admission: None }
     }
 
     pub(crate) fn with_admission(self, admission: Admission) -> Self {
@@ -103,7 +103,7 @@ impl<'a, T, E> Each<'a, T, E> {
     /// By default, an error has the class of the first [`NodeError`], [`QuorumError`] or [`Status`] among itself and its
     /// sources. Any other error is permanent.
     pub fn classify(mut self, classify: fn(&E) -> ErrorClass) -> Self {
-        self.classify = Some(classify);
+        self.classify_error = Some(classify);
         self
     }
 
@@ -124,11 +124,12 @@ impl<'a, T: 'static, E: Into<Box<dyn Error + Send + Sync>> + 'static> Each<'a, T
     }
 
     pub(crate) fn into_run(self) -> Run<'a, T> {
-        let Self { peers, mut function, classify, options, admission } = self;
+        let Self { peers, mut function, classify_error: classify, options, admission } = self;
         let function: Function<'a, T, Fault> = Box::new(move |target| {
             let running = function(target);
-            let failed =
-                move |error: E| fault(classify.map(|class| class(&error)), Source::from(error.into()));
+            let failed = move |error: E| {
+                fault_from_function_error(classify.map(|class| class(&error)), Source::from(error.into()))
+            };
             Box::pin(async move { running.await.map_err(failed) })
         });
         Run::new(peers, function, options, admission)
@@ -173,7 +174,7 @@ impl<'a, T: 'static, E: Into<Box<dyn Error + Send + Sync>> + 'static> Each<'a, T
 }
 
 /// Converts the error that the user's function has returned into a node's fault.
-fn fault(class: Option<ErrorClass>, error: Source) -> Fault {
+fn fault_from_function_error(class: Option<ErrorClass>, error: Source) -> Fault {
     let class_of = |error: &(dyn Error + 'static)| {
         let node = error.downcast_ref().map(NodeError::class);
         node.or(error.downcast_ref().map(QuorumError::class))

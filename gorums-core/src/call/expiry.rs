@@ -15,15 +15,15 @@ use crate::link::pool::Pool;
 pub(super) struct Expiry {
     pub(super) deadline: Option<Instant>,
     /// The timer for the deadline. It is created only when the pool's shared clock cannot wake the call in time.
-    timer: Option<Pin<Box<Sleep>>>,
-    /// Set if a handler has made the call.
-    handler: Option<Box<CallingHandler>>,
+    deadline_timer: Option<Pin<Box<Sleep>>>,
+    /// The handler that made the call; `None` if there is none, or it no longer waits for the call.
+    calling_handler: Option<Box<CallingHandler>>,
 }
 
 /// The handler that made a call. Cancelling that handler cancels the call. While it waits for the call, it does not
 /// count towards `max_concurrent_handlers`.
 struct CallingHandler {
-    /// Resolves when the caller of the handler has gone.
+    /// Resolves when the request that the handler serves is cancelled; `None` if the call ignores that.
     caller_gone: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
     _nested_call_guard: NestedCallGuard,
 }
@@ -39,23 +39,23 @@ impl Expiry {
         let caller_gone = inherited.cancellation.map(|caller| Box::pin(caller.cancelled_owned()));
         Self {
             deadline: deadline.into_iter().chain(inherited.deadline).min(),
-            timer: None,
-            handler: Some(Box::new(CallingHandler {
+            deadline_timer: None,
+            calling_handler: Some(Box::new(CallingHandler {
                 caller_gone,
                 _nested_call_guard: inherited.nested_call_guard,
             })),
         }
     }
 
-    /// Whether a handler has made the call, and may have shortened its deadline.
+    /// Whether a handler made the call and still waits for it. False after `unlink_from_handler`.
     #[inline]
-    pub(super) fn has_calling_handler(&self) -> bool {
-        self.handler.is_some()
+    pub(super) fn is_linked_to_handler(&self) -> bool {
+        self.calling_handler.is_some()
     }
 
     /// Lets a successful call go on even if the caller of its handler goes away.
     pub(super) fn ignore_upstream_cancellation(&mut self) {
-        if let Some(handler) = &mut self.handler {
+        if let Some(handler) = &mut self.calling_handler {
             handler.caller_gone = None;
         }
     }
@@ -63,19 +63,25 @@ impl Expiry {
     /// Notes that the handler no longer waits for the call.
     #[inline]
     pub(super) fn unlink_from_handler(&mut self) {
-        self.handler = None;
+        self.calling_handler = None;
     }
 
     /// Ready, with the reason, when the call has to end. With a `pool`, its shared clock wakes the call, so a distant deadline needs no timer.
     #[inline]
     pub(super) fn poll(&mut self, pool: Option<&Arc<Pool>>, cx: &mut Context<'_>) -> Poll<QuorumErrorKind> {
         if let Some(deadline) = self.deadline
-            && (self.timer.is_some() || !pool.is_some_and(|pool| pool.try_schedule_wake_before(deadline)))
-            && self.timer.get_or_insert_with(|| Box::pin(sleep_until(deadline))).as_mut().poll(cx).is_ready()
+            && (self.deadline_timer.is_some()
+                || !pool.is_some_and(|pool| pool.try_schedule_wake_before(deadline)))
+            && self
+                .deadline_timer
+                .get_or_insert_with(|| Box::pin(sleep_until(deadline)))
+                .as_mut()
+                .poll(cx)
+                .is_ready()
         {
             return Poll::Ready(QuorumErrorKind::DeadlineExceeded);
         }
-        match self.handler.as_mut().and_then(|handler| handler.caller_gone.as_mut()) {
+        match self.calling_handler.as_mut().and_then(|handler| handler.caller_gone.as_mut()) {
             Some(gone) => gone.as_mut().poll(cx).map(|()| QuorumErrorKind::Cancelled),
             None => Poll::Pending,
         }

@@ -45,7 +45,7 @@ pub(super) fn encode_chunks<Req>(
             let (outline, len) = (wire::Outline::reply(id.to_wire(), signal::DATA), payload.len());
             let mut message = BytesMut::with_capacity(len + wire::overhead(signal::DATA));
             wire::encode(&mut message, &outline, len, |buf| payload.write(buf));
-            Ok(Chunk { message: message.freeze(), cost: signal::cost(len) })
+            Ok(Chunk { message: message.freeze(), credit_cost: signal::cost(len) })
         };
         requests.poll_next_unpin(cx).map(|next| next.map(|request| request.and_then(encode)))
     }))
@@ -57,30 +57,31 @@ struct Stalled(Duration);
 
 pub(super) struct Feed {
     /// The source of the upload's chunks; `None` once it has ended or failed.
-    chunks: Option<Chunks>,
-    /// The user's [patience](crate::QuorumUpload::patience). If set, it decides when a node is dropped, and the budget is ignored.
+    chunk_source: Option<Chunks>,
+    /// How long the user [lets](crate::QuorumUpload::patience) a stalled node block the quorum before the upload
+    /// drops it. If set, the node's wait budget is ignored.
     patience: Option<Duration>,
     /// The nodes that have replied successfully.
     replied_nodes: SmallVec<[NodeId; 4]>,
     last_read_at: Instant,
     largest_chunk_cost: usize,
     /// Since when a quorum has been waiting for slower nodes, and the timer of the next check.
-    quorum_wait: Option<(Instant, Pin<Box<Sleep>>)>,
+    quorum_stall: Option<(Instant, Pin<Box<Sleep>>)>,
 }
 
 impl Feed {
     pub(super) fn new(chunks: Chunks, patience: Option<Duration>, now: Instant) -> Self {
         Self {
-            chunks: Some(chunks),
+            chunk_source: Some(chunks),
             patience,
             replied_nodes: SmallVec::new(),
             last_read_at: now,
             largest_chunk_cost: 0,
-            quorum_wait: None,
+            quorum_stall: None,
         }
     }
 
-    /// Stops feeding a node that has replied or failed.
+    /// Stops sending chunks to a node that has replied or failed, and remembers a success.
     pub(super) fn record_answer(&mut self, flight: &Flight, reply: &RawReply) {
         let node = flight.node(reply.target);
         if let Some(id) = flight.id() {
@@ -93,20 +94,21 @@ impl Feed {
 
     /// Reads as many chunks as the nodes have room for, or drops the nodes that hold up a quorum.
     pub(super) fn poll(&mut self, flight: &Flight, rule: WouldDecide<'_>, cx: &mut Context<'_>) {
-        let Some(id) = flight.id().filter(|_| self.chunks.is_some()) else { return };
+        let Some(id) = flight.id().filter(|_| self.chunk_source.is_some()) else { return };
         let limit = backlog_limit(self.largest_chunk_cost);
-        let with_backlog = |node| Some((node, Node::channel(node).uploads().backlog(id, cx.waker())?));
+        let with_backlog =
+            |node| Some((node, Node::channel(node).uploads().watch_backlog_bytes(id, cx.waker())?));
         let backlogs: SmallVec<[(&Node, usize); 8]> =
             flight.targets.iter().filter_map(with_backlog).collect();
         let sizes = || backlogs.iter().map(|(_, backlog)| *backlog);
         let Some((least, most)) = sizes().min().zip(sizes().max()) else { return };
         if most < limit || !self.is_quorum_waiting_for_slow_nodes(flight, &backlogs, rule) {
-            self.quorum_wait = None;
+            self.quorum_stall = None;
             let room = READ_AHEAD.saturating_sub(least).min(limit.saturating_sub(most));
             return self.read_and_push_chunks(id, flight.targets.nodes(), room, cx);
         }
         let now = Instant::now();
-        let (since, timer) = self.quorum_wait.get_or_insert_with(|| (now, Box::pin(sleep(Duration::ZERO))));
+        let (since, timer) = self.quorum_stall.get_or_insert_with(|| (now, Box::pin(sleep(Duration::ZERO))));
         let waited = now - *since;
         for (node, _) in backlogs.iter().filter(|(_, backlog)| *backlog >= limit) {
             // The budget depends on the round trip, which is unknown until the node is connected.
@@ -147,39 +149,45 @@ impl Feed {
         flight.targets.with_ids(|ids| rule(ids, &is_ready).unwrap_or_else(|| by_patience(ids)))
     }
 
-    /// Reads up to `room` bytes of chunks, and pushes them to every node.
-    fn read_and_push_chunks(&mut self, id: MessageId, nodes: &[Node], mut room: usize, cx: &mut Context<'_>) {
+    /// Reads up to `room_bytes` bytes of chunks, and pushes them to every node.
+    fn read_and_push_chunks(
+        &mut self,
+        id: MessageId,
+        nodes: &[Node],
+        mut room_bytes: usize,
+        cx: &mut Context<'_>,
+    ) {
         let limit = nodes[0].channel().pool().options().transport.max_message_size;
         let mut read = Vec::new();
-        while room > 0
-            && let Some(chunks) = &mut self.chunks
+        while room_bytes > 0
+            && let Some(chunks) = &mut self.chunk_source
             && let Poll::Ready(next) = chunks.get_mut()(id, cx)
         {
             match next {
-                None => self.chunks = None,
+                None => self.chunk_source = None,
                 Some(Err(error)) => return self.abort(id, nodes, error),
                 Some(Ok(chunk)) => {
                     let len = chunk.message.len() - wire::PREFIX;
                     if len > limit {
                         return self.abort(id, nodes, Arc::new(wire::FrameError::TooLong { len, limit }));
                     }
-                    room = room.saturating_sub(chunk.cost);
-                    self.largest_chunk_cost = self.largest_chunk_cost.max(chunk.cost);
+                    room_bytes = room_bytes.saturating_sub(chunk.credit_cost);
+                    self.largest_chunk_cost = self.largest_chunk_cost.max(chunk.credit_cost);
                     read.push(chunk);
                 }
             }
         }
-        if !read.is_empty() || self.chunks.is_none() {
+        if !read.is_empty() || self.chunk_source.is_none() {
             let started = std::mem::replace(&mut self.last_read_at, Instant::now());
             for node in nodes {
-                node.channel().uploads().push(id, &read, self.chunks.is_none(), started);
+                node.channel().uploads().push(id, &read, self.chunk_source.is_none(), started);
             }
         }
     }
 
     /// Fails the upload at every node, because the user's stream has failed.
     fn abort(&mut self, id: MessageId, nodes: &[Node], error: Source) {
-        self.chunks = None;
+        self.chunk_source = None;
         let status = Status::cancelled(format!("the stream of requests failed at the caller: {error}"));
         let fault = Fault::sent(NodeErrorKind::Status(status), Some(error));
         for node in nodes {

@@ -46,12 +46,12 @@ pub(crate) struct Flight {
     pub(crate) method: &'static str,
     pub(super) started: Instant,
     pub(super) expiry: Expiry,
-    pub(super) counts: Counts,
+    pub(super) result_counts: Counts,
     pub(super) queue_places: Places,
     /// Nodes that were not asked, because they lag or the call was refused. Each is removed when its error is reported.
     pub(super) unasked_targets: SmallVec<[Target; 2]>,
-    /// After success: the requests for which slower nodes have no room yet.
-    pub(super) detaching: Option<Box<PendingDetach>>,
+    /// The unsent requests and uploads of a successful call that do not fit in their nodes' backlogs yet.
+    pub(super) pending_detach: Option<Box<PendingDetach>>,
     /// The ticket from admission control. It is taken when the end of the call is reported there.
     pub(super) admission_ticket: Option<Ticket>,
     /// The span and metrics of the call, if it is observed.
@@ -75,7 +75,7 @@ pub(super) enum Phase {
 
 pub(super) struct Refusal {
     /// The kind of error that the refused call reports for each of its nodes.
-    pub(super) kind: NodeErrorKind,
+    pub(super) error_kind: NodeErrorKind,
     /// Delays the error, so that callers which retry at once do not spin.
     pub(super) error_delay: Option<Pin<Box<Sleep>>>,
 }
@@ -83,7 +83,8 @@ pub(super) struct Refusal {
 /// The final state of each request of a call that has ended.
 pub(super) struct FinalRecords {
     records: Records,
-    /// If the caller later declares the call a success, the nodes without a reply have to be counted as missed.
+    /// Whether nodes without a successful reply must be counted as having missed the call, if it is later declared a
+    /// success.
     counts_missed_on_success: bool,
 }
 
@@ -112,7 +113,7 @@ impl Kind {
 
     /// Whether a successful call still has to reach its other nodes. Otherwise, it is cancelled there.
     #[inline]
-    fn continues_after_success(self) -> bool {
+    fn reaches_stragglers_after_success(self) -> bool {
         match self {
             Self::Unary | Self::Upload | Self::OneWay => true,
             Self::Streaming => false,
@@ -130,7 +131,7 @@ pub(super) struct Counts {
 }
 
 impl Flight {
-    /// The id of the call, while it has an entry.
+    /// The message id of the call; `None` if it is not in the table of calls.
     #[inline]
     pub(super) fn id(&self) -> Option<MessageId> {
         match self.phase {
@@ -175,26 +176,26 @@ impl Flight {
 
     /// Whether admission control has refused the call.
     pub(super) fn was_refused_as_overloaded(&self) -> bool {
-        matches!(&self.phase, Phase::Refused(refusal) if matches!(refusal.kind, NodeErrorKind::Overloaded))
+        matches!(&self.phase, Phase::Refused(refusal) if matches!(refusal.error_kind, NodeErrorKind::Overloaded))
     }
 
     /// How many nodes have succeeded, and how many have failed.
     pub(crate) fn success_and_failure_counts(&self) -> (usize, usize) {
-        (self.counts.successes, self.counts.failures)
+        (self.result_counts.successes, self.result_counts.failures)
     }
 
     /// Counts a reply or error that the caller gets.
     #[inline]
     pub(super) fn count_result(&mut self, target: Target, is_success: bool) {
         if self.is_streaming() {
-            if self.counts.counted_targets.contains(&target) {
+            if self.result_counts.counted_targets.contains(&target) {
                 return;
             }
-            self.counts.counted_targets.push(target);
+            self.result_counts.counted_targets.push(target);
         }
-        *(if is_success { &mut self.counts.successes } else { &mut self.counts.failures }) += 1;
+        *(if is_success { &mut self.result_counts.successes } else { &mut self.result_counts.failures }) += 1;
         debug_assert!(
-            self.counts.successes + self.counts.failures <= self.node_count(),
+            self.result_counts.successes + self.result_counts.failures <= self.node_count(),
             "a node was counted twice"
         );
     }
@@ -204,7 +205,7 @@ impl Flight {
         self.pool()?.pending().with_entry(self.id()?, change)
     }
 
-    /// Whether the request to any node has yet to end.
+    /// Whether any request of this call is still held back, queued, or waiting for its reply.
     pub(crate) fn has_unfinished_requests(&self) -> bool {
         self.with_entry(|entry| entry.has_unfinished_requests()).unwrap_or(false)
     }
@@ -278,7 +279,7 @@ impl Flight {
     ///
     /// A status that reports the deadline of this call becomes `DeadlineExceeded`. Whether the node or the timer here
     /// notices the deadline first is a matter of chance, and the error must not depend on it.
-    pub(super) fn error(&self, target: Target, mut fault: Fault) -> NodeError {
+    pub(super) fn node_error(&self, target: Target, mut fault: Fault) -> NodeError {
         if let NodeErrorKind::Status(status) = &fault.kind
             && status.code() == Code::DeadlineExceeded
             && self.is_near_or_past_deadline()
@@ -294,7 +295,7 @@ impl Flight {
     pub(crate) fn take_errors_of_unasked_nodes(&mut self) -> Vec<(Target, NodeError)> {
         let omitted = std::mem::take(&mut self.unasked_targets).into_iter();
         let kind = || match &self.phase {
-            Phase::Refused(refusal) => refusal.kind.clone(),
+            Phase::Refused(refusal) => refusal.error_kind.clone(),
             _ => NodeErrorKind::Lagging,
         };
         omitted
@@ -303,7 +304,7 @@ impl Flight {
     }
 
     /// The kind of the error if the call fails before its deadline.
-    pub(crate) fn failure_kind(&self) -> QuorumErrorKind {
+    pub(crate) fn failure_kind_before_deadline(&self) -> QuorumErrorKind {
         match self.kind {
             Kind::OneWay => QuorumErrorKind::SendFailure,
             Kind::Unary | Kind::Streaming | Kind::Upload => QuorumErrorKind::Incomplete,
@@ -323,13 +324,18 @@ impl Flight {
         &mut self,
         kind: QuorumErrorKind,
         needed: usize,
-        nodes: Vec<NodeError>,
+        node_errors: Vec<NodeError>,
     ) -> QuorumError {
         self.record_outcome(if self.was_refused_as_overloaded() {
             CallOutcome::Overloaded
         } else {
             kind.into()
         });
-        QuorumError::new(kind, self.method, (needed, self.counts.successes, self.node_count()), nodes)
+        QuorumError::new(
+            kind,
+            self.method,
+            (needed, self.result_counts.successes, self.node_count()),
+            node_errors,
+        )
     }
 }

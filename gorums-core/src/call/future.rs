@@ -78,7 +78,7 @@ impl<Req, Resp, R: QuorumRule<Resp>> QuorumFuture<Req, Resp, R> {
     ///
     /// The wait ends earlier when every node has replied or failed, or at the deadline of the call.
     pub fn grace(mut self, grace: Duration) -> Self {
-        self.decision.grace = grace;
+        self.decision.grace_period = grace;
         self
     }
 
@@ -119,7 +119,7 @@ impl<Req, Resp, R: QuorumRule<Resp>> QuorumFuture<Req, Resp, R> {
         self.decision
             .errors
             .extend(replies.flight_mut().take_errors_of_unasked_nodes().into_iter().map(|(_, error)| error));
-        Ok((value, replies.with_failures(self.decision.errors)))
+        Ok((value, replies.prepend_failures(self.decision.errors)))
     }
 
     /// Drives the call to its result. If the rule decides, `succeed` is polled to end the call.
@@ -132,7 +132,7 @@ impl<Req, Resp, R: QuorumRule<Resp>> QuorumFuture<Req, Resp, R> {
         let replies = self.call.get_or_start(|description| {
             // Without a grace period, wake the caller only when the quorum is decided. With one, wake it for every
             // reply.
-            let wakes_once = decision.grace.is_zero();
+            let wakes_once = decision.grace_period.is_zero();
             Replies::new(
                 description
                     .start_with_rule(rule.counts(), wakes_once, &|nodes, has| rule.would_decide(nodes, has)),
@@ -148,9 +148,9 @@ impl<Req, Resp, R: QuorumRule<Resp>> QuorumFuture<Req, Resp, R> {
             ready!(succeed(replies.flight_mut(), cx));
         }
         let Some(rule) = self.rule.take() else { return Poll::Pending };
-        let RuleFailure { needed, reason } = match decision.finish(rule, replies.size()) {
+        let RuleFailure { needed_successes: needed, reason } = match decision.finish(rule, replies.size()) {
             Ok(output) if !is_refused => return Poll::Ready(Ok(output)),
-            Ok(_) => RuleFailure { needed: 0, reason: None },
+            Ok(_) => RuleFailure { needed_successes: 0, reason: None },
             Err(failure) => failure,
         };
         Poll::Ready(Err(replies.fail(needed, mem::take(&mut decision.errors)).because(reason)))
@@ -208,7 +208,7 @@ impl<Req, Resp, R: QuorumRule<Resp>> Future for QuorumFuture<Req, Resp, R> {
     }
 }
 
-impl_debug! { QuorumFuture<Req, Resp, R>, |call| verdict = call.decision.verdict, grace = call.decision.grace }
+impl_debug! { QuorumFuture<Req, Resp, R>, |call| verdict = call.decision.verdict, grace = call.decision.grace_period }
 
 /// A call that is first only described, and then started.
 pub(super) enum Lazy<D, F> {

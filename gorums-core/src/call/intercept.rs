@@ -80,7 +80,7 @@ pub(crate) struct Override<Req> {
 
 impl<Req> Override<Req> {
     /// Whether the node gets the unchanged request of the call.
-    pub(crate) fn is_empty(&self) -> bool {
+    pub(crate) fn is_unchanged(&self) -> bool {
         !self.skipped && self.message.is_none() && self.metadata.is_none()
     }
 }
@@ -149,9 +149,14 @@ impl<Req: 'static, Resp: 'static> Chain<Req, Resp> {
     }
 
     /// Runs the interceptors on the request for `node`, and returns their changes.
-    pub(crate) fn request(&mut self, node: &Node, shared: &Req, options: &CallOptions) -> Override<Req> {
+    pub(crate) fn intercept_request(
+        &mut self,
+        node: &Node,
+        shared_request: &Req,
+        options: &CallOptions,
+    ) -> Override<Req> {
         let node_override = Override { message: None, metadata: None, skipped: false };
-        let mut request = NodeRequest { node, shared_request: shared, options, node_override };
+        let mut request = NodeRequest { node, shared_request, options, node_override };
         for interceptor in self.interceptors.get_mut() {
             if !request.node_override.skipped {
                 interceptor.request(&mut request);
@@ -161,7 +166,7 @@ impl<Req: 'static, Resp: 'static> Chain<Req, Resp> {
     }
 }
 
-/// The part of a chain that replies go through.
+/// The reply side of a call's interceptors, without the type of the request.
 pub(crate) trait ReplyChain<Resp>: Send + Sync {
     /// Runs the interceptors on a node's reply or error; `last` says whether the node will send no more. A success that
     /// they filter out yields `None`, unless it is the `last`. Any other filtered result yields an error that is marked
@@ -234,7 +239,7 @@ macro_rules! request_interceptors {
         where
             F: FnMut(&Req, &crate::link::node::Node) -> Option<Req> + Send + 'static,
         {
-            self.change_requests(move |request| match map(request.message(), request.node()) {
+            self.add_request_interceptor(move |request| match map(request.message(), request.node()) {
                 Some(message) => request.set_message(message),
                 None => request.skip(),
             })
@@ -249,13 +254,13 @@ macro_rules! request_interceptors {
         where
             F: FnMut(&mut ::tonic::metadata::MetadataMap, &crate::link::node::Node) + Send + 'static,
         {
-            self.change_requests(move |request| {
+            self.add_request_interceptor(move |request| {
                 let node = request.node();
                 map(request.metadata_mut(), node);
             })
         }
 
-        fn change_requests<F>(self, change: F) -> Self
+        fn add_request_interceptor<F>(self, change: F) -> Self
         where
             F: FnMut(&mut crate::call::intercept::NodeRequest<'_, Req>) + Send + 'static,
         {
@@ -291,7 +296,7 @@ macro_rules! call_interceptors {
                 + Send
                 + 'static,
         {
-            self.take_replies(move |node, reply| Some(map(reply, node)))
+            self.add_reply_interceptor(move |node, reply| Some(map(reply, node)))
         }
 
         /// Calls the closure with each reply and each error of a node, in the order in which the call takes
@@ -300,7 +305,7 @@ macro_rules! call_interceptors {
         where
             F: FnMut(&Result<$resp, crate::error::NodeError>, &crate::link::node::Node) + Send + 'static,
         {
-            self.take_replies(move |node, reply| {
+            self.add_reply_interceptor(move |node, reply| {
                 inspect(&reply, node);
                 Some(reply)
             })
@@ -318,10 +323,10 @@ macro_rules! call_interceptors {
                 + Send
                 + 'static,
         {
-            self.take_replies(move |node, reply| keep(&reply, node).then_some(reply))
+            self.add_reply_interceptor(move |node, reply| keep(&reply, node).then_some(reply))
         }
 
-        fn take_replies<F>(self, take: F) -> Self
+        fn add_reply_interceptor<F>(self, take: F) -> Self
         where
             F: FnMut(
                     &crate::link::node::Node,

@@ -13,8 +13,8 @@ use crate::link::node::Node;
 use crate::method::{CallType, Method};
 use crate::observe::{CallOutcome, type_label};
 
-/// The target of the spans of calls, and of their events.
-const TARGET: &str = "gorums::call";
+/// The `tracing` target under which the spans and events of calls are logged.
+const TRACING_TARGET: &str = "gorums::call";
 
 /// The span and the metrics of one call.
 pub(crate) struct CallTelemetry {
@@ -33,7 +33,7 @@ impl CallTelemetry {
         targets: &Targets,
         method: &Method<Req, Resp>,
     ) -> Option<Box<Self>> {
-        let traced = tracing::enabled!(target: TARGET, Level::DEBUG);
+        let traced = tracing::enabled!(target: TRACING_TARGET, Level::DEBUG);
         #[cfg(feature = "metrics")]
         let traced =
             traced || targets.iter().next().is_some_and(|node| node.channel().pool().metrics().is_some());
@@ -44,7 +44,7 @@ impl CallTelemetry {
     fn new(targets: &Targets, method: &'static str, call_type: CallType) -> Self {
         let (service, name) = method.rsplit_once('.').unwrap_or(("", method));
         let span = tracing::debug_span!(
-            target: TARGET,
+            target: TRACING_TARGET,
             "call",
             otel.name = method,
             otel.kind = "client",
@@ -66,7 +66,7 @@ impl CallTelemetry {
             has_ended: false,
             #[cfg(feature = "metrics")]
             metrics: targets.iter().next().and_then(|node| {
-                node.channel().pool().metrics().map(|metrics| metrics.method(method, call_type))
+                node.channel().pool().metrics().map(|metrics| metrics.for_method(method, call_type))
             }),
         }
     }
@@ -80,30 +80,30 @@ impl CallTelemetry {
         let (id, after) = (node.id().get(), || self.started.elapsed());
         if let Some(error) = error {
             self.failures += 1;
-            tracing::debug!(target: TARGET, parent: &self.span, node = id, after = ?after(), %error, "failed");
+            tracing::debug!(target: TRACING_TARGET, parent: &self.span, node = id, after = ?after(), %error, "failed");
         } else {
             self.replies += 1;
-            tracing::debug!(target: TARGET, parent: &self.span, node = id, after = ?after(), "replied");
+            tracing::debug!(target: TRACING_TARGET, parent: &self.span, node = id, after = ?after(), "replied");
         }
     }
 
-    /// Counts and logs that a failed request will be retried after the delay `after`.
-    pub(crate) fn record_retry(&self, error: &NodeError, after: Duration) {
+    /// Counts and logs that a failed request will be retried after the delay `retry_delay`.
+    pub(crate) fn record_retry(&self, error: &NodeError, retry_delay: Duration) {
         #[cfg(feature = "metrics")]
         if let Some(metrics) = &self.metrics {
             metrics.record_retry();
         }
         let node = error.node().get();
-        tracing::debug!(target: TARGET, parent: &self.span, node, ?after, %error, "failed, asked again");
+        tracing::debug!(target: TRACING_TARGET, parent: &self.span, node, after = ?retry_delay, %error, "failed, asked again");
     }
 
     /// Ends a one-way call for which nobody waits. `errors` are from the nodes that did not queue it, and
-    /// `is_enough` says whether enough others did.
-    pub(crate) fn record_one_way_outcome(&mut self, errors: &[NodeError], is_enough: bool) {
+    /// `has_quorum` says whether enough others did.
+    pub(crate) fn record_one_way_outcome(&mut self, errors: &[NodeError], has_quorum: bool) {
         for error in errors {
-            tracing::debug!(target: TARGET, parent: &self.span, node = error.node().get(), %error, "not queued");
+            tracing::debug!(target: TRACING_TARGET, parent: &self.span, node = error.node().get(), %error, "not queued");
         }
-        self.record_outcome(if is_enough { CallOutcome::Ok } else { CallOutcome::SendFailure });
+        self.record_outcome(if has_quorum { CallOutcome::Ok } else { CallOutcome::SendFailure });
     }
 
     /// Records the outcome of the call in its span and metrics.
@@ -138,7 +138,7 @@ const TRACE_CONTEXT_KEYS: [&str; 2] = ["traceparent", "tracestate"];
 #[inline]
 pub(crate) fn inject_trace_context(
     targets: &Targets,
-    observed: Option<&CallTelemetry>,
+    telemetry: Option<&CallTelemetry>,
     metadata: &mut Option<Box<MetadataMap>>,
 ) {
     handling::with_metadata(|inherited| {
@@ -153,7 +153,7 @@ pub(crate) fn inject_trace_context(
     let first = targets.iter().next();
     if let Some(propagator) = first.and_then(|node| node.channel().pool().options().propagator.as_ref()) {
         let metadata = metadata.get_or_insert_default();
-        match observed.map(CallTelemetry::span).filter(|span| !span.is_disabled()) {
+        match telemetry.map(CallTelemetry::span).filter(|span| !span.is_disabled()) {
             Some(span) => propagator.inject(span, metadata),
             None => propagator.inject(&Span::current(), metadata),
         }

@@ -31,7 +31,7 @@ use crate::quorum::tally::{Quorum, Tally};
 struct OfferedMessage {
     /// The id of the message; `None` if there are no nodes.
     id: Option<MessageId>,
-    places: Places,
+    queue_places: Places,
     /// The errors of the nodes whose queues did not accept the message.
     errors: Vec<NodeError>,
     timing: Timing,
@@ -64,7 +64,7 @@ impl<Req> Description<Req, ()> {
         let on_refusal = |node: &Node, fault: Fault| errors.push(fault.into_node_error(node));
         let places =
             id.map(|id| self.offer(id, Awaits::Nothing, timing, recipients, on_refusal)).unwrap_or_default();
-        OfferedMessage { id, places, errors, timing, telemetry: self.telemetry.take() }
+        OfferedMessage { id, queue_places: places, errors, timing, telemetry: self.telemetry.take() }
     }
 
     /// Succeeds if a quorum of the nodes' queues has accepted the message, and then counts a miss for each node that
@@ -123,11 +123,12 @@ fn quorum_without_skipped_nodes<Req>(quorum: Quorum, overrides: &[Override<Req>]
 }
 
 impl OfferedMessage {
-    /// Waits until the queues hold the message. Nodes without room before the deadline get an error.
+    /// Waits until the message fits within the limit of each node's queue. Records an error for each node that drops
+    /// it or has no room by the deadline.
     async fn wait_for_room(&mut self, targets: &Targets) {
         let (Some(id), Timing { deadline, now: started, .. }) = (self.id, self.timing) else { return };
         let mut detaching = None;
-        for (node, &place) in targets.iter().zip(&self.places).filter(|(_, place)| place.is_some()) {
+        for (node, &place) in targets.iter().zip(&self.queue_places).filter(|(_, place)| place.is_some()) {
             let unsent = UnsentRequest { id, place, awaits: Awaits::Nothing, call_needs_node: true, started };
             if PendingDetach::detach_or_block(&mut detaching, node, UnsentWork::Request(unsent), None)
                 == Detach::Dropped
@@ -159,7 +160,7 @@ impl OfferedMessage {
 }
 
 /// The error of the only node that was called.
-fn sole_error(error: QuorumError, node: &Node) -> NodeError {
+fn single_node_error(error: QuorumError, node: &Node) -> NodeError {
     error
         .into_first()
         .unwrap_or_else(|| Fault::unsent(NodeErrorKind::Unavailable, None).into_node_error(node))
@@ -229,7 +230,7 @@ impl<Req> Unicast<Req> {
     /// later, you get no error.
     pub fn send(self) -> Result<(), NodeError> {
         let mut description = self.description.with_eager_send();
-        description.send(Quorum::All).map_err(|error| sole_error(error, description.targets.get(0)))
+        description.send(Quorum::All).map_err(|error| single_node_error(error, description.targets.get(0)))
     }
 
     /// Waits until there is room in the queue, and queues the message. Use it to send many messages as fast as
@@ -249,7 +250,7 @@ impl<Req> Unicast<Req> {
         self.description
             .enqueue_when_room(Quorum::All)
             .await
-            .map_err(|error| sole_error(error, self.description.targets.get(0)))
+            .map_err(|error| single_node_error(error, self.description.targets.get(0)))
     }
 }
 
@@ -260,7 +261,10 @@ impl<Req: Send + Sync + 'static> IntoFuture for Unicast<Req> {
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
             let node = self.description.targets.get(0).clone();
-            self.description.hand_to_transports(Quorum::All).await.map_err(|error| sole_error(error, &node))
+            self.description
+                .hand_to_transports(Quorum::All)
+                .await
+                .map_err(|error| single_node_error(error, &node))
         })
     }
 }
@@ -314,7 +318,7 @@ impl_debug! { Unicast<Req: Debug>, |call| description = call.description }
 pub struct Multicast<Req: 'static> {
     description: Description<Req, ()>,
     /// The quorum that applies if the user chooses no terminal, such as `majority()`.
-    quorum: Quorum,
+    default_quorum: Quorum,
 }
 
 impl<Req> Multicast<Req> {
@@ -324,7 +328,7 @@ impl<Req> Multicast<Req> {
         request: Req,
         quorum: Quorum,
     ) -> Self {
-        Self { description: Description::new(targets, method, request), quorum }
+        Self { description: Description::new(targets, method, request), default_quorum: quorum }
     }
 
     oneway_options!();
@@ -357,7 +361,7 @@ impl<Req> Multicast<Req> {
     /// [`QuorumErrorKind::SendFailure`] if the message could not be queued for as many nodes as the call needs. It
     /// still goes to the others. If a connection breaks later, you get no error.
     pub fn send(self) -> Result<(), QuorumError> {
-        self.description.with_eager_send().send(self.quorum)
+        self.description.with_eager_send().send(self.default_quorum)
     }
 
     /// Waits until the queue of every node has room, and queues the message. Use it to send many messages as
@@ -375,7 +379,7 @@ impl<Req> Multicast<Req> {
     /// If the future is dropped, the message stays queued for the nodes that had room, and is withdrawn from
     /// the others.
     pub async fn queued(mut self) -> Result<(), QuorumError> {
-        self.description.enqueue_when_room(self.quorum).await
+        self.description.enqueue_when_room(self.default_quorum).await
     }
 }
 
@@ -384,7 +388,7 @@ impl<Req: Send + Sync + 'static> IntoFuture for Multicast<Req> {
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(self.description.hand_to_transports(self.quorum))
+        Box::pin(self.description.hand_to_transports(self.default_quorum))
     }
 }
 

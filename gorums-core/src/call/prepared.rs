@@ -20,20 +20,20 @@ pub(super) struct PreparedRequests {
 /// An encoded request. The envelope is added at each send, because it contains the remaining timeout.
 pub(super) struct Prepared {
     pub(super) encoded: Bytes,
-    /// The request itself, if one of the nodes is in this process.
+    /// The unencoded request, kept only if one of the nodes is in this process.
     pub(super) local_payload: Option<Payload>,
     pub(super) metadata: Option<Box<MetadataMap>>,
 }
 
 impl PreparedRequests {
     /// The request for a node, or why there is none.
-    fn get(&self, target: Target) -> &Result<Prepared, Fault> {
+    fn request_for(&self, target: Target) -> &Result<Prepared, Fault> {
         self.overrides.get(target.index()).and_then(Option::as_ref).unwrap_or(&self.shared_request)
     }
 
     /// Whether there is a request that can be sent to a node.
-    pub(super) fn contains(&self, target: Target) -> bool {
-        self.get(target).is_ok()
+    pub(super) fn has_request_for(&self, target: Target) -> bool {
+        self.request_for(target).is_ok()
     }
 
     /// Queues a request that was held back for a later stage or a retry. Does nothing if it is no longer held back.
@@ -47,7 +47,7 @@ impl PreparedRequests {
     /// Offers a node its request, with the remaining timeout. If the node has no request, the call fails at that node.
     pub(super) fn offer(&self, flight: &mut Flight, target: Target, now: Instant) {
         let (Some(id), node) = (flight.id(), flight.node(target)) else { return };
-        let Prepared { encoded, local_payload: local, metadata } = match self.get(target) {
+        let Prepared { encoded, local_payload: local, metadata } = match self.request_for(target) {
             Ok(request) => request,
             Err(fault) => return node.channel().fail(id, fault.clone()),
         };

@@ -64,14 +64,14 @@ pub struct Replies<Resp> {
     /// The nodes whose first result was a success that the caller has already read. They count towards the quorum if
     /// the caller later uses a terminal, such as `majority()`.
     succeeded_nodes: Vec<NodeId>,
-    /// The errors that were read, one for each node.
+    /// The latest error of each node, among the results that were already read.
     failures: Vec<NodeError>,
     /// How many streamed replies had been replaced by newer ones when the call was closed.
     replaced_reply_count: usize,
     /// Why the call had to end before all nodes had replied.
     expiry_reason: Option<QuorumErrorKind>,
     /// Whether the call has ended, so that only the results in `buffered_results` are left to yield.
-    ended: bool,
+    has_call_ended: bool,
     /// Whether the call has already returned `Pending` or used Tokio's cooperative budget. A failing call does so once,
     /// so that retry loops cannot starve other tasks.
     has_yielded_to_runtime: bool,
@@ -88,7 +88,7 @@ impl<Resp> Replies<Resp> {
             failures,
             replaced_reply_count: 0,
             expiry_reason: None,
-            ended: false,
+            has_call_ended: false,
             has_yielded_to_runtime: false,
         }
     }
@@ -194,7 +194,8 @@ impl<Resp> Replies<Resp> {
         // not turn the call's error into a timeout.
         let evidence =
             if flight.kind == Kind::Upload && !flight.is_near_or_past_deadline() { &[] } else { &errors[..] };
-        let (kind, of_unanswered) = self.expiry_reason.unwrap_or(flight.failure_kind()).given(evidence);
+        let (kind, of_unanswered) =
+            self.expiry_reason.unwrap_or(flight.failure_kind_before_deadline()).given(evidence);
         for (_, error) in self.call.take_unanswered_errors(&of_unanswered) {
             if errors.iter().all(|known| known.node() != error.node()) {
                 errors.push(error);
@@ -204,7 +205,7 @@ impl<Resp> Replies<Resp> {
     }
 
     /// Puts back the failures that a terminal such as `majority()` has consumed, so that this stream yields them first.
-    pub(crate) fn with_failures(mut self, failures: Vec<NodeError>) -> Self {
+    pub(crate) fn prepend_failures(mut self, failures: Vec<NodeError>) -> Self {
         let failures = failures.into_iter().map(|error| (error.node(), Err(error)));
         self.buffered_results = failures.chain(self.buffered_results).collect::<Vec<_>>().into_iter();
         self
@@ -275,7 +276,7 @@ impl<Resp> Replies<Resp> {
         rule: WouldDecide<'_>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<NodeResult<Resp>>> {
-        let Poll::Ready(next) = self.poll_call(rule, cx) else {
+        let Poll::Ready(next) = self.poll_buffered_or_new_result(rule, cx) else {
             self.has_yielded_to_runtime = true;
             return Poll::Pending;
         };
@@ -288,12 +289,16 @@ impl<Resp> Replies<Resp> {
     }
 
     #[inline]
-    fn poll_call(&mut self, rule: WouldDecide<'_>, cx: &mut Context<'_>) -> Poll<Option<NodeResult<Resp>>> {
+    fn poll_buffered_or_new_result(
+        &mut self,
+        rule: WouldDecide<'_>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<NodeResult<Resp>>> {
         loop {
             if let Some(next) = self.buffered_results.next() {
                 return Poll::Ready(Some(next));
             }
-            if self.ended {
+            if self.has_call_ended {
                 return Poll::Ready(None);
             }
             let is_streaming = self.flight().is_streaming();
@@ -306,7 +311,7 @@ impl<Resp> Replies<Resp> {
             match self.call.poll_raw_reply(rule, cx.waker()) {
                 ReplyPoll::Reply(reply) => {
                     if is_streaming {
-                        self.call.return_credit(&reply);
+                        self.call.return_credit_or_cancel_overrun(&reply);
                     }
                     let node = self.flight().node(reply.target).id();
                     if let Some(reply) = self.call.decode_and_intercept(reply) {
@@ -315,7 +320,7 @@ impl<Resp> Replies<Resp> {
                 }
                 ReplyPoll::Done => {
                     let omitted = self.call.flight.take_errors_of_unasked_nodes();
-                    (self.buffered_results, self.ended) =
+                    (self.buffered_results, self.has_call_ended) =
                         (self.intercept_and_count(omitted).into_iter(), true);
                     // A call can fail while some requests are unfinished. Keep its entry in that case, so that its
                     // error can list those nodes.
@@ -338,7 +343,8 @@ impl<Resp> Replies<Resp> {
         let mut last: Vec<_> = self.close().collect();
         let unanswered = self.call.take_unanswered_errors(&reason.given(&[]).1);
         last.extend(self.intercept_and_count(unanswered));
-        (self.buffered_results, self.expiry_reason, self.ended) = (last.into_iter(), Some(reason), true);
+        (self.buffered_results, self.expiry_reason, self.has_call_ended) =
+            (last.into_iter(), Some(reason), true);
     }
 
     /// Passes the errors of nodes that have not answered through the interceptors.
@@ -356,7 +362,7 @@ impl<Resp> Replies<Resp> {
         cx: &mut Context<'_>,
     ) -> Poll<Option<NodeReply<Resp>>> {
         let reply = ready!(self.poll_reply(rule, cx));
-        if self.ended {
+        if self.has_call_ended {
             // Record the outcome now and not on drop, because the caller may keep this `Replies` for a long time.
             // Terminals record their own outcome.
             self.call.flight.record_outcome(CallOutcome::Ended);
@@ -421,8 +427,8 @@ impl<Resp> Unpin for Replies<Resp> {}
 
 impl<Resp> FusedStream for Replies<Resp> {
     fn is_terminated(&self) -> bool {
-        self.ended && self.buffered_results.len() == 0
+        self.has_call_ended && self.buffered_results.len() == 0
     }
 }
 
-impl_debug! { Replies<Resp>, |replies| size = replies.size(), ended = replies.ended }
+impl_debug! { Replies<Resp>, |replies| size = replies.size(), ended = replies.has_call_ended }

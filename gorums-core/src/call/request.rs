@@ -18,7 +18,7 @@ use crate::link::queue::{Awaits, Body, LocalRequest, Outgoing, Overflow};
 use crate::method::Method;
 use crate::wire;
 
-/// What all requests of a call have in common, whatever their messages are.
+/// The method name and send options that all requests of a call share.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Template {
     pub(super) method: &'static str,
@@ -92,15 +92,17 @@ impl Template {
     }
 }
 
-/// Encodes a request for a `node` in another process. `message` writes the payload of `len` bytes.
+/// Encodes a request for a `node` in another process. `write_payload` writes the payload of `payload_len` bytes.
 #[inline]
 pub(super) fn encode(
     node: &Node,
     outline: &wire::Outline<'_>,
-    len: usize,
-    message: impl FnOnce(&mut BytesMut),
+    payload_len: usize,
+    write_payload: impl FnOnce(&mut BytesMut),
 ) -> Body {
-    Body::encode(len, &node.channel().pool().spare_buffers, |buf| wire::encode(buf, outline, len, message))
+    Body::encode(payload_len, &node.channel().pool().spare_buffers, |buf| {
+        wire::encode(buf, outline, payload_len, write_payload);
+    })
 }
 
 /// The deadline of a request, and the time from which its timeout is computed.
@@ -128,12 +130,12 @@ pub(super) fn offer(node: &Node, request: &mut Outgoing, now: Instant) -> Result
     }
 }
 
-/// The fault of a request of `len` bytes, if that exceeds `limit`.
+/// The fault of a request of `len` bytes, if that exceeds `max_message_size`.
 #[inline]
-fn fault_if_too_long(len: usize, limit: usize) -> Option<Fault> {
-    (len > limit).then(|| {
+fn fault_if_too_long(len: usize, max_message_size: usize) -> Option<Fault> {
+    (len > max_message_size).then(|| {
         let reason = format!(
-            "a request of {len} bytes is longer than the limit of {limit}: raise `max_message_size` on both ends"
+            "a request of {len} bytes is longer than the limit of {max_message_size}: raise `max_message_size` on both ends"
         );
         Fault::unsent(NodeErrorKind::Status(never_sent(Code::OutOfRange, reason)), None)
     })

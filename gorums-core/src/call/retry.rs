@@ -20,18 +20,18 @@ pub(super) struct Retries {
     policy: Retry,
     requests: PreparedRequests,
     /// The attempts at each node, indexed by target.
-    attempts: Vec<Attempts>,
-    /// Created when the first retry or attempt timeout is scheduled.
+    attempts_by_target: Vec<Attempts>,
+    /// Wakes the call for its next retry or attempt timeout; `None` until the first is scheduled.
     alarm: Option<Alarm>,
     /// A seeded source of jitter, for tests that must be reproducible.
-    rng: Option<fastrand::Rng>,
+    jitter_rng: Option<fastrand::Rng>,
 }
 
-/// The attempts at one node.
+/// The retry state of a call's request to one node.
 #[derive(Clone, Default)]
 struct Attempts {
     /// How many attempts have failed and were followed by another.
-    failures: u32,
+    retried_failures: u32,
     last_fault: Option<Fault>,
     /// When the next attempt begins.
     next_attempt_at: Option<Instant>,
@@ -53,13 +53,19 @@ impl Retries {
         let first =
             Attempts { attempt_deadline: policy.attempt_deadline(Instant::now()), ..Attempts::default() };
         let rng = targets.get(0).channel().pool().options().jitter_seed.map(fastrand::Rng::with_seed);
-        Self { policy, requests, attempts: vec![first; targets.len()], alarm: None, rng }
+        Self {
+            policy,
+            requests,
+            attempts_by_target: vec![first; targets.len()],
+            alarm: None,
+            jitter_rng: rng,
+        }
     }
 
     /// Records the answer of a node. Returns true if it is a failure after which the node is asked again.
     pub(super) fn retry_if_failed(&mut self, flight: &Flight, reply: &RawReply) -> bool {
         let (target, fault) = (reply.target, reply.result.as_ref().err());
-        let attempts = &mut self.attempts[target.index()];
+        let attempts = &mut self.attempts_by_target[target.index()];
         (attempts.attempt_deadline, attempts.may_have_run) = (None, fault.is_none_or(Fault::is_ambiguous));
         fault.is_some_and(|fault| {
             self.try_retry(flight, target, &fault.clone().into_node_error(flight.node(target)))
@@ -68,10 +74,10 @@ impl Retries {
 
     /// Schedules another attempt after this error, if one is wanted and safe. Returns whether it did.
     pub(super) fn try_retry(&mut self, flight: &Flight, target: Target, error: &NodeError) -> bool {
-        let attempts = &mut self.attempts[target.index()];
-        let is_wanted = self.policy.wants_retry(error, attempts.failures + 1)
+        let attempts = &mut self.attempts_by_target[target.index()];
+        let is_wanted = self.policy.wants_retry(error, attempts.retried_failures + 1)
             && (self.requests.template.idempotent || !attempts.may_have_run)
-            && self.requests.contains(target)
+            && self.requests.has_request_for(target)
             && !flight.node(target).channel().pool().closing().is_cancelled()
             && flight.try_take_retry_token(target);
         if !is_wanted
@@ -79,9 +85,9 @@ impl Retries {
         {
             return false;
         }
-        attempts.failures += 1;
-        let jitter = self.rng.as_mut().map_or_else(fastrand::f64, fastrand::Rng::f64);
-        let wait = self.policy.retry_delay(attempts.failures, jitter);
+        attempts.retried_failures += 1;
+        let jitter = self.jitter_rng.as_mut().map_or_else(fastrand::f64, fastrand::Rng::f64);
+        let wait = self.policy.retry_delay(attempts.retried_failures, jitter);
         if let Some(telemetry) = &flight.telemetry {
             telemetry.record_retry(error, wait);
         }
@@ -92,8 +98,11 @@ impl Retries {
 
     /// Fails attempts that have timed out, and begins retries that are due. Sets a timer for the next such event.
     pub(super) fn poll(&mut self, flight: &mut Flight, cx: &mut Context<'_>) {
-        while let Some(next) =
-            self.attempts.iter().filter_map(|node| node.next_attempt_at.or(node.attempt_deadline)).min()
+        while let Some(next) = self
+            .attempts_by_target
+            .iter()
+            .filter_map(|node| node.next_attempt_at.or(node.attempt_deadline))
+            .min()
         {
             let closing = || flight.targets.get(0).channel().pool().closing().clone();
             let alarm = self.alarm.get_or_insert_with(|| Alarm {
@@ -107,7 +116,7 @@ impl Retries {
             }
             let now = Instant::now();
             let is_due = |at: &mut Instant| is_closing || *at <= now;
-            for (target, attempts) in Target::all(flight.node_count()).zip(&mut self.attempts) {
+            for (target, attempts) in Target::all(flight.node_count()).zip(&mut self.attempts_by_target) {
                 // While the pool closes, each channel fails its own requests, so the attempt need not be timed out
                 // here.
                 if attempts.attempt_deadline.take_if(is_due).is_some() && !is_closing {
@@ -129,7 +138,7 @@ impl Retries {
 
     /// The last failure of a node that is waiting for a retry.
     pub(super) fn last_fault(&self, target: Target) -> Option<&Fault> {
-        self.attempts[target.index()].last_fault.as_ref()
+        self.attempts_by_target[target.index()].last_fault.as_ref()
     }
 }
 
@@ -139,7 +148,7 @@ fn time_out_attempt(flight: &Flight, target: Target) {
     if flight.with_entry(|entry| entry.progress(target)) == Some(Progress::Queued) {
         channel.withdraw(id, flight.queue_place(target));
     }
-    if channel.pool().pending().time_out(id, channel.ordinal()) {
+    if channel.pool().pending().time_out_attempt(id, channel.ordinal()) {
         channel.cancel(id);
     }
 }

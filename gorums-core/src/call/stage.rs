@@ -135,30 +135,34 @@ impl Stage {
         }
         let width = self.first_stage_size(quorum, ids.len());
         let mut selection = Selection::new(order, ids.len(), width, self.size.unwrap_or(0).min(ids.len()));
-        selection.rule_only_counts = quorum.is_some();
+        selection.is_threshold_rule = quorum.is_some();
         selection.select_minimal_quorum(ids, &[], rule);
-        let delay =
-            self.delay(selection.first_and_later_stages().0.iter().map(|target| ranks[*target].latency));
+        let delay = self.second_stage_delay(
+            selection.first_and_later_stages().0.iter().map(|target| ranks[*target].latency),
+        );
         if delay.is_zero() {
             selection.raise_wanted_node_count(usize::MAX);
         }
         (selection, delay)
     }
 
-    /// Returns how many of the `size` nodes are in the first stage. `quorum` is `None` if the rule is not a simple
+    /// Returns how many of the `node_count` nodes are in the first stage. `quorum` is `None` if the rule is not a simple
     /// threshold.
-    fn first_stage_size(self, quorum: Option<Quorum>, size: usize) -> usize {
-        let least = quorum.unwrap_or(Quorum::First).needed(size);
-        self.size.unwrap_or(quorum.unwrap_or(Quorum::Majority).needed(size)).max(least).min(size)
+    fn first_stage_size(self, quorum: Option<Quorum>, node_count: usize) -> usize {
+        let least = quorum.unwrap_or(Quorum::First).needed(node_count);
+        self.size.unwrap_or(quorum.unwrap_or(Quorum::Majority).needed(node_count)).max(least).min(node_count)
     }
 
-    /// Computes the delay before the remaining nodes are asked, from the average latencies of the nodes in the `first`
+    /// Computes the delay before the remaining nodes are asked, from the average latencies of the nodes in the first
     /// stage.
-    pub(crate) fn delay(self, first: impl Iterator<Item = Option<Duration>>) -> Duration {
+    pub(crate) fn second_stage_delay(
+        self,
+        first_stage_latencies: impl Iterator<Item = Option<Duration>>,
+    ) -> Duration {
         match self.delay {
             Delay::After(delay) => delay,
             Delay::Failover => Duration::MAX,
-            Delay::Latency(multiple, least, most) => match first.flatten().max() {
+            Delay::Latency(multiple, least, most) => match first_stage_latencies.flatten().max() {
                 Some(slowest) => slowest.saturating_mul(multiple).max(least).min(most),
                 None => Duration::ZERO,
             },
@@ -199,9 +203,9 @@ pub(crate) fn indices_by_rank(nodes: &[Node]) -> Order {
 pub(super) struct Stages {
     pub(super) selection: Selection,
     requests: PreparedRequests,
-    first_delay: Duration,
+    second_stage_delay: Duration,
     /// When this timer fires, all other nodes are asked. In a failover, only the next node is asked, and the timer restarts.
-    timer: Pin<Box<Sleep>>,
+    next_stage_timer: Pin<Box<Sleep>>,
     is_failover: bool,
 }
 
@@ -214,11 +218,11 @@ impl Stages {
         rule: WouldDecide<'_>,
     ) -> Self {
         let ranks: SmallVec<[_; 8]> = targets.iter().map(Rank::of).collect();
-        let has_request = |index| requests.contains(Target::at(index));
+        let has_request = |index| requests.has_request_for(Target::at(index));
         let (selection, first_delay) =
             targets.with_ids(|ids| stage.select_first_stage(ids, &ranks, has_request, (quorum, rule)));
         let (timer, is_failover) = (Box::pin(sleep(Duration::MAX)), stage.delay == Delay::Failover);
-        Self { selection, requests, first_delay, timer, is_failover }
+        Self { selection, requests, second_stage_delay: first_delay, next_stage_timer: timer, is_failover }
     }
 
     /// The targets that are not in the first stage.
@@ -226,10 +230,12 @@ impl Stages {
         self.selection.first_and_later_stages().1.iter().copied().map(Target::at)
     }
 
-    /// Asks the first stage. Nodes without a request fail at once.
+    /// Queues the requests of the first stage, and starts the timer for the next. Nodes whose request was skipped or
+    /// could not be encoded fail at once.
     pub(super) fn start(&mut self, flight: &mut Flight) {
         let now = flight.started;
-        let skipped = Target::all(flight.node_count()).filter(|target| !self.requests.contains(*target));
+        let skipped =
+            Target::all(flight.node_count()).filter(|target| !self.requests.has_request_for(*target));
         for target in skipped.chain(self.selection.take_nodes_to_ask((0, 0)).iter().copied().map(Target::at))
         {
             self.requests.offer(flight, target, now);
@@ -237,15 +243,17 @@ impl Stages {
         let delay = if self.is_failover {
             self.failover_delay(flight, now)
         } else {
-            flight.deadline().map_or(self.first_delay, |deadline| self.first_delay.min((deadline - now) / 2))
+            flight
+                .deadline()
+                .map_or(self.second_stage_delay, |deadline| self.second_stage_delay.min((deadline - now) / 2))
         };
-        self.timer.set(sleep(delay));
+        self.next_stage_timer.set(sleep(delay));
     }
 
     /// Asks the nodes whose stage has begun, and sets a timer for the next stage.
     pub(super) fn poll(&mut self, flight: &mut Flight, cx: &mut Context<'_>) {
         while self.selection.unasked_count() > 0 {
-            if self.timer.as_mut().poll(cx).is_ready() {
+            if self.next_stage_timer.as_mut().poll(cx).is_ready() {
                 self.selection.raise_wanted_node_count(if self.is_failover { 1 } else { usize::MAX });
             }
             let (due, now) =
@@ -257,7 +265,7 @@ impl Stages {
                 self.requests.offer_held_request(flight, Target::at(index), now);
             }
             if self.is_failover {
-                self.timer.set(sleep(self.failover_delay(flight, now)));
+                self.next_stage_timer.set(sleep(self.failover_delay(flight, now)));
             }
         }
     }
@@ -350,8 +358,8 @@ mod tests {
             (Stage::adaptive_within(u32::MAX, MS..=Duration::MAX), 7 * MS * u32::MAX),
             (Stage::adaptive_within(2, 30 * MS..=20 * MS), 20 * MS),
         ] {
-            assert_eq!(stage.delay(first.into_iter()), delay, "{stage:?}");
+            assert_eq!(stage.second_stage_delay(first.into_iter()), delay, "{stage:?}");
         }
-        assert_eq!(Stage::adaptive().delay([None; 3].into_iter()), Duration::ZERO);
+        assert_eq!(Stage::adaptive().second_stage_delay([None; 3].into_iter()), Duration::ZERO);
     }
 }

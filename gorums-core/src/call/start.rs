@@ -74,8 +74,11 @@ impl<Req, Resp> Description<Req, Resp> {
             call.schedule = Some(Box::new(Schedule::Staged(stages)));
             return Some(call);
         }
-        let retry =
-            *self.options.retry.as_deref().filter(|retry| retry.has_effect() && self.node_count() > 0)?;
+        let retry = *self
+            .options
+            .retry
+            .as_deref()
+            .filter(|retry| retry.has_retries_or_attempt_timeout() && self.node_count() > 0)?;
         let retries = Retries::new(retry, &self.targets, self.prepare_requests(overrides));
         let mut call = self.start(Kind::Unary, Mode::Each, overrides);
         call.schedule = Some(Box::new(Schedule::Retried(retries)));
@@ -100,7 +103,7 @@ impl<Req, Resp> Description<Req, Resp> {
         self.telemetry = CallTelemetry::start_if_enabled(&self.targets, self.method);
         inject_trace_context(&self.targets, self.telemetry.as_deref(), &mut self.options.metadata);
         let Some(chain) = &mut self.interceptors else { return Vec::new() };
-        self.targets.iter().map(|node| chain.request(node, &self.request, &self.options)).collect()
+        self.targets.iter().map(|node| chain.intercept_request(node, &self.request, &self.options)).collect()
     }
 
     /// Registers a [prepared](Self::prepare) call, and offers its request to its nodes.
@@ -118,7 +121,7 @@ impl<Req, Resp> Description<Req, Resp> {
             let recipients = Recipients { targets: &flight.targets, overrides, lagging_targets: &omitted };
             let on_refusal = |node: &Node, fault| node.channel().fail(id, fault);
             let timing = match flight.deadline() {
-                deadline @ Some(_) if !flight.expiry.has_calling_handler() => {
+                deadline @ Some(_) if !flight.expiry.is_linked_to_handler() => {
                     Timing { deadline, now, timeout }
                 }
                 deadline => Timing::new(deadline, now),
@@ -172,14 +175,14 @@ impl<Req, Resp> Description<Req, Resp> {
         }
     }
 
-    /// Creates the call and its entry, without sending anything. The call takes the targets, and `prepare` can adjust the entry.
+    /// Creates the call and its entry, without sending anything. The call takes the targets, and `init_entry` can adjust the entry.
     #[inline]
     pub(super) fn register(
         &mut self,
         kind: Kind,
         mode: Mode,
         now: Instant,
-        prepare: impl FnOnce(&mut Entry),
+        init_entry: impl FnOnce(&mut Entry),
     ) -> Call<Resp> {
         let chain = self.interceptors.take().filter(|chain| chain.intercepts_replies());
         let mut call = Call {
@@ -190,18 +193,18 @@ impl<Req, Resp> Description<Req, Resp> {
                 targets: mem::take(&mut self.targets),
                 method: self.method.name(),
                 started: now,
-                counts: Counts::default(),
+                result_counts: Counts::default(),
                 queue_places: Places::new(),
                 unasked_targets: SmallVec::new(),
-                detaching: None,
+                pending_detach: None,
                 admission_ticket: None,
                 telemetry: self.telemetry.take(),
             },
-            decode: self.method.response.open,
+            decode_reply: self.method.response.open,
             interceptors: chain.map(|chain| chain as Box<dyn ReplyChain<Resp>>),
             schedule: None,
         };
-        call.flight.register_or_refuse(mode, self.options.essential == Some(true), prepare);
+        call.flight.register_or_refuse(mode, self.options.essential == Some(true), init_entry);
         call
     }
 
@@ -218,7 +221,7 @@ impl<Req, Resp> Description<Req, Resp> {
         let outgoing = |body| template.build_request(id, body, awaits, timing);
         let mut shared = None;
         let mut offer_to = |index: usize, node: &Node| {
-            let node_override = overrides.get(index).filter(|node_override| !node_override.is_empty());
+            let node_override = overrides.get(index).filter(|node_override| !node_override.is_unchanged());
             if node_override.is_some() || node.channel().is_local() {
                 return offer(
                     node,

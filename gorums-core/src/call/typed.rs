@@ -15,7 +15,7 @@ use crate::link::ids::Target;
 
 pub(crate) struct Call<Resp> {
     pub(crate) flight: Flight,
-    pub(super) decode: fn(Payload) -> Result<Resp, MessageError>,
+    pub(super) decode_reply: fn(Payload) -> Result<Resp, MessageError>,
     pub(super) interceptors: Option<Box<dyn ReplyChain<Resp>>>,
     /// Set if the call sends more after its start: later stages, retries, or the chunks of an upload.
     pub(super) schedule: Option<Box<Schedule>>,
@@ -40,10 +40,10 @@ impl<Resp> Call<Resp> {
         &mut self,
         RawReply { target, result }: RawReply,
     ) -> Option<Result<Resp, NodeError>> {
-        let reply = match result.map(self.decode) {
+        let reply = match result.map(self.decode_reply) {
             Ok(Ok(response)) => Ok(response),
             Ok(Err(error)) => Err(self.record_decode_failure(target, error)),
-            Err(fault) => Err(self.flight.error(target, fault)),
+            Err(fault) => Err(self.flight.node_error(target, fault)),
         };
         if let Some(telemetry) = &mut self.flight.telemetry {
             telemetry.record_result(self.flight.targets.get(target.index()), reply.as_ref().err());
@@ -85,9 +85,10 @@ impl<Resp> Call<Resp> {
         self.flight.take_unanswered_errors(kind, |target| self.schedule.as_ref()?.last_fault(target).cloned())
     }
 
-    /// Returns credit to a node, because the caller has taken this streamed reply.
+    /// Returns flow-control credit to a node once the caller has read its streamed reply. After an overrun error,
+    /// cancels the node's request instead.
     #[inline(never)]
-    pub(super) fn return_credit(&self, reply: &RawReply) {
+    pub(super) fn return_credit_or_cancel_overrun(&self, reply: &RawReply) {
         match (&reply.result, self.flight.id()) {
             (Ok(_), _) => self.send_credit(reply.target, Entry::grant_after_read),
             (Err(fault), Some(id)) if matches!(fault.kind, NodeErrorKind::Overrun) => {
@@ -109,10 +110,10 @@ impl<Resp> Call<Resp> {
         }
     }
 
-    /// Sends a node the flow-control credit for replies that `due` computes from the call's entry, if any.
-    fn send_credit(&self, target: Target, due: fn(&mut Entry, Target) -> Option<u64>) {
+    /// Sends a node the flow-control credit for replies that `take_credit` computes from the call's entry, if any.
+    fn send_credit(&self, target: Target, take_credit: fn(&mut Entry, Target) -> Option<u64>) {
         if let Some((id, credit)) =
-            self.flight.id().zip(self.flight.with_entry(|entry| due(entry, target)).flatten())
+            self.flight.id().zip(self.flight.with_entry(|entry| take_credit(entry, target)).flatten())
         {
             self.flight.node(target).channel().grant_reply_credit(id, credit);
         }

@@ -133,7 +133,7 @@ impl Configuration {
         let specs =
             members.iter().map(|(id, address)| NodeSpec::new(*id, address.clone()).named(IdSource::Member));
         let members = self.with_nodes(builder::add_nodes(self.members().directory(), &[], specs.collect())?);
-        members.set_naming(IdSource::Member);
+        members.set_id_source(IdSource::Member);
         Ok(members)
     }
 
@@ -147,9 +147,9 @@ impl Configuration {
     }
 
     /// Changes what the ids of these nodes say about their servers.
-    pub(crate) fn set_naming(&self, naming: IdSource) {
+    pub(crate) fn set_id_source(&self, id_source: IdSource) {
         if let Some(directory) = self.members().directory() {
-            self.iter().for_each(|node| directory.claims.set_naming(node.channel(), naming));
+            self.iter().for_each(|node| directory.claims.set_id_source(node.channel(), id_source));
         }
     }
 

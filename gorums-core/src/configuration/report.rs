@@ -56,7 +56,8 @@ impl Configuration {
     /// Takes a snapshot of all nodes, which prints as a table. This looks at every call in flight once.
     pub fn stats(&self) -> ConfigurationStats {
         let owed = self.pool().pending().unanswered_calls_by_channel();
-        let report = |node: &Node| NodeReport::of(node, node.channel().endpoint().unanswered_calls(&owed));
+        let report =
+            |node: &Node| NodeReport::of(node, node.channel().endpoint().unanswered_call_count(&owed));
         ConfigurationStats { nodes: self.iter().map(report).collect(), pending: self.pending() }
     }
 }

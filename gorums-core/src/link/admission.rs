@@ -29,20 +29,20 @@ const REFUSAL_RAMP: Range<f64> = 0.7..0.9;
 /// Under overload, one retry is allowed for this many calls, as by gRPC's customary ratio of 0.1.
 const CALLS_PER_RETRY: u32 = 10;
 /// The capacity of the retry budget: the most retries that are allowed in a burst under overload.
-const MAX_SAVED_RETRIES: u32 = 10;
+const MAX_RETRY_BURST: u32 = 10;
 /// A refused call fails only after its timeout divided by this number, so that callers that retry at once do not spin.
-const ERROR_DELAY_DIVISOR: u32 = 50;
-const MAX_ERROR_DELAY: Duration = Duration::from_secs(1);
+const TIMEOUT_TO_REFUSAL_DELAY_RATIO: u32 = 50;
+const MAX_REFUSAL_DELAY: Duration = Duration::from_secs(1);
 
 /// The state of a gate, which admits or refuses the calls of one method on one set of channels.
 #[derive(Debug, Default)]
 struct GateState {
-    in_flight: usize,
+    calls_in_flight: usize,
     meter: Meter,
     /// Calls that have to be admitted before the budget for retries is full again.
-    retry_debt: u32,
+    calls_until_retry_budget_full: u32,
     /// How many random admission decisions were made so far. The count is part of the seed for the next one.
-    random_draws: u64,
+    random_draw_count: u64,
     /// For the gate of an `each`: a method that the user's function calls, and that was found to be overloaded.
     overloaded_nested_method: Option<&'static str>,
 }
@@ -54,7 +54,7 @@ type Gate = Arc<Mutex<GateState>>;
 pub(crate) struct Gates(Mutex<HashMap<(&'static str, Vec<u32>), Gate>>);
 
 impl Gates {
-    fn get(&self, method: &'static str, ordinals: Vec<u32>) -> Gate {
+    fn get_or_create(&self, method: &'static str, ordinals: Vec<u32>) -> Gate {
         let mut gates = self.0.lock();
         if gates.len() >= GATES_BEFORE_PRUNING && gates.len() == gates.capacity() {
             gates.retain(|_, gate| Arc::strong_count(gate) > 1);
@@ -63,13 +63,13 @@ impl Gates {
     }
 }
 
-/// A call that asks to be admitted.
+/// The facts about a new call from which admission control decides whether to refuse it.
 pub(crate) struct Candidate {
     pub(crate) method: &'static str,
     pub(crate) now: Instant,
     pub(crate) deadline: Instant,
     /// How long the call would wait for its quorum, according to the load reports of the nodes.
-    pub(crate) reported_wait: Duration,
+    pub(crate) reported_queue_delay: Duration,
     /// Whether the call is exempt from refusal. Its latency is still measured.
     pub(crate) is_essential: bool,
 }
@@ -89,33 +89,34 @@ impl GateCache {
     ) -> Ticket {
         let gate = self.get_or_insert(gates, call.method, ordinals).clone();
         let mut state = gate.lock();
-        let is_calm = !state.meter.is_overloaded() && call.reported_wait.is_zero();
-        let ahead = (is_calm || state.decide_admission(call)).then_some(state.in_flight);
+        let is_calm = !state.meter.is_overloaded() && call.reported_queue_delay.is_zero();
+        let ahead = (is_calm || state.decide_admission(call)).then_some(state.calls_in_flight);
         if ahead.is_some() {
-            state.in_flight += 1;
-            state.retry_debt = state.retry_debt.saturating_sub(1);
+            state.calls_in_flight += 1;
+            state.calls_until_retry_budget_full = state.calls_until_retry_budget_full.saturating_sub(1);
         }
         drop(state);
         Ticket { gate, started: call.now, calls_ahead: ahead }
     }
 
-    /// Returns an overloaded method that the user's function calls, for the `each` whose function has the type name
-    /// `name`. Admission of the `each` uses the nodes' reported wait for that method.
+    /// Returns the method that this user function of `each` last called while that method was overloaded. The
+    /// method's reported queueing delay helps to decide whether the next such `each` is admitted.
     pub(crate) fn overloaded_nested_method(
         &self,
         gates: &Gates,
-        name: &'static str,
+        function_type_name: &'static str,
         ordinals: impl Fn() -> Vec<u32>,
     ) -> Option<&'static str> {
-        self.get_or_insert(gates, name, ordinals).lock().overloaded_nested_method
+        self.get_or_insert(gates, function_type_name, ordinals).lock().overloaded_nested_method
     }
 
     #[inline]
     fn get_or_insert(&self, gates: &Gates, method: &'static str, ordinals: impl Fn() -> Vec<u32>) -> &Gate {
         let mut cache = self;
         loop {
-            let (name, gate, next) =
-                &**cache.0.get_or_init(|| Box::new((method, gates.get(method, ordinals()), Self::default())));
+            let (name, gate, next) = &**cache
+                .0
+                .get_or_init(|| Box::new((method, gates.get_or_create(method, ordinals()), Self::default())));
             if std::ptr::eq(*name, method) {
                 return gate;
             }
@@ -129,15 +130,17 @@ impl GateState {
     /// a refusal is.
     #[cold]
     fn decide_admission(&mut self, call: &Candidate) -> bool {
-        let Candidate { method, now, deadline, reported_wait, is_essential } = *call;
-        let measured = self.meter.estimate(self.in_flight, now).map(|estimate| estimate.corrected_wait);
+        let Candidate { method, now, deadline, reported_queue_delay: reported_wait, is_essential } = *call;
+        let measured =
+            self.meter.estimate(self.calls_in_flight, now).map(|estimate| estimate.wait_for_admission);
         let wait = reported_wait.max(measured.unwrap_or_default());
         let time = deadline - now;
         let chance =
             (wait.div_duration_f64(time) - REFUSAL_RAMP.start) / (REFUSAL_RAMP.end - REFUSAL_RAMP.start);
         // Seed the random draw from the wait and a counter, so that tests on a paused clock stay reproducible.
-        self.random_draws += 1;
-        let draw = fastrand::Rng::with_seed(u64::from(wait.subsec_nanos()) << 32 ^ self.random_draws).f64();
+        self.random_draw_count += 1;
+        let draw =
+            fastrand::Rng::with_seed(u64::from(wait.subsec_nanos()) << 32 ^ self.random_draw_count).f64();
         let is_refused = draw < chance && !is_essential && !essential::overrules_refusal(method);
         if is_refused {
             tracing::debug!(method, ?reported_wait, ?measured, ?time, "refused a call as overloaded");
@@ -146,7 +149,8 @@ impl GateState {
     }
 }
 
-/// A call that was admitted or refused. It has to be [ended](Self::end).
+/// The decision of admission control on one call. An admitted call counts as in flight until [`end`](Self::end) is
+/// called.
 pub(crate) struct Ticket {
     gate: Gate,
     started: Instant,
@@ -170,20 +174,22 @@ impl Ticket {
         self.calls_ahead.is_none()
     }
 
-    /// How long a refused call waits for its error.
-    pub(crate) fn error_delay(timeout: Duration) -> Duration {
-        (timeout / ERROR_DELAY_DIVISOR).min(MAX_ERROR_DELAY)
+    /// How long to delay the error of a refused call, so that callers which retry at once do not spin.
+    pub(crate) fn refusal_delay(timeout: Duration) -> Duration {
+        (timeout / TIMEOUT_TO_REFUSAL_DELAY_RATIO).min(MAX_REFUSAL_DELAY)
     }
 
-    /// Takes a retry from the budget. Retries are free unless the node reports a wait, or the caller has measured one.
+    /// Returns whether a retry is allowed. It is charged to the retry budget only if the node reports a queueing
+    /// delay, or this process has detected overload.
     pub(crate) fn try_take_retry_token(&self, node_reports_wait: bool) -> bool {
         let mut state = self.gate.lock();
         if !node_reports_wait && !state.meter.is_overloaded() {
             return true;
         }
-        let is_allowed = state.retry_debt + CALLS_PER_RETRY <= MAX_SAVED_RETRIES * CALLS_PER_RETRY;
+        let is_allowed =
+            state.calls_until_retry_budget_full + CALLS_PER_RETRY <= MAX_RETRY_BURST * CALLS_PER_RETRY;
         if is_allowed {
-            state.retry_debt += CALLS_PER_RETRY;
+            state.calls_until_retry_budget_full += CALLS_PER_RETRY;
         } else {
             tracing::debug!("no retry: the nodes are overloaded, and the budget is used up");
         }
@@ -202,8 +208,8 @@ impl Ticket {
             return;
         }
         let state = &mut *self.gate.lock();
-        debug_assert!(state.in_flight > 0, "more calls have ended than were admitted");
-        state.in_flight -= 1;
+        debug_assert!(state.calls_in_flight > 0, "more calls have ended than were admitted");
+        state.calls_in_flight -= 1;
         let (ended, outcome) = match ending {
             CallEnding::Answered(ended) => (ended, Outcome::InTime),
             CallEnding::Unanswered(ended) => (ended, Outcome::Missed),
@@ -211,6 +217,6 @@ impl Ticket {
         };
         let sample =
             Sample { arrived: self.started, ended, deadline, requests_ahead: self.calls_ahead, outcome };
-        state.meter.record(&sample, state.in_flight);
+        state.meter.record(&sample, state.calls_in_flight);
     }
 }

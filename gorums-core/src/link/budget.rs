@@ -36,7 +36,7 @@ const LONG_BACKLOG_DIVISOR: usize = 8;
 /// While the backlog is short, the budget refills by `elapsed / REFILL_DIVISOR`. Refilling slowly limits how long
 /// callers wait for a node that repeatedly lags and recovers.
 const REFILL_DIVISOR: u32 = 8;
-/// The shortest time for which a node lags, so that its state does not flap.
+/// The shortest time for which a node stays marked as lagging, so that its state does not flap.
 const MIN_LAG_DURATION: Duration = Duration::from_millis(500);
 /// How often blocked calls check the budget. It is also the least time that calls wait before a node lags.
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(20);
@@ -56,7 +56,7 @@ pub(crate) enum Detach {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Load {
     pub(crate) backlog: usize,
-    pub(crate) limit: usize,
+    pub(crate) backlog_limit: usize,
     /// Whether a call that does not need this node is waiting for room in this backlog.
     pub(crate) has_blocked_calls: bool,
 }
@@ -64,7 +64,7 @@ pub(crate) struct Load {
 impl Load {
     #[inline]
     pub(crate) fn is_backlog_long(self) -> bool {
-        self.has_blocked_calls || self.backlog > self.limit / LONG_BACKLOG_DIVISOR
+        self.has_blocked_calls || self.backlog > self.backlog_limit / LONG_BACKLOG_DIVISOR
     }
 }
 
@@ -73,13 +73,13 @@ impl Load {
 pub(crate) enum Event {
     /// A caller has added `work`, which it began at `started`.
     Added { work: usize, started: Instant },
-    /// The node has taken this much work.
+    /// The node has consumed this amount of its backlog.
     Taken(usize),
     /// Time has passed, or work was removed that the node did not take.
     Other,
 }
 
-/// The wait budget of one backlog.
+/// Tracks how much longer calls that have their quorum may wait for a slow node, before it is marked as lagging.
 #[derive(Debug, Default)]
 pub(crate) struct WaitBudget {
     spent: Duration,
@@ -88,9 +88,9 @@ pub(crate) struct WaitBudget {
     /// When the full backlog began to block calls. It is `None` if no call has been blocked since the backlog was last
     /// short.
     throttled_since: Option<Instant>,
-    pace: Pace,
+    caller_pace: Pace,
     /// The size of the work that was added last.
-    last_added_size: usize,
+    last_added_work: usize,
     round_trip: Duration,
     lag: Option<Lag>,
 }
@@ -99,7 +99,7 @@ pub(crate) struct WaitBudget {
 struct Lag {
     since: Instant,
     /// The work that the node must still consume to catch up. It starts as the size of the backlog when the lag began.
-    backlog: usize,
+    work_to_catch_up: usize,
 }
 
 impl WaitBudget {
@@ -126,31 +126,31 @@ impl WaitBudget {
         self.updated_at = self.updated_at.max(Some(now));
         if let Some(lag) = &mut self.lag {
             if let Event::Taken(work) = event {
-                lag.backlog = lag.backlog.saturating_sub(work);
+                lag.work_to_catch_up = lag.work_to_catch_up.saturating_sub(work);
             }
             self.load = load;
             return;
         }
-        self.account_elapsed_time(elapsed);
+        self.spend_or_refill(elapsed);
         match event {
             Event::Added { work, started } => {
                 if work > 0 {
-                    self.last_added_size = work;
+                    self.last_added_work = work;
                 }
                 match self.throttled_since {
                     Some(since) if started >= since => {
-                        self.pace.record_throttled_call(work, started..now, load.limit);
+                        self.caller_pace.record_throttled_call(work, started..now, load.backlog_limit);
                     }
                     _ if self.load.is_backlog_long() => {
-                        self.pace.record_call_with_idle_time(work, started..now, load.limit);
+                        self.caller_pace.record_call_with_idle_time(work, started..now, load.backlog_limit);
                     }
-                    _ => self.pace.record_call_without_idle_time(work, started..now),
+                    _ => self.caller_pace.record_call_without_idle_time(work, started..now),
                 }
             }
             Event::Taken(work) => {
-                self.spent = self
-                    .spent
-                    .saturating_sub(self.pace.time_to_produce(work).div_f64(MIN_NODE_TO_CALLER_PACE_RATIO));
+                self.spent = self.spent.saturating_sub(
+                    self.caller_pace.time_to_produce(work).div_f64(MIN_NODE_TO_CALLER_PACE_RATIO),
+                );
             }
             Event::Other => {}
         }
@@ -168,7 +168,7 @@ impl WaitBudget {
     }
 
     /// Spends `elapsed` from the budget if the backlog was long, and refills the budget otherwise.
-    fn account_elapsed_time(&mut self, elapsed: Duration) {
+    fn spend_or_refill(&mut self, elapsed: Duration) {
         self.spent = if self.load.has_blocked_calls {
             // Blocked calls check regularly. A longer gap means that this process was paused, which is not the node's fault.
             self.spent + elapsed.min(2 * CHECK_INTERVAL)
@@ -183,10 +183,10 @@ impl WaitBudget {
         };
     }
 
-    /// The size of the whole budget.
+    /// The total time for which calls may wait for the node, including the part that is already spent.
     fn total_budget(&self) -> Duration {
-        let batch = (self.load.limit / BATCHES_PER_LIMIT).max(self.last_added_size);
-        self.load_independent_budget() + self.pace.time_to_produce(batch)
+        let batch = (self.load.backlog_limit / BATCHES_PER_LIMIT).max(self.last_added_work);
+        self.load_independent_budget() + self.caller_pace.time_to_produce(batch)
     }
 
     /// The part of the budget that does not depend on the load.
@@ -198,7 +198,7 @@ impl WaitBudget {
     pub(crate) fn try_begin_lag(&mut self, now: Instant) -> bool {
         let begins = self.lag.is_none() && self.load.has_blocked_calls && self.spent >= self.total_budget();
         if begins {
-            self.lag = Some(Lag { since: now, backlog: self.load.backlog });
+            self.lag = Some(Lag { since: now, work_to_catch_up: self.load.backlog });
         }
         begins
     }
@@ -208,11 +208,12 @@ impl WaitBudget {
     /// The budget stays spent, so a node that is still too slow lags again as soon as a call is blocked.
     pub(crate) fn try_end_lag(&mut self, now: Instant) -> bool {
         let is_short = !self.load.is_backlog_long();
-        let ends =
-            self.lag.take_if(|lag| now >= lag.since + MIN_LAG_DURATION && (is_short || lag.backlog == 0));
+        let ends = self
+            .lag
+            .take_if(|lag| now >= lag.since + MIN_LAG_DURATION && (is_short || lag.work_to_catch_up == 0));
         if ends.is_some() {
             (self.updated_at, self.throttled_since) = (Some(now), None);
-            self.pace.ignore_time_since_last_call();
+            self.caller_pace.ignore_time_since_last_call();
         }
         ends.is_some()
     }
@@ -238,7 +239,8 @@ mod tests {
         }
 
         fn update(&mut self, event: Event) {
-            let load = Load { backlog: self.backlog, limit: LIMIT, has_blocked_calls: self.backlog > LIMIT };
+            let load =
+                Load { backlog: self.backlog, backlog_limit: LIMIT, has_blocked_calls: self.backlog > LIMIT };
             self.budget.update(event, load, self.now);
         }
 

@@ -23,7 +23,7 @@ use tokio::time::Instant;
 pub(crate) use self::closing::{KeepOpenGuard, NEVER};
 use self::drops::DropLog;
 use self::load::ReportedLoad;
-pub(crate) use self::load::quorum_wait;
+pub(crate) use self::load::quorum_queue_delay;
 use crate::id::NodeId;
 use crate::link::endpoint::{Endpoint, SharedQueue};
 use crate::link::flow::uploads::Uploads;
@@ -45,24 +45,24 @@ pub(crate) struct Channel {
     /// Whether the channel leads to the handlers of this process, without a network.
     is_local: bool,
     /// The cached list of targets for calls that use only this channel.
-    roster: OnceLock<Arc<Roster>>,
+    single_node_roster: OnceLock<Arc<Roster>>,
     queue: SharedQueue,
     drop_log: DropLog,
-    /// The current stream, and older ones that drain.
-    streams: Mutex<SmallVec<[Arc<Outbox>; 2]>>,
+    /// The outboxes of the current stream, and of retired streams that have not ended yet.
+    stream_outboxes: Mutex<SmallVec<[Arc<Outbox>; 2]>>,
     next_epoch: AtomicU32,
     uploads: Uploads,
     liveness: Liveness,
-    load: ReportedLoad,
+    reported_load: ReportedLoad,
     closed_at: OnceLock<Instant>,
     /// How many [`KeepOpenGuard`]s are keeping the stream open, even if the channel is closed.
-    keep_open_guards: AtomicUsize,
+    keep_open_guard_count: AtomicUsize,
 }
 
 /// Whether the channel has a stream, or needs one.
 struct Liveness {
     connectivity: Mutex<Connectivity>,
-    /// The [`NodeState`] of `connectivity`, which each call can read cheaply.
+    /// A copy of `connectivity` as a [`NodeState`], which calls can read without a lock.
     state: AtomicU8,
     created: Instant,
     /// When data last arrived from the node, in milliseconds after `created`.
@@ -74,7 +74,7 @@ struct Liveness {
 }
 
 impl Channel {
-    /// The main channel to another process.
+    /// Creates the main channel (order key 0) to a node in another process.
     pub(crate) fn new(pool: Arc<Pool>, id: NodeId, address: Arc<str>) -> Arc<Self> {
         Arc::new(Self::from_endpoint(pool, Endpoint::new(id, address), 0, false))
     }
@@ -89,10 +89,10 @@ impl Channel {
         Arc::new(Self::from_endpoint(self.pool.clone(), self.endpoint.clone(), key, self.is_local))
     }
 
-    fn from_endpoint(pool: Arc<Pool>, endpoint: Arc<Endpoint>, key: u8, is_local: bool) -> Self {
+    fn from_endpoint(pool: Arc<Pool>, endpoint: Arc<Endpoint>, order_key: u8, is_local: bool) -> Self {
         let queue = Arc::new(CachePadded(Mutex::new(Queue::new(pool.options().queue_limit))));
         let ordinal = pool.next_ordinal();
-        endpoint.register_channel(key, ordinal, queue.clone());
+        endpoint.register_channel(order_key, ordinal, queue.clone());
         let liveness = Liveness {
             connectivity: Mutex::new(Connectivity::Waiting),
             state: AtomicU8::new(NodeState::Idle as u8),
@@ -104,19 +104,19 @@ impl Channel {
         Self {
             pool,
             endpoint,
-            order_key: key,
+            order_key,
             ordinal,
             is_local,
-            roster: OnceLock::new(),
+            single_node_roster: OnceLock::new(),
             queue,
             drop_log: DropLog::default(),
-            streams: Mutex::default(),
+            stream_outboxes: Mutex::default(),
             next_epoch: AtomicU32::new(1),
             uploads: Uploads::default(),
             liveness,
-            load: ReportedLoad::default(),
+            reported_load: ReportedLoad::default(),
             closed_at: OnceLock::new(),
-            keep_open_guards: AtomicUsize::new(0),
+            keep_open_guard_count: AtomicUsize::new(0),
         }
     }
 
@@ -165,43 +165,43 @@ impl Channel {
     }
 
     pub(crate) fn roster(&self) -> &Arc<Roster> {
-        self.roster.get_or_init(|| Roster::new(vec![self.as_target_channel()]))
+        self.single_node_roster.get_or_init(|| Roster::new(vec![self.as_target_channel()]))
     }
 
     /// Returns a snapshot of the node's counters. This scans all calls in flight.
     pub(crate) fn stats(&self) -> NodeStats {
         self.endpoint
-            .stats(self.endpoint.unanswered_calls(&self.pool.pending().unanswered_calls_by_channel()))
+            .stats(self.endpoint.unanswered_call_count(&self.pool.pending().unanswered_calls_by_channel()))
     }
 
     /// Registers a stream that the peer has accepted, marks the channel as connected, and returns the stream's outbox.
     pub(crate) fn open_stream(&self) -> Arc<Outbox> {
         let outbox = Arc::new(Outbox::new(Epoch(self.next_epoch.fetch_add(1, Relaxed))));
-        self.streams.lock().push(outbox.clone());
+        self.stream_outboxes.lock().push(outbox.clone());
         self.mark_connected();
         outbox
     }
 
     pub(crate) fn end_stream(&self, outbox: &Outbox) {
         outbox.end();
-        self.streams.lock().retain(|other| other.epoch() != outbox.epoch());
-        let is_last = self.streams.lock().is_empty();
+        self.stream_outboxes.lock().retain(|other| other.epoch() != outbox.epoch());
+        let is_last = self.stream_outboxes.lock().is_empty();
         for id in self.uploads.end_stream(outbox, is_last) {
             self.withdraw_or_cancel(id, None);
         }
     }
 
-    fn streams(&self) -> impl Iterator<Item = Arc<Outbox>> + use<> {
-        self.streams.lock().clone().into_iter()
+    fn stream_outboxes(&self) -> impl Iterator<Item = Arc<Outbox>> + use<> {
+        self.stream_outboxes.lock().clone().into_iter()
     }
 
     /// Wakes the tasks that serve this channel, so that they notice a change of its state.
-    fn wake(&self) {
+    fn wake_tasks(&self) {
         wake(self.with_queue(Queue::take_driver_waker));
-        self.streams().for_each(|stream| stream.wake());
+        self.stream_outboxes().for_each(|stream| stream.wake_driver());
     }
 
-    fn poll_queue(&self, cx: &mut Context<'_>, ready: impl FnOnce(&Queue) -> bool) -> Poll<()> {
+    fn poll_queue_until(&self, cx: &mut Context<'_>, ready: impl FnOnce(&Queue) -> bool) -> Poll<()> {
         let mut queue = self.queue.lock();
         if ready(&queue) {
             return Poll::Ready(());
@@ -218,7 +218,7 @@ impl Channel {
 
 #[cfg(feature = "metrics")]
 impl Drop for Channel {
-    /// Publishes the last counts, which would otherwise be lost.
+    /// Publishes the node's final counters to the metrics, which would otherwise lose them.
     fn drop(&mut self) {
         if let Some(metrics) = self.pool.metrics() {
             metrics.remove_node(self.ordinal);

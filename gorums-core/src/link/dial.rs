@@ -35,12 +35,12 @@ pub(crate) fn channel_task_factory(
     claims: Arc<Claims>,
     callbacks: Option<Arc<dyn Callbacks>>,
 ) -> impl Fn(Arc<Channel>) -> BoxFuture<'static, ()> + use<> {
-    let route = watch::Sender::new(MainConnection::Dialling);
+    let main_connection = watch::Sender::new(MainConnection::Dialling);
     let node = Arc::new(DialledNode {
         main_channel: main.clone(),
-        channel_token: Token::random(),
-        route,
-        claims,
+        main_channel_token: Token::random(),
+        main_connection,
+        server_claims: claims,
         callbacks,
     });
     move |channel| {
@@ -57,13 +57,13 @@ struct Dialler {
     channel: Arc<Channel>,
     node: Arc<DialledNode>,
     opener: Opener,
-    redialling: RedialState,
+    redial_state: RedialState,
     /// A seeded generator for reproducible back-off jitter; `None` to use the thread's generator.
-    rng: Option<fastrand::Rng>,
-    /// Older streams and connections that still carry calls.
+    jitter_rng: Option<fastrand::Rng>,
+    /// The tasks that run retired streams and old connections until their remaining calls have ended.
     drain_tasks: TaskTracker,
     /// Keeps the previous, retired stream open until the attempt to open its successor has ended.
-    previous_stream_guard: Option<DropGuard>,
+    keep_retired_stream_open: Option<DropGuard>,
 }
 
 impl Dialler {
@@ -72,10 +72,10 @@ impl Dialler {
         let seed = options.jitter_seed.map(|seed| seed.wrapping_add(u64::from(channel.ordinal().0)));
         Self {
             opener: Opener::new(channel.clone(), node.clone()),
-            redialling: RedialState::new(options.backoff),
-            rng: seed.map(fastrand::Rng::with_seed),
+            redial_state: RedialState::new(options.backoff),
+            jitter_rng: seed.map(fastrand::Rng::with_seed),
             drain_tasks: TaskTracker::new(),
-            previous_stream_guard: None,
+            keep_retired_stream_open: None,
             channel,
             node,
         }
@@ -83,9 +83,9 @@ impl Dialler {
 
     async fn run(&mut self) {
         let channel = self.channel.clone();
-        channel.pool().aborting().run_until_cancelled(self.dial_and_serve_repeatedly()).await;
+        channel.pool().abort_token().run_until_cancelled(self.dial_and_serve_repeatedly()).await;
         channel.close_and_fail_queued(None);
-        self.publish_route(MainConnection::Dialling);
+        self.publish_main_connection(MainConnection::Dialling);
         self.drain_tasks.close();
         self.drain_tasks.wait().await;
         if let Some(handling) = &self.opener.callback_handling {
@@ -101,24 +101,24 @@ impl Dialler {
             () = channel.pool().closing().cancelled() => channel.close(),
         }
         loop {
-            self.redialling.record_dial_start(Instant::now());
+            self.redial_state.record_dial_start(Instant::now());
             let opened = tokio::select! {
                 biased;
                 () = channel.drained() => return,
                 // Box the large future of `open`, so that its memory is freed once the stream is open.
                 opened = Box::pin(self.opener.open()) => opened,
             };
-            self.previous_stream_guard = None;
+            self.keep_retired_stream_open = None;
             let ended = match opened {
                 Ok(stream) => Box::pin(self.serve(stream)).await,
                 Err(error) => Err(error),
             };
-            let jitter = self.rng.as_mut().map_or_else(fastrand::f64, fastrand::Rng::f64);
+            let jitter = self.jitter_rng.as_mut().map_or_else(fastrand::f64, fastrand::Rng::f64);
             let pause = match ended {
-                Ok(()) => self.redialling.record_retirement(Instant::now(), jitter),
+                Ok(()) => self.redial_state.record_retirement(Instant::now(), jitter),
                 Err(error) => self.handle_failure(error, jitter),
             };
-            self.pause(pause).await;
+            self.wait_before_redial(pause).await;
         }
     }
 
@@ -126,9 +126,9 @@ impl Dialler {
     async fn serve(&mut self, mut stream: Box<DialledStream>) -> Result<(), TransportError> {
         let (node, key, epoch) = (self.channel.id(), self.channel.order_key(), stream.driver.epoch().0);
         tracing::debug!(%node, key, epoch, "stream accepted");
-        self.redialling.record_connected(Instant::now());
+        self.redial_state.record_connected(Instant::now());
         let mut served = stream.serve().await;
-        self.publish_route(MainConnection::Dialling);
+        self.publish_main_connection(MainConnection::Dialling);
         if served.is_ok() {
             tracing::debug!(%node, key, epoch, "stream retires");
             stream.connection_state.retire_signal.cancel();
@@ -136,64 +136,64 @@ impl Dialler {
         }
         let has_answered = stream.driver.transport().traffic().received > 0;
         if has_answered && !matches!(&served, Err(End::Lost(TransportError::WrongServer(_)))) {
-            self.opener.tcp.confirm();
+            self.opener.tcp_dialler.confirm();
         }
         // A node that answers pings but refuses the stream is treated like one that is down.
         if has_answered || !matches!(&served, Err(End::Lost(error)) if error.is_refusal()) {
-            self.redialling.record_answer(Instant::now(), has_answered);
+            self.redial_state.record_answer(Instant::now(), has_answered);
         }
         let limit = self.channel.pool().options().drain_timeout;
         let Err(end) = served else {
             let tried = CancellationToken::new();
-            self.previous_stream_guard = Some(tried.clone().drop_guard());
-            self.opener.set_draining();
-            self.spawn(async move {
+            self.keep_retired_stream_open = Some(tried.clone().drop_guard());
+            self.opener.mark_current_stream_draining();
+            self.spawn_drain_task(async move {
                 let end = stream.drain(tried).await;
                 if let Some(connection) = stream.end(&end) {
-                    connection.finish(limit).await;
+                    connection.drain_secondary_streams(limit).await;
                 }
             });
             return Ok(());
         };
         if let Some(connection) = stream.end(&end) {
-            self.spawn(connection.finish(limit));
+            self.spawn_drain_task(connection.drain_secondary_streams(limit));
         }
         if let End::Lost(error) = end { Err(error) } else { Ok(()) }
     }
 
-    fn spawn(&self, draining: impl Future<Output = ()> + Send + 'static) {
-        self.drain_tasks.spawn(self.channel.pool().aborting().clone().run_until_cancelled_owned(draining));
+    fn spawn_drain_task(&self, draining: impl Future<Output = ()> + Send + 'static) {
+        self.drain_tasks.spawn(self.channel.pool().abort_token().clone().run_until_cancelled_owned(draining));
     }
 
     /// Tells the node's other channels the state of the shared connection. Does nothing unless this is the main
     /// channel.
-    fn publish_route(&self, route: MainConnection) {
+    fn publish_main_connection(&self, state: MainConnection) {
         if self.channel.is_main() {
-            self.node.route.send_replace(route);
+            self.node.main_connection.send_replace(state);
         }
     }
 
     /// Waits before the next dial. The wait ends early if the channel has drained, a redial is requested, or the main
     /// channel's connection changes.
-    async fn pause(&mut self, pause: Duration) {
-        let route = &mut self.opener.route;
+    async fn wait_before_redial(&mut self, pause: Duration) {
+        let main_connection = &mut self.opener.main_connection;
         let is_back = tokio::select! {
             biased;
             () = sleep(pause) => false,
             () = self.channel.drained() => false,
-            _ = route.changed(), if !self.channel.is_main() => !matches!(*route.borrow(), MainConnection::Down { .. }),
+            _ = main_connection.changed(), if !self.channel.is_main() => !matches!(*main_connection.borrow(), MainConnection::Down { .. }),
             () = poll_fn(|cx| self.channel.poll_redial_requested(cx)) => true,
         };
         if is_back {
-            self.redialling.reset_backoff();
+            self.redial_state.reset_backoff();
             self.channel.with_queue(Queue::resume_accepting);
-            self.publish_route(MainConnection::Dialling);
+            self.publish_main_connection(MainConnection::Dialling);
         }
     }
 
     /// Marks the channel as down after a failed dial or a broken stream. Returns the pause before the next attempt.
     fn handle_failure(&mut self, error: TransportError, jitter: f64) -> Duration {
-        self.opener.tcp.record_failure();
+        self.opener.tcp_dialler.record_failure();
         if error.is_too_many_pings() {
             self.opener.ping_policy.complained();
         }
@@ -201,19 +201,19 @@ impl Dialler {
         channel.remove_expired_requests(now);
         let lost = if channel.is_up() { NodeErrorKind::ConnectionLost } else { NodeErrorKind::Unavailable };
         channel.counters().record_failure(lost);
-        let mut redial = self.redialling.record_failure(now, jitter);
+        let mut redial = self.redial_state.record_failure(now, jitter);
         if let TransportError::Unconnected(_) = error {
             // This channel shares the main channel's connection, which is down. Wait until the main channel reconnects,
             // and copy its decision on whether requests fail at once.
             let fail_fast =
-                matches!(*self.opener.route.borrow(), MainConnection::Down { fail_fast: true, .. });
+                matches!(*self.opener.main_connection.borrow(), MainConnection::Down { fail_fast: true, .. });
             redial = Redial { delay: NEVER, fail_fast };
         }
         let (node, address, key) = (channel.id(), channel.address(), channel.order_key());
         tracing::debug!(%node, %address, key, %error, retry_in = ?redial.delay, "no connection");
         let source = error.into_source();
         channel.mark_disconnected(source.clone(), redial.fail_fast);
-        self.publish_route(MainConnection::Down { source, fail_fast: redial.fail_fast });
+        self.publish_main_connection(MainConnection::Down { source, fail_fast: redial.fail_fast });
         redial.delay
     }
 }

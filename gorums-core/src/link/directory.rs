@@ -50,30 +50,34 @@ impl Directory {
         nodes.iter().filter_map(Weak::upgrade).map(Node::from_handle).collect()
     }
 
-    /// Adds a node. It is dialled, unless `local` serves it in this process.
+    /// Adds a node. It is dialled, unless `local_task_factory` serves it in this process.
     pub(crate) fn open(
         self: &Arc<Self>,
         id: NodeId,
         address: Arc<str>,
-        naming: IdSource,
-        local: Option<ChannelTaskFactory>,
+        id_source: IdSource,
+        local_task_factory: Option<ChannelTaskFactory>,
     ) -> Node {
-        let new = if local.is_some() { Channel::local } else { Channel::new };
+        let new = if local_task_factory.is_some() { Channel::local } else { Channel::new };
         let channel = new(self.pool.clone(), id, address);
-        let serve = local.unwrap_or_else(|| {
-            self.claims.add(&channel, naming);
+        let serve = local_task_factory.unwrap_or_else(|| {
+            self.claims.add_node(&channel, id_source);
             Arc::new(dial::channel_task_factory(&channel, self.claims.clone(), self.callbacks.clone()))
         });
         self.add(channel, Some(serve))
     }
 
-    /// Adds the node of a channel. Without `serve`, no task writes its requests.
-    pub(crate) fn add(self: &Arc<Self>, channel: Arc<Channel>, serve: Option<ChannelTaskFactory>) -> Node {
+    /// Adds the node of a channel. Without `task_factory`, no task writes its requests.
+    pub(crate) fn add(
+        self: &Arc<Self>,
+        channel: Arc<Channel>,
+        task_factory: Option<ChannelTaskFactory>,
+    ) -> Node {
         #[cfg(feature = "metrics")]
         if let Some(metrics) = self.pool.metrics() {
             metrics.add_node(channel.ordinal(), channel.endpoint());
         }
-        let node = Node::owning_channel(self.clone(), channel, serve);
+        let node = Node::owning_channel(self.clone(), channel, task_factory);
         self.nodes.lock().push(node.downgrade());
         node
     }

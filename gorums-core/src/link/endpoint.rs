@@ -19,7 +19,7 @@ pub(crate) struct Endpoint {
     pub(crate) id: NodeId,
     pub(crate) address: Arc<str>,
     pub(crate) counters: CachePadded<Counters>,
-    ledger: CachePadded<Mutex<Ledger>>,
+    straggler_ledger: CachePadded<Mutex<Ledger>>,
     connectivity: watch::Sender<Connectivity>,
     order_keys: Mutex<BTreeMap<u8, OrderKeyState>>,
 }
@@ -35,16 +35,16 @@ impl Endpoint {
     pub(crate) fn new(id: NodeId, address: Arc<str>) -> Arc<Self> {
         let connectivity = watch::Sender::new(Connectivity::Waiting);
         let (counters, ledger, keys) = Default::default();
-        Arc::new(Self { id, address, counters, ledger, connectivity, order_keys: keys })
+        Arc::new(Self { id, address, counters, straggler_ledger: ledger, connectivity, order_keys: keys })
     }
 
     #[inline]
     pub(crate) fn ledger(&self) -> MutexGuard<'_, Ledger> {
-        self.ledger.lock()
+        self.straggler_ledger.lock()
     }
 
-    pub(crate) fn register_channel(&self, key: u8, ordinal: Ordinal, queue: SharedQueue) {
-        self.order_keys.lock().insert(key, OrderKeyState { ordinal, queue, is_lagging: false });
+    pub(crate) fn register_channel(&self, order_key: u8, ordinal: Ordinal, queue: SharedQueue) {
+        self.order_keys.lock().insert(order_key, OrderKeyState { ordinal, queue, is_lagging: false });
     }
 
     /// Records the state of a channel. The node is connected if its main stream is, and lags if any channel does.
@@ -78,13 +78,13 @@ impl Endpoint {
         self.connectivity.borrow().is_up()
     }
 
-    /// Returns how many calls wait for this node, by adding up the counts in `owed` for the node's channels.
-    pub(crate) fn unanswered_calls(&self, owed: &HashMap<Ordinal, usize>) -> usize {
-        self.order_keys.lock().values().filter_map(|key| owed.get(&key.ordinal)).sum()
+    /// Returns how many calls wait for this node, by adding up the counts in `calls_by_channel` for the node's channels.
+    pub(crate) fn unanswered_call_count(&self, calls_by_channel: &HashMap<Ordinal, usize>) -> usize {
+        self.order_keys.lock().values().filter_map(|key| calls_by_channel.get(&key.ordinal)).sum()
     }
 
-    /// Returns a snapshot of the node's counters. `pending` is the number of calls that wait for the node.
-    pub(crate) fn stats(&self, pending: usize) -> NodeStats {
+    /// Returns a snapshot of the node's counters. `pending_calls` is the number of calls that wait for the node.
+    pub(crate) fn stats(&self, pending_calls: usize) -> NodeStats {
         let mut counts = QueueCounts::default();
         let mut missed = {
             let mut ledger = self.ledger();
@@ -96,7 +96,7 @@ impl Endpoint {
             counts = counts + queue.counts();
             missed += queue.missed_one_way_count();
         }
-        self.counters.snapshot(counts, pending, missed)
+        self.counters.snapshot(counts, pending_calls, missed)
     }
 }
 

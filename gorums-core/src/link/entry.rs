@@ -53,7 +53,7 @@ pub(crate) enum Mode {
 #[derive(Debug)]
 pub(crate) enum Incoming {
     Reply(Payload),
-    /// One of many replies from this process, and the length that it would have if it were encoded.
+    /// A streamed reply from a handler in this process, and the length that it would have if it were encoded.
     Update(Payload, usize),
     Failure(Fault),
     /// The node has ended its stream of replies without an error.
@@ -91,20 +91,20 @@ pub(crate) struct Entry {
     unfinished_requests: u32,
     /// Whether the call has failed because its unread streamed replies exceeded the mailbox limit.
     is_mailbox_overrun: bool,
-    /// The clock of the pool has woken the caller, which now has its own timer for the deadline.
+    /// Whether the pool's shared clock has already woken the caller to set its own timer for the deadline.
     has_deadline_timer: bool,
     records: Records,
     mode: Mode,
-    waker: Option<Waker>,
+    caller_waker: Option<Waker>,
     deadline: Option<Instant>,
-    started: StartTimes,
+    start_times: StartTimes,
     /// When the last answer arrived.
     pub(crate) last_answer_at: Option<Instant>,
-    replies: VecDeque<RawReply>,
+    unread_replies: VecDeque<RawReply>,
     /// How many streamed replies were replaced by newer ones.
     replaced_reply_count: usize,
     /// The flow control of a streaming call.
-    windows: Option<Box<streamed::Windows>>,
+    reply_windows: Option<Box<streamed::Windows>>,
 }
 
 /// The result of checking a call's entry for the next reply.
@@ -127,13 +127,13 @@ impl Entry {
             has_deadline_timer: false,
             records: Records::new(),
             mode: Mode::Each,
-            waker: None,
+            caller_waker: None,
             deadline: None,
-            started: StartTimes::at(Instant::now()),
+            start_times: StartTimes::at(Instant::now()),
             last_answer_at: None,
-            replies: VecDeque::new(),
+            unread_replies: VecDeque::new(),
             replaced_reply_count: 0,
-            windows: None,
+            reply_windows: None,
         }
     }
 
@@ -141,7 +141,7 @@ impl Entry {
     #[inline(always)]
     pub(crate) fn begin(&mut self, roster: Option<Arc<Roster>>, mode: Mode, started: Instant) {
         debug_assert!(
-            self.records.is_empty() && self.replies.is_empty(),
+            self.records.is_empty() && self.unread_replies.is_empty(),
             "the previous call was not cleared"
         );
         self.roster = roster;
@@ -154,11 +154,11 @@ impl Entry {
         }
         self.mode = mode;
         self.last_answer_at = None;
-        self.started = StartTimes::at(started);
-        self.started.measures_latency = !self.is_streaming();
+        self.start_times = StartTimes::at(started);
+        self.start_times.measures_latency = !self.is_streaming();
     }
 
-    /// Ends the request to a lagging node before it is offered.
+    /// Marks the request to a lagging node as undelivered without queueing it, and counts it as a failure.
     pub(crate) fn skip_lagging(&mut self, target: Target) {
         self.end_request(target, Progress::Undelivered);
         if let Mode::Counted(tally) = &mut self.mode {
@@ -174,15 +174,15 @@ impl Entry {
         self.deadline.is_some_and(|deadline| now >= deadline)
     }
 
-    /// Returns the caller's waker if the deadline is at or before `by`. It does so only once, because the caller then sets a timer.
-    pub(crate) fn waker_once_if_deadline_near(&mut self, by: Instant) -> Option<Waker> {
-        (self.is_past_deadline(by) && !mem::replace(&mut self.has_deadline_timer, true))
+    /// Returns the caller's waker if the deadline is at or before `horizon`. It does so only once, because the caller then sets a timer.
+    pub(crate) fn waker_once_if_deadline_near(&mut self, horizon: Instant) -> Option<Waker> {
+        (self.is_past_deadline(horizon) && !mem::replace(&mut self.has_deadline_timer, true))
             .then(|| self.caller_waker())
             .flatten()
     }
 
     pub(crate) fn caller_waker(&mut self) -> Option<Waker> {
-        self.waker.clone()
+        self.caller_waker.clone()
     }
 
     /// Makes the entry vacant. Drop the returned values with no lock held.
@@ -193,16 +193,17 @@ impl Entry {
             self.records.iter().filter(|one| one.progress.is_unfinished()).count()
         );
         self.records.clear();
-        self.windows = None;
+        self.reply_windows = None;
         (self.replaced_reply_count, self.is_mailbox_overrun, self.has_deadline_timer, self.deadline) =
             (0, false, false, None);
         // Drop only encoded replies under the lock. Dropping local values or the sources of errors may run user code.
-        while let Some(RawReply { result: Ok(Payload::Encoded(_)), .. }) = self.replies.front() {
-            self.replies.pop_front();
+        while let Some(RawReply { result: Ok(Payload::Encoded(_)), .. }) = self.unread_replies.front() {
+            self.unread_replies.pop_front();
         }
-        let frees_replies = self.replies.capacity() > MAX_KEPT_REPLY_CAPACITY || !self.replies.is_empty();
-        let replies = frees_replies.then(|| mem::take(&mut self.replies));
-        (self.roster.take(), replies, self.waker.take())
+        let frees_replies =
+            self.unread_replies.capacity() > MAX_KEPT_REPLY_CAPACITY || !self.unread_replies.is_empty();
+        let replies = frees_replies.then(|| mem::take(&mut self.unread_replies));
+        (self.roster.take(), replies, self.caller_waker.take())
     }
 
     #[inline]
@@ -241,32 +242,33 @@ impl Entry {
         self.records().iter().all(|record| record.progress == Progress::Replied)
     }
 
-    /// Whether any request has yet to end.
+    /// Whether any request is still held back, queued, or waiting for its reply.
     pub(crate) fn has_unfinished_requests(&self) -> bool {
         self.unfinished_requests > 0
     }
 
     /// Whether the call waits for a reply on the stream `epoch` of this channel.
-    pub(crate) fn was_sent_on(&self, ordinal: Ordinal, epoch: Epoch) -> bool {
+    pub(crate) fn awaits_reply_on_stream(&self, ordinal: Ordinal, epoch: Epoch) -> bool {
         self.target_of(ordinal).is_some_and(|target| self.progress(target) == Progress::Sent(epoch))
     }
 
-    /// Whether this call could count one server's reply twice. The channel `other` was connected to that server up to
-    /// `until`, and `open` is connected to it now. True if the call started by `until`, has an answer from `other`, and
-    /// may also count one from `open`.
+    /// Whether this call could count one server's reply twice, because the server has moved from `previous_node` to
+    /// `current_node`. True if the call started by `released_at`, has an answer from the former, and may also count
+    /// one from the latter.
     pub(crate) fn may_count_server_twice(
         &self,
-        open: &Arc<Endpoint>,
-        other: &Arc<Endpoint>,
-        until: Instant,
+        current_node: &Arc<Endpoint>,
+        previous_node: &Arc<Endpoint>,
+        released_at: Instant,
     ) -> bool {
         let progress_at = |endpoint| {
             let index = self.target_channels().iter().position(|one| Arc::ptr_eq(&one.endpoint, endpoint))?;
             Some(self.records[index].progress)
         };
-        self.started.at <= until
-            && matches!(progress_at(other), Some(Progress::Replied | Progress::Failed))
-            && progress_at(open).is_some_and(|progress| !self.is_streaming() || progress.is_in_flight())
+        self.start_times.call_started_at <= released_at
+            && matches!(progress_at(previous_node), Some(Progress::Replied | Progress::Failed))
+            && progress_at(current_node)
+                .is_some_and(|progress| !self.is_streaming() || progress.is_in_flight())
     }
 
     /// The channels on which the call waits for an answer.
@@ -325,9 +327,9 @@ impl Entry {
         if !matches!(self.progress(target), Progress::Sent(_)) {
             return EntryUpdate::default();
         }
-        if matches!(incoming, Incoming::Reply(_)) && self.started.measures_latency {
+        if matches!(incoming, Incoming::Reply(_)) && self.start_times.measures_latency {
             let node = &self.target_channels()[target.index()];
-            node.endpoint.counters.record_latency(now - self.started.asked_at(node.ordinal));
+            node.endpoint.counters.record_latency(now - self.start_times.asked_at(node.ordinal));
         }
         self.last_answer_at = Some(now);
         match (incoming, &self.mode) {
@@ -362,10 +364,10 @@ impl Entry {
     #[inline]
     pub(crate) fn poll_reply(&mut self, waker: &Waker) -> ReplyPoll {
         if self.should_wake_caller() {
-            return self.replies.pop_front().map_or(ReplyPoll::Done, ReplyPoll::Reply);
+            return self.unread_replies.pop_front().map_or(ReplyPoll::Done, ReplyPoll::Reply);
         }
-        if !self.waker.as_ref().is_some_and(|kept| kept.will_wake(waker)) {
-            self.waker = Some(waker.clone());
+        if !self.caller_waker.as_ref().is_some_and(|kept| kept.will_wake(waker)) {
+            self.caller_waker = Some(waker.clone());
         }
         ReplyPoll::Wait
     }
@@ -377,13 +379,13 @@ impl Entry {
             || match &self.mode {
                 Mode::Counted(tally) => tally.outcome() != Outcome::Pending,
                 Mode::Handover(tally) => tally.outcome() == Outcome::Reached,
-                Mode::Each | Mode::Streaming { .. } => !self.replies.is_empty(),
+                Mode::Each | Mode::Streaming { .. } => !self.unread_replies.is_empty(),
             }
     }
 
     /// Takes all replies that have arrived, even if the tally is undecided.
     pub(crate) fn take_replies(&mut self) -> Vec<RawReply> {
-        self.replies.drain(..).collect()
+        self.unread_replies.drain(..).collect()
     }
 
     /// Recounts one success as a failure, because its reply could not be decoded.
@@ -413,10 +415,10 @@ impl Entry {
         if let Mode::Counted(tally) | Mode::Handover(tally) = &mut self.mode {
             tally.count(result.is_ok());
         }
-        self.replies.push_back(RawReply { target, result });
+        self.unread_replies.push_back(RawReply { target, result });
         EntryUpdate {
             was_applied: true,
-            caller_to_wake: if self.should_wake_caller() { self.waker.take() } else { None },
+            caller_to_wake: if self.should_wake_caller() { self.caller_waker.take() } else { None },
         }
     }
 

@@ -32,8 +32,11 @@ pub(crate) struct Credit {
 }
 
 impl Credit {
-    pub(crate) fn new(initial: usize) -> Self {
-        Self { remaining_bytes: i64::try_from(initial).unwrap_or(i64::MAX), is_exhaustion_reported: false }
+    pub(crate) fn new(initial_bytes: usize) -> Self {
+        Self {
+            remaining_bytes: i64::try_from(initial_bytes).unwrap_or(i64::MAX),
+            is_exhaustion_reported: false,
+        }
     }
 
     pub(crate) fn add(&mut self, credit: u64) {
@@ -64,7 +67,7 @@ impl Credit {
 /// The receiver's side of flow control: it limits how many bytes a sender may be ahead of the reader.
 #[derive(Clone, Debug)]
 pub(crate) struct Window {
-    size: usize,
+    size_bytes: usize,
     unread_bytes: usize,
     /// Bytes of the window that have become free, but were not yet granted to the sender.
     ungranted_credit: usize,
@@ -73,7 +76,7 @@ pub(crate) struct Window {
 
 impl Window {
     pub(crate) fn new(size: usize) -> Self {
-        Self { size, unread_bytes: 0, ungranted_credit: 0, is_sender_blocked: false }
+        Self { size_bytes: size, unread_bytes: 0, ungranted_credit: 0, is_sender_blocked: false }
     }
 
     pub(crate) fn unread_bytes(&self) -> usize {
@@ -82,7 +85,7 @@ impl Window {
 
     /// Whether unread data fills the window, so that the sender has no credit left.
     pub(crate) fn is_full(&self) -> bool {
-        self.unread_bytes >= self.size
+        self.unread_bytes >= self.size_bytes
     }
 
     pub(crate) fn record_arrival(&mut self, cost: usize) {
@@ -101,14 +104,14 @@ impl Window {
     }
 
     /// Returns the credit to grant now, if any. If the sender is blocked although everything was read, the window is
-    /// too small and doubles. `windows` is the number of windows that share `TOTAL_WINDOW_BYTES`.
-    pub(crate) fn take_due_credit(&mut self, windows: usize) -> Option<u64> {
+    /// too small and doubles. `window_count` is the number of windows that share `TOTAL_WINDOW_BYTES`.
+    pub(crate) fn take_due_credit(&mut self, window_count: usize) -> Option<u64> {
         if self.unread_bytes == 0 && mem::take(&mut self.is_sender_blocked) {
-            let more = (TOTAL_WINDOW_BYTES / windows.max(1))
+            let more = (TOTAL_WINDOW_BYTES / window_count.max(1))
                 .min(MAX_WINDOW)
-                .saturating_sub(self.size)
-                .min(self.size);
-            self.size += more;
+                .saturating_sub(self.size_bytes)
+                .min(self.size_bytes);
+            self.size_bytes += more;
             self.ungranted_credit += more;
         }
         (self.ungranted_credit >= MIN_GRANT).then(|| mem::take(&mut self.ungranted_credit) as u64)
@@ -116,7 +119,8 @@ impl Window {
 
     /// Grants a blocked sender unlimited credit, once.
     pub(crate) fn grant_unlimited(&mut self) -> Option<u64> {
-        (self.is_sender_blocked && mem::replace(&mut self.size, usize::MAX) != usize::MAX).then_some(u64::MAX)
+        (self.is_sender_blocked && mem::replace(&mut self.size_bytes, usize::MAX) != usize::MAX)
+            .then_some(u64::MAX)
     }
 
     /// Copies a short payload that has to wait behind others, so that it does not keep its whole receive buffer alive.

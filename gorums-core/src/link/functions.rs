@@ -21,7 +21,7 @@ pub(crate) struct FunctionId(u64);
 
 #[derive(Default)]
 struct State {
-    /// How many functions were accepted and have not ended.
+    /// How many functions have permission to outlive their calls, and are still running.
     running_stragglers: usize,
     /// The `max_stragglers` of the latest call.
     max_stragglers: usize,
@@ -32,27 +32,27 @@ struct State {
 }
 
 impl EachStragglers {
-    /// Registers a straggler whose call began at `started`; `None` if the node lags. Use [`try_detach`](Self::try_detach) to learn whether there is
+    /// Registers a straggler whose call began at `call_started`; `None` if the node lags. Use [`try_detach`](Self::try_detach) to learn whether there is
     /// room for it, and always [remove](Self::remove) it in the end.
     pub(crate) fn add_straggler(
         &self,
-        limit: usize,
-        started: Instant,
+        max_stragglers: usize,
+        call_started: Instant,
         round_trip: Duration,
     ) -> Option<FunctionId> {
         let mut state = self.0.lock();
-        if limit == 0 || state.is_lagging() {
+        if max_stragglers == 0 || state.is_lagging() {
             return None;
         }
-        (state.last_id, state.max_stragglers) = (FunctionId(state.last_id.0 + 1), limit);
+        (state.last_id, state.max_stragglers) = (FunctionId(state.last_id.0 + 1), max_stragglers);
         let id = state.last_id;
-        if state.running_stragglers < limit {
+        if state.running_stragglers < max_stragglers {
             state.running_stragglers += 1;
         } else {
             state.blocked_callers.insert(id, Waker::noop().clone());
         }
         state.budget.set_round_trip(round_trip);
-        state.update_budget(Event::Added { work: 1, started });
+        state.update_budget(Event::Added { work: 1, started: call_started });
         Some(id)
     }
 
@@ -91,7 +91,7 @@ impl State {
     fn update_budget(&mut self, event: Event) {
         let load = Load {
             backlog: self.running_stragglers,
-            limit: self.max_stragglers,
+            backlog_limit: self.max_stragglers,
             has_blocked_calls: !self.blocked_callers.is_empty(),
         };
         let now = Instant::now();

@@ -31,7 +31,7 @@ pub(crate) trait CurrentRequest: Send + Sync {
 
     fn deadline(&self) -> Option<Instant>;
 
-    /// Cancelled when the caller has gone.
+    /// Returns a token that is cancelled when the request's caller no longer waits for it.
     fn cancellation(&self) -> CancellationToken;
 
     /// The metadata of the request, if it has any.
@@ -108,8 +108,8 @@ impl Drop for CurrentRequestGuard<'_> {
 }
 
 #[inline]
-fn with_current_request<T>(ask: impl FnOnce(&Arc<dyn CurrentRequest>) -> Option<T>) -> Option<T> {
-    CURRENT.try_with(|current| current.borrow().as_ref().and_then(ask)).ok().flatten()
+fn with_current_request<T>(read: impl FnOnce(&Arc<dyn CurrentRequest>) -> Option<T>) -> Option<T> {
+    CURRENT.try_with(|current| current.borrow().as_ref().and_then(read)).ok().flatten()
 }
 
 /// Whether a handler runs on this thread.
@@ -158,11 +158,11 @@ impl Drop for NestedCallGuard {
     }
 }
 
-/// Calls `show` with the metadata of the current handler's request, if there is any.
+/// Calls `read` with the metadata of the current handler's request, if there is any.
 #[inline]
-pub(crate) fn with_metadata(show: impl FnOnce(&MetadataMap)) {
+pub(crate) fn with_metadata(read: impl FnOnce(&MetadataMap)) {
     if let Some(metadata) = with_current_request(|current| current.metadata()) {
-        show(&metadata);
+        read(&metadata);
     }
 }
 
@@ -192,18 +192,19 @@ pub(crate) fn likely_timeout_cause(channel: &Arc<Channel>) -> Option<Source> {
 /// Creates a future that may outlive the current handler. Calls in the future keep the handler's trace, but are not
 /// cancelled with the handler's request.
 pub(crate) fn detach_from_handler<T: 'static>(
-    make: impl FnOnce() -> BoxFuture<'static, T>,
+    make_future: impl FnOnce() -> BoxFuture<'static, T>,
 ) -> BoxFuture<'static, T> {
-    let Some(request) = with_current_request(|current| Some(Arc::new(Detached(current.clone())))) else {
-        return make();
+    let Some(request) = with_current_request(|current| Some(Arc::new(DetachedRequest(current.clone()))))
+    else {
+        return make_future();
     };
-    let work = run_with_current_request(&request, make);
+    let work = run_with_current_request(&request, make_future);
     Box::pin(scope(request, work))
 }
 
-struct Detached(Arc<dyn CurrentRequest>);
+struct DetachedRequest(Arc<dyn CurrentRequest>);
 
-impl CurrentRequest for Detached {
+impl CurrentRequest for DetachedRequest {
     fn method(&self) -> &'static str {
         self.0.method()
     }

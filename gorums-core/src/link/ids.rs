@@ -20,10 +20,10 @@ impl Target {
         Self(index as u32)
     }
 
-    /// The targets of a call to `size` nodes, in order.
+    /// The targets of a call to `node_count` nodes, in order.
     #[inline]
-    pub(crate) fn all(size: usize) -> impl Iterator<Item = Self> {
-        (0..size).map(Self::at)
+    pub(crate) fn all(node_count: usize) -> impl Iterator<Item = Self> {
+        (0..node_count).map(Self::at)
     }
 
     #[inline]

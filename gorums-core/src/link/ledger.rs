@@ -26,7 +26,7 @@ const SMALL_LEDGER_LEN: usize = 1 << 10;
 pub(crate) struct Ledger {
     stragglers: HashMap<MessageId, Straggler, BuildHasherDefault<IdHasher>>,
     /// How many stragglers were left after the last search for expired ones.
-    len_after_expiry: usize,
+    len_after_expiry_scan: usize,
     missed_count: u64,
 }
 
@@ -35,9 +35,9 @@ pub(crate) struct Ledger {
 pub(crate) struct Straggler {
     pub(crate) channel: Ordinal,
     /// The stream on which the request was sent; `None` while it is queued.
-    pub(crate) sent_on: Option<Epoch>,
+    pub(crate) sent_on_stream: Option<Epoch>,
     pub(crate) deadline: Option<Instant>,
-    /// No reply will come, so the request is done once it is sent.
+    /// Whether the request is one-way, so that it is complete once it is sent.
     pub(crate) is_one_way: bool,
 }
 
@@ -49,7 +49,7 @@ impl Ledger {
 
     #[inline]
     pub(crate) fn insert(&mut self, id: MessageId, straggler: Straggler, now: impl FnOnce() -> Instant) {
-        if self.stragglers.len() > SMALL_LEDGER_LEN + 2 * self.len_after_expiry {
+        if self.stragglers.len() > SMALL_LEDGER_LEN + 2 * self.len_after_expiry_scan {
             self.expire(now());
         }
         if self.stragglers.len() >= MAX_STRAGGLERS {
@@ -63,15 +63,16 @@ impl Ledger {
     /// Records that a queued straggler goes out on this stream.
     pub(crate) fn mark_sent(&mut self, id: MessageId, epoch: Epoch) {
         match self.stragglers.get_mut(&id) {
-            Some(straggler) if straggler.is_one_way => self.remove_replied(id),
-            Some(straggler) => straggler.sent_on = Some(epoch),
+            Some(straggler) if straggler.is_one_way => self.remove_completed(id),
+            Some(straggler) => straggler.sent_on_stream = Some(epoch),
             None => {}
         }
     }
 
-    /// Removes a straggler to which the node has replied successfully.
+    /// Stops tracking a request without counting a miss, for example after a successful reply or once a one-way
+    /// message is sent.
     #[inline]
-    pub(crate) fn remove_replied(&mut self, id: MessageId) {
+    pub(crate) fn remove_completed(&mut self, id: MessageId) {
         self.stragglers.remove(&id);
         if self.stragglers.is_empty() && self.stragglers.capacity() > SMALL_LEDGER_LEN {
             self.shrink();
@@ -88,8 +89,8 @@ impl Ledger {
     /// Removes the stragglers that were sent on a stream that has ended, and counts them as missed. Returns their ids,
     /// sorted.
     pub(crate) fn end_stream(&mut self, channel: Ordinal, epoch: Epoch) -> Vec<MessageId> {
-        let mut missed =
-            self.take_missed(|straggler| straggler.channel == channel && straggler.sent_on == Some(epoch));
+        let mut missed = self
+            .take_missed(|straggler| straggler.channel == channel && straggler.sent_on_stream == Some(epoch));
         missed.sort_unstable();
         missed
     }
@@ -97,10 +98,10 @@ impl Ledger {
     /// Counts the stragglers as missed that can no longer be sent or answered in time.
     pub(crate) fn expire(&mut self, now: Instant) {
         self.take_missed(|straggler| {
-            let grace = if straggler.sent_on.is_some() { REPLY_GRACE } else { Duration::ZERO };
+            let grace = if straggler.sent_on_stream.is_some() { REPLY_GRACE } else { Duration::ZERO };
             straggler.deadline.is_some_and(|deadline| now >= deadline && now - deadline >= grace)
         });
-        self.len_after_expiry = self.stragglers.len();
+        self.len_after_expiry_scan = self.stragglers.len();
     }
 
     /// Removes the stragglers for which `is_missed` is true, and counts them.
@@ -117,7 +118,7 @@ impl Ledger {
     #[cold]
     fn shrink(&mut self) {
         self.stragglers.shrink_to(SMALL_LEDGER_LEN / 2);
-        self.len_after_expiry = 0;
+        self.len_after_expiry_scan = 0;
     }
 }
 
@@ -165,14 +166,18 @@ mod tests {
         ];
         for (first, is_confirmed) in ends.iter().flat_map(|end| [(end, false), (end, true)]) {
             let mut ledger = Ledger::default();
-            ledger.insert(id, Straggler { channel, sent_on: None, deadline, is_one_way: false }, || now);
+            ledger.insert(
+                id,
+                Straggler { channel, sent_on_stream: None, deadline, is_one_way: false },
+                || now,
+            );
             ledger.mark_sent(id, Epoch(1));
             ledger.end_stream(channel, Epoch(2));
             ledger.end_stream(Ordinal(1), Epoch(1));
             ledger.expire(now + SECOND);
             assert_eq!(ledger.missed_count(), 0);
             if is_confirmed {
-                ledger.remove_replied(id);
+                ledger.remove_completed(id);
             }
             first(&mut ledger);
             assert_eq!(ledger.missed_count(), u64::from(!is_confirmed));
@@ -186,7 +191,8 @@ mod tests {
     #[test]
     fn expired_stragglers_are_removed_although_nobody_reads_the_counters() {
         let (mut ledger, now) = (Ledger::default(), Instant::now());
-        let late = Straggler { channel: Ordinal(0), sent_on: None, deadline: Some(now), is_one_way: false };
+        let late =
+            Straggler { channel: Ordinal(0), sent_on_stream: None, deadline: Some(now), is_one_way: false };
         (0..10_000).for_each(|id| ledger.insert(MessageId::from_wire(id), late, || now));
         assert!(ledger.stragglers.len() <= SMALL_LEDGER_LEN + 1);
         assert_eq!(ledger.missed_count() + ledger.stragglers.len() as u64, 10_000);

@@ -12,7 +12,7 @@ use crate::link::pool::Pool;
 use crate::link::roster::Roster;
 use crate::sync::Mutex;
 
-/// The nodes of a configuration, and how to find them.
+/// The nodes of a configuration, with their pool and default call options.
 ///
 /// Aligned, so that the reference count, which each call changes, has a cache line of its own.
 #[repr(align(128))]
@@ -107,13 +107,13 @@ impl Targets {
         }
     }
 
-    /// Calls `show` with the ids of the nodes.
+    /// Calls `read` with the ids of the nodes.
     #[inline]
-    pub(crate) fn with_ids<T>(&self, show: impl FnOnce(&[NodeId]) -> T) -> T {
+    pub(crate) fn with_ids<T>(&self, read: impl FnOnce(&[NodeId]) -> T) -> T {
         match self {
-            Self::Nobody => show(&[]),
-            Self::One(node) => show(&[node.id()]),
-            Self::Many(members) => show(members.ids()),
+            Self::Nobody => read(&[]),
+            Self::One(node) => read(&[node.id()]),
+            Self::Many(members) => read(members.ids()),
         }
     }
 

@@ -21,7 +21,7 @@ use crate::sync::Mutex;
 
 /// The metrics of a configuration and of all configurations derived from it.
 pub(crate) struct Metrics {
-    name: SharedString,
+    configuration_name: SharedString,
     gauges: Arc<Gauges>,
     methods: DashMap<&'static str, Arc<MethodMetrics>>,
     /// The metrics of each live node, by ordinal, so that the newer of two nodes with equal labels is published last.
@@ -36,10 +36,10 @@ struct NodeMetrics {
     gauges: Arc<Gauges>,
     /// The counter values that were last published. Only increments are published, because the recorder may continue
     /// the counters of an earlier node with the same labels.
-    published_counts: [u64; COUNTERS.len()],
+    published_counts: [u64; NODE_COUNTER_NAMES.len()],
 }
 
-const COUNTERS: [&str; 8] = [
+const NODE_COUNTER_NAMES: [&str; 8] = [
     "gorums_node_requests_offered_total",
     "gorums_node_requests_sent_total",
     "gorums_node_requests_dropped_total",
@@ -55,7 +55,7 @@ pub(crate) struct MethodMetrics {
     configuration: SharedString,
     method: &'static str,
     call_type: &'static str,
-    calls: [OnceLock<Counter>; CallOutcome::COUNT],
+    calls_by_outcome: [OnceLock<Counter>; CallOutcome::COUNT],
     retries: OnceLock<Counter>,
     duration: Histogram,
 }
@@ -65,13 +65,13 @@ impl Metrics {
         describe();
         let name = SharedString::from(name);
         let gauges = Gauges::of(vec![("configuration", name.clone())]);
-        Self { name, gauges, methods: DashMap::new(), nodes: Mutex::default() }
+        Self { configuration_name: name, gauges, methods: DashMap::new(), nodes: Mutex::default() }
     }
 
     /// The metrics of a method.
-    pub(crate) fn method(&self, method: &'static str, call_type: CallType) -> Arc<MethodMetrics> {
+    pub(crate) fn for_method(&self, method: &'static str, call_type: CallType) -> Arc<MethodMetrics> {
         of_method(&self.methods, method, || {
-            MethodMetrics::new(self.name.clone(), method, type_label(call_type))
+            MethodMetrics::new(self.configuration_name.clone(), method, type_label(call_type))
         })
     }
 
@@ -79,12 +79,13 @@ impl Metrics {
     /// [removed](Self::remove_node).
     pub(crate) fn add_node(&self, ordinal: Ordinal, node: &Arc<Endpoint>) {
         let gauges = Gauges::of(vec![
-            ("configuration", self.name.clone()),
+            ("configuration", self.configuration_name.clone()),
             ("node", node.id.to_string().into()),
             ("address", node.address.to_string().into()),
         ]);
         node.counters.set_latency_histogram(|| histogram!("gorums_node_latency_seconds", gauges.labels()));
-        let published = NodeMetrics { endpoint: node.clone(), gauges, published_counts: [0; COUNTERS.len()] };
+        let published =
+            NodeMetrics { endpoint: node.clone(), gauges, published_counts: [0; NODE_COUNTER_NAMES.len()] };
         self.nodes.lock().insert(ordinal, published);
     }
 
@@ -94,7 +95,7 @@ impl Metrics {
         let owed = pending.unanswered_calls_by_channel();
         self.gauges.set("gorums_client_pending_calls", pending.calls_in_flight() as f64);
         for node in nodes.values_mut() {
-            node.publish(node.endpoint.unanswered_calls(&owed));
+            node.publish(node.endpoint.unanswered_call_count(&owed));
         }
     }
 
@@ -140,7 +141,9 @@ impl NodeMetrics {
             stats.connections,
             stats.refused,
         ];
-        for ((name, before), now) in COUNTERS.into_iter().zip(&mut self.published_counts).zip(counted) {
+        for ((name, before), now) in
+            NODE_COUNTER_NAMES.into_iter().zip(&mut self.published_counts).zip(counted)
+        {
             // The count of sent requests falls when requests are requeued after a reconnect, but a published counter
             // must never fall.
             let added = now.saturating_sub(*before);
@@ -160,7 +163,7 @@ impl MethodMetrics {
             configuration,
             method,
             call_type,
-            calls: [const { OnceLock::new() }; CallOutcome::COUNT],
+            calls_by_outcome: [const { OnceLock::new() }; CallOutcome::COUNT],
             retries: OnceLock::new(),
             duration,
         }
@@ -178,8 +181,8 @@ impl MethodMetrics {
     }
 
     /// Records the outcome and duration of a call that has ended.
-    pub(crate) fn record_call_end(&self, outcome: CallOutcome, after: Duration) {
-        let counter = self.calls[outcome as usize].get_or_init(|| {
+    pub(crate) fn record_call_end(&self, outcome: CallOutcome, duration: Duration) {
+        let counter = self.calls_by_outcome[outcome as usize].get_or_init(|| {
             counter!(
                 "gorums_client_calls_total",
                 "configuration" => self.configuration.clone(), "method" => self.method, "type" => self.call_type,
@@ -187,7 +190,7 @@ impl MethodMetrics {
             )
         });
         counter.increment(1);
-        self.duration.record(after);
+        self.duration.record(duration);
     }
 }
 

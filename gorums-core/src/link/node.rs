@@ -56,7 +56,7 @@ impl Handle {
     /// dialled, and for servers that do not say it: Go nodes, and those before 0.1.2.
     pub fn identity(&self) -> Option<ServerIdentity> {
         let node = self.base_node.as_deref().unwrap_or(self);
-        node.channels.as_ref()?.directory.claims.last_seen_server(&node.channel)
+        node.owned_channels.as_ref()?.directory.claims.last_seen_server(&node.channel)
     }
 
     /// The node's main channel, even if this handle has another order key.
@@ -70,7 +70,7 @@ impl Handle {
 // Closes the channel when the last handle to the node is gone, unless the channel has another owner.
 pub struct Handle {
     channel: Arc<Channel>,
-    channels: Option<Box<NodeChannels>>,
+    owned_channels: Option<Box<NodeChannels>>,
     /// The original handle, if this one was derived from it with an order key or call options.
     base_node: Option<Node>,
     /// Replaces the options of the pool for calls on this handle.
@@ -82,16 +82,15 @@ impl Node {
     pub(crate) fn owning_channel(
         directory: Arc<Directory>,
         channel: Arc<Channel>,
-        serve: Option<ChannelTaskFactory>,
+        task_factory: Option<ChannelTaskFactory>,
     ) -> Self {
-        let serve = serve.map(|serve| (serve, runtime::Handle::current()));
-        let channels =
-            Box::new(NodeChannels { directory, task_factory: serve, by_order_key: Mutex::default() });
+        let task_factory = task_factory.map(|task_factory| (task_factory, runtime::Handle::current()));
+        let channels = Box::new(NodeChannels { directory, task_factory, by_order_key: Mutex::default() });
         channels.spawn_channel_task(&channel);
         Self {
             handle: Arc::new(Handle {
                 channel,
-                channels: Some(channels),
+                owned_channels: Some(channels),
                 base_node: None,
                 call_options: None,
             }),
@@ -105,7 +104,9 @@ impl Node {
     /// Creates a handle that does not own its channel. The channel closes with its stream, and not with the last
     /// handle.
     pub(crate) fn borrowing_channel(channel: Arc<Channel>) -> Self {
-        Self { handle: Arc::new(Handle { channel, channels: None, base_node: None, call_options: None }) }
+        Self {
+            handle: Arc::new(Handle { channel, owned_channels: None, base_node: None, call_options: None }),
+        }
     }
 
     pub(crate) fn from_handle(handle: Arc<Handle>) -> Self {
@@ -132,8 +133,8 @@ impl Node {
     #[must_use]
     pub fn with_order_key(&self, key: u8) -> Self {
         let node = self.base_node();
-        let channel = match &node.handle.channels {
-            Some(channels) if key != 0 => channels.channel(node.channel(), key),
+        let channel = match &node.handle.owned_channels {
+            Some(channels) if key != 0 => channels.get_or_open_channel(node.channel(), key),
             // A node that has dialled this process has only one channel, which all order keys share.
             _ => node.channel().clone(),
         };
@@ -153,7 +154,7 @@ impl Node {
         Self {
             handle: Arc::new(Handle {
                 channel,
-                channels: None,
+                owned_channels: None,
                 base_node: Some(self.base_node().clone()),
                 call_options,
             }),
@@ -298,7 +299,7 @@ impl fmt::Display for Node {
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        if let Some(channels) = &self.channels {
+        if let Some(channels) = &self.owned_channels {
             let by_order_key = std::mem::take(&mut *channels.by_order_key.lock());
             by_order_key.values().chain([&self.channel]).for_each(|channel| channel.close());
         }
@@ -319,16 +320,16 @@ struct NodeChannels {
 }
 
 impl NodeChannels {
-    fn channel(&self, main: &Channel, key: u8) -> Arc<Channel> {
+    fn get_or_open_channel(&self, main_channel: &Channel, order_key: u8) -> Arc<Channel> {
         let open = || {
-            let channel = main.new_for_order_key(key);
-            if main.pool().closing().is_cancelled() {
+            let channel = main_channel.new_for_order_key(order_key);
+            if main_channel.pool().closing().is_cancelled() {
                 channel.close();
             }
             self.spawn_channel_task(&channel);
             channel
         };
-        self.by_order_key.lock().entry(key).or_insert_with(open).clone()
+        self.by_order_key.lock().entry(order_key).or_insert_with(open).clone()
     }
 
     fn spawn_channel_task(&self, channel: &Arc<Channel>) {
@@ -342,7 +343,7 @@ impl NodeChannels {
     }
 }
 
-/// Ends a channel with its task, even if the task never ran.
+/// Closes a channel and fails its queued requests when its task ends or is dropped, even if the task never ran.
 struct CloseChannelOnDrop(Arc<Channel>);
 
 impl Drop for CloseChannelOnDrop {

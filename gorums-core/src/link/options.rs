@@ -199,14 +199,14 @@ impl CallOptions {
 }
 
 /// Merges two metadata maps. If both have a key, only the values of `own` are kept.
-fn merge_metadata(own: Option<Box<MetadataMap>>, others: Option<&MetadataMap>) -> Option<Box<MetadataMap>> {
-    let Some(others) = others else { return own };
-    let Some(own) = own else { return Some(Box::new(others.clone())) };
+fn merge_metadata(own: Option<Box<MetadataMap>>, defaults: Option<&MetadataMap>) -> Option<Box<MetadataMap>> {
+    let Some(defaults) = defaults else { return own };
+    let Some(own) = own else { return Some(Box::new(defaults.clone())) };
     let mut headers = own.into_headers();
-    let others = others.as_ref();
-    let new: Vec<_> = others.keys().filter(|key| !headers.contains_key(*key)).collect();
+    let defaults = defaults.as_ref();
+    let new: Vec<_> = defaults.keys().filter(|key| !headers.contains_key(*key)).collect();
     for key in new {
-        for value in others.get_all(key) {
+        for value in defaults.get_all(key) {
             headers.append(key, value.clone());
         }
     }

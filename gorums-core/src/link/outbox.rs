@@ -24,7 +24,7 @@ pub(crate) struct Outbox {
     epoch: Epoch,
     state: Mutex<State>,
     /// The bytes of messages in `state`. This copy can be read without the lock before each request starts.
-    len: AtomicUsize,
+    queued_bytes: AtomicUsize,
     /// Notified when messages were taken out.
     room_freed: Notify,
     /// Whether the peer understands messages that cancel a request.
@@ -32,7 +32,7 @@ pub(crate) struct Outbox {
     /// Whether the peer uses credit-based flow control for streamed replies.
     supports_credit: AtomicBool,
     /// Whether an upload has data ready to send on this stream. Written under the lock of the channel's uploads.
-    has_uploads: AtomicBool,
+    has_sendable_upload: AtomicBool,
     flows: Flows,
 }
 
@@ -40,7 +40,7 @@ pub(crate) struct Outbox {
 struct State {
     /// The encoded replies and control messages, back to back. They are written ahead of queued requests.
     messages: Buffer,
-    driver: Option<Waker>,
+    driver_waker: Option<Waker>,
     /// Set by a wake-up, so that a running driver checks for work again before it sleeps.
     was_woken: bool,
     has_ended: bool,
@@ -64,8 +64,8 @@ impl Outbox {
             return;
         }
         state.messages.append(encode);
-        self.len.store(state.messages.len(), Relaxed);
-        if let Some(driver) = state.driver.take() {
+        self.queued_bytes.store(state.messages.len(), Relaxed);
+        if let Some(driver) = state.driver_waker.take() {
             drop(state);
             driver.wake();
         }
@@ -85,12 +85,12 @@ impl Outbox {
     }
 
     pub(crate) fn set_has_uploads(&self, has_uploads: bool) {
-        self.has_uploads.store(has_uploads, Relaxed);
+        self.has_sendable_upload.store(has_uploads, Relaxed);
     }
 
     #[inline]
     pub(crate) fn has_uploads(&self) -> bool {
-        self.has_uploads.load(Relaxed)
+        self.has_sendable_upload.load(Relaxed)
     }
 
     pub(crate) fn set_supports_credit(&self) {
@@ -112,7 +112,7 @@ impl Outbox {
     /// Bytes that wait to be written.
     #[inline]
     pub(crate) fn len(&self) -> usize {
-        self.len.load(Relaxed)
+        self.queued_bytes.load(Relaxed)
     }
 
     /// Takes the messages that wait, if there are any.
@@ -122,14 +122,14 @@ impl Outbox {
         }
         let mut state = self.state.lock();
         let messages = state.messages.take();
-        self.len.store(0, Relaxed);
+        self.queued_bytes.store(0, Relaxed);
         drop(state);
         self.room_freed.notify_waiters();
         Some(messages)
     }
 
     /// Waits until the outbox holds fewer than `bytes` bytes, or the stream has ended.
-    pub(crate) async fn wait_below(&self, bytes: usize) {
+    pub(crate) async fn wait_until_len_below(&self, bytes: usize) {
         loop {
             let notified = self.room_freed.notified();
             if self.state.lock().messages.len() < bytes {
@@ -142,35 +142,36 @@ impl Outbox {
     /// Notes that the driver is running and needs no wake-up. It calls [`park`](Self::park) before it sleeps again.
     pub(crate) fn unpark(&self) {
         let mut state = self.state.lock();
-        (state.driver, state.was_woken) = (None, false);
+        (state.driver_waker, state.was_woken) = (None, false);
     }
 
     /// Registers the driver's waker, and returns true if the driver may sleep. Returns false if it was woken meanwhile,
-    /// or the outbox has grown beyond `seen` bytes.
-    pub(crate) fn park(&self, waker: &Waker, seen: usize) -> bool {
+    /// or the outbox has grown beyond `seen_len` bytes.
+    pub(crate) fn park(&self, waker: &Waker, seen_len: usize) -> bool {
         let mut state = self.state.lock();
-        let may_wait = !mem::take(&mut state.was_woken) && state.messages.len() <= seen;
+        let may_wait = !mem::take(&mut state.was_woken) && state.messages.len() <= seen_len;
         if may_wait {
-            state.driver = Some(waker.clone());
+            state.driver_waker = Some(waker.clone());
         }
         may_wait
     }
 
     /// Wakes the stream's driver or, if it is running, makes it check for work once more.
-    pub(crate) fn wake(&self) {
+    pub(crate) fn wake_driver(&self) {
         let mut state = self.state.lock();
         state.was_woken = true;
-        if let Some(driver) = state.driver.take() {
+        if let Some(driver) = state.driver_waker.take() {
             drop(state);
             driver.wake();
         }
     }
 
-    /// Drops the waiting messages, and all later ones.
+    /// Marks the stream as ended: discards its unsent and future messages, and fails its handlers' streaming calls
+    /// and uploads.
     pub(crate) fn end(&self) {
         *self.state.lock() = State { has_ended: true, ..State::default() };
         self.flows.fail_all();
-        self.len.store(0, Relaxed);
+        self.queued_bytes.store(0, Relaxed);
         self.room_freed.notify_waiters();
     }
 }

@@ -30,15 +30,16 @@ const NO_SLOT: u64 = MAX_SLOTS as u64;
 const FIRST_SEGMENT_SLOTS: u32 = if cfg!(gorums_model) { 1 } else { 64 };
 /// With more calls in flight than this, only one call in this many is timed. That is enough for an average.
 const LATENCY_SAMPLING_INTERVAL: usize = 8;
-const SEGMENTS: usize = 15;
+const SEGMENT_COUNT: usize = 15;
 
 #[derive(Debug)]
 pub(crate) struct PendingTable {
     initiator: Initiator,
-    /// Only a sample of the calls is timed. False if metrics need the latency of every reply.
+    /// Whether only some calls measure latency while many are in flight. False if metrics need the latency of every
+    /// reply.
     samples_latency: bool,
-    segments: [OnceLock<Segment>; SEGMENTS],
-    free: CachePadded<Mutex<FreeSlots>>,
+    segments: [OnceLock<Segment>; SEGMENT_COUNT],
+    free_slots: CachePadded<Mutex<FreeSlots>>,
     one_way_id_counter: CachePadded<AtomicU64>,
 }
 
@@ -55,7 +56,7 @@ struct Slot {
     previous_call_start: Option<StartTimes>,
     /// A bit mask of which earlier calls in this slot were one-way, so that a late refusal can be counted as a miss.
     /// Bit 0 is the previous call; the highest bit covers all calls too old for a bit of their own.
-    one_way_history: u64,
+    one_way_history_bits: u64,
 }
 
 /// An answer that no call has accepted: its call has ended, or was never made.
@@ -64,7 +65,7 @@ pub(crate) struct LateAnswer {
     /// When the request was sent, for measuring latency. `None` unless its call was sampled for latency and no later
     /// call has ended in the same slot of the table.
     pub(crate) request_sent_at: Option<Instant>,
-    /// The answer is the refusal of a one-way message.
+    /// Whether the answer belongs to a one-way message, which a node answers only to refuse it.
     pub(crate) is_one_way: bool,
 }
 
@@ -74,7 +75,7 @@ impl PendingTable {
             initiator,
             samples_latency: true,
             segments: std::array::from_fn(|_| OnceLock::new()),
-            free: CachePadded::default(),
+            free_slots: CachePadded::default(),
             one_way_id_counter: CachePadded(AtomicU64::new(1)),
         }
     }
@@ -90,23 +91,23 @@ impl PendingTable {
 
     /// How many calls are in flight.
     pub(crate) fn calls_in_flight(&self) -> usize {
-        self.free.lock().in_use()
+        self.free_slots.lock().in_use()
     }
 
-    /// Registers a call, which `begin` puts into its entry; `None` when there are a million calls in flight.
+    /// Registers a call, which `init_entry` puts into its entry; `None` when there are a million calls in flight.
     #[inline]
-    pub(crate) fn register(&self, begin: impl FnOnce(&mut Entry)) -> Option<MessageId> {
+    pub(crate) fn register(&self, init_entry: impl FnOnce(&mut Entry)) -> Option<MessageId> {
         let (index, open) = {
-            let mut free = self.free.lock();
+            let mut free = self.free_slots.lock();
             (free.take()?, free.in_use())
         };
-        let mut slot = self.slot(index).lock();
-        begin(&mut slot.entry);
+        let mut slot = self.get_or_allocate_slot(index).lock();
+        init_entry(&mut slot.entry);
         if self.samples_latency
             && open > LATENCY_SAMPLING_INTERVAL
             && !(slot.generation + u64::from(index)).is_multiple_of(LATENCY_SAMPLING_INTERVAL as u64)
         {
-            slot.entry.skip_latency_measurement();
+            slot.entry.skip_latency_unless_staged();
         }
         slot.is_occupied = true;
         Some(MessageId::new(self.initiator, slot.generation << SLOT_BITS | u64::from(index)))
@@ -118,21 +119,22 @@ impl PendingTable {
         MessageId::new(self.initiator, generation << SLOT_BITS | NO_SLOT)
     }
 
-    /// Removes the entry of a call. Just before that, it runs `last` on the entry, under the entry's lock.
+    /// Removes the entry of a call. Just before that, it runs `before_removal` on the entry, under the entry's lock.
     #[inline]
-    pub(crate) fn end<T>(&self, id: MessageId, last: impl FnOnce(&mut Entry) -> T) -> Option<T> {
-        let mut slot = self.lock(id)?;
-        let result = last(&mut slot.entry);
+    pub(crate) fn end<T>(&self, id: MessageId, before_removal: impl FnOnce(&mut Entry) -> T) -> Option<T> {
+        let mut slot = self.lock_call_slot(id)?;
+        let result = before_removal(&mut slot.entry);
         slot.previous_call_start = slot.entry.take_start_times();
-        let oldest = slot.one_way_history & (1 << (u64::BITS - 1));
-        slot.one_way_history = oldest | slot.one_way_history << 1 | u64::from(slot.entry.is_one_way());
+        let oldest = slot.one_way_history_bits & (1 << (u64::BITS - 1));
+        slot.one_way_history_bits =
+            oldest | slot.one_way_history_bits << 1 | u64::from(slot.entry.is_one_way());
         let kept = slot.entry.clear();
         slot.is_occupied = false;
         slot.generation += 1;
         drop(slot);
         // Dropping these values may run user code, so no lock may be held.
         drop(kept);
-        self.free.lock().give_back(Self::slot_index(id));
+        self.free_slots.lock().give_back(Self::slot_index(id));
         Some(result)
     }
 
@@ -187,7 +189,7 @@ impl PendingTable {
             let bit = age.wrapping_sub(1).min(u64::from(u64::BITS - 1));
             return Err(LateAnswer {
                 request_sent_at: asked,
-                is_one_way: slot.one_way_history >> bit & 1 == 1,
+                is_one_way: slot.one_way_history_bits >> bit & 1 == 1,
             });
         }
         let Some(target) = slot.target_of(ordinal) else { return Err(LateAnswer::default()) };
@@ -208,7 +210,7 @@ impl PendingTable {
         self.with_entry(id, open).unwrap_or(false)
     }
 
-    /// Fails a call at a node.
+    /// Fails a call's request on the channel `ordinal`. Returns false if that request is not queued or sent.
     pub(crate) fn fail(&self, id: MessageId, ordinal: Ordinal, fault: Fault) -> bool {
         self.update_request_and_wake(id, ordinal, |entry, target| entry.fail(target, fault))
     }
@@ -222,15 +224,15 @@ impl PendingTable {
     }
 
     /// Gives up the current attempt at a node. True if its request was sent.
-    pub(crate) fn time_out(&self, id: MessageId, ordinal: Ordinal) -> bool {
-        self.update_request_and_wake(id, ordinal, Entry::time_out)
+    pub(crate) fn time_out_attempt(&self, id: MessageId, ordinal: Ordinal) -> bool {
+        self.update_request_and_wake(id, ordinal, Entry::time_out_attempt)
     }
 
-    /// Fails the calls whose request was handed to connection `epoch` of a node.
+    /// Fails all unanswered requests that were sent on the stream `epoch` of the channel `ordinal`.
     pub(crate) fn fail_sent(&self, ordinal: Ordinal, epoch: Epoch, fault: &Fault) {
-        let used = self.free.lock().slots_ever_used();
+        let used = self.free_slots.lock().slots_ever_used();
         for index in used {
-            let mut slot = self.slot(index).lock();
+            let mut slot = self.get_or_allocate_slot(index).lock();
             let Some(target) = slot.target_of(ordinal) else { continue };
             if slot.entry.progress(target) == Progress::Sent(epoch) {
                 let effect = slot.entry.fail(target, fault.clone());
@@ -243,10 +245,10 @@ impl PendingTable {
     /// Counts the calls that wait for an answer on each channel, in one scan of the table. Channels without such calls
     /// are omitted.
     pub(crate) fn unanswered_calls_by_channel(&self) -> HashMap<Ordinal, usize> {
-        let used = self.free.lock().slots_ever_used();
+        let used = self.free_slots.lock().slots_ever_used();
         let mut owed = HashMap::new();
         for index in used {
-            let slot = self.slot(index).lock();
+            let slot = self.get_or_allocate_slot(index).lock();
             if slot.is_occupied {
                 slot.entry.channels_in_flight().for_each(|ordinal| *owed.entry(ordinal).or_default() += 1);
             }
@@ -254,18 +256,18 @@ impl PendingTable {
         owed
     }
 
-    /// Whether `holds` is true of any call in flight. Calls past their deadlines do not count, even if their handles are kept.
-    pub(crate) fn any(&self, holds: impl Fn(&Entry) -> bool) -> bool {
-        let (used, now) = (self.free.lock().slots_ever_used(), Instant::now());
-        let mut slots = used.map(|index| self.slot(index).lock());
-        slots.any(|slot| slot.is_occupied && !slot.entry.is_past_deadline(now) && holds(&slot.entry))
+    /// Whether `predicate` is true of any call in flight. Calls past their deadlines do not count, even if their handles are kept.
+    pub(crate) fn any_unexpired_call(&self, predicate: impl Fn(&Entry) -> bool) -> bool {
+        let (used, now) = (self.free_slots.lock().slots_ever_used(), Instant::now());
+        let mut slots = used.map(|index| self.get_or_allocate_slot(index).lock());
+        slots.any(|slot| slot.is_occupied && !slot.entry.is_past_deadline(now) && predicate(&slot.entry))
     }
 
     /// Calls `select` for each call in flight, and wakes the wakers that it returns.
-    pub(crate) fn wake(&self, select: impl Fn(&mut Entry) -> Option<Waker>) {
-        let used = self.free.lock().slots_ever_used();
+    pub(crate) fn wake_selected_callers(&self, select: impl Fn(&mut Entry) -> Option<Waker>) {
+        let used = self.free_slots.lock().slots_ever_used();
         for index in used {
-            let mut slot = self.slot(index).lock();
+            let mut slot = self.get_or_allocate_slot(index).lock();
             let waker = if slot.is_occupied { select(&mut slot.entry) } else { None };
             drop(slot);
             if let Some(waker) = waker {
@@ -277,7 +279,7 @@ impl PendingTable {
     /// Takes the next reply of a call, or registers `waker` for it.
     #[inline(always)]
     pub(crate) fn poll_reply(&self, id: MessageId, waker: &Waker) -> ReplyPoll {
-        match self.lock(id) {
+        match self.lock_call_slot(id) {
             Some(mut slot) => slot.entry.poll_reply(waker),
             None => ReplyPoll::Done,
         }
@@ -285,7 +287,7 @@ impl PendingTable {
 
     /// Runs `change` on the entry of a call, under its lock. Returns `None` if the call has ended.
     pub(crate) fn with_entry<T>(&self, id: MessageId, change: impl FnOnce(&mut Entry) -> T) -> Option<T> {
-        self.lock(id).map(|mut slot| change(&mut slot.entry))
+        self.lock_call_slot(id).map(|mut slot| change(&mut slot.entry))
     }
 
     #[inline(always)]
@@ -295,7 +297,7 @@ impl PendingTable {
         ordinal: Ordinal,
         change: impl FnOnce(&mut Entry, Target) -> EntryUpdate,
     ) -> bool {
-        let Some(mut slot) = self.lock(id) else { return false };
+        let Some(mut slot) = self.lock_call_slot(id) else { return false };
         let Some(target) = slot.target_of(ordinal) else { return false };
         let effect = change(&mut slot.entry, target);
         drop(slot);
@@ -310,7 +312,7 @@ impl PendingTable {
 
     /// The slot of a call, if it is still in flight.
     #[inline]
-    fn lock(&self, id: MessageId) -> Option<MutexGuard<'_, Slot>> {
+    fn lock_call_slot(&self, id: MessageId) -> Option<MutexGuard<'_, Slot>> {
         let slot = self.slot_of(id)?.lock();
         (slot.generation == id.sequence() >> SLOT_BITS && slot.is_occupied).then_some(slot)
     }
@@ -326,7 +328,7 @@ impl PendingTable {
     }
 
     #[inline]
-    fn slot(&self, index: u32) -> &Mutex<Slot> {
+    fn get_or_allocate_slot(&self, index: u32) -> &Mutex<Slot> {
         let (segment, offset) = segment_and_offset(index);
         let slots = self.segments[segment].get_or_init(|| {
             let len = FIRST_SEGMENT_SLOTS << segment;
@@ -338,7 +340,7 @@ impl PendingTable {
     /// Marks all slots as used, so that tests can see how a full table refuses calls.
     #[cfg(test)]
     pub(crate) fn mark_all_slots_used(&self) {
-        self.free.lock().mark_all_used();
+        self.free_slots.lock().mark_all_used();
     }
 }
 
@@ -350,7 +352,7 @@ impl Slot {
             is_occupied: false,
             entry: Entry::vacant(),
             previous_call_start: None,
-            one_way_history: 0,
+            one_way_history_bits: 0,
         }
     }
 
@@ -492,6 +494,6 @@ mod tests {
                 expected = (expected.0 + 1, 0);
             }
         }
-        assert!(segment_and_offset(MAX_SLOTS - 1).0 < SEGMENTS);
+        assert!(segment_and_offset(MAX_SLOTS - 1).0 < SEGMENT_COUNT);
     }
 }

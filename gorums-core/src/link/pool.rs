@@ -24,7 +24,7 @@ use crate::transport::{ClientSecurity, Connector, TransportOptions};
 /// The settings that all nodes of a pool share, including the defaults for calls.
 #[derive(Clone)]
 pub(crate) struct PoolOptions {
-    /// The deadline of calls that do not give one.
+    /// The default timeout of calls.
     pub(crate) timeout: Duration,
     pub(crate) queue_limit: usize,
     /// Whether calls are refused when their nodes are overloaded.
@@ -74,7 +74,7 @@ impl Default for PoolOptions {
 }
 
 pub(crate) struct Pool {
-    pending: PendingTable,
+    pending_calls: PendingTable,
     options: PoolOptions,
     pub(crate) admission_gates: Gates,
     next_ordinal: AtomicU32,
@@ -84,9 +84,9 @@ pub(crate) struct Pool {
     /// Reusable buffers for large requests. They are kept only while the clock task runs, because that task frees the
     /// unused ones.
     pub(crate) spare_buffers: SpareBuffers,
-    closing: CancellationToken,
+    close_token: CancellationToken,
     /// Cancelled when the pool is aborted: its tasks then stop without writing their queued requests.
-    aborting: CancellationToken,
+    abort_token: CancellationToken,
     #[cfg(feature = "metrics")]
     metrics: Option<crate::link::metrics::Metrics>,
 }
@@ -97,7 +97,7 @@ impl Pool {
         #[cfg(feature = "metrics")]
         let pending = if options.metrics.is_some() { pending.without_latency_sampling() } else { pending };
         Arc::new(Self {
-            pending,
+            pending_calls: pending,
             #[cfg(feature = "metrics")]
             metrics: options
                 .metrics
@@ -109,8 +109,8 @@ impl Pool {
             tasks: TaskTracker::new(),
             clock_runtime_id: AtomicU64::new(0),
             spare_buffers: SpareBuffers::default(),
-            closing: CancellationToken::new(),
-            aborting: CancellationToken::new(),
+            close_token: CancellationToken::new(),
+            abort_token: CancellationToken::new(),
         })
     }
 
@@ -120,13 +120,13 @@ impl Pool {
         Self::new(Initiator::Client, PoolOptions::default())
     }
 
-    /// Whether this is the pool of a server, whose nodes have connected by themselves.
+    /// Whether this pool belongs to a server, so that its nodes are clients that have dialled this process.
     pub(crate) fn is_inbound(&self) -> bool {
-        self.pending.initiator() == Initiator::Server
+        self.pending_calls.initiator() == Initiator::Server
     }
 
     pub(crate) fn pending(&self) -> &PendingTable {
-        &self.pending
+        &self.pending_calls
     }
 
     pub(crate) fn options(&self) -> &PoolOptions {
@@ -153,45 +153,45 @@ impl Pool {
         self.tasks.len()
     }
 
-    /// Resolves when the pool is being closed.
+    /// The token that is cancelled when the pool begins to close.
     pub(crate) fn closing(&self) -> &CancellationToken {
-        &self.closing
+        &self.close_token
     }
 
     /// Closes every node, and waits until all tasks and connections have ended. Queued requests are still written
     /// within the drain timeout, and calls in flight end as `Closed`.
     pub(crate) async fn close(&self) {
-        self.closing.cancel();
+        self.close_token.cancel();
         self.tasks.close();
         self.tasks.wait().await;
         #[cfg(feature = "metrics")]
         if let Some(metrics) = &self.metrics {
-            metrics.publish(&self.pending);
+            metrics.publish(&self.pending_calls);
         }
     }
 
     /// The token that is cancelled when the pool's tasks have to stop at once, without draining.
-    pub(crate) fn aborting(&self) -> &CancellationToken {
-        &self.aborting
+    pub(crate) fn abort_token(&self) -> &CancellationToken {
+        &self.abort_token
     }
 
     /// Closes every node at once. Queued requests are not written, and calls in flight end as `Closed`.
     pub(crate) async fn abort(&self) {
-        self.closing.cancel();
-        self.aborting.cancel();
+        self.close_token.cancel();
+        self.abort_token.cancel();
         self.close().await;
     }
 
-    /// Publishes the metrics at an interval, until the pool is closed or nobody has it any more.
+    /// Spawns a task that publishes the metrics periodically, until the pool is closed or dropped.
     #[cfg(feature = "metrics")]
     pub(crate) fn publish_metrics(self: &Arc<Self>) {
         let Some((_, every)) = self.options.metrics else { return };
-        let (pool, closing) = (Arc::downgrade(self), self.closing.clone());
+        let (pool, closing) = (Arc::downgrade(self), self.close_token.clone());
         tokio::spawn(async move {
             let mut ticks = crate::observe::metrics::Ticks::new(every);
             while closing.run_until_cancelled(ticks.tick()).await.is_some() {
                 let Some(pool) = pool.upgrade() else { return };
-                pool.metrics.iter().for_each(|metrics| metrics.publish(&pool.pending));
+                pool.metrics.iter().for_each(|metrics| metrics.publish(&pool.pending_calls));
             }
         });
     }
@@ -200,6 +200,6 @@ impl Pool {
 impl Drop for Pool {
     /// Signals that the pool is closed, so that tasks which wait for this signal, such as the metrics publisher, end.
     fn drop(&mut self) {
-        self.closing.cancel();
+        self.close_token.cancel();
     }
 }

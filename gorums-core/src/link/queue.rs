@@ -59,7 +59,7 @@ pub(crate) enum Push {
 #[repr(C)]
 pub(crate) struct Queue {
     requests: Backlog,
-    driver: Option<Waker>,
+    driver_waker: Option<Waker>,
     /// When the first request entered the empty queue. `None` after a requeue, whose requests are older.
     non_empty_since: Option<Instant>,
     /// Whether the driver is waiting for window or credit from the peer. New requests do not wake it then, because it
@@ -68,28 +68,28 @@ pub(crate) struct Queue {
     accept_state: AcceptState,
     /// The limit on the total [memory size](Outgoing::memory_size), in bytes, of [detached](Holder::Queue) requests, for
     /// which no call waits.
-    limit: usize,
+    max_detached_bytes: usize,
     counts: QueueCounts,
     budget: WaitBudget,
     missed_one_way_count: u64,
-    /// The calls that wait for room, oldest first.
+    /// The calls that cannot return until their unsent requests fit within the queue's limit, oldest first.
     blocked_calls: VecDeque<BlockedCall>,
     /// How many of the blocked calls do not need this node.
     blocked_calls_not_needing_node: usize,
     /// Roughly how many entries of `blocked_calls` belong to calls that have stopped waiting.
-    abandoned_waits: usize,
+    abandoned_blocked_calls: usize,
     /// Requests that have failed in the queue. They are kept until [`detach`](Self::detach) reports the failure to their calls.
     unreported_failures: Vec<(MessageId, Option<Place>)>,
-    /// The driver has taken requests, and may not have marked them as sent yet.
-    is_sending: bool,
+    /// Whether the driver has dequeued requests that it may not have marked as sent yet.
+    driver_holds_batch: bool,
     /// Requests that were withdrawn while the driver held them in a batch. The driver leaves them out.
     withdrawn_from_batch: Vec<MessageId>,
 }
 
 impl Queue {
-    /// A queue for up to `limit` bytes of requests that no caller awaits.
-    pub(crate) fn new(limit: usize) -> Self {
-        Self { limit, ..Self::default() }
+    /// A queue for up to `max_detached_bytes` bytes of requests that no caller awaits.
+    pub(crate) fn new(max_detached_bytes: usize) -> Self {
+        Self { max_detached_bytes, ..Self::default() }
     }
 
     pub(crate) fn counts(&self) -> QueueCounts {
@@ -125,9 +125,10 @@ impl Queue {
         }
         if matches!(request.awaits, Awaits::Reply | Awaits::Replies) {
             let waits = self.bytes();
-            return waits == 0 || waits + request.len() <= self.limit.saturating_mul(EAGER_SEND_LIMIT_FACTOR);
+            return waits == 0
+                || waits + request.len() <= self.max_detached_bytes.saturating_mul(EAGER_SEND_LIMIT_FACTOR);
         }
-        self.requests.can_hold(request.memory_size(), self.limit)
+        self.requests.has_room_to_detach(request.memory_size(), self.max_detached_bytes)
     }
 
     #[inline(always)]
@@ -137,10 +138,14 @@ impl Queue {
         request.holder = if is_held { Holder::Call } else { Holder::Queue };
         self.requests.append(request);
         // Skip the budget while the backlog is short, to keep one-way messages cheap.
-        if !is_held && self.load().is_backlog_long() {
-            self.budget.update(Event::Added { work: request.memory_size(), started: now }, self.load(), now);
+        if !is_held && self.backlog_load().is_backlog_long() {
+            self.budget.update(
+                Event::Added { work: request.memory_size(), started: now },
+                self.backlog_load(),
+                now,
+            );
         }
-        if self.driver_awaits_window { None } else { self.driver.take() }
+        if self.driver_awaits_window { None } else { self.driver_waker.take() }
     }
 
     /// Queues a request. Without room, it first removes expired requests, and then applies the overflow policy.
@@ -179,7 +184,7 @@ impl Queue {
     }
 
     fn replace_oldest(&mut self, request: &mut Outgoing, now: Instant) -> Push {
-        let mut dropped = self.requests.drop_oldest_one_way(request.memory_size(), self.limit);
+        let mut dropped = self.requests.drop_oldest_one_way(request.memory_size(), self.max_detached_bytes);
         let mut waker = None;
         if self.fits(request) {
             waker = self.append(request, now);
@@ -230,7 +235,7 @@ impl Queue {
     pub(crate) fn expire(&mut self, now: Instant) {
         let expired = self.requests.expire(now);
         self.record_expired(&expired);
-        self.budget.update(Event::Other, self.load(), now);
+        self.budget.update(Event::Other, self.backlog_load(), now);
     }
 
     /// The total size of the queued requests, in bytes.
@@ -251,23 +256,23 @@ impl Queue {
         self.requests.earliest_deadline.is_some_and(is_stale)
     }
 
-    /// Takes requests that together have at most `room` bytes, or the first one alone if it is longer. Those whose
+    /// Takes requests that together have at most `max_bytes` bytes, or the first one alone if it is longer. Those whose
     /// deadlines have passed by `now` have [nobody](Holder::Nobody) as their holder, and are not to be sent.
     /// Returns the bytes of the copied requests. Call [`unblock_calls`](Self::unblock_calls) afterwards.
     pub(crate) fn take(
         &mut self,
-        room: usize,
+        max_bytes: usize,
         taken: &mut VecDeque<Outgoing>,
         now: impl Fn() -> Instant,
     ) -> BytesMut {
-        // The previous batch is complete, so its withdrawals no longer matter.
+        // The driver has finished the previous batch, so forget which of its requests were cancelled.
         self.withdrawn_from_batch.clear();
         let has_backlog = self.requests.detached_bytes() > 0;
         let now = (!self.requests.is_empty()).then(now);
         let late = now.filter(|now| self.requests.may_have_expired_requests(*now));
-        let copied = self.requests.take(room, taken);
+        let copied = self.requests.take(max_bytes, taken);
         self.counts.sent += taken.len() as u64;
-        self.is_sending = true;
+        self.driver_holds_batch = true;
         if let Some(now) = late {
             for request in taken.iter_mut().filter(|request| request.is_past_deadline(now)) {
                 self.counts.sent -= 1;
@@ -279,7 +284,7 @@ impl Queue {
             let is_backlog =
                 |request: &&Outgoing| matches!(request.holder, Holder::Queue | Holder::BlockedCall);
             let work = taken.iter().filter(is_backlog).map(Outgoing::memory_size).sum();
-            self.budget.update(Event::Taken(work), self.load(), now);
+            self.budget.update(Event::Taken(work), self.backlog_load(), now);
         }
         copied
     }
@@ -289,7 +294,7 @@ impl Queue {
     pub(crate) fn pop(&mut self) -> Option<Outgoing> {
         let request = self.requests.pop()?;
         self.counts.sent += 1;
-        self.is_sending = true;
+        self.driver_holds_batch = true;
         Some(request)
     }
 
@@ -304,17 +309,17 @@ impl Queue {
         is_withdrawn
     }
 
-    /// Records that the driver has finished with the requests that it dequeued, so withdrawals need no longer be
-    /// tracked for them.
-    fn finish_sending(&mut self) {
-        self.is_sending = false;
+    /// Records that the driver has finished with the requests that it dequeued, and forgets which of them their
+    /// calls had cancelled meanwhile.
+    fn forget_dequeued_batch(&mut self) {
+        self.driver_holds_batch = false;
         self.withdrawn_from_batch.clear();
     }
 
     /// Returns the unanswered requests of a broken stream to the front of the queue, in their original order, so that
     /// they are resent first.
     pub(crate) fn requeue(&mut self, requests: impl Iterator<Item = Outgoing>) {
-        self.finish_sending();
+        self.forget_dequeued_batch();
         self.non_empty_since = None;
         self.counts.sent -= self.requests.requeue(requests) as u64;
     }
@@ -323,7 +328,7 @@ impl Queue {
     pub(crate) fn withdraw(&mut self, id: MessageId, place: Option<Place>) -> bool {
         let Some(index) = self.requests.find(id, place) else {
             let is_lost = self.take_unreported_failure(id, place);
-            if self.is_sending && !is_lost {
+            if self.driver_holds_batch && !is_lost {
                 self.withdrawn_from_batch.push(id);
             }
             return is_lost;
@@ -336,9 +341,9 @@ impl Queue {
         true
     }
 
-    /// Removes the requests for which `which` is true, and counts them as failed.
-    fn fail_matching(&mut self, which: impl Fn(&Outgoing) -> bool) -> Vec<Outgoing> {
-        let failed = self.requests.remove_matching(which);
+    /// Removes the requests for which `predicate` is true, and counts them as failed.
+    fn fail_matching(&mut self, predicate: impl Fn(&Outgoing) -> bool) -> Vec<Outgoing> {
+        let failed = self.requests.remove_matching(predicate);
         self.record_failed(&failed);
         failed
     }
@@ -369,18 +374,18 @@ impl Queue {
         if !self.is_closed() {
             self.accept_state = AcceptState::Closed(cause);
         }
-        self.driver.take()
+        self.driver_waker.take()
     }
 
     /// Removes and returns all requests, and counts them as failed.
     pub(crate) fn clear(&mut self) -> Vec<Outgoing> {
-        self.finish_sending();
+        self.forget_dequeued_batch();
         self.fail_matching(|_| true)
     }
 
     /// Notes that the driver is running. It needs no wake-up, because it checks the queue before it waits again.
     pub(crate) fn unpark(&mut self) {
-        self.driver = None;
+        self.driver_waker = None;
         self.driver_awaits_window = false;
     }
 
@@ -390,17 +395,17 @@ impl Queue {
         self.driver_awaits_window = true;
     }
 
-    /// Parks a driver that has nothing to send.
+    /// Registers the waker of a driver that has nothing to send, so that the next request wakes it.
     pub(crate) fn park(&mut self, waker: &Waker) {
-        self.finish_sending();
+        self.forget_dequeued_batch();
         self.driver_awaits_window = false;
-        if !self.driver.as_ref().is_some_and(|kept| kept.will_wake(waker)) {
-            self.driver = Some(waker.clone());
+        if !self.driver_waker.as_ref().is_some_and(|kept| kept.will_wake(waker)) {
+            self.driver_waker = Some(waker.clone());
         }
     }
 
     pub(crate) fn take_driver_waker(&mut self) -> Option<Waker> {
-        self.driver.take()
+        self.driver_waker.take()
     }
 }
 

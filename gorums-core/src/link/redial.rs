@@ -58,13 +58,13 @@ const STABLE_STREAM_AGE: Duration = Duration::from_secs(1);
 pub(crate) struct RedialState {
     backoff: Backoff,
     /// How many connection attempts in a row have failed.
-    failures: u32,
+    consecutive_failures: u32,
     /// When the current outage began; `None` while the node is known to be up, and before the first dial.
     down_since: Option<Instant>,
     up_since: Option<Instant>,
     has_peer_answered: bool,
     /// When a stream to this node was last retired, which means replaced without an error.
-    retired_at: Option<Instant>,
+    last_stream_retired_at: Option<Instant>,
 }
 
 /// The decision after a failed dial or a broken stream: when to dial again, and whether requests fail meanwhile.
@@ -81,11 +81,11 @@ impl RedialState {
     pub(crate) fn new(backoff: Backoff) -> Self {
         Self {
             backoff,
-            failures: 0,
+            consecutive_failures: 0,
             down_since: None,
             up_since: None,
             has_peer_answered: false,
-            retired_at: None,
+            last_stream_retired_at: None,
         }
     }
 
@@ -100,14 +100,14 @@ impl RedialState {
         self.has_peer_answered = false;
     }
 
-    /// Records that the peer has sent data (`on_stream`) or only answered a ping, as an idle Go server does. A ping
+    /// Records that the peer has sent data (`has_sent_data`) or only answered a ping, as an idle Go server does. A ping
     /// resets the back-off only for a long-lived stream, so a peer that keeps ending streams silently is dialled less
     /// and less often.
-    pub(crate) fn record_answer(&mut self, now: Instant, on_stream: bool) {
+    pub(crate) fn record_answer(&mut self, now: Instant, has_sent_data: bool) {
         self.down_since = None;
-        if on_stream || self.is_stream_stable(now) {
+        if has_sent_data || self.is_stream_stable(now) {
             self.has_peer_answered = true;
-            self.failures = 0;
+            self.consecutive_failures = 0;
         }
     }
 
@@ -117,15 +117,16 @@ impl RedialState {
 
     /// Resets the back-off, because the peer is known to be running.
     pub(crate) fn reset_backoff(&mut self) {
-        self.failures = 0;
+        self.consecutive_failures = 0;
         self.down_since = None;
     }
 
     /// Records that a stream has retired without an error. Returns the pause before the next dial, which is zero unless
     /// streams retire in quick succession.
     pub(crate) fn record_retirement(&mut self, now: Instant, jitter: f64) -> Duration {
-        (self.has_peer_answered, self.failures, self.down_since) = (false, 0, None);
-        let is_frequent = self.retired_at.replace(now).is_some_and(|last| now - last < STABLE_STREAM_AGE);
+        (self.has_peer_answered, self.consecutive_failures, self.down_since) = (false, 0, None);
+        let is_frequent =
+            self.last_stream_retired_at.replace(now).is_some_and(|last| now - last < STABLE_STREAM_AGE);
         if is_frequent { self.backoff.jittered_delay(1, jitter) } else { Duration::ZERO }
     }
 
@@ -133,7 +134,7 @@ impl RedialState {
     /// to 1.
     pub(crate) fn record_failure(&mut self, now: Instant, jitter: f64) -> Redial {
         if mem::take(&mut self.has_peer_answered) {
-            self.failures = 0;
+            self.consecutive_failures = 0;
             self.down_since = Some(now);
             let after = if self.is_stream_stable(now) {
                 Duration::ZERO
@@ -142,11 +143,11 @@ impl RedialState {
             };
             return Redial { delay: after, fail_fast: false };
         }
-        self.failures = self.failures.saturating_add(1);
+        self.consecutive_failures = self.consecutive_failures.saturating_add(1);
         let down_for = self.down_since.map_or(Duration::ZERO, |since| now - since);
         Redial {
-            delay: self.backoff.jittered_delay(self.failures, jitter),
-            fail_fast: self.failures > 1 || down_for >= self.backoff.initial,
+            delay: self.backoff.jittered_delay(self.consecutive_failures, jitter),
+            fail_fast: self.consecutive_failures > 1 || down_for >= self.backoff.initial,
         }
     }
 }

@@ -22,7 +22,7 @@ pub(crate) struct Roster {
     targets: Vec<TargetChannel>,
     /// Ordinals and their targets, sorted by ordinal.
     by_ordinal: Vec<(Ordinal, Target)>,
-    gates: GateCache,
+    admission_gates: GateCache,
 }
 
 impl Roster {
@@ -30,19 +30,22 @@ impl Roster {
         let mut by_ordinal: Vec<_> =
             targets.iter().map(|target| target.ordinal).zip(Target::all(targets.len())).collect();
         by_ordinal.sort_unstable_by_key(|(ordinal, _)| *ordinal);
-        Arc::new(Self { targets, by_ordinal, gates: GateCache::default() })
+        Arc::new(Self { targets, by_ordinal, admission_gates: GateCache::default() })
     }
 
     /// Admits or refuses a call on these targets.
     #[inline]
     pub(crate) fn admit(&self, gates: &Gates, call: &Candidate) -> Ticket {
-        self.gates.admit_or_refuse(gates, || self.ordinals(), call)
+        self.admission_gates.admit_or_refuse(gates, || self.ordinals(), call)
     }
 
-    /// Returns an overloaded method that the user's function calls, for the `each` whose function has the type name
-    /// `name`. Admission of the `each` uses the nodes' reported wait for that method.
-    pub(crate) fn overloaded_nested_method(&self, gates: &Gates, name: &'static str) -> Option<&'static str> {
-        self.gates.overloaded_nested_method(gates, name, || self.ordinals())
+    /// Returns the method that this user function of `each` last called while that method was overloaded.
+    pub(crate) fn overloaded_nested_method(
+        &self,
+        gates: &Gates,
+        function_type_name: &'static str,
+    ) -> Option<&'static str> {
+        self.admission_gates.overloaded_nested_method(gates, function_type_name, || self.ordinals())
     }
 
     fn ordinals(&self) -> Vec<u32> {
@@ -61,10 +64,10 @@ impl Roster {
         if self.targets.get(ordinal.0 as usize).is_some_and(|target| target.ordinal == ordinal) {
             return Some(Target::at(ordinal.0 as usize));
         }
-        self.search(ordinal)
+        self.binary_search_target(ordinal)
     }
 
-    fn search(&self, ordinal: Ordinal) -> Option<Target> {
+    fn binary_search_target(&self, ordinal: Ordinal) -> Option<Target> {
         let found = self.by_ordinal.binary_search_by_key(&ordinal, |&(ordinal, _)| ordinal).ok()?;
         Some(self.by_ordinal[found].1)
     }

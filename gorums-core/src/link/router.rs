@@ -50,8 +50,8 @@ pub(crate) struct MessageRouter {
     has_peer_headers: bool,
     /// The peer understands [`wire::RETIRE`].
     pub(super) peer_can_retire: bool,
-    /// Cancelled when the last request of the peer has arrived.
-    pub(super) peer_retired: CancellationToken,
+    /// Cancelled when the peer announces that it will send no more requests on this stream.
+    pub(super) peer_retired_token: CancellationToken,
     pub(super) go_away: GoAway,
 }
 
@@ -62,7 +62,7 @@ pub(super) struct GoAway {
     pub(super) is_received: bool,
     /// Cancelled when the peer's `GO_AWAY` arrives. `is_received` mirrors this token, because checking a token takes a
     /// lock.
-    pub(super) received: CancellationToken,
+    pub(super) received_token: CancellationToken,
 }
 
 impl MessageRouter {
@@ -84,7 +84,7 @@ impl MessageRouter {
             is_retired: false,
             has_peer_headers: false,
             peer_can_retire: false,
-            peer_retired: CancellationToken::new(),
+            peer_retired_token: CancellationToken::new(),
             go_away: GoAway::default(),
         }
     }
@@ -105,7 +105,7 @@ impl MessageRouter {
     /// replaces it.
     pub(super) fn clear_load_report(&self) {
         if !self.is_retired {
-            self.channel.set_load(LoadReport::default());
+            self.channel.set_load_report(LoadReport::default());
         }
     }
 
@@ -177,14 +177,14 @@ impl MessageRouter {
             // Ignore the peer's retirement while discarding requests, because confirming it would claim that all
             // requests were accepted.
             wire::RETIRE if self.dropped_request_bytes.is_some() => {}
-            wire::RETIRE => self.peer_retired.cancel(),
+            wire::RETIRE => self.peer_retired_token.cancel(),
             wire::GO_AWAY => {
                 self.go_away.is_received = true;
-                self.go_away.received.cancel();
+                self.go_away.received_token.cancel();
             }
             // Ignore load reports on a retired stream, because new calls use the next stream.
             wire::LOAD if self.is_retired => {}
-            wire::LOAD => self.channel.set_load(LoadReport::read(&message.payload())),
+            wire::LOAD => self.channel.set_load_report(LoadReport::read(&message.payload())),
             _ => return self.try_handle_signal(message),
         }
         true
@@ -235,11 +235,11 @@ impl MessageRouter {
         &mut self,
         head: &[u8],
         len: usize,
-        limit: usize,
+        max_message_size: usize,
         now: Instant,
         cx: &mut Context<'_>,
     ) -> Result<(), FrameError> {
-        let error = FrameError::TooLong { len, limit };
+        let error = FrameError::TooLong { len, limit: max_message_size };
         let id = MessageId::from_wire(Message::id_of_head(head).ok_or(error)?);
         let peer = self.channel.address();
         tracing::debug!(%peer, %error, "skipped a message");
@@ -311,7 +311,7 @@ impl MessageRouter {
             self.request_credit.start_enforcing();
         }
         if let Some(report) = LoadReport::from_headers(headers).filter(|_| !self.is_retired) {
-            self.channel.set_load(report);
+            self.channel.set_load_report(report);
         }
         if announces(headers, wire::FEATURE_CANCEL) {
             self.outbox.set_supports_cancel();
@@ -352,8 +352,8 @@ impl MessageRouter {
         self.dispatcher.as_ref().is_some_and(|dispatcher| dispatcher.can_start_handler())
     }
 
-    /// The size of the requests that wait for their turn, or were dropped.
-    pub(crate) fn waiting_bytes(&self) -> usize {
+    /// The bytes of received requests that wait for their handlers to start, or were discarded during shutdown.
+    pub(crate) fn waiting_request_bytes(&self) -> usize {
         let waiting = self.dispatcher.as_ref().map_or(0, |dispatcher| dispatcher.waiting_bytes());
         waiting + self.dropped_request_bytes.unwrap_or(0)
     }
@@ -370,10 +370,12 @@ impl MessageRouter {
     #[inline]
     pub(super) fn grant_request_credit(
         &mut self,
-        waiting: usize,
+        waiting_bytes: usize,
         link_window: impl FnOnce() -> usize,
     ) -> bool {
-        let Some(credit) = self.request_window.take_due_credit(waiting, link_window) else { return false };
+        let Some(credit) = self.request_window.take_due_credit(waiting_bytes, link_window) else {
+            return false;
+        };
         self.outbox.push_signal(MessageId::new(self.local_end, 0), &Signal::BacklogCredit(credit));
         true
     }

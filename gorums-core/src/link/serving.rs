@@ -105,10 +105,10 @@ pub(crate) trait Dispatch: Send {
     /// Whether a waiting request has its turn, so that its handler can start now.
     fn can_start_handler(&self) -> bool;
 
-    /// The size of the requests that wait.
+    /// The total bytes of the requests that wait for their handlers to start.
     fn waiting_bytes(&self) -> usize;
 
-    /// The size of the newest request that waits.
+    /// The size, in bytes, of the newest request that waits for its handler to start.
     fn newest_waiting_bytes(&self) -> usize;
 
     /// Whether so many requests wait for their turn that a caller in this process should keep further ones in its own
@@ -133,7 +133,7 @@ pub(crate) trait Dispatch: Send {
     fn finish(self: Box<Self>) -> BoxFuture<'static, ()>;
 }
 
-/// What a process offers to the nodes that it dials, so that they can call it back.
+/// The services that this process offers to the nodes that it dials, so that they can call it back.
 pub(crate) trait Callbacks: Send + Sync {
     /// The value of the node id header, with which this process identifies itself to the nodes that it dials.
     fn claim(&self) -> HeaderValue;

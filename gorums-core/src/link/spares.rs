@@ -8,7 +8,7 @@ use bytes::{Bytes, BytesMut};
 use crate::sync::Mutex;
 
 /// The most buffers that are kept for reuse. Further buffers are freed with their requests.
-const MAX_SPARES: usize = 32;
+const MAX_SPARE_BUFFERS: usize = 32;
 
 /// A cache of reusable buffers for large requests. It keeps none until it is [enabled](Self::enable).
 #[derive(Default)]
@@ -34,7 +34,7 @@ impl SpareBuffers {
         let mut memory = self.take(len).unwrap_or_else(|| BytesMut::with_capacity(len));
         encode(&mut memory);
         let (capacity, message) = (memory.capacity(), memory.split().freeze());
-        if let Some(spares) = self.0.lock().as_mut().filter(|spares| spares.len() < MAX_SPARES) {
+        if let Some(spares) = self.0.lock().as_mut().filter(|spares| spares.len() < MAX_SPARE_BUFFERS) {
             spares.push(Spare { unused_tail: memory, capacity, was_recently_used: true });
         }
         message
@@ -113,8 +113,8 @@ mod tests {
             request(&spares, 1, len);
             assert_eq!(kept(&spares), [len]);
         }
-        let in_flight: Vec<_> = (0..2 * MAX_SPARES).map(|_| request(&spares, 1, 100)).collect();
-        assert_eq!(in_flight.iter().filter(|message| !message.is_unique()).count(), MAX_SPARES);
+        let in_flight: Vec<_> = (0..2 * MAX_SPARE_BUFFERS).map(|_| request(&spares, 1, 100)).collect();
+        assert_eq!(in_flight.iter().filter(|message| !message.is_unique()).count(), MAX_SPARE_BUFFERS);
     }
 
     #[test]

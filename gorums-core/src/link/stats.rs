@@ -67,25 +67,25 @@ pub struct NodeStats {
 #[derive(Default)]
 pub(crate) struct Counters {
     /// Missed requests, except those that the queues and the ledger of the node count.
-    missed: StripedCounter,
+    missed_requests: StripedCounter,
     pub(crate) each_stragglers: EachStragglers,
     late_replies: AtomicU64,
-    connections: AtomicU64,
+    connections_made: AtomicU64,
     refused_calls: AtomicU64,
-    /// The waits that the node reports, by order key.
+    /// The longest queueing delay that the node reports for each order key.
     reported_waits: Mutex<BTreeMap<u8, Duration>>,
     granted_window_bytes: AtomicU64,
     /// The shortest ping of the connection, in nanoseconds.
-    round_trip: AtomicU64,
+    min_ping_nanos: AtomicU64,
     /// The moving average of the reply latency in nanoseconds, or 0 before the first reply.
-    latency: AtomicU64,
+    average_latency_nanos: AtomicU64,
     /// The round-trip time of the last ping in nanoseconds, or 0 before the first answer.
     last_ping_nanos: AtomicU64,
     last_error: Mutex<Option<(NodeErrorKind, Instant)>>,
     /// False if `last_error` is certainly not recent, which lets calls skip its lock. Written only under that lock.
     may_have_recent_error: CachePadded<AtomicBool>,
     #[cfg(feature = "metrics")]
-    histogram: OnceLock<metrics::Histogram>,
+    latency_histogram: OnceLock<metrics::Histogram>,
 }
 
 /// A counter that is spread over several cache lines, to avoid contention: while a node lags, every call increments its
@@ -120,45 +120,45 @@ impl Counters {
 
     /// Counts a request that the node has missed.
     pub(crate) fn record_missed(&self) {
-        self.missed.increment();
+        self.missed_requests.increment();
     }
 
     pub(crate) fn missed_so_far(&self) -> u64 {
-        self.missed.sum()
+        self.missed_requests.sum()
     }
 
     pub(crate) fn record_refusal(&self) {
         self.refused_calls.fetch_add(1, Relaxed);
     }
 
-    pub(crate) fn set_reported_wait(&self, key: u8, wait: Duration) {
+    pub(crate) fn set_reported_wait(&self, order_key: u8, wait: Duration) {
         let mut waits = self.reported_waits.lock();
         if wait.is_zero() {
-            waits.remove(&key)
+            waits.remove(&order_key)
         } else {
-            waits.insert(key, wait)
+            waits.insert(order_key, wait)
         };
     }
 
-    pub(crate) fn set_window(&self, bytes: usize) {
+    pub(crate) fn set_granted_window(&self, bytes: usize) {
         self.granted_window_bytes.store(bytes as u64, Relaxed);
     }
 
     /// The shortest ping time of the current connection, capped at 1 s; zero if it is not known.
     pub(crate) fn round_trip(&self) -> Duration {
-        load_duration(&self.round_trip).unwrap_or_default().min(Duration::from_secs(1))
+        load_duration(&self.min_ping_nanos).unwrap_or_default().min(Duration::from_secs(1))
     }
 
     pub(crate) fn record_connection(&self) {
-        self.round_trip.store(0, Relaxed);
-        self.connections.fetch_add(1, Relaxed);
+        self.min_ping_nanos.store(0, Relaxed);
+        self.connections_made.fetch_add(1, Relaxed);
     }
 
     /// Records the latency of a reply. Of two concurrent updates, one may be lost, which does no harm to an average.
     #[inline]
     pub(crate) fn record_latency(&self, latency: Duration) {
         #[cfg(feature = "metrics")]
-        if let Some(histogram) = self.histogram.get() {
+        if let Some(histogram) = self.latency_histogram.get() {
             histogram.record(latency);
         }
         self.update_average_latency(latency);
@@ -167,13 +167,13 @@ impl Counters {
     #[inline]
     fn update_average_latency(&self, latency: Duration) {
         let sample = u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX).max(1);
-        let average = match self.latency.load(Relaxed) {
+        let average = match self.average_latency_nanos.load(Relaxed) {
             0 => sample,
             old => (old - old / LATENCY_SMOOTHING_DIVISOR)
                 .saturating_add(sample / LATENCY_SMOOTHING_DIVISOR)
                 .max(1),
         };
-        self.latency.store(average, Relaxed);
+        self.average_latency_nanos.store(average, Relaxed);
     }
 
     /// Records that a request is still unanswered after `time`. This can only raise the average latency.
@@ -186,15 +186,15 @@ impl Counters {
     /// Sets a metrics histogram that also receives all further latencies.
     #[cfg(feature = "metrics")]
     pub(crate) fn set_latency_histogram(&self, histogram: impl FnOnce() -> metrics::Histogram) {
-        self.histogram.get_or_init(histogram);
+        self.latency_histogram.get_or_init(histogram);
     }
 
     /// Records the round-trip time of a ping.
     pub(crate) fn record_ping(&self, time: Duration) {
         let nanos = u64::try_from(time.as_nanos()).unwrap_or(u64::MAX).max(1);
         self.last_ping_nanos.store(nanos, Relaxed);
-        if !(1..=nanos).contains(&self.round_trip.load(Relaxed)) {
-            self.round_trip.store(nanos, Relaxed);
+        if !(1..=nanos).contains(&self.min_ping_nanos.load(Relaxed)) {
+            self.min_ping_nanos.store(nanos, Relaxed);
         }
     }
 
@@ -205,7 +205,7 @@ impl Counters {
     }
 
     pub(crate) fn latency(&self) -> Option<Duration> {
-        load_duration(&self.latency)
+        load_duration(&self.average_latency_nanos)
     }
 
     pub(crate) fn last_error(&self) -> Option<NodeErrorKind> {
@@ -223,13 +223,18 @@ impl Counters {
         is_recent
     }
 
-    pub(crate) fn snapshot(&self, queue: QueueCounts, pending: usize, missed: u64) -> NodeStats {
+    pub(crate) fn snapshot(
+        &self,
+        queue: QueueCounts,
+        pending_calls: usize,
+        missed_in_queues_and_ledger: u64,
+    ) -> NodeStats {
         NodeStats {
             queue,
-            pending,
-            missed: missed + self.missed.sum(),
+            pending: pending_calls,
+            missed: missed_in_queues_and_ledger + self.missed_requests.sum(),
             late_replies: self.late_replies.load(Relaxed),
-            connections: self.connections.load(Relaxed),
+            connections: self.connections_made.load(Relaxed),
             latency: self.latency(),
             ping: load_duration(&self.last_ping_nanos),
             refused: self.refused_calls.load(Relaxed),

@@ -120,7 +120,7 @@ impl Members {
     /// [`node_map`](crate::ConfigurationBuilder::node_map).
     #[expect(clippy::needless_pass_by_value, reason = "the members take its connections over")]
     pub fn new(seeds: Configuration) -> Self {
-        seeds.set_naming(crate::link::claims::IdSource::Seed);
+        seeds.set_id_source(crate::link::claims::IdSource::Seed);
         let view = View { epoch: 0, ..View::first(seeds.iter().map(|node| (node.id(), node.address()))) };
         let owns_pool = seeds.members().directory().is_some_and(|all| all.nodes().len() == seeds.len());
         let shared = Shared { owns_pool, seeds: view.nodes(), ..Shared::default() };

@@ -140,7 +140,7 @@ impl Handling for Requests {
                     biased;
                     () = self.tasks.tracker.wait() => {}
                     () = sleep_until(self.channel.drain_deadline().unwrap_or_else(Instant::now)) => {}
-                    () = self.channel.pool().aborting().cancelled() => {}
+                    () = self.channel.pool().abort_token().cancelled() => {}
                 }
             }
             self.tasks.abort();

@@ -85,9 +85,11 @@ impl<Req> Requests<Req> {
             let uploads = request.session().outbox().flows().upload_count();
             let (next, credit, end) = {
                 let mut state = flow.state.lock();
-                let next =
-                    state.requests.pop_front().inspect(|next| state.window.record_read(cost(next.len())));
-                (next, state.window.take_due_credit(uploads), state.input_end.clone())
+                let next = state
+                    .unread_chunks
+                    .pop_front()
+                    .inspect(|next| state.upload_window.record_read(cost(next.len())));
+                (next, state.upload_window.take_due_credit(uploads), state.input_end.clone())
             };
             if let (Some(credit), None) = (credit, &end) {
                 self.handle.signal(&Signal::DataCredit(credit));
@@ -141,7 +143,7 @@ impl FlowHandle {
     }
 
     pub(super) fn spend(&self, len: usize) {
-        self.flow.state.lock().credit.spend(cost(len));
+        self.flow.state.lock().reply_credit.spend(cost(len));
     }
 
     /// Waits until a reply may be sent.
@@ -149,11 +151,11 @@ impl FlowHandle {
         loop {
             let is_news = {
                 let mut state = self.flow.state.lock();
-                if state.credit.has_remaining() {
+                if state.reply_credit.has_remaining() {
                     return Ok(());
                 }
                 state.input_end.clone().transpose()?;
-                state.credit.take_blocked_signal()
+                state.reply_credit.take_blocked_signal()
             };
             if is_news {
                 self.signal(&Signal::Blocked);

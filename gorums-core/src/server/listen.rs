@@ -443,7 +443,7 @@ impl ServerHandle {
     pub async fn abort(&self) {
         self.shared.pool.closing().cancel();
         self.shared.tasks.abort();
-        self.shared.pool.aborting().cancel();
+        self.shared.pool.abort_token().cancel();
         shut_down(&self.shared).await;
     }
 }
@@ -470,7 +470,7 @@ impl Drop for AbortOnDrop {
     fn drop(&mut self) {
         self.0.pool.closing().cancel();
         self.0.tasks.abort();
-        self.0.pool.aborting().cancel();
+        self.0.pool.abort_token().cancel();
         self.0.registry.clear();
     }
 }

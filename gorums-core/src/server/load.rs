@@ -58,9 +58,11 @@ impl Overloads {
         methods.retain(|load| {
             let State { running, meter } = &mut *load.state.lock();
             let Some(estimate) = meter.estimate(*running, now) else { return false };
-            report.method_waits.insert(load.method.to_owned(), LoadReport::micros(estimate.corrected_wait));
-            report.longest_wait = report.longest_wait.max(LoadReport::micros(estimate.wait));
-            timeout = timeout.into_iter().chain([estimate.timeout]).min();
+            report
+                .method_waits
+                .insert(load.method.to_owned(), LoadReport::micros(estimate.wait_for_admission));
+            report.longest_wait = report.longest_wait.max(LoadReport::micros(estimate.queue_delay));
+            timeout = timeout.into_iter().chain([estimate.effective_timeout]).min();
             true
         });
         self.is_any.store(!methods.is_empty(), Relaxed);
@@ -76,7 +78,7 @@ impl Overloads {
             self.is_any.store(true, Relaxed);
         }
         let streams = self.streams.lock().clone();
-        streams.iter().filter_map(Weak::upgrade).for_each(|stream| stream.wake());
+        streams.iter().filter_map(Weak::upgrade).for_each(|stream| stream.wake_driver());
     }
 }
 

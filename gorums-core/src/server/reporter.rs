@@ -111,9 +111,10 @@ impl Reporter {
         let (mut report, mut timeout) = self.overloads.report(now);
         report.handler_limit = handler_limit;
         if let Some(estimate) = self.turns.estimate(waiting, now) {
-            report.turn_wait = LoadReport::micros(estimate.corrected_wait);
-            report.longest_wait = report.longest_wait.saturating_add(LoadReport::micros(estimate.wait));
-            timeout = timeout.into_iter().chain([estimate.timeout]).min();
+            report.turn_wait = LoadReport::micros(estimate.wait_for_admission);
+            report.longest_wait =
+                report.longest_wait.saturating_add(LoadReport::micros(estimate.queue_delay));
+            timeout = timeout.into_iter().chain([estimate.effective_timeout]).min();
         }
         // Reports to a caller that does not read must not pile up. The last one is kept until there is room.
         if session.reply_bytes() >= MAX_REPLY_BYTES {

@@ -176,7 +176,7 @@ impl Session {
     }
 
     fn wake(&self) {
-        self.outbox.wake();
+        self.outbox.wake_driver();
         let finisher = if self.is_closed() { self.finisher.lock().take() } else { None };
         if let Some(waker) = finisher {
             waker.wake();
@@ -292,7 +292,7 @@ impl Session {
 
     /// Waits until there is room for another reply of a streaming call. False if the caller has gone.
     pub(crate) async fn room_for_reply(&self, limit: usize) -> bool {
-        self.outbox.wait_below(limit).await;
+        self.outbox.wait_until_len_below(limit).await;
         !self.is_closed()
     }
 

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use crate::essential;
 use crate::link::admission::{CallEnding, Candidate, Ticket};
-use crate::link::channel::quorum_wait;
+use crate::link::channel::quorum_queue_delay;
 use crate::link::members::Members;
 use crate::quorum::tally::Quorum;
 
@@ -19,15 +19,21 @@ pub(crate) struct Admission {
     function_type_name: &'static str,
     pub(super) is_essential: bool,
     /// The admission ticket and the deadline of the call. Taken when the call succeeds or fails.
-    ticket: Option<(Ticket, Instant)>,
+    ticket_and_deadline: Option<(Ticket, Instant)>,
     /// Tells admission control which overloaded method the user's function calls. Set once the call is admitted.
     nested_method_recorder: Option<Arc<dyn Fn(&'static str) + Send + Sync>>,
 }
 
 impl Admission {
-    pub(crate) fn new(members: Arc<Members>, name: &'static str) -> Self {
+    pub(crate) fn new(members: Arc<Members>, function_type_name: &'static str) -> Self {
         let is_essential = members.call_options().and_then(|options| options.essential).unwrap_or(false);
-        Self { members, function_type_name: name, is_essential, ticket: None, nested_method_recorder: None }
+        Self {
+            members,
+            function_type_name,
+            is_essential,
+            ticket_and_deadline: None,
+            nested_method_recorder: None,
+        }
     }
 
     /// Admits or refuses a call that starts `now`. Returns the delay before the error if the call is refused, and
@@ -45,22 +51,22 @@ impl Admission {
         };
         let needed = quorum.map_or(1, |quorum| quorum.needed(nodes.len()));
         let channels = nodes.iter().map(|node| &**node.channel());
-        let reported_wait = quorum_wait(
+        let reported_wait = quorum_queue_delay(
             channels,
             roster.overloaded_nested_method(&pool.admission_gates, self.function_type_name),
             needed,
         );
         let (method, is_essential) = (self.function_type_name, self.is_essential);
-        let call = Candidate { method, now, deadline, reported_wait, is_essential };
+        let call = Candidate { method, now, deadline, reported_queue_delay: reported_wait, is_essential };
         let ticket = roster.admit(&pool.admission_gates, &call);
         if ticket.is_refused() {
             for node in nodes {
                 node.counters().record_refusal();
             }
-            return Some(Ticket::error_delay(deadline - now));
+            return Some(Ticket::refusal_delay(deadline - now));
         }
         self.nested_method_recorder = Some(Arc::new(ticket.nested_method_recorder()));
-        self.ticket = Some((ticket, deadline));
+        self.ticket_and_deadline = Some((ticket, deadline));
         None
     }
 
@@ -68,24 +74,28 @@ impl Admission {
     /// refuse them.
     pub(super) fn run_as_essential<T: 'static>(
         &self,
-        start: impl FnOnce() -> BoxFuture<'static, T>,
+        start_function: impl FnOnce() -> BoxFuture<'static, T>,
     ) -> BoxFuture<'static, T> {
-        let Some(nested_method_recorder) = self.nested_method_recorder.clone() else { return start() };
+        let Some(nested_method_recorder) = self.nested_method_recorder.clone() else {
+            return start_function();
+        };
         let record = move |method| nested_method_recorder(method);
-        let running = essential::within(&record, start);
+        let running = essential::within(&record, start_function);
         Box::pin(essential::scope(record, running))
     }
 
     /// Returns whether admission control allows a retry at this node. Under overload, the retry is charged to the retry
     /// budget.
     pub(super) fn try_take_retry_token(&self, target: usize) -> bool {
-        let reports_wait = self.members.nodes()[target].channel().has_reported_wait();
-        self.ticket.as_ref().is_none_or(|(ticket, _)| ticket.try_take_retry_token(reports_wait))
+        let reports_wait = self.members.nodes()[target].channel().reports_queue_delay();
+        self.ticket_and_deadline.as_ref().is_none_or(|(ticket, _)| ticket.try_take_retry_token(reports_wait))
     }
 
-    /// Reports that the call has succeeded or failed. Only the first report counts.
+    /// Tells admission control that the call has succeeded or failed. Only the first report counts.
     pub(super) fn record_call_end(&mut self, has_succeeded: bool) {
-        let (Some((ticket, deadline)), now) = (self.ticket.take(), Instant::now()) else { return };
+        let (Some((ticket, deadline)), now) = (self.ticket_and_deadline.take(), Instant::now()) else {
+            return;
+        };
         let ending = if has_succeeded {
             CallEnding::Answered(now)
         } else if now >= deadline {
@@ -99,7 +109,7 @@ impl Admission {
 
 impl Drop for Admission {
     fn drop(&mut self) {
-        if let Some((ticket, deadline)) = self.ticket.take() {
+        if let Some((ticket, deadline)) = self.ticket_and_deadline.take() {
             ticket.end(CallEnding::Unanswered(Instant::now()), deadline);
         }
     }

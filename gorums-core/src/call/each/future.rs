@@ -27,7 +27,7 @@ use crate::quorum::{FirstReply, QuorumRule, Verdict};
 #[must_use = "futures do nothing unless awaited"]
 pub struct EachFuture<'a, T: 'static, R = FirstReply<T>> {
     /// The running functions and the quorum rule; `None` once the future has resolved.
-    call: Option<(Run<'a, T>, R)>,
+    run_and_rule: Option<(Run<'a, T>, R)>,
     decision: Decision,
     /// Whether the caller polls the stragglers itself. If so, the call does not wait for room in the nodes' backlogs.
     caller_polls_stragglers: bool,
@@ -37,12 +37,16 @@ type Outcome<'a, T, O> = Result<(O, Stragglers<'a, T>), QuorumError>;
 
 impl<'a, T, R: QuorumRule<T>> EachFuture<'a, T, R> {
     pub(super) fn new(run: Run<'a, T>, rule: R) -> Self {
-        Self { call: Some((run, rule)), decision: Decision::default(), caller_polls_stragglers: false }
+        Self {
+            run_and_rule: Some((run, rule)),
+            decision: Decision::default(),
+            caller_polls_stragglers: false,
+        }
     }
 
     /// After the rule has decided, waits up to `grace` longer for the results of other nodes.
     pub fn grace(mut self, grace: Duration) -> Self {
-        self.decision.grace = grace;
+        self.decision.grace_period = grace;
         self
     }
 
@@ -53,11 +57,11 @@ impl<'a, T, R: QuorumRule<T>> EachFuture<'a, T, R> {
     }
 
     fn poll_outcome(&mut self, cx: &mut Context<'_>) -> Poll<Outcome<'a, T, R::Output>> {
-        let (Some((run, rule)), decision) = (&mut self.call, &mut self.decision) else {
+        let (Some((run, rule)), decision) = (&mut self.run_and_rule, &mut self.decision) else {
             return Poll::Pending;
         };
         decision.verdict.get_or_insert_with(|| {
-            let verdict = rule.begin(&run.ids);
+            let verdict = rule.begin(&run.node_ids);
             if !matches!(verdict, Verdict::Impossible(_)) {
                 run.start(rule.counts(), &|nodes, has| rule.would_decide(nodes, has));
             }
@@ -70,11 +74,11 @@ impl<'a, T, R: QuorumRule<T>> EachFuture<'a, T, R> {
                 ready!(run.poll_room_for_stragglers(cx));
             }
         }
-        let Some((mut run, rule)) = self.call.take() else { return Poll::Pending };
+        let Some((mut run, rule)) = self.run_and_rule.take() else { return Poll::Pending };
         run.unreported_errors.extend(mem::take(&mut decision.errors));
-        Poll::Ready(match decision.finish(rule, run.ids.len()) {
+        Poll::Ready(match decision.finish(rule, run.node_ids.len()) {
             Ok(output) => Ok((output, Stragglers(run))),
-            Err(RuleFailure { needed, reason }) => Err(run.fail(needed).because(reason)),
+            Err(RuleFailure { needed_successes: needed, reason }) => Err(run.fail(needed).because(reason)),
         })
     }
 }

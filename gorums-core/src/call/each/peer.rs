@@ -42,7 +42,7 @@ impl Peer {
         }
     }
 
-    pub(super) fn error(&self, fault: Fault) -> NodeError {
+    pub(super) fn node_error(&self, fault: Fault) -> NodeError {
         match self {
             Self::Node(node) => fault.into_node_error(node),
             Self::Client(id, _) => fault.at(*id, "your own client".into()),
@@ -51,19 +51,26 @@ impl Peer {
 
     /// Updates the latency or last error of a user's own client. Does nothing for a `Node`, whose calls update its
     /// counters themselves.
-    pub(super) fn record_result(&self, fault: Option<&Fault>, took: Duration) {
+    pub(super) fn record_client_result(&self, fault: Option<&Fault>, latency: Duration) {
         match (self, fault) {
             (Self::Node(_), _) => {}
-            (Self::Client(_, counters), None) => counters.record_latency(took),
+            (Self::Client(_, counters), None) => counters.record_latency(latency),
             (Self::Client(_, counters), Some(fault)) => counters.record_failure(fault.kind.clone()),
         }
     }
 
-    /// Requests a permit for a function to keep running after its call, which began at `started`. Returns `None` if the
+    /// Requests a permit for a function to keep running after its call, which began at `call_started`. Returns `None` if the
     /// node lags.
-    pub(super) fn request_straggler_permit(&self, limit: usize, started: Instant) -> Option<StragglerPermit> {
-        let id =
-            self.counters().each_stragglers.add_straggler(limit, started, self.counters().round_trip())?;
+    pub(super) fn request_straggler_permit(
+        &self,
+        max_stragglers: usize,
+        call_started: Instant,
+    ) -> Option<StragglerPermit> {
+        let id = self.counters().each_stragglers.add_straggler(
+            max_stragglers,
+            call_started,
+            self.counters().round_trip(),
+        )?;
         Some(StragglerPermit { peer: self.clone(), id, has_succeeded: false })
     }
 

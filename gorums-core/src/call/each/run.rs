@@ -36,20 +36,21 @@ pub(super) struct Options {
     pub(super) max_stragglers: usize,
 }
 
-/// The functions of one call of `each`. Nodes are identified by their index.
+/// One running `each` call, which runs the user's function for each node. Nodes are identified by their index.
 pub(crate) struct Run<'a, T: 'static> {
     function: Function<'a, T, Fault>,
     options: Options,
-    pub(super) ids: Vec<NodeId>,
+    pub(super) node_ids: Vec<NodeId>,
     nodes: Vec<NodeRun>,
-    attempts: FuturesUnordered<Attempt<T>>,
+    running_attempts: FuturesUnordered<Attempt<T>>,
     /// The pauses before retries. Each yields the index of the node to ask again.
     retry_delays: FuturesUnordered<BoxFuture<'static, usize>>,
-    /// The nodes of a staged call that were not asked yet, and the timer after which they are.
-    stages: Option<(Selection, Pin<Box<Sleep>>)>,
+    /// For a staged call with nodes left to ask: which nodes come next, and the timer after which all of them are
+    /// asked.
+    selection_and_stage_timer: Option<(Selection, Pin<Box<Sleep>>)>,
     started: Instant,
     expiry: Expiry,
-    /// The timer of the next check while the call waits for room for its stragglers.
+    /// Wakes the call to recheck the nodes' wait budgets, while it waits for permission to leave functions running.
     budget_check_timer: Option<Pin<Box<Sleep>>>,
     /// Node errors that the caller has not seen yet. They are yielded before any other result.
     pub(super) unreported_errors: VecDeque<NodeError>,
@@ -61,15 +62,15 @@ pub(crate) struct Run<'a, T: 'static> {
     admission: Option<Admission>,
     /// Set if the call was refused as overloaded: the pause before its error.
     refusal_delay: Option<Pin<Box<Sleep>>>,
-    rng: fastrand::Rng,
+    jitter_rng: fastrand::Rng,
 }
 
 /// The state of the function for one node.
 struct NodeRun {
     peer: Peer,
     state: State,
-    attempts: u32,
-    permit: Option<StragglerPermit>,
+    attempt_count: u32,
+    straggler_permit: Option<StragglerPermit>,
 }
 
 enum State {
@@ -83,7 +84,7 @@ enum State {
 }
 
 struct Attempt<T> {
-    target: usize,
+    node_index: usize,
     future: BoxFuture<'static, Result<T, Fault>>,
 }
 
@@ -91,7 +92,7 @@ impl<T> Future for Attempt<T> {
     type Output = (usize, Result<T, Fault>);
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        self.future.poll_unpin(cx).map(|result| (self.target, result))
+        self.future.poll_unpin(cx).map(|result| (self.node_index, result))
     }
 }
 
@@ -106,15 +107,15 @@ impl<'a, T> Run<'a, T> {
             Some(Peer::Node(node)) => node.channel().pool().options().jitter_seed,
             _ => None,
         };
-        let target = |peer| NodeRun { peer, state: State::Unasked, attempts: 0, permit: None };
+        let target = |peer| NodeRun { peer, state: State::Unasked, attempt_count: 0, straggler_permit: None };
         Self {
             function,
             options: Options { retry: options.retry.filter(|_| options.stage.is_none()), ..options },
-            ids: peers.iter().map(Peer::id).collect(),
+            node_ids: peers.iter().map(Peer::id).collect(),
             nodes: peers.into_iter().map(target).collect(),
-            attempts: FuturesUnordered::new(),
+            running_attempts: FuturesUnordered::new(),
             retry_delays: FuturesUnordered::new(),
-            stages: None,
+            selection_and_stage_timer: None,
             started: Instant::now(),
             expiry: Expiry::default(),
             budget_check_timer: None,
@@ -125,7 +126,7 @@ impl<'a, T> Run<'a, T> {
             has_succeeded: false,
             admission,
             refusal_delay: None,
-            rng: seed.map_or_else(fastrand::Rng::new, fastrand::Rng::with_seed),
+            jitter_rng: seed.map_or_else(fastrand::Rng::new, fastrand::Rng::with_seed),
         }
     }
 
@@ -148,8 +149,9 @@ impl<'a, T> Run<'a, T> {
             return (0..self.nodes.len()).for_each(|target| self.start_attempt(target));
         };
         let ranks: Vec<_> = self.nodes.iter().map(|target| target.peer.rank()).collect();
-        let (selection, delay) = stage.select_first_stage(&self.ids, &ranks, |_| true, (quorum, rule));
-        self.stages = Some((selection, Box::pin(sleep(left.map_or(delay, |left| delay.min(left / 2))))));
+        let (selection, delay) = stage.select_first_stage(&self.node_ids, &ranks, |_| true, (quorum, rule));
+        self.selection_and_stage_timer =
+            Some((selection, Box::pin(sleep(left.map_or(delay, |left| delay.min(left / 2))))));
     }
 
     /// The order key of the calls that the functions make on their nodes.
@@ -164,9 +166,10 @@ impl<'a, T> Run<'a, T> {
         self.expiry.deadline
     }
 
-    /// Begins an attempt for a node.
+    /// Calls the user's function for one node, and adds its future to the running attempts.
     fn start_attempt(&mut self, target: usize) {
-        let (now, NodeRun { peer, state, attempts, .. }) = (Instant::now(), &mut self.nodes[target]);
+        let (now, NodeRun { peer, state, attempt_count: attempts, .. }) =
+            (Instant::now(), &mut self.nodes[target]);
         (*state, *attempts) = (State::Running(now), attempts.saturating_add(1));
         let limit = self.options.retry.and_then(|retry| retry.attempt_deadline(now));
         let mut start = || handling::detach_from_handler(|| (self.function)(target));
@@ -177,10 +180,10 @@ impl<'a, T> Run<'a, T> {
         let peer = peer.clone();
         let running = Box::pin(async move {
             let result = run_until_deadline(limit, running).await;
-            peer.record_result(result.as_ref().err(), now.elapsed());
+            peer.record_client_result(result.as_ref().err(), now.elapsed());
             result
         });
-        self.attempts.push(Attempt { target, future: running });
+        self.running_attempts.push(Attempt { node_index: target, future: running });
     }
 
     /// Begins the retries and stages that are due.
@@ -188,7 +191,7 @@ impl<'a, T> Run<'a, T> {
         while let Poll::Ready(Some(target)) = self.retry_delays.poll_next_unpin(cx) {
             self.start_attempt(target);
         }
-        let Some((mut selection, mut delay)) = self.stages.take() else { return };
+        let Some((mut selection, mut delay)) = self.selection_and_stage_timer.take() else { return };
         if delay.poll_unpin(cx).is_ready() {
             selection.raise_wanted_node_count(usize::MAX);
         }
@@ -196,7 +199,7 @@ impl<'a, T> Run<'a, T> {
             .take_nodes_to_ask((self.successes, self.failures))
             .iter()
             .for_each(|target| self.start_attempt(*target));
-        self.stages = (selection.unasked_count() > 0).then_some((selection, delay));
+        self.selection_and_stage_timer = (selection.unasked_count() > 0).then_some((selection, delay));
     }
 
     /// Polls for the next node whose result is final, after any retries. Returns `None` when all nodes have been
@@ -212,9 +215,9 @@ impl<'a, T> Run<'a, T> {
             if self.deadline().is_none_or(|deadline| Instant::now() < deadline) {
                 self.start_due_attempts(cx);
             }
-            if let Poll::Ready(Some((target, result))) = self.attempts.poll_next_unpin(cx) {
+            if let Poll::Ready(Some((target, result))) = self.running_attempts.poll_next_unpin(cx) {
                 if let Some(result) = self.record_attempt_result(target, result) {
-                    return Poll::Ready(Some(NodeReply { node: self.ids[target], result }));
+                    return Poll::Ready(Some(NodeReply { node: self.node_ids[target], result }));
                 }
             } else if let Some(pause) = &mut self.refusal_delay {
                 ready!(pause.poll_unpin(cx));
@@ -232,8 +235,9 @@ impl<'a, T> Run<'a, T> {
         target: usize,
         result: Result<T, Fault>,
     ) -> Option<Result<T, NodeError>> {
-        let NodeRun { peer, state, attempts, permit } = &mut self.nodes[target];
-        let result = result.map_err(|fault| peer.error(fault));
+        let NodeRun { peer, state, attempt_count: attempts, straggler_permit: permit } =
+            &mut self.nodes[target];
+        let result = result.map_err(|fault| peer.node_error(fault));
         permit.take().into_iter().for_each(|permit| permit.finish(result.is_ok()));
         match (&result, self.options.retry) {
             (Ok(_), _) => (*state, self.successes) = (State::Succeeded, self.successes + 1),
@@ -246,7 +250,7 @@ impl<'a, T> Run<'a, T> {
             {
                 *state = State::Paused(error.clone());
                 self.retry_delays.push(Box::pin(
-                    sleep(retry.retry_delay(*attempts, self.rng.f64())).map(move |()| target),
+                    sleep(retry.retry_delay(*attempts, self.jitter_rng.f64())).map(move |()| target),
                 ));
                 return None;
             }
@@ -257,17 +261,17 @@ impl<'a, T> Run<'a, T> {
 
     /// Drops the running functions, and fails each node without a result with an error of this kind.
     fn fail_unfinished_nodes(&mut self, kind: &NodeErrorKind) {
-        self.attempts.clear();
+        self.running_attempts.clear();
         self.retry_delays.clear();
         self.expiry.unlink_from_handler();
-        for NodeRun { peer, state, permit, .. } in &mut self.nodes {
+        for NodeRun { peer, state, straggler_permit: permit, .. } in &mut self.nodes {
             *permit = None;
             self.unreported_errors.push_back(match state {
                 State::Succeeded | State::Failed => continue,
                 State::Unasked if self.refusal_delay.is_some() => {
-                    peer.error(Fault::unsent(NodeErrorKind::Overloaded, None))
+                    peer.node_error(Fault::unsent(NodeErrorKind::Overloaded, None))
                 }
-                State::Unasked => peer.error(Fault::unsent(NodeErrorKind::Cancelled, None)),
+                State::Unasked => peer.node_error(Fault::unsent(NodeErrorKind::Cancelled, None)),
                 State::Paused(error) => error.clone(),
                 State::Running(since) => {
                     if self.options.stage.is_some() {
@@ -275,19 +279,24 @@ impl<'a, T> Run<'a, T> {
                         // first stage.
                         peer.counters().record_latency_lower_bound(since.elapsed());
                     }
-                    peer.error(Fault::sent(kind.clone(), None))
+                    peer.node_error(Fault::sent(kind.clone(), None))
                 }
             });
             (*state, self.failures) = (State::Failed, self.failures + 1);
         }
     }
 
-    /// Ends a call that lacks the `needed` successes. Its error names every node that has not succeeded.
-    pub(super) fn fail(&mut self, needed: usize) -> QuorumError {
+    /// Ends a call that lacks the `needed_successes` successes. Its error names every node that has not succeeded.
+    pub(super) fn fail(&mut self, needed_successes: usize) -> QuorumError {
         self.admission.iter_mut().for_each(|admission| admission.record_call_end(false));
         self.fail_unfinished_nodes(&self.failure_kind.given(&[]).1);
         let errors = mem::take(&mut self.unreported_errors).into();
-        QuorumError::new(self.failure_kind, "each", (needed, self.successes, self.ids.len()), errors)
+        QuorumError::new(
+            self.failure_kind,
+            "each",
+            (needed_successes, self.successes, self.node_ids.len()),
+            errors,
+        )
     }
 
     /// Marks the call as a success, so that dropping it lets unfinished functions continue in the background. A staged
@@ -319,11 +328,14 @@ impl<'a, T> Run<'a, T> {
     fn request_permits_and_check_blocked(&mut self, caller: &Waker) -> bool {
         let mut is_blocked = false;
         for node in self.nodes.iter_mut().filter(|node| matches!(node.state, State::Running(_))) {
-            if node.permit.is_none() {
-                node.permit = node.peer.request_straggler_permit(self.options.max_stragglers, self.started);
+            if node.straggler_permit.is_none() {
+                node.straggler_permit =
+                    node.peer.request_straggler_permit(self.options.max_stragglers, self.started);
             }
-            is_blocked |=
-                node.permit.as_ref().is_some_and(|permit| permit.try_detach(caller) == Detach::Blocked);
+            is_blocked |= node
+                .straggler_permit
+                .as_ref()
+                .is_some_and(|permit| permit.try_detach(caller) == Detach::Blocked);
         }
         is_blocked
     }
@@ -335,8 +347,8 @@ impl<T> Results<T> for Run<'_, T> {
     }
 
     fn replace_failed(&mut self, failed: &[NodeError], rule: WouldDecide<'_>) {
-        if let Some((selection, _)) = &mut self.stages {
-            selection.select_minimal_quorum(&self.ids, failed, rule);
+        if let Some((selection, _)) = &mut self.selection_and_stage_timer {
+            selection.select_minimal_quorum(&self.node_ids, failed, rule);
         }
     }
 
@@ -362,8 +374,8 @@ impl<T> Drop for Run<'_, T> {
         }
         self.request_permits_and_check_blocked(Waker::noop());
         let deadline = self.deadline();
-        for Attempt { target, future: running } in mem::take(&mut self.attempts) {
-            let NodeRun { peer, permit, .. } = &mut self.nodes[target];
+        for Attempt { node_index: target, future: running } in mem::take(&mut self.running_attempts) {
+            let NodeRun { peer, straggler_permit: permit, .. } = &mut self.nodes[target];
             let permit = permit.take().filter(|permit| permit.try_detach(Waker::noop()) == Detach::Accepted);
             let Some((permit, runtime)) = permit.zip(Handle::try_current().ok()) else {
                 peer.record_missed("it has no room for more stragglers");

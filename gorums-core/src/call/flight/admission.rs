@@ -7,19 +7,19 @@ use tokio::time::{Instant, sleep};
 use super::{CLOCK_TOLERANCE, Flight, Kind, Phase, Refusal};
 use crate::error::NodeErrorKind;
 use crate::link::admission::{CallEnding, Candidate, Ticket};
-use crate::link::channel::quorum_wait;
+use crate::link::channel::quorum_queue_delay;
 use crate::link::entry::{Entry, Mode};
 use crate::link::ids::Target;
 
 impl Flight {
-    /// Registers the call in the table of calls, unless the nodes are overloaded or the table is full. `prepare`
+    /// Registers the call in the table of calls, unless the nodes are overloaded or the table is full. `init_entry`
     /// initializes the new entry.
     #[inline]
     pub(in crate::call) fn register_or_refuse(
         &mut self,
         mode: Mode,
         is_essential: bool,
-        prepare: impl FnOnce(&mut Entry),
+        init_entry: impl FnOnce(&mut Entry),
     ) {
         let Some(pool) = self.targets.iter().next().map(|node| node.channel().pool()) else { return };
         let (roster, now, deadline) = (self.targets.roster(), self.started, self.deadline());
@@ -33,17 +33,17 @@ impl Flight {
             // enough.
             let needed = if let Mode::Counted(tally) = &mode { tally.needed() } else { 1 };
             let (method, channels) = (self.method, self.targets.iter().map(|node| &**node.channel()));
-            let reported_wait = quorum_wait(channels, Some(method), needed);
-            let call = Candidate { method, now, deadline, reported_wait, is_essential };
+            let reported_wait = quorum_queue_delay(channels, Some(method), needed);
+            let call = Candidate { method, now, deadline, reported_queue_delay: reported_wait, is_essential };
             if self.admission_ticket.insert(roster.admit(&pool.admission_gates, &call)).is_refused() {
                 self.targets.iter().for_each(|node| node.counters().record_refusal());
-                return self.refuse(NodeErrorKind::Overloaded, Some(Ticket::error_delay(deadline - now)));
+                return self.refuse(NodeErrorKind::Overloaded, Some(Ticket::refusal_delay(deadline - now)));
             }
         }
         let registered = pool.pending().register(|entry| {
             entry.begin(roster, mode, now);
             entry.set_deadline(deadline);
-            prepare(entry);
+            init_entry(entry);
         });
         match registered {
             Some(id) => self.phase = Phase::Running(id),
@@ -53,22 +53,25 @@ impl Flight {
 
     /// Fails the call at every node, after a pause if one is given.
     #[cold]
-    fn refuse(&mut self, kind: NodeErrorKind, pause: Option<Duration>) {
+    fn refuse(&mut self, kind: NodeErrorKind, error_delay: Option<Duration>) {
         // A timer needs a Tokio runtime, and `send()` may be called outside of one. In that case, skip the pause.
-        let pause = pause.filter(|_| tokio::runtime::Handle::try_current().is_ok());
+        let error_delay = error_delay.filter(|_| tokio::runtime::Handle::try_current().is_ok());
         self.unasked_targets = Target::all(self.node_count()).collect();
-        self.phase = Phase::Refused(Box::new(Refusal { kind, error_delay: pause.map(sleep).map(Box::pin) }));
+        self.phase = Phase::Refused(Box::new(Refusal {
+            error_kind: kind,
+            error_delay: error_delay.map(sleep).map(Box::pin),
+        }));
     }
 
-    /// Reports the end of the call to admission control. `answered` is the time of its last reply. `is_complete` is
+    /// Reports the end of the call to admission control. `last_answer_at` is the time of its last reply. `is_complete` is
     /// false if the call ended while it still needed replies.
     #[inline(always)]
-    pub(super) fn report_end_to_admission(&mut self, answered: Option<Instant>, is_complete: bool) {
+    pub(super) fn report_end_to_admission(&mut self, last_answer_at: Option<Instant>, is_complete: bool) {
         let Some(ticket) = self.admission_ticket.take() else { return };
         let Some(deadline) = self.deadline() else { return };
-        let answered = answered.map_or(CallEnding::Unrelated, CallEnding::Answered);
-        if is_complete && self.counts.successes > 0 {
-            return ticket.end(answered, deadline);
+        let last_answer_at = last_answer_at.map_or(CallEnding::Unrelated, CallEnding::Answered);
+        if is_complete && self.result_counts.successes > 0 {
+            return ticket.end(last_answer_at, deadline);
         }
         let now = Instant::now();
         let ending = if now + CLOCK_TOLERANCE >= deadline {
@@ -76,7 +79,7 @@ impl Flight {
         } else if !is_complete && self.success_and_failure_counts() == (0, 0) {
             CallEnding::Unanswered(now)
         } else {
-            answered
+            last_answer_at
         };
         ticket.end(ending, deadline);
     }
@@ -84,8 +87,8 @@ impl Flight {
     /// Returns whether admission control allows a retry at this node. Under overload, the retry is charged to the retry
     /// budget.
     pub(in crate::call) fn try_take_retry_token(&self, target: Target) -> bool {
-        self.admission_ticket
-            .as_ref()
-            .is_none_or(|ticket| ticket.try_take_retry_token(self.node(target).channel().has_reported_wait()))
+        self.admission_ticket.as_ref().is_none_or(|ticket| {
+            ticket.try_take_retry_token(self.node(target).channel().reports_queue_delay())
+        })
     }
 }

@@ -67,7 +67,7 @@ impl Flight {
                 summary.counts_missed_on_success = false;
                 let records = summary.records.clone();
                 progress_by_target(&records)
-                    .for_each(|(target, progress)| self.count_missed(target, progress));
+                    .for_each(|(target, progress)| self.count_if_missed(target, progress));
             }
             Phase::Succeeded(_) | Phase::Closed(_) | Phase::Refused(_) | Phase::Finished => {}
         }
@@ -75,9 +75,9 @@ impl Flight {
 
     #[inline]
     fn poll_room_for_unsent_work(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        let Some(detaching) = &mut self.detaching else { return Poll::Ready(()) };
+        let Some(detaching) = &mut self.pending_detach else { return Poll::Ready(()) };
         ready!(detaching.poll(cx));
-        self.detaching = None;
+        self.pending_detach = None;
         Poll::Ready(())
     }
 
@@ -109,7 +109,8 @@ impl Flight {
     /// unread replies, and queued requests have already been withdrawn.
     fn remove_entry(&mut self, id: MessageId, unread: Option<&mut (Vec<RawReply>, usize)>) {
         let has_succeeded = matches!(self.phase, Phase::Succeeded(_));
-        let (goes_on, is_closing) = (has_succeeded && self.kind.continues_after_success(), unread.is_some());
+        let (goes_on, is_closing) =
+            (has_succeeded && self.kind.reaches_stragglers_after_success(), unread.is_some());
         let summarize = |entry: &mut Entry| {
             if let Some(unread) = unread {
                 *unread = (entry.take_replies(), entry.take_replaced_count());
@@ -121,7 +122,7 @@ impl Flight {
                 entry.record_unanswered_latencies(Instant::now());
             } else if goes_on {
                 // Done under the entry's lock, so that an arriving reply finds its record either in the entry or in the ledger.
-                self.move_to_ledgers(id, entry.records(), is_closing);
+                self.move_stragglers_to_ledgers(id, entry.records(), is_closing);
             }
             (
                 entry.last_answer_at,
@@ -167,10 +168,11 @@ impl Flight {
                 | Progress::Skipped => {}
             }
             if needs_every_node {
-                self.count_missed(target, progress);
+                self.count_if_missed(target, progress);
             }
         }
-        let counts_missed_on_success = !has_succeeded && !is_staged && self.kind.continues_after_success();
+        let counts_missed_on_success =
+            !has_succeeded && !is_staged && self.kind.reaches_stragglers_after_success();
         if is_closing
             || counts_missed_on_success && records.iter().any(|record| record.progress != Progress::Replied)
         {
@@ -181,7 +183,7 @@ impl Flight {
     /// Moves the unanswered requests to their nodes' ledgers, which track whether they are answered after the call has
     /// ended.
     #[inline]
-    fn move_to_ledgers(&self, id: MessageId, records: &[Record], is_closing: bool) {
+    fn move_stragglers_to_ledgers(&self, id: MessageId, records: &[Record], is_closing: bool) {
         for (node, record) in self.targets.iter().zip(records) {
             let sent_on = match record.progress {
                 Progress::Sent(epoch) => Some(epoch),
@@ -189,15 +191,19 @@ impl Flight {
                 _ => continue,
             };
             let (channel, is_one_way) = (node.channel(), self.kind == Kind::OneWay);
-            let straggler =
-                Straggler { channel: channel.ordinal(), sent_on, deadline: self.deadline(), is_one_way };
+            let straggler = Straggler {
+                channel: channel.ordinal(),
+                sent_on_stream: sent_on,
+                deadline: self.deadline(),
+                is_one_way,
+            };
             channel.endpoint().ledger().insert(id, straggler, Instant::now);
         }
     }
 
     /// Counts a request of a successful call as missed, unless the node has replied to it or was skipped.
     #[inline]
-    fn count_missed(&self, target: Target, progress: Progress) {
+    fn count_if_missed(&self, target: Target, progress: Progress) {
         if !matches!(progress, Progress::Replied | Progress::Skipped) {
             self.node(target)
                 .channel()
@@ -225,7 +231,7 @@ impl Flight {
 
     fn detach(&mut self, target: Target, work: UnsentWork) {
         PendingDetach::detach_or_block(
-            &mut self.detaching,
+            &mut self.pending_detach,
             self.targets.get(target.index()),
             work,
             self.expiry.deadline,
@@ -253,13 +259,13 @@ impl Flight {
                 Progress::Replied | Progress::Failed | Progress::Undelivered | Progress::Skipped => continue,
             };
             record.mark_ambiguous_if_in_doubt(&mut fault);
-            errors.push((target, self.error(target, fault)));
+            errors.push((target, self.node_error(target, fault)));
         }
         errors
     }
 
     /// The fault of a request that was in flight when its call ended, with the most helpful cause that is known.
-    fn unanswered_fault(&self, target: Target, kind: &NodeErrorKind, sent: bool) -> Fault {
+    fn unanswered_fault(&self, target: Target, kind: &NodeErrorKind, was_sent: bool) -> Fault {
         let channel = self.node(target).channel();
         let down = channel.disconnect_cause();
         let (kind, source) = match kind {
@@ -269,10 +275,10 @@ impl Flight {
             }
             // If the request was never sent because the node is down, report `Unavailable`, which is more useful than
             // `Cancelled`.
-            NodeErrorKind::Cancelled if !sent && down.is_some() => (NodeErrorKind::Unavailable, down),
+            NodeErrorKind::Cancelled if !was_sent && down.is_some() => (NodeErrorKind::Unavailable, down),
             _ => (kind.clone(), None),
         };
-        Fault { sent, ..Fault::unsent(kind, source) }
+        Fault { sent: was_sent, ..Fault::unsent(kind, source) }
     }
 }
 

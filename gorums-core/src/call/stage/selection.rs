@@ -18,11 +18,12 @@ pub(crate) type WouldDecide<'a> = &'a dyn Fn(&[NodeId], &dyn Fn(NodeId) -> bool)
 pub(in crate::call) const NO_RULE: WouldDecide<'static> = &|_, _| None;
 
 pub(in crate::call) struct Selection {
-    /// The nodes that were asked, and then those to ask next.
+    /// Node indices: first the nodes that were already asked, then the others in the order in which they will be
+    /// asked.
     ask_order: Order,
     /// The order in which the nodes are preferred.
     preference_order: Order,
-    asked: usize,
+    asked_count: usize,
     /// How many nodes the call should have asked by now, not counting nodes that have failed.
     wanted_node_count: usize,
     /// The size of the first stage that the user has set, or 0. It is the lower bound when a quorum is selected.
@@ -30,19 +31,24 @@ pub(in crate::call) struct Selection {
     /// How many nodes are missing from `ask_order` because the call has no request for them. They fail at once.
     skipped_node_count: usize,
     /// Whether the rule only counts replies, so that any node can replace a failed one.
-    pub(super) rule_only_counts: bool,
+    pub(super) is_threshold_rule: bool,
 }
 
 impl Selection {
-    pub(super) fn new(order: Order, size: usize, width: usize, min_width: usize) -> Self {
+    pub(super) fn new(
+        order: Order,
+        node_count: usize,
+        wanted_node_count: usize,
+        min_node_count: usize,
+    ) -> Self {
         Self {
-            skipped_node_count: size - order.len(),
+            skipped_node_count: node_count - order.len(),
             preference_order: order.clone(),
             ask_order: order,
-            asked: 0,
-            wanted_node_count: width,
-            min_node_count: min_width,
-            rule_only_counts: false,
+            asked_count: 0,
+            wanted_node_count,
+            min_node_count,
+            is_threshold_rule: false,
         }
     }
 
@@ -54,7 +60,7 @@ impl Selection {
         failed: &[NodeError],
         rule: WouldDecide<'_>,
     ) {
-        if self.rule_only_counts || self.unasked_count() == 0 {
+        if self.is_threshold_rule || self.unasked_count() == 0 {
             return;
         }
         let mut quorum: BTreeSet<_> = self.ask_order.iter().map(|target| ids[*target]).collect();
@@ -65,7 +71,7 @@ impl Selection {
         if !decides(&quorum) {
             return;
         }
-        self.ask_order.truncate(self.asked);
+        self.ask_order.truncate(self.asked_count);
         let mut rest: Order =
             self.preference_order.iter().copied().filter(|target| !self.ask_order.contains(target)).collect();
         for node in rest.iter().rev().map(|target| ids[*target]) {
@@ -84,12 +90,12 @@ impl Selection {
     }
 
     pub(in crate::call) fn unasked_count(&self) -> usize {
-        self.ask_order.len() - self.asked
+        self.ask_order.len() - self.asked_count
     }
 
-    /// Lets the call ask up to `nodes` more nodes.
-    pub(in crate::call) fn raise_wanted_node_count(&mut self, nodes: usize) {
-        self.wanted_node_count = self.wanted_node_count.saturating_add(nodes).min(self.ask_order.len());
+    /// Lets the call ask up to `additional` more nodes.
+    pub(in crate::call) fn raise_wanted_node_count(&mut self, additional: usize) {
+        self.wanted_node_count = self.wanted_node_count.saturating_add(additional).min(self.ask_order.len());
     }
 
     /// Takes the nodes to ask now, given the numbers of successes and failures so far.
@@ -100,9 +106,9 @@ impl Selection {
         } else {
             self.wanted_node_count + failures.saturating_sub(self.skipped_node_count)
         };
-        let from = self.asked;
-        self.asked = due.clamp(from, self.ask_order.len());
-        &self.ask_order[from..self.asked]
+        let from = self.asked_count;
+        self.asked_count = due.clamp(from, self.ask_order.len());
+        &self.ask_order[from..self.asked_count]
     }
 }
 

@@ -17,7 +17,7 @@ use crate::transport::Revocation;
 const REFUSALS_PER_SECOND: u64 = 2_000;
 /// To make room for one peer's request, another peer is evicted only if it holds this many times as much memory.
 /// Otherwise the request is refused, which fails no call in flight.
-const EVICTION_RATIO: usize = 8;
+const MIN_MEMORY_RATIO_FOR_EVICTION: usize = 8;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct StreamId {
@@ -29,10 +29,10 @@ pub(super) struct StreamId {
 pub(super) struct Accounts {
     limits: Limits,
     peers: BTreeMap<PeerId, Box<Account>>,
-    /// The nodes that have left the committee, and the refusal for each.
+    /// The nodes that have left the committee, each with the error with which its streams are refused.
     former_members: BTreeMap<NodeId, Status>,
     /// The bytes of memory that all peers hold together.
-    memory: usize,
+    total_memory_bytes: usize,
     streams_opened: u64,
     /// Unused accounts are removed when there are more accounts than this.
     prune_threshold: usize,
@@ -46,18 +46,18 @@ struct Account {
     /// The streams that were not revoked, by their numbers.
     streams: BTreeMap<u64, Stream>,
     /// The bytes of memory that the peer's streams and running handlers hold.
-    memory: usize,
+    memory_bytes: usize,
     /// The start and the length of the last ban.
-    ban: Option<(Instant, Duration)>,
-    requests: Bucket,
-    bytes: Bucket,
+    ban_start_and_duration: Option<(Instant, Duration)>,
+    request_bucket: Bucket,
+    byte_bucket: Bucket,
     refusal_bucket: Bucket,
 }
 
 struct Stream {
     revocation: Revocation,
     connection: Option<ConnectionId>,
-    memory: usize,
+    memory_bytes: usize,
 }
 
 impl Accounts {
@@ -66,7 +66,7 @@ impl Accounts {
     }
 
     pub(super) fn memory(&self) -> usize {
-        self.memory
+        self.total_memory_bytes
     }
 
     pub(super) fn take_revoked(&mut self) -> Vec<(Revocation, Status)> {
@@ -93,7 +93,7 @@ impl Accounts {
         now: Instant,
     ) -> Result<(StreamId, Revocation), Status> {
         self.check_peer_allowed(peer, now)?;
-        self.prune(now);
+        self.prune_unused_accounts(now);
         let streams = &mut self.peers.entry(peer).or_default().streams;
         if let Some((limit, connection)) = self.limits.per_peer.connections.zip(connection) {
             let open: BTreeSet<_> = streams.values().filter_map(|stream| stream.connection).collect();
@@ -105,7 +105,10 @@ impl Accounts {
         }
         self.streams_opened += 1;
         let revocation = Revocation::default();
-        streams.insert(self.streams_opened, Stream { revocation: revocation.clone(), connection, memory: 0 });
+        streams.insert(
+            self.streams_opened,
+            Stream { revocation: revocation.clone(), connection, memory_bytes: 0 },
+        );
         Ok((StreamId { peer, number: self.streams_opened }, revocation))
     }
 
@@ -120,7 +123,10 @@ impl Accounts {
     pub(super) fn close_stream(&mut self, id: StreamId, now: Instant) {
         let Some(account) = self.peers.get_mut(&id.peer) else { return };
         let stream = account.streams.remove(&id.number);
-        debug_assert!(stream.is_none_or(|stream| stream.memory == 0), "a charge has outlived its permit");
+        debug_assert!(
+            stream.is_none_or(|stream| stream.memory_bytes == 0),
+            "a charge has outlived its permit"
+        );
         if account.is_unused(now) {
             self.peers.remove(&id.peer);
         }
@@ -130,16 +136,16 @@ impl Accounts {
     pub(super) fn revoke(&mut self, peer: PeerId, reason: &Status) {
         let Some(account) = self.peers.get_mut(&peer) else { return };
         for stream in mem::take(&mut account.streams).into_values() {
-            account.memory -= stream.memory;
-            self.memory -= stream.memory;
+            account.memory_bytes -= stream.memory_bytes;
+            self.total_memory_bytes -= stream.memory_bytes;
             self.pending_revocations.push((stream.revocation, reason.clone()));
         }
     }
 
     /// Bans a peer, and revokes its streams. The ban replaces any earlier one, so a duration of zero lifts a ban.
     pub(super) fn ban(&mut self, peer: PeerId, duration: Duration, now: Instant) {
-        self.prune(now);
-        self.peers.entry(peer).or_default().ban = Some((now, duration));
+        self.prune_unused_accounts(now);
+        self.peers.entry(peer).or_default().ban_start_and_duration = Some((now, duration));
         if let Err(reason) = self.check_peer_allowed(peer, now) {
             self.revoke(peer, &reason);
         }
@@ -147,26 +153,33 @@ impl Accounts {
 
     pub(super) fn change_committee(
         &mut self,
-        left: Vec<(NodeId, Status)>,
+        removed_members: Vec<(NodeId, Status)>,
         is_member: impl Fn(NodeId) -> bool,
     ) {
         self.former_members.retain(|id, _| !is_member(*id));
-        for (id, reason) in left {
+        for (id, reason) in removed_members {
             self.revoke(id.into(), &reason);
             self.former_members.entry(id).or_insert(reason);
         }
     }
 
-    /// Counts a request, or refuses it.
-    pub(super) fn admit_request(&mut self, peer: PeerId, size: usize, now: Instant) -> Result<(), Status> {
-        let exceeded = self.limits.memory.filter(|limit| !self.make_room(peer, size, *limit));
+    /// Admits a request if it is within the memory limit and the peer's request rate. May disconnect other peers to
+    /// free memory.
+    pub(super) fn admit_request(
+        &mut self,
+        peer: PeerId,
+        request_bytes: usize,
+        now: Instant,
+    ) -> Result<(), Status> {
+        let exceeded =
+            self.limits.memory.filter(|limit| !self.try_make_memory_room(peer, request_bytes, *limit));
         let account = self.peers.entry(peer).or_default();
         let reason = if let Some(limit) = exceeded {
             format!(
                 "{peer} would exceed its share of the `max_peer_memory` of {limit} bytes; send less at a time"
             )
         } else if let Some(rate) = self.limits.per_peer.requests
-            && !account.requests.try_take(rate, now)
+            && !account.request_bucket.try_take(rate, now)
         {
             format!(
                 "{peer} is over its limit of {rate} requests a second; slow down, or raise the server's `peer_limits`"
@@ -180,79 +193,83 @@ impl Accounts {
 
     pub(super) fn record_read(&mut self, peer: PeerId, bytes: usize, now: Instant) {
         if let Some(rate) = self.limits.per_peer.bytes {
-            self.peers.entry(peer).or_default().bytes.take(bytes as u64, rate, now);
+            self.peers.entry(peer).or_default().byte_bucket.take(bytes as u64, rate, now);
         }
     }
 
     /// The time until the streams of a peer may be read again.
     pub(super) fn read_delay(&self, peer: PeerId, now: Instant) -> Duration {
         self.peers.get(&peer).map_or(Duration::ZERO, |account| {
-            account.bytes.time_until_debt_repaid(now).max(account.refusal_bucket.time_until_debt_repaid(now))
+            account
+                .byte_bucket
+                .time_until_debt_repaid(now)
+                .max(account.refusal_bucket.time_until_debt_repaid(now))
         })
     }
 
-    /// Records that a charge has changed its size. Replies and parts of messages cannot be refused, so if they exceed the
-    /// limit, peers are disconnected.
+    /// Updates the memory that a stream or handler holds. Replies and partial messages cannot be refused, so peers
+    /// are disconnected while the total exceeds the limit.
     pub(super) fn resize_memory_charge(
         &mut self,
         id: StreamId,
-        held: MemoryHolder,
-        before: usize,
-        after: usize,
+        holder: MemoryHolder,
+        old_bytes: usize,
+        new_bytes: usize,
     ) {
         let account = self.peers.entry(id.peer).or_default();
-        if let MemoryHolder::ByStream = held {
+        if let MemoryHolder::ByStream = holder {
             let Some(stream) = account.streams.get_mut(&id.number) else { return };
-            stream.memory = stream.memory - before + after;
+            stream.memory_bytes = stream.memory_bytes - old_bytes + new_bytes;
         }
-        account.memory = account.memory - before + after;
-        self.memory = self.memory - before + after;
-        while let Some(limit) = self.limits.memory.filter(|limit| self.memory > *limit)
-            && let Some(peer) = self.largest_holder()
+        account.memory_bytes = account.memory_bytes - old_bytes + new_bytes;
+        self.total_memory_bytes = self.total_memory_bytes - old_bytes + new_bytes;
+        while let Some(limit) = self.limits.memory.filter(|limit| self.total_memory_bytes > *limit)
+            && let Some(peer) = self.eviction_candidate()
         {
-            self.evict(peer, limit);
+            self.disconnect_for_memory(peer, limit);
         }
     }
 
-    /// Returns whether a peer may hold `size` more bytes, and may evict the largest holder to make room. A peer may
+    /// Returns whether a peer may hold `request_bytes` more bytes, and may evict the largest holder to make room. A peer may
     /// hold only as much as is still free, which leaves memory for smaller peers. Replies and partial messages cannot
     /// be refused and may use up that reserve, so their holder can be evicted.
-    fn make_room(&mut self, peer: PeerId, size: usize, limit: usize) -> bool {
-        let needed = self.peers.get(&peer).map_or(0, |account| account.memory) + size;
-        while needed > limit.saturating_sub(self.memory + size) {
-            let Some(largest) = self.largest_holder() else { return false };
+    fn try_make_memory_room(&mut self, peer: PeerId, request_bytes: usize, max_peer_memory: usize) -> bool {
+        let needed = self.peers.get(&peer).map_or(0, |account| account.memory_bytes) + request_bytes;
+        while needed > max_peer_memory.saturating_sub(self.total_memory_bytes + request_bytes) {
+            let Some(largest) = self.eviction_candidate() else { return false };
             // Nodes have priority over clients: even a client with little memory can be evicted for a node that is not
             // using much.
             let has_priority = matches!((peer, largest), (PeerId::Node(_), PeerId::Client(_)));
-            let held = if has_priority { limit } else { self.peers[&largest].memory };
-            if needed >= held / EVICTION_RATIO {
+            let held = if has_priority { max_peer_memory } else { self.peers[&largest].memory_bytes };
+            if needed >= held / MIN_MEMORY_RATIO_FOR_EVICTION {
                 return false;
             }
-            self.evict(largest, limit);
+            self.disconnect_for_memory(largest, max_peer_memory);
         }
         true
     }
 
-    fn evict(&mut self, peer: PeerId, limit: usize) {
+    fn disconnect_for_memory(&mut self, peer: PeerId, max_peer_memory: usize) {
         let reason = format!(
-            "{peer} was disconnected, because it held the most when the `max_peer_memory` of {limit} bytes ran out"
+            "{peer} was disconnected, because it held the most when the `max_peer_memory` of {max_peer_memory} bytes ran out"
         );
         self.revoke(peer, &Status::resource_exhausted(reason));
     }
 
     /// The connected peer that holds the most memory. If clients together hold more than nodes, returns the largest
     /// client, so that many small clients cannot get a node evicted.
-    fn largest_holder(&self) -> Option<PeerId> {
+    fn eviction_candidate(&self) -> Option<PeerId> {
         let is_client = |peer: &PeerId| matches!(peer, PeerId::Client(_));
         let clients = self.peers.iter().filter(|(peer, _)| is_client(peer));
-        let clients_first = clients.map(|(_, account)| account.memory).sum::<usize>() > self.memory / 2;
+        let clients_first =
+            clients.map(|(_, account)| account.memory_bytes).sum::<usize>() > self.total_memory_bytes / 2;
         let connected = self.peers.iter().filter(|(_, account)| !account.streams.is_empty());
         connected
-            .max_by_key(|(peer, account)| (clients_first && is_client(peer), account.memory))
+            .max_by_key(|(peer, account)| (clients_first && is_client(peer), account.memory_bytes))
             .map(|(peer, _)| *peer)
     }
 
-    fn prune(&mut self, now: Instant) {
+    fn prune_unused_accounts(&mut self, now: Instant) {
         if self.peers.len() > self.prune_threshold {
             self.peers.retain(|_, account| !account.is_unused(now));
             self.prune_threshold = 2 * self.peers.len();
@@ -262,16 +279,16 @@ impl Accounts {
 
 impl Account {
     fn remaining_ban(&self, now: Instant) -> Option<Duration> {
-        let (start, length) = self.ban?;
+        let (start, length) = self.ban_start_and_duration?;
         Some(length.saturating_sub(now - start)).filter(|left| !left.is_zero())
     }
 
     /// Whether the account can be removed: it has no streams, memory or ban, and its token buckets are full.
     fn is_unused(&self, now: Instant) -> bool {
         self.streams.is_empty()
-            && self.memory == 0
+            && self.memory_bytes == 0
             && self.remaining_ban(now).is_none()
-            && [self.requests, self.bytes, self.refusal_bucket]
+            && [self.request_bucket, self.byte_bucket, self.refusal_bucket]
                 .iter()
                 .all(|bucket| bucket.time_to_fill(now).is_zero())
     }

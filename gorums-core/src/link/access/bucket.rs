@@ -13,16 +13,18 @@ pub(super) struct Bucket {
 }
 
 impl Bucket {
-    /// Takes `tokens`, even if the balance becomes negative. The bucket refills at `rate` tokens per second.
-    pub(super) fn take(&mut self, tokens: u64, rate: u64, now: Instant) {
-        let refill = Duration::from_nanos((Duration::from_secs(tokens).as_nanos() / u128::from(rate)) as u64);
+    /// Takes `tokens`, even if the balance becomes negative.
+    pub(super) fn take(&mut self, tokens: u64, tokens_per_second: u64, now: Instant) {
+        let refill = Duration::from_nanos(
+            (Duration::from_secs(tokens).as_nanos() / u128::from(tokens_per_second)) as u64,
+        );
         self.full_at = Some(now + self.time_to_fill(now) + refill);
     }
 
     /// Takes one token, if there is one.
-    pub(super) fn try_take(&mut self, rate: u64, now: Instant) -> bool {
+    pub(super) fn try_take(&mut self, tokens_per_second: u64, now: Instant) -> bool {
         let mut after = *self;
-        after.take(1, rate, now);
+        after.take(1, tokens_per_second, now);
         let has_token = after.time_until_debt_repaid(now).is_zero();
         if has_token {
             *self = after;
@@ -30,7 +32,7 @@ impl Bucket {
         has_token
     }
 
-    /// The time until the bucket is out of debt.
+    /// The time until the token balance is no longer negative.
     pub(super) fn time_until_debt_repaid(self, now: Instant) -> Duration {
         self.time_to_fill(now).saturating_sub(BURST_DURATION)
     }

@@ -17,7 +17,7 @@ const STREAM_OVERHEAD: usize = 32 << 10;
 
 pub(crate) struct Throttle {
     permit: Arc<Permit>,
-    pause: Option<Pin<Box<Sleep>>>,
+    read_pause: Option<Pin<Box<Sleep>>>,
     buffer_charge: Option<Charge>,
 }
 
@@ -27,7 +27,7 @@ impl Throttle {
         let buffers = permit.charge_memory(MemoryHolder::ByStream, STREAM_OVERHEAD);
         permit
             .is_metered()
-            .then(|| Box::new(Self { permit: permit.clone(), pause: None, buffer_charge: buffers }))
+            .then(|| Box::new(Self { permit: permit.clone(), read_pause: None, buffer_charge: buffers }))
     }
 
     /// Receives no faster than the limits of the peer allow.
@@ -36,27 +36,27 @@ impl Throttle {
         duplex: &mut Duplex,
         cx: &mut Context<'_>,
     ) -> Poll<Result<Option<Received>, TransportError>> {
-        ready!(self.poll_ready(cx));
+        ready!(self.poll_may_read(cx));
         let received = duplex.poll_receive(cx);
         if let Poll::Ready(Ok(Some(Received::Data(data)))) = &received {
             self.permit.access.accounts.lock().record_read(self.permit.peer(), data.len(), Instant::now());
             // Reset the charge for buffers, because their data may now be charged as requests. The driver measures the
             // buffers again after it has sent.
-            self.record_buffers(|| 0);
+            self.charge_buffer_bytes(|| 0);
         }
         received
     }
 
     /// Ready if the stream may be read.
-    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    fn poll_may_read(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         // A revoked stream stays `Pending` here. The revocation itself wakes the stream's task, which ends the stream.
         while !self.permit.is_revoked() {
-            if let Some(pause) = &mut self.pause {
+            if let Some(pause) = &mut self.read_pause {
                 ready!(pause.as_mut().poll(cx));
             }
             let debt = self.permit.access.accounts.lock().read_delay(self.permit.peer(), Instant::now());
-            self.pause = (!debt.is_zero()).then(|| Box::pin(sleep(debt.min(BUFFER_MEASURE_INTERVAL))));
-            if self.pause.is_none() {
+            self.read_pause = (!debt.is_zero()).then(|| Box::pin(sleep(debt.min(BUFFER_MEASURE_INTERVAL))));
+            if self.read_pause.is_none() {
                 return Poll::Ready(());
             }
         }
@@ -64,7 +64,7 @@ impl Throttle {
     }
 
     /// Records the size of the stream's buffers, if memory is limited.
-    pub(crate) fn record_buffers(&mut self, bytes: impl FnOnce() -> usize) {
+    pub(crate) fn charge_buffer_bytes(&mut self, bytes: impl FnOnce() -> usize) {
         if let Some(buffers) = &mut self.buffer_charge {
             buffers.set_bytes(STREAM_OVERHEAD + bytes());
         }

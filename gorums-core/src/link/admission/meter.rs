@@ -25,8 +25,8 @@ const SERVICE_SAMPLES: usize = 5;
 /// A latency below this fraction of the timeout is negligible. A request that is cancelled so early is no sign of
 /// overload: another node may have answered its caller.
 const SHORT_WAIT_SHARE: f64 = 1.0 / 8.0;
-/// The fraction of requests that must miss their deadlines before a queue counts as overloaded. Normal variation in
-/// handler time rarely causes so many misses.
+/// The fraction of requests that must miss their deadlines for misses to signal overload; a long backlog can signal
+/// it too. Normal variation in handler time rarely causes so many misses.
 const OVERLOAD_MISS_SHARE: f64 = 0.4;
 /// Answers count as slow above this fraction of the callers' timeout. Long polls use half of their timeout on average,
 /// and must not count as slow.
@@ -68,7 +68,7 @@ pub(crate) enum Outcome {
     Missed,
 }
 
-/// A request that has ended.
+/// The timing and outcome of one finished request, as input for the meter.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sample {
     pub(crate) arrived: Instant,
@@ -82,12 +82,12 @@ pub(crate) struct Sample {
 /// How long a new request would wait in an overloaded queue.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Estimate {
-    pub(crate) wait: Duration,
+    pub(crate) queue_delay: Duration,
     /// The wait, multiplied by the correction factor and scaled for callers that give up early. Callers compare this
     /// value with their timeout.
-    pub(crate) corrected_wait: Duration,
+    pub(crate) wait_for_admission: Duration,
     /// How long the callers are willing to wait.
-    pub(crate) timeout: Duration,
+    pub(crate) effective_timeout: Duration,
 }
 
 /// Detects overload and estimates the queueing delay from the requests that have ended. Times of type `f64` are in
@@ -95,13 +95,13 @@ pub(crate) struct Estimate {
 #[derive(Debug, Default)]
 pub(crate) struct Meter {
     last_request_end: Option<Instant>,
-    last_answer: Option<Instant>,
+    last_answer_at: Option<Instant>,
     /// The end time of the last measured request, if it was answered quickly and without overload. Further answers with
     /// the same end time skip the update of the averages.
-    last_quick_answer: Option<Instant>,
-    /// The number of recent answers. With `busy_time`, it gives the answer rate. Both decay exponentially.
+    last_quick_answer_at: Option<Instant>,
+    /// The number of recent answers. With `recent_busy_seconds`, it gives the answer rate. Both decay exponentially.
     recent_answers: f64,
-    busy_time: f64,
+    recent_busy_seconds: f64,
     /// The number of recent requests, of which `recent_misses` got no answer in time. Both decay exponentially.
     recent_requests: f64,
     recent_misses: f64,
@@ -112,10 +112,10 @@ pub(crate) struct Meter {
     timeout: f64,
     /// The share of their timeout that callers leave unused when they give up.
     unused_timeout_share: f64,
-    /// A ring buffer with the latencies of recent requests that did not have to queue. `service_samples` counts all
+    /// A ring buffer with the latencies of recent requests that did not have to queue. `service_sample_count` counts all
     /// samples so far.
     service_times: [f64; SERVICE_SAMPLES],
-    service_samples: usize,
+    service_sample_count: usize,
     /// Since when the fraction of missed deadlines has been at least `OVERLOAD_MISS_SHARE`.
     many_misses_since: Option<Instant>,
     /// The latency at the moment when the estimated wait rose above the timeout; `None` while the wait is below the
@@ -127,9 +127,9 @@ pub(crate) struct Meter {
 #[derive(Debug)]
 struct Overload {
     began: Instant,
-    wait_correction: f64,
-    /// When the corrected wait was last long enough for refusals.
-    last_long_wait: Instant,
+    wait_correction_factor: f64,
+    /// When the estimated queueing delay was last long enough that calls might be refused.
+    last_long_wait_at: Instant,
 }
 
 impl Meter {
@@ -143,7 +143,7 @@ impl Meter {
     pub(crate) fn record(&mut self, sample: &Sample, unanswered: usize) {
         // Fast path: replies of one batch share their arrival time. If the first was quick, only count the others, and
         // skip the costly update of the averages.
-        if sample.outcome == Outcome::InTime && self.last_quick_answer == Some(sample.ended) {
+        if sample.outcome == Outcome::InTime && self.last_quick_answer_at == Some(sample.ended) {
             (self.recent_answers, self.recent_requests) =
                 (self.recent_answers + 1.0, self.recent_requests + 1.0);
         } else {
@@ -154,19 +154,20 @@ impl Meter {
     /// Estimates how long a new request would wait behind `unanswered` others. Returns `None` if there is no overload, or if
     /// it ends now.
     pub(crate) fn estimate(&mut self, unanswered: usize, now: Instant) -> Option<Estimate> {
-        let wait = self.is_overloaded().then(|| self.estimated_wait(unanswered))?;
+        let wait = self.is_overloaded().then(|| self.queue_delay_seconds(unanswered))?;
         let overload = self.overload.as_mut()?;
-        let corrected = overload.wait_correction * wait / (1.0 - self.unused_timeout_share);
+        let corrected = overload.wait_correction_factor * wait / (1.0 - self.unused_timeout_share);
         if corrected > NO_REFUSAL_WAIT_SHARE * self.timeout {
-            overload.last_long_wait = now;
-        } else if (now - overload.last_long_wait).as_secs_f64() > RECOVERY_TIME_IN_TIMEOUTS * self.timeout {
+            overload.last_long_wait_at = now;
+        } else if (now - overload.last_long_wait_at).as_secs_f64() > RECOVERY_TIME_IN_TIMEOUTS * self.timeout
+        {
             tracing::debug!(wait, self.timeout, "an overload is over");
             (self.overload, self.many_misses_since, self.latency_before_backlog) = (None, None, None);
             return None;
         }
         let [wait, corrected, timeout] = [wait, corrected, self.effective_timeout()]
             .map(|seconds| Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX));
-        Some(Estimate { wait, corrected_wait: corrected, timeout })
+        Some(Estimate { queue_delay: wait, wait_for_admission: corrected, effective_timeout: timeout })
     }
 
     fn update_averages_and_overload(&mut self, sample: &Sample, unanswered: usize) {
@@ -176,7 +177,7 @@ impl Meter {
         let used_share = (latency / timeout).min(1.0);
         let is_quick = used_share < SHORT_WAIT_SHARE;
         let is_early_cancellation = is_miss && is_quick;
-        self.last_quick_answer = (is_quick && !is_miss && !self.is_overloaded()).then_some(ended);
+        self.last_quick_answer_at = (is_quick && !is_miss && !self.is_overloaded()).then_some(ended);
         if !self.is_overloaded() || is_miss && !is_early_cancellation || latency > self.timeout {
             self.timeout = timeout;
         }
@@ -210,8 +211,8 @@ impl Meter {
             );
             self.overload = Some(Overload {
                 began: ended,
-                wait_correction: INITIAL_WAIT_CORRECTION,
-                last_long_wait: ended,
+                wait_correction_factor: INITIAL_WAIT_CORRECTION,
+                last_long_wait_at: ended,
             });
         }
     }
@@ -223,16 +224,16 @@ impl Meter {
     ) {
         // Count only time in which the queue was busy: leave out the time before this request arrived, and cap a stall
         // at one timeout.
-        let busy_since = self.last_answer.replace(ended).map_or(arrived, |last| last.max(arrived));
+        let busy_since = self.last_answer_at.replace(ended).map_or(arrived, |last| last.max(arrived));
         let busy_time = (ended - busy_since).as_secs_f64().min(self.timeout);
         let weight = self.sample_weight(busy_time, latency);
         let kept = 1.0 - weight / RATE_AVERAGING_FACTOR;
-        (self.recent_answers, self.busy_time) =
-            (kept * self.recent_answers + 1.0, kept * self.busy_time + busy_time);
+        (self.recent_answers, self.recent_busy_seconds) =
+            (kept * self.recent_answers + 1.0, kept * self.recent_busy_seconds + busy_time);
         self.latency += weight.max(1.0 / self.recent_answers) * (latency - self.latency);
         if ahead.is_some_and(|ahead| self.is_service_time_sample(ahead, arrived)) {
-            self.service_times[self.service_samples % SERVICE_SAMPLES] = latency;
-            self.service_samples = self.service_samples.wrapping_add(1);
+            self.service_times[self.service_sample_count % SERVICE_SAMPLES] = latency;
+            self.service_sample_count = self.service_sample_count.wrapping_add(1);
         } else {
             // A busy queue may never yield another sample of the service time. Cap the old samples at the current
             // latency, in case the handlers have become faster.
@@ -240,13 +241,14 @@ impl Meter {
         }
     }
 
-    /// Whether the latency of a request with `ahead` others before it is a sample of the service time. That holds for a
+    /// Whether the latency of a request with `requests_ahead` others before it is a sample of the service time. That holds for a
     /// nearly empty queue, for the first few answers, and for the shortest queue that refusals can achieve.
-    fn is_service_time_sample(&self, ahead: usize, arrived: Instant) -> bool {
+    fn is_service_time_sample(&self, requests_ahead: usize, arrived: Instant) -> bool {
         let is_throttled = self.overload.as_ref().is_some_and(|overload| arrived >= overload.began);
-        ahead <= 1
-            || self.service_samples < SERVICE_SAMPLES
-            || is_throttled && MAX_WAIT_CORRECTION * self.time_to_answer(ahead) < self.effective_timeout()
+        requests_ahead <= 1
+            || self.service_sample_count < SERVICE_SAMPLES
+            || is_throttled
+                && MAX_WAIT_CORRECTION * self.seconds_to_answer(requests_ahead) < self.effective_timeout()
     }
 
     /// The weight of a new sample in the moving averages. `elapsed` is the time since the previous sample, in seconds.
@@ -259,24 +261,24 @@ impl Meter {
         self.timeout * (1.0 - self.unused_timeout_share)
     }
 
-    fn service_time(&self) -> f64 {
+    fn service_time_seconds(&self) -> f64 {
         let mut sorted = self.service_times;
         sorted.sort_unstable_by(f64::total_cmp);
         sorted[SERVICE_SAMPLES / 2].min(self.latency)
     }
 
     /// The time that `requests` take at the current rate of answers.
-    fn time_to_answer(&self, requests: usize) -> f64 {
-        count_as_f64(requests) * self.busy_time / self.recent_answers.max(1.0)
+    fn seconds_to_answer(&self, requests: usize) -> f64 {
+        count_as_f64(requests) * self.recent_busy_seconds / self.recent_answers.max(1.0)
     }
 
-    fn estimated_wait(&self, unanswered: usize) -> f64 {
-        (self.time_to_answer(unanswered) - self.service_time()).max(0.0)
+    fn queue_delay_seconds(&self, unanswered: usize) -> f64 {
+        (self.seconds_to_answer(unanswered) - self.service_time_seconds()).max(0.0)
     }
 
-    /// Whether answers take noticeably longer than `latency`.
-    fn is_slower_than(&self, latency: f64) -> bool {
-        self.latency - latency > SHORT_WAIT_SHARE * self.timeout
+    /// Whether the average latency exceeds the baseline by a noticeable share of the timeout.
+    fn is_latency_well_above(&self, baseline_seconds: f64) -> bool {
+        self.latency - baseline_seconds > SHORT_WAIT_SHARE * self.timeout
     }
 
     fn has_many_misses(&self) -> bool {
@@ -296,16 +298,16 @@ impl Meter {
             Outcome::Late => latency,
             Outcome::Missed => self.latency,
         };
-        // The misses have to last, because calls that are cancelled together cause theirs all at once.
+        // Require the high miss rate to persist, because calls that are cancelled together cause a brief spike.
         lasted > SHORT_WAIT_SHARE * self.effective_timeout()
             && answer_latency > SLOW_ANSWER_SHARE * self.effective_timeout()
-            && self.is_slower_than(self.service_time())
+            && self.is_latency_well_above(self.service_time_seconds())
     }
 
     /// Detects overload early: returns true if the estimated wait far exceeds the timeout and latency is rising. Many
     /// handlers that merely run concurrently do not raise the latency.
     fn detect_overload_from_backlog(&mut self, sample: &Sample, latency: f64, unanswered: usize) -> bool {
-        let wait = self.time_to_answer(unanswered);
+        let wait = self.seconds_to_answer(unanswered);
         if wait < self.timeout || self.has_many_misses() {
             self.latency_before_backlog = None;
             return false;
@@ -313,11 +315,11 @@ impl Meter {
         let before = *self.latency_before_backlog.get_or_insert(self.latency.max(latency));
         sample.outcome == Outcome::InTime
             && wait > OVERLOAD_WAIT_IN_TIMEOUTS * self.timeout
-            && self.is_slower_than(before)
+            && self.is_latency_well_above(before)
     }
 
     fn adjust_wait_correction(&mut self, sample: &Sample, latency: f64, unanswered: usize) {
-        let (patience, wait) = (self.effective_timeout(), self.estimated_wait(unanswered));
+        let (patience, wait) = (self.effective_timeout(), self.queue_delay_seconds(unanswered));
         // Ignore requests that arrived before the overload began, because the wait correction had no effect on their
         // admission.
         let Some(overload) = self.overload.as_mut().filter(|overload| sample.arrived >= overload.began)
@@ -331,10 +333,10 @@ impl Meter {
         // was predicted to be slow.
         if error > 0.0
             || latency_share > SHORT_WAIT_SHARE
-                && overload.wait_correction * wait > SLOW_ANSWER_SHARE * patience
+                && overload.wait_correction_factor * wait > SLOW_ANSWER_SHARE * patience
         {
             let queue_len = count_as_f64(unanswered.max(sample.requests_ahead.unwrap_or(0))).max(MIN_SAMPLES);
-            overload.wait_correction = (overload.wait_correction
+            overload.wait_correction_factor = (overload.wait_correction_factor
                 * (WAIT_CORRECTION_RATE * error / queue_len).exp())
             .clamp(MIN_WAIT_CORRECTION, MAX_WAIT_CORRECTION);
         }

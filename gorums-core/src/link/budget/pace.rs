@@ -22,7 +22,7 @@ pub(super) struct Pace {
     current_estimate: WorkOverTime,
     /// The pace of the calls that started after the backlog began to block calls. It counts only their time until the
     /// quorum.
-    throttled_calls: WorkOverTime,
+    throttled_estimate: WorkOverTime,
     last_call_end: Option<Instant>,
 }
 
@@ -42,24 +42,31 @@ impl Pace {
         let since = self.replace_last_call_end(&call).max(call.start);
         self.current_estimate.scale(SHORT_BACKLOG_DECAY);
         self.current_estimate.add(work as f64, call.end - since);
-        self.throttled_calls = WorkOverTime::default();
+        self.throttled_estimate = WorkOverTime::default();
     }
 
     /// Records a call while the backlog is long. The time between calls counts too, because callers may have other work.
-    pub(super) fn record_call_with_idle_time(&mut self, work: usize, call: Range<Instant>, limit: usize) {
+    pub(super) fn record_call_with_idle_time(
+        &mut self,
+        work: usize,
+        call: Range<Instant>,
+        backlog_limit: usize,
+    ) {
         let since = self.replace_last_call_end(&call);
         self.current_estimate.add(work as f64, call.end - since);
-        self.current_estimate.decay_if_enough_samples(limit as f64, call.end - call.start);
+        self.current_estimate.decay_if_enough_samples(backlog_limit as f64, call.end - call.start);
     }
 
     /// Records a call that started after the node had begun to block calls.
-    pub(super) fn record_throttled_call(&mut self, work: usize, call: Range<Instant>, limit: usize) {
+    pub(super) fn record_throttled_call(&mut self, work: usize, call: Range<Instant>, backlog_limit: usize) {
         let since = self.replace_last_call_end(&call).max(call.start);
-        self.throttled_calls.add(work as f64, call.end - since);
-        let WorkOverTime { work, seconds, .. } = self.throttled_calls;
+        self.throttled_estimate.add(work as f64, call.end - since);
+        let WorkOverTime { work, seconds, .. } = self.throttled_estimate;
         let is_faster = seconds * self.current_estimate.work < self.current_estimate.seconds * work;
-        if self.throttled_calls.decay_if_enough_samples(limit as f64, call.end - call.start) && is_faster {
-            self.current_estimate = self.throttled_calls;
+        if self.throttled_estimate.decay_if_enough_samples(backlog_limit as f64, call.end - call.start)
+            && is_faster
+        {
+            self.current_estimate = self.throttled_estimate;
         }
     }
 
@@ -94,9 +101,9 @@ impl WorkOverTime {
     }
 
     /// Halves the weight of the old measurements once there are enough, so that the pace follows changes. Returns whether it did.
-    fn decay_if_enough_samples(&mut self, limit: f64, latency: Duration) -> bool {
+    fn decay_if_enough_samples(&mut self, backlog_limit: f64, latency: Duration) -> bool {
         let is_full = self.calls >= MIN_MEASURED_CALLS
-            && self.work >= MIN_MEASURED_BACKLOGS * limit
+            && self.work >= MIN_MEASURED_BACKLOGS * backlog_limit
             && self.seconds > MIN_MEASURED_LATENCIES * latency.as_secs_f64();
         if is_full {
             self.scale(0.5);

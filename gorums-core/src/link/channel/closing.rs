@@ -26,8 +26,8 @@ pub(crate) struct KeepOpenGuard(Arc<Channel>);
 
 impl Drop for KeepOpenGuard {
     fn drop(&mut self) {
-        self.0.keep_open_guards.fetch_sub(1, SeqCst);
-        self.0.wake();
+        self.0.keep_open_guard_count.fetch_sub(1, SeqCst);
+        self.0.wake_tasks();
     }
 }
 
@@ -42,24 +42,25 @@ impl Channel {
             self.closed_at.get_or_init(Instant::now);
             queue.close(cause)
         }));
-        self.wake();
+        self.wake_tasks();
     }
 
-    /// Called when a task of the channel is dropped. If nobody has closed the channel, its runtime is gone.
+    /// Closes the channel because its task was dropped, and gives a runtime shutdown as the cause. Does nothing for
+    /// a closing pool, a server's pool, or during a panic.
     pub(crate) fn on_task_dropped(&self) {
         if !self.pool.closing().is_cancelled() && !self.pool.is_inbound() && !std::thread::panicking() {
             self.close_because(Some(Arc::new(RuntimeGone)));
         }
     }
 
-    /// Closes the channel for good, and fails its queued requests. `lost` is the error of the last stream, if that
+    /// Closes the channel for good, and fails its queued requests. `stream_error` is the error of the last stream, if that
     /// stream broke.
-    pub(crate) fn close_and_fail_queued(&self, lost: Option<&Source>) {
+    pub(crate) fn close_and_fail_queued(&self, stream_error: Option<&Source>) {
         self.close();
         self.set_connectivity(Connectivity::Closed);
-        let kind = if lost.is_some() { NodeErrorKind::Unavailable } else { NodeErrorKind::Closed };
+        let kind = if stream_error.is_some() { NodeErrorKind::Unavailable } else { NodeErrorKind::Closed };
         let (failed, cause) = self.with_queue(|queue| (queue.clear(), queue.close_cause()));
-        self.fail_unsent(failed, &kind, lost.or(cause.as_ref()));
+        self.fail_unsent(failed, &kind, stream_error.or(cause.as_ref()));
     }
 
     pub(crate) fn is_closed(&self) -> bool {
@@ -73,23 +74,24 @@ impl Channel {
     }
 
     pub(crate) fn keep_open(self: &Arc<Self>) -> KeepOpenGuard {
-        self.keep_open_guards.fetch_add(1, SeqCst);
+        self.keep_open_guard_count.fetch_add(1, SeqCst);
         KeepOpenGuard(self.clone())
     }
 
     pub(crate) fn is_kept_open(&self) -> bool {
-        self.keep_open_guards.load(SeqCst) > 0
+        self.keep_open_guard_count.load(SeqCst) > 0
     }
 
     /// Resolves when the channel or its pool is closed, and no stream is needed any more or the time to drain is over.
     pub(crate) async fn drained(&self) {
         tokio::select! {
             biased;
-            () = poll_fn(|cx| self.poll_queue(cx, Queue::is_closed)) => {}
+            () = poll_fn(|cx| self.poll_queue_until(cx, Queue::is_closed)) => {}
             () = self.pool.closing().cancelled() => self.close(),
         }
         if let Some(end) = self.drain_deadline().filter(|end| Instant::now() < *end) {
-            let unused = poll_fn(|cx| self.poll_queue(cx, |queue| queue.is_empty() && !self.is_kept_open()));
+            let unused =
+                poll_fn(|cx| self.poll_queue_until(cx, |queue| queue.is_empty() && !self.is_kept_open()));
             let _ = timeout_at(end, unused).await;
         }
     }

@@ -35,15 +35,19 @@ impl Channel {
     }
 
     pub(crate) fn set_connectivity(&self, to: Connectivity) {
-        self.change_connectivity(|_| true, to);
+        self.set_connectivity_if(|_| true, to);
     }
 
-    pub(super) fn change_connectivity(&self, from: impl FnOnce(&Connectivity) -> bool, to: Connectivity) {
+    pub(super) fn set_connectivity_if(
+        &self,
+        condition: impl FnOnce(&Connectivity) -> bool,
+        new_state: Connectivity,
+    ) {
         let mut state = self.liveness.connectivity.lock();
-        if from(&state) {
-            self.liveness.state.store(NodeState::from(&to) as u8, Relaxed);
-            self.endpoint.record_connectivity(self.order_key, &to);
-            *state = to;
+        if condition(&state) {
+            self.liveness.state.store(NodeState::from(&new_state) as u8, Relaxed);
+            self.endpoint.record_connectivity(self.order_key, &new_state);
+            *state = new_state;
         }
     }
 
@@ -65,7 +69,7 @@ impl Channel {
         self.liveness.state.load(Relaxed) == NodeState::Lagging as u8
     }
 
-    /// Whether the node is connected, does not lag, and has just answered.
+    /// Whether the node is connected, does not lag, and is local or has recently sent data.
     pub(crate) fn is_responsive(&self, now: Instant) -> bool {
         let until = self.liveness.created
             + (Duration::from_millis(self.liveness.last_received_millis.load(Relaxed))
@@ -88,12 +92,12 @@ impl Channel {
     /// Asks for a connection although nothing waits to be sent.
     pub(crate) fn request_connection(&self) {
         self.liveness.is_connection_requested.store(true, Relaxed);
-        self.wake();
+        self.wake_tasks();
     }
 
     /// Ready when the channel needs a connection, or has been closed.
     pub(crate) fn poll_connection_needed(&self, cx: &mut Context<'_>) -> Poll<()> {
-        self.poll_queue(cx, |queue| {
+        self.poll_queue_until(cx, |queue| {
             !queue.is_empty() || queue.is_closed() || self.liveness.is_connection_requested.load(Relaxed)
         })
     }
@@ -104,7 +108,7 @@ impl Channel {
         if !self.is_up() {
             self.liveness.is_redial_requested.store(true, Relaxed);
             self.with_queue(Queue::resume_accepting);
-            self.wake();
+            self.wake_tasks();
         }
     }
 
@@ -115,6 +119,6 @@ impl Channel {
 
     /// Ready when a redial was requested. Clears the request.
     pub(crate) fn poll_redial_requested(&self, cx: &mut Context<'_>) -> Poll<()> {
-        self.poll_queue(cx, |_| self.take_redial_request())
+        self.poll_queue_until(cx, |_| self.take_redial_request())
     }
 }

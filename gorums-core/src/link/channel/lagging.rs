@@ -9,11 +9,11 @@ use crate::link::channel::Channel;
 use crate::link::state::Connectivity;
 
 /// How often to check whether a lagging node has caught up.
-const RECOVERY_INTERVAL: Duration = Duration::from_millis(100);
+const LAG_RECOVERY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Marks the node as lagging, and starts a task that waits for its recovery.
 pub(crate) fn mark_lagging_until_recovery(channel: &Arc<Channel>) {
-    channel.change_connectivity(Connectivity::is_up, Connectivity::Lagging);
+    channel.set_connectivity_if(Connectivity::is_up, Connectivity::Lagging);
     let (node, address) = (channel.id(), channel.address());
     tracing::warn!(%node, %address, "node does not keep up: calls that do not need it no longer wait for it");
     let closing = channel.pool().closing().clone();
@@ -25,13 +25,13 @@ pub(crate) fn mark_lagging_until_recovery(channel: &Arc<Channel>) {
 
 async fn await_recovery(channel: Weak<Channel>, missed_before: u64) {
     loop {
-        sleep(RECOVERY_INTERVAL).await;
+        sleep(LAG_RECOVERY_CHECK_INTERVAL).await;
         let Some(channel) = channel.upgrade() else { return };
         let (has_caught_up, is_lagging) =
             channel.with_queue(|queue| (queue.try_end_lag(Instant::now()), queue.is_lagging()));
         // The lag is over if the node has caught up or reconnected. A reconnect is logged elsewhere.
         if !is_lagging {
-            channel.change_connectivity(Connectivity::is_up, Connectivity::Up);
+            channel.set_connectivity_if(Connectivity::is_up, Connectivity::Up);
             if has_caught_up {
                 let (node, address) = (channel.id(), channel.address());
                 let missed = channel.endpoint.stats(0).missed - missed_before;

@@ -9,12 +9,12 @@ use crate::error::Source;
 use crate::sync::Mutex;
 use crate::wire::LoadReport;
 
-/// The last report on the current stream of a channel.
+/// The latest load report that the node has sent on the channel's current stream.
 #[derive(Default)]
 pub(super) struct ReportedLoad {
     report: Mutex<LoadReport>,
-    /// Whether `report` contains a wait. Every call checks this flag, to avoid locking `report`.
-    has_wait: AtomicBool,
+    /// Whether `report` says that requests queue at the node. Calls check this flag to avoid locking `report`.
+    has_queue_delay: AtomicBool,
 }
 
 /// The cause of a timeout if the node had reached its limit of concurrent handlers for this caller.
@@ -28,27 +28,29 @@ struct HandlerLimitReached {
 }
 
 impl Channel {
-    pub(crate) fn set_load(&self, report: LoadReport) {
+    pub(crate) fn set_load_report(&self, report: LoadReport) {
         self.counters().set_reported_wait(self.order_key, Duration::from_micros(report.longest_wait));
-        self.load.has_wait.store(report.turn_wait > 0 || !report.method_waits.is_empty(), Relaxed);
-        *self.load.report.lock() = report;
+        self.reported_load
+            .has_queue_delay
+            .store(report.turn_wait > 0 || !report.method_waits.is_empty(), Relaxed);
+        *self.reported_load.report.lock() = report;
     }
 
-    /// Whether the node reports a wait for any method.
+    /// Whether the node's latest load report says that requests of any method queue there before they are handled.
     #[inline]
-    pub(crate) fn has_reported_wait(&self) -> bool {
-        self.load.has_wait.load(Relaxed)
+    pub(crate) fn reports_queue_delay(&self) -> bool {
+        self.reported_load.has_queue_delay.load(Relaxed)
     }
 
-    /// How long the answer to a request of this method would be delayed, with the round trip. Zero if the node reports no wait.
-    pub(crate) fn reported_wait(&self, method: Option<&str>) -> Duration {
-        let wait = self.load.report.lock().wait(method);
+    /// The queueing delay that the node reports for this method, plus a round trip. Zero if it reports no delay.
+    pub(crate) fn expected_reply_delay(&self, method: Option<&str>) -> Duration {
+        let wait = self.reported_load.report.lock().wait(method);
         if wait.is_zero() { wait } else { wait.saturating_add(self.counters().round_trip()) }
     }
 
     /// Why requests wait at the node, if it has given a reason.
     pub(crate) fn reported_delay_cause(&self) -> Option<Source> {
-        let limit = self.load.report.lock().handler_limit;
+        let limit = self.reported_load.report.lock().handler_limit;
         (limit > 0).then(|| Arc::new(HandlerLimitReached { limit }) as Source)
     }
 }
@@ -57,21 +59,21 @@ impl Channel {
 /// all keep up, while a very slow minority cannot get all calls refused.
 const MAX_SLOWEST_TO_QUORUM_WAIT_RATIO: u32 = 2;
 
-/// Estimates, from the nodes' load reports, the wait of a call that needs `needed` of these channels.
+/// Estimates, from the nodes' load reports, the wait of a call that needs `quorum_size` of these channels.
 #[inline]
-pub(crate) fn quorum_wait<'a>(
+pub(crate) fn quorum_queue_delay<'a>(
     channels: impl Iterator<Item = &'a Channel> + Clone,
     method: Option<&str>,
-    needed: usize,
+    quorum_size: usize,
 ) -> Duration {
-    if !channels.clone().any(Channel::has_reported_wait) {
+    if !channels.clone().any(Channel::reports_queue_delay) {
         return Duration::ZERO;
     }
     // Leave out disconnected nodes: they report no wait, but cannot contribute to a quorum.
     let connected = channels.filter(|channel| channel.is_up());
-    let mut waits: Vec<_> = connected.map(|channel| channel.reported_wait(method)).collect();
+    let mut waits: Vec<_> = connected.map(|channel| channel.expected_reply_delay(method)).collect();
     waits.sort_unstable();
-    let of_quorum = waits.get(needed.saturating_sub(1)).copied().unwrap_or_default();
+    let of_quorum = waits.get(quorum_size.saturating_sub(1)).copied().unwrap_or_default();
     waits
         .last()
         .map_or(of_quorum, |&longest| longest.min(of_quorum.saturating_mul(MAX_SLOWEST_TO_QUORUM_WAIT_RATIO)))

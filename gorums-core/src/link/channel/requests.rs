@@ -63,7 +63,7 @@ impl Channel {
 
     /// Takes the next chunks of an upload that can go out on `stream`.
     #[cold]
-    pub(crate) fn take_chunks(&self, stream: &Outbox) -> Vec<Bytes> {
+    pub(crate) fn take_upload_chunks(&self, stream: &Outbox) -> Vec<Bytes> {
         let (pieces, begun) = self.uploads.take_sendable_chunks(stream);
         if let Some(id) = begun {
             self.pool.pending().record_chunks_sent(id, self.ordinal);
@@ -82,7 +82,7 @@ impl Channel {
     pub(crate) fn cancel(&self, id: MessageId) {
         self.uploads.remove(id);
         self.record_straggler_missed(id, &"it was cancelled");
-        self.streams()
+        self.stream_outboxes()
             .filter(|stream| stream.supports_cancel())
             .for_each(|stream| stream.push_control(id, wire::CANCEL));
     }
@@ -100,7 +100,7 @@ impl Channel {
 
     /// Lets the node send more replies to a streaming call. Streams that have not carried the call ignore this.
     pub(crate) fn grant_reply_credit(&self, id: MessageId, credit: u64) {
-        self.streams()
+        self.stream_outboxes()
             .filter(|stream| stream.supports_credit())
             .for_each(|stream| stream.push_signal(id, &Signal::Credit(credit)));
     }
@@ -150,10 +150,16 @@ impl Channel {
         delivered.map_err(|late| self.record_late_answer(id, &late, fault.as_ref(), now)).is_ok()
     }
 
-    /// Like [`deliver`](Self::deliver) for a reply. `reply` is only called if a call waits for it.
+    /// Like [`deliver`](Self::deliver) for a reply. `make_payload` is only called if a call waits for it.
     #[inline]
-    pub(crate) fn deliver_reply(&self, id: MessageId, reply: impl FnOnce() -> Payload, now: Instant) -> bool {
-        let delivered = self.pool.pending().deliver(id, self.ordinal, || Incoming::Reply(reply()), now);
+    pub(crate) fn deliver_reply(
+        &self,
+        id: MessageId,
+        make_payload: impl FnOnce() -> Payload,
+        now: Instant,
+    ) -> bool {
+        let delivered =
+            self.pool.pending().deliver(id, self.ordinal, || Incoming::Reply(make_payload()), now);
         delivered.map_err(|late| self.record_late_answer(id, &late, None, now)).is_ok()
     }
 
@@ -162,7 +168,7 @@ impl Channel {
     fn record_late_answer(&self, id: MessageId, late: &LateAnswer, fault: Option<&Fault>, now: Instant) {
         self.counters().record_late_reply();
         match fault {
-            None => self.endpoint.ledger().remove_replied(id),
+            None => self.endpoint.ledger().remove_completed(id),
             Some(fault) if self.record_straggler_missed(id, &fault.kind) => {}
             // The ledger forgets a one-way message once it is sent, so count its refusal here.
             Some(fault) if late.is_one_way && fault.is_unhandled() => self.record_missed(&fault.kind),
@@ -232,7 +238,7 @@ impl Channel {
     fn complete_dropped_one_way(&self, requests: &[Outgoing]) {
         for request in requests.iter().filter(|request| request.awaits == Awaits::Handover) {
             if !self.pool.pending().mark_sent(request.id, self.ordinal, Epoch::default()) {
-                self.endpoint.ledger().remove_replied(request.id);
+                self.endpoint.ledger().remove_completed(request.id);
             }
         }
     }

@@ -15,8 +15,8 @@ use crate::wire;
 /// Time added to the connect timeout for the server to run its connect hooks. It equals their default time limit.
 const CONNECT_HOOK_ALLOWANCE: Duration = Duration::from_secs(5);
 
-/// Returns the headers of the response, or `None` if the stream may be used before they come. `connection` is given for
-/// the main stream.
+/// Waits until the node has accepted the stream. Returns the response headers, or `None` if the stream may be used
+/// before they arrive. `connection` is given only for the main stream.
 pub(super) async fn accepted(
     duplex: &mut Duplex,
     mut connection: Option<&mut Connection>,

@@ -23,7 +23,7 @@ pub(super) enum MainConnection {
     Down { source: Source, fail_fast: bool },
 }
 
-/// What the streams of one connection share.
+/// The state that the streams of all order keys on one connection share.
 #[derive(Default)]
 pub(super) struct SharedConnectionState {
     /// Cancelled when the streams are to move to a new connection.
@@ -34,7 +34,7 @@ pub(super) struct SharedConnectionState {
     pub(super) failure: OnceLock<Source>,
     /// Reserves this connection's server for the node, so that no call counts the server twice. Released when the last
     /// stream has ended.
-    pub(super) claim: SetOnce<Claim>,
+    pub(super) server_claim: SetOnce<Claim>,
     pub(super) certificates: Option<PeerCertificates>,
 }
 
@@ -42,7 +42,7 @@ pub(super) struct Connection {
     /// The HTTP/2 connection; `None` once it has ended.
     http2: Option<Box<ClientConnection>>,
     pub(super) shared: Arc<SharedConnectionState>,
-    traffic: Traffic,
+    main_stream_traffic: Traffic,
     /// The error with which the connection has ended.
     end_error: Option<TransportError>,
 }
@@ -50,7 +50,7 @@ pub(super) struct Connection {
 impl Connection {
     pub(super) fn new(http2: Box<ClientConnection>, certificates: Option<PeerCertificates>) -> Self {
         let shared = Arc::new(SharedConnectionState { certificates, ..SharedConnectionState::default() });
-        Self { http2: Some(http2), shared, traffic: Traffic::default(), end_error: None }
+        Self { http2: Some(http2), shared, main_stream_traffic: Traffic::default(), end_error: None }
     }
 
     pub(super) fn ping_round_trip(&self) -> Option<Duration> {
@@ -60,7 +60,7 @@ impl Connection {
     /// Ready once the connection has ended. Its streams can still read what has arrived. `traffic` is that of the main stream.
     pub(super) fn poll(&mut self, traffic: Traffic, cx: &mut Context<'_>) -> Poll<()> {
         let Some(http2) = &mut self.http2 else { return Poll::Ready(()) };
-        self.traffic = traffic;
+        self.main_stream_traffic = traffic;
         if let Poll::Ready(reason) = http2.poll_ended(traffic, cx) {
             self.abort(&reason);
             self.end_error = Some(reason);
@@ -85,20 +85,20 @@ impl Connection {
         if !error.is_vague() {
             return error;
         }
-        self.ended().now_or_never();
+        self.release_and_wait_for_end().now_or_never();
         self.end_error.take().filter(|reason| !matches!(reason, TransportError::Ended)).unwrap_or(error)
     }
 
-    async fn ended(&mut self) {
+    async fn release_and_wait_for_end(&mut self) {
         if let Some(http2) = &mut self.http2 {
             http2.release();
         }
-        poll_fn(|cx| self.poll(self.traffic, cx)).await;
+        poll_fn(|cx| self.poll(self.main_stream_traffic, cx)).await;
     }
 
     /// Keeps polling the connection after its main stream has ended, until all other streams have ended too. Then waits
-    /// up to `limit` for their last bytes to be written.
-    pub(super) async fn finish(mut self, limit: Duration) {
+    /// up to `drain_timeout` for their last bytes to be written.
+    pub(super) async fn drain_secondary_streams(mut self, drain_timeout: Duration) {
         let secondary_streams = self.shared.secondary_streams.clone();
         if secondary_streams.is_empty() {
             return;
@@ -106,8 +106,8 @@ impl Connection {
         secondary_streams.close();
         tokio::select! {
             biased;
-            () = self.ended() => {}
-            () = secondary_streams.wait() => drop(timeout(limit, self.ended()).await),
+            () = self.release_and_wait_for_end() => {}
+            () = secondary_streams.wait() => drop(timeout(drain_timeout, self.release_and_wait_for_end()).await),
         }
     }
 }

@@ -22,13 +22,13 @@ use crate::transport::{
 };
 use crate::wire;
 
-/// What the channels to one dialled node share.
+/// The state that all channels to one dialled node share.
 pub(super) struct DialledNode {
     pub(super) main_channel: Arc<Channel>,
     /// The random token by which the server recognizes the streams of the main channel.
-    pub(super) channel_token: Token,
-    pub(super) route: watch::Sender<MainConnection>,
-    pub(super) claims: Arc<Claims>,
+    pub(super) main_channel_token: Token,
+    pub(super) main_connection: watch::Sender<MainConnection>,
+    pub(super) server_claims: Arc<Claims>,
     pub(super) callbacks: Option<Arc<dyn Callbacks>>,
 }
 
@@ -42,10 +42,10 @@ pub(super) struct Opener {
     open_attempts: u64,
     /// The attempt number of a retired stream that is still draining. The next stream sends it, so that the server
     /// keeps the retired stream open.
-    draining_attempt: Option<u64>,
-    pub(super) tcp: TcpDialler,
+    draining_stream_number: Option<u64>,
+    pub(super) tcp_dialler: TcpDialler,
     pub(super) ping_policy: PingPolicy,
-    pub(super) route: watch::Receiver<MainConnection>,
+    pub(super) main_connection: watch::Receiver<MainConnection>,
     /// Handles the calls that the node makes back to this process. Only the main stream carries them.
     pub(super) callback_handling: Option<Arc<dyn Handling>>,
 }
@@ -54,12 +54,12 @@ impl Opener {
     pub(super) fn new(channel: Arc<Channel>, node: Arc<DialledNode>) -> Self {
         let callbacks = node.callbacks.as_ref().filter(|_| channel.is_main());
         Self {
-            channel_token: if channel.is_main() { node.channel_token } else { Token::random() },
+            channel_token: if channel.is_main() { node.main_channel_token } else { Token::random() },
             open_attempts: 0,
-            draining_attempt: None,
-            tcp: TcpDialler::default(),
+            draining_stream_number: None,
+            tcp_dialler: TcpDialler::default(),
             ping_policy: PingPolicy::default(),
-            route: node.route.subscribe(),
+            main_connection: node.main_connection.subscribe(),
             callback_handling: callbacks.map(|callbacks| callbacks.handling(channel.clone())),
             channel,
             node,
@@ -67,27 +67,30 @@ impl Opener {
     }
 
     /// Notes that the current stream will keep draining while the next one opens.
-    pub(super) fn set_draining(&mut self) {
-        self.draining_attempt = Some(self.open_attempts);
+    pub(super) fn mark_current_stream_draining(&mut self) {
+        self.draining_stream_number = Some(self.open_attempts);
     }
 
     /// Opens a stream, and checks that the server which accepts it is the expected node.
     pub(super) async fn open(&mut self) -> Result<Box<DialledStream>, TransportError> {
         self.open_attempts += 1;
-        let stream =
-            if self.channel.is_main() { self.dial().await? } else { self.open_secondary_stream().await? };
-        self.draining_attempt = None;
+        let stream = if self.channel.is_main() {
+            self.open_main_stream().await?
+        } else {
+            self.open_secondary_stream().await?
+        };
+        self.draining_stream_number = None;
         Ok(stream)
     }
 
-    async fn dial(&mut self) -> Result<Box<DialledStream>, TransportError> {
+    async fn open_main_stream(&mut self) -> Result<Box<DialledStream>, TransportError> {
         let channel = &self.channel;
         let (options, address) = (channel.pool().options(), channel.address());
         options.access.check_peer_allowed(channel.id().into()).map_err(TransportError::Revoked)?;
         let connecting = async {
             let (io, found) = match &options.connector {
                 Some(connector) => connector.connect_verified(address.clone()).await?,
-                None => (self.tcp.connect(address, &options.transport).await?, None),
+                None => (self.tcp_dialler.connect(address, &options.transport).await?, None),
             };
             if found.is_some_and(|found| found != channel.id()) {
                 return Err(TransportError::WrongNode { expected: channel.id(), found });
@@ -104,10 +107,10 @@ impl Opener {
         let limit = options.connect_timeout;
         let connected = timeout(limit, connecting).await;
         let Connected { mut streams, connection, certificates } =
-            connected.map_err(|_| self.tcp.timed_out(limit))??;
+            connected.map_err(|_| self.tcp_dialler.timed_out(limit))??;
         channel.counters().record_connection();
         let mut connection = Connection::new(connection, certificates);
-        let asked = self.node.claims.expected_name(channel);
+        let asked = self.node.server_claims.expected_server_name(channel);
         let mut duplex = self.send_open_request(&mut streams, asked)?;
         let headers = accepted(&mut duplex, Some(&mut connection), limit).await;
         let headers = headers.map_err(|error| connection.prefer_connection_error(error))?;
@@ -117,14 +120,14 @@ impl Opener {
         let (node, holder) = (self.node.clone(), shared.clone());
         let check = move |headers: &HeaderMap| {
             if let Some(claim) =
-                node.claims.claim(&node.main_channel, ServerIdentity::read(headers), is_proven)?
+                node.server_claims.claim(&node.main_channel, ServerIdentity::read(headers), is_proven)?
             {
-                let _ = holder.claim.set(claim);
+                let _ = holder.server_claim.set(claim);
             }
             Ok(())
         };
         check(headers.as_ref().unwrap_or(&HeaderMap::new()))?;
-        self.node.route.send_replace(MainConnection::Up(streams, shared.clone()));
+        self.node.main_connection.send_replace(MainConnection::Up(streams, shared.clone()));
         let mut stream = self.start_driver(duplex, headers, permit, shared, Role::Main(connection, asked));
         // A peer that has sent no headers yet may be a Go node or a proxy. If headers arrive later, check the server's
         // identity before any reply is accepted.
@@ -136,7 +139,7 @@ impl Opener {
         self.node.main_channel.request_connection();
         // Wait for the main channel's connection. This needs no timeout, because the main channel's dial has one.
         let (mut streams, shared) = loop {
-            match &*self.route.borrow_and_update() {
+            match &*self.main_connection.borrow_and_update() {
                 MainConnection::Up(streams, shared) if !shared.retire_signal.is_cancelled() => {
                     break (streams.clone(), shared.clone());
                 }
@@ -145,12 +148,14 @@ impl Opener {
                 }
                 MainConnection::Up(..) | MainConnection::Dialling => {}
             }
-            self.route.changed().await.map_err(|_| TransportError::Ended)?;
+            self.main_connection.changed().await.map_err(|_| TransportError::Ended)?;
         };
         let role = Role::Secondary { _token: shared.secondary_streams.token() };
         let limit = self.channel.pool().options().connect_timeout;
-        let mut duplex =
-            self.send_open_request(&mut streams, self.node.claims.expected_name(&self.node.main_channel))?;
+        let mut duplex = self.send_open_request(
+            &mut streams,
+            self.node.server_claims.expected_server_name(&self.node.main_channel),
+        )?;
         timeout(limit, streams.ready()).await.map_err(|_| TransportError::NoMoreStreams(limit))??;
         let headers = accepted(&mut duplex, None, limit).await?;
         Ok(self.start_driver(duplex, headers, self.acquire_permit(&shared)?, shared, role))
@@ -167,16 +172,20 @@ impl Opener {
 
     /// Sends the HTTP/2 request that opens a stream. Each stream repeats all headers, because a proxy may move it to
     /// another connection.
-    fn send_open_request(&self, streams: &mut Streams, expected: NodeName) -> Result<Duplex, TransportError> {
+    fn send_open_request(
+        &self,
+        streams: &mut Streams,
+        expected_server: NodeName,
+    ) -> Result<Duplex, TransportError> {
         let Self { channel, node, channel_token: name, open_attempts: dials, .. } = self;
         let options = channel.pool().options();
         let mut headers = options.headers.clone();
-        expected.write(&mut headers);
+        expected_server.write(&mut headers);
         set_header(&mut headers, wire::CLIENT, Some(format!("{name}-{dials}")));
         set_header(&mut headers, wire::STREAM, Some(format!("{name}.{dials}")));
-        set_header(&mut headers, wire::DRAINING, self.draining_attempt);
+        set_header(&mut headers, wire::DRAINING, self.draining_stream_number);
         set_header(&mut headers, wire::ORDER_KEY, (!channel.is_main()).then(|| channel.order_key()));
-        set_header(&mut headers, wire::MAIN_STREAM, (!channel.is_main()).then_some(node.channel_token));
+        set_header(&mut headers, wire::MAIN_STREAM, (!channel.is_main()).then_some(node.main_channel_token));
         if let Some(callbacks) = node.callbacks.as_ref().filter(|_| channel.is_main()) {
             headers.insert(wire::NODE_ID, callbacks.claim());
         }

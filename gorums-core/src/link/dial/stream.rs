@@ -51,7 +51,7 @@ impl DialledStream {
         let asked = if let Role::Main(_, asked) = self.role { Some(asked) } else { None };
         let outdated = async {
             match asked {
-                Some(asked) => shared.claim.wait().await.wait_until_outdated(&channel, asked).await,
+                Some(asked) => shared.server_claim.wait().await.wait_until_outdated(&channel, asked).await,
                 None => pending().await,
             }
         };
@@ -79,7 +79,7 @@ impl DialledStream {
         } else {
             // This node cannot confirm a retirement. Wait for its replies and for the end of the stream, which show
             // that it has read all requests.
-            self.wait_for_calls(|entry| !entry.is_streaming()).await?;
+            self.run_until_calls_answered(|entry| !entry.is_streaming()).await?;
             if let Ok(end) = timeout(limit, self.close_when_answered()).await {
                 return Err(end);
             }
@@ -106,10 +106,10 @@ impl DialledStream {
         }
     }
 
-    /// Runs a retired stream to its end. It stays open until `tried` signals the attempt to open the next stream, so
-    /// that the server never sees this client as disconnected.
-    pub(super) async fn drain(&mut self, tried: CancellationToken) -> End {
-        match self.run(tried.cancelled()).await {
+    /// Runs a retired stream to its end. It stays open until the attempt to open the next stream has ended, so that
+    /// the server never sees this client as disconnected.
+    pub(super) async fn drain(&mut self, next_stream_attempted: CancellationToken) -> End {
+        match self.run(next_stream_attempted.cancelled()).await {
             Ok(()) => self.close_when_answered().await,
             Err(end) => end,
         }
@@ -117,7 +117,7 @@ impl DialledStream {
 
     /// Closes the stream once no call waits for it. A Go server drops the replies of a stream that is closed earlier.
     async fn close_when_answered(&mut self) -> End {
-        if let Err(end) = self.wait_for_calls(|_| true).await {
+        if let Err(end) = self.run_until_calls_answered(|_| true).await {
             return end;
         }
         self.driver.transport().close_when_idle();
@@ -125,16 +125,14 @@ impl DialledStream {
         end
     }
 
-    /// Runs the stream until no call of this kind waits for a reply on it.
-    async fn wait_for_calls(&mut self, kind: fn(&Entry) -> bool) -> Result<(), End> {
+    /// Runs the stream until no call that passes `call_filter` waits for a reply on it.
+    async fn run_until_calls_answered(&mut self, call_filter: fn(&Entry) -> bool) -> Result<(), End> {
         let (channel, epoch) = (self.driver.channel().clone(), self.driver.epoch());
         let answered = async {
             let mut pause = MIN_DRAIN_CHECK_INTERVAL;
-            while channel
-                .pool()
-                .pending()
-                .any(|entry| kind(entry) && entry.was_sent_on(channel.ordinal(), epoch))
-            {
+            while channel.pool().pending().any_unexpired_call(|entry| {
+                call_filter(entry) && entry.awaits_reply_on_stream(channel.ordinal(), epoch)
+            }) {
                 sleep(pause).await;
                 pause = (2 * pause).min(MAX_DRAIN_CHECK_INTERVAL);
             }

@@ -7,12 +7,12 @@ use super::{AmbiguityCause, Entry, EntryUpdate, Progress};
 use crate::error::{Fault, NodeErrorKind};
 use crate::link::ids::{Ordinal, Target};
 
-/// When a call started.
+/// When a call started and when it asked each later node, for measuring the nodes' latencies.
 #[derive(Clone, Debug)]
 pub(crate) struct StartTimes {
-    pub(super) at: Instant,
+    pub(super) call_started_at: Instant,
     /// The channels that were asked after the start, each with the time of its last attempt.
-    later_attempts: Vec<(Ordinal, Instant)>,
+    later_request_times: Vec<(Ordinal, Instant)>,
     is_staged: bool,
     /// Whether the replies to this call update the latency averages of their nodes.
     pub(super) measures_latency: bool,
@@ -21,21 +21,26 @@ pub(crate) struct StartTimes {
 impl StartTimes {
     #[inline]
     pub(super) fn at(at: Instant) -> Self {
-        Self { at, later_attempts: Vec::new(), is_staged: false, measures_latency: true }
+        Self {
+            call_started_at: at,
+            later_request_times: Vec::new(),
+            is_staged: false,
+            measures_latency: true,
+        }
     }
 
     /// When the node with this ordinal was asked.
     #[inline]
     pub(crate) fn asked_at(&self, ordinal: Ordinal) -> Instant {
-        let later = self.later_attempts.iter().find(|(later, _)| *later == ordinal);
-        later.map_or(self.at, |&(_, at)| at)
+        let later = self.later_request_times.iter().find(|(later, _)| *later == ordinal);
+        later.map_or(self.call_started_at, |&(_, at)| at)
     }
 }
 
 impl Entry {
     /// Makes the call a staged one. These targets are held back until they are [released](Self::release_held_request).
     pub(crate) fn hold_for_later_stage(&mut self, targets: impl IntoIterator<Item = Target>) {
-        self.started.is_staged = true;
+        self.start_times.is_staged = true;
         for target in targets {
             self.records[target.index()].progress = Progress::Held;
         }
@@ -48,7 +53,7 @@ impl Entry {
         }
         self.records[target.index()].progress = Progress::Queued;
         let ordinal = self.target_channels()[target.index()].ordinal;
-        let later = &mut self.started.later_attempts;
+        let later = &mut self.start_times.later_request_times;
         match later.iter_mut().find(|(asked, _)| *asked == ordinal) {
             Some((_, at)) => *at = now,
             None => later.push((ordinal, now)),
@@ -69,7 +74,7 @@ impl Entry {
     }
 
     /// Fails the current attempt at a target. If [`EntryUpdate::was_applied`] is true, the request was sent, and the caller has to cancel it.
-    pub(crate) fn time_out(&mut self, target: Target) -> EntryUpdate {
+    pub(crate) fn time_out_attempt(&mut self, target: Target) -> EntryUpdate {
         let sent = matches!(self.progress(target), Progress::Sent(_));
         self.records[target.index()].has_cancelled_attempt |= sent;
         let fault = Fault { sent, ..Fault::unsent(NodeErrorKind::DeadlineExceeded, None) };
@@ -86,31 +91,35 @@ impl Entry {
     /// Takes the start times of a call that ends, for the latency of late replies. `None` if the call is not timed.
     #[inline]
     pub(crate) fn take_start_times(&mut self) -> Option<StartTimes> {
-        let started =
-            StartTimes { later_attempts: std::mem::take(&mut self.started.later_attempts), ..self.started };
+        let started = StartTimes {
+            later_request_times: std::mem::take(&mut self.start_times.later_request_times),
+            ..self.start_times
+        };
         started.measures_latency.then_some(started)
     }
 
     /// Excludes this call from the nodes' latency averages. Staged calls are always timed, because they choose their
     /// nodes by latency.
-    pub(crate) fn skip_latency_measurement(&mut self) {
-        self.started.measures_latency &= self.started.is_staged;
+    pub(crate) fn skip_latency_unless_staged(&mut self) {
+        self.start_times.measures_latency &= self.start_times.is_staged;
     }
 
     pub(crate) fn is_staged(&self) -> bool {
-        self.started.is_staged
+        self.start_times.is_staged
     }
 
     /// Updates latencies at the end of a call. If a staged call had to ask more nodes, the nodes that have
     /// not answered yet are at least as slow as the time so far. Without this, a node that hangs would keep its old,
     /// low latency.
     pub(crate) fn record_unanswered_latencies(&self, now: Instant) {
-        if self.started.later_attempts.is_empty() {
+        if self.start_times.later_request_times.is_empty() {
             return;
         }
         for (node, record) in self.target_channels().iter().zip(&self.records) {
             if record.progress.is_in_flight() {
-                node.endpoint.counters.record_latency_lower_bound(now - self.started.asked_at(node.ordinal));
+                node.endpoint
+                    .counters
+                    .record_latency_lower_bound(now - self.start_times.asked_at(node.ordinal));
             }
         }
     }

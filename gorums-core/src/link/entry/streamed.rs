@@ -61,7 +61,7 @@ impl Entry {
         self.end_request(target, Progress::Replied);
         EntryUpdate {
             was_applied: true,
-            caller_to_wake: if self.unfinished_requests == 0 { self.waker.take() } else { None },
+            caller_to_wake: if self.unfinished_requests == 0 { self.caller_waker.take() } else { None },
         }
     }
 
@@ -76,7 +76,7 @@ impl Entry {
     /// Records that the caller has taken a reply of this target. Returns the credit to grant.
     pub(crate) fn grant_after_read(&mut self, target: Target) -> Option<u64> {
         let Mode::Streaming { mailbox: None } = self.mode else { return None };
-        let windows = self.windows();
+        let windows = self.get_or_create_windows();
         windows.by_target[target.index()].record_read(windows.unread_reply_costs.pop_front()?);
         self.take_due_credit(target)
     }
@@ -84,14 +84,14 @@ impl Entry {
     /// Records that the node with this ordinal has run out of credit. Returns the credit to grant.
     pub(crate) fn grant_to_blocked_sender(&mut self, ordinal: Ordinal) -> Option<u64> {
         let target = self.target_of(ordinal)?;
-        self.windows().by_target[target.index()].record_sender_blocked();
+        self.get_or_create_windows().by_target[target.index()].record_sender_blocked();
         self.take_due_credit(target)
     }
 
     /// Returns the credit to send to a target now, if any. A call with a mailbox grants unlimited credit.
     pub(crate) fn take_due_credit(&mut self, target: Target) -> Option<u64> {
         let (is_in_flight, open) = (self.progress(target).is_in_flight(), self.unfinished_requests as usize);
-        let window = &mut self.windows.as_mut()?.by_target[target.index()];
+        let window = &mut self.reply_windows.as_mut()?.by_target[target.index()];
         let credit = if let Mode::Streaming { mailbox: None } = self.mode {
             window.take_due_credit(open)
         } else {
@@ -100,9 +100,9 @@ impl Entry {
         credit.filter(|_| is_in_flight)
     }
 
-    fn windows(&mut self) -> &mut Windows {
+    fn get_or_create_windows(&mut self) -> &mut Windows {
         let of_targets = || vec![Window::new(REPLY_CREDIT); self.records.len()];
-        self.windows.get_or_insert_with(|| {
+        self.reply_windows.get_or_insert_with(|| {
             Box::new(Windows { by_target: of_targets(), unread_reply_costs: VecDeque::new() })
         })
     }
@@ -117,19 +117,21 @@ impl Entry {
         local_len: usize,
     ) -> EntryUpdate {
         match self.mode {
-            Mode::Streaming { mailbox: Some((limit, _)) } if self.replies.len() < limit.max(1) => {}
+            Mode::Streaming { mailbox: Some((limit, _)) } if self.unread_replies.len() < limit.max(1) => {}
             Mode::Streaming { mailbox: Some((_, MailboxOverflow::Fail)) } => {
                 return self.fail_with_overrun(Target::all(self.records.len()));
             }
             Mode::Streaming { mailbox: Some((_, MailboxOverflow::KeepNewest)) } => {
-                let older = self.replies.iter().position(|old| old.target == target && old.result.is_ok());
+                let older =
+                    self.unread_replies.iter().position(|old| old.target == target && old.result.is_ok());
                 if let Some(older) = older {
-                    self.replies.remove(older);
+                    self.unread_replies.remove(older);
                     self.replaced_reply_count += 1;
                 }
             }
             _ => {
-                let Windows { by_target: of_targets, unread_reply_costs: costs } = self.windows();
+                let Windows { by_target: of_targets, unread_reply_costs: costs } =
+                    self.get_or_create_windows();
                 let (window, mut len) = (&mut of_targets[target.index()], local_len);
                 // Only a node that ignores its credit can fill the largest window. Fail its request, to bound the
                 // memory.
@@ -144,8 +146,8 @@ impl Entry {
                 costs.push_back(cost(len));
             }
         }
-        self.replies.push_back(RawReply { target, result: Ok(payload) });
-        EntryUpdate { was_applied: true, caller_to_wake: self.waker.take() }
+        self.unread_replies.push_back(RawReply { target, result: Ok(payload) });
+        EntryUpdate { was_applied: true, caller_to_wake: self.caller_waker.take() }
     }
 
     fn fail_with_overrun(&mut self, targets: impl IntoIterator<Item = Target>) -> EntryUpdate {
@@ -154,9 +156,9 @@ impl Entry {
             if self.progress(target).is_unfinished() {
                 self.end_request(target, Progress::Failed);
                 let result = Err(Fault::sent(NodeErrorKind::Overrun, None));
-                self.replies.push_back(RawReply { target, result });
+                self.unread_replies.push_back(RawReply { target, result });
             }
         }
-        EntryUpdate { was_applied: true, caller_to_wake: self.waker.take() }
+        EntryUpdate { was_applied: true, caller_to_wake: self.caller_waker.take() }
     }
 }

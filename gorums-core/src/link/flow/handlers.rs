@@ -15,12 +15,13 @@ use crate::wire::signal::{REPLY_CREDIT, Signal, cost};
 /// The initial flow-control window of an upload, in bytes.
 pub(crate) const UPLOAD_WINDOW: usize = 1 << 20;
 
-/// The flows of one stream, by the sequence numbers of their calls.
+/// The flow-control state of each streaming call and upload that is handled on one stream, by the call's sequence
+/// number.
 #[derive(Default)]
-pub(crate) struct Flows(Mutex<Table>);
+pub(crate) struct Flows(Mutex<FlowTable>);
 
 #[derive(Default)]
-struct Table {
+struct FlowTable {
     flows: BTreeMap<u64, Arc<Flow>>,
     upload_count: usize,
     has_ended: bool,
@@ -34,9 +35,9 @@ pub(crate) struct Flow {
 }
 
 pub(crate) struct State {
-    pub(crate) credit: Credit,
-    pub(crate) window: Window,
-    pub(crate) requests: VecDeque<Bytes>,
+    pub(crate) reply_credit: Credit,
+    pub(crate) upload_window: Window,
+    pub(crate) unread_chunks: VecDeque<Bytes>,
     /// Set when nothing more comes from the caller: `Ok` if its upload is complete.
     pub(crate) input_end: Option<Result<(), Status>>,
     /// Set when the handler has read to the end of the upload, or has got an error instead.
@@ -44,19 +45,24 @@ pub(crate) struct State {
 }
 
 impl Flows {
-    pub(crate) fn open(&self, call: u64, is_upload: bool) -> Arc<Flow> {
+    pub(crate) fn open(&self, call_sequence: u64, is_upload: bool) -> Arc<Flow> {
         let (credit, window) = (Credit::new(REPLY_CREDIT), Window::new(UPLOAD_WINDOW));
-        let state =
-            State { credit, window, requests: VecDeque::new(), input_end: None, final_read_result: None };
+        let state = State {
+            reply_credit: credit,
+            upload_window: window,
+            unread_chunks: VecDeque::new(),
+            input_end: None,
+            final_read_result: None,
+        };
         let flow = Arc::new(Flow { is_upload, state: Mutex::new(state), changed: Notify::new() });
         let mut table = self.0.lock();
         let refusal = if table.has_ended {
             disconnected()
-        } else if table.flows.contains_key(&call) {
+        } else if table.flows.contains_key(&call_sequence) {
             Status::invalid_argument("another call on this stream has the same id")
         } else {
             table.upload_count += usize::from(is_upload);
-            table.flows.insert(call, flow.clone());
+            table.flows.insert(call_sequence, flow.clone());
             return flow;
         };
         drop(table);
@@ -64,11 +70,11 @@ impl Flows {
         flow
     }
 
-    pub(crate) fn remove(&self, call: u64, flow: &Arc<Flow>) {
+    pub(crate) fn remove(&self, call_sequence: u64, flow: &Arc<Flow>) {
         let mut table = self.0.lock();
-        if table.flows.get(&call).is_some_and(|known| Arc::ptr_eq(known, flow)) {
+        if table.flows.get(&call_sequence).is_some_and(|known| Arc::ptr_eq(known, flow)) {
             table.upload_count -= usize::from(flow.is_upload);
-            table.flows.remove(&call);
+            table.flows.remove(&call_sequence);
         }
         debug_assert!(table.upload_count <= table.flows.len(), "more uploads than flows");
     }
@@ -81,16 +87,16 @@ impl Flows {
     pub(crate) fn unread_bytes(&self) -> usize {
         let table = self.0.lock();
         let uploads = table.flows.values().filter(|flow| flow.is_upload).take(table.upload_count);
-        uploads.map(|flow| flow.state.lock().window.unread_bytes()).sum()
+        uploads.map(|flow| flow.state.lock().upload_window.unread_bytes()).sum()
     }
 
-    pub(crate) fn get(&self, call: u64) -> Option<Arc<Flow>> {
-        self.0.lock().flows.get(&call).cloned()
+    pub(crate) fn get(&self, call_sequence: u64) -> Option<Arc<Flow>> {
+        self.0.lock().flows.get(&call_sequence).cloned()
     }
 
     /// Fails all unfinished and future flows of the stream, because the peer will send nothing more.
     pub(crate) fn fail_all(&self) {
-        let table = mem::replace(&mut *self.0.lock(), Table { has_ended: true, ..Table::default() });
+        let table = mem::replace(&mut *self.0.lock(), FlowTable { has_ended: true, ..FlowTable::default() });
         table.flows.values().for_each(|flow| flow.fail(disconnected()));
     }
 }
@@ -100,20 +106,20 @@ impl Flow {
     pub(crate) fn receive(&self, signal: Signal) {
         let mut state = self.state.lock();
         match signal {
-            Signal::Credit(credit) => state.credit.add(credit),
+            Signal::Credit(credit) => state.reply_credit.add(credit),
             _ if !self.is_upload || state.input_end.is_some() => {}
-            Signal::Data(_) if state.window.is_full() => {
+            Signal::Data(_) if state.upload_window.is_full() => {
                 state.input_end =
                     Some(Err(Status::data_loss("the caller sent more requests than it had credit for")));
             }
             Signal::Data(mut request) => {
-                state.window.copy_if_short_and_queued(&mut request);
-                state.window.record_arrival(cost(request.len()));
-                state.requests.push_back(request);
+                state.upload_window.copy_if_short_and_queued(&mut request);
+                state.upload_window.record_arrival(cost(request.len()));
+                state.unread_chunks.push_back(request);
             }
             Signal::DataEnd => state.input_end = Some(Ok(())),
             Signal::DataAbort => state.input_end = Some(Err(cancelled())),
-            Signal::DataBlocked => state.window.record_sender_blocked(),
+            Signal::DataBlocked => state.upload_window.record_sender_blocked(),
             Signal::Blocked | Signal::DataCredit(_) | Signal::DataStop | Signal::BacklogCredit(_) => {}
         }
         drop(state);

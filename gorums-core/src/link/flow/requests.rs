@@ -28,7 +28,7 @@ impl RequestCredit {
 
     /// How many bytes of requests may be sent. Any credit at all allows one request of any length.
     #[inline]
-    pub(crate) fn available(&self) -> usize {
+    pub(crate) fn available_bytes(&self) -> usize {
         if self.is_enforced { self.credit.remaining_bytes() } else { usize::MAX }
     }
 
@@ -45,14 +45,14 @@ impl RequestCredit {
 /// How many bytes of requests the peer may have on their way or waiting here.
 #[derive(Debug)]
 pub(crate) struct RequestWindow {
-    size: usize,
+    size_bytes: usize,
     /// Bytes of requests that have arrived, and whose credit was not returned yet.
     unreturned_credit: usize,
 }
 
 impl Default for RequestWindow {
     fn default() -> Self {
-        Self { size: REQUEST_CREDIT, unreturned_credit: 0 }
+        Self { size_bytes: REQUEST_CREDIT, unreturned_credit: 0 }
     }
 }
 
@@ -70,31 +70,39 @@ impl RequestWindow {
     #[inline]
     pub(crate) fn take_due_credit(
         &mut self,
-        waiting: usize,
+        waiting_bytes: usize,
         link_window: impl FnOnce() -> usize,
     ) -> Option<u64> {
         debug_assert!(
-            waiting <= self.unreturned_credit,
-            "{waiting} bytes wait, but only {} arrived",
+            waiting_bytes <= self.unreturned_credit,
+            "{waiting_bytes} bytes wait, but only {} arrived",
             self.unreturned_credit
         );
-        let freed = self.unreturned_credit.saturating_sub(waiting);
+        let freed = self.unreturned_credit.saturating_sub(waiting_bytes);
         if freed < MIN_GRANT {
             return None;
         }
-        let (before, keeps_up) = (self.size, waiting < self.size / 2);
+        let (before, keeps_up) = (self.size_bytes, waiting_bytes < self.size_bytes / 2);
         let largest = if keeps_up { usize::MAX } else { before };
         // Granted credit cannot be revoked. So the window shrinks only by withholding up to half of the freed bytes.
         let smallest = before.saturating_sub(freed / 2).max(REQUEST_CREDIT);
-        self.size = link_window().clamp(smallest, largest);
-        self.unreturned_credit = waiting;
-        Some((freed + self.size - before) as u64)
+        self.size_bytes = link_window().clamp(smallest, largest);
+        self.unreturned_credit = waiting_bytes;
+        Some((freed + self.size_bytes - before) as u64)
     }
 
     /// How many of the `waiting` bytes exceed the peer's credit. The newest request is left out, because it may overdraw the credit.
     #[inline]
-    pub(crate) fn bytes_beyond_credit(&self, waiting: usize, newest: impl FnOnce() -> usize) -> usize {
-        if waiting <= self.size { 0 } else { (waiting - self.size).saturating_sub(newest()) }
+    pub(crate) fn bytes_beyond_credit(
+        &self,
+        waiting: usize,
+        newest_request_bytes: impl FnOnce() -> usize,
+    ) -> usize {
+        if waiting <= self.size_bytes {
+            0
+        } else {
+            (waiting - self.size_bytes).saturating_sub(newest_request_bytes())
+        }
     }
 }
 
@@ -142,7 +150,7 @@ mod tests {
             let mut queue = VecDeque::new();
             for step in steps {
                 match step {
-                    Step::Send(bytes) if credit.available() > 0 => {
+                    Step::Send(bytes) if credit.available_bytes() > 0 => {
                         credit.spend(bytes);
                         window.record_arrival(bytes);
                         queue.push_back(bytes);
@@ -151,7 +159,7 @@ mod tests {
                     Step::Start => drop(queue.pop_front()),
                     Step::Grant { link_window } => {
                         credit.add(window.take_due_credit(queue.iter().sum(), || link_window).unwrap_or(0));
-                        prop_assert!(credit.available() > 0 || !queue.is_empty());
+                        prop_assert!(credit.available_bytes() > 0 || !queue.is_empty());
                     }
                 }
                 prop_assert_eq!(window.bytes_beyond_credit(queue.iter().sum(), || queue[queue.len() - 1]), 0);

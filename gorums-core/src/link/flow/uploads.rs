@@ -34,30 +34,30 @@ const BYTES_PER_TURN: usize = 256 << 10;
 /// Chunks shorter than this are copied into one piece, which is cheaper to write.
 const MAX_JOINED_CHUNK_LEN: usize = 32 << 10;
 /// Bytes added to the size of each upload, so that the backlog and the budget also account for the number of small uploads.
-const LANE_OVERHEAD: usize = 4 << 10;
+const UPLOAD_OVERHEAD_BYTES: usize = 4 << 10;
 
-/// One encoded request, which all nodes of the call share.
+/// One encoded message of an upload, which all nodes of the call share.
 #[derive(Clone)]
 pub(crate) struct Chunk {
     pub(crate) message: Bytes,
-    pub(crate) cost: usize,
+    pub(crate) credit_cost: usize,
 }
 
 /// How many bytes of a running upload are kept for its slowest node, if its largest chunk has this cost.
-pub(crate) fn backlog_limit(largest_chunk: usize) -> usize {
-    MAX_BACKLOG.max(MIN_BACKLOG_CHUNKS * largest_chunk)
+pub(crate) fn backlog_limit(largest_chunk_cost: usize) -> usize {
+    MAX_BACKLOG.max(MIN_BACKLOG_CHUNKS * largest_chunk_cost)
 }
 
 #[derive(Default)]
-pub(crate) struct Uploads(Mutex<Table>);
+pub(crate) struct Uploads(Mutex<UploadTable>);
 
 #[derive(Default)]
-struct Table {
+struct UploadTable {
     lanes: BTreeMap<MessageId, Lane>,
     /// The upload that was served last. Uploads take turns.
-    last_served: Option<MessageId>,
+    last_served_upload: Option<MessageId>,
     /// When a call last pushed chunks.
-    last_push: Option<Instant>,
+    last_push_at: Option<Instant>,
     /// The size, in bytes, of the most recent push of chunks.
     last_push_len: usize,
     budget: WaitBudget,
@@ -67,8 +67,8 @@ struct Table {
 #[derive(Default)]
 struct Lane {
     chunks: VecDeque<Chunk>,
-    /// The total cost of `chunks`.
-    backlog: usize,
+    /// The flow-control credit, in bytes, that is needed to send all of `chunks`.
+    backlog_bytes: usize,
     /// The call has pushed its last chunk.
     has_last_chunk: bool,
     /// The bytes sent within the upload's initial window. Even a hung node accepts these, so they count as the node's
@@ -76,7 +76,7 @@ struct Lane {
     bytes_sent_in_initial_window: usize,
     credit: Credit,
     stream: Option<Arc<Outbox>>,
-    caller: Option<Waker>,
+    caller_waker: Option<Waker>,
     deadline: Option<Instant>,
     state: LaneState,
 }
@@ -101,26 +101,34 @@ impl Uploads {
         table.lanes.insert(id, Lane { deadline, ..Lane::default() });
     }
 
-    /// How many bytes wait to be sent, or `None` if the node takes no more. `caller` is woken when that changes.
-    pub(crate) fn backlog(&self, id: MessageId, caller: &Waker) -> Option<usize> {
+    /// Returns the unsent bytes of an upload, or `None` if it has ended at this node. `caller` is woken when chunks
+    /// are sent or the upload is removed.
+    pub(crate) fn watch_backlog_bytes(&self, id: MessageId, caller: &Waker) -> Option<usize> {
         let mut table = self.0.lock();
         let lane = table.lanes.get_mut(&id)?;
-        lane.caller = Some(caller.clone());
-        Some(lane.backlog)
+        lane.caller_waker = Some(caller.clone());
+        Some(lane.backlog_bytes)
     }
 
-    /// Appends chunks to an upload. `started` is when the call last pushed chunks, which tells the budget the callers' pace.
-    pub(crate) fn push(&self, id: MessageId, chunks: &[Chunk], is_complete: bool, started: Instant) {
-        let bytes: usize = chunks.iter().map(|chunk| chunk.cost).sum();
-        let work = bytes + if is_complete { LANE_OVERHEAD } else { 0 };
-        self.change_lane(id, Event::Added { work, started }, |lane| {
-            lane.backlog += bytes;
+    /// Appends chunks to an upload. `previous_push_at` is when the call last pushed chunks, which tells the budget the callers' pace.
+    pub(crate) fn push(
+        &self,
+        id: MessageId,
+        chunks: &[Chunk],
+        has_last_chunk: bool,
+        previous_push_at: Instant,
+    ) {
+        let bytes: usize = chunks.iter().map(|chunk| chunk.credit_cost).sum();
+        let work = bytes + if has_last_chunk { UPLOAD_OVERHEAD_BYTES } else { 0 };
+        self.change_lane(id, Event::Added { work, started: previous_push_at }, |lane| {
+            lane.backlog_bytes += bytes;
             lane.chunks.extend(chunks.iter().cloned());
-            (lane.has_last_chunk, lane.state) = (is_complete, LaneState::Running);
+            (lane.has_last_chunk, lane.state) = (has_last_chunk, LaneState::Running);
         });
     }
 
-    /// Adds credit that has arrived on `stream`. Returns false if there is no such upload.
+    /// Adds flow-control credit to an upload. The first credit binds the upload to `stream`; credit from other
+    /// streams is ignored. Returns false if there is no such upload.
     pub(crate) fn add_credit(&self, id: MessageId, credit: u64, stream: &Arc<Outbox>) -> bool {
         self.change_lane(id, Event::Other, |lane| {
             if Arc::ptr_eq(lane.stream.get_or_insert_with(|| stream.clone()), stream) {
@@ -129,7 +137,8 @@ impl Uploads {
         })
     }
 
-    /// Changes a lane, and wakes its driver if the lane can now go on. Returns false if there is no such lane.
+    /// Applies `change` to an upload, updates the wait budget, and wakes the stream's driver if the upload can send.
+    /// Returns false if there is no such upload.
     fn change_lane(&self, id: MessageId, event: Event, change: impl FnOnce(&mut Lane)) -> bool {
         let mut table = self.0.lock();
         let Some(lane) = table.lanes.get_mut(&id) else { return false };
@@ -139,7 +148,7 @@ impl Uploads {
         if let Some(stream) = stream {
             stream.set_has_uploads(true);
             drop(table);
-            stream.wake();
+            stream.wake_driver();
         }
         true
     }
@@ -149,27 +158,28 @@ impl Uploads {
     pub(crate) fn take_sendable_chunks(&self, stream: &Outbox) -> (Vec<Bytes>, Option<MessageId>) {
         let mut table = self.0.lock();
         let is_ready = |lane: &Lane| lane.uses_stream(stream) && lane.can_send();
-        let behind = table.lanes.range((table.last_served.map_or(Unbounded, Excluded), Unbounded));
-        table.last_served = behind.chain(&table.lanes).find(|(_, lane)| is_ready(lane)).map(|(id, _)| *id);
+        let behind = table.lanes.range((table.last_served_upload.map_or(Unbounded, Excluded), Unbounded));
+        table.last_served_upload =
+            behind.chain(&table.lanes).find(|(_, lane)| is_ready(lane)).map(|(id, _)| *id);
         let (mut pieces, mut begun, mut callers) = (Vec::new(), None, Vec::new());
-        if let Some(id) = table.last_served
+        if let Some(id) = table.last_served_upload
             && let Some(lane) = table.lanes.get_mut(&id)
         {
-            let before = lane.backlog;
+            let before = lane.backlog_bytes;
             pieces = lane.take_sendable_chunks(id);
-            let sent = before - lane.backlog;
+            let sent = before - lane.backlog_bytes;
             begun = (sent > 0 && lane.bytes_sent_in_initial_window == 0).then_some(id);
             let in_first_window = sent.min(UPLOAD_WINDOW - lane.bytes_sent_in_initial_window);
             lane.bytes_sent_in_initial_window += in_first_window;
             let mut work = sent - in_first_window;
-            callers.extend(lane.caller.take());
+            callers.extend(lane.caller_waker.take());
             if lane.has_last_chunk && lane.chunks.is_empty() {
-                work += lane.bytes_sent_in_initial_window + LANE_OVERHEAD;
+                work += lane.bytes_sent_in_initial_window + UPLOAD_OVERHEAD_BYTES;
                 table.lanes.remove(&id);
             }
             table.update_budget(Event::Taken(work));
             let blocked = table.lanes.values_mut().filter(|lane| lane.state == LaneState::BlocksCaller);
-            callers.extend(blocked.filter_map(|lane| lane.caller.take()));
+            callers.extend(blocked.filter_map(|lane| lane.caller_waker.take()));
         }
         stream.set_has_uploads(table.lanes.values().any(is_ready));
         drop(table);
@@ -183,7 +193,7 @@ impl Uploads {
         let Some(lane) = table.lanes.remove(&id) else { return };
         table.update_budget(Event::Other);
         drop(table);
-        lane.caller.into_iter().for_each(Waker::wake);
+        lane.caller_waker.into_iter().for_each(Waker::wake);
     }
 
     /// Records that a quorum of other nodes waits for this upload. Returns whether the node lags, and should be dropped.
@@ -196,12 +206,12 @@ impl Uploads {
     }
 
     /// Lets the rest of an upload outlive its successful call, if it is the only detached upload or all of them fit in
-    /// `limit` bytes. If the call is blocked, `caller` is woken when it should try again.
-    pub(crate) fn detach(&self, id: MessageId, limit: usize, caller: &Waker) -> Detach {
+    /// `queue_limit` bytes. If the call is blocked, `caller` is woken when it should try again.
+    pub(crate) fn detach(&self, id: MessageId, queue_limit: usize, caller: &Waker) -> Detach {
         let (mut table, now) = (self.0.lock(), Instant::now());
         // Record the time between the last chunks and the quorum's replies, or the budget would overestimate how fast
         // callers produce data.
-        if let Some(started) = table.last_push.take() {
+        if let Some(started) = table.last_push_at.take() {
             table.update_budget(Event::Added { work: 0, started });
         }
         table.lanes.retain(|_, lane| lane.state != LaneState::Detached || !lane.is_past_deadline(now));
@@ -212,12 +222,12 @@ impl Uploads {
         if !lane.has_last_chunk || lane.is_past_deadline(now) || is_lagging {
             return Detach::Dropped;
         }
-        if held == 0 || held + lane.backlog_with_overhead() <= limit {
-            (lane.state, lane.caller) = (LaneState::Detached, None);
+        if held == 0 || held + lane.backlog_with_overhead() <= queue_limit {
+            (lane.state, lane.caller_waker) = (LaneState::Detached, None);
             table.update_budget(Event::Other);
             return Detach::Accepted;
         }
-        (lane.state, lane.caller) = (LaneState::BlocksCaller, Some(caller.clone()));
+        (lane.state, lane.caller_waker) = (LaneState::BlocksCaller, Some(caller.clone()));
         if table.update_and_check_lag() { Detach::Dropped } else { Detach::Blocked }
     }
 
@@ -232,28 +242,29 @@ impl Uploads {
     ///
     /// If no other stream is left, this also returns the detached uploads that have no stream yet. They have to be given up,
     /// because their opening requests may be lost.
-    pub(crate) fn end_stream(&self, stream: &Outbox, is_last: bool) -> Vec<MessageId> {
+    pub(crate) fn end_stream(&self, stream: &Outbox, is_last_stream: bool) -> Vec<MessageId> {
         let mut table = self.0.lock();
         table.lanes.retain(|_, lane| !lane.uses_stream(stream));
         table.update_budget(Event::Other);
-        let orphans = table.lanes.iter().filter(|(_, lane)| is_last && lane.state == LaneState::Detached);
+        let orphans =
+            table.lanes.iter().filter(|(_, lane)| is_last_stream && lane.state == LaneState::Detached);
         orphans.map(|(id, _)| *id).collect()
     }
 }
 
-impl Table {
+impl UploadTable {
     fn update_budget(&mut self, event: Event) {
         let now = Instant::now();
         if let Event::Added { work: work @ 1.., .. } = event {
-            (self.last_push, self.last_push_len) = (Some(now), work);
+            (self.last_push_at, self.last_push_len) = (Some(now), work);
         }
         let limit = MAX_BACKLOG.max(BACKLOG_LIMIT_IN_CHUNK_BATCHES * self.last_push_len);
-        let mut load = Load { limit, ..Load::default() };
+        let mut load = Load { backlog_limit: limit, ..Load::default() };
         for lane in self.lanes.values().filter(|lane| !lane.is_past_deadline(now)) {
             load.has_blocked_calls |= matches!(lane.state, LaneState::BlocksQuorum | LaneState::BlocksCaller);
             load.backlog += match lane.state {
                 // Do not count the read-ahead as backlog, because even the fastest node has that many bytes waiting.
-                LaneState::Running | LaneState::BlocksQuorum => lane.backlog.saturating_sub(READ_AHEAD),
+                LaneState::Running | LaneState::BlocksQuorum => lane.backlog_bytes.saturating_sub(READ_AHEAD),
                 LaneState::BlocksCaller | LaneState::Detached => {
                     lane.backlog_with_overhead() + lane.bytes_sent_in_initial_window
                 }
@@ -273,7 +284,7 @@ impl Table {
 
 impl Lane {
     fn backlog_with_overhead(&self) -> usize {
-        self.backlog + LANE_OVERHEAD
+        self.backlog_bytes + UPLOAD_OVERHEAD_BYTES
     }
 
     fn uses_stream(&self, stream: &Outbox) -> bool {
@@ -284,19 +295,19 @@ impl Lane {
         self.deadline.is_some_and(|deadline| now >= deadline)
     }
 
-    /// Whether the lane has something that it may send now.
+    /// Whether the upload can send now: it has a chunk and credit, or only its end marker is left.
     fn can_send(&self) -> bool {
         if self.chunks.is_empty() { self.has_last_chunk } else { self.credit.has_remaining() }
     }
 
     fn take_sendable_chunks(&mut self, id: MessageId) -> Vec<Bytes> {
-        let (mut pieces, mut joined, before) = (Vec::new(), BytesMut::new(), self.backlog);
-        while before - self.backlog < BYTES_PER_TURN
+        let (mut pieces, mut joined, before) = (Vec::new(), BytesMut::new(), self.backlog_bytes);
+        while before - self.backlog_bytes < BYTES_PER_TURN
             && self.credit.has_remaining()
-            && let Some(Chunk { message, cost }) = self.chunks.pop_front()
+            && let Some(Chunk { message, credit_cost: cost }) = self.chunks.pop_front()
         {
             self.credit.spend(cost);
-            self.backlog -= cost;
+            self.backlog_bytes -= cost;
             if message.len() < MAX_JOINED_CHUNK_LEN {
                 joined.extend_from_slice(&message);
             } else {
@@ -308,7 +319,7 @@ impl Lane {
         } else if self.credit.take_blocked_signal() {
             Signal::DataBlocked.write(id.to_wire(), &mut joined);
         }
-        debug_assert!(!self.chunks.is_empty() || self.backlog == 0);
+        debug_assert!(!self.chunks.is_empty() || self.backlog_bytes == 0);
         pieces.push(joined.freeze());
         pieces.retain(|piece| !piece.is_empty());
         pieces

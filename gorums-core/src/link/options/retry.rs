@@ -96,7 +96,7 @@ impl Retry {
         self
     }
 
-    pub(crate) fn has_effect(&self) -> bool {
+    pub(crate) fn has_retries_or_attempt_timeout(&self) -> bool {
         self.attempts > 1 || self.attempt_timeout.is_some()
     }
 
@@ -110,7 +110,7 @@ impl Retry {
         attempts < self.attempts && error.is_transient() && self.filter.is_none_or(|picks| picks(error))
     }
 
-    /// How long to wait for a node that has failed `failures` times.
+    /// The back-off before the next attempt at a node that has failed `failures` times.
     pub(crate) fn retry_delay(&self, failures: u32, jitter: f64) -> Duration {
         self.backoff.jittered_delay(failures, jitter).clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY)
     }

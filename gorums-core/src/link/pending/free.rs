@@ -4,10 +4,11 @@ use std::ops::Range;
 
 use super::MAX_SLOTS;
 
-/// Hands out free slots in ascending order. The search wraps around at 1.5 times the number of slots in use.
+/// Hands out free slots of the table of calls in ascending order. The search wraps around at 1.5 times the number of
+/// slots in use.
 ///
-/// Requests are sent and answered in about the order of their calls. So the stream of each node goes through the table from
-/// front to back, and the processor fetches the slots ahead of it. That counts when they no longer fit into its cache.
+/// Replies arrive in about the order in which their calls started, so slots are accessed sequentially and the CPU
+/// can prefetch them. That matters once the table outgrows the CPU cache.
 #[derive(Debug, Default)]
 pub(super) struct FreeSlots {
     /// Whether each slot is free. It covers only the slots that were needed so far.

@@ -39,7 +39,7 @@ impl Pool {
 
     #[cold]
     fn try_start_clock(self: &Arc<Self>, runtime: u64) -> bool {
-        let starts = !self.closing.is_cancelled()
+        let starts = !self.close_token.is_cancelled()
             && self.clock_runtime_id.compare_exchange(0, runtime, Relaxed, Relaxed).is_ok();
         if starts {
             self.spare_buffers.enable();
@@ -74,7 +74,7 @@ impl Hasher for RuntimeIdHasher {
 }
 
 async fn run_clock(clock: ClockGuard) {
-    let Some(closing) = clock.0.upgrade().map(|pool| pool.closing.clone()) else { return };
+    let Some(closing) = clock.0.upgrade().map(|pool| pool.close_token.clone()) else { return };
     loop {
         tokio::select! {
             biased;
@@ -83,8 +83,8 @@ async fn run_clock(clock: ClockGuard) {
         }
         let Some(pool) = clock.0.upgrade() else { return };
         let near = Instant::now() + NEAR_DEADLINE;
-        pool.pending.wake(|entry| entry.waker_once_if_deadline_near(near));
-        if pool.spare_buffers.evict_unused() == 0 && pool.pending.calls_in_flight() == 0 {
+        pool.pending_calls.wake_selected_callers(|entry| entry.waker_once_if_deadline_near(near));
+        if pool.spare_buffers.evict_unused() == 0 && pool.pending_calls.calls_in_flight() == 0 {
             return;
         }
     }
@@ -99,7 +99,7 @@ impl Drop for ClockGuard {
         if let Some(pool) = self.0.upgrade() {
             pool.spare_buffers.disable();
             pool.clock_runtime_id.store(0, Relaxed);
-            pool.pending.wake(Entry::caller_waker);
+            pool.pending_calls.wake_selected_callers(Entry::caller_waker);
         }
     }
 }
@@ -172,7 +172,7 @@ mod tests {
         runtime().unwrap().block_on(async {
             let closes = async {
                 sleep(1_234 * MS).await;
-                nodes.pool().closing.cancel();
+                nodes.pool().close_token.cancel();
             };
             assert_eq!(tokio::join!(unanswered(&nodes, 10_000 * MS), closes).0, 10_000 * MS);
         });

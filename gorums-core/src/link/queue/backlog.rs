@@ -26,27 +26,27 @@ const EXPIRY_INTERVAL: Duration = Duration::from_millis(10);
 #[repr(C)]
 pub(super) struct Backlog {
     requests: VecDeque<Outgoing>,
-    /// The messages of the copied requests, in queue order.
+    /// The encoded bytes of short requests, back to back in queue order.
     copied_messages: Buffer,
     bytes: usize,
-    /// The total [weight](Outgoing::memory_size), in bytes, of the requests that count against the queue's limit and not
-    /// against a call.
+    /// The total [memory size](Outgoing::memory_size) of the requests that no call holds. They count against the
+    /// queue's limit.
     detached_bytes: usize,
     /// How many requests the queue has ever accepted. It gives the next request its place.
     accepted_count: u64,
     /// A lower bound for the deadlines of all queued requests.
     pub(super) earliest_deadline: Option<Instant>,
-    tombstones: usize,
+    tombstone_count: usize,
     first_tombstone: Option<Place>,
     /// Where the search for a [droppable](Outgoing::is_droppable) one-way message starts. There is none earlier in the
     /// queue.
-    first_droppable: Option<Place>,
+    droppable_search_start: Option<Place>,
     last_expiry_scan: Option<Instant>,
 }
 
 impl Backlog {
     pub(super) fn len(&self) -> usize {
-        self.requests.len() - self.tombstones
+        self.requests.len() - self.tombstone_count
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -57,8 +57,8 @@ impl Backlog {
         self.bytes
     }
 
-    /// The total [weight](Outgoing::memory_size), in bytes, of the requests that count against the queue's limit and not
-    /// against a call.
+    /// The total [memory size](Outgoing::memory_size) of the requests that no call holds. They count against the
+    /// queue's limit.
     pub(super) fn detached_bytes(&self) -> usize {
         self.detached_bytes
     }
@@ -79,10 +79,10 @@ impl Backlog {
         self.copied_messages.bytes.len()
     }
 
-    /// Whether a request of `weight` bytes can be detached without exceeding `limit`. If no other request is detached,
+    /// Whether a request of `memory_size` bytes can be detached without exceeding `limit`. If no other request is detached,
     /// any size fits.
-    pub(super) fn can_hold(&self, weight: usize, limit: usize) -> bool {
-        self.detached_bytes == 0 || self.detached_bytes + weight <= limit
+    pub(super) fn has_room_to_detach(&self, memory_size: usize, limit: usize) -> bool {
+        self.detached_bytes == 0 || self.detached_bytes + memory_size <= limit
     }
 
     /// Appends a copy of the request. Unless it is local, the original can still be offered to another queue.
@@ -118,7 +118,7 @@ impl Backlog {
         if place.is_none() {
             return self.requests.iter().rposition(is_it);
         }
-        let index = self.index_of(place);
+        let index = self.first_index_at_or_after(place);
         self.requests.get(index).is_some_and(is_it).then_some(index)
     }
 
@@ -126,7 +126,7 @@ impl Backlog {
     ///
     /// The search covers only as many requests as were accepted since, so it is short for recent places.
     #[inline]
-    fn index_of(&self, place: Option<Place>) -> usize {
+    fn first_index_at_or_after(&self, place: Option<Place>) -> usize {
         let since = self.accepted_count.saturating_sub(place.map_or(0, Place::requests_before)) as usize;
         let (mut low, mut high) = (self.requests.len().saturating_sub(since), self.requests.len());
         while low < high {
@@ -141,7 +141,7 @@ impl Backlog {
     }
 
     /// The request at this index.
-    pub(super) fn request(&mut self, index: usize) -> &mut Outgoing {
+    pub(super) fn request_mut(&mut self, index: usize) -> &mut Outgoing {
         &mut self.requests[index]
     }
 
@@ -151,7 +151,7 @@ impl Backlog {
         if mem::replace(&mut request.holder, Holder::Queue) != Holder::Queue {
             self.detached_bytes += request.memory_size();
             if request.is_droppable() {
-                self.first_droppable = self.first_droppable.min(request.place);
+                self.droppable_search_start = self.droppable_search_start.min(request.place);
             }
         }
     }
@@ -162,13 +162,14 @@ impl Backlog {
         let copied = Body::Copied(request.copied_len());
         let withdrawn = Outgoing { body: mem::replace(&mut request.body, copied), ..*request };
         request.holder = Holder::Nobody;
-        if self.tombstones == 0 || request.place < self.first_tombstone {
+        if self.tombstone_count == 0 || request.place < self.first_tombstone {
             self.first_tombstone = request.place;
         }
-        self.tombstones += 1;
+        self.tombstone_count += 1;
         self.subtract_from_totals(&withdrawn);
-        if self.tombstones > MAX_TOMBSTONES
-            && 2 * self.tombstones > self.requests.len() - self.index_of(self.first_tombstone)
+        if self.tombstone_count > MAX_TOMBSTONES
+            && 2 * self.tombstone_count
+                > self.requests.len() - self.first_index_at_or_after(self.first_tombstone)
         {
             self.remove_tombstones();
         }
@@ -184,24 +185,24 @@ impl Backlog {
     }
 
     fn remove_tombstones(&mut self) {
-        self.remove_matching_from(self.index_of(self.first_tombstone), |_| false);
+        self.remove_matching_from(self.first_index_at_or_after(self.first_tombstone), |_| false);
     }
 
-    /// Removes and returns the requests for which `which` is true.
-    pub(super) fn remove_matching(&mut self, which: impl Fn(&Outgoing) -> bool) -> Vec<Outgoing> {
-        self.remove_matching_from(0, which)
+    /// Removes and returns the requests for which `predicate` is true.
+    pub(super) fn remove_matching(&mut self, predicate: impl Fn(&Outgoing) -> bool) -> Vec<Outgoing> {
+        self.remove_matching_from(0, predicate)
     }
 
     /// Like [`remove_matching`](Self::remove_matching), from this index on. Also removes the tombstones there.
-    fn remove_matching_from(&mut self, index: usize, which: impl Fn(&Outgoing) -> bool) -> Vec<Outgoing> {
+    fn remove_matching_from(&mut self, index: usize, predicate: impl Fn(&Outgoing) -> bool) -> Vec<Outgoing> {
         let behind = self.requests.split_off(index);
         let mut copied = self.copied_messages.take_tail(behind.iter().map(Outgoing::copied_len).sum());
         let mut taken = Vec::new();
         for request in behind {
             let bytes = copied.split_to(request.copied_len());
             if request.holder == Holder::Nobody {
-                self.tombstones -= 1;
-            } else if which(&request) {
+                self.tombstone_count -= 1;
+            } else if predicate(&request) {
                 self.subtract_from_totals(&request);
                 taken.push(request);
             } else {
@@ -229,36 +230,36 @@ impl Backlog {
         expired
     }
 
-    /// Drops one-way messages, oldest first, until the queue can hold a request of this weight or there are no more.
-    pub(super) fn drop_oldest_one_way(&mut self, weight: usize, limit: usize) -> Vec<Outgoing> {
+    /// Drops one-way messages, oldest first, until a request of `memory_size` bytes fits or none are left.
+    pub(super) fn drop_oldest_one_way(&mut self, memory_size: usize, limit: usize) -> Vec<Outgoing> {
         let mut dropped = Vec::new();
-        while !self.can_hold(weight, limit) {
-            let from = self.index_of(self.first_droppable);
+        while !self.has_room_to_detach(memory_size, limit) {
+            let from = self.first_index_at_or_after(self.droppable_search_start);
             let Some(index) = self.requests.range(from..).position(Outgoing::is_droppable) else {
-                self.first_droppable = Some(Place::after(self.accepted_count));
+                self.droppable_search_start = Some(Place::after(self.accepted_count));
                 break;
             };
-            self.first_droppable = self.requests[from + index].place;
+            self.droppable_search_start = self.requests[from + index].place;
             dropped.push(self.withdraw_at(from + index));
         }
         dropped
     }
 
-    /// Moves up to `room` bytes of requests from the front into `taken`, and at least one request if `taken` is empty.
+    /// Moves up to `max_bytes` bytes of requests from the front into `taken`, and at least one request if `taken` is empty.
     /// Returns their part of the contiguous buffer.
     #[inline]
-    pub(super) fn take(&mut self, room: usize, taken: &mut VecDeque<Outgoing>) -> BytesMut {
-        if self.tombstones > 0 {
+    pub(super) fn take(&mut self, max_bytes: usize, taken: &mut VecDeque<Outgoing>) -> BytesMut {
+        if self.tombstone_count > 0 {
             self.remove_tombstones();
         }
-        if self.bytes <= room && taken.is_empty() {
+        if self.bytes <= max_bytes && taken.is_empty() {
             mem::swap(&mut self.requests, taken);
             (self.bytes, self.detached_bytes, self.earliest_deadline) = (0, 0, None);
             return self.copied_messages.take();
         }
         let (mut bytes, mut copied) = (0, 0);
         while let Some(request) = self.requests.front()
-            && (taken.is_empty() || bytes + request.len() <= room)
+            && (taken.is_empty() || bytes + request.len() <= max_bytes)
         {
             bytes += request.len();
             copied += request.copied_len();

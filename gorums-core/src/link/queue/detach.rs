@@ -54,7 +54,7 @@ impl Queue {
         let Some(index) = self.requests.find(id, place) else {
             return if self.take_unreported_failure(id, place) { Detach::Dropped } else { Detach::Accepted };
         };
-        let request = self.requests.request(index);
+        let request = self.requests.request_mut(index);
         if request.holder == Holder::Queue {
             return Detach::Accepted;
         }
@@ -63,29 +63,31 @@ impl Queue {
             (request.memory_size(), request.holder == Holder::Call, request.is_past_deadline(now));
         let is_lagging = !is_needed && self.budget.is_lagging();
         let is_down = !matches!(self.accept_state, AcceptState::Open);
-        let outcome =
-            if !is_lagging && self.blocked_calls.is_empty() && self.requests.can_hold(work, self.limit) {
-                self.requests.detach_at(index);
-                Detach::Accepted
-            } else if is_lagging || !is_needed && (is_down || is_late) {
-                self.withdraw(id, place);
-                return Detach::Dropped;
-            } else {
-                let Some(waker) = waker else { return Detach::Blocked };
-                if is_new {
-                    self.requests.request(index).holder = Holder::BlockedCall;
-                    self.blocked_calls.push_back(BlockedCall {
-                        id,
-                        place,
-                        call_needs_node: is_needed,
-                        waker: Arc::downgrade(waker),
-                    });
-                    self.blocked_calls_not_needing_node += usize::from(!is_needed);
-                }
-                Detach::Blocked
-            };
+        let outcome = if !is_lagging
+            && self.blocked_calls.is_empty()
+            && self.requests.has_room_to_detach(work, self.max_detached_bytes)
+        {
+            self.requests.detach_at(index);
+            Detach::Accepted
+        } else if is_lagging || !is_needed && (is_down || is_late) {
+            self.withdraw(id, place);
+            return Detach::Dropped;
+        } else {
+            let Some(waker) = waker else { return Detach::Blocked };
+            if is_new {
+                self.requests.request_mut(index).holder = Holder::BlockedCall;
+                self.blocked_calls.push_back(BlockedCall {
+                    id,
+                    place,
+                    call_needs_node: is_needed,
+                    waker: Arc::downgrade(waker),
+                });
+                self.blocked_calls_not_needing_node += usize::from(!is_needed);
+            }
+            Detach::Blocked
+        };
         if is_new {
-            self.budget.update(Event::Added { work, started }, self.load(), now);
+            self.budget.update(Event::Added { work, started }, self.backlog_load(), now);
         }
         outcome
     }
@@ -104,8 +106,8 @@ impl Queue {
             self.blocked_calls.front()
         {
             if let Some(index) = self.requests.find(id, place) {
-                let weight = self.requests.request(index).memory_size();
-                if !self.requests.can_hold(weight, self.limit) {
+                let weight = self.requests.request_mut(index).memory_size();
+                if !self.requests.has_room_to_detach(weight, self.max_detached_bytes) {
                     break;
                 }
                 self.requests.detach_at(index);
@@ -114,28 +116,28 @@ impl Queue {
             admitted.extend(self.blocked_calls.pop_front().and_then(|call| call.waker.upgrade()));
         }
         debug_assert!(self.blocked_calls_not_needing_node <= self.blocked_calls.len());
-        self.budget.set_load(self.load());
+        self.budget.set_load(self.backlog_load());
         admitted
     }
 
     /// Notes that a blocked call has withdrawn its request. Such entries are removed in bulk.
     pub(super) fn record_abandoned_wait(&mut self) {
-        self.abandoned_waits += 1;
-        if self.abandoned_waits > ABANDONED_WAITS_BEFORE_PRUNING
-            && 2 * self.abandoned_waits > self.blocked_calls.len()
+        self.abandoned_blocked_calls += 1;
+        if self.abandoned_blocked_calls > ABANDONED_WAITS_BEFORE_PRUNING
+            && 2 * self.abandoned_blocked_calls > self.blocked_calls.len()
         {
             self.blocked_calls.retain(|call| call.waker.strong_count() > 0);
             self.blocked_calls_not_needing_node =
                 self.blocked_calls.iter().filter(|call| !call.call_needs_node).count();
-            self.abandoned_waits = 0;
+            self.abandoned_blocked_calls = 0;
         }
     }
 
     #[inline]
-    pub(super) fn load(&self) -> Load {
+    pub(super) fn backlog_load(&self) -> Load {
         Load {
             backlog: self.requests.detached_bytes(),
-            limit: self.limit,
+            backlog_limit: self.max_detached_bytes,
             has_blocked_calls: self.blocked_calls_not_needing_node > 0,
         }
     }
@@ -156,14 +158,14 @@ impl Queue {
 
     /// Marks the node as lagging if its wait budget is used up. In that case, returns the wakers of all blocked calls.
     pub(crate) fn try_begin_lag(&mut self, now: Instant) -> Option<Vec<Arc<AtomicWaker>>> {
-        self.budget.update(Event::Other, self.load(), now);
+        self.budget.update(Event::Other, self.backlog_load(), now);
         let wakers = || self.blocked_calls.iter().filter_map(|call| call.waker.upgrade()).collect();
         self.budget.try_begin_lag(now).then(wakers)
     }
 
     /// Ends the lag if the node has caught up. Returns whether it has just ended.
     pub(crate) fn try_end_lag(&mut self, now: Instant) -> bool {
-        self.budget.update(Event::Other, self.load(), now);
+        self.budget.update(Event::Other, self.backlog_load(), now);
         self.budget.try_end_lag(now)
     }
 

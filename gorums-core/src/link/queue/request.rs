@@ -94,13 +94,17 @@ pub(crate) enum Body {
 }
 
 impl Body {
-    /// Has `encode` write a message whose payload has `len` bytes.
+    /// Has `encode` write a message whose payload has `payload_len` bytes.
     #[inline]
-    pub(crate) fn encode(len: usize, spares: &SpareBuffers, encode: impl FnOnce(&mut BytesMut)) -> Self {
-        if len >= MIN_ZERO_COPY_LEN {
-            return Self::Shared(spares.encode(ENVELOPE_RESERVE + len, encode));
+    pub(crate) fn encode(
+        payload_len: usize,
+        spares: &SpareBuffers,
+        encode: impl FnOnce(&mut BytesMut),
+    ) -> Self {
+        if payload_len >= MIN_ZERO_COPY_LEN {
+            return Self::Shared(spares.encode(ENVELOPE_RESERVE + payload_len, encode));
         }
-        if len > MAX_SCRATCH_PAYLOAD_LEN {
+        if payload_len > MAX_SCRATCH_PAYLOAD_LEN {
             let mut message = BytesMut::with_capacity(ENVELOPE_RESERVE);
             encode(&mut message);
             return Self::Shared(message.freeze());
@@ -223,7 +227,8 @@ impl Outgoing {
         self.holder == Holder::Queue && matches!(self.awaits, Awaits::Handover | Awaits::Nothing)
     }
 
-    /// Whether this is a one-way message without a call. Nobody else records its fate, so the queue has to count it if it is missed.
+    /// Whether this is a one-way message that neither a call nor the ledger tracks, so that the queue has to count
+    /// it if it is never sent.
     pub(crate) fn is_untracked_one_way(&self) -> bool {
         self.holder == Holder::Queue && self.awaits == Awaits::Nothing
     }

@@ -61,10 +61,9 @@ impl MessageRouter {
     pub(super) fn is_needed_by_streaming_calls(&self) -> bool {
         let (channel, epoch) = (&self.channel, self.outbox.epoch());
         let has_replies = || {
-            channel
-                .pool()
-                .pending()
-                .any(|entry| entry.is_streaming() && entry.was_sent_on(channel.ordinal(), epoch))
+            channel.pool().pending().any_unexpired_call(|entry| {
+                entry.is_streaming() && entry.awaits_reply_on_stream(channel.ordinal(), epoch)
+            })
         };
         // The stream of an order key other than 0 can be in use before the node's features are known. Until then,
         // assume that the node needs credit.

@@ -26,7 +26,7 @@ pub(crate) struct Batch {
     /// Scratch space for the requests that were just taken from the queue. It is a field so that its allocation is
     /// reused.
     dequeued_requests: VecDeque<Outgoing>,
-    resend: ResendBuffer,
+    resend_buffer: ResendBuffer,
 }
 
 impl Batch {
@@ -36,7 +36,7 @@ impl Batch {
             pieces: VecDeque::new(),
             len: 0,
             dequeued_requests: VecDeque::new(),
-            resend: ResendBuffer::default(),
+            resend_buffer: ResendBuffer::default(),
         }
     }
 
@@ -48,16 +48,16 @@ impl Batch {
         self.len
     }
 
-    /// The pieces of the next frame, with at most `room` bytes.
-    pub(crate) fn take_frame(&mut self, mut room: usize) -> SmallVec<[Bytes; 2]> {
+    /// The pieces of the next frame, with at most `max_bytes` bytes.
+    pub(crate) fn take_frame(&mut self, mut max_bytes: usize) -> SmallVec<[Bytes; 2]> {
         let mut frame = SmallVec::new();
-        while room > 0
+        while max_bytes > 0
             && let Some(mut piece) = self.pieces.pop_front()
         {
-            if piece.len() > room {
-                self.pieces.push_front(piece.split_off(room));
+            if piece.len() > max_bytes {
+                self.pieces.push_front(piece.split_off(max_bytes));
             }
-            room -= piece.len();
+            max_bytes -= piece.len();
             self.len -= piece.len();
             frame.push(piece);
         }
@@ -72,26 +72,26 @@ impl Batch {
         }
     }
 
-    /// Takes up to `room` bytes of requests out of the queue, and at least one request. Those whose deadline has passed or
+    /// Takes up to `max_bytes` bytes of requests out of the queue, and at least one request. Those whose deadline has passed or
     /// whose call has failed are left out.
-    pub(crate) fn fill(&mut self, channel: &Channel, room: usize) {
+    pub(crate) fn fill_from_queue(&mut self, channel: &Channel, max_bytes: usize) {
         let now = Instant::now();
         let (is_stale, mut copied, admitted) = channel.with_queue(|queue| {
             (
                 queue.has_stale_timeouts(now),
-                queue.take(room, &mut self.dequeued_requests, || now),
+                queue.take(max_bytes, &mut self.dequeued_requests, || now),
                 queue.unblock_calls(),
             )
         });
         if is_stale {
             self.add_with_updated_timeouts(channel, &mut copied, now);
         } else if !self.dequeued_requests.is_empty() {
-            self.add(channel, &mut copied);
+            self.add_dequeued_requests(channel, &mut copied);
         }
         wake_all(&admitted);
     }
 
-    fn add(&mut self, channel: &Channel, copied: &mut BytesMut) {
+    fn add_dequeued_requests(&mut self, channel: &Channel, copied: &mut BytesMut) {
         let mut run = ContiguousRequests::default();
         let mut taken = std::mem::take(&mut self.dequeued_requests);
         for request in &taken {
@@ -105,7 +105,7 @@ impl Batch {
                 self.flush_contiguous_requests(&mut run, copied, channel);
                 self.push(message.clone());
                 if resent {
-                    self.resend.remember(std::iter::once(request.clone()), message.len(), channel);
+                    self.resend_buffer.remember(std::iter::once(request.clone()), message.len(), channel);
                 }
             } else {
                 run.add(request, resent);
@@ -116,7 +116,7 @@ impl Batch {
         self.flush_contiguous_requests(&mut run, copied, channel);
     }
 
-    /// Like [`add`](Self::add), but rewrites the timeout in each message to the time that is left `now`.
+    /// Like [`Self::add_dequeued_requests`], but rewrites the timeout in each message to the time that is left `now`.
     #[cold]
     fn add_with_updated_timeouts(&mut self, channel: &Channel, copied: &mut BytesMut, now: Instant) {
         let mut joined = BytesMut::new();
@@ -145,7 +145,7 @@ impl Batch {
                 let mut request = Outgoing { body: Body::Shared(message), ..request };
                 request.copy_out_of_batch();
                 let len = request.len();
-                self.resend.remember(std::iter::once(request), len, channel);
+                self.resend_buffer.remember(std::iter::once(request), len, channel);
             }
         }
         self.push(joined.freeze());
@@ -168,14 +168,14 @@ impl Batch {
                 let body = Body::Shared(bytes.slice(range));
                 Outgoing { body, ..request }
             });
-            self.resend.remember(requests, len, channel);
+            self.resend_buffer.remember(requests, len, channel);
         }
         self.push(bytes);
     }
 
     /// The idempotent requests that were sent and not yet answered, in the order in which they were sent.
     pub(crate) fn take_unanswered(&mut self) -> Vec<Outgoing> {
-        std::mem::take(&mut self.resend).into_requests()
+        std::mem::take(&mut self.resend_buffer).into_requests()
     }
 }
 
@@ -188,10 +188,10 @@ struct ContiguousRequests {
 }
 
 impl ContiguousRequests {
-    fn add(&mut self, request: &Outgoing, resent: bool) {
+    fn add(&mut self, request: &Outgoing, is_resendable: bool) {
         let start = self.len;
         self.len += request.copied_len();
-        if resent {
+        if is_resendable {
             self.resendable_requests.push((request.without_body(), start..self.len));
         }
     }
@@ -249,7 +249,7 @@ mod tests {
             now = Instant::now();
         }
         let mut batch = Batch::new(Epoch(1));
-        batch.fill(channel, 1 << 20);
+        batch.fill_from_queue(channel, 1 << 20);
         assert_eq!(batch.len(), expected.len());
         let mut written = Vec::new();
         while !batch.is_empty() {
@@ -270,7 +270,7 @@ mod tests {
         let mut request = request(channel, Body::Shared(message.clone()), false);
         assert!(channel.offer(&mut request, Instant::now()).is_ok());
         let mut batch = Batch::new(Epoch(1));
-        batch.fill(channel, 1 << 20);
+        batch.fill_from_queue(channel, 1 << 20);
         assert_eq!(
             batch.take_frame(usize::MAX).last().unwrap().as_ptr_range().end,
             message.as_ptr_range().end
@@ -292,7 +292,7 @@ mod tests {
             for mut request in [Outgoing { may_resend: true, ..call }, bulk] {
                 assert!(channel.offer(&mut request, now).is_ok());
             }
-            batch.fill(channel, 1 << 20);
+            batch.fill_from_queue(channel, 1 << 20);
             written.extend(batch.take_frame(usize::MAX));
         }
         let kept = written.iter().filter(|piece| !piece.is_unique()).count();
@@ -324,7 +324,7 @@ mod tests {
                 pending.end(id, |_| {}).unwrap();
             }
         }
-        batch.add(channel, &mut copied);
+        batch.add_dequeued_requests(channel, &mut copied);
         assert_eq!(batch.take_frame(100).concat(), [0, 0, 0, 1, 1, 1]);
         assert!(batch.is_empty());
         let counts = channel.stats().queue;

@@ -99,15 +99,15 @@ impl<T: Transport> Driver<T> {
 
     /// Cancelled when the peer has retired the stream, and all of its requests have arrived.
     pub(crate) fn peer_retired_token(&self) -> CancellationToken {
-        self.router.peer_retired.clone()
+        self.router.peer_retired_token.clone()
     }
 
     /// Cancelled when the peer shuts down.
     pub(crate) fn peer_shutdown_token(&self) -> CancellationToken {
-        self.router.go_away.received.clone()
+        self.router.go_away.received_token.clone()
     }
 
-    /// Lets the next stream start beside this retired one.
+    /// Allows the channel's next stream to start, while this retired one still receives replies.
     pub(crate) fn let_next_stream_start(&mut self) {
         debug_assert!(self.router.is_retired(), "two streams would take requests from one queue");
         self.may_next_stream_start = true;
@@ -119,10 +119,10 @@ impl<T: Transport> Driver<T> {
         self.run_beside(|_, _| {}, until)
     }
 
-    /// Like [`run`](Self::run), but also polls `beside` in the same task, for example to drive the connection.
+    /// Like [`run`](Self::run), but also polls `poll_companion` in the same task, for example to drive the connection.
     pub(crate) async fn run_beside<U>(
         &mut self,
-        mut beside: impl FnMut(&mut Self, &mut Context<'_>),
+        mut poll_companion: impl FnMut(&mut Self, &mut Context<'_>),
         until: impl Future<Output = U>,
     ) -> Result<U, End> {
         const COMPANION_FUTURE_INDEX: usize = 0;
@@ -135,7 +135,7 @@ impl<T: Transport> Driver<T> {
         poll_fn(|cx| {
             parts.poll(cx, |part, cx| match part {
                 COMPANION_FUTURE_INDEX => {
-                    beside(self, cx);
+                    poll_companion(self, cx);
                     Part::Waits
                 }
                 STOP_FUTURE_INDEX => until.as_mut().poll(cx).map(Ok).into(),
@@ -230,15 +230,15 @@ impl<T: Transport> Driver<T> {
     }
 
     /// Fails the calls on this stream, and ends the channel unless another stream follows.
-    fn fail_calls(&self, lost: Option<Source>) {
+    fn fail_calls(&self, stream_error: Option<Source>) {
         let channel = self.channel();
         if !self.router.is_retired() {
-            channel.close_and_fail_queued(lost.as_ref());
+            channel.close_and_fail_queued(stream_error.as_ref());
         }
-        let fault = if lost.is_none() && channel.is_closed() {
+        let fault = if stream_error.is_none() && channel.is_closed() {
             Fault::sent(NodeErrorKind::Closed, channel.with_queue(|queue| queue.close_cause()))
         } else {
-            Fault::sent(NodeErrorKind::ConnectionLost, lost)
+            Fault::sent(NodeErrorKind::ConnectionLost, stream_error)
         };
         channel.fail_sent(self.epoch(), &fault);
     }

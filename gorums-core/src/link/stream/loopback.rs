@@ -23,7 +23,7 @@ pub(crate) async fn run(channel: Arc<Channel>, handling: Arc<dyn Handling>) {
     let router =
         MessageRouter::new(channel.clone(), outbox.clone(), Some(handling.dispatcher(outbox, None, None)));
     let mut driver = Driver::new(Loopback::default(), router);
-    let _ = driver.run(channel.pool().aborting().cancelled()).await;
+    let _ = driver.run(channel.pool().abort_token().cancelled()).await;
     driver.end(&End::Closed);
     handling.end().await;
 }
@@ -55,7 +55,7 @@ impl Transport for Loopback {
             }
         }
         if control.is_some() || router.outbox().has_uploads() {
-            route_control(router, control)?;
+            route_chunks_and_control(router, control)?;
         }
         Ok(false)
     }
@@ -83,12 +83,16 @@ impl Transport for Loopback {
     }
 }
 
-/// Routes control messages, and a portion of an upload. These are encoded, as for any other node.
+/// Parses and handles the next upload chunks, and the control messages in `control`. Unlike local requests, both are
+/// encoded even though they stay in this process.
 #[cold]
-fn route_control(router: &mut MessageRouter, control: Option<BytesMut>) -> Result<(), TransportError> {
+fn route_chunks_and_control(
+    router: &mut MessageRouter,
+    control: Option<BytesMut>,
+) -> Result<(), TransportError> {
     let mut messages = Messages::new(usize::MAX);
     for piece in
-        router.channel().take_chunks(router.outbox()).into_iter().chain(control.map(BytesMut::freeze))
+        router.channel().take_upload_chunks(router.outbox()).into_iter().chain(control.map(BytesMut::freeze))
     {
         messages.add(piece);
         while let Some(message) = messages.next_message()? {

@@ -33,16 +33,16 @@ const MAX_FRAMES_PER_PASS: usize = 32;
 pub(crate) struct Network {
     duplex: Duplex,
     channel: Arc<Channel>,
-    messages: Messages,
+    incoming_messages: Messages,
     /// Received bytes that were not yet returned to the peer as window.
     unreleased_window_bytes: usize,
     backpressure: Backpressure,
-    batch: Batch,
-    /// Bytes of the window that requests leave to replies.
+    outgoing_batch: Batch,
+    /// The bytes of the flow-control window that are reserved for replies, so requests may not use them.
     reply_reserve_bytes: usize,
-    precedence: ReplyPrecedence,
+    reply_precedence: ReplyPrecedence,
     write_delay: Delay,
-    portions: Portions,
+    reply_portions: Portions,
     closes_when_idle: bool,
     ended_directions: EndedDirections,
     late_header_check: Option<HeaderCheck>,
@@ -81,15 +81,15 @@ impl Network {
         let channel = router.channel().clone();
         Self {
             duplex,
-            messages: Messages::new(channel.pool().options().transport.max_message_size),
+            incoming_messages: Messages::new(channel.pool().options().transport.max_message_size),
             channel,
             unreleased_window_bytes: 0,
             backpressure: Backpressure::HoldsWindow,
-            batch: Batch::new(router.outbox().epoch()),
+            outgoing_batch: Batch::new(router.outbox().epoch()),
             reply_reserve_bytes: 0,
-            precedence: ReplyPrecedence::default(),
+            reply_precedence: ReplyPrecedence::default(),
             write_delay: Delay::default(),
-            portions: Portions::default(),
+            reply_portions: Portions::default(),
             closes_when_idle: false,
             ended_directions: EndedDirections::default(),
             write_error: None,
@@ -159,7 +159,7 @@ impl Network {
             } else {
                 self.advance_client_shutdown(router)
             };
-            if ends && self.batch.is_empty() && router.is_idle() {
+            if ends && self.outgoing_batch.is_empty() && router.is_idle() {
                 self.ended_directions.output = true;
                 if self.is_server_end() {
                     self.duplex.finish_with_status(&tonic::Status::ok(""));
@@ -183,7 +183,7 @@ impl Network {
         if router.go_away.is_received && !is_held && router.is_idle() {
             router.retire();
         }
-        let has_last_request = router.go_away.is_sent && router.peer_retired.is_cancelled();
+        let has_last_request = router.go_away.is_sent && router.peer_retired_token.is_cancelled();
         self.ended_directions.input || (is_closed || has_last_request) && !is_held
     }
 
@@ -192,7 +192,7 @@ impl Network {
     fn advance_client_shutdown(&self, router: &mut MessageRouter) -> bool {
         let is_closed = self.channel.is_closed() && !self.channel.is_kept_open();
         let may_be_called =
-            router.has_handlers() && router.peer_can_retire && !router.peer_retired.is_cancelled();
+            router.has_handlers() && router.peer_can_retire && !router.peer_retired_token.is_cancelled();
         if is_closed && may_be_called && self.channel.with_queue(|queue| queue.is_empty()) {
             router.send_go_away();
         }
@@ -202,11 +202,18 @@ impl Network {
     /// Counts the buffers of the stream against the memory of its peer.
     #[cold]
     fn charge_buffer_memory(&mut self, router: &MessageRouter) {
-        let Self { throttle: Some(throttle), duplex, messages, batch, unreleased_window_bytes, .. } = self
+        let Self {
+            throttle: Some(throttle),
+            duplex,
+            incoming_messages: messages,
+            outgoing_batch: batch,
+            unreleased_window_bytes,
+            ..
+        } = self
         else {
             return;
         };
-        throttle.record_buffers(|| {
+        throttle.charge_buffer_bytes(|| {
             messages.release_spare();
             let incoming = duplex.unread(*unreleased_window_bytes)
                 + messages.buffered()
@@ -216,7 +223,7 @@ impl Network {
     }
 
     /// Routes the received messages, and pauses once the router has delivered `max_replies` replies.
-    fn route(
+    fn route_received_messages(
         &mut self,
         router: &mut MessageRouter,
         max_replies: usize,
@@ -224,14 +231,14 @@ impl Network {
         cx: &mut Context<'_>,
     ) -> Result<(), TransportError> {
         loop {
-            self.messages.take_whole(|data, message| {
+            self.incoming_messages.take_whole(|data, message| {
                 router.route(data, message, now, cx).map(|()| router.replies_in_batch < max_replies)
             })?;
             if router.replies_in_batch >= max_replies {
-                self.portions.pause(now);
+                self.reply_portions.pause(now);
                 break;
             }
-            match self.messages.next_cut()? {
+            match self.incoming_messages.next_cut()? {
                 None => break,
                 Some(Cut::Message(message)) => router.route(&message, &message, now, cx)?,
                 Some(Cut::TooLong { head, len, limit }) => {
@@ -239,32 +246,32 @@ impl Network {
                 }
             }
         }
-        match self.messages.take_skipped() {
+        match self.incoming_messages.take_skipped() {
             0 => {}
             skipped => router.record_non_request_bytes(skipped),
         }
         Ok(())
     }
 
-    /// Measures what waits to be written, including `replies` bytes of replies. Requests count only if there is credit for them.
-    /// If no request waits, the queue will wake this task.
+    /// Measures the replies, requests and uploads that wait to be written; `None` if there are none. Requests count
+    /// only if there is credit for them. If nothing waits, the queue will wake this task.
     fn poll_pending_writes(
         &self,
         router: &MessageRouter,
-        replies: usize,
+        reply_bytes: usize,
         cx: &mut Context<'_>,
     ) -> Option<Load> {
-        if !self.batch.is_empty() {
+        if !self.outgoing_batch.is_empty() {
             // A partly written batch has to be finished first, so report only its remaining bytes.
-            return Some(Load { bytes: self.batch.len(), ..Load::default() });
+            return Some(Load { bytes: self.outgoing_batch.len(), ..Load::default() });
         }
-        let mut load = Load { bytes: replies, requests: 0, has_replies: replies > 0 };
+        let mut load = Load { bytes: reply_bytes, requests: 0, has_replies: reply_bytes > 0 };
         if !router.is_retired() {
             self.channel.with_queue(|queue| {
-                if router.request_credit.available() == 0 {
+                if router.request_credit.available_bytes() == 0 {
                     return queue.park_until_window(cx.waker());
                 }
-                if queue.is_empty() && replies == 0 {
+                if queue.is_empty() && reply_bytes == 0 {
                     queue.park(cx.waker());
                 }
                 load.bytes += queue.bytes();
@@ -281,7 +288,7 @@ impl Network {
     /// handler.
     #[inline]
     fn return_window_and_credit(&mut self, router: &mut MessageRouter) {
-        let waiting = router.waiting_bytes();
+        let waiting = router.waiting_request_bytes();
         // With credit, withhold window only for bytes beyond the credit, so that a peer which ignores its credit is
         // still stopped.
         let kept = if self.backpressure == Backpressure::HoldsWindow {
@@ -314,8 +321,10 @@ impl Network {
                 self.duplex.give_room_back();
                 return Ok(NextPass::WhenWoken(0));
             };
-            let replies_pass = load.has_replies && !(load.requests > 0 && self.precedence.poll_paused(cx));
-            let leave = if self.batch.is_empty() && !replies_pass { self.reply_reserve_bytes } else { 0 };
+            let replies_pass =
+                load.has_replies && !(load.requests > 0 && self.reply_precedence.poll_paused(cx));
+            let leave =
+                if self.outgoing_batch.is_empty() && !replies_pass { self.reply_reserve_bytes } else { 0 };
             let wanted = (load.bytes + load.requests * MAX_EXTRA_TIMEOUT_DIGITS).min(MAX_BATCH_BYTES)
                 + if load.requests > 0 { self.reply_reserve_bytes } else { leave };
             let Poll::Ready(room) = self.duplex.poll_room(cx, leave, wanted)? else {
@@ -324,7 +333,7 @@ impl Network {
                 }
                 return Ok(NextPass::WhenWoken(replies));
             };
-            if self.batch.is_empty() {
+            if self.outgoing_batch.is_empty() {
                 let calls =
                     if load.requests > 0 { self.channel.pool().pending().calls_in_flight() } else { 0 };
                 match self.write_delay.next(load, calls, Instant::now) {
@@ -338,7 +347,7 @@ impl Network {
                     None => {}
                 }
                 if let Some(replies) = router.outbox().take() {
-                    self.batch.push(replies.freeze());
+                    self.outgoing_batch.push(replies.freeze());
                     if self.backpressure == Backpressure::GrantQueued {
                         self.backpressure = Backpressure::HoldsCredit;
                         // The previous grant is now being written, so grant the credit that has become free since it was queued.
@@ -346,26 +355,26 @@ impl Network {
                     }
                 }
                 if load.requests > 0 && room > self.reply_reserve_bytes {
-                    let before = self.batch.len();
-                    self.batch.fill(
+                    let before = self.outgoing_batch.len();
+                    self.outgoing_batch.fill_from_queue(
                         &self.channel,
-                        (room - self.reply_reserve_bytes).min(router.request_credit.available()),
+                        (room - self.reply_reserve_bytes).min(router.request_credit.available_bytes()),
                     );
-                    router.request_credit.spend(self.batch.len() - before);
-                    self.precedence = ReplyPrecedence::default();
+                    router.request_credit.spend(self.outgoing_batch.len() - before);
+                    self.reply_precedence = ReplyPrecedence::default();
                 } else if load.requests > 0 {
-                    self.precedence.record_overtaking_replies(self.batch.len());
+                    self.reply_precedence.record_overtaking_replies(self.outgoing_batch.len());
                 }
                 if router.outbox().has_uploads() {
-                    for piece in self.channel.take_chunks(router.outbox()) {
-                        self.batch.push(piece);
+                    for piece in self.channel.take_upload_chunks(router.outbox()) {
+                        self.outgoing_batch.push(piece);
                     }
                 }
             }
-            if !self.batch.is_empty() {
-                self.duplex.send(&self.batch.take_frame(room.min(self.duplex.max_frame())))?;
+            if !self.outgoing_batch.is_empty() {
+                self.duplex.send(&self.outgoing_batch.take_frame(room.min(self.duplex.max_frame())))?;
                 if let Some(window) = self.duplex.take_grown_window() {
-                    self.channel.counters().set_window(window);
+                    self.channel.counters().set_granted_window(window);
                 }
             }
         }
@@ -375,13 +384,13 @@ impl Network {
 
 impl Transport for Network {
     fn receive(&mut self, router: &mut MessageRouter, cx: &mut Context<'_>) -> Result<bool, TransportError> {
-        let was_paused = self.portions.is_paused();
-        let max_replies = self.portions.next(Instant::now);
+        let was_paused = self.reply_portions.is_paused();
+        let max_replies = self.reply_portions.next(Instant::now);
         if was_paused {
-            self.route(router, max_replies, Instant::now(), cx)?;
+            self.route_received_messages(router, max_replies, Instant::now(), cx)?;
         }
         for _ in 0..MAX_FRAMES_PER_PASS {
-            if self.has_closed_gracefully() || self.portions.is_paused() {
+            if self.has_closed_gracefully() || self.reply_portions.is_paused() {
                 return Ok(false);
             }
             if self.ended_directions.input {
@@ -411,10 +420,10 @@ impl Transport for Network {
                     #[cfg(feature = "testing")]
                     self.duplex.trace_received(data.len());
                     self.unreleased_window_bytes += data.len();
-                    self.messages.add(data);
+                    self.incoming_messages.add(data);
                     let now = Instant::now();
                     self.channel.record_data_received(now);
-                    self.route(router, max_replies, now, cx)?;
+                    self.route_received_messages(router, max_replies, now, cx)?;
                 }
             }
         }
@@ -433,7 +442,7 @@ impl Transport for Network {
         if self.throttle.is_some() {
             self.charge_buffer_memory(router);
         }
-        Ok(if self.portions.is_paused() { NextPass::AfterOtherTasks } else { next })
+        Ok(if self.reply_portions.is_paused() { NextPass::AfterOtherTasks } else { next })
     }
 
     fn advance_close_if_due(&mut self, router: &mut MessageRouter) -> bool {
@@ -454,6 +463,6 @@ impl Transport for Network {
                 }
             }
         }
-        self.batch.take_unanswered()
+        self.outgoing_batch.take_unanswered()
     }
 }

@@ -61,28 +61,28 @@ pub(super) struct ResendBuffer {
 }
 
 /// The extra requests and bytes that may accumulate before answered requests are removed, so that pruning is rare.
-const PRUNE_SLACK: (usize, usize) = (64, 256 << 10);
+const PRUNE_SLACK_COUNT_AND_BYTES: (usize, usize) = (64, 256 << 10);
 
 impl ResendBuffer {
-    /// Remembers sent requests for a possible resend. They share one buffer, whose size is `bytes`.
+    /// Remembers sent requests for a possible resend. They share one buffer, whose size is `buffer_bytes`.
     pub(super) fn remember(
         &mut self,
         requests: impl Iterator<Item = Outgoing>,
-        bytes: usize,
+        buffer_bytes: usize,
         channel: &Channel,
     ) {
         self.requests.extend(requests);
-        self.bytes_since_prune += bytes;
+        self.bytes_since_prune += buffer_bytes;
         if self.requests.len() > self.prune_above_count_and_bytes.0
             || self.bytes_since_prune > self.prune_above_count_and_bytes.1
         {
-            self.prune(channel);
+            self.remove_answered(channel);
         }
     }
 
     /// Removes the requests that were answered. A request that survives two prunings is copied, so that it does not
     /// keep its whole batch in memory.
-    fn prune(&mut self, channel: &Channel) {
+    fn remove_answered(&mut self, channel: &Channel) {
         let mut survivors_of_last_prune = std::mem::take(&mut self.survivors_of_last_prune);
         self.requests.retain_mut(|request| {
             let is_old = survivors_of_last_prune > 0;
@@ -96,8 +96,10 @@ impl ResendBuffer {
         self.survivors_of_last_prune = self.requests.len();
         self.bytes_since_prune = 0;
         let weight: usize = self.requests.iter().map(Outgoing::memory_size).sum();
-        self.prune_above_count_and_bytes =
-            (2 * self.survivors_of_last_prune + PRUNE_SLACK.0, weight + PRUNE_SLACK.1);
+        self.prune_above_count_and_bytes = (
+            2 * self.survivors_of_last_prune + PRUNE_SLACK_COUNT_AND_BYTES.0,
+            weight + PRUNE_SLACK_COUNT_AND_BYTES.1,
+        );
     }
 
     pub(super) fn into_requests(self) -> Vec<Outgoing> {

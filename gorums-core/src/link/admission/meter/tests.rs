@@ -41,7 +41,7 @@ impl Feed {
     }
 
     fn wait_correction(&self) -> f64 {
-        self.meter.overload.as_ref().unwrap().wait_correction
+        self.meter.overload.as_ref().unwrap().wait_correction_factor
     }
 }
 
@@ -80,7 +80,8 @@ fn callers_that_give_up_early_make_the_wait_count_for_more() {
     let mut feed = Feed::new();
     feed.run(100, 50, |number| (20 + 2 * number, Outcome::InTime));
     feed.run(60, 50, |_| (250, Outcome::Missed));
-    let Estimate { wait, corrected_wait: corrected, .. } = feed.meter.estimate(50, feed.now).unwrap();
+    let Estimate { queue_delay: wait, wait_for_admission: corrected, .. } =
+        feed.meter.estimate(50, feed.now).unwrap();
     assert!(
         (corrected.div_duration_f64(wait) / feed.wait_correction() - 4.0).abs() < 0.1,
         "{wait:?}, {corrected:?}"
@@ -98,7 +99,7 @@ fn a_queue_that_is_far_too_long_is_an_overload_before_the_first_miss() {
 fn the_wait_follows_littles_law() {
     let mut feed = Feed::overloaded();
     for (unanswered, millis) in [(104, 500), (204, 1000), (2, 0)] {
-        let wait = feed.meter.estimate(unanswered, feed.now).unwrap().wait;
+        let wait = feed.meter.estimate(unanswered, feed.now).unwrap().queue_delay;
         assert!(wait.abs_diff(millis * MS) < 15 * MS, "{unanswered}: {wait:?}");
     }
 }
