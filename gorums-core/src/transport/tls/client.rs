@@ -92,11 +92,15 @@ impl ClientTls {
 
     /// Uses your own settings of rustls 0.23, with ALPN set to `h2`. After the handshake, `identify` has to return the node
     /// that was dialled. It should rely only on those parts of a certificate that your verifier has checked.
+    ///
+    /// Session resumption, tickets and early data are turned off, so that your verifier checks every connection.
     pub fn from_rustls(
         mut config: ClientConfig,
         identify: impl Fn(&PeerCertificates) -> Option<NodeId> + Send + Sync + 'static,
     ) -> Self {
         config.alpn_protocols = vec![ALPN.to_vec()];
+        config.resumption = Resumption::disabled();
+        config.enable_early_data = false;
         Self::with_mode(Mode::Rustls(Arc::new(config), Arc::new(identify)))
     }
 

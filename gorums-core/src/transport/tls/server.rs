@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
-use tokio_rustls::rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use tokio_rustls::rustls::server::{NoServerSessionStorage, ProducesTickets, WebPkiClientVerifier};
 
 use crate::id::NodeId;
 use crate::transport::activity;
@@ -77,11 +77,14 @@ impl ServerTls {
     /// Uses your own settings of rustls 0.23, with ALPN set to `h2`. [`identify`](Self::identify) tells which node a client
     /// is. It should rely only on those parts of a certificate that your verifier has checked. A client without a
     /// certificate is no member.
+    ///
+    /// Session resumption, tickets and early data are turned off, so that your verifier checks every connection.
     pub fn from_rustls(
         mut config: ServerConfig,
         identify: impl Fn(&PeerCertificates) -> Option<NodeId> + Send + Sync + 'static,
     ) -> Self {
         config.alpn_protocols = vec![ALPN.to_vec()];
+        disable_resumption(&mut config);
         Self { mode: Mode::Rustls(Arc::new(config)), identify: Some(Arc::new(identify)) }
     }
 
@@ -215,9 +218,38 @@ fn build(material: &Material) -> Result<(ServerConfig, Option<Chain>), TlsError>
     };
     let mut config = builder.with_single_cert(certificates, key).map_err(unusable)?;
     config.alpn_protocols = vec![ALPN.to_vec()];
-    config.session_storage = Arc::new(NoServerSessionStorage {});
-    config.send_tls13_tickets = 0;
+    disable_resumption(&mut config);
     Ok((config, Some(chain)))
+}
+
+/// A resumed session skips the verifier, and so would admit a certificate that is no longer trusted.
+fn disable_resumption(config: &mut ServerConfig) {
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.ticketer = Arc::new(NoTickets);
+    config.send_tls13_tickets = 0;
+    config.max_early_data_size = 0;
+}
+
+/// Neither issues nor accepts session tickets.
+#[derive(Debug)]
+struct NoTickets;
+
+impl ProducesTickets for NoTickets {
+    fn enabled(&self) -> bool {
+        false
+    }
+
+    fn lifetime(&self) -> u32 {
+        0
+    }
+
+    fn encrypt(&self, _: &[u8]) -> Option<Vec<u8>> {
+        None
+    }
+
+    fn decrypt(&self, _: &[u8]) -> Option<Vec<u8>> {
+        None
+    }
 }
 
 impl_debug! { ServerTls, |tls| setup = tls.setup().ok(), pins = tls.pins() }
