@@ -133,12 +133,7 @@ impl Permit {
         self.access.limits.is_some_and(Limits::needs_metering)
     }
 
-    /// The signal that fires when the peer is disconnected, banned, evicted or removed from the committee. If its key
-    /// is no longer trusted, the signal fires only after [`revoked`](Self::revoked) has noticed that.
-    pub(crate) fn revocation(&self) -> Revocation {
-        self.revocation.clone()
-    }
-
+    #[inline]
     pub(crate) fn is_revoked(&self) -> bool {
         self.revocation.is_revoked() || self.key_revocation.as_ref().is_some_and(Revocation::is_revoked)
     }
@@ -154,10 +149,7 @@ impl Permit {
         tokio::select! {
             biased;
             reason = self.revocation.revoked() => reason,
-            reason = unpinned => {
-                self.revocation.revoke(reason.clone());
-                reason
-            }
+            reason = unpinned => reason,
         }
     }
 

@@ -27,7 +27,7 @@ use crate::link::outbox::Outbox;
 use crate::server::registry::Registry;
 use crate::server::tasks::{Counted, Tasks};
 use crate::sync::Mutex;
-use crate::transport::{PeerCertificates, Revocation, announces};
+use crate::transport::{PeerCertificates, announces};
 use crate::wire::{self, LoadReport};
 
 /// Who is at the other end of a stream.
@@ -51,8 +51,7 @@ const MAX_NESTED: usize = 16;
 /// A stream, as its handlers see it.
 pub(crate) struct Session {
     peer: Peer,
-    /// Copied from the permit and the options, because both are read for every request.
-    revocation: Revocation,
+    /// Copied from the options, because it is read for every request.
     handler_limit: usize,
     /// The way for requests to the caller.
     channel: Arc<Channel>,
@@ -96,7 +95,6 @@ impl Session {
             supports_end: AtomicBool::new(false),
             supports_short: AtomicBool::new(false),
             supports_load: AtomicBool::new(channel.is_local()),
-            revocation: peer.permit.as_ref().map(|permit| permit.revocation()).unwrap_or_default(),
             handler_limit: channel.pool().options().transport.max_concurrent_requests,
             peer,
             channel,
@@ -127,7 +125,7 @@ impl Session {
     /// Whether the peer was shut out, so that none of its requests may start.
     #[inline]
     pub(crate) fn is_revoked(&self) -> bool {
-        self.revocation.is_revoked()
+        self.peer.permit.as_deref().is_some_and(Permit::is_revoked)
     }
 
     pub(crate) fn registry(&self) -> Option<&Registry> {
