@@ -68,8 +68,8 @@ impl Access {
         self.accounts.lock().check_peer_allowed(peer, Instant::now())
     }
 
-    /// Admits a peer's new stream, and returns its permit. `pin` signals when the peer's public key is no longer
-    /// trusted.
+    /// Admits a peer's new stream, and returns its permit. `pin` signals when the peer's public key is pinned or
+    /// unpinned.
     pub(crate) fn admit_stream(
         self: &Arc<Self>,
         peer: PeerId,

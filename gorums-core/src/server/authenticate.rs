@@ -62,12 +62,14 @@ fn by_certificate(server: &Shared, claim: Claim, origin: &Origin) -> Result<Proo
 #[cfg(feature = "tls")]
 fn by_key(server: &Shared, keys: &PinnedKeys, claim: Claim, origin: &Origin) -> Result<Proof, Status> {
     let key = origin.certificates.as_ref().and_then(PeerCertificates::public_key);
-    let node = match claim {
-        Claim::Peer(id) => Some(id),
-        Claim::Plain | Claim::Anonymous => key.as_ref().and_then(|key| keys.node_id(key)),
+    let (node, pin) = match claim {
+        Claim::Peer(id) => (Some(id), Some(keys.verify(id, key.as_ref())?)),
+        Claim::Plain | Claim::Anonymous => {
+            let (node, pin) = key.as_ref().map(|key| keys.identify(key)).unzip();
+            (node.flatten(), pin)
+        }
     };
-    let pin = node.map(|node| keys.verify(node, key.as_ref())).transpose()?;
-    if pin.is_none() && !server.options.allows_anonymous_clients {
+    if node.is_none() && !server.options.allows_anonymous_clients {
         let shown = key.map_or_else(|| "no key".to_owned(), |key| format!("the key {key}"));
         return Err(Status::permission_denied(format!(
             "expected one of the pinned keys, but got {shown}; pin a key of this client, or set \

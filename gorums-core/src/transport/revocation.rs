@@ -20,6 +20,12 @@ impl Revocation {
         self.0.initialized()
     }
 
+    /// Whether a clone of this signal exists.
+    #[cfg(feature = "tls")]
+    pub(crate) fn is_shared(&self) -> bool {
+        Arc::strong_count(&self.0) > 1
+    }
+
     pub(crate) async fn revoked(&self) -> Status {
         self.0.wait().await.clone()
     }

@@ -35,6 +35,8 @@ struct State {
     keys: Arc<KeyMap>,
     /// For each node that has proved its key, the signal that ends its streams.
     proven: BTreeMap<NodeId, Revocation>,
+    /// For each stream of a client whose key is not pinned, the signal that makes it reconnect.
+    unpinned: Vec<(PublicKey, Revocation)>,
 }
 
 impl PinnedKeys {
@@ -49,6 +51,7 @@ impl PinnedKeys {
     }
 
     /// Replaces all keys. Nodes whose keys are gone or have changed are disconnected at once, and the others notice nothing.
+    /// A connected client whose key becomes pinned reconnects as that node.
     ///
     /// # Errors
     ///
@@ -79,10 +82,32 @@ impl PinnedKeys {
             revoked.push((revocation.clone(), reason));
             false
         });
+        state.unpinned.retain(|(key, revocation)| {
+            let Some(node) = keys.node_id(key) else { return revocation.is_shared() };
+            let reason = format!("the key {key} is now pinned for node {node}; connect again");
+            revoked.push((revocation.clone(), Status::unavailable(reason)));
+            false
+        });
         drop(state);
         for (revocation, reason) in revoked {
             revocation.revoke(reason);
         }
+    }
+
+    /// Returns the node that has this key, if any, and the signal for when that changes.
+    pub(crate) fn identify(&self, key: &PublicKey) -> (Option<NodeId>, Revocation) {
+        let State { keys, proven, unpinned } = &mut *self.0.lock();
+        if let Some(node) = keys.node_id(key) {
+            return (Some(node), proven.entry(node).or_default().clone());
+        }
+        // Ended streams are removed before the list grows. The spare room keeps such passes rare.
+        if unpinned.len() == unpinned.capacity() {
+            unpinned.retain(|(_, revocation)| revocation.is_shared());
+            unpinned.reserve_exact(unpinned.len());
+        }
+        let revocation = Revocation::default();
+        unpinned.push((key.clone(), revocation.clone()));
+        (None, revocation)
     }
 
     /// Checks that a peer has shown the key of `node`. Returns the signal for when that key is no longer pinned.
