@@ -69,15 +69,22 @@ impl Access {
     }
 
     /// Admits a peer's new stream, and returns its permit. `pin` signals when the peer's public key is pinned or
-    /// unpinned.
+    /// unpinned. The bans of `aliases`, the nodes as which the peer can also pass, apply too.
     pub(crate) fn admit_stream(
         self: &Arc<Self>,
         peer: PeerId,
+        aliases: &[NodeId],
         connection: Option<ConnectionId>,
         pin: Option<Revocation>,
     ) -> Result<Arc<Permit>, Status> {
         let (stream, revocation) = self.accounts.lock().open_stream(peer, connection, Instant::now())?;
-        Ok(Arc::new(Permit { access: self.clone(), stream, revocation, key_revocation: pin }))
+        let mut permit =
+            Permit { access: self.clone(), stream, aliases: Vec::new(), revocation, key_revocation: pin };
+        for &node in aliases.iter().filter(|node| PeerId::Node(**node) != peer) {
+            let alias = self.accounts.lock().open_alias(stream, node, &permit.revocation, Instant::now());
+            permit.aliases.push(alias?);
+        }
+        Ok(Arc::new(permit))
     }
 
     pub(crate) fn disconnect(&self, peer: PeerId) {
@@ -119,6 +126,8 @@ impl Access {
 pub(crate) struct Permit {
     access: Arc<Access>,
     stream: StreamId,
+    /// The same stream in the accounts of the other nodes that its certificate names.
+    aliases: Vec<StreamId>,
     revocation: Revocation,
     key_revocation: Option<Revocation>,
 }
@@ -174,7 +183,9 @@ impl Permit {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.access.accounts.lock().close_stream(self.stream, Instant::now());
+        for stream in self.aliases.iter().chain([&self.stream]) {
+            self.access.accounts.lock().close_stream(*stream, Instant::now());
+        }
     }
 }
 

@@ -34,12 +34,17 @@ pub(super) fn authenticate(server: &Shared, claim: Claim, origin: &Origin) -> Re
         Some(keys) => by_key(server, keys, claim, origin).inspect_err(|_| origin.hang_up())?,
         _ => by_certificate(server, claim, origin)?,
     };
-    // A node must not escape its ban or its limits by making no claim.
-    let peer = match (claim, certificates.as_ref().map(PeerCertificates::node_ids)) {
-        (Claim::Peer(id), _) | (_, Some(&[id])) => PeerId::Node(id),
-        _ => PeerId::of_client(origin.address),
+    let named = certificates.as_ref().map(PeerCertificates::node_ids).unwrap_or_default();
+    // A node must not escape its ban or its limits by making no claim, or by claiming an id that is no member's.
+    let (node, aliases) = match claim {
+        Claim::Peer(id) if server.registry.is_member(id) => (Some(id), &[][..]),
+        Claim::Peer(id) => (Some(id), named),
+        Claim::Plain | Claim::Anonymous => {
+            (named.iter().find(|id| server.registry.is_member(**id)).or(named.first()).copied(), named)
+        }
     };
-    let permit = server.pool.options().access.admit_stream(peer, origin.connection, pin);
+    let peer = node.map_or_else(|| PeerId::of_client(origin.address), PeerId::Node);
+    let permit = server.pool.options().access.admit_stream(peer, aliases, origin.connection, pin);
     Ok(Authenticated { claim, certificates, permit: permit.inspect_err(|_| origin.hang_up())? })
 }
 

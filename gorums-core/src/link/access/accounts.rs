@@ -80,6 +80,10 @@ impl Accounts {
         {
             return Err(refusal.clone());
         }
+        self.check_ban(peer, now)
+    }
+
+    fn check_ban(&self, peer: PeerId, now: Instant) -> Result<(), Status> {
         match self.peers.get(&peer).and_then(|account| account.remaining_ban(now)) {
             Some(left) => Err(Status::permission_denied(format!("{peer} is banned for another {left:.1?}"))),
             None => Ok(()),
@@ -110,6 +114,22 @@ impl Accounts {
             Stream { revocation: revocation.clone(), connection, memory_bytes: 0 },
         );
         Ok((StreamId { peer, number: self.streams_opened }, revocation))
+    }
+
+    /// Lists an open stream under another node too, so that it is revoked with that node's streams. It uses none of
+    /// that node's limits. Fails if the node is banned.
+    pub(super) fn open_alias(
+        &mut self,
+        id: StreamId,
+        node: NodeId,
+        revocation: &Revocation,
+        now: Instant,
+    ) -> Result<StreamId, Status> {
+        let peer = node.into();
+        self.check_ban(peer, now)?;
+        let stream = Stream { revocation: revocation.clone(), connection: None, memory: 0 };
+        self.peers.entry(peer).or_default().streams.insert(id.number, stream);
+        Ok(StreamId { peer, ..id })
     }
 
     pub(super) fn stop_counting_connection(&mut self, id: StreamId) {

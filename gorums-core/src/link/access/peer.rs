@@ -13,6 +13,9 @@ const IPV6_PREFIX_MASK: u128 = u128::MAX << 64;
 #[non_exhaustive]
 pub enum PeerId {
     /// A node, at any address. Its key or certificate proves the id. Without mutual TLS, it only claims it.
+    ///
+    /// If a certificate names several nodes, its client counts as the one that it claims, or else as the first member among
+    /// them. Unless it claims to be a member, a ban of any of these nodes shuts it out.
     Node(NodeId),
     /// All clients without a node id at this IPv4 address, or in this /64 network of IPv6. Clients whose transport has no
     /// addresses are at `0.0.0.0`.

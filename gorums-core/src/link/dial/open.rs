@@ -166,7 +166,7 @@ impl Opener {
     fn acquire_permit(&self, connection: &SharedConnectionState) -> Result<Arc<Permit>, TransportError> {
         let (options, node) = (self.channel.pool().options(), self.channel.id());
         let pin = options.security.watch_key(node, connection.certificates.as_ref());
-        pin.and_then(|pin| options.access.admit_stream(node.into(), None, pin))
+        pin.and_then(|pin| options.access.admit_stream(node.into(), &[], None, pin))
             .map_err(TransportError::Revoked)
     }
 
