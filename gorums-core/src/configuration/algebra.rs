@@ -41,7 +41,9 @@ impl Configuration {
         let nodes: Vec<_> = self.iter().chain(added).cloned().collect();
         // Clients have the addresses that their connections come from.
         if !self.pool().is_inbound() {
-            builder::check_distinct(nodes.iter().map(|node| (node.id(), node.address())))?;
+            // Another node may have taken over the first address of the local one.
+            let dialled = nodes.iter().filter(|node| !node.channel().is_local());
+            builder::check_distinct(dialled.map(|node| (node.id(), node.address())))?;
         }
         Ok(self.with_nodes(nodes))
     }

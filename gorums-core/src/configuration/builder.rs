@@ -442,7 +442,14 @@ pub(crate) fn add_nodes(
             None => members.push(member),
         }
     }
-    check_distinct(members.iter().map(|member| (member.id(), member.address())))?;
+    // The local node keeps its first address, which another node may have taken over since.
+    let is_taken_over =
+        |local: &Node| nodes.iter().any(|node| node.id() != local.id() && node.address() == local.address());
+    check_distinct(members.iter().filter_map(|member| match (given.get(&member.id()), member) {
+        (Some(address), _) => Some((member.id(), address.as_str())),
+        (None, Member::Known(node)) if node.channel().is_local() && is_taken_over(node) => None,
+        (None, _) => Some((member.id(), member.address())),
+    }))?;
     let open = |member| match member {
         Member::Known(node) => node,
         Member::New(id, spec) => {
