@@ -117,3 +117,13 @@ async fn a_committee_that_does_not_fit_changes_nothing() {
         "has no members",
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn another_member_may_take_the_former_address_of_this_one() {
+    let mut first = World::default().start(1, &committee(&[1, 2]));
+    let moved = Committee::new([(1, "elsewhere:1", public(1)), (2, "node1:1", public(2))]).unwrap();
+    first.system.set_committee(&moved).unwrap();
+    assert_eq!(first.node(2).address(), "node1:1");
+    assert_eq!(ids(&first.to(1).union(&first.to(2)).unwrap().extend([(3, address(3))]).unwrap()), [1, 2, 3]);
+    assert_served(&first.to(1), &first.journal).await;
+}

@@ -9,6 +9,7 @@ mod formats;
 mod limits;
 mod pinned;
 mod proofs;
+mod resumption;
 mod service;
 mod world;
 

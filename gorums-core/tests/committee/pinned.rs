@@ -2,9 +2,9 @@
 
 use gorums::{ClientTls, Committee, PinnedKeys, Server, ServerTls};
 
-use crate::assert_says;
 use crate::service::{CallsNodeClient, Journal, assert_refused, assert_served};
-use crate::world::{World, address, claiming, committee, ids, key, members_only, public, settle};
+use crate::world::{World, address, claiming, committee, id, ids, key, members_only, public, settle};
+use crate::{SECOND, assert_says};
 
 fn pins(ids: &[u32]) -> PinnedKeys {
     PinnedKeys::new(ids.iter().map(|&id| (id, public(id)))).unwrap()
@@ -98,4 +98,42 @@ async fn pinned_keys_work_without_a_committee() {
     for client in [member, known, stranger] {
         assert_says(client.nodes()[0].who(0).await.unwrap_err(), "for members of the system only");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiting_requests_of_a_closed_stream_do_not_start_after_its_key_is_gone() {
+    for (node, seed, expected) in [(2, 2, &[1, 2][..]), (2, 9, &[]), (3, 3, &[])] {
+        let (world, journal, keys) = (World::default(), Journal::default(), pins(&[2]));
+        let server = members_only(&journal).tls(ServerTls::pinned(&key(1), &keys));
+        let server = server.max_concurrent_handlers("committee.Calls.Linger", 1);
+        tokio::spawn(server.serve_with_incoming(world.network.listen(address(1))));
+        let client = claiming(2, world.dialler().tls(ClientTls::pinned(&key(2), &pins(&[1]))));
+        for number in 0..3 {
+            client.nodes()[0].linger(number).await.unwrap();
+        }
+        drop(client);
+        tokio::time::sleep(8 * SECOND).await;
+        assert_eq!(journal.take(), [0]);
+        keys.replace([(node, public(seed))]).unwrap();
+        tokio::time::sleep(60 * SECOND).await;
+        assert_eq!(journal.take(), expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_becomes_a_member_when_its_key_is_pinned() {
+    let (world, journal, keys) = (World::default(), Journal::default(), pins(&[1]));
+    let server = members_only(&journal).tls(ServerTls::pinned(&key(1), &keys)).allow_anonymous_clients();
+    let bound = server.with_incoming(world.network.listen(address(1)));
+    let server = bound.handle();
+    tokio::spawn(bound.serve());
+    let dialler = world.dialler().tls(ClientTls::pinned(&key(2), &pins(&[1])));
+    let client = dialler.node(1, address(1)).connect_lazy().unwrap();
+    assert_says(client.nodes()[0].who(0).await.unwrap_err(), "for members of the system only");
+    keys.replace([(2, public(2))]).unwrap();
+    settle().await;
+    assert_served(&client, &journal).await;
+    server.ban(id(2), 600 * SECOND);
+    settle().await;
+    assert_refused(&client, &journal, "banned").await;
 }

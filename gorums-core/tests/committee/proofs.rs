@@ -16,14 +16,14 @@ use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{self, Certificate, Identity, ServerTlsConfig};
 
-use crate::assert_says;
 use crate::service::{CallsNodeClient, Journal, assert_refused, assert_served};
-use crate::world::{World, address, claiming, id, key, members_only, public};
+use crate::world::{World, address, claiming, id, key, members_only, public, settle};
+use crate::{SECOND, assert_says};
 
-type Certified = CertifiedIssuer<'static, KeyPair>;
+pub type Certified = CertifiedIssuer<'static, KeyPair>;
 
 /// A certificate that names a node. Without an issuer, it is self-signed.
-fn certify(node: u32, is_ca: IsCa, issuer: Option<&Certified>) -> Certified {
+pub fn certify(node: u32, is_ca: IsCa, issuer: Option<&Certified>) -> Certified {
     let mut params = CertificateParams::new([format!("node{node}")]).unwrap();
     params.distinguished_name.push(DnType::CommonName, format!("node{node}"));
     params.subject_alt_names.push(SanType::URI(format!("gorums://node/{node}").try_into().unwrap()));
@@ -102,7 +102,7 @@ async fn behind_a_host_with_tls_a_claim_needs_a_certificate_or_the_word_of_the_u
 }
 
 /// Client settings that trust `server`, show the certificate of `shown`, and sign with the key of `signer`.
-fn rustls_client(server: &Certified, shown: &Certified, signer: &Certified) -> ClientConfig {
+pub fn rustls_client(server: &Certified, shown: &Certified, signer: &Certified) -> ClientConfig {
     let mut roots = RootCertStore::empty();
     roots.add(server.der().clone()).unwrap();
     let mut config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
@@ -110,7 +110,7 @@ fn rustls_client(server: &Certified, shown: &Certified, signer: &Certified) -> C
     config
 }
 
-fn resolver(shown: &Certified, signer: &Certified) -> Arc<SingleCertAndKey> {
+pub fn resolver(shown: &Certified, signer: &Certified) -> Arc<SingleCertAndKey> {
     let loader = key(1).server_config().crypto_provider().key_provider;
     let signer = loader.load_private_key(signer.key().serialize_der().try_into().unwrap()).unwrap();
     Arc::new(CertifiedKey::new(vec![shown.der().clone()], signer).into())
@@ -192,6 +192,31 @@ async fn a_transport_says_whom_it_has_verified() {
         match refusal {
             Some(reason) => assert_refused(&nodes, &journal, reason).await,
             None => assert_served(&nodes, &journal).await,
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_certificate_of_several_nodes_evades_no_ban() {
+    let (first, mut params) = (certify(1, IsCa::NoCa, None), CertificateParams::default());
+    params.subject_alt_names =
+        [9, 2, 3].map(|node| SanType::URI(format!("gorums://node/{node}").try_into().unwrap())).into();
+    let several = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
+    for (claim, banned, is_served) in [(0, 2, false), (0, 3, false), (9, 2, false), (3, 2, true)] {
+        let (world, journal) = (World::default(), Journal::default());
+        let tls = ServerTls::from_pem(first.pem(), first.key().serialize_pem()).unwrap();
+        let server = members_only(&journal).tls(tls.client_ca_pem(several.pem()).unwrap());
+        let bound = server.with_incoming(world.network.listen(address(1)));
+        let server = bound.handle();
+        tokio::spawn(bound.serve());
+        let nodes = claiming(claim, world.dialler().tls(client(&first.pem(), &several)));
+        assert_served(&nodes, &journal).await;
+        server.ban(id(banned), 600 * SECOND);
+        settle().await;
+        if is_served {
+            assert_served(&nodes, &journal).await;
+        } else {
+            assert_refused(&nodes, &journal, "banned").await;
         }
     }
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::stream;
 use gorums::{Configuration, NodeError, NodeId, QuorumError, Requests, ServerContext, Status, Updates};
 
-use crate::assert_says;
+use crate::{SECOND, assert_says};
 
 #[gorums_macros::service(package = "committee")]
 pub trait Calls {
@@ -30,6 +30,9 @@ pub trait Calls {
     /// Keeps its request until it is cancelled.
     #[rpc(concurrent)]
     async fn hoard(&self, ctx: &ServerContext, data: Bytes) -> Result<(), Status>;
+    /// Runs for ten seconds.
+    #[unicast(concurrent)]
+    async fn linger(&self, ctx: &ServerContext, number: u32);
     /// Reads only its first chunk.
     #[rpc(upload)]
     async fn ignore(&self, ctx: &ServerContext, chunks: Requests<Bytes>) -> Result<(), Status>;
@@ -91,6 +94,11 @@ impl Calls for Journal {
 
     async fn hoard(&self, ctx: &ServerContext, data: Bytes) -> Result<(), Status> {
         self.block(ctx, data).await
+    }
+
+    async fn linger(&self, _: &ServerContext, number: u32) {
+        self.record(number);
+        tokio::time::sleep(10 * SECOND).await;
     }
 
     async fn ignore(&self, ctx: &ServerContext, mut chunks: Requests<Bytes>) -> Result<(), Status> {
