@@ -1,6 +1,7 @@
 //! Every kind of call with a right, a wrong, a missing and a removed key, on own and mounted servers.
 
-use gorums::{ClientTls, Committee, PinnedKeys, Server, ServerTls};
+use futures_util::StreamExt;
+use gorums::{ClientTls, Committee, Connector, PinnedKeys, Server, ServerTls};
 
 use crate::service::{CallsNodeClient, Journal, assert_refused, assert_served};
 use crate::world::{World, address, claiming, committee, id, ids, key, members_only, public, settle};
@@ -106,13 +107,20 @@ async fn waiting_requests_of_a_closed_stream_do_not_start_after_its_key_is_gone(
         let (world, journal, keys) = (World::default(), Journal::default(), pins(&[2]));
         let server = members_only(&journal).tls(ServerTls::pinned(&key(1), &keys));
         let server = server.max_concurrent_handlers("committee.Calls.Linger", 1);
-        tokio::spawn(server.serve_with_incoming(world.network.listen(address(1))));
+        tokio::spawn(server.serve_with_incoming(world.network.listen("behind:1")));
+        let mut incoming = Box::pin(world.network.listen(address(1)));
+        let mut far = world.network.connect("behind:1".into()).await.unwrap();
+        let proxy = tokio::spawn(async move {
+            let mut near = incoming.next().await.unwrap().unwrap().into_io();
+            tokio::io::copy_bidirectional(&mut near, &mut far).await
+        });
         let client = claiming(2, world.dialler().tls(ClientTls::pinned(&key(2), &pins(&[1]))));
         for number in 0..3 {
             client.nodes()[0].linger(number).await.unwrap();
         }
-        drop(client);
-        tokio::time::sleep(8 * SECOND).await;
+        tokio::time::sleep(SECOND / 4).await;
+        proxy.abort();
+        tokio::time::sleep(SECOND / 2).await;
         assert_eq!(journal.take(), [0]);
         keys.replace([(node, public(seed))]).unwrap();
         tokio::time::sleep(60 * SECOND).await;

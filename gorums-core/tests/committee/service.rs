@@ -30,7 +30,7 @@ pub trait Calls {
     /// Keeps its request until it is cancelled.
     #[rpc(concurrent)]
     async fn hoard(&self, ctx: &ServerContext, data: Bytes) -> Result<(), Status>;
-    /// Runs for ten seconds.
+    /// Runs for a second.
     #[unicast(concurrent)]
     async fn linger(&self, ctx: &ServerContext, number: u32);
     /// Reads only its first chunk.
@@ -98,7 +98,7 @@ impl Calls for Journal {
 
     async fn linger(&self, _: &ServerContext, number: u32) {
         self.record(number);
-        tokio::time::sleep(10 * SECOND).await;
+        tokio::time::sleep(SECOND).await;
     }
 
     async fn ignore(&self, ctx: &ServerContext, mut chunks: Requests<Bytes>) -> Result<(), Status> {
