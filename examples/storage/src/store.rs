@@ -174,12 +174,14 @@ impl Store {
     /// No quorum has answered in time.
     pub async fn delete(&self, key: impl Into<Bytes>) -> Result<(), Error> {
         let key = key.into();
-        let held = self.read(key.clone(), Quorum::Majority, Quorum::Majority).await?;
-        // An earlier deletion is only known to have reached a majority.
-        if held.value.is_none() && self.write_quorum == Quorum::Majority {
-            return Ok(());
+        let (newest, stragglers) =
+            self.newest(key.clone(), false, Quorum::Majority, Quorum::Majority).await?;
+        // Completing the read brings an earlier deletion only to a majority.
+        if newest.value.value.is_none() && self.write_quorum == Quorum::Majority {
+            return self.complete_read(key, newest, stragglers, Quorum::Majority).await.map(drop);
         }
-        self.change(key, None, &held).await
+        // As with a put, nobody sees the old value. So it needs no write-back, which full disks could refuse.
+        self.change(key, None, &newest.value).await
     }
 
     /// Returns a page of keys that start with `prefix`, beginning at `start`. For the first page, pass an empty `start`; for
@@ -302,6 +304,17 @@ impl Store {
     /// Returns the newest version in a quorum, once the `holders` have it. Later reads that ask one of them get no older one.
     async fn read(&self, key: Bytes, quorum: Quorum, holders: impl Holders) -> Result<Held, Error> {
         let (newest, stragglers) = self.newest(key.clone(), false, quorum, holders).await?;
+        self.complete_read(key, newest, stragglers, holders).await
+    }
+
+    /// Writes the newest version back unless the `holders` have it, and repairs other nodes in the background.
+    async fn complete_read(
+        &self,
+        key: Bytes,
+        newest: Newest<Held>,
+        stragglers: Stragglers,
+        holders: impl Holders,
+    ) -> Result<Held, Error> {
         let held = newest.value;
         if held.version.is_some() {
             let entry = Entry { key, version: held.version, value: held.value.clone() };

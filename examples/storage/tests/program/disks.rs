@@ -33,6 +33,21 @@ async fn full_disks_refuse_puts_and_go_on_with_gets_and_deletes() {
     store.put("c", "new").await.unwrap();
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_value_that_cannot_be_written_back_can_be_deleted() {
+    let mut world = World::start(3, Options::default()).await;
+    let store = world.client(1);
+    store.put("k", "old").await.unwrap();
+    for id in [2, 3] {
+        world.node(id).monitor().pretend(Usage { size: 0, free: RESERVE / 2 });
+    }
+    assert!(store.put("k", "only on node 1").await.unwrap_err().is_ambiguous());
+    world.kill(3).await;
+    store.get("k").await.unwrap_err();
+    store.delete("k").await.unwrap();
+    assert_eq!(store.get("k").await.unwrap(), None);
+}
+
 /// On a file system of its own, which needs root.
 #[test]
 fn deleting_and_restarting_makes_room_on_a_real_disk() {
