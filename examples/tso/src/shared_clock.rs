@@ -62,12 +62,14 @@ impl SharedClock {
             let Ok(verdict) = self.compare().await else { continue };
             let is_shared = verdict == Verdict::Own;
             match verdict {
-                Verdict::Others { nodes, off_ms, .. } => {
+                Verdict::Others { mut nodes, off_ms, .. } => {
                     if was_shared {
                         tracing::warn!(
                             "the clock of this node is {off_ms:+} ms from those of nodes {nodes:?}: correct it"
                         );
                     }
+                    // A successor with a bad disk hands leadership back, so a fixed choice might never reach a healthy node.
+                    nodes.sort_by_cached_key(|_| common::unique_number());
                     for node in nodes {
                         if self.raft.transfer(node).await.is_ok() {
                             tracing::warn!("handing leadership over to node {node}, whose clock is right");

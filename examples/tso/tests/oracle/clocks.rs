@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::time::Duration;
 
+use common::monitor::{RESERVE, Usage};
 use common::testing::SECOND;
 use raft::Storage;
 use tokio::time::{Instant, sleep};
@@ -110,4 +111,19 @@ async fn a_single_node_says_that_its_clock_stops_it_unless_it_may_be_that_far_ah
             Err(error) => assert!(!serves && matches!(error, Error::ClockBehind { .. }), "{error}"),
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn leadership_passes_a_low_disk_and_a_wrong_clock_to_the_healthy_node() {
+    let cluster = Cluster::start(1).await;
+    let raft = |id: u32| cluster.running[id as usize - 1].as_ref().unwrap().node.raft();
+    sleep(10 * SECOND).await;
+    raft(cluster.leader().await).transfer(1).await.unwrap();
+    sleep(5 * SECOND).await;
+    raft(1).disk().pretend(Usage { size: 0, free: RESERVE });
+    cluster.clocks[1].shift(YEAR_MS);
+    // Each round of about two seconds has an even chance to end at node 3.
+    sleep(60 * SECOND).await;
+    assert_eq!(cluster.leader().await, 3);
+    cluster.client().get().await.unwrap();
 }
