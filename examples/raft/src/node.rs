@@ -43,7 +43,7 @@ pub use self::leadership::Leadership;
 use self::meters::Meters;
 use self::proposals::Proposals;
 use self::reads::ReadRounds;
-use self::roster::{Enrolment, RosterService};
+use self::roster::{RosterJob, RosterService};
 pub use self::routines::LeaderContext;
 use crate::error::Error;
 use crate::network::{Admission, Connect, PeerService, Peers, Standing, network};
@@ -77,7 +77,7 @@ struct Inner {
     standing: Standing,
     /// The random number of this directory.
     disk: u64,
-    enrolments: mpsc::Sender<Enrolment>,
+    roster: mpsc::Sender<RosterJob>,
     /// The applied id, for the server.
     cluster_id: watch::Sender<Option<ClusterId>>,
     leadership: watch::Receiver<Leadership>,
@@ -118,7 +118,7 @@ impl Node {
         let (knowledge, has_new_data) = (machine.knowledge(), machine.has_new_data());
         let is_new = log.read_vote().await?.is_none();
         let (summary, disks, roster_log) = (log.summary()?, log.open_disks().await?, log.clone());
-        let (enrolments, requests) = mpsc::channel(1);
+        let (roster, requests) = mpsc::channel(1);
         let votes_from = Instant::now() + if is_new { Duration::ZERO } else { options.election_timeout };
         let connect: Connect = Arc::new(connect);
         let peers = Arc::new(Peers::new(connect, options.heartbeat_interval, knowledge.clone()));
@@ -134,7 +134,7 @@ impl Node {
             admission: Admission::new(raft.clone(), peers.clone()),
             standing: Standing::new(options.id, !summary.is_used),
             disk: summary.identity.unwrap_or_default(),
-            enrolments,
+            roster,
             cluster_id: watch::Sender::new(knowledge.borrow().applied),
             proposals: Proposals::default(),
             reads: ReadRounds::default(),
@@ -186,7 +186,7 @@ impl Node {
     /// has the certificate of a node is served as a peer. The server gets the ids of the node and of its cluster.
     #[must_use]
     pub fn add_services(&self, server: ServerBuilder, certified: bool) -> ServerBuilder {
-        let Inner { raft, stage, admission, standing, enrolments, cluster_id, votes_from, .. } = &*self.inner;
+        let Inner { raft, stage, admission, standing, cluster_id, votes_from, .. } = &*self.inner;
         let server = match NodeId::try_from(self.id()) {
             Ok(id) => server.node_id(id),
             Err(_) => server,
@@ -207,11 +207,7 @@ impl Node {
             .max_concurrent_requests(requests)
             .add_service(IdentityServer::new(IdentityService(self.clone())))
             .add_service(PeerServer::new(peer))
-            .add_service(RosterServer::new(RosterService {
-                requests: enrolments.clone(),
-                disk: self.disk().clone(),
-                certified,
-            }))
+            .add_service(RosterServer::new(RosterService { node: self.clone(), certified }))
             .add_service(KvServer::new(KvService::new(self.clone())))
             .add_service(AdminServer::new(AdminService::new(self.clone())))
     }

@@ -61,7 +61,7 @@ impl Node {
         let timeout = self.inner.options.election_timeout;
         loop {
             sleep(timeout).await;
-            let own = state_of(self.disk());
+            let own = state_of(&self);
             if !own.is_hung && !own.is_low {
                 continue;
             }
@@ -108,6 +108,7 @@ impl Node {
     }
 }
 
-pub(super) fn state_of(disk: &Monitor) -> DiskState {
-    DiskState { is_hung: disk.check().is_err(), is_low: disk.is_low() }
+pub(super) fn state_of(node: &Node) -> DiskState {
+    let disk = node.disk();
+    DiskState { is_hung: disk.check().is_err(), is_low: disk.is_low(), number: node.inner.disk }
 }

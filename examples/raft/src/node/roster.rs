@@ -2,12 +2,12 @@
 //!
 //! Each directory has a random number. A founder enrols it with others, which store it, before it votes or takes entries. Of `n`
 //! founders, `n / 2` others are enough until the cluster has had a leader, so that a majority can found it. Later it takes
-//! `n - n / 2` others, of which at least one has stored any earlier number of this node.
+//! `n - n / 2` others, of which at least one has stored any earlier number of this node. An empty founder may not know of the
+//! leader, so the remaining ones get an election timeout to object.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use common::monitor::Monitor;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use gorums::{Code, NodeError, ServerContext, Status};
@@ -18,7 +18,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::node::{Node, disk};
 use crate::proto::{
-    DiskRequest, DiskState, Disks, EnrolReply, EnrolRequest, Member, Roster, RosterNodeClient,
+    AdminNodeClient, DiskRequest, DiskState, Disks, EnrolReply, EnrolRequest, Member, Roster,
+    RosterNodeClient, StatusRequest,
 };
 use crate::storage::LogStore;
 use crate::types::{Id, Types};
@@ -26,8 +27,13 @@ use crate::types::{Id, Types};
 /// How often a founder that has to wait says for whom.
 const REPORT_EVERY: Duration = Duration::from_secs(10);
 
-/// A request, and where its answer goes.
-pub(super) type Enrolment = (EnrolRequest, oneshot::Sender<Result<EnrolReply, Status>>);
+/// Work for the task that keeps the roster.
+pub(super) enum RosterJob {
+    /// Answers another founder.
+    Enrol(EnrolRequest, oneshot::Sender<Result<EnrolReply, Status>>),
+    /// Stores that the cluster has had a leader, if this is true. Replies whether that was ever heard.
+    NoteBegun(bool, oneshot::Sender<bool>),
+}
 
 impl Node {
     /// Asks the other founders until enough of them have stored the disk of this node. Returns false if it has lost its data.
@@ -38,24 +44,24 @@ impl Node {
             disk: self.inner.disk,
             founders: founders.clone().into_iter().collect(),
         };
-        let ask = async |id: Id, member: &Member| loop {
-            // Each founder has connections of its own, because a wrong list may mix clusters.
-            if let Ok(peer) = self.inner.peers.of_any_cluster([(&id, member)].into_iter()) {
-                let call = peer.nodes()[0].enrol(request.clone()).wait_for_ready(true);
-                match call.timeout(options.election_timeout).await {
-                    Ok(reply) => break (id, reply),
-                    Err(error) if is_of_old_release(&error) => break (id, EnrolReply::default()),
-                    Err(error) => tracing::debug!("node {id} has not enrolled this node: {error:#}"),
-                }
-            }
-            sleep(options.heartbeat_interval).await;
-        };
         let others = founders.iter().filter(|(id, _)| **id != self.id());
         let mut silent: BTreeSet<_> = others.clone().map(|(id, _)| *id).collect();
-        let mut answers: FuturesUnordered<_> = others.map(|(id, member)| ask(*id, member)).collect();
-        let (mut needed, mut report_at) = (founders.len() / 2, Instant::now() + options.election_timeout);
-        while founders.len() - 1 - silent.len() < needed {
-            let Ok(answer) = tokio::time::timeout_at(report_at, answers.next()).await else {
+        let mut answers: FuturesUnordered<_> =
+            others.map(|(id, member)| self.ask_founder(*id, member, &request)).collect();
+        let mut has_begun = self.note_begun(false).await;
+        let (mut report_at, mut objections_until) = (Instant::now() + options.election_timeout, None);
+        loop {
+            let needed = if has_begun { founders.len().div_ceil(2) } else { founders.len() / 2 };
+            let has_enough = founders.len() - 1 - silent.len() >= needed;
+            let deadline = if has_enough {
+                *objections_until.get_or_insert_with(|| Instant::now() + options.election_timeout)
+            } else {
+                report_at
+            };
+            let Ok(answer) = tokio::time::timeout_at(deadline, answers.next()).await else {
+                if has_enough {
+                    break;
+                }
                 tracing::info!(
                     "this node has no data yet: waiting for nodes {silent:?} to confirm that it is new"
                 );
@@ -63,15 +69,76 @@ impl Node {
                 continue;
             };
             let Some((id, reply)) = answer else { break };
+            has_begun = self.note_begun(reply.has_begun).await;
             if reply.has_lost_data {
                 return false;
-            }
-            if reply.has_begun {
-                needed = founders.len().div_ceil(2);
             }
             silent.remove(&id);
         }
         true
+    }
+
+    /// Asks one founder until it answers.
+    async fn ask_founder(&self, id: Id, member: &Member, request: &EnrolRequest) -> (Id, EnrolReply) {
+        let (options, mut has_warned) = (&self.inner.options, false);
+        loop {
+            // Each founder has connections of its own, because a wrong list may mix clusters.
+            if let Ok(peer) = self.inner.peers.of_any_cluster([(&id, member)].into_iter()) {
+                let (peer, timeout) = (&peer.nodes()[0], options.election_timeout);
+                match peer.enrol(request.clone()).wait_for_ready(true).timeout(timeout).await {
+                    Ok(reply) => return (id, reply),
+                    Err(error) if is_of_old_release(&error) => {
+                        match peer.get_status(StatusRequest {}).timeout(timeout).await {
+                            Ok(status) => {
+                                return (
+                                    id,
+                                    EnrolReply { has_lost_data: false, has_begun: status.last_index > 0 },
+                                );
+                            }
+                            // Without its status, the safe guess is that there was a leader.
+                            Err(error) if is_refusal(&error) => {
+                                return (id, EnrolReply { has_lost_data: false, has_begun: true });
+                            }
+                            Err(error) => tracing::debug!("node {id} has not told its status: {error:#}"),
+                        }
+                    }
+                    Err(error) if is_refusal(&error) && !has_warned => {
+                        has_warned = true;
+                        tracing::warn!("node {id} refuses this node as a founder: {error:#}");
+                    }
+                    Err(error) => tracing::debug!("node {id} has not enrolled this node: {error:#}"),
+                }
+            }
+            sleep(options.heartbeat_interval).await;
+        }
+    }
+
+    /// Notes the answer of a founder. Returns whether any has said that the cluster has had a leader, also before a restart.
+    async fn note_begun(&self, has_begun: bool) -> bool {
+        let (reply, answer) = oneshot::channel();
+        // If the node has stopped, this drops `reply`.
+        let _ = self.inner.roster.send(RosterJob::NoteBegun(has_begun, reply)).await;
+        answer.await.unwrap_or(true)
+    }
+
+    /// Refuses a founder of another cluster, which must neither enter the roster nor count as lost.
+    async fn check_founder(&self, request: &EnrolRequest) -> Result<(), Status> {
+        let metrics = self.inner.raft.metrics().borrow_watched().clone();
+        if !has_had_leader(&metrics) || shares_a_member(&metrics, request) {
+            return Ok(());
+        }
+        // It may spell all addresses differently. Then its disk is found at the address that this node knows.
+        if let Some(member) = metrics.membership_config.get_node(&request.node)
+            && let Ok(peer) = self.inner.peers.of_any_cluster([(&request.node, member)].into_iter())
+        {
+            // The founder waits twice as long for the answer.
+            let call =
+                peer.nodes()[0].get_disk(DiskRequest {}).timeout(self.inner.options.election_timeout / 2);
+            if call.await.is_ok_and(|disk| disk.number == request.disk) {
+                return Ok(());
+            }
+        }
+        Err(Status::failed_precondition("this node has other members: check --nodes"))
     }
 
     /// Answers founders one at a time, and tells the network which peers have taken part.
@@ -79,7 +146,7 @@ impl Node {
         self,
         log: LogStore,
         mut disks: Disks,
-        mut requests: mpsc::Receiver<Enrolment>,
+        mut requests: mpsc::Receiver<RosterJob>,
     ) {
         let mut changes = self.inner.raft.server_metrics();
         loop {
@@ -91,10 +158,19 @@ impl Node {
             tokio::select! {
                 biased;
                 running = changes.changed() => if running.is_err() { return },
-                Some((request, reply)) = requests.recv() => {
-                    // The founder may have stopped waiting.
-                    drop(reply.send(self.record(&log, &mut disks, &request).await));
-                }
+                // The sender of a job may have stopped waiting.
+                Some(job) = requests.recv() => match job {
+                    RosterJob::Enrol(request, reply) => drop(reply.send(self.record(&log, &mut disks, &request).await)),
+                    RosterJob::NoteBegun(has_begun, reply) => {
+                        if has_begun && !disks.has_begun {
+                            disks.has_begun = true;
+                            if let Err(error) = log.save_disks(&disks).await {
+                                tracing::warn!("cannot store that the cluster has had a leader: {error}");
+                            }
+                        }
+                        let _ = reply.send(disks.has_begun);
+                    }
+                },
             }
         }
     }
@@ -105,11 +181,7 @@ impl Node {
         disks: &mut Disks,
         request: &EnrolRequest,
     ) -> Result<EnrolReply, Status> {
-        let metrics = self.inner.raft.metrics().borrow_watched().clone();
-        let has_begun = metrics.last_log_index > Some(0) || metrics.vote.committed;
-        if has_begun && !shares_a_member(&metrics, request) {
-            return Err(Status::failed_precondition("this node has other members: check --nodes"));
-        }
+        let has_begun = has_had_leader(&self.inner.raft.metrics().borrow_watched());
         let has_lost_data = match disks.enrolled.get(&request.node) {
             Some(disk) => *disk != request.disk,
             None => has_begun && self.inner.peers.veterans.borrow().contains(&request.node),
@@ -122,8 +194,19 @@ impl Node {
             log.save_disks(&more).await.map_err(|error| Status::internal(error.to_string()))?;
             *disks = more;
         }
-        Ok(EnrolReply { has_lost_data, has_begun })
+        Ok(EnrolReply { has_lost_data, has_begun: has_begun || disks.has_begun })
     }
+}
+
+fn has_had_leader(metrics: &RaftMetrics<Types>) -> bool {
+    metrics.last_log_index > Some(0) || metrics.vote.committed
+}
+
+/// Whether the peer has answered with an error that an operator has to mend.
+fn is_refusal(error: &NodeError) -> bool {
+    error.status().is_some_and(|status| {
+        matches!(status.code(), Code::FailedPrecondition | Code::PermissionDenied | Code::Unauthenticated)
+    })
 }
 
 /// Whether the founders include another member of this node's cluster, at its address.
@@ -132,7 +215,7 @@ fn shares_a_member(metrics: &RaftMetrics<Types>, request: &EnrolRequest) -> bool
     others.any(|(id, member)| request.founders.get(id) == Some(member))
 }
 
-/// Such a node keeps no roster, so it cannot object.
+/// Such a node keeps no roster, so it can only tell whether the cluster has had a leader.
 fn is_of_old_release(error: &NodeError) -> bool {
     error.status().is_some_and(|status| status.code() == Code::Unimplemented)
 }
@@ -140,15 +223,14 @@ fn is_of_old_release(error: &NodeError) -> bool {
 /// Serves founders, and leaders that look for a successor.
 #[derive(Debug)]
 pub(super) struct RosterService {
-    pub(super) requests: mpsc::Sender<Enrolment>,
-    pub(super) disk: Monitor,
+    pub(super) node: Node,
     /// Whether a founder has to prove its id by its certificate.
     pub(super) certified: bool,
 }
 
 impl Roster for RosterService {
     async fn get_disk(&self, _: &ServerContext, _: DiskRequest) -> Result<DiskState, Status> {
-        Ok(disk::state_of(&self.disk))
+        Ok(disk::state_of(&self.node))
     }
 
     async fn enrol(&self, ctx: &ServerContext, request: EnrolRequest) -> Result<EnrolReply, Status> {
@@ -161,9 +243,10 @@ impl Roster for RosterService {
                 request.node
             )));
         }
+        self.node.check_founder(&request).await?;
         let (reply, answer) = oneshot::channel();
         // If the node has stopped, this drops `reply`.
-        let _ = self.requests.send((request, reply)).await;
+        let _ = self.node.inner.roster.send(RosterJob::Enrol(request, reply)).await;
         answer.await.unwrap_or_else(|_| Err(Status::unavailable("the node has stopped")))
     }
 }

@@ -1,7 +1,13 @@
 //! A node that has lost its directory never takes part under its old id.
 
+use std::io;
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use gorums::testing::Traffic;
+use gorums::{BoxedIo, ConfigurationBuilder, Connector, Next, Server, ServerCall, Status};
 use raft::testing::{Cluster, Links};
-use raft::{Consistency, Node};
+use raft::{Consistency, NoApplication, Node, Options, Storage};
 use tokio::time::{sleep, timeout};
 
 use crate::common::SECOND;
@@ -85,5 +91,87 @@ async fn a_node_that_joined_later_is_found_out_and_replaced() {
         }
         client.put("k", "new").await.unwrap();
         cluster.caught_up(5).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_empty_founder_that_answers_first_does_not_decide() {
+    let mut cluster = founded(&[1, 2, 3], &[1, 2]).await;
+    cluster.wipe(2).await;
+    cluster.links().set_around(1, Traffic::Hold);
+    cluster.found(3, &[1, 2, 3]).await;
+    let wiped = cluster.found(2, &[1, 2, 3]).await;
+    sleep(SECOND / 4).await;
+    cluster.links().set_around(1, Traffic::Forward);
+    assert_lost(&wiped).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_waiting_founder_remembers_that_the_cluster_has_begun() {
+    let mut cluster = founded(&[1, 2, 3], &[1, 2]).await;
+    cluster.wipe(2).await;
+    cluster.found(3, &[1, 2, 3]).await;
+    sleep(5 * SECOND).await;
+    cluster.stop(1).await;
+    cluster.kill(3).await;
+    cluster.found(3, &[1, 2, 3]).await;
+    let wiped = cluster.found(2, &[1, 2, 3]).await;
+    sleep(20 * SECOND).await;
+    assert!(cluster.nodes().all(|node| node.status().term == 0));
+    cluster.start(1).await;
+    assert_lost(&wiped).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_of_an_old_release_does_not_vouch_for_it() {
+    let builder = Cluster::builder(0).spare(3).server(|id, server| {
+        server.interceptor(move |call: ServerCall, next: Next| async move {
+            if id == 3 && call.method().starts_with("raft.Roster.") {
+                return Err(Status::unimplemented("no such method"));
+            }
+            next.run(call).await
+        })
+    });
+    let mut cluster = builder.start().await;
+    for id in 1..=3 {
+        cluster.found(id, &[1, 2, 3]).await;
+        sleep(5 * SECOND).await;
+    }
+    cluster.caught_up(3).await;
+    cluster.stop(1).await;
+    let wiped = restart_empty(&mut cluster, 2, &[1, 2, 3]).await;
+    sleep(20 * SECOND).await;
+    cluster.start(1).await;
+    assert_lost(&wiped).await;
+}
+
+/// Reaches `node1` under the name `alias1`, and so on.
+#[derive(Clone, Debug)]
+struct Aliases(raft::testing::From);
+
+impl Connector for Aliases {
+    fn connect(&self, address: Arc<str>) -> BoxFuture<'static, io::Result<BoxedIo>> {
+        self.0.connect(address.replace("alias", "node").into())
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_founder_with_other_spellings_is_let_in_unless_it_has_lost_its_data() {
+    for started in [&[1, 2][..], &[1, 2, 3]] {
+        let mut cluster = founded(&[1, 2, 3], started).await;
+        cluster.wipe(3).await;
+        let aliases = Aliases(cluster.links().from(3));
+        let connect = move |builder: ConfigurationBuilder| builder.connector(aliases.clone());
+        let (options, storage) = (Options::new(3, "alias3:1"), Storage::in_memory().unwrap());
+        let node = Node::start(options, storage, connect, NoApplication).await.unwrap();
+        node.initialize((1..=3).map(|id| (id, format!("alias{id}:1"))).collect()).await.unwrap();
+        let bound = node.add_services(Server::builder(), false).with_incoming(cluster.links().listen(3));
+        tokio::spawn(async { bound.serve().await.unwrap() });
+        if started.contains(&3) {
+            assert_lost(&node).await;
+        } else {
+            let committed = cluster.node(cluster.leader().await).status().committed;
+            assert!(timeout(20 * SECOND, node.wait_applied(committed)).await.expect("it catches up"));
+        }
     }
 }
