@@ -203,7 +203,7 @@ async fn what_is_sent_again_is_not_overtaken_by_what_had_arrived() {
 #[tokio::test(start_paused = true)]
 async fn a_request_that_expired_on_a_broken_stream_does_not_run_on_the_next() {
     // The request is dropped when its turn comes, or long before that.
-    for busy in ["sleep:2005", "sleep:5000"] {
+    for busy in ["sleep:2005", "sleep:4000"] {
         let (mut cluster, nodes) = crate::common::faulty(crate::common::Transport::Memory, 1).await;
         let configuration = cluster.configuration();
         let node = &configuration.nodes()[0];
