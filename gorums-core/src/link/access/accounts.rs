@@ -127,7 +127,7 @@ impl Accounts {
     ) -> Result<StreamId, Status> {
         let peer = node.into();
         self.check_ban(peer, now)?;
-        let stream = Stream { revocation: revocation.clone(), connection: None, memory: 0 };
+        let stream = Stream { revocation: revocation.clone(), connection: None, memory_bytes: 0 };
         self.peers.entry(peer).or_default().streams.insert(id.number, stream);
         Ok(StreamId { peer, ..id })
     }
