@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, Sleep, sleep};
 
-use crate::link::admission::meter::{Meter, Outcome, Sample};
+use crate::link::admission::meter::{Meter, Outcome, SLOW_ANSWER_SHARE, Sample};
 use crate::link::serving::{MAX_REPLY_BYTES, Request};
 use crate::server::load::Overloads;
 use crate::server::session::Session;
@@ -25,6 +25,9 @@ pub(super) struct Reporter {
     /// Measures the wait for turns, which is this stream's own.
     turns: Meter,
     last_start: Option<Instant>,
+    /// Whether any waiting request has got its turn with time to spare. Until then, turns are not measured: the handlers may hang,
+    /// and a shorter queue would not help.
+    has_queue_moved: bool,
     /// What the caller knows.
     sent: LoadReport,
     schedule: Option<Schedule>,
@@ -46,6 +49,7 @@ impl Reporter {
             overloads,
             turns: Meter::default(),
             last_start: None,
+            has_queue_moved: false,
             sent: LoadReport::default(),
             schedule: None,
         }
@@ -65,6 +69,11 @@ impl Reporter {
     pub(super) fn record_turn(&mut self, request: &Request, now: Instant, waiting: usize) {
         let (arrived, last_start) = (request.received_at, self.last_start.replace(now));
         let Some(deadline) = request.deadline else { return };
+        self.has_queue_moved =
+            self.has_queue_moved || (now - arrived).div_duration_f64(deadline - arrived) < SLOW_ANSWER_SHARE;
+        if !self.has_queue_moved {
+            return;
+        }
         // Its handler is likely to take as long as the one before it.
         let last_took = now - last_start.map_or(now, |start| start.max(arrived));
         let outcome = if now >= deadline {

@@ -30,7 +30,7 @@ const SHORT_WAIT_SHARE: f64 = 1.0 / 8.0;
 const OVERLOAD_MISS_SHARE: f64 = 0.4;
 /// Answers count as slow above this fraction of the callers' timeout. Long polls use half of their timeout on average,
 /// and must not count as slow.
-const SLOW_ANSWER_SHARE: f64 = 0.7;
+pub(crate) const SLOW_ANSWER_SHARE: f64 = 0.7;
 /// With an estimated wait of this many timeouts, requests would miss their deadlines even if the node became twice as
 /// fast.
 const OVERLOAD_WAIT_IN_TIMEOUTS: f64 = 2.0;
