@@ -36,7 +36,7 @@ const MAX_REFUSAL_DELAY: Duration = Duration::from_secs(1);
 
 /// The state of a gate, which admits or refuses the calls of one method on one set of channels.
 #[derive(Debug, Default)]
-struct GateState {
+struct AdmissionGateState {
     calls_in_flight: usize,
     meter: Meter,
     /// Calls that have to be admitted before the budget for retries is full again.
@@ -47,7 +47,7 @@ struct GateState {
     overloaded_nested_method: Option<&'static str>,
 }
 
-type Gate = Arc<Mutex<GateState>>;
+type Gate = Arc<Mutex<AdmissionGateState>>;
 
 /// The gates of a pool, by method and by the sorted ordinals of the channels.
 #[derive(Default)]
@@ -125,7 +125,7 @@ impl GateCache {
     }
 }
 
-impl GateState {
+impl AdmissionGateState {
     /// Returns whether to admit a call under load. The closer the expected wait is to the call's timeout, the likelier
     /// a refusal is.
     #[cold]

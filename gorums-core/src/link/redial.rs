@@ -62,7 +62,7 @@ pub(crate) struct RedialState {
     /// When the current outage began; `None` while the node is known to be up, and before the first dial.
     down_since: Option<Instant>,
     up_since: Option<Instant>,
-    has_peer_answered: bool,
+    has_stream_proved_healthy: bool,
     /// When a stream to this node was last retired, which means replaced without an error.
     last_stream_retired_at: Option<Instant>,
 }
@@ -84,7 +84,7 @@ impl RedialState {
             consecutive_failures: 0,
             down_since: None,
             up_since: None,
-            has_peer_answered: false,
+            has_stream_proved_healthy: false,
             last_stream_retired_at: None,
         }
     }
@@ -97,7 +97,7 @@ impl RedialState {
     /// Records that a connection attempt has succeeded.
     pub(crate) fn record_connected(&mut self, now: Instant) {
         self.up_since = Some(now);
-        self.has_peer_answered = false;
+        self.has_stream_proved_healthy = false;
     }
 
     /// Records that the peer has sent data (`has_sent_data`) or only answered a ping, as an idle Go server does. A ping
@@ -106,7 +106,7 @@ impl RedialState {
     pub(crate) fn record_answer(&mut self, now: Instant, has_sent_data: bool) {
         self.down_since = None;
         if has_sent_data || self.is_stream_stable(now) {
-            self.has_peer_answered = true;
+            self.has_stream_proved_healthy = true;
             self.consecutive_failures = 0;
         }
     }
@@ -124,7 +124,7 @@ impl RedialState {
     /// Records that a stream has retired without an error. Returns the pause before the next dial, which is zero unless
     /// streams retire in quick succession.
     pub(crate) fn record_retirement(&mut self, now: Instant, jitter: f64) -> Duration {
-        (self.has_peer_answered, self.consecutive_failures, self.down_since) = (false, 0, None);
+        (self.has_stream_proved_healthy, self.consecutive_failures, self.down_since) = (false, 0, None);
         let is_frequent =
             self.last_stream_retired_at.replace(now).is_some_and(|last| now - last < STABLE_STREAM_AGE);
         if is_frequent { self.backoff.jittered_delay(1, jitter) } else { Duration::ZERO }
@@ -133,7 +133,7 @@ impl RedialState {
     /// Records a failed dial or a broken stream, and decides when to dial again. `jitter` is evenly distributed from 0
     /// to 1.
     pub(crate) fn record_failure(&mut self, now: Instant, jitter: f64) -> Redial {
-        if mem::take(&mut self.has_peer_answered) {
+        if mem::take(&mut self.has_stream_proved_healthy) {
             self.consecutive_failures = 0;
             self.down_since = Some(now);
             let after = if self.is_stream_stable(now) {

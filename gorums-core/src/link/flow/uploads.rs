@@ -23,7 +23,7 @@ use crate::wire::signal::Signal;
 /// How many bytes of an upload are read ahead of its fastest node.
 pub(crate) const READ_AHEAD: usize = 512 << 10;
 /// How many bytes of a running upload are kept for its slowest node, unless the chunks are large.
-const MAX_BACKLOG: usize = 8 << 20;
+const BASE_BACKLOG_LIMIT: usize = 8 << 20;
 /// The least number of chunks kept for the slowest node. A fast node takes two at once, so a smaller backlog would fill at once.
 const MIN_BACKLOG_CHUNKS: usize = 5;
 /// For large chunks, the wait budget's backlog limit is this multiple of the bytes last appended to an upload. This
@@ -45,7 +45,7 @@ pub(crate) struct Chunk {
 
 /// How many bytes of a running upload are kept for its slowest node, if its largest chunk has this cost.
 pub(crate) fn backlog_limit(largest_chunk_cost: usize) -> usize {
-    MAX_BACKLOG.max(MIN_BACKLOG_CHUNKS * largest_chunk_cost)
+    BASE_BACKLOG_LIMIT.max(MIN_BACKLOG_CHUNKS * largest_chunk_cost)
 }
 
 #[derive(Default)]
@@ -258,7 +258,7 @@ impl UploadTable {
         if let Event::Added { work: work @ 1.., .. } = event {
             (self.last_push_at, self.last_push_len) = (Some(now), work);
         }
-        let limit = MAX_BACKLOG.max(BACKLOG_LIMIT_IN_CHUNK_BATCHES * self.last_push_len);
+        let limit = BASE_BACKLOG_LIMIT.max(BACKLOG_LIMIT_IN_CHUNK_BATCHES * self.last_push_len);
         let mut load = Load { backlog_limit: limit, ..Load::default() };
         for lane in self.lanes.values().filter(|lane| !lane.is_past_deadline(now)) {
             load.has_blocked_calls |= matches!(lane.state, LaneState::BlocksQuorum | LaneState::BlocksCaller);
