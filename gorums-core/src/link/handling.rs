@@ -87,7 +87,7 @@ pub(crate) fn run_with_current_request<T>(
 struct CurrentRequestGuard<'a>(&'a mut Option<Arc<dyn CurrentRequest>>);
 
 impl<'a> CurrentRequestGuard<'a> {
-    #[inline]
+    #[inline(always)]
     fn new(request: &'a mut Option<Arc<dyn CurrentRequest>>) -> Self {
         let mut guard = Self(request);
         guard.swap_with_thread_local();
@@ -101,7 +101,7 @@ impl<'a> CurrentRequestGuard<'a> {
 }
 
 impl Drop for CurrentRequestGuard<'_> {
-    #[inline]
+    #[inline(always)]
     fn drop(&mut self) {
         self.swap_with_thread_local();
     }

@@ -287,7 +287,7 @@ struct Opened<'a> {
 }
 
 impl<'a> Opened<'a> {
-    #[inline]
+    #[inline(always)]
     fn of(message: &Message<'a>, received: Instant, deadline: Option<Instant>) -> Self {
         Self {
             id: MessageId::from_wire(message.id()),

@@ -151,7 +151,7 @@ impl Channel {
     }
 
     /// Like [`deliver`](Self::deliver) for a reply. `make_payload` is only called if a call waits for it.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn deliver_reply(
         &self,
         id: MessageId,
@@ -164,7 +164,7 @@ impl Channel {
     }
 
     /// Accounts for a reply, or for a `fault`, that has arrived after the end of its call.
-    #[inline]
+    #[inline(always)]
     fn record_late_answer(&self, id: MessageId, late: &LateAnswer, fault: Option<&Fault>, now: Instant) {
         self.counters().record_late_reply();
         match fault {
