@@ -93,6 +93,9 @@ pub(crate) struct WaitBudget {
     last_added_work: usize,
     round_trip: Duration,
     lag: Option<Lag>,
+    /// Set from the start of a lag until the budget is full again. Meanwhile, all of the budget refills slowly. Otherwise,
+    /// a short backlog at once restores the allowance for a batch, for which callers would then wait after every lag.
+    is_on_probation: bool,
 }
 
 #[derive(Debug)]
@@ -154,6 +157,7 @@ impl WaitBudget {
             }
             Event::Other => {}
         }
+        self.is_on_probation &= !self.spent.is_zero();
         self.set_load(load);
     }
 
@@ -177,9 +181,9 @@ impl WaitBudget {
         } else if self.load.is_backlog_long() {
             (self.spent + elapsed).min(self.total_budget().saturating_sub(CHECK_INTERVAL))
         } else {
-            self.spent
-                .min(self.load_independent_budget().saturating_sub(CHECK_INTERVAL))
-                .saturating_sub(elapsed / REFILL_DIVISOR)
+            let limit =
+                if self.is_on_probation { self.total_budget() } else { self.load_independent_budget() };
+            self.spent.min(limit.saturating_sub(CHECK_INTERVAL)).saturating_sub(elapsed / REFILL_DIVISOR)
         };
     }
 
@@ -199,6 +203,7 @@ impl WaitBudget {
         let begins = self.lag.is_none() && self.load.has_blocked_calls && self.spent >= self.total_budget();
         if begins {
             self.lag = Some(Lag { since: now, work_to_catch_up: self.load.backlog });
+            self.is_on_probation = true;
         }
         begins
     }

@@ -99,6 +99,8 @@ struct Scenario {
     is_concurrent: bool,
     /// When the minority gets its speed. Until then, it has 0.9.
     slows_after: Duration,
+    /// `None` for the default.
+    queue_limit: Option<usize>,
 }
 
 impl Scenario {
@@ -128,6 +130,7 @@ impl Scenario {
             by_link: len > 1_000 && rng.bool(),
             is_concurrent: !is_upload && rng.bool(),
             slows_after: if speed < 0.9 && rng.bool() { 5 * SECOND } else { Duration::ZERO },
+            queue_limit: None,
         }
     }
 
@@ -167,6 +170,8 @@ impl Scenario {
             );
         }
         let builder = Configuration::builder().nodes(0..self.nodes).connector(network);
+        let builder =
+            self.queue_limit.into_iter().fold(builder, gorums_core::ConfigurationBuilder::queue_limit);
         let nodes = builder.jitter_seed(1).connect().await.unwrap();
         let set_speed = |speed: f64| {
             let time = self.block_time.div_f64(speed);
@@ -249,10 +254,33 @@ async fn a_disk_that_is_twenty_times_slower_is_left_behind_by_every_kind_of_call
             by_link: false,
             is_concurrent: false,
             slows_after: Duration::ZERO,
+            queue_limit: None,
         };
         let (share, _) = scenario.run().await;
         assert!(share > 0.9, "{kind:?}: {share}");
     }
+}
+
+/// The backlog holds a single upload. So the node soon works it off, and then lags again.
+#[tokio::test(start_paused = true)]
+async fn a_node_that_lags_again_and_again_gets_no_fresh_budget() {
+    let mut faults = Vec::new();
+    for (callers, blocks, speed) in [(2, 8, 0.33), (2, 8, 0.45), (1, 8, 0.33), (3, 6, 0.25), (2, 12, 0.45)] {
+        let scenario = Scenario {
+            kind: Kind::Upload(blocks),
+            nodes: 3,
+            len: 256 << 10,
+            callers,
+            block_time: 50 * MS,
+            speed,
+            by_link: false,
+            is_concurrent: false,
+            slows_after: Duration::ZERO,
+            queue_limit: Some(1 << 20),
+        };
+        faults.extend(scenario.check().await);
+    }
+    assert!(faults.is_empty(), "{faults:#?}");
 }
 
 #[tokio::test(start_paused = true)]
