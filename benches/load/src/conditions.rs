@@ -1,4 +1,4 @@
-//! What a deployment adds to a bare loop of calls: processes, TLS, metrics, work, distance and spikes.
+//! Options that make a benchmark more like a deployment: processes, TLS, metrics, work, distance and spikes.
 
 use std::time::Duration;
 

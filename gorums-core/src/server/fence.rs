@@ -192,8 +192,8 @@ impl Fence {
     /// An older stream that drains is ended after `patience`.
     pub(crate) async fn wait(&self, patience: Duration) -> bool {
         if self.draining.lock().is_some() {
-            if let Ok(can_start_handler) = timeout(patience, self.turn()).await {
-                return can_start_handler;
+            if let Ok(may_start) = timeout(patience, self.turn()).await {
+                return may_start;
             }
             self.end_draining();
         }
@@ -281,7 +281,7 @@ mod tests {
         headers
     }
 
-    fn can_start_handler(fence: &Fence) -> bool {
+    fn may_start(fence: &Fence) -> bool {
         fence.turn().now_or_never() == Some(true)
     }
 
@@ -289,12 +289,12 @@ mod tests {
     fn a_newer_stream_waits_for_the_end_of_the_older_one() {
         let fences = Arc::new(Fences::default());
         let first = fences.enter(&headers("a-1")).unwrap();
-        assert!(can_start_handler(&first));
+        assert!(may_start(&first));
         let second = fences.enter(&headers("a-2")).unwrap();
         assert!(first.superseded().now_or_never().is_some());
-        assert!(!can_start_handler(&second));
+        assert!(!may_start(&second));
         drop(first);
-        assert!(can_start_handler(&second));
+        assert!(may_start(&second));
         drop(second);
         assert_eq!(fences.len(), 0);
     }
@@ -304,20 +304,20 @@ mod tests {
     fn a_stream_that_waits_is_superseded_at_once() {
         let fences = Arc::new(Fences::default());
         let first = fences.enter(&headers("a-1")).unwrap();
-        assert!(can_start_handler(&first));
+        assert!(may_start(&first));
         let second = fences.enter(&headers("a-2")).unwrap();
         assert!(second.turn().now_or_never().is_none());
         let third = fences.enter(&headers("a-5")).unwrap();
         assert_eq!(second.turn().now_or_never(), Some(false));
         drop(second);
-        assert!(!can_start_handler(&third), "beside the first");
+        assert!(!may_start(&third), "beside the first");
         assert!(fences.enter(&headers("a-3")).is_none(), "older than the third");
         drop(third);
         assert!(fences.enter(&headers("a-3")).is_none(), "the third has been forgotten beside the first");
         let fourth = fences.enter(&headers("a-6")).unwrap();
-        assert!(!can_start_handler(&fourth));
+        assert!(!may_start(&fourth));
         drop(first);
-        assert!(can_start_handler(&fourth));
+        assert!(may_start(&fourth));
         drop(fourth);
         assert_eq!(fences.len(), 0);
     }
@@ -327,13 +327,13 @@ mod tests {
     fn the_end_of_an_old_stream_does_not_touch_its_successor() {
         let fences = Arc::new(Fences::default());
         let first = fences.enter(&headers("a-1")).unwrap();
-        assert!(can_start_handler(&first));
+        assert!(may_start(&first));
         let second = fences.enter(&headers("a-2")).unwrap();
         drop(first);
-        assert!(can_start_handler(&second));
+        assert!(may_start(&second));
         let third = fences.enter(&headers("a-3")).unwrap();
         assert!(second.superseded().now_or_never().is_some(), "the clean-up of the first has detached it");
-        assert!(!can_start_handler(&third));
+        assert!(!may_start(&third));
         drop((second, third));
         assert_eq!(fences.len(), 0);
     }
@@ -352,7 +352,7 @@ mod tests {
         drop(fences.enter(&headers("a-2")).unwrap());
         assert!(fences.enter(&headers("a-1")).is_none());
         assert_eq!(fences.len(), 0);
-        assert!(["b-1", "a-3"].iter().all(|name| can_start_handler(&fences.enter(&headers(name)).unwrap())));
+        assert!(["b-1", "a-3"].iter().all(|name| may_start(&fences.enter(&headers(name)).unwrap())));
         assert!(fences.enter(&headers("a-2")).is_none());
     }
 
@@ -364,6 +364,6 @@ mod tests {
         for other in ["b-1", "no number", "a-", "a-x", "a-18446744073709551616", &too_long] {
             all.push(fences.enter(&headers(other)).unwrap());
         }
-        assert!(all.iter().all(can_start_handler));
+        assert!(all.iter().all(may_start));
     }
 }

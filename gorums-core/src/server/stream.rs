@@ -147,7 +147,7 @@ impl NodeStream {
         tokio::select! {
             biased;
             reason = &mut revoked => return Err(End::Lost(TransportError::Revoked(reason))),
-            can_start_handler = Box::pin(self.can_start_handler(server)) => if !can_start_handler {
+            may_start = Box::pin(self.may_start(server)) => if !may_start {
                 return Err(End::Lost(TransportError::Superseded));
             },
         }
@@ -177,11 +177,11 @@ impl NodeStream {
 
     /// Waits until an older stream of the client has ended. False if a newer one was opened first. If the client
     /// disconnects meanwhile, it can no longer be called, but its requests are still handled.
-    async fn can_start_handler(&mut self, server: &Shared) -> bool {
+    async fn may_start(&mut self, server: &Shared) -> bool {
         let mut wait = pin!(self.fence.wait(server.options.handshake_timeout));
         tokio::select! {
             biased;
-            can_start_handler = &mut wait => return can_start_handler,
+            may_start = &mut wait => return may_start,
             error = poll_fn(|cx| self.driver.transport().poll_reset_or_disconnect(cx)) => {
                 self.registration.iter().for_each(Registration::leave);
                 self.driver.channel().mark_disconnected(error.to_source(), true);

@@ -88,18 +88,8 @@ impl Node {
                 match peer.enrol(request.clone()).wait_for_ready(true).timeout(timeout).await {
                     Ok(reply) => return (id, reply),
                     Err(error) if is_of_old_release(&error) => {
-                        match peer.get_status(StatusRequest {}).timeout(timeout).await {
-                            Ok(status) => {
-                                return (
-                                    id,
-                                    EnrolReply { has_lost_data: false, has_begun: status.last_index > 0 },
-                                );
-                            }
-                            // Without its status, the safe guess is that there was a leader.
-                            Err(error) if is_refusal(&error) => {
-                                return (id, EnrolReply { has_lost_data: false, has_begun: true });
-                            }
-                            Err(error) => tracing::debug!("node {id} has not told its status: {error:#}"),
+                        if let Some(has_begun) = has_old_node_begun(peer, timeout).await {
+                            return (id, EnrolReply { has_lost_data: false, has_begun });
                         }
                     }
                     Err(error) if is_refusal(&error) && !has_warned => {
@@ -248,5 +238,18 @@ impl Roster for RosterService {
         // If the node has stopped, this drops `reply`.
         let _ = self.node.inner.roster.send(RosterJob::Enrol(request, reply)).await;
         answer.await.unwrap_or_else(|_| Err(Status::unavailable("the node has stopped")))
+    }
+}
+
+/// Asks a node of a release without enrolment whether its cluster has had a leader. `None` if it does not answer.
+async fn has_old_node_begun(peer: &gorums::Node, timeout: std::time::Duration) -> Option<bool> {
+    match peer.get_status(StatusRequest {}).timeout(timeout).await {
+        Ok(status) => Some(status.last_index > 0),
+        // Without its status, the safe guess is that there was a leader.
+        Err(error) if is_refusal(&error) => Some(true),
+        Err(error) => {
+            tracing::debug!("node {} has not told its status: {error:#}", peer.id());
+            None
+        }
     }
 }

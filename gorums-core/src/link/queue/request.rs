@@ -56,7 +56,7 @@ pub(crate) enum Awaits {
     NoLonger,
 }
 
-/// Who accounts for the memory of a queued request.
+/// The owner of a queued request, which decides whether its bytes count against the queue's limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Holder {
     /// The call is still running, so the request does not count against the queue's limit.
