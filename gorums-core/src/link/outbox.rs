@@ -18,6 +18,10 @@ use crate::sync::Mutex;
 use crate::wire;
 use crate::wire::signal::Signal;
 
+/// How many cancellations wait for the peer's headers; further requests end only at their deadlines. The limit is needed
+/// because a Go node that never replies sends no headers either.
+const MAX_DEFERRED_CANCELLATIONS: usize = 16_384;
+
 #[derive(Default)]
 pub(crate) struct Outbox {
     /// The number of the stream among those of its channel.
@@ -27,8 +31,6 @@ pub(crate) struct Outbox {
     queued_bytes: AtomicUsize,
     /// Notified when messages were taken out.
     room_freed: Notify,
-    /// Whether the peer understands messages that cancel a request.
-    supports_cancel: AtomicBool,
     /// Whether the peer uses credit-based flow control for streamed replies.
     supports_credit: AtomicBool,
     /// Whether an upload has data ready to send on this stream. Written under the lock of the channel's uploads.
@@ -44,6 +46,10 @@ struct State {
     /// Set by a wake-up, so that a running driver checks for work again before it sleeps.
     was_woken: bool,
     has_ended: bool,
+    /// Whether the peer understands cancellations; `None` until its headers arrive.
+    supports_cancel: Option<bool>,
+    /// The requests that were cancelled before the peer's headers arrived.
+    deferred_cancellations: Vec<MessageId>,
 }
 
 impl Outbox {
@@ -101,12 +107,30 @@ impl Outbox {
         self.supports_credit.load(Relaxed)
     }
 
-    pub(crate) fn set_supports_cancel(&self) {
-        self.supports_cancel.store(true, Relaxed);
+    /// Records whether the peer understands cancellations and, if so, sends the deferred ones.
+    pub(crate) fn set_supports_cancel(&self, supports_cancel: bool) {
+        let mut state = self.state.lock();
+        state.supports_cancel = Some(supports_cancel);
+        let deferred = mem::take(&mut state.deferred_cancellations);
+        drop(state);
+        for id in deferred {
+            self.cancel(id);
+        }
     }
 
-    pub(crate) fn supports_cancel(&self) -> bool {
-        self.supports_cancel.load(Relaxed)
+    /// Tells the peer to stop working on a request, as soon as it is known to understand that.
+    pub(crate) fn cancel(&self, id: MessageId) {
+        let mut state = self.state.lock();
+        match state.supports_cancel {
+            Some(true) => {
+                drop(state);
+                self.push_control(id, wire::CANCEL);
+            }
+            None if state.deferred_cancellations.len() < MAX_DEFERRED_CANCELLATIONS => {
+                state.deferred_cancellations.push(id);
+            }
+            Some(false) | None => {}
+        }
     }
 
     /// Bytes that wait to be written.

@@ -313,9 +313,7 @@ impl MessageRouter {
         if let Some(report) = LoadReport::from_headers(headers).filter(|_| !self.is_retired) {
             self.channel.set_load_report(report);
         }
-        if announces(headers, wire::FEATURE_CANCEL) {
-            self.outbox.set_supports_cancel();
-        }
+        self.outbox.set_supports_cancel(announces(headers, wire::FEATURE_CANCEL));
         if let Some(dispatcher) = &self.dispatcher {
             dispatcher.apply_peer_headers(headers);
         }

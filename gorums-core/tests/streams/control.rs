@@ -6,10 +6,10 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use gorums_core::codegen::prost;
-use gorums_core::testing::Traffic;
+use gorums_core::testing::{Cluster, Traffic};
 use gorums_core::{
     CallType, Code, MailboxOverflow, Method, Methods, NodeError, NodeErrorKind, NodeTarget, QuorumTarget,
-    Service, UploadMethod,
+    Server, Service, UploadMethod,
 };
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
@@ -200,4 +200,18 @@ async fn an_ok_after_the_deadline_is_no_regular_end() {
         assert!(is_late(&watch.next().await.expect("a regular end").result.unwrap_err()));
         assert!(is_late(&upload.await.unwrap_err()));
     }
+}
+
+/// The stream of a new order key carries requests before the node has said that it understands cancellations.
+#[tokio::test(start_paused = true)]
+async fn a_call_that_is_dropped_before_the_headers_of_its_stream_arrive_is_cancelled() {
+    let mut cluster = Cluster::in_memory(1, |_| Server::builder().add_service(Store::default())).await;
+    let nodes = cluster.configuration();
+    nodes.wait_connected().await.unwrap();
+    let node = nodes.nodes()[0].with_order_key(1);
+    cluster.faults(1).set_both(Traffic::Hold);
+    timeout(SECOND, NodeTarget::rpc(&node, &HOLD, ()).timeout(600 * SECOND)).await.unwrap_err();
+    assert_eq!(node.stats().queue.sent, 1);
+    cluster.faults(1).set_both(Traffic::Forward);
+    NodeTarget::rpc(&node, &WRITE, part(0, 1)).await.unwrap();
 }

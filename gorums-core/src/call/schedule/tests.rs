@@ -47,7 +47,7 @@ async fn only_nodes_that_have_the_request_are_told_that_it_was_given_up() {
     let nodes = Node::detached(3);
     let streams: Vec<_> = nodes.iter().map(|node| node.channel().open_stream()).collect();
     for stream in &streams {
-        stream.set_supports_cancel();
+        stream.set_supports_cancel(true);
     }
     let mut call = Box::pin(call(&nodes));
     assert!(call.as_mut().now_or_never().is_none());

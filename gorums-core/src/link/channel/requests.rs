@@ -19,7 +19,6 @@ use crate::link::ids::{Epoch, Place};
 use crate::link::outbox::Outbox;
 use crate::link::pending::LateAnswer;
 use crate::link::queue::{Awaits, Holder, Outgoing, Push, Queue, UnsentRequest, wake_all};
-use crate::wire;
 use crate::wire::signal::Signal;
 
 impl Channel {
@@ -82,9 +81,7 @@ impl Channel {
     pub(crate) fn cancel(&self, id: MessageId) {
         self.uploads.remove(id);
         self.record_straggler_missed(id, &"it was cancelled");
-        self.stream_outboxes()
-            .filter(|stream| stream.supports_cancel())
-            .for_each(|stream| stream.push_control(id, wire::CANCEL));
+        self.stream_outboxes().for_each(|stream| stream.cancel(id));
     }
 
     /// Removes a request from the queue. Returns false if it is no longer there; a request that the driver has just

@@ -43,8 +43,7 @@ impl MessageRouter {
         true
     }
 
-    /// Cancels a call that has already ended at this end. It may have ended before the peer announced that it supports
-    /// cancellation.
+    /// Cancels a call that has already ended at this end. Otherwise, its handler would wait for credit in vain.
     fn cancel_ended_call(&self, id: MessageId) {
         self.push_unless_outbox_full(|| self.outbox.push_control(id, wire::CANCEL));
     }

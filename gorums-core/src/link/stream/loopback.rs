@@ -18,7 +18,7 @@ use crate::wire::{Message, Messages};
 /// Passes the queued requests of a local channel to the handlers of this process, until the channel is closed.
 pub(crate) async fn run(channel: Arc<Channel>, handling: Arc<dyn Handling>) {
     let outbox = channel.open_stream();
-    outbox.set_supports_cancel();
+    outbox.set_supports_cancel(true);
     outbox.set_supports_credit();
     let router =
         MessageRouter::new(channel.clone(), outbox.clone(), Some(handling.dispatcher(outbox, None, None)));
