@@ -80,6 +80,8 @@ impl Node {
     /// [`Error::NotLeader`], or what is wrong with the change, such as another one in progress.
     pub async fn add_learner(&self, id: Id, address: String) -> Result<LogId, Error> {
         if let Some(known) = self.member(id).filter(|known| known.address != address) {
+            // Only the leader knows: another node may have missed the removal.
+            self.leads().map_err(|error| self.hinted(error))?;
             let error = format!("node {id} is a member already, at {}: remove it first", known.address);
             return Err(Error::Invalid(error));
         }
@@ -182,10 +184,16 @@ impl Node {
     async fn change(&self, change: ChangeMembers<Id, Member>, retain: bool) -> Result<LogId, Error> {
         let before = self.membership_id();
         let changed = self.unless_hung(Box::pin(self.inner.raft.change_membership(change, retain))).await?;
-        changed.map(|response| (&response.log_id).into()).map_err(|error| {
+        let changed = changed.map_err(|error| {
             // The engine takes two steps, and the first one may have taken effect.
             if self.membership_id() == before { self.refused(error) } else { Error::OutcomeUnknown }
-        })
+        })?;
+        // The next change is checked against the metrics, which follow a moment later. If the node stops or hangs
+        // meanwhile, this change is committed all the same.
+        let wait = self.inner.raft.wait(None);
+        let shown = wait.metrics(|now| *now.membership_config.log_id() >= Some(changed.log_id), "members");
+        drop(self.unless_hung(Box::pin(shown)).await);
+        Ok((&changed.log_id).into())
     }
 
     fn membership_id(&self) -> Option<crate::types::LogId> {

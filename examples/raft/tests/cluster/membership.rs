@@ -135,6 +135,19 @@ async fn only_nodes_that_answer_are_promoted_or_take_over() {
     cluster.finish().await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_node_that_has_missed_a_removal_does_not_judge_the_next_change() {
+    let cluster = Cluster::builder(3).start().await;
+    let (leader, removed) = (cluster.leader().await, cluster.follower().await);
+    cluster.client().put("k", "v").await.unwrap();
+    cluster.links().set_around(removed, Traffic::Hold);
+    cluster.node(leader).remove(removed).await.unwrap();
+    let error = cluster.node(removed).add_learner(removed, "elsewhere:1".into()).await.unwrap_err();
+    assert!(matches!(error, Error::NotLeader { .. }), "{error:?}");
+    cluster.links().set_around(removed, Traffic::Forward);
+    cluster.finish().await;
+}
+
 /// The leader changes between the two steps of a change: the first one has taken effect.
 #[tokio::test(start_paused = true)]
 async fn half_a_change_is_not_reported_as_none() {
