@@ -8,11 +8,17 @@ use common::output::result;
 use common::processes::{self, Process, free_addresses};
 use common::{Directory, TlsOptions};
 use tokio::runtime::Runtime;
+use tokio::time::{sleep, timeout};
 
 use crate::cli::args::LocalOptions;
 use crate::cli::config::Connection;
 use crate::cli::failure::Failure;
 use crate::cli::prompt;
+
+/// How long the prompt waits for the nodes to find each other. It covers several attempts to connect.
+const FOUNDING_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often the nodes are asked meanwhile: too often for a person to notice the delay.
+const FOUNDING_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Nodes that this process has started.
 pub(crate) struct Local {
@@ -33,6 +39,7 @@ pub(crate) fn run(runtime: &Runtime, options: &LocalOptions, verbose: u8) -> Res
         Ok::<_, Failure>(())
     })?;
     let client = runtime.block_on(async { local.connection().client() })?;
+    runtime.block_on(wait_until_founded(&client, options.size));
     let code = if options.execute.is_empty() {
         local.announce();
         prompt::run(runtime, &client, &mut local)?;
@@ -51,6 +58,19 @@ pub(crate) fn run(runtime: &Runtime, options: &LocalOptions, verbose: u8) -> Res
         local.finish().await;
     });
     Ok(code)
+}
+
+/// Waits until every node takes part in elections. Before that, killing one node could keep another from ever joining.
+async fn wait_until_founded(client: &raft::Client, size: u32) {
+    let founded = async {
+        for id in 1..=size {
+            while !client.status(id).await.is_ok_and(|status| status.term > 0) {
+                sleep(FOUNDING_POLL_INTERVAL).await;
+            }
+        }
+    };
+    // The prompt is still useful for finding out what is wrong.
+    let _ = timeout(FOUNDING_TIMEOUT, founded).await;
 }
 
 impl Local {

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 
 use openraft::ChangeMembers;
+use openraft::errors::RaftError;
+use tokio::time::sleep;
 
 use crate::node::{Leadership, Node};
 use crate::proto::Member;
@@ -26,13 +28,17 @@ impl Node {
                  `raft member add {id}={listed}` and `raft member promote {id}`"
             );
         }
-        // If the node has stopped, the change says so.
-        drop(self.leadership().wait_for(Leadership::is_leading).await);
-        // A change is refused until the leader has committed an entry of its term.
-        let _ = self.linearize(crate::Consistency::Linearizable, None).await;
         let change = ChangeMembers::SetNodes(BTreeMap::from([(id, Member { address: listed })]));
-        if let Err(error) = raft.change_membership(change, true).await {
-            tracing::warn!("the address of this node stays {saved} until its next start: {error}");
+        loop {
+            // If the node has stopped, the change says so.
+            drop(self.leadership().wait_for(Leadership::is_leading).await);
+            // A change is refused until the leader has committed an entry of its term, and during another change.
+            let _ = self.linearize(crate::Consistency::Linearizable, None).await;
+            match raft.change_membership(change.clone(), true).await {
+                Ok(_) | Err(RaftError::Fatal(_)) => return,
+                Err(error) => tracing::warn!("the address of this node is still {saved}: {error}"),
+            }
+            sleep(self.inner.options.heartbeat_interval).await;
         }
     }
 }

@@ -87,6 +87,10 @@ impl Processes {
         for id in 1..=size {
             this.spawn(id);
         }
+        // A founder that has not joined yet may need all the others, so no test may stop one before.
+        for address in &this.https[..size] {
+            eventually("a ready node", || http(address, "/ready").filter(|(code, _)| *code == 200));
+        }
         this
     }
 

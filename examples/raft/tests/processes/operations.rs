@@ -71,8 +71,11 @@ fn a_node_is_replaced_by_command() {
     let replaced = cluster.ok(&["member", "replace", &gone.to_string(), &new, "--timeout", "20s"]);
     assert_eq!(replaced, format!("node 4 is in the place of node {gone}\n"));
     cluster.kill(gone);
-    let stale = run(["--nodes", &new, "get", "k19", "--consistency", "stale"]);
-    assert_eq!(stale.out, "v (revision 20)\n", "{stale:?}");
+    // The node has the log by now, and applies it a moment later.
+    eventually("the last value at the new node", || {
+        let stale = run(["--nodes", &new, "get", "k19", "--consistency", "stale"]);
+        (stale.out == "v (revision 20)\n").then_some(())
+    });
     // It votes: with it and another one, there is a quorum.
     cluster.kill(cluster.leader());
     assert_eq!(cluster.ok(&["put", "after", "v", "--timeout", "20s"]), "ok, revision 21\n");
