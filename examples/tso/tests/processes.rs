@@ -155,12 +155,10 @@ mod sustained {
     #[test]
     #[ignore = "runs for a fixed time"]
     fn a_cluster_in_one_command() {
-        let done = run(&["local", "--duration", "6s", "--kill-every", "2s"]);
+        let done = run(&["local", "--duration", "25s", "--kill-every", "2s"]);
         let out = text(&done.stdout);
         assert_eq!(done.status.code(), Some(0), "{out}{}", text(&done.stderr));
-        assert!(
-            out.contains("the leader") && out.contains(" of term 2") | out.contains(" of term 3"),
-            "{out}"
-        );
+        let (before, after) = out.split_once("the leader").expect(&out);
+        assert!(before.contains(" of term ") && after.contains(" of term "), "{out}");
     }
 }

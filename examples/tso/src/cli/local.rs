@@ -31,6 +31,8 @@ pub(crate) async fn run(options: LocalOptions) -> Result<ExitCode, Failure> {
     let mut kills = interval(options.kill_every);
     kills.tick().await;
     let (mut last, mut dead, mut got) = (Instant::now(), None, 0_u64);
+    // A leader is killed only after it has served, or frequent kills could leave no timestamp to show.
+    let mut has_served = false;
     loop {
         let ended = async {
             match end {
@@ -50,12 +52,11 @@ pub(crate) async fn run(options: LocalOptions) -> Result<ExitCode, Failure> {
                     }
                     result(&format!("{:>5.1} s  node {dead} is back", begun.elapsed().as_secs_f64()));
                 }
-                if let Some(leader) = leader(&client).await {
+                if has_served && let Some(leader) = leader(&client).await {
                     processes.kill(leader).await?;
                     result(&format!("{:>5.1} s  killed node {leader}, the leader", begun.elapsed().as_secs_f64()));
-                    dead = Some(leader);
+                    (dead, has_served, last) = (Some(leader), false, Instant::now());
                 }
-                last = Instant::now();
             }
             stamp = client.get_batch(1) => {
                 match stamp {
@@ -66,6 +67,7 @@ pub(crate) async fn run(options: LocalOptions) -> Result<ExitCode, Failure> {
                         result(&format!("{:>5.1} s  {first} of term {epoch}{after}", begun.elapsed().as_secs_f64()));
                         last = Instant::now();
                         got += 1;
+                        has_served = true;
                     }
                     Err(error) => notice(&format!("error: {error:#}")),
                 }
