@@ -8,7 +8,7 @@ use crate::progress::Progress;
 use crate::sample::{Sample, median};
 use crate::setup::{Environment, Kind, Setup, Timing};
 
-/// Cells, each of which is measured in rounds in which the contenders take turns.
+/// Cells that are measured in rounds, in which all cells and contenders take turns.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
     /// The contender in them stands for all.
@@ -36,49 +36,54 @@ impl Plan {
     ///
     /// Everything has failed.
     pub(crate) fn run(&self, progress: &Progress) -> Result<Vec<Row>> {
-        let cells = self.cells.iter().map(|cell| self.contending(cell));
-        let rows: Vec<Row> = cells.flat_map(|setups| self.rounds(&setups, progress)).collect();
-        if rows.is_empty() {
-            bail!("every measurement has failed");
-        }
-        Ok(rows)
+        Self::run_together(&[self], progress)
     }
 
-    /// How many measurements are made.
-    pub(crate) fn measurements(&self) -> usize {
-        self.cells.iter().map(|cell| self.contending(cell).len()).sum::<usize>() * self.rounds
-    }
-
-    /// The cell, once for each contender that can do it.
-    fn contending(&self, cell: &Setup) -> Vec<Setup> {
-        let able = self.contenders.iter().filter(|contender| contender.can_do(cell));
-        able.map(|&contender| Setup { contender, ..cell.clone() }).collect()
-    }
-
-    fn rounds(&self, setups: &[Setup], progress: &Progress) -> Vec<Row> {
-        let mut samples = vec![Vec::new(); setups.len()];
-        for _ in 0..self.rounds {
-            for (setup, samples) in setups.iter().zip(&mut samples) {
-                progress.now(setup);
-                match self.measure(setup) {
-                    Ok(sample) => samples.push(sample),
-                    Err(error) => progress.note(&format!("{setup}: {error:#}")),
+    /// Like [`run`](Self::run) for several plans. Each round covers all of them, so that a change in the machine's speed
+    /// does not look like a difference between two rows.
+    pub(crate) fn run_together(plans: &[&Self], progress: &Progress) -> Result<Vec<Row>> {
+        let mut series: Vec<Vec<_>> =
+            plans.iter().map(|plan| plan.setups().map(|setup| (setup, Vec::new())).collect()).collect();
+        for round in 0..plans.iter().map(|plan| plan.rounds).max().unwrap_or(0) {
+            for (plan, series) in plans.iter().zip(&mut series).filter(|(plan, _)| round < plan.rounds) {
+                for (setup, samples) in series {
+                    samples.extend(plan.measure(setup, progress));
                 }
-                progress.step();
             }
         }
-        let row = |(setup, samples): (&Setup, Vec<Sample>)| {
+        if series.iter().any(|of_plan| of_plan.iter().all(|(_, samples)| samples.is_empty())) {
+            bail!("every measurement has failed");
+        }
+        let row = |(setup, samples): (Setup, Vec<Sample>)| {
             let sample = median(&samples)?;
             if let Some(error) = &sample.error {
                 progress.note(&format!("{setup}: {} errors, the first: {error}", sample.errors));
             }
-            Some(Row { setup: setup.clone(), sample, rounds: samples.len() })
+            Some(Row { setup, sample, rounds: samples.len() })
         };
-        setups.iter().zip(samples).filter_map(row).collect()
+        Ok(series.into_iter().flatten().filter_map(row).collect())
     }
 
-    fn measure(&self, setup: &Setup) -> Result<Sample> {
+    /// How many measurements are made.
+    pub(crate) fn measurements(&self) -> usize {
+        self.setups().count() * self.rounds
+    }
+
+    /// Each cell, once for each contender that can do it.
+    fn setups(&self) -> impl Iterator<Item = Setup> {
+        self.cells.iter().flat_map(|cell| {
+            let able = self.contenders.iter().filter(|contender| contender.can_do(cell));
+            able.map(|&contender| Setup { contender, ..cell.clone() })
+        })
+    }
+
+    /// Makes one measurement. If it fails, this reports why and returns `None`.
+    fn measure(&self, setup: &Setup, progress: &Progress) -> Option<Sample> {
+        progress.now(setup);
         let (timing, environment) = (self.timing, self.environment.clone());
-        Measurement { setup: setup.clone(), timing, environment }.run()
+        let sample = Measurement { setup: setup.clone(), timing, environment }.run();
+        let sample = sample.inspect_err(|error| progress.note(&format!("{setup}: {error:#}"))).ok();
+        progress.step();
+        sample
     }
 }

@@ -17,7 +17,7 @@ use self::sections::{Drawing, PAGE, Section};
 use crate::args::{Args, Measuring, ReportArgs};
 use crate::machine::Machine;
 use crate::output::{Style, table};
-use crate::plan::Row;
+use crate::plan::{Plan, Row};
 use crate::plot;
 use crate::progress::Progress;
 use crate::setup::Kind;
@@ -90,10 +90,8 @@ fn measure(sections: &[&'static Section], args: &ReportArgs) -> Result<Vec<Measu
     );
     let mut figures = Vec::new();
     for (section, commands) in plans {
-        let mut rows = Vec::new();
-        for command in commands {
-            rows.extend(command.plan.run(&progress)?);
-        }
+        let plans: Vec<_> = commands.iter().map(|command| &command.plan).collect();
+        let mut rows = Plan::run_together(&plans, &progress)?;
         // The distributions are long, and few of them are drawn.
         if !section.drawings.iter().any(|drawing| matches!(drawing, Drawing::Distribution(_))) {
             for row in &mut rows {
