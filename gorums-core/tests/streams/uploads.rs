@@ -311,7 +311,7 @@ async fn tiny_uploads_leave_a_hung_node_behind() {
 #[tokio::test(start_paused = true)]
 async fn uploads_whose_opening_was_lost_keep_no_room_in_the_backlog() {
     let (mut cluster, _, blobs) = cluster::<3>().await;
-    let nodes = cluster.configure(|builder| builder.queue_limit(2_000)).unwrap();
+    let nodes = cluster.configure(|builder| builder.queue_limit(2_000).jitter_seed(1)).unwrap();
     ping(&nodes).await;
     let upload = || put(&nodes, parts(1, 1)).no_timeout().majority();
     cluster.faults(3).set_both(Traffic::Hold);

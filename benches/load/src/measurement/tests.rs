@@ -3,6 +3,8 @@ use crate::call_type::CallType;
 use crate::conditions::Conditions;
 use crate::host::Host;
 use crate::setup::FullQueue;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 use tokio::net::TcpListener;
 use tokio::time::sleep_until;
@@ -38,6 +40,31 @@ impl Contender for Stalling {
     }
 }
 
+/// The same server, whose stall is timed from the first call after the trial call, however long the setup takes.
+#[derive(Default)]
+struct StallingAfterSetup {
+    was_tried: AtomicBool,
+    server: OnceLock<Stalling>,
+}
+
+impl Contender for StallingAfterSetup {
+    async fn serve(_: TcpListener, _: Arc<Host>) -> Result<()> {
+        Ok(())
+    }
+
+    async fn connect(_: &Connect) -> Result<Self> {
+        Ok(Self::default())
+    }
+
+    async fn call(&self, job: &Job) -> Result<()> {
+        if !self.was_tried.swap(true, Ordering::Relaxed) {
+            return Ok(());
+        }
+        let from = Instant::now() + 2 * WARM_UP;
+        self.server.get_or_init(|| Stalling { from, until: from + STALL }).call(job).await
+    }
+}
+
 fn measurement(rate: Option<u64>) -> Measurement {
     let setup = Setup {
         scenario: Scenario::Calls,
@@ -65,7 +92,7 @@ const SHOWS: f64 = 100_000.0;
 /// Half of the calls are meant to start while the server stalls, and each of them shows how long it had to wait.
 #[test]
 fn a_stall_shows_in_the_latencies_of_calls_at_a_rate() {
-    let sample = measurement(Some(1_000)).run_as::<Stalling>().unwrap();
+    let sample = measurement(Some(1_000)).run_as::<StallingAfterSetup>().unwrap();
     assert!(sample.latency.p90 >= SHOWS, "{:?}", sample.latency);
     assert!(sample.latency.max >= 200_000.0, "{:?}", sample.latency);
     assert_eq!(sample.errors, 0);
@@ -96,7 +123,7 @@ fn recovery_from_a_spike_lasts_until_the_last_slow_call() {
     measurement.setup.in_flight = 100;
     assert!(measurement.run_as::<Stalling>().unwrap().recovery_s <= 0.0, "there was no spike");
     measurement.setup.conditions.spike = Some(10_000);
-    let sample = measurement.run_as::<Stalling>().unwrap();
+    let sample = measurement.run_as::<StallingAfterSetup>().unwrap();
     // The stall ends 300 ms after the spike, so the calls of the first 200 ms are slow.
     assert!(sample.recovery_s >= 0.1, "{}", sample.recovery_s);
     assert!(sample.calls <= 60, "the extra calls were counted: {}", sample.calls);
