@@ -158,7 +158,7 @@ mod sustained {
         let done = run(&["local", "--duration", "25s", "--kill-every", "2s"]);
         let out = text(&done.stdout);
         assert_eq!(done.status.code(), Some(0), "{out}{}", text(&done.stderr));
-        let (before, after) = out.split_once("the leader").expect(&out);
+        let (before, after) = out.split_once("the leader").expect(out);
         assert!(before.contains(" of term ") && after.contains(" of term "), "{out}");
     }
 }
