@@ -83,6 +83,9 @@ pub(crate) enum Event {
 #[derive(Debug, Default)]
 pub(crate) struct WaitBudget {
     spent: Duration,
+    /// Time that the node has earned while its budget was full, up to one more budget. It evens out the progress of a node that
+    /// takes work into its buffers early, and less later. It is paid out only when the node takes work, so a hung node gets none.
+    savings: Duration,
     load: Load,
     updated_at: Option<Instant>,
     /// When the full backlog began to block calls. It is `None` if no call has been blocked since the backlog was last
@@ -150,15 +153,19 @@ impl WaitBudget {
                     _ => self.caller_pace.record_call_without_idle_time(work, started..now),
                 }
             }
-            Event::Taken(work) => {
-                self.spent = self.spent.saturating_sub(
-                    self.caller_pace.time_to_produce(work).div_f64(MIN_NODE_TO_CALLER_PACE_RATIO),
-                );
-            }
-            Event::Other => {}
+            Event::Taken(0) | Event::Other => {}
+            Event::Taken(work) => self.earn(work),
         }
         self.is_on_probation &= !self.spent.is_zero();
         self.set_load(load);
+    }
+
+    /// Credits the node with the time that `work` is worth, and with its savings.
+    fn earn(&mut self, work: usize) {
+        let earned =
+            self.caller_pace.time_to_produce(work).div_f64(MIN_NODE_TO_CALLER_PACE_RATIO) + self.savings;
+        self.savings = earned.saturating_sub(self.spent).min(self.total_budget());
+        self.spent = self.spent.saturating_sub(earned);
     }
 
     /// Records a new load without reading the clock. Call it right after an [`update`](Self::update).
@@ -203,7 +210,7 @@ impl WaitBudget {
         let begins = self.lag.is_none() && self.load.has_blocked_calls && self.spent >= self.total_budget();
         if begins {
             self.lag = Some(Lag { since: now, work_to_catch_up: self.load.backlog });
-            self.is_on_probation = true;
+            (self.is_on_probation, self.savings) = (true, Duration::ZERO);
         }
         begins
     }

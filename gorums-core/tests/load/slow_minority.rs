@@ -261,6 +261,22 @@ async fn a_disk_that_is_twenty_times_slower_is_left_behind_by_every_kind_of_call
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_node_with_nine_tenths_of_the_pace_misses_nothing_when_work_comes_unevenly() {
+    let seeds = [
+        (7101, "two uploads overlap"),
+        (7124, "the end of an upload comes apart from its large chunk"),
+        (7227, "the node works off its own buffer"),
+        (7301, "calls complete in waves"),
+        (7307, "the pace of throttled calls is noisy"),
+        (11_917, "many uploads fit into their first windows"),
+    ];
+    for (seed, cause) in seeds {
+        let scenario = Scenario { speed: 0.9, ..Scenario::draw(seed) };
+        assert_eq!(scenario.check().await, None, "{cause}");
+    }
+}
+
 /// The backlog holds a single upload. So the node soon works it off, and then lags again.
 #[tokio::test(start_paused = true)]
 async fn a_node_that_lags_again_and_again_gets_no_fresh_budget() {

@@ -15,6 +15,10 @@ const MIN_MEASURED_CALLS: f64 = 32.0;
 /// While the backlog is short, each call keeps this share of the earlier samples, so that about eight calls count.
 const SHORT_BACKLOG_DECAY: f64 = 7.0 / 8.0;
 
+/// Throttled calls replace the estimate only if they are faster by this factor. Otherwise, the estimate would keep the
+/// highest of many noisy measurements. A node at three quarters of an estimate that is so far off still has over half the pace.
+const MIN_SPEEDUP: f64 = 4.0 / 3.0;
+
 /// Estimates the rate at which callers produce work. While a slow node blocks calls, that rate cannot be measured
 /// directly. The last estimate is then kept, unless the throttled calls show a higher rate.
 #[derive(Debug, Default)]
@@ -24,6 +28,8 @@ pub(super) struct Pace {
     /// quorum.
     throttled_estimate: WorkOverTime,
     last_call_end: Option<Instant>,
+    /// When the first call of the current [round](Self::begins_round) ended.
+    round_began: Option<Instant>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -53,21 +59,36 @@ impl Pace {
         backlog_limit: usize,
     ) {
         let since = self.replace_last_call_end(&call);
+        if self.begins_round(&call) {
+            self.current_estimate.decay_if_enough_samples(backlog_limit as f64, call.end - call.start);
+        }
         self.current_estimate.add(work as f64, call.end - since);
-        self.current_estimate.decay_if_enough_samples(backlog_limit as f64, call.end - call.start);
     }
 
     /// Records a call that started after the node had begun to block calls.
     pub(super) fn record_throttled_call(&mut self, work: usize, call: Range<Instant>, backlog_limit: usize) {
         let since = self.replace_last_call_end(&call).max(call.start);
-        self.throttled_estimate.add(work as f64, call.end - since);
-        let WorkOverTime { work, seconds, .. } = self.throttled_estimate;
-        let is_faster = seconds * self.current_estimate.work < self.current_estimate.seconds * work;
-        if self.throttled_estimate.decay_if_enough_samples(backlog_limit as f64, call.end - call.start)
+        let (throttled, current) = (self.throttled_estimate, self.current_estimate);
+        let is_faster = MIN_SPEEDUP * throttled.seconds * current.work < current.seconds * throttled.work;
+        if self.begins_round(&call)
+            && self.throttled_estimate.decay_if_enough_samples(backlog_limit as f64, call.end - call.start)
             && is_faster
         {
             self.current_estimate = self.throttled_estimate;
         }
+        self.throttled_estimate.add(work as f64, call.end - since);
+    }
+
+    /// Whether this call is the first that started after the current round began; it then begins the next round.
+    ///
+    /// Measurements decay only between rounds. If calls complete in waves, the first call brings the time of the whole wave,
+    /// so a decay within the wave would keep more of its work than of its time.
+    fn begins_round(&mut self, call: &Range<Instant>) -> bool {
+        let begins = self.round_began.is_none_or(|began| call.start >= began);
+        if begins {
+            self.round_began = Some(call.end);
+        }
+        begins
     }
 
     /// Leaves the time since the last call out of the pace, because the calls of that time were not recorded.

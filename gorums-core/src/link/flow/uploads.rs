@@ -4,6 +4,7 @@
 //! there when that stream retires. All uploads of a channel share one [budget](crate::link::budget).
 
 use std::collections::{BTreeMap, VecDeque};
+use std::mem;
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 use std::task::Waker;
@@ -56,8 +57,8 @@ struct UploadTable {
     lanes: BTreeMap<MessageId, Lane>,
     /// The upload that was served last. Uploads take turns.
     last_served_upload: Option<MessageId>,
-    /// When a call last pushed chunks.
-    last_push_at: Option<Instant>,
+    /// When a call last pushed chunks or reached its quorum. The budget knows the callers' pace up to this time.
+    pace_measured_until: Option<Instant>,
     /// The size, in bytes, of the most recent push of chunks.
     last_push_len: usize,
     budget: WaitBudget,
@@ -71,9 +72,9 @@ struct Lane {
     backlog_bytes: usize,
     /// The call has pushed its last chunk.
     has_last_chunk: bool,
-    /// The bytes sent within the upload's initial window. Even a hung node accepts these, so they count as the node's
-    /// progress only when the whole upload has been sent.
-    bytes_sent_in_initial_window: usize,
+    has_sent_chunks: bool,
+    /// The sent bytes that do not count as the node's progress yet: see [`take_progress`](Self::take_progress).
+    unconfirmed_bytes: usize,
     credit: Credit,
     stream: Option<Arc<Outbox>>,
     caller_waker: Option<Waker>,
@@ -120,29 +121,35 @@ impl Uploads {
     ) {
         let bytes: usize = chunks.iter().map(|chunk| chunk.credit_cost).sum();
         let work = bytes + if has_last_chunk { UPLOAD_OVERHEAD_BYTES } else { 0 };
-        self.change_lane(id, Event::Added { work, started: previous_push_at }, |lane| {
+        let started = self.0.lock().callers_busy_since(previous_push_at);
+        self.change_lane(id, |lane| {
             lane.backlog_bytes += bytes;
             lane.chunks.extend(chunks.iter().cloned());
             (lane.has_last_chunk, lane.state) = (has_last_chunk, LaneState::Running);
+            Event::Added { work, started }
         });
     }
 
     /// Adds flow-control credit to an upload. The first credit binds the upload to `stream`; credit from other
     /// streams is ignored. Returns false if there is no such upload.
     pub(crate) fn add_credit(&self, id: MessageId, credit: u64, stream: &Arc<Outbox>) -> bool {
-        self.change_lane(id, Event::Other, |lane| {
+        self.change_lane(id, |lane| {
             if Arc::ptr_eq(lane.stream.get_or_insert_with(|| stream.clone()), stream) {
                 lane.credit.add(credit);
+            }
+            match lane.take_progress() {
+                0 => Event::Other,
+                work => Event::Taken(work),
             }
         })
     }
 
-    /// Applies `change` to an upload, updates the wait budget, and wakes the stream's driver if the upload can send.
-    /// Returns false if there is no such upload.
-    fn change_lane(&self, id: MessageId, event: Event, change: impl FnOnce(&mut Lane)) -> bool {
+    /// Applies `change` to an upload, passes the event that it returns to the wait budget, and wakes the stream's driver if the
+    /// upload can send. Returns false if there is no such upload.
+    fn change_lane(&self, id: MessageId, change: impl FnOnce(&mut Lane) -> Event) -> bool {
         let mut table = self.0.lock();
         let Some(lane) = table.lanes.get_mut(&id) else { return false };
-        change(lane);
+        let event = change(lane);
         let stream = lane.stream.clone().filter(|_| lane.can_send());
         table.update_budget(event);
         if let Some(stream) = stream {
@@ -168,13 +175,12 @@ impl Uploads {
             let before = lane.backlog_bytes;
             pieces = lane.take_sendable_chunks(id);
             let sent = before - lane.backlog_bytes;
-            begun = (sent > 0 && lane.bytes_sent_in_initial_window == 0).then_some(id);
-            let in_first_window = sent.min(UPLOAD_WINDOW - lane.bytes_sent_in_initial_window);
-            lane.bytes_sent_in_initial_window += in_first_window;
-            let mut work = sent - in_first_window;
+            begun = (sent > 0 && !mem::replace(&mut lane.has_sent_chunks, true)).then_some(id);
+            lane.unconfirmed_bytes += sent;
+            let mut work = lane.take_progress();
             callers.extend(lane.caller_waker.take());
             if lane.has_last_chunk && lane.chunks.is_empty() {
-                work += lane.bytes_sent_in_initial_window + UPLOAD_OVERHEAD_BYTES;
+                work += lane.unconfirmed_bytes + UPLOAD_OVERHEAD_BYTES;
                 table.lanes.remove(&id);
             }
             table.update_budget(Event::Taken(work));
@@ -211,7 +217,8 @@ impl Uploads {
         let (mut table, now) = (self.0.lock(), Instant::now());
         // Record the time between the last chunks and the quorum's replies, or the budget would overestimate how fast
         // callers produce data.
-        if let Some(started) = table.last_push_at.take() {
+        let is_repeat = table.lanes.get(&id).is_some_and(|lane| lane.state == LaneState::BlocksCaller);
+        if let Some(started) = table.pace_measured_until.filter(|_| !is_repeat) {
             table.update_budget(Event::Added { work: 0, started });
         }
         table.lanes.retain(|_, lane| lane.state != LaneState::Detached || !lane.is_past_deadline(now));
@@ -253,10 +260,24 @@ impl Uploads {
 }
 
 impl UploadTable {
+    /// Returns the start of the time that counts for a push. While another upload was running, the callers were busy even
+    /// before the previous push of this one.
+    fn callers_busy_since(&self, previous_push_at: Instant) -> Instant {
+        let is_busy =
+            self.lanes.values().any(|lane| lane.state == LaneState::Running && lane.backlog_bytes > 0);
+        self.pace_measured_until
+            .filter(|_| is_busy)
+            .map_or(previous_push_at, |until| until.min(previous_push_at))
+    }
+
     fn update_budget(&mut self, event: Event) {
         let now = Instant::now();
-        if let Event::Added { work: work @ 1.., .. } = event {
-            (self.last_push_at, self.last_push_len) = (Some(now), work);
+        if let Event::Added { work, .. } = event {
+            self.pace_measured_until = Some(now);
+            // The end of an upload, pushed by itself, says nothing about the size of chunks.
+            if work != 0 && work != UPLOAD_OVERHEAD_BYTES {
+                self.last_push_len = work;
+            }
         }
         let limit = BASE_BACKLOG_LIMIT.max(BACKLOG_LIMIT_IN_CHUNK_BATCHES * self.last_push_len);
         let mut load = Load { backlog_limit: limit, ..Load::default() };
@@ -266,7 +287,7 @@ impl UploadTable {
                 // Do not count the read-ahead as backlog, because even the fastest node has that many bytes waiting.
                 LaneState::Running | LaneState::BlocksQuorum => lane.backlog_bytes.saturating_sub(READ_AHEAD),
                 LaneState::BlocksCaller | LaneState::Detached => {
-                    lane.backlog_with_overhead() + lane.bytes_sent_in_initial_window
+                    lane.backlog_with_overhead() + lane.unconfirmed_bytes
                 }
             };
         }
@@ -285,6 +306,15 @@ impl UploadTable {
 impl Lane {
     fn backlog_with_overhead(&self) -> usize {
         self.backlog_bytes + UPLOAD_OVERHEAD_BYTES
+    }
+
+    /// Returns the bytes that newly count as the node's progress. Even a hung node accepts the initial window, so the part of it
+    /// that is in use counts only when the node grants it again, or when the whole upload has been sent.
+    fn take_progress(&mut self) -> usize {
+        let window_in_use = UPLOAD_WINDOW.saturating_sub(self.credit.remaining_bytes());
+        let progress = self.unconfirmed_bytes.saturating_sub(window_in_use);
+        self.unconfirmed_bytes -= progress;
+        progress
     }
 
     fn uses_stream(&self, stream: &Outbox) -> bool {
