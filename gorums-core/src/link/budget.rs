@@ -84,7 +84,7 @@ pub(crate) enum Event {
 pub(crate) struct WaitBudget {
     spent: Duration,
     /// Time that the node has earned while its budget was full, up to one more budget. It evens out the progress of a node that
-    /// takes work into its buffers early, and less later. It is paid out only when the node takes work, so a hung node gets none.
+    /// takes work into its buffers early, and less later. It is paid out only when the node takes work.
     savings: Duration,
     load: Load,
     updated_at: Option<Instant>,
@@ -96,8 +96,8 @@ pub(crate) struct WaitBudget {
     last_added_work: usize,
     round_trip: Duration,
     lag: Option<Lag>,
-    /// Set from the start of a lag until the budget is full again. Meanwhile, all of the budget refills slowly. Otherwise,
-    /// a short backlog at once restores the allowance for a batch, for which callers would then wait after every lag.
+    /// Set from the start of a lag until the budget is full again. Meanwhile, all of the budget refills slowly. Without this,
+    /// a short backlog would at once restore the allowance for a batch, for which callers would then wait after every lag.
     is_on_probation: bool,
 }
 

@@ -16,8 +16,10 @@ const MIN_MEASURED_CALLS: f64 = 32.0;
 const SHORT_BACKLOG_DECAY: f64 = 7.0 / 8.0;
 
 /// Throttled calls replace the estimate only if they are faster by this factor. Otherwise, the estimate would keep the
-/// highest of many noisy measurements. A node at three quarters of an estimate that is so far off still has over half the pace.
+/// highest of many noisy measurements. The estimate may thus be 3/4 of the true pace, so a node that is kept still has 9/16 of it (G2).
 const MIN_SPEEDUP: f64 = 4.0 / 3.0;
+/// The longest estimate. No caller waits so long, and sums of such times cannot overflow.
+const MAX_TIME_TO_PRODUCE: Duration = Duration::from_secs(3_600);
 
 /// Estimates the rate at which callers produce work. While a slow node blocks calls, that rate cannot be measured
 /// directly. The last estimate is then kept, unless the throttled calls show a higher rate.
@@ -46,7 +48,10 @@ impl Pace {
     /// Only recent calls count, and no idle time, so that a light load does not hide the pace of a heavy one that follows.
     pub(super) fn record_call_without_idle_time(&mut self, work: usize, call: Range<Instant>) {
         let since = self.replace_last_call_end(&call).max(call.start);
-        self.current_estimate.scale(SHORT_BACKLOG_DECAY);
+        // The end of an upload brings only time, which belongs to work that was recorded earlier.
+        if work > 0 {
+            self.current_estimate.scale(SHORT_BACKLOG_DECAY);
+        }
         self.current_estimate.add(work as f64, call.end - since);
         self.throttled_estimate = WorkOverTime::default();
     }
@@ -104,7 +109,9 @@ impl Pace {
     /// How long the callers need to add this much work; zero before the first sample.
     pub(super) fn time_to_produce(&self, work: usize) -> Duration {
         let WorkOverTime { work: measured, seconds, .. } = self.current_estimate;
-        Duration::try_from_secs_f64(seconds * work as f64 / measured).unwrap_or_default()
+        Duration::try_from_secs_f64(seconds * work as f64 / measured)
+            .unwrap_or_default()
+            .min(MAX_TIME_TO_PRODUCE)
     }
 }
 
@@ -130,5 +137,21 @@ impl WorkOverTime {
             self.scale(0.5);
         }
         is_full
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn many_ends_of_uploads_in_a_row_do_not_erase_the_measured_work() {
+        let (mut pace, start) = (Pace::default(), Instant::now());
+        let at = |millis| start + Duration::from_millis(millis);
+        pace.record_call_without_idle_time(1_000, start..start);
+        for millis in 0..100 {
+            pace.record_call_without_idle_time(0, at(millis)..at(millis + 1));
+        }
+        assert_eq!(pace.time_to_produce(1_000), Duration::from_millis(100));
     }
 }

@@ -36,6 +36,9 @@ const BYTES_PER_TURN: usize = 256 << 10;
 const MAX_JOINED_CHUNK_LEN: usize = 32 << 10;
 /// Bytes added to the size of each upload, so that the backlog and the budget also account for the number of small uploads.
 const UPLOAD_OVERHEAD_BYTES: usize = 4 << 10;
+/// A longer pause between the pushes of two uploads counts as idle time, because a running upload may wait for its source.
+/// It is about the time of the largest chunk at 10 MB/s.
+const MAX_BUSY_GAP: Duration = Duration::from_millis(500);
 
 /// One encoded message of an upload, which all nodes of the call share.
 #[derive(Clone)]
@@ -266,7 +269,7 @@ impl UploadTable {
         let is_busy =
             self.lanes.values().any(|lane| lane.state == LaneState::Running && lane.backlog_bytes > 0);
         self.pace_measured_until
-            .filter(|_| is_busy)
+            .filter(|until| is_busy && previous_push_at - *until <= MAX_BUSY_GAP)
             .map_or(previous_push_at, |until| until.min(previous_push_at))
     }
 
