@@ -127,6 +127,9 @@ impl Retries {
                 }
                 if !is_closing {
                     attempts.attempt_deadline = self.policy.attempt_deadline(now);
+                    if let Some(id) = flight.id() {
+                        flight.node(target).channel().forget_deferred_cancellation(id);
+                    }
                     self.requests.offer_held_request(flight, target, now);
                 } else if let Some(id) = flight.id() {
                     flight.with_entry(|entry| entry.release_held_request(target, now));

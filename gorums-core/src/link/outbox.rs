@@ -133,6 +133,11 @@ impl Outbox {
         }
     }
 
+    /// Forgets a cancellation that still waits for the peer's headers.
+    pub(crate) fn forget_deferred_cancellation(&self, id: MessageId) {
+        self.state.lock().deferred_cancellations.retain(|deferred| *deferred != id);
+    }
+
     /// Bytes that wait to be written.
     #[inline]
     pub(crate) fn len(&self) -> usize {

@@ -215,3 +215,23 @@ async fn a_call_that_is_dropped_before_the_headers_of_its_stream_arrive_is_cance
     cluster.faults(1).set_both(Traffic::Forward);
     NodeTarget::rpc(&node, &WRITE, part(0, 1)).await.unwrap();
 }
+
+/// All attempts of a call have the same id.
+#[tokio::test(start_paused = true)]
+async fn a_cancellation_that_waits_for_headers_spares_the_next_attempt() {
+    static SAFE_WRITE: Method<Part, ()> = Method::prost("test.Store.Write", CallType::Rpc).idempotent();
+    let mut cluster = Cluster::in_memory(1, |_| Server::builder().add_service(Store::default())).await;
+    let nodes = cluster.configuration();
+    nodes.wait_connected().await.unwrap();
+    let node = nodes.nodes()[0].with_order_key(1);
+    cluster.faults(1).set_both(Traffic::Hold);
+    let hold = NodeTarget::rpc(&node, &HOLD, ()).send();
+    let retry = gorums_core::Retry::up_to(2).attempt_timeout(SECOND);
+    let write = tokio::spawn(NodeTarget::rpc(&node, &SAFE_WRITE, part(0, 1)).retry(retry).send());
+    sleep(3 * SECOND / 2).await;
+    assert_eq!(node.stats().queue.sent, 3);
+    cluster.faults(1).set_both(Traffic::Forward);
+    sleep(SECOND / 10).await;
+    drop(hold);
+    write.await.unwrap().unwrap();
+}

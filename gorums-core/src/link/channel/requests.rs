@@ -84,6 +84,11 @@ impl Channel {
         self.stream_outboxes().for_each(|stream| stream.cancel(id));
     }
 
+    /// Call this before a retry. All attempts have the same id, so a cancellation that is sent after the retry would end it, too.
+    pub(crate) fn forget_deferred_cancellation(&self, id: MessageId) {
+        self.stream_outboxes().for_each(|stream| stream.forget_deferred_cancellation(id));
+    }
+
     /// Removes a request from the queue. Returns false if it is no longer there; a request that the driver has just
     /// dequeued may then still be sent.
     pub(crate) fn withdraw(&self, id: MessageId, place: Option<Place>) -> bool {
