@@ -31,6 +31,8 @@ const BUDGET_ROUND_TRIPS: u32 = 6;
 /// Nodes consume their backlog in batches. The budget tolerates the pause between two batches of size `limit /
 /// BATCHES_PER_LIMIT`.
 const BATCHES_PER_LIMIT: usize = 4;
+/// A node is assumed to buffer up to `limit / NODE_BUFFER_DIVISOR` of work. It needs no savings beyond the time for that.
+const NODE_BUFFER_DIVISOR: usize = 2;
 /// A backlog counts as long above `limit / LONG_BACKLOG_DIVISOR`. Healthy nodes often have a shorter one.
 const LONG_BACKLOG_DIVISOR: usize = 8;
 /// While the backlog is short, the budget refills by `elapsed / REFILL_DIVISOR`. Refilling slowly limits how long
@@ -164,7 +166,8 @@ impl WaitBudget {
     fn earn(&mut self, work: usize) {
         let earned =
             self.caller_pace.time_to_produce(work).div_f64(MIN_NODE_TO_CALLER_PACE_RATIO) + self.savings;
-        self.savings = earned.saturating_sub(self.spent).min(self.total_budget());
+        let buffered = self.caller_pace.time_to_produce(self.load.backlog_limit / NODE_BUFFER_DIVISOR);
+        self.savings = earned.saturating_sub(self.spent).min(buffered).min(self.total_budget());
         self.spent = self.spent.saturating_sub(earned);
     }
 

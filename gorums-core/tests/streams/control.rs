@@ -20,6 +20,8 @@ use crate::world::{MIB, PING, Part, REMOTE, SECOND, WAYS, Way, World, part, part
 static WRITE: Method<Part, ()> = Method::prost("test.Store.Write", CallType::Rpc);
 /// Keeps the turn until it is cancelled.
 static HOLD: Method<(), ()> = Method::prost("test.Store.Hold", CallType::Rpc);
+/// Answers after a tenth of a second, unless it is cancelled.
+static NAP: Method<(), ()> = Method::prost("test.Store.Nap", CallType::Rpc).idempotent().concurrent();
 /// Calls its caller back after a second, in its turn.
 static ASK: Method<(), ()> = Method::prost("test.Store.Ask", CallType::Rpc);
 /// Sends so many MiB under the lock.
@@ -46,6 +48,12 @@ impl Service for Store {
         });
         methods.two_way(&HOLD, &self.0, async |_, context, ()| {
             context.cancelled().await;
+            Ok(())
+        });
+        methods.two_way(&NAP, &self.0, async |_, context, ()| {
+            if timeout(SECOND / 10, context.cancelled()).await.is_ok() {
+                return Err(gorums_core::Status::cancelled("woken"));
+            }
             Ok(())
         });
         methods.two_way(&ASK, &self.0, async |_, context, ()| {
@@ -219,19 +227,15 @@ async fn a_call_that_is_dropped_before_the_headers_of_its_stream_arrive_is_cance
 /// All attempts of a call have the same id.
 #[tokio::test(start_paused = true)]
 async fn a_cancellation_that_waits_for_headers_spares_the_next_attempt() {
-    static SAFE_WRITE: Method<Part, ()> = Method::prost("test.Store.Write", CallType::Rpc).idempotent();
     let mut cluster = Cluster::in_memory(1, |_| Server::builder().add_service(Store::default())).await;
     let nodes = cluster.configuration();
     nodes.wait_connected().await.unwrap();
     let node = nodes.nodes()[0].with_order_key(1);
     cluster.faults(1).set_both(Traffic::Hold);
-    let hold = NodeTarget::rpc(&node, &HOLD, ()).send();
     let retry = gorums_core::Retry::up_to(2).attempt_timeout(SECOND);
-    let write = tokio::spawn(NodeTarget::rpc(&node, &SAFE_WRITE, part(0, 1)).retry(retry).send());
+    let nap = tokio::spawn(NodeTarget::rpc(&node, &NAP, ()).retry(retry).send());
     sleep(3 * SECOND / 2).await;
-    assert_eq!(node.stats().queue.sent, 3);
+    assert_eq!(node.stats().queue.sent, 2);
     cluster.faults(1).set_both(Traffic::Forward);
-    sleep(SECOND / 10).await;
-    drop(hold);
-    write.await.unwrap().unwrap();
+    nap.await.unwrap().unwrap();
 }
