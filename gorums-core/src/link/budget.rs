@@ -193,7 +193,9 @@ impl WaitBudget {
         } else {
             let limit =
                 if self.is_on_probation { self.total_budget() } else { self.load_independent_budget() };
-            self.spent.min(limit.saturating_sub(CHECK_INTERVAL)).saturating_sub(elapsed / REFILL_DIVISOR)
+            // A larger budget is full again in the same time.
+            let share = (elapsed / REFILL_DIVISOR).div_duration_f64(self.load_independent_budget()).min(1.0);
+            self.spent.min(limit.saturating_sub(CHECK_INTERVAL)).saturating_sub(limit.mul_f64(share))
         };
     }
 
