@@ -146,14 +146,17 @@ fn notices_broken_streams(case: &Case<'_>, all_runs: &[Run], verdict: &mut Verdi
         return;
     }
     for run in &case.runs {
+        let Some(Told::Failed(error)) = case.called.nodes.get(&run.node) else { continue };
+        // An upload gives a node that it leaves behind the same kind of error, but before it has its result.
+        let is_left_behind = format!("{error:#}").contains("held up the upload");
+        let result_at = case.called.result.as_ref().filter(|_| is_left_behind).map(|(at, _)| at.time);
+        let waited_until = result_at.unwrap_or(case.started.time + timeout);
         let is_newer = |other: &Run| {
             other.stream.0 == run.stream.0
                 && other.stream.1 > run.stream.1
-                && other.started.time < case.started.time + timeout
+                && other.started.time < waited_until
         };
-        if matches!(case.called.nodes.get(&run.node), Some(Told::Failed(error)) if is_late(error))
-            && all_runs.iter().any(is_newer)
-        {
+        if is_late(error) && all_runs.iter().any(is_newer) {
             case.violates(
                 verdict,
                 "G3 a broken stream ends its calls",
