@@ -63,6 +63,12 @@ impl Channel {
         self.liveness.connectivity.lock().is_up()
     }
 
+    /// Whether the node is connected and does not lag. This takes no lock.
+    #[inline]
+    pub(super) fn keeps_up(&self) -> bool {
+        self.liveness.state.load(Relaxed) == NodeState::Connected as u8
+    }
+
     /// Whether the node lags on this channel, so that calls which have their quorum do not wait for it.
     #[inline]
     pub(crate) fn is_lagging(&self) -> bool {
@@ -74,8 +80,7 @@ impl Channel {
         let until = self.liveness.created
             + (Duration::from_millis(self.liveness.last_received_millis.load(Relaxed))
                 + MAX_SILENCE_WHILE_RESPONSIVE);
-        self.liveness.state.load(Relaxed) == NodeState::Connected as u8
-            && (self.is_local() || now <= until || now <= until + self.counters().round_trip())
+        self.keeps_up() && (self.is_local() || now <= until || now <= until + self.counters().round_trip())
     }
 
     /// Records that data has arrived from the node.

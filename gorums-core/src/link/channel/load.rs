@@ -69,6 +69,12 @@ pub(crate) fn quorum_queue_delay<'a>(
     if !channels.clone().any(Channel::reports_queue_delay) {
         return Duration::ZERO;
     }
+    // A slow minority reports a wait all the time. It must not make every call take the locks below.
+    let without_wait =
+        channels.clone().filter(|channel| channel.keeps_up() && !channel.reports_queue_delay());
+    if without_wait.count() >= quorum_size.max(1) {
+        return Duration::ZERO;
+    }
     // Leave out disconnected nodes: they report no wait, but cannot contribute to a quorum.
     let connected = channels.filter(|channel| channel.is_up());
     let mut waits: Vec<_> = connected.map(|channel| channel.expected_reply_delay(method)).collect();
