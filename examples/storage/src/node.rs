@@ -23,6 +23,8 @@ use crate::tables::{self, ALONE, READY};
 
 /// How often a node asks all others for the newest view, in case one of them has missed a change.
 const REFRESH: Duration = Duration::from_secs(10);
+/// How long a joining node waits to be told to copy. A change that is still running tells it within a few round trips.
+const COPY_START_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The disk hangs if a write takes longer.
 const DISK_LIMIT: Duration = Duration::from_secs(10);
@@ -120,6 +122,7 @@ impl Node {
         tasks.spawn(found(replica.clone(), nodes));
         tasks.spawn(collect(replica.clone(), options.forget_every));
         tasks.spawn(look_after_others(replica.clone()));
+        tasks.spawn(resume_joining(replica.clone()));
         let mut checked = replica.clone();
         tasks.spawn(async move {
             loop {
@@ -213,6 +216,37 @@ impl Service for Services {
         });
         self.member.register(methods);
         RegistersServer::new(self.replica).register(methods);
+    }
+}
+
+/// Starts the copy to this node if the change that adds it was interrupted before that. Until its copy begins, the node is not
+/// ready, although calls may already need it for a majority of the next members.
+async fn resume_joining(replica: Replica) -> Result<(), Status> {
+    let awaits_copy = || {
+        let joins = replica.members().view().next_members().any(|(id, _)| id == replica.id());
+        joins && !replica.is_listed(1) && !*replica.ready().borrow()
+    };
+    let copy_if_overdue = || async {
+        while awaits_copy() {
+            sleep(COPY_START_TIMEOUT).await;
+            if awaits_copy()
+                && let Err(error) = transfer(replica.members().clone()).await
+            {
+                tracing::debug!("node {} cannot copy from the members yet: {error}", replica.id());
+            }
+        }
+    };
+    let mut views = replica.members().changes();
+    loop {
+        // A transfer belongs to one view, and must not go on in the next.
+        let next = tokio::select! {
+            biased;
+            next = views.next() => next,
+            () = copy_if_overdue() => views.next().await,
+        };
+        if next.is_none() {
+            return Ok(());
+        }
     }
 }
 

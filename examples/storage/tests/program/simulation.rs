@@ -5,6 +5,8 @@
 
 use std::cell::RefCell;
 use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use ::common::monitor::Monitor;
@@ -84,11 +86,33 @@ fn one_bad_disk_stops_nothing() {
     report("bad disks", &totals.to_string());
 }
 
+/// With two members, each call during a replacement needs the node that joins.
+#[test]
+fn calls_go_on_after_a_change_has_failed_before_its_copy() {
+    Simulation::new().seeds(1).run(async |sim| {
+        let [.., (_, joiner)] = [1, 2, 3, 4].map(|id| Machine::start(&sim, id));
+        sleep(SECOND).await;
+        sim.client("client", async move |host| {
+            let store = Store::numbered(Members::new(founders(&host)?), 1 << 32);
+            store.members().change(Change::leave(3), 5 * SECOND).await?;
+            joiner.refuses_copies.store(true, Relaxed);
+            store.members().change(Change::replace(1, 4, "node4:9000"), 60 * SECOND).await.unwrap_err();
+            joiner.refuses_copies.store(false, Relaxed);
+            sleep(15 * SECOND).await;
+            store.put("key", "value").await?;
+            assert!(store.members().view().is_changing());
+            Ok(())
+        });
+        sim.join_clients().await;
+    });
+}
+
 /// What outlives the program of a node.
 #[derive(Default)]
 struct Machine {
     disk: RefCell<Power>,
     monitor: RefCell<Option<Monitor>>,
+    refuses_copies: Arc<AtomicBool>,
 }
 
 impl Machine {
@@ -109,6 +133,13 @@ impl Machine {
         let options = Options { forget_every: 310 * MS, ..Options::default() };
         let (node, services) = Node::start(id, disk, founders(host)?, &first, options)?;
         self.monitor.replace(Some(node.monitor().clone()));
+        let refuses_copies = self.refuses_copies.clone();
+        let disturb = move |call: ServerCall, next| {
+            let is_refused = call.method() == "storage.Registers.CatchUp" && refuses_copies.load(Relaxed);
+            async move {
+                if is_refused { Err(gorums::Status::internal("no copy")) } else { delay(call, next).await }
+            }
+        };
         tokio::select! {
             biased;
             reason = node.failed() => {
@@ -117,7 +148,7 @@ impl Machine {
                 host.crash();
                 Ok(())
             }
-            served = host.serve(Server::builder().interceptor(delay).add_service(services)) => served,
+            served = host.serve(Server::builder().interceptor(disturb).add_service(services)) => served,
         }
     }
 }
