@@ -237,9 +237,10 @@ impl Entry {
         matches!(self.mode, Mode::Handover(_))
     }
 
+    /// How many nodes have not replied successfully, including those that were not asked.
     #[inline]
-    pub(crate) fn have_all_replied(&self) -> bool {
-        self.records().iter().all(|record| record.progress == Progress::Replied)
+    pub(crate) fn count_without_reply(&self) -> usize {
+        self.records().iter().filter(|record| record.progress != Progress::Replied).count()
     }
 
     /// Whether any request is still held back, queued, or waiting for its reply.

@@ -115,7 +115,12 @@ impl Flight {
             if let Some(unread) = unread {
                 *unread = (entry.take_replies(), entry.take_replaced_count());
             }
-            if goes_on && !is_closing && self.kind == Kind::Unary && entry.have_all_replied() {
+            // The common case: every node that was asked has replied.
+            if goes_on
+                && !is_closing
+                && self.kind == Kind::Unary
+                && entry.count_without_reply() == self.unasked_targets.len()
+            {
                 return (entry.last_answer_at, None);
             }
             if entry.is_staged() {
@@ -134,6 +139,9 @@ impl Flight {
         self.phase = Phase::Finished;
         let Some((answered, unsettled)) = removed else { return };
         let Some((records, is_staged, is_overrun)) = unsettled else {
+            self.unasked_targets
+                .iter()
+                .for_each(|target| self.count_if_missed(*target, Progress::Undelivered));
             return self.report_end_to_admission(answered, true);
         };
         self.report_end_to_admission(

@@ -60,10 +60,11 @@ impl Channel {
     }
 
     pub(crate) fn is_up(&self) -> bool {
-        self.liveness.connectivity.lock().is_up()
+        let state = self.liveness.state.load(Relaxed);
+        state == NodeState::Connected as u8 || state == NodeState::Lagging as u8
     }
 
-    /// Whether the node is connected and does not lag. This takes no lock.
+    /// Whether the node is connected and does not lag.
     #[inline]
     pub(super) fn keeps_up(&self) -> bool {
         self.liveness.state.load(Relaxed) == NodeState::Connected as u8
