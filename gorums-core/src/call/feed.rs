@@ -27,7 +27,7 @@ use crate::link::node::Node;
 use crate::wire::{self, signal};
 
 /// How long a quorum may be blocked without interruption before the upload drops the nodes whose backlogs are full. The
-/// wait budget alone would not drop a node that keeps taking other uploads.
+/// wait budget alone would not drop a node that keeps taking other uploads. The time for their turns is added.
 const DEFAULT_PATIENCE: Duration = Duration::from_secs(2);
 
 /// Polls the user's stream, and encodes its next request for the call with this id.
@@ -115,7 +115,8 @@ impl Feed {
             let has_budget = self.patience.is_none() && node.channel().is_up();
             let is_lagging = has_budget
                 && node.channel().uploads().record_quorum_blocked(id, node.counters().round_trip());
-            if is_lagging || waited >= self.patience.unwrap_or(DEFAULT_PATIENCE) {
+            let default_patience = || DEFAULT_PATIENCE + node.channel().uploads().time_for_one_turn_each();
+            if is_lagging || waited >= self.patience.unwrap_or_else(default_patience) {
                 tracing::debug!(node = %node.id(), ?waited, is_lagging, "upload goes on without a slow node");
                 fail_upload_at_node(
                     node,

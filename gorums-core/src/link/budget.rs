@@ -9,6 +9,9 @@
 //! So a node that nearly keeps up never runs out. A node that does run out *lags*: calls go on without it until it has worked
 //! off its backlog. The budget is already spent while the backlog grows, so a slow node is mostly found out before any call waits.
 //!
+//! After a lag, the node is *on probation* until its budget is full again. If it blocks calls before that, it has one
+//! [`CHECK_INTERVAL`] to take work. So a node that is always slow does not make callers wait for a whole budget after each lag.
+//!
 //! Pure: no lock and no clock.
 
 mod pace;
@@ -25,7 +28,7 @@ use self::pace::Pace;
 const MIN_NODE_TO_CALLER_PACE_RATIO: f64 = 0.75;
 /// How long calls may wait for a slow node, before allowances for distance and load. It covers bursts, and pauses of a
 /// scheduler or garbage collector.
-const BASE_BUDGET: Duration = Duration::from_millis(200);
+const BASE_BUDGET: Duration = Duration::from_millis(150);
 /// Round trips that are added to the budget, because the windows of a distant node need that long to grow.
 const BUDGET_ROUND_TRIPS: u32 = 6;
 /// Nodes consume their backlog in batches. The budget tolerates the pause between two batches of size `limit /
@@ -99,7 +102,7 @@ pub(crate) struct WaitBudget {
     round_trip: Duration,
     lag: Option<Lag>,
     /// Set from the start of a lag until the budget is full again. Meanwhile, all of the budget refills slowly. Without this,
-    /// a short backlog would at once restore the allowance for a batch, for which callers would then wait after every lag.
+    /// a short backlog would at once restore the allowance for a batch, and end the probation early.
     is_on_probation: bool,
 }
 
@@ -114,6 +117,11 @@ impl WaitBudget {
     #[inline]
     pub(crate) fn is_lagging(&self) -> bool {
         self.lag.is_some()
+    }
+
+    /// Whether the node has lagged, and has not kept up for long enough since to refill its budget.
+    pub(crate) fn is_on_probation(&self) -> bool {
+        self.is_on_probation
     }
 
     pub(crate) fn set_round_trip(&mut self, round_trip: Duration) {
@@ -156,16 +164,22 @@ impl WaitBudget {
                 }
             }
             Event::Taken(0) | Event::Other => {}
+            // After a lag, even a slow node takes work at once until its buffers are full. That proves nothing.
+            Event::Taken(_) if self.is_on_probation && !self.load.is_backlog_long() => {}
             Event::Taken(work) => self.earn(work),
         }
         self.is_on_probation &= !self.spent.is_zero();
         self.set_load(load);
     }
 
+    /// How long the slowest node that still keeps up needs for `work`.
+    pub(crate) fn time_allowed_for(&self, work: usize) -> Duration {
+        self.caller_pace.time_to_produce(work).div_f64(MIN_NODE_TO_CALLER_PACE_RATIO)
+    }
+
     /// Credits the node with the time that `work` is worth, and with its savings.
     fn earn(&mut self, work: usize) {
-        let earned =
-            self.caller_pace.time_to_produce(work).div_f64(MIN_NODE_TO_CALLER_PACE_RATIO) + self.savings;
+        let earned = self.time_allowed_for(work) + self.savings;
         let buffered = self.caller_pace.time_to_produce(self.load.backlog_limit / NODE_BUFFER_DIVISOR);
         self.savings = earned.saturating_sub(self.spent).min(buffered).min(self.total_budget());
         self.spent = self.spent.saturating_sub(earned);
@@ -175,6 +189,9 @@ impl WaitBudget {
     pub(crate) fn set_load(&mut self, load: Load) {
         self.load = load;
         if load.has_blocked_calls {
+            if self.is_on_probation && self.throttled_since.is_none() {
+                self.spent = self.spent.max(self.total_budget().saturating_sub(CHECK_INTERVAL));
+            }
             self.throttled_since = self.throttled_since.or(self.updated_at);
         } else if !load.is_backlog_long() {
             self.throttled_since = None;
@@ -228,8 +245,10 @@ impl WaitBudget {
         let ends = self
             .lag
             .take_if(|lag| now >= lag.since + MIN_LAG_DURATION && (is_short || lag.work_to_catch_up == 0));
-        if ends.is_some() {
-            (self.updated_at, self.throttled_since) = (Some(now), None);
+        if let Some(lag) = &ends {
+            // If the backlog has been short since the last update, that time refills the budget.
+            let ended = if is_short { lag.since + MIN_LAG_DURATION } else { now };
+            (self.updated_at, self.throttled_since) = (self.updated_at.max(Some(ended)), None);
             self.caller_pace.ignore_time_since_last_call();
         }
         ends.is_some()
@@ -299,6 +318,18 @@ mod tests {
         assert!(model.run(5_000, 30).0 > 4_500);
         model.run(1_000, 90);
         assert_eq!(model.run(5_000, 90).1, 0);
+    }
+
+    #[test]
+    fn filling_its_buffers_after_a_lag_earns_a_node_no_new_budget() {
+        let mut model = Model::new();
+        assert!(model.run(1_000, 0).1 > 0);
+        // The node works off its backlog, and takes all work for 300 ms. Then it hangs, with a backlog that is full at once.
+        model.run(1, 2 * LIMIT);
+        assert_eq!(model.run(300, 100), (300, 0));
+        model.backlog = LIMIT;
+        let (calls, _) = model.run(200, 0);
+        assert!(calls >= 179, "{calls}");
     }
 
     #[test]

@@ -134,6 +134,12 @@ impl Scenario {
         }
     }
 
+    /// Lets up to eight uploads run at once.
+    fn with_more_uploads(self, seed: u64) -> Self {
+        let factor = if matches!(self.kind, Kind::Upload(_)) { 1 + seed as usize % 4 } else { 1 };
+        Self { callers: factor * self.callers, ..self }
+    }
+
     async fn write(self, nodes: &Configuration, block: Bytes) {
         let (needed, timeout) = (self.nodes / 2 + 1, 60 * SECOND);
         let quorum_call = |block| -> QuorumCall<_, _> { QuorumTarget::quorum_call(nodes, &WRITE, block) };
@@ -235,7 +241,13 @@ fn seeds() -> Range<u64> {
 async fn callers_keep_the_pace_of_the_majority_and_a_node_that_nearly_has_it_misses_nothing() {
     let mut faults = Vec::new();
     for seed in seeds() {
-        faults.extend(Scenario::draw(seed).check().await.map(|fault| format!("seed {seed}: {fault}")));
+        faults.extend(
+            Scenario::draw(seed)
+                .with_more_uploads(seed)
+                .check()
+                .await
+                .map(|fault| format!("seed {seed}: {fault}")),
+        );
     }
     assert!(faults.is_empty(), "{faults:#?}");
 }
@@ -269,11 +281,24 @@ async fn a_node_with_nine_tenths_of_the_pace_misses_nothing_when_work_comes_unev
         (7227, "the node works off its own buffer"),
         (7301, "calls complete in waves"),
         (7307, "the pace of throttled calls is noisy"),
+        (9_960, "the first large chunks of two uploads only fill buffers"),
         (11_917, "many uploads fit into their first windows"),
     ];
     for (seed, cause) in seeds {
         let scenario = Scenario { speed: 0.9, ..Scenario::draw(seed) };
         assert_eq!(scenario.check().await, None, "{cause}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_with_nine_tenths_of_the_pace_misses_none_of_many_concurrent_uploads() {
+    let seeds = [
+        (7227, "the node buffers a part of each upload"),
+        (12_498, "the uploads end together"),
+        (12_661, "one turn of each takes over 2 s"),
+    ];
+    for (seed, cause) in seeds {
+        assert_eq!(Scenario::draw(seed).with_more_uploads(seed).check().await, None, "{cause}");
     }
 }
 

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Old measurements lose weight once the measured work exceeds this many full backlogs.
-const MIN_MEASURED_BACKLOGS: f64 = 2.0;
+/// Old measurements lose weight once the measured work exceeds this many full backlogs. Concurrent uploads can end
+/// together and bring half a backlog at once, which must be a small part of what is measured.
+const MIN_MEASURED_BACKLOGS: f64 = 4.0;
 /// Old measurements keep their weight for at least this many call latencies, because calls may complete in waves.
 const MIN_MEASURED_LATENCIES: f64 = 4.0;
 
@@ -48,7 +49,7 @@ impl Pace {
     /// Only recent calls count, and no idle time, so that a light load does not hide the pace of a heavy one that follows.
     pub(super) fn record_call_without_idle_time(&mut self, work: usize, call: Range<Instant>) {
         let since = self.replace_last_call_end(&call).max(call.start);
-        // The end of an upload brings only time, which belongs to work that was recorded earlier.
+        // The first chunks of an upload bring only time. Their work is recorded later.
         if work > 0 {
             self.current_estimate.scale(SHORT_BACKLOG_DECAY);
         }
@@ -145,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn many_ends_of_uploads_in_a_row_do_not_erase_the_measured_work() {
+    fn many_pushes_without_work_do_not_erase_the_measured_work() {
         let (mut pace, start) = (Pace::default(), Instant::now());
         let at = |millis| start + Duration::from_millis(millis);
         pace.record_call_without_idle_time(1_000, start..start);

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::mem;
 use std::ops::Bound::{Excluded, Unbounded};
+use std::ops::DerefMut;
 use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
@@ -64,6 +65,8 @@ struct UploadTable {
     pace_measured_until: Option<Instant>,
     /// The size, in bytes, of the most recent push of chunks.
     last_push_len: usize,
+    /// The bytes that removed lanes had yet to count for the callers' pace. They are added to its next sample.
+    uncounted_bytes: usize,
     budget: WaitBudget,
 }
 
@@ -78,6 +81,8 @@ struct Lane {
     has_sent_chunks: bool,
     /// The sent bytes that do not count as the node's progress yet: see [`take_progress`](Self::take_progress).
     unconfirmed_bytes: usize,
+    /// The pushed bytes that do not count for the callers' pace yet, because the quorum may only have buffered them.
+    bytes_ahead_of_quorum: usize,
     credit: Credit,
     stream: Option<Arc<Outbox>>,
     caller_waker: Option<Waker>,
@@ -123,9 +128,14 @@ impl Uploads {
         previous_push_at: Instant,
     ) {
         let bytes: usize = chunks.iter().map(|chunk| chunk.credit_cost).sum();
-        let work = bytes + if has_last_chunk { UPLOAD_OVERHEAD_BYTES } else { 0 };
-        let started = self.0.lock().callers_busy_since(previous_push_at);
-        self.change_lane(id, |lane| {
+        let mut table = self.0.lock();
+        if bytes > 0 {
+            table.last_push_len = bytes;
+        }
+        let started = table.callers_busy_since(previous_push_at);
+        Self::change_lane(table, id, |lane| {
+            let work =
+                lane.take_consumed_by_quorum(chunks) + if has_last_chunk { UPLOAD_OVERHEAD_BYTES } else { 0 };
             lane.backlog_bytes += bytes;
             lane.chunks.extend(chunks.iter().cloned());
             (lane.has_last_chunk, lane.state) = (has_last_chunk, LaneState::Running);
@@ -136,21 +146,21 @@ impl Uploads {
     /// Adds flow-control credit to an upload. The first credit binds the upload to `stream`; credit from other
     /// streams is ignored. Returns false if there is no such upload.
     pub(crate) fn add_credit(&self, id: MessageId, credit: u64, stream: &Arc<Outbox>) -> bool {
-        self.change_lane(id, |lane| {
+        Self::change_lane(self.0.lock(), id, |lane| {
             if Arc::ptr_eq(lane.stream.get_or_insert_with(|| stream.clone()), stream) {
                 lane.credit.add(credit);
             }
-            match lane.take_progress() {
-                0 => Event::Other,
-                work => Event::Taken(work),
-            }
+            Event::Taken(lane.take_progress())
         })
     }
 
     /// Applies `change` to an upload, passes the event that it returns to the wait budget, and wakes the stream's driver if the
     /// upload can send. Returns false if there is no such upload.
-    fn change_lane(&self, id: MessageId, change: impl FnOnce(&mut Lane) -> Event) -> bool {
-        let mut table = self.0.lock();
+    fn change_lane(
+        mut table: impl DerefMut<Target = UploadTable>,
+        id: MessageId,
+        change: impl FnOnce(&mut Lane) -> Event,
+    ) -> bool {
         let Some(lane) = table.lanes.get_mut(&id) else { return false };
         let event = change(lane);
         let stream = lane.stream.clone().filter(|_| lane.can_send());
@@ -184,7 +194,7 @@ impl Uploads {
             callers.extend(lane.caller_waker.take());
             if lane.has_last_chunk && lane.chunks.is_empty() {
                 work += lane.unconfirmed_bytes + UPLOAD_OVERHEAD_BYTES;
-                table.lanes.remove(&id);
+                table.remove_lane(id);
             }
             table.update_budget(Event::Taken(work));
             let blocked = table.lanes.values_mut().filter(|lane| lane.state == LaneState::BlocksCaller);
@@ -199,7 +209,7 @@ impl Uploads {
     /// Drops the unsent chunks of an upload, and wakes its call.
     pub(crate) fn remove(&self, id: MessageId) {
         let mut table = self.0.lock();
-        let Some(lane) = table.lanes.remove(&id) else { return };
+        let Some(lane) = table.remove_lane(id) else { return };
         table.update_budget(Event::Other);
         drop(table);
         lane.caller_waker.into_iter().for_each(Waker::wake);
@@ -214,15 +224,24 @@ impl Uploads {
         table.update_and_check_lag()
     }
 
+    /// How long a node that keeps up may need to take some chunks of each upload. An upload can wait that long for its turn.
+    pub(crate) fn time_for_one_turn_each(&self) -> Duration {
+        let table = self.0.lock();
+        let live = table.lanes.values().filter(|lane| !lane.is_past_deadline(Instant::now()));
+        let turn =
+            |lane: &Lane| Some(lane.chunks.front()?.credit_cost.max(BYTES_PER_TURN).min(lane.backlog_bytes));
+        table.budget.time_allowed_for(live.filter_map(turn).sum())
+    }
+
     /// Lets the rest of an upload outlive its successful call, if it is the only detached upload or all of them fit in
     /// `queue_limit` bytes. If the call is blocked, `caller` is woken when it should try again.
     pub(crate) fn detach(&self, id: MessageId, queue_limit: usize, caller: &Waker) -> Detach {
         let (mut table, now) = (self.0.lock(), Instant::now());
-        // Record the time between the last chunks and the quorum's replies, or the budget would overestimate how fast
-        // callers produce data.
+        // The quorum has now consumed the whole upload. A blocked call has recorded that on its first try.
         let is_repeat = table.lanes.get(&id).is_some_and(|lane| lane.state == LaneState::BlocksCaller);
         if let Some(started) = table.pace_measured_until.filter(|_| !is_repeat) {
-            table.update_budget(Event::Added { work: 0, started });
+            let work = table.lanes.get_mut(&id).map_or(0, |lane| mem::take(&mut lane.bytes_ahead_of_quorum));
+            table.update_budget(Event::Added { work, started });
         }
         table.lanes.retain(|_, lane| lane.state != LaneState::Detached || !lane.is_past_deadline(now));
         let detached = table.lanes.values().filter(|lane| lane.state == LaneState::Detached);
@@ -273,17 +292,20 @@ impl UploadTable {
             .map_or(previous_push_at, |until| until.min(previous_push_at))
     }
 
-    fn update_budget(&mut self, event: Event) {
+    fn remove_lane(&mut self, id: MessageId) -> Option<Lane> {
+        self.lanes.remove(&id).inspect(|lane| self.uncounted_bytes += lane.bytes_ahead_of_quorum)
+    }
+
+    fn update_budget(&mut self, mut event: Event) {
         let now = Instant::now();
-        if let Event::Added { work, .. } = event {
+        // No timer ends a lag of uploads, so it may have been over for long.
+        self.budget.try_end_lag(now);
+        if let Event::Added { work, .. } = &mut event {
+            *work += mem::take(&mut self.uncounted_bytes);
             self.pace_measured_until = Some(now);
-            // The end of an upload, pushed by itself, says nothing about the size of chunks.
-            if work != 0 && work != UPLOAD_OVERHEAD_BYTES {
-                self.last_push_len = work;
-            }
         }
         let limit = BASE_BACKLOG_LIMIT.max(BACKLOG_LIMIT_IN_CHUNK_BATCHES * self.last_push_len);
-        let mut load = Load { backlog_limit: limit, ..Load::default() };
+        let mut load = Load::default();
         for lane in self.lanes.values().filter(|lane| !lane.is_past_deadline(now)) {
             load.has_blocked_calls |= matches!(lane.state, LaneState::BlocksQuorum | LaneState::BlocksCaller);
             load.backlog += match lane.state {
@@ -294,6 +316,8 @@ impl UploadTable {
                 }
             };
         }
+        // Each upload has a limit of its own, so concurrent ones can hold more. Their progress is uneven in proportion.
+        load.backlog_limit = limit.max(load.backlog);
         self.budget.update(event, load, now);
         self.budget.try_end_lag(now);
     }
@@ -309,6 +333,23 @@ impl UploadTable {
 impl Lane {
     fn backlog_with_overhead(&self) -> usize {
         self.backlog_bytes + UPLOAD_OVERHEAD_BYTES
+    }
+
+    /// Returns the bytes that the quorum must have consumed to make room for the `pushed` chunks. The first chunks of an upload
+    /// only fill buffers, in no time, so counting them at once would overestimate the callers' pace.
+    fn take_consumed_by_quorum(&mut self, pushed: &[Chunk]) -> usize {
+        let costs = pushed.iter().map(|chunk| chunk.credit_cost);
+        let Some(largest) = costs.clone().max() else { return 0 };
+        let ahead = self.bytes_ahead_of_quorum + costs.sum::<usize>();
+        // A node that waits for chunks shows that the source sets the pace, so nothing is ahead.
+        if self.chunks.is_empty() && self.credit.has_remaining() {
+            self.bytes_ahead_of_quorum = 0;
+            return ahead;
+        }
+        // The read-ahead and the window each hold at least one chunk, and the handler works on another.
+        self.bytes_ahead_of_quorum =
+            ahead.min(READ_AHEAD.max(largest) + UPLOAD_WINDOW.max(largest) + largest);
+        ahead - self.bytes_ahead_of_quorum
     }
 
     /// Returns the bytes that newly count as the node's progress. Even a hung node accepts the initial window, so the part of it
@@ -358,3 +399,6 @@ impl Lane {
         pieces
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -16,6 +16,9 @@ use crate::link::ids::Place;
 
 /// The entries of dropped calls are removed from the list of blocked calls once there are more than this.
 const ABANDONED_WAITS_BEFORE_PRUNING: usize = 64;
+/// The backlog of a node that has just lagged is full at this many requests. If the node is still too slow, keeping and expiring
+/// each of them is wasted work, which would cost the callers about 5 % of their pace with a full backlog of small requests.
+const MAX_REQUESTS_ON_PROBATION: usize = 16_384;
 
 /// A request that is still queued when its call wants to return.
 #[derive(Clone, Copy, Debug)]
@@ -63,33 +66,42 @@ impl Queue {
             (request.memory_size(), request.holder == Holder::Call, request.is_past_deadline(now));
         let is_lagging = !is_needed && self.budget.is_lagging();
         let is_down = !matches!(self.accept_state, AcceptState::Open);
-        let outcome = if !is_lagging
-            && self.blocked_calls.is_empty()
-            && self.requests.has_room_to_detach(work, self.max_detached_bytes)
-        {
-            self.requests.detach_at(index);
-            Detach::Accepted
-        } else if is_lagging || !is_needed && (is_down || is_late) {
-            self.withdraw(id, place);
-            return Detach::Dropped;
-        } else {
-            let Some(waker) = waker else { return Detach::Blocked };
-            if is_new {
-                self.requests.request_mut(index).holder = Holder::BlockedCall;
-                self.blocked_calls.push_back(BlockedCall {
-                    id,
-                    place,
-                    call_needs_node: is_needed,
-                    waker: Arc::downgrade(waker),
-                });
-                self.blocked_calls_not_needing_node += usize::from(!is_needed);
-            }
-            Detach::Blocked
-        };
+        let outcome =
+            if !is_lagging && self.blocked_calls.is_empty() && self.has_room_to_detach(index, is_needed) {
+                self.requests.detach_at(index);
+                Detach::Accepted
+            } else if is_lagging || !is_needed && (is_down || is_late) {
+                self.withdraw(id, place);
+                return Detach::Dropped;
+            } else {
+                let Some(waker) = waker else { return Detach::Blocked };
+                if is_new {
+                    self.requests.request_mut(index).holder = Holder::BlockedCall;
+                    self.blocked_calls.push_back(BlockedCall {
+                        id,
+                        place,
+                        call_needs_node: is_needed,
+                        waker: Arc::downgrade(waker),
+                    });
+                    self.blocked_calls_not_needing_node += usize::from(!is_needed);
+                }
+                Detach::Blocked
+            };
         if is_new {
             self.budget.update(Event::Added { work, started }, self.backlog_load(), now);
         }
         outcome
+    }
+
+    /// Whether the backlog has room for the queued request at `index`.
+    fn has_room_to_detach(&mut self, index: usize, call_needs_node: bool) -> bool {
+        let size = self.requests.request_mut(index).memory_size();
+        // The budget is spent only on a long backlog, so a short one must not block calls.
+        let is_full_on_probation = index >= MAX_REQUESTS_ON_PROBATION
+            && self.budget.is_on_probation()
+            && Load { has_blocked_calls: false, ..self.backlog_load() }.is_backlog_long();
+        self.requests.has_room_to_detach(size, self.max_detached_bytes)
+            && (call_needs_node || !is_full_on_probation)
     }
 
     /// Detaches the requests of blocked calls, oldest first, while they fit within the queue's limit. Returns the
@@ -106,8 +118,7 @@ impl Queue {
             self.blocked_calls.front()
         {
             if let Some(index) = self.requests.find(id, place) {
-                let weight = self.requests.request_mut(index).memory_size();
-                if !self.requests.has_room_to_detach(weight, self.max_detached_bytes) {
+                if !self.has_room_to_detach(index, is_needed) {
                     break;
                 }
                 self.requests.detach_at(index);

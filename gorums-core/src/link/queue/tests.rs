@@ -166,6 +166,25 @@ fn a_node_that_lags_is_left_behind() {
     assert_eq!(ids(&mut queue), [4]);
 }
 
+#[test]
+fn a_node_that_has_just_lagged_gets_a_shorter_backlog_of_small_requests() {
+    let (mut queue, waker, mut next_id) = (room_for(20_000), Arc::new(AtomicWaker::new()), 0..);
+    let start = Instant::now();
+    let mut fill = |queue: &mut Queue| {
+        let fits = |id: &u64| {
+            push(queue, call(*id))
+                && queue.detach(unsent(*id, false), Some(&waker), start) == Detach::Accepted
+        };
+        next_id.by_ref().take_while(fits).count()
+    };
+    assert_eq!(fill(&mut queue), 20_000);
+    let (since, _) = wait_until_lagging(&mut queue, start);
+    ids(&mut queue);
+    queue.unblock_calls();
+    assert!(queue.try_end_lag(since + Duration::from_secs(1)));
+    assert_eq!(fill(&mut queue), 16_384);
+}
+
 /// A node that stops taking requests right after it has made room for some of those that wait.
 #[test]
 fn a_node_that_stops_between_two_calls_is_left_behind() {

@@ -1,0 +1,54 @@
+use tokio::time::advance;
+
+use super::*;
+use crate::id::Initiator;
+use crate::link::budget::CHECK_INTERVAL;
+use crate::link::ids::Epoch;
+
+const MS: Duration = Duration::from_millis(1);
+const CHUNK_LEN: usize = 256 << 10;
+
+/// Opens an upload, and pushes one chunk in each millisecond.
+async fn upload(uploads: &Uploads, number: u64, chunks: usize) -> MessageId {
+    let id = MessageId::new(Initiator::Client, number);
+    uploads.open(id, None, Duration::ZERO);
+    for left in (0..chunks).rev() {
+        let started = Instant::now();
+        advance(MS).await;
+        uploads.push(id, &[Chunk { message: Bytes::new(), credit_cost: CHUNK_LEN }], left == 0, started);
+    }
+    id
+}
+
+/// How long a quorum waits for a node that takes nothing of a full backlog.
+async fn pause_for_hung_node(uploads: &Uploads) -> Duration {
+    let id = upload(uploads, 1_000_000, BASE_BACKLOG_LIMIT / CHUNK_LEN).await;
+    let blocked = Instant::now();
+    while !uploads.record_quorum_blocked(id, Duration::ZERO) {
+        advance(CHECK_INTERVAL).await;
+    }
+    uploads.remove(id);
+    blocked.elapsed()
+}
+
+#[tokio::test(start_paused = true)]
+async fn uploads_that_fit_into_the_buffers_do_not_prolong_a_later_pause() {
+    let (uploads, stream) = (Uploads::default(), Arc::new(Outbox::new(Epoch(1))));
+    for number in 1..1_000 {
+        let id = upload(&uploads, number, 2).await;
+        uploads.add_credit(id, UPLOAD_WINDOW as u64, &stream);
+        while uploads.needs_stream(&stream, true) {
+            uploads.take_sendable_chunks(&stream);
+        }
+    }
+    let pause = pause_for_hung_node(&uploads).await;
+    assert!(pause <= 170 * MS, "{pause:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_has_its_whole_budget_long_after_a_lag() {
+    let uploads = Uploads::default();
+    let first = pause_for_hung_node(&uploads).await;
+    advance(60_000 * MS).await;
+    assert_eq!(pause_for_hung_node(&uploads).await, first);
+}
