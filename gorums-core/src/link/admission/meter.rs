@@ -57,6 +57,8 @@ const NO_REFUSAL_WAIT_SHARE: f64 = 0.35;
 /// An overload ends once the wait has stayed below `NO_REFUSAL_WAIT_SHARE` for this many timeouts. Refusals alone can keep a
 /// queue empty for up to one timeout.
 const RECOVERY_TIME_IN_TIMEOUTS: f64 = 3.0;
+/// Quick requests that run one at a time are measured only this often. Measuring each would add 6 % to a call within a process.
+const LONE_REQUEST_SAMPLING_INTERVAL: Duration = Duration::from_millis(1);
 
 /// How a request ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -146,9 +148,20 @@ impl Meter {
         if sample.outcome == Outcome::InTime && self.last_quick_answer_at == Some(sample.ended) {
             (self.recent_answers, self.recent_requests) =
                 (self.recent_answers + 1.0, self.recent_requests + 1.0);
-        } else {
+        } else if !self.is_redundant(sample, unanswered) {
             self.update_averages_and_overload(sample, unanswered);
         }
+    }
+
+    /// Whether a request was alone, and was answered just after another quick answer. It then tells nothing new.
+    #[inline]
+    fn is_redundant(&self, sample: &Sample, unanswered: usize) -> bool {
+        sample.outcome == Outcome::InTime
+            && (sample.requests_ahead, unanswered) == (Some(0), 0)
+            && self.service_sample_count >= SERVICE_SAMPLES
+            && self
+                .last_quick_answer_at
+                .is_some_and(|last| sample.ended < last + LONE_REQUEST_SAMPLING_INTERVAL)
     }
 
     /// Estimates how long a new request would wait behind `unanswered` others. Returns `None` if there is no overload, or if
