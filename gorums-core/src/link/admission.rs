@@ -131,8 +131,11 @@ impl AdmissionGateState {
     #[cold]
     fn decide_admission(&mut self, call: &Candidate) -> bool {
         let Candidate { method, now, deadline, reported_queue_delay: reported_wait, is_essential } = *call;
+        // This caller's estimate counts only if it shows more than the nodes report, such as a queue on the link. Each
+        // caller corrects its estimate by a factor of its own, so the one with the highest would get no share of the nodes.
+        let estimate = self.meter.estimate(self.calls_in_flight, now);
         let measured =
-            self.meter.estimate(self.calls_in_flight, now).map(|estimate| estimate.wait_for_admission);
+            estimate.filter(|own| own.queue_delay > reported_wait).map(|own| own.wait_for_admission);
         let wait = reported_wait.max(measured.unwrap_or_default());
         let time = deadline - now;
         let chance =

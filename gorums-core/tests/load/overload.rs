@@ -72,7 +72,7 @@ overloads! {
     shared_at_600: 3, 1, (&SHARED, 20), 600.0;
     #[ignore = "for .ci/soak"] eight_clients_at_220: 3, 8, (&SHARED, 20), 220.0;
     #[ignore = "for .ci/soak"] eight_clients_at_2000: 3, 8, (&SHARED, 20), 2_000.0;
-    #[ignore = "for .ci/soak"] eight_clients_on_five_nodes: 5, 8, (&SHARED, 20), 600.0;
+    eight_clients_on_five_nodes: 5, 8, (&SHARED, 20), 600.0;
     #[ignore = "for .ci/soak"] eight_serial_clients: 3, 8, (&SERIAL, 5), 2_400.0;
     #[ignore = "for .ci/soak"] a_hundred_clients_at_220: 3, 100, (&SHARED, 20), 220.0;
     #[ignore = "for .ci/soak"] a_hundred_clients_at_2000: 3, 100, (&SHARED, 20), 2_000.0;
