@@ -228,7 +228,7 @@ impl Section {
         let options = |command: &str| match command.split(' ').next() {
             _ if is_quick => QUICK,
             // It takes a while until queues are full.
-            Some("black-hole") => "--duration 6s --rounds 1",
+            Some("black-hole") => "--duration 6s --rounds 5",
             _ if command.contains("--clients ") => "--warm-up 1s --duration 2s --rounds 3",
             _ if command.contains("--spike ") => "--warm-up 15s --duration 40s --rounds 1",
             _ if command.contains("--work ") => "--warm-up 30s --duration 5s --rounds 1",
