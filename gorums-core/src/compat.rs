@@ -173,7 +173,7 @@ impl<M> Deref for crate::testing::MockNodes<M> {
 }
 
 // The client traits of earlier generators extend `QuorumTarget` without a parameter, so `configuration.all()` finds
-// them one dereference away. Those of f4fab93 return calls of the kind `Self::Quorum`, those of 523aeab `Undecided` ones.
+// them one dereference away. Those of 0.1.0 return calls of the kind `Self::Quorum`, those of 0.1.1 `Undecided` ones.
 #[doc(hidden)]
 impl Deref for QuorumConfiguration {
     type Target = Chosen;

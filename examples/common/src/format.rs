@@ -1,7 +1,7 @@
 //! Names and versions of stored data.
 //!
 //! Each database has a table `format` with one row: the name of its program, and the version of its format. The releases
-//! f4fab93 and 523aeab wrote no such mark; their data is recognized by its files and tables.
+//! 0.1.0 and 0.1.1 wrote no such mark; their data is recognized by its files and tables.
 
 use std::fs;
 use std::io;

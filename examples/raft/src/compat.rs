@@ -1,4 +1,4 @@
-//! The API of release f4fab93 that has moved since.
+//! The API of release 0.1.0 that has moved since.
 #![allow(deprecated, reason = "old items name each other")]
 
 use crate::options::Defect;

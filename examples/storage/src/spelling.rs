@@ -1,9 +1,9 @@
-//! Keeps a store of release 523aeab together whose founders spelled their addresses differently, as `localhost` and `127.0.0.1`.
+//! Keeps a store of release 0.1.1 together whose founders spelled their addresses differently, as `localhost` and `127.0.0.1`.
 //!
 //! Without a cluster id, gorums tells stores apart by their addresses. So once most founders have agreed on an id, it takes the
 //! others for another store. But all founders know the random numbers of each other's disks, and those prove that they belong
 //! together. A node takes the id of such a founder. And it lets no id be chosen while a founder with another spelling still runs
-//! 523aeab, which could not take it.
+//! 0.1.1, which could not take it.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ const VIEW: Method<(), View> = Method::prost("gorums.Membership.View", CallType:
 const LEARN: Method<View, ()> = Method::prost("gorums.Membership.Learn", CallType::Rpc);
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Whether this is a first view as 523aeab saved it: with nothing but its addresses.
+/// Whether this is a first view as 0.1.1 saved it: with nothing but its addresses.
 pub(crate) fn is_anonymous(view: &View) -> bool {
     view.encode_to_vec() == View::first(view.members()).encode_to_vec()
 }
@@ -35,7 +35,7 @@ pub(crate) fn is_anonymous(view: &View) -> bool {
 #[derive(PartialEq)]
 enum Founder {
     Has(ClusterId),
-    /// It runs 523aeab, with other addresses.
+    /// It runs 0.1.1, with other addresses.
     WouldBeLeftOut,
 }
 

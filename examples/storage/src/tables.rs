@@ -18,7 +18,7 @@ pub(crate) use self::values::Value;
 use crate::proto::{CollectReply, CollectRequest, Entry, Held, Part, Range, Version};
 use crate::room::Room;
 
-/// Version 1, of release 523aeab, has no mark. Version 2 has the cluster id in [`MEMBERSHIP`], and large [`values`] apart.
+/// Version 1, of release 0.1.1, has no mark. Version 2 has the cluster id in [`MEMBERSHIP`], and large [`values`] apart.
 pub(crate) const FORMAT: Format<'static> =
     Format { name: "storage", version: 2, tables: &["entries", "numbers", "messages", DELETED] };
 

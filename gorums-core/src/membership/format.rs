@@ -2,7 +2,7 @@
 //!
 //! | version | differences |
 //! |---|---|
-//! | 1 | release 523aeab: an [`Acceptor`], without name and version |
+//! | 1 | release 0.1.1: an [`Acceptor`], without name and version |
 //! | 2 | adds the cluster id, the votes on it, and the origin; the next save writes it |
 
 use std::io;

@@ -1,6 +1,6 @@
 //! Which cluster a view or a request belongs to. There is no I/O here.
 //!
-//! The cluster id decides. Until the members have agreed on one, the *origin* does: a hash of the first view. Release 523aeab
+//! The cluster id decides. Until the members have agreed on one, the *origin* does: a hash of the first view. Release 0.1.1
 //! knows neither and drops both, so its views are judged by their members.
 
 use std::fmt;
@@ -43,7 +43,7 @@ impl Lineage {
         Some(Self { fingerprint, origin, cluster })
     }
 
-    /// Whether there is nothing to check, as in release 523aeab.
+    /// Whether there is nothing to check, as in release 0.1.1.
     pub(super) fn is_anonymous(self) -> bool {
         self.cluster.is_none() && self.origin == 0
     }
@@ -96,7 +96,7 @@ impl View {
         let gone = older.members.iter().filter(|(id, at)| newer.members.get(id) != Some(at)).count();
         let size = older.members.len();
         match newer.epoch - older.epoch {
-            // Release 523aeab let founders start with lists that differ.
+            // Release 0.1.1 let founders start with lists that differ.
             0 if older.epoch == 1 && older.origin == newer.origin && 2 * gone < size => Relation::Same,
             // An epoch removes or moves at most one member.
             epochs if epochs == 0 || gone as u64 > epochs => Relation::Foreign,

@@ -1,7 +1,7 @@
 //! How the members agree on the id of their cluster, at its founding or after an upgrade.
 //!
 //! This is an instance of single-decree Paxos of its own, so it takes no epoch. It needs a majority of the members, and rests
-//! while they change. Nodes of release 523aeab take no part, but may change the members. So before a node votes for other
+//! while they change. Nodes of release 0.1.1 take no part, but may change the members. So before a node votes for other
 //! members, it hands the id that it has accepted to half of them: every later majority then finds an id that was chosen.
 
 use std::sync::Arc;

@@ -197,7 +197,7 @@ async fn a_busy_handler_stops_its_sender_and_learns_when_that_is_gone() {
     assert_eq!(test.seen.cancelled.load(SeqCst), 1);
 }
 
-/// Clients of 523aeab that serve calls back would keep 1 MiB of the window free, which is all that tonic grants.
+/// Clients of 0.1.1 that serve calls back would keep 1 MiB of the window free, which is all that tonic grants.
 #[tokio::test(start_paused = true)]
 async fn the_response_promises_no_window_and_other_requests_are_turned_away() {
     let mounted = Server::builder().mount().unwrap();

@@ -90,7 +90,7 @@ async fn conversation() -> String {
     std::mem::take(&mut transcript.lock().unwrap())
 }
 
-/// Serves `groups` at the address of member `id`, with only the methods of da4abf2. Returns the messages that pass,
+/// Serves `groups` at the address of member `id`, with only the methods of 0.1.2. Returns the messages that pass,
 /// and the server.
 pub(crate) fn serve_as_release(
     network: &Network,

@@ -2,8 +2,8 @@
 //!
 //! | version | release | difference |
 //! |---|---|---|
-//! | 1 | f4fab93 | |
-//! | 2 | 523aeab | both files have an [identity]; sessions say when they were opened |
+//! | 1 | 0.1.0 | |
+//! | 2 | 0.1.1 | both files have an [identity]; sessions say when they were opened |
 //! | 3 | | both files have a mark; the state has its [`Origin`] |
 
 use std::io;

@@ -18,7 +18,7 @@ pub(crate) const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta
 
 const NODE: &str = "node";
 const IDENTITY: &str = "identity";
-/// Release da4abf2 ignores it.
+/// Release 0.1.2 ignores it.
 const DISKS: &str = "disks";
 const VOTE: &str = "vote";
 const PURGED: &str = "purged";

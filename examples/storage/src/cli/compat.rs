@@ -1,4 +1,4 @@
-//! The deprecated flags of release f4fab93: `--listen`, `--peers`, `--advertise` and `--cluster`.
+//! The deprecated flags of release 0.1.0: `--listen`, `--peers`, `--advertise` and `--cluster`.
 //!
 //! Their servers offer only the tour of the calls, as they did then. Unlike a node of the store, such a server may come back
 //! empty, and its peers may be servers of Gorums for Go.

@@ -13,7 +13,7 @@ const STEP: usize = 4 << 20;
 
 /// Changes the tables. After this, all data can be read.
 pub(crate) fn begin(transaction: &WriteTransaction) -> Result<()> {
-    // Release 523aeab ignores the mark, and would serve large values as empty ones. It does refuse a table of another type.
+    // Release 0.1.1 ignores the mark, and would serve large values as empty ones. It does refuse a table of another type.
     let old = TableDefinition::<&str, &[u8]>::new("messages of format 1");
     transaction.rename_table(TableDefinition::<&str, &[u8]>::new(MESSAGES.name()), old)?;
     for row in transaction.open_table(old)?.iter()? {

@@ -27,7 +27,7 @@ fn nodes(network: &Network) -> Configuration {
     Configuration::builder().node_map(list("host")).connector(connector).connect_lazy().unwrap()
 }
 
-/// Starts a founder whose saved view is as 523aeab left it, or as da4abf2 has named it.
+/// Starts a founder whose saved view is as 0.1.1 left it, or as 0.1.2 has named it.
 fn start(network: &Network, id: u32, host: &str, cluster: Option<ClusterId>, first_disk: u64) -> Node {
     let (power, own) = (Power::new(), NodeId::new(id).unwrap());
     drop(Disk::on(power.backend(), own).unwrap());

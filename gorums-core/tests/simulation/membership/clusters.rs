@@ -92,7 +92,7 @@ fn nothing_crosses_between_clusters_that_swap_addresses() {
 impl World {
     async fn play(&mut self) {
         let mut rng = StdRng::seed_from_u64(self.seed);
-        // Cluster 0 may have the state of release 523aeab. Only its addresses tell it from the other, so no member moves then.
+        // Cluster 0 may have the state of release 0.1.1. Only its addresses tell it from the other, so no member moves then.
         let is_upgraded = self.seed.is_multiple_of(4);
         // Cluster 1 may be founded at the very addresses of cluster 0, once that has its id.
         let is_successor = self.seed % 4 == 1;
