@@ -10,8 +10,10 @@ pub(super) const TOLERANCE_MS: u64 = 1_000;
 pub(super) struct Readings {
     own: i64,
     others: BTreeMap<u32, i64>,
-    /// The voters that can tell their time, this one included.
+    /// All voters, this one included.
     voters: usize,
+    /// The voters that have answered, but whose release does not tell its time.
+    old_voters: usize,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -26,7 +28,7 @@ pub(super) enum Verdict {
 
 impl Readings {
     pub(super) fn new(own: i64, other_voters: usize) -> Self {
-        Self { own, others: BTreeMap::new(), voters: other_voters + 1 }
+        Self { own, others: BTreeMap::new(), voters: other_voters + 1, old_voters: 0 }
     }
 
     pub(super) fn add(&mut self, node: u32, reading: i64) {
@@ -35,7 +37,7 @@ impl Readings {
 
     /// Notes a voter of a release that does not tell its time.
     pub(super) fn leave_out_old_node(&mut self) {
-        self.voters -= 1;
+        self.old_voters += 1;
     }
 
     pub(super) fn own(&self) -> i64 {
@@ -50,7 +52,7 @@ impl Readings {
         self.is_majority(1 + self.agreeing(self.own).len())
     }
 
-    /// `None` if no majority has been read.
+    /// `None` if no majority of the voters has answered.
     pub(super) fn verdict(&self) -> Option<Verdict> {
         if self.is_own_shared() {
             return Some(Verdict::Own);
@@ -60,7 +62,9 @@ impl Readings {
             return Some(Verdict::Others { nodes, origin, off_ms: self.own.saturating_sub(origin) });
         }
         let earliest = self.others.values().copied().fold(self.own, i64::min);
-        self.is_majority(1 + self.others.len()).then_some(Verdict::Split { earliest })
+        // Old nodes count here, so that any quorum which can elect a leader also lets it serve.
+        let answered = 1 + self.others.len() + self.old_voters;
+        (2 * answered > self.voters).then_some(Verdict::Split { earliest })
     }
 
     fn agreeing(&self, reading: i64) -> Vec<u32> {
@@ -68,8 +72,9 @@ impl Readings {
         near.map(|(node, _)| *node).collect()
     }
 
+    /// Whether `count` clocks are more than half of those that may be read.
     fn is_majority(&self, count: usize) -> bool {
-        2 * count > self.voters
+        2 * count > self.voters - self.old_voters
     }
 }
 
@@ -89,12 +94,32 @@ mod tests {
             (9_000, &[9_000, 0, 0, 0], 4, 0, others(&[3, 4, 5], 9_000)),
             (9_000, &[0], 2, 0, Some(Verdict::Split { earliest: 0 })),
             (9_000, &[], 2, 0, None),
+            (9_000, &[], 2, 1, Some(Verdict::Split { earliest: 9_000 })),
             (9_000, &[], 2, 2, Some(Verdict::Own)),
         ] {
             let mut readings = Readings::new(own, other_voters);
             (2..).zip(read).for_each(|(node, reading)| readings.add(node, *reading));
             (0..old).for_each(|_| readings.leave_out_old_node());
             assert_eq!(readings.verdict(), expected, "{readings:?}");
+        }
+    }
+
+    #[test]
+    fn every_quorum_of_old_and_new_nodes_gives_a_verdict() {
+        for voters in 1..=7 {
+            for (old, new) in (0..voters).flat_map(|old| (0..voters - old).map(move |new| (old, new))) {
+                for spread_ms in [0, 5_000] {
+                    let mut readings = Readings::new(0, voters as usize - 1);
+                    (1..=new).for_each(|node| readings.add(node, spread_ms * i64::from(node)));
+                    (0..old).for_each(|_| readings.leave_out_old_node());
+                    let is_quorum = 2 * (1 + old + new) > voters;
+                    assert_eq!(
+                        readings.verdict().is_some(),
+                        is_quorum,
+                        "{old} old of {voters}: {readings:?}"
+                    );
+                }
+            }
         }
     }
 }
