@@ -101,6 +101,6 @@ pub enum TlsError {
 }
 
 fn cannot_read(from: &str, source: &Arc<io::Error>, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-    let what = format_args!("cannot read {from} (does the file exist, and may this process read it?)");
-    print(f, what, Some(source))
+    let hint = "does the file exist, and may this process read it?";
+    print(f, format_args!("cannot read {from} ({hint})"), Some(source))
 }
