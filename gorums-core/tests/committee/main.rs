@@ -7,6 +7,8 @@ mod bans;
 mod changes;
 mod formats;
 mod limits;
+mod openssl;
+mod pem;
 mod pinned;
 mod proofs;
 mod resumption;

@@ -272,13 +272,9 @@ fn build(material: &Material) -> Result<(Setup, Option<Chain>), TlsError> {
     let mut config = match identity {
         None => builder.with_no_client_auth(),
         Some(identity) => {
-            let (certificates, key) = identity.load()?;
-            chain = Some(Chain {
-                certificates: certificates.clone(),
-                from: identity.certificates.clone(),
-                usage: Usage::Client,
-            });
-            builder.with_client_auth_cert(certificates, key).map_err(|error| identity.unusable(&error))?
+            let (certificates, resolver) = identity.load()?;
+            chain = Some(Chain { certificates, from: identity.certificates.clone(), usage: Usage::Client });
+            builder.with_client_cert_resolver(resolver)
         }
     };
     config.alpn_protocols = vec![ALPN.to_vec()];

@@ -32,6 +32,44 @@ const SIGNATURES: [(SignatureScheme, AlgorithmIdentifier); 4] = [
     (SignatureScheme::RSA_PKCS1_SHA256, alg_id::RSA_PKCS1_SHA256),
 ];
 
+/// What a PEM block or a DER object holds.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    Certificate,
+    /// A certificate that may be followed by OpenSSL's trust settings.
+    TrustedCertificate,
+    PublicKey,
+    /// A public key without the name of its algorithm (PKCS #1).
+    RsaPublicKey,
+    PrivateKey,
+    EncryptedKey,
+    Pkcs7,
+    Pkcs12,
+    Other,
+}
+
+/// Splits a file into DER objects, and recognizes each by the tags of its fields. `None` if the file holds anything else.
+pub(super) fn split_objects(file: &[u8]) -> Option<Vec<(Kind, Vec<u8>)>> {
+    let kind = |content| match values(content).collect::<Vec<_>>()[..] {
+        [(SEQUENCE, _), (SEQUENCE, _), (BIT_STRING, _)] => Kind::Certificate,
+        [(SEQUENCE, _), (BIT_STRING, _)] => Kind::PublicKey,
+        [(SEQUENCE, _), (OCTET_STRING, _)] => Kind::EncryptedKey,
+        [(INTEGER, _), (INTEGER, _)] => Kind::RsaPublicKey,
+        // These start with their version.
+        [(INTEGER, [0 | 1]), ..] => Kind::PrivateKey,
+        [(INTEGER, [3]), ..] => Kind::Pkcs12,
+        [(OID, _), ..] => Kind::Pkcs7,
+        _ => Kind::Other,
+    };
+    let objects: Vec<_> = values(file).map(|(_, content)| (kind(content), sequence(&[content]))).collect();
+    objects.iter().flat_map(|(_, der)| der).eq(file).then_some(objects)
+}
+
+/// Whether this is one object, with no bytes missing or left over.
+pub(super) fn is_complete(der: &[u8]) -> bool {
+    split_objects(der).is_some_and(|objects| objects.len() == 1)
+}
+
 /// Whether a certificate may sign others. Version 1 has no way to say so, and only old CAs use it.
 pub(super) fn is_ca(certificate: &[u8]) -> bool {
     let flag = || {
@@ -112,7 +150,7 @@ fn encode(tag: u8, content: &[u8]) -> Vec<u8> {
     [&[tag, LONG_FORM | digits.len() as u8], digits, content].concat()
 }
 
-fn sequence(values: &[&[u8]]) -> Vec<u8> {
+pub(super) fn sequence(values: &[&[u8]]) -> Vec<u8> {
     encode(SEQUENCE, &values.concat())
 }
 

@@ -29,13 +29,19 @@ pub enum TlsError {
         reason: String,
     },
     /// The PEM has no certificate.
-    #[error("{from} contains no certificate: it needs at least one block BEGIN CERTIFICATE")]
+    #[error(
+        "{from} contains no certificate: it needs at least one block BEGIN CERTIFICATE; a CERTIFICATE REQUEST has to be \
+         signed by a CA first"
+    )]
     NoCertificate {
         /// Where the PEM comes from.
         from: String,
     },
     /// The PEM has no private key.
-    #[error("{from} contains no private key: it needs a block BEGIN .. PRIVATE KEY that is not encrypted")]
+    #[error(
+        "{from} contains no private key: it needs a block BEGIN .. PRIVATE KEY that is not encrypted; to decrypt one, \
+         run `openssl pkey -in OLD -out NEW`"
+    )]
     NoKey {
         /// Where the PEM comes from.
         from: String,
@@ -81,7 +87,9 @@ pub enum TlsError {
     /// There is no public key of a supported kind.
     #[error(
         "there is no usable public key in {from}: give a PUBLIC KEY or a CERTIFICATE in PEM or DER, for Ed25519, RSA, or \
-         uncompressed P-256 or P-384; for 32 raw bytes, use `PublicKey::ed25519`"
+         uncompressed P-256 or P-384; for 32 raw bytes, use `PublicKey::ed25519`; for a private key, run \
+         `openssl pkey -pubout -in OLD -out NEW`; for a compressed key, run \
+         `openssl ec -pubin -conv_form uncompressed -in OLD -out NEW`"
     )]
     NoPublicKey {
         /// Where the bytes come from.

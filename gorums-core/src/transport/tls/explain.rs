@@ -5,6 +5,7 @@ use std::io;
 use tokio_rustls::rustls::{AlertDescription, CertificateError, Error};
 
 use crate::transport::TransportError;
+use crate::transport::tls::remedy;
 
 /// What the errors of one end of a connection call the two ends.
 pub(super) struct Role {
@@ -41,13 +42,27 @@ fn rustls_error(error: &io::Error) -> Option<&Error> {
 fn explain(error: &Error, role: &Role) -> String {
     let Role { own, peer, trust } = role;
     match error {
-        Error::InvalidCertificate(CertificateError::Other(other)) => other.0.to_string(),
+        Error::InvalidCertificate(CertificateError::Other(other)) => match other.0.downcast_ref() {
+            Some(webpki::Error::EndEntityUsedAsCa) => {
+                format!(
+                    "the certificate of the {peer} is not from a CA that this {own} trusts: {}",
+                    remedy::ISSUER_IS_NO_CA
+                )
+            }
+            Some(error) => {
+                format!("the certificate of the {peer} is not valid: {}", remedy::for_webpki_error(error))
+            }
+            None => other.0.to_string(),
+        },
         Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
             format!(
-                "the certificate of the {peer} is not from a CA that this {own} trusts: does {trust} have the right CA?"
+                "the certificate of the {peer} is not from a CA that this {own} trusts: does {trust} have the right CA? \
+                 If there is an intermediate CA, append it to the certificate file of the {peer}"
             )
         }
-        Error::InvalidCertificate(reason) => format!("the certificate of the {peer} is not valid: {reason}"),
+        Error::InvalidCertificate(reason) => {
+            format!("the certificate of the {peer} is not valid: {}", remedy::for_certificate(reason))
+        }
         Error::NoCertificatesPresented => {
             format!("the {peer} sent no certificate, but needs one: add an identity to its `ClientTls`")
         }
@@ -71,13 +86,18 @@ fn alert_received(alert: AlertDescription, role: &Role) -> String {
         AlertDescription::CertificateExpired => {
             format!("the {peer} says that this {own}'s certificate has expired, or is not valid yet")
         }
+        AlertDescription::UnsupportedCertificate => {
+            format!("the {peer} rejected this {own}'s certificate, probably because {}", remedy::KEY_USAGE)
+        }
         AlertDescription::BadCertificate
-        | AlertDescription::UnsupportedCertificate
         | AlertDescription::CertificateRevoked
         | AlertDescription::CertificateUnknown
         | AlertDescription::AccessDenied
         | AlertDescription::DecryptError => {
-            format!("the {peer} rejected this {own}'s certificate: is it for another name or node?")
+            format!(
+                "the {peer} rejected this {own}'s certificate: is it for another name or node? Its issuer has to \
+                 say CA:TRUE, and the certificate itself must not. The {peer} reports the exact cause"
+            )
         }
         AlertDescription::ProtocolVersion | AlertDescription::HandshakeFailure => {
             format!("the {peer} and this {own} have no version or algorithm in common; TLS 1.3 is needed")

@@ -4,12 +4,12 @@ use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 
-use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, SubjectPublicKeyInfoDer, alg_id};
+use tokio_rustls::rustls::pki_types::{CertificateDer, alg_id};
 use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
 
-use crate::transport::tls::material::Source;
-use crate::transport::tls::{TlsError, der, provider};
+use crate::transport::tls::der::Kind;
+use crate::transport::tls::material::{Contents, Source};
+use crate::transport::tls::{TlsError, der};
 
 /// The source that errors name for a key that was given as bytes.
 const BYTES: &str = "the given bytes";
@@ -28,13 +28,12 @@ pub struct PrivateKey {
 impl PrivateKey {
     /// Reads an unencrypted key in PEM or DER: PKCS #8, SEC 1 or PKCS #1.
     pub fn from_bytes(bytes: impl AsRef<[u8]>) -> Result<Self, TlsError> {
-        Self::read(&Source::bytes("private key", &bytes), BYTES)
+        Self::read(&Contents::new(bytes.as_ref(), BYTES.to_owned()))
     }
 
     /// Does the same as [`from_bytes`](Self::from_bytes), with a file. Reading it blocks for a moment.
     pub fn from_file(path: impl AsRef<Path>) -> Result<Self, TlsError> {
-        let source = Source::file(path);
-        Self::read(&source, &source.to_string())
+        Self::read(&Source::file(path).contents()?)
     }
 
     /// Makes an Ed25519 key from its 32 secret bytes, as other libraries export them.
@@ -47,19 +46,16 @@ impl PrivateKey {
         self.public.clone()
     }
 
-    fn read(source: &Source, from: &str) -> Result<Self, TlsError> {
-        let bad = |reason: &str| TlsError::BadKey { from: from.to_owned(), reason: reason.to_owned() };
-        let bytes = source.read()?;
-        let key = if is_pem(&bytes) {
-            source.key()?
-        } else {
-            PrivateKeyDer::try_from(bytes.into_owned())
-                .map_err(|_| bad("it is neither PEM nor DER; for 32 raw bytes, use `PrivateKey::ed25519`"))?
-        };
-        let key = provider().key_provider.load_private_key(key).map_err(|error| bad(&error.to_string()))?;
+    fn read(contents: &Contents) -> Result<Self, TlsError> {
+        if contents.is_empty() {
+            return Err(
+                contents.bad_key("it is neither PEM nor DER; for 32 raw bytes, use `PrivateKey::ed25519`")
+            );
+        }
+        let key = contents.private_key()?;
         let (public, certificate) = der::self_signed(&*key)
             .and_then(|certificate| Some((PublicKey::of_certificate(&certificate)?, certificate)))
-            .ok_or_else(|| bad("it cannot sign a certificate; use an Ed25519 key"))?;
+            .ok_or_else(|| contents.bad_key("it cannot sign a certificate; use an Ed25519 key"))?;
         Ok(Self { certified: Arc::new(CertifiedKey::new(vec![certificate.into()], key)), public })
     }
 
@@ -79,14 +75,14 @@ pub struct PublicKey(Arc<[u8]>);
 
 impl PublicKey {
     /// Reads a public key (`SubjectPublicKeyInfo`) or a certificate, in PEM or DER. Of a certificate, only the key counts.
+    /// Of a chain, only the first certificate counts.
     pub fn from_bytes(bytes: impl AsRef<[u8]>) -> Result<Self, TlsError> {
-        Self::read(bytes.as_ref(), BYTES)
+        Self::read(&Contents::new(bytes.as_ref(), BYTES.to_owned()))
     }
 
     /// Does the same as [`from_bytes`](Self::from_bytes), with a file. Reading it blocks for a moment.
     pub fn from_file(path: impl AsRef<Path>) -> Result<Self, TlsError> {
-        let source = Source::file(path);
-        Self::read(&source.read()?, &source.to_string())
+        Self::read(&Source::file(path).contents()?)
     }
 
     /// Makes an Ed25519 key from its 32 bytes, as other libraries export them.
@@ -111,11 +107,26 @@ impl PublicKey {
         Some(Self(key.as_ref().into()))
     }
 
-    fn read(bytes: &[u8], from: &str) -> Result<Self, TlsError> {
-        Self::from_der(bytes)
-            .or_else(|| Self::from_der(&SubjectPublicKeyInfoDer::from_pem_slice(bytes).ok()?))
-            .or_else(|| Self::from_der(&CertificateDer::from_pem_slice(bytes).ok()?))
-            .ok_or_else(|| TlsError::NoPublicKey { from: from.to_owned() })
+    fn read(contents: &Contents) -> Result<Self, TlsError> {
+        let key = if contents.has(Kind::PublicKey) {
+            contents.first_key(Kind::PublicKey)?.map(<[u8]>::to_vec)
+        } else if let Some(certificate) = contents.certificates().next().transpose()? {
+            // As a trust anchor, webpki also reads a certificate of version 1. Some tools label a bare key as a certificate.
+            Some(webpki::anchor_from_trusted_cert(&certificate).map_or_else(
+                |_| certificate.to_vec(),
+                |anchor| der::sequence(&[&anchor.subject_public_key_info]),
+            ))
+        } else {
+            // Programs in Go often give this label to a whole `SubjectPublicKeyInfo`.
+            contents.first_key(Kind::RsaPublicKey)?.filter(|key| der::is_complete(key)).map(|key| {
+                match der::split_spki(key) {
+                    Some(_) => key.to_vec(),
+                    None => der::spki(&alg_id::RSA_ENCRYPTION, key),
+                }
+            })
+        };
+        key.and_then(|key| Self::from_der(&key))
+            .ok_or_else(|| TlsError::NoPublicKey { from: contents.from.clone() })
     }
 
     /// The name of the algorithm and the bare key; `None` if no handshake could prove such a key.
@@ -145,9 +156,4 @@ impl fmt::Debug for PublicKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
-}
-
-fn is_pem(bytes: &[u8]) -> bool {
-    const MARKER: &[u8] = b"-----BEGIN ";
-    PrivateKeyDer::try_from(bytes).is_err() && bytes.windows(MARKER.len()).any(|window| window == MARKER)
 }

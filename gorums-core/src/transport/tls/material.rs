@@ -1,15 +1,17 @@
-//! Certificates and keys in PEM, from files or bytes.
+//! Certificates and keys in PEM or DER, from files or bytes.
 
 use std::borrow::Cow;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_rustls::rustls::sign::{CertifiedKey, SigningKey, SingleCertAndKey};
 use tokio_rustls::rustls::{Error, InconsistentKeys};
 
-use crate::transport::tls::TlsError;
+use crate::transport::tls::der::Kind;
+use crate::transport::tls::pem::{self, Block};
+use crate::transport::tls::{PublicKey, TlsError, der, provider, remedy};
 
 /// Where PEM comes from.
 #[derive(Clone)]
@@ -31,7 +33,7 @@ impl Source {
         matches!(self, Self::File(_))
     }
 
-    pub(super) fn read(&self) -> Result<Cow<'_, [u8]>, TlsError> {
+    fn read(&self) -> Result<Cow<'_, [u8]>, TlsError> {
         match self {
             Self::Bytes { pem, .. } => Ok(Cow::Borrowed(pem)),
             Self::File(path) => {
@@ -41,33 +43,13 @@ impl Source {
         }
     }
 
+    pub(super) fn contents(&self) -> Result<Contents, TlsError> {
+        Ok(Contents::new(&self.read()?, self.to_string()))
+    }
+
     pub(super) fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-        let pem = self.read()?;
-        let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
-        let found = found.map_err(|error| self.damaged(&error))?;
+        let found = self.contents()?.certificates().collect::<Result<Vec<_>, _>>()?;
         if found.is_empty() { Err(TlsError::NoCertificate { from: self.to_string() }) } else { Ok(found) }
-    }
-
-    pub(super) fn key(&self) -> Result<PrivateKeyDer<'static>, TlsError> {
-        let found = PrivatePkcs8KeyDer::from_pem_slice(&with_plain_labels(&self.read()?));
-        let key = found.map_err(|error| match error {
-            pem::Error::NoItemsFound => TlsError::NoKey { from: self.to_string() },
-            error => self.damaged(&error),
-        })?;
-        let recognized = PrivateKeyDer::try_from(key.secret_pkcs8_der().to_vec());
-        // If it is no key at all, rustls refuses it.
-        Ok(recognized.unwrap_or(PrivateKeyDer::Pkcs8(key)))
-    }
-
-    /// Describes an error of the PEM parser. Its texts only quote lines that look like a marker. Errors of
-    /// base64 are replaced, as they might quote a key.
-    fn damaged(&self, error: &pem::Error) -> TlsError {
-        let reason = match error {
-            pem::Error::Base64Decode(_) => "its base64 is damaged".to_owned(),
-            pem::Error::IllegalSectionStart { .. } => "a line BEGIN .. is damaged".to_owned(),
-            error => error.to_string(),
-        };
-        TlsError::Pem { from: self.to_string(), reason }
     }
 }
 
@@ -86,22 +68,80 @@ impl fmt::Debug for Source {
     }
 }
 
-/// The same PEM, with the label `PRIVATE KEY` for each key that is not encrypted. Tools put the kind of the key
-/// in front of it, each in its own way, such as `ECDSA` by Go. The key itself has this information too.
-fn with_plain_labels(pem: &[u8]) -> Vec<u8> {
-    const LABEL: &[u8] = b"PRIVATE KEY-----";
-    let mut plain = Vec::with_capacity(pem.len());
-    for line in pem.split_inclusive(|byte| matches!(byte, b'\n' | b'\r')) {
-        let (text, end) = line.split_at(line.trim_ascii_end().len());
-        let marker = [&b"-----BEGIN "[..], b"-----END "].into_iter().find(|marker| text.starts_with(marker));
-        match marker {
-            Some(marker) if text.ends_with(LABEL) && !text.ends_with(b"ENCRYPTED PRIVATE KEY-----") => {
-                plain.extend([marker, LABEL, end].concat());
-            }
-            _ => plain.extend(line),
+/// The keys and certificates of a source. A damaged block is an error only for a reader that would have used it.
+pub(super) struct Contents {
+    /// The name of the source in errors.
+    pub(super) from: String,
+    blocks: Vec<Block>,
+    is_der: bool,
+}
+
+impl Contents {
+    pub(super) fn new(bytes: &[u8], from: String) -> Self {
+        Self { from, blocks: pem::blocks(bytes), is_der: der::is_complete(bytes) }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.blocks.is_empty()
+    }
+
+    pub(super) fn has(&self, kind: Kind) -> bool {
+        self.blocks.iter().any(|block| block.kind == Some(kind))
+    }
+
+    pub(super) fn certificates(&self) -> impl Iterator<Item = Result<CertificateDer<'static>, TlsError>> {
+        self.blocks.iter().filter_map(|block| {
+            let reason = match block.kind {
+                None | Some(Kind::Certificate | Kind::TrustedCertificate) => match self.der(block) {
+                    Err(error) => return Some(Err(error)),
+                    Ok(der) if der::is_complete(der) => return Some(Ok(der.to_vec().into())),
+                    Ok(_) if block.kind == Some(Kind::TrustedCertificate) => remedy::TRUST_SETTINGS,
+                    Ok(_) => remedy::INCOMPLETE,
+                },
+                Some(Kind::Pkcs7) if self.is_der => remedy::PKCS7_DER,
+                Some(Kind::Pkcs7) => remedy::PKCS7,
+                Some(Kind::Pkcs12) => remedy::PKCS12,
+                Some(_) => return None,
+            };
+            Some(Err(TlsError::BadCertificate { from: self.from.clone(), reason: reason.to_owned() }))
+        })
+    }
+
+    pub(super) fn private_key(&self) -> Result<Arc<dyn SigningKey>, TlsError> {
+        match self.first_key(Kind::PrivateKey)? {
+            Some(der) => PrivateKeyDer::try_from(der.to_vec())
+                .ok()
+                .and_then(|key| provider().key_provider.load_private_key(key).ok())
+                .ok_or_else(|| self.bad_key(&remedy::for_private_key(der))),
+            None if self.has(Kind::Pkcs12) => Err(self.bad_key(remedy::PKCS12)),
+            None => Err(TlsError::NoKey { from: self.from.clone() }),
         }
     }
-    plain
+
+    /// The first key of this kind, in DER. Warns if a different one follows.
+    pub(super) fn first_key(&self, kind: Kind) -> Result<Option<&[u8]>, TlsError> {
+        let mut keys = self.blocks.iter().filter(|block| block.kind.is_none_or(|found| found == kind));
+        let Some(first) = keys.next() else { return Ok(None) };
+        let der = self.der(first)?;
+        if keys.any(|other| other.der.is_ok() && other.der != first.der) {
+            tracing::warn!(
+                from = self.from,
+                "only the first of several keys is used; give each its own file"
+            );
+        }
+        Ok(Some(der))
+    }
+
+    pub(super) fn bad_key(&self, reason: &str) -> TlsError {
+        TlsError::BadKey { from: self.from.clone(), reason: reason.to_owned() }
+    }
+
+    fn der<'a>(&self, block: &'a Block) -> Result<&'a [u8], TlsError> {
+        block
+            .der
+            .as_deref()
+            .map_err(|reason| TlsError::Pem { from: self.from.clone(), reason: reason.clone() })
+    }
 }
 
 /// The identity of this end: its own certificate, those of intermediate CAs, and its key.
@@ -125,21 +165,19 @@ impl Identity {
         self.certificates.is_file() || self.key.is_file()
     }
 
-    pub(super) fn load(&self) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), TlsError> {
-        Ok((self.certificates.certificates()?, self.key.key()?))
-    }
-
-    /// Explains why rustls refuses this identity.
-    pub(super) fn unusable(&self, error: &Error) -> TlsError {
-        match error {
-            Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => TlsError::KeyMismatch {
-                certificates: self.certificates.to_string(),
-                key: self.key.to_string(),
-            },
-            Error::InvalidCertificate(reason) => {
-                TlsError::BadCertificate { from: self.certificates.to_string(), reason: reason.to_string() }
+    /// Returns the certificates, and the resolver with which rustls shows them.
+    pub(super) fn load(&self) -> Result<(Vec<CertificateDer<'static>>, Arc<SingleCertAndKey>), TlsError> {
+        let certificates = self.certificates.certificates()?;
+        let certified = CertifiedKey::new(certificates.clone(), self.key.contents()?.private_key()?);
+        let from = self.certificates.to_string();
+        let reason = match certified.keys_match() {
+            Ok(()) | Err(Error::InconsistentKeys(InconsistentKeys::Unknown)) => {
+                return Ok((certificates, Arc::new(certified.into())));
             }
-            error => TlsError::BadKey { from: self.key.to_string(), reason: error.to_string() },
-        }
+            Err(Error::InvalidCertificate(error)) => remedy::for_certificate(&error),
+            Err(_) if PublicKey::from_der(&certificates[0]).is_none() => remedy::CERTIFIED_KEY.to_owned(),
+            Err(_) => return Err(TlsError::KeyMismatch { certificates: from, key: self.key.to_string() }),
+        };
+        Err(TlsError::BadCertificate { from, reason })
     }
 }

@@ -6,7 +6,7 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, TrustAnchor, U
 use webpki::{EndEntityCert, Error, KeyUsage};
 
 use crate::transport::tls::material::Source;
-use crate::transport::tls::{TlsError, provider, shown};
+use crate::transport::tls::{TlsError, provider, remedy, shown};
 
 /// Which end shows a certificate.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -29,13 +29,14 @@ impl Chain {
         if !self.from.is_file() {
             return Ok(());
         }
+        let replace = if self.usage == Usage::Server { "replace_pem" } else { "replace_identity_pem" };
         let now = UnixTime::now();
         let reason = match (old.verify(now), self.verify(now)) {
             (Err(_), _) => return Ok(()),
             (Ok(_), Err(reason)) => reason,
             (Ok(old_leaf), Ok(leaf)) => match self.lost(&leaf, old, &old_leaf) {
                 Some(lost) => format!(
-                    "unlike the certificate in use, it {lost}; if that is meant, restart or use a `replace_..` method"
+                    "unlike the certificate in use, it {lost}; if that is meant, restart, or pass it to `{replace}`"
                 ),
                 None => return Ok(()),
             },
@@ -129,6 +130,6 @@ fn explain(who: &str, error: &Error) -> String {
             format!("{who} has the wrong extended key usage: servers need serverAuth, and clients clientAuth")
         }
         Error::InvalidSignatureForPublicKey => format!("{who} has not signed it; add the one that has"),
-        error => format!("{who} would be refused by peers: {error}"),
+        error => format!("{who} would be refused by peers: {}", remedy::for_webpki_error(error)),
     }
 }

@@ -198,9 +198,8 @@ impl ServerTls {
 
 fn build(material: &Material) -> Result<(ServerConfig, Option<Chain>), TlsError> {
     let Material { identity, client_ca } = material;
-    let unusable = |error| identity.unusable(&error);
     let builder = ServerConfig::builder_with_provider(provider());
-    let builder = builder.with_protocol_versions(VERSIONS).map_err(unusable)?;
+    let builder = builder.with_protocol_versions(VERSIONS).expect("ring supports TLS 1.3");
     let builder = match client_ca {
         None => builder.with_no_client_auth(),
         Some(ca) => {
@@ -210,13 +209,9 @@ fn build(material: &Material) -> Result<(ServerConfig, Option<Chain>), TlsError>
             builder.with_client_cert_verifier(Arc::new(trust))
         }
     };
-    let (certificates, key) = identity.load()?;
-    let chain = Chain {
-        certificates: certificates.clone(),
-        from: identity.certificates.clone(),
-        usage: Usage::Server,
-    };
-    let mut config = builder.with_single_cert(certificates, key).map_err(unusable)?;
+    let (certificates, resolver) = identity.load()?;
+    let chain = Chain { certificates, from: identity.certificates.clone(), usage: Usage::Server };
+    let mut config = builder.with_cert_resolver(resolver);
     config.alpn_protocols = vec![ALPN.to_vec()];
     disable_resumption(&mut config);
     Ok((config, Some(chain)))

@@ -7,11 +7,12 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
 use tokio_rustls::rustls::server::VerifierBuilderError;
 use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use tokio_rustls::rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme,
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, RootCertStore,
+    SignatureScheme,
 };
 
 use crate::transport::tls::material::Source;
-use crate::transport::tls::{TlsError, der};
+use crate::transport::tls::{TlsError, der, remedy};
 
 /// Verifiers under which a certificate that is no CA vouches only for itself.
 #[derive(Debug)]
@@ -33,7 +34,10 @@ impl<V: ?Sized> Trust<V> {
         let verifier = |certificates: &[CertificateDer<'static>]| {
             let mut roots = RootCertStore::empty();
             for certificate in certificates {
-                roots.add(certificate.clone()).map_err(|error| bad(error.to_string()))?;
+                roots.add(certificate.clone()).map_err(|error| match error {
+                    Error::InvalidCertificate(error) => bad(remedy::for_certificate(&error)),
+                    error => bad(error.to_string()),
+                })?;
             }
             build(Arc::new(roots)).map_err(|error| bad(error.to_string()))
         };
@@ -44,11 +48,24 @@ impl<V: ?Sized> Trust<V> {
         Ok(Self { leaves, all, authorities })
     }
 
-    pub(super) fn verifier_for(&self, end_entity: &CertificateDer<'_>) -> Result<&V, Error> {
+    /// Runs `check` with the verifier that is responsible for a certificate.
+    pub(super) fn verify<T>(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        check: impl Fn(&V) -> Result<T, Error>,
+    ) -> Result<T, Error> {
         if self.leaves.iter().any(|leaf| leaf == end_entity) {
-            return Ok(&self.all);
+            return check(&self.all);
         }
-        self.authorities.as_deref().ok_or(CertificateError::UnknownIssuer.into())
+        let verified =
+            self.authorities.as_deref().map_or(Err(CertificateError::UnknownIssuer.into()), &check);
+        if verified.is_err() && !self.leaves.is_empty() && check(&self.all).is_ok() {
+            // The user has listed the issuer, so "unknown issuer" would hide the cause.
+            return Err(
+                CertificateError::Other(OtherError(Arc::new(webpki::Error::EndEntityUsedAsCa))).into()
+            );
+        }
+        verified
     }
 }
 
@@ -63,7 +80,7 @@ impl ClientCertVerifier for Trust<dyn ClientCertVerifier> {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.verifier_for(end_entity)?.verify_client_cert(end_entity, intermediates, now)
+        self.verify(end_entity, |verifier| verifier.verify_client_cert(end_entity, intermediates, now))
     }
 
     verify_signatures!();

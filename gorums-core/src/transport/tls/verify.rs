@@ -50,13 +50,9 @@ impl ServerCertVerifier for NodeVerifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let verified = self.trust.verifier_for(end_entity)?.verify_server_cert(
-            end_entity,
-            intermediates,
-            server_name,
-            ocsp_response,
-            now,
-        )?;
+        let verified = self.trust.verify(end_entity, |verifier| {
+            verifier.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
+        })?;
         let shown = shown(std::slice::from_ref(end_entity));
         if shown.node_ids().contains(&self.node) || !(self.required || shown.is_of_node()) {
             return Ok(verified);

@@ -1,0 +1,195 @@
+//! Finds the keys and certificates in a file: PEM (RFC 7468) as editors and shells save it, or DER.
+//!
+//! The parser of rustls skips a block whose marker does not start a line. That would drop a CA, or pin the wrong key. So
+//! this module finds the blocks and the remains of damaged ones, and leaves only their base64 to rustls.
+
+use tokio_rustls::rustls::pki_types::PrivatePkcs8KeyDer;
+use tokio_rustls::rustls::pki_types::pem::PemObject;
+
+use crate::transport::tls::der::{self, Kind};
+
+const DASHES: &str = "-----";
+const BEGIN: &str = "-----BEGIN ";
+const END: &str = "-----END ";
+const COMMENT_SIGNS: [char; 3] = ['#', ';', '/'];
+/// A run of this many base64 characters is data, not prose. The smallest block, an Ed25519 public key, has 59.
+const MIN_DATA_LEN: usize = 48;
+/// How each attribute of a name starts in DER. It reveals a binary certificate among text.
+const NAME_IN_DER: &str = "\x06\x03\x55\x04";
+
+/// One key or certificate.
+pub(super) struct Block {
+    /// `None` if the block is too damaged to tell.
+    pub(super) kind: Option<Kind>,
+    /// The content, or a description of the damage, which quotes nothing from the file.
+    pub(super) der: Result<Vec<u8>, String>,
+}
+
+/// All blocks of a file in their order, except those that are commented out.
+pub(super) fn blocks(file: &[u8]) -> Vec<Block> {
+    if let Some(objects) = der::split_objects(file) {
+        return objects.into_iter().map(|(kind, der)| Block { kind: Some(kind), der: Ok(der) }).collect();
+    }
+    let mut scanner = Scanner::default();
+    for line in plain_text(file).split(['\n', '\r']) {
+        scanner.read_line(line);
+    }
+    scanner.abandon_block();
+    scanner.blocks
+}
+
+/// Removes byte order marks, invisible characters, escaped line ends, and the zero bytes of UTF-16.
+///
+/// Only ASCII matters in PEM. So this needs no decoder, and works on joined files that have different encodings.
+fn plain_text(file: &[u8]) -> String {
+    let bytes: Vec<_> = file.iter().copied().filter(|byte| !matches!(byte, 0 | 0xfe | 0xff)).collect();
+    let text = String::from_utf8_lossy(&bytes).replace(['\u{feff}', '\u{200b}', '\x1a'], "");
+    text.replace("\r\n", "\n").replace("\\r", " ").replace("\\n", " ").replace('\u{a0}', " ")
+}
+
+#[derive(Default)]
+struct Scanner {
+    blocks: Vec<Block>,
+    line: usize,
+    open: Option<OpenBlock>,
+    gap: Gap,
+}
+
+/// A block whose END marker is still to come.
+struct OpenBlock {
+    kind: Kind,
+    first_line: usize,
+    base64: String,
+}
+
+/// What was read since the last block. It tells whether an END marker is the end of a lost block.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Gap {
+    Empty,
+    #[default]
+    Prose,
+    Data,
+    CommentedBlock,
+}
+
+impl Scanner {
+    fn read_line(&mut self, mut rest: &str) {
+        self.line += 1;
+        loop {
+            rest = rest.trim_start_matches(|c: char| c.is_whitespace() || matches!(c, '"' | '\''));
+            if rest.is_empty() {
+                return;
+            }
+            if let Some(open) = &mut self.open {
+                let (base64, marker) = rest.split_at(rest.find(DASHES).unwrap_or(rest.len()));
+                open.base64.push_str(base64);
+                rest = if marker.is_empty() { marker } else { self.end_block(marker) };
+            } else if let Some((kind, after)) = split_marker(rest, BEGIN) {
+                self.open = Some(OpenBlock { kind, first_line: self.line, base64: String::new() });
+                (self.gap, rest) = (Gap::Empty, after);
+            } else if rest.starts_with(COMMENT_SIGNS) {
+                return self.skip_comment(rest);
+            } else {
+                return self.skip_text(rest);
+            }
+        }
+    }
+
+    /// Ends the open block at a marker, and returns the text that is still to be read.
+    fn end_block<'a>(&mut self, text: &'a str) -> &'a str {
+        if let Some((kind, after)) = split_marker(text, END)
+            && let Some(open) = self.open.take_if(|open| open.kind == kind)
+        {
+            self.blocks.push(open.decode());
+            return after;
+        }
+        self.abandon_block();
+        text
+    }
+
+    fn abandon_block(&mut self) {
+        if let Some(OpenBlock { kind, first_line, .. }) = self.open.take() {
+            let damage = format!(
+                "missing section end for the BEGIN in line {first_line}; copy the block again, up to its END line"
+            );
+            self.blocks.push(Block { kind: Some(kind), der: Err(damage) });
+            self.gap = Gap::Data;
+        }
+    }
+
+    fn skip_comment(&mut self, comment: &str) {
+        self.gap = if comment.contains(END) {
+            Gap::Prose
+        } else if comment.trim_start_matches(COMMENT_SIGNS).trim_start().starts_with(BEGIN) {
+            Gap::CommentedBlock
+        } else {
+            self.gap.max(Gap::Prose)
+        };
+    }
+
+    /// Skips text between blocks, and records the remains of any block in it.
+    fn skip_text(&mut self, text: &str) {
+        if text.starts_with(BEGIN) || (text.len() > DASHES.len() && BEGIN.starts_with(text)) {
+            self.record_damage(None, "has an incomplete BEGIN marker; copy the block again");
+        } else if text.contains(NAME_IN_DER) {
+            let damage = "has DER that is cut short or mixed with text; convert the original with `openssl x509 -in OLD -out NEW`";
+            self.record_damage(Some(Kind::Certificate), damage);
+        }
+        let mut runs = text.split(|c: char| !c.is_ascii_alphanumeric() && !matches!(c, '+' | '/'));
+        if runs.any(|run| run.len() >= MIN_DATA_LEN) {
+            self.gap = self.gap.max(Gap::Data);
+        }
+        if self.gap == Gap::Data || (self.gap == Gap::Prose && text.starts_with(END)) {
+            // The dashes may be damaged too, for example by a word processor.
+            for after in text.split("END ").skip(1) {
+                let label = after.split(|c: char| !c.is_ascii_alphanumeric() && c != ' ').next();
+                let damage = "ends a block whose start is missing; its first line has to be `-----BEGIN ..-----`, with \
+                              five plain hyphens and no text before them";
+                self.record_damage(label.map(kind_of_label), damage);
+            }
+        }
+        self.gap = if text.contains(END) { Gap::Prose } else { self.gap.max(Gap::Prose) };
+    }
+
+    fn record_damage(&mut self, kind: Option<Kind>, damage: &str) {
+        self.blocks.push(Block { kind, der: Err(format!("line {} {damage}", self.line)) });
+    }
+}
+
+impl OpenBlock {
+    fn decode(self) -> Block {
+        let Self { kind, first_line, base64 } = self;
+        // OpenSSL's traditional format marks encryption by a header (RFC 1421), not by the label.
+        if kind == Kind::PrivateKey && base64.starts_with("Proc-Type:") {
+            return Block { kind: Some(Kind::EncryptedKey), der: Ok(Vec::new()) };
+        }
+        // Under this label, rustls decodes in constant time. Its errors are dropped, because they may quote a key.
+        let tidy = format!("{BEGIN}PRIVATE KEY{DASHES}\n{base64}\n{END}PRIVATE KEY{DASHES}");
+        let der = PrivatePkcs8KeyDer::from_pem_slice(tidy.as_bytes())
+            .map(|decoded| decoded.secret_pkcs8_der().to_vec())
+            .map_err(|_| {
+                format!("its base64 is damaged in the block from line {first_line}; copy the block again")
+            });
+        Block { kind: Some(kind), der }
+    }
+}
+
+/// If `text` starts with a whole marker, returns the kind that its label names, and the text after it.
+fn split_marker<'a>(text: &'a str, start: &str) -> Option<(Kind, &'a str)> {
+    let (label, after) = text.strip_prefix(start)?.split_once(DASHES)?;
+    Some((kind_of_label(label), after))
+}
+
+fn kind_of_label(label: &str) -> Kind {
+    match label.trim() {
+        "CERTIFICATE" | "X509 CERTIFICATE" | "X.509 CERTIFICATE" => Kind::Certificate,
+        "TRUSTED CERTIFICATE" => Kind::TrustedCertificate,
+        "PUBLIC KEY" => Kind::PublicKey,
+        "RSA PUBLIC KEY" => Kind::RsaPublicKey,
+        "PKCS7" => Kind::Pkcs7,
+        label if label.ends_with("ENCRYPTED PRIVATE KEY") => Kind::EncryptedKey,
+        // Tools name the algorithm each in its own way, such as `ECDSA` by Go. The key itself names it, too.
+        label if label.ends_with("PRIVATE KEY") => Kind::PrivateKey,
+        _ => Kind::Other,
+    }
+}

@@ -1,0 +1,119 @@
+//! Why a key or certificate cannot be used, and how to get one that can. The tests run the commands in these texts.
+
+use tokio_rustls::rustls::CertificateError;
+use tokio_rustls::rustls::pki_types::{PrivateKeyDer, alg_id};
+use webpki::Error;
+
+use crate::transport::tls::der;
+
+pub(super) const INCOMPLETE: &str = "its data is incomplete or damaged (is a line missing?); copy it again";
+pub(super) const PKCS7: &str =
+    "it is in a PKCS #7 bundle; unpack that with `openssl pkcs7 -print_certs -in OLD -out NEW`";
+pub(super) const PKCS7_DER: &str =
+    "it is in a PKCS #7 bundle; unpack that with `openssl pkcs7 -inform der -print_certs -in OLD -out NEW`";
+pub(super) const PKCS12: &str =
+    "it is in a PKCS #12 archive; unpack that with `openssl pkcs12 -noenc -in OLD -out NEW`";
+pub(super) const TRUST_SETTINGS: &str = "it has trust settings of OpenSSL, which gorums cannot enforce; to trust it \
+    without them, put it in a file of its own and run `openssl x509 -in OLD -out NEW`";
+pub(super) const CERTIFIED_KEY: &str = "its public key is compressed, or of an unsupported kind; issue it again from a new request for your private key";
+pub(super) const KEY_USAGE: &str = "its extended key usage does not allow this role; issue it again with `extendedKeyUsage=serverAuth,clientAuth`";
+pub(super) const ISSUER_IS_NO_CA: &str = "the certificate of its issuer does not say CA:TRUE; if the issuer is meant to be \
+    a CA, issue its certificate again with the same key, for a root with `openssl x509 -in OLD -key KEY -days 3650 -out NEW \
+    -extfile <(echo basicConstraints=critical,CA:TRUE)`";
+
+/// The object identifiers of common algorithms and curves that ring lacks, in DER.
+const UNSUPPORTED: [(&str, &[u8]); 6] = [
+    ("secp256k1", b"\x06\x05\x2b\x81\x04\x00\x0a"),
+    ("P-521", b"\x06\x05\x2b\x81\x04\x00\x23"),
+    ("Ed448", b"\x06\x03\x2b\x65\x71"),
+    ("X25519", b"\x06\x03\x2b\x65\x6e"),
+    ("DSA", b"\x06\x07\x2a\x86\x48\xce\x38\x04\x01"),
+    ("RSA-PSS", b"\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x01\x0a"),
+];
+const P256: &[u8] = b"\x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07";
+const P384: &[u8] = b"\x06\x05\x2b\x81\x04\x00\x22";
+/// The object identifier with which the explicit parameters of a curve start.
+const PRIME_FIELD: &[u8] = b"\x06\x07\x2a\x86\x48\xce\x3d\x01\x01";
+
+/// Explains a private key that rustls has refused. rustls gives the same reason for all of them.
+pub(super) fn for_private_key(key: &[u8]) -> String {
+    let has = |part: &[u8]| key.windows(part.len()).any(|window| window == part);
+    let convert = |cause: &str| {
+        format!(
+            "{cause}; convert it with `openssl ec -conv_form uncompressed -param_enc named_curve -in OLD -out NEW`"
+        )
+    };
+    let replace = |cause: &str| {
+        format!(
+            "{cause}; use Ed25519, P-256, P-384 or RSA, for example from `openssl ecparam -genkey -name prime256v1 -out NEW`"
+        )
+    };
+    if key.starts_with(b"openssh-key") {
+        replace("it is a key for OpenSSH")
+    } else if !der::is_complete(key) {
+        INCOMPLETE.to_owned()
+    } else if let Some((name, _)) = UNSUPPORTED.iter().find(|(_, id)| has(id)) {
+        replace(&format!("{name} is not supported"))
+    } else if has(PRIME_FIELD) {
+        convert("it has explicit parameters instead of the name of its curve")
+    } else if has(P256) || has(P384) {
+        convert("it is compressed, lacks its public key, or is damaged")
+    } else if has(&alg_id::RSA_ENCRYPTION)
+        || matches!(PrivateKeyDer::try_from(key), Ok(PrivateKeyDer::Pkcs1(_)))
+    {
+        replace("an RSA key needs 2048, 3072 or 4096 bits, two primes, and an exponent of at least 65537")
+    } else {
+        replace("its algorithm or curve is not supported")
+    }
+}
+
+/// Explains why rustls has refused a certificate.
+pub(super) fn for_certificate(error: &CertificateError) -> String {
+    let advice = match error {
+        CertificateError::Other(other) => {
+            return other.0.downcast_ref().map_or_else(|| other.0.to_string(), for_webpki_error);
+        }
+        CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+        | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
+            return "its signature is not supported, such as one with SHA-1, or ECDSA with SHA-512; use a CA with an \
+                    Ed25519, P-256, P-384 or RSA key, and sign with `-sha256`"
+                .to_owned();
+        }
+        CertificateError::InvalidPurposeContext { .. } => KEY_USAGE,
+        CertificateError::NotValidForNameContext { .. } => {
+            "the common name does not count, so set `ClientTls::server_name` to a name that it has, or issue it again \
+             with `subjectAltName=IP:$ADDRESS` or `subjectAltName=DNS:$HOST`"
+        }
+        CertificateError::BadSignature => {
+            "is it from another CA of the same name, or from one with an RSA key under 2048 bits? Then issue it again"
+        }
+        CertificateError::ExpiredContext { .. } => "renew it, or check the clock",
+        CertificateError::NotValidYetContext { .. } => "check the clocks of this host and of the CA",
+        CertificateError::BadEncoding => "it is damaged, or no X.509 certificate",
+        _ => return error.to_string(),
+    };
+    format!("{error}; {advice}")
+}
+
+/// Explains the errors that rustls passes on from webpki, which prints only their names.
+pub(super) fn for_webpki_error(error: &Error) -> String {
+    match error {
+        Error::CaUsedAsEndEntity => {
+            "it is the certificate of a CA (CA:TRUE); use one that the CA has issued, or make a self-signed one with \
+             `-addext basicConstraints=critical,CA:FALSE`"
+        }
+        Error::EndEntityUsedAsCa => ISSUER_IS_NO_CA,
+        Error::UnsupportedCertVersion => {
+            "it has X.509 version 1, because it has no extensions; issue it again with an `-extfile` that says \
+             `subjectAltName=DNS:$HOST`"
+        }
+        Error::UnsupportedCriticalExtension => {
+            "it has an unknown critical extension; issue it again without marking that one as critical"
+        }
+        Error::ExtensionValueInvalid => "it has an invalid or repeated extension; issue it again with each extension once",
+        Error::PathLenConstraintViolated => "its chain is longer than the `pathlen` of a CA allows; have that CA issue it",
+        Error::NameConstraintViolation => "it has a name that the `nameConstraints` of its CA forbid; use another CA",
+        _ => return error.to_string(),
+    }
+    .to_owned()
+}

@@ -1,0 +1,162 @@
+//! Every key and certificate in a PEM file arrives, or the file is refused with the cause.
+
+use fastrand::Rng;
+use gorums::{ClientTls, NodeError, PrivateKey, PublicKey, Server, ServerTls, TlsError};
+use rcgen::{BasicConstraints, IsCa};
+
+use crate::assert_says;
+use crate::proofs::{Certified, certify};
+use crate::service::{CallsNodeClient, CallsServer, Journal};
+use crate::world::{World, address};
+
+/// Makes one call to node 1.
+pub async fn call(client: ClientTls, server: ServerTls) -> Result<(), NodeError> {
+    let world = World::default();
+    let server = Server::builder().tls(server).add_service(CallsServer::new(Journal::default()));
+    tokio::spawn(server.serve_with_incoming(world.network.listen(address(1))));
+    let nodes = world.dialler().tls(client).node(1, address(1)).connect_lazy().unwrap();
+    nodes.nodes()[0].who(0).await.map(drop)
+}
+
+fn authority(number: u32, issuer: Option<&Certified>) -> Certified {
+    certify(number, IsCa::Ca(BasicConstraints::Unconstrained), issuer)
+}
+
+fn prefixed(prefix: &str, text: &str) -> String {
+    text.lines().flat_map(|line| [prefix, line, "\n"]).collect()
+}
+
+/// Saves each block as some editor or shell would, and joins the files.
+fn saved(blocks: &[String], rng: &mut Rng) -> Vec<u8> {
+    const TITLES: [&str; 4] = [
+        "",
+        "# Zürich\n",
+        "Bag Attributes\n  localKeyID: 01\n",
+        "Copy from -----BEGIN CERTIFICATE----- on:\n",
+    ];
+    let save = |block: &String| {
+        let indented = prefixed(rng.choice(["", "", "  ", "\t"]).unwrap(), block);
+        let line_end = rng.choice(["\n", "\r\n", "\r", " \t\n", "\n\n", " ", "", "\\n"]).unwrap();
+        let quote = rng.choice(["", "", "\""]).unwrap();
+        let text = [
+            rng.choice(["", "\u{feff}"]).unwrap(),
+            rng.choice(TITLES).unwrap(),
+            quote,
+            &indented.trim_end().replace('\n', line_end),
+            quote,
+            rng.choice(["", "\n", "\r\n\x1a"]).unwrap(),
+        ]
+        .concat();
+        match rng.u8(..4) {
+            0 => text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+            1 => text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+            _ => text.into_bytes(),
+        }
+    };
+    blocks.iter().flat_map(save).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_block_arrives_however_it_was_saved() {
+    let (root, other) = (authority(7, None), authority(8, None));
+    let intermediate = authority(9, Some(&root));
+    let own = certify(1, IsCa::NoCa, Some(&intermediate));
+    let public = PublicKey::from_bytes(own.der()).unwrap();
+    let [cas_file, own_file] = [(); 2].map(|()| tempfile::NamedTempFile::new().unwrap());
+    for seed in 0..100 {
+        let rng = &mut Rng::with_seed(seed);
+        let mut cas = [root.pem(), other.pem(), other.pem()];
+        rng.shuffle(&mut cas);
+        let mut identity = vec![own.pem(), intermediate.pem()];
+        identity.insert(rng.usize(..=2), own.key().serialize_pem());
+        let (cas, identity) = (saved(&cas, rng), saved(&identity, rng));
+        std::fs::write(&cas_file, &cas).unwrap();
+        std::fs::write(&own_file, &identity).unwrap();
+        let mut load = || {
+            for key in [
+                PublicKey::from_bytes(&identity)?,
+                PublicKey::from_file(&own_file)?,
+                PublicKey::from_bytes(saved(&[own.key().public_key_pem(), other.pem()], rng))?,
+                PrivateKey::from_bytes(&identity)?.public_key(),
+                PrivateKey::from_file(&own_file)?.public_key(),
+            ] {
+                assert_eq!(key, public, "seed {seed}");
+            }
+            let mut client = ClientTls::from_ca_file(&cas_file)?.identity_files(&own_file, &own_file)?;
+            let mut server = ServerTls::from_files(&own_file, &own_file)?.client_ca_file(&cas_file)?;
+            match rng.u8(..4) {
+                0 => client.reload().and(server.reload())?,
+                1 => {
+                    client.replace_ca_pem(&cas).and(client.replace_identity_pem(&identity, &identity))?;
+                    server.replace_client_ca_pem(&cas).and(server.replace_pem(&identity, &identity))?;
+                }
+                2 => {
+                    client = ClientTls::from_ca_pem(&cas)?.identity_pem(&identity, &identity)?;
+                    server = ServerTls::from_pem(&identity, &identity)?.client_ca_pem(&cas)?;
+                }
+                _ => {}
+            }
+            Ok::<_, TlsError>((client, server))
+        };
+        let (client, server) = load().unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+        call(client, server).await.unwrap_or_else(|error| panic!("seed {seed}: {error:#}"));
+    }
+}
+
+/// Copies of a block that have lost their start, their end, a line or their markers.
+fn damaged(block: &str) -> Vec<String> {
+    // Dashes alone may be a separator.
+    let starts = ("-----B".len()..block.trim_end().len()).map(|len| block[..len].to_owned());
+    let ends = (1..block.find("\n-----END").unwrap()).map(|len| block[len..].to_owned());
+    let gaps = block.lines().map(|line| block.replace(&format!("{line}\n"), ""));
+    let edited = [block.replace("--", "–"), block.replace("-----", "----"), prefixed("> ", block)];
+    starts.chain(ends).chain(gaps).chain(edited).collect()
+}
+
+#[test]
+fn a_damaged_block_is_never_skipped() {
+    let (own, other) = (certify(1, IsCa::NoCa, None), authority(2, None));
+    let (key, intact) = (own.key().serialize_pem(), other.pem());
+    for block in damaged(&own.pem()) {
+        let (first, last) = (format!("{block}\n{intact}"), own.pem() + &block);
+        assert_says(PublicKey::from_bytes(&first).expect_err(&first), "line");
+        assert_says(ServerTls::from_pem(&last, &key).expect_err(&last), "line");
+        for file in [first, last, block + &intact] {
+            assert_says(ClientTls::from_ca_pem(&file).expect_err(&file), "line");
+        }
+    }
+    for block in damaged(&own.key().public_key_pem()) {
+        PublicKey::from_bytes(format!("{block}\n{intact}")).expect_err(&block);
+    }
+    for block in damaged(&key) {
+        let file = format!("{block}\n{}", other.key().serialize_pem());
+        let error = PrivateKey::from_bytes(file).expect_err(&block).to_string();
+        assert!(error.contains("line") && !error.contains(&key.lines().nth(1).unwrap()[..8]), "{error}");
+    }
+    assert_says(ClientTls::from_ca_pem([intact.as_bytes(), own.der()].concat()).unwrap_err(), "DER");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_block_that_is_commented_out_is_not_trusted() {
+    let [old, new] = [(); 2].map(|()| certify(1, IsCa::NoCa, None));
+    let pem = old.pem();
+    for comment in [prefixed("# ", &pem), prefixed("// ", &pem), prefixed(";", &pem), format!("#{pem}")] {
+        let client = ClientTls::from_ca_pem(comment + &new.pem()).unwrap();
+        for (own, is_trusted) in [(&old, false), (&new, true)] {
+            let server = ServerTls::from_pem(own.pem(), own.key().serialize_pem()).unwrap();
+            assert_eq!(call(client.clone(), server).await.is_ok(), is_trusted);
+        }
+    }
+}
+
+#[test]
+fn text_that_loses_nothing_is_ignored() {
+    let own = certify(1, IsCa::NoCa, None);
+    let (pem, key) = (own.pem(), own.key().serialize_pem());
+    let prose = "Paste all from -----BEGIN CERTIFICATE----- to -----END CERTIFICATE----- here.";
+    for rest in ["-----", "-----END CERTIFICATE-----", "END CERTIFICATE LIST", prose, &key[40..]] {
+        ClientTls::from_ca_pem(format!("{pem}{rest}")).expect(rest);
+    }
+    PrivateKey::from_bytes(key + &pem[..100]).unwrap();
+    PublicKey::from_bytes(pem.clone() + &pem[..100]).unwrap();
+}
