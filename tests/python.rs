@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::Mutex;
 
-use gorums::{Health, Server, ServerContext, ServerHandle, Status};
+use gorums::{Health, Server, ServerContext, ServerHandle, ServerTls, Status};
 use tokio::process::Command;
 
 /// What to read.
@@ -101,15 +101,17 @@ impl Register for Node {
 }
 
 fn python() -> OsString {
-    env::var_os("PYTHON").unwrap_or_else(|| "python3".into())
+    let python = env::var_os("PYTHON").unwrap_or_else(|| "python3".into());
+    // The scripts run in other directories, where a relative path would not be found.
+    if Path::new(&python).is_file() { std::path::absolute(python).unwrap().into() } else { python }
 }
 
 /// Where the scripts are, next to what `grpc_tools` makes of the `.proto`. `None` without `grpc_tools`.
-async fn scripts() -> Option<PathBuf> {
+async fn scripts(folder: &str) -> Option<PathBuf> {
     let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/python");
-    let scripts = Path::new(env!("CARGO_TARGET_TMPDIR")).join("python");
+    let scripts = Path::new(env!("CARGO_TARGET_TMPDIR")).join(folder);
     std::fs::create_dir_all(&scripts).unwrap();
-    for name in ["node.py", "client.py"] {
+    for name in ["node.py", "client.py", "secure.py"] {
         std::fs::copy(sources.join(name), scripts.join(name)).unwrap();
     }
     let compiled = Command::new(python())
@@ -142,7 +144,7 @@ async fn serve() -> (String, ServerHandle) {
 
 #[tokio::test]
 async fn a_python_client_makes_every_kind_of_call() {
-    let Some(scripts) = scripts().await else { return };
+    let Some(scripts) = scripts("python").await else { return };
     let nodes = [serve().await, serve().await, serve().await];
     let called = Command::new(python())
         .arg(scripts.join("client.py"))
@@ -156,4 +158,24 @@ async fn a_python_client_makes_every_kind_of_call() {
         handle.shutdown().await;
         assert_eq!(handle.stats().calls, 0);
     }
+}
+
+#[tokio::test]
+async fn grpcio_accepts_the_certificates_of_the_guide() {
+    let Some(folder) = scripts("python-tls").await else { return };
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/guide/src/security.md");
+    let page = std::fs::read_to_string(page).unwrap();
+    let recipe = page.split("```").find_map(|block| block.strip_prefix("sh\n")).unwrap();
+    let made = Command::new("bash").args(["-ec", recipe]).current_dir(&folder).output().await.unwrap();
+    assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+
+    let tls = ServerTls::from_files(folder.join("node2.pem"), folder.join("node2.key")).unwrap();
+    let server = Server::builder().tls(tls.client_ca_file(folder.join("ca.pem")).unwrap());
+    let server = server.add_service(RegisterServer::new(Node::default())).bind("127.0.0.1:0").await.unwrap();
+    let address = server.local_addr().to_string();
+    tokio::spawn(server.serve());
+    let mut client = Command::new(python());
+    let called =
+        client.args(["secure.py", &address]).current_dir(folder).kill_on_drop(true).output().await.unwrap();
+    assert_eq!(called.stdout, b"secure\n", "{}", String::from_utf8_lossy(&called.stderr));
 }

@@ -25,14 +25,14 @@ class CallError(Exception):
 class Node:
     """A stream to one node. What it asks on the same stream is answered by `handlers`, by method."""
 
-    def __init__(self, address, handlers=None):
+    def __init__(self, address, handlers=None, channel=None):
         self.calls_back = 0
         self._handlers = handlers or {}
         self._ids = itertools.count(1)
         self._outgoing = queue.SimpleQueue()
         self._replies = {}
         self._lock = threading.Lock()
-        self._channel = grpc.insecure_channel(address)
+        self._channel = channel or grpc.insecure_channel(address)
         # With the id 0, a client can be called back, and is given an id.
         metadata = (("gorums-node-id", "0"),) if handlers else None
         stream = self._channel.stream_stream(
