@@ -2,6 +2,8 @@
 //!
 //! The pages are in `src`; `mdbook build docs/guide` makes a book of them. `build.rs` completes their code.
 
+pub mod trial;
+
 use std::error::Error;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use gorums::quorum::{Matching, QuorumRule, matching};
-use gorums::{Configuration, NodeId, ServerContext, Status};
+use gorums::{Configuration, NodeErrorKind, NodeId, ServerContext, Status};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::sleep;
 
@@ -19,6 +19,8 @@ use crate::lock;
 
 /// How long a node waits before it repeats a message that was not answered.
 const PAUSE: Duration = Duration::from_millis(50);
+/// The pause after a permanent error. The message is still repeated, because an operator may mend the node.
+const LONG_PAUSE: Duration = Duration::from_secs(10);
 
 /// A step of the broadcast of one value of one node.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
@@ -151,10 +153,15 @@ impl Node {
                         Step::Echo(message) => node.echo(message.clone()).await,
                         Step::Ready(message) => node.ready(message.clone()).await,
                     };
-                    if sent.is_ok() {
-                        return;
+                    match sent {
+                        Ok(()) => return,
+                        Err(error) if matches!(error.kind(), NodeErrorKind::Closed) => return,
+                        Err(error) if error.is_transient() => sleep(PAUSE).await,
+                        Err(error) => {
+                            eprintln!("{step:?} was refused: {error:#}");
+                            sleep(LONG_PAUSE).await;
+                        }
                     }
-                    sleep(PAUSE).await;
                 }
             });
         }

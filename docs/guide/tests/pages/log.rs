@@ -11,6 +11,48 @@ const FAULTY_TIME: Duration = Duration::from_secs(3);
 const RECOVERY_TIME: Duration = Duration::from_secs(60);
 
 pub fn run() {
+    guide::trial::run(large_entries_and_permanent_errors());
+    simulate_faults();
+}
+
+async fn large_entries_and_permanent_errors() -> Result<(), Box<dyn std::error::Error>> {
+    let disks: [Arc<Replica>; 3] = Default::default();
+    let limit = Arc::new(Mutex::new(4 << 20));
+    let (served, next_limit) = (disks.clone(), limit.clone());
+    let mut cluster = gorums::testing::Cluster::in_memory(3, move |id| {
+        let replica = ReplicationServer::from_arc(served[id.get() as usize - 1].clone());
+        Server::builder().max_message_size(*next_limit.lock().unwrap()).add_service(replica)
+    })
+    .await;
+    let nodes = cluster.configuration();
+    let leader = Leader::start(&nodes);
+    let write = |len| leader.write("x".repeat(len));
+
+    let sizes = [BATCH_BYTES - 1, MAX_ENTRY_BYTES, 0, 1 << 20, 1 << 20];
+    futures_util::future::try_join_all(sizes.map(write)).await?;
+    assert_eq!(write(MAX_ENTRY_BYTES + 1).await.unwrap_err().code(), gorums::Code::OutOfRange);
+
+    *limit.lock().unwrap() = 1 << 10;
+    sleep(LONG_PAUSE).await;
+    cluster.restart(3).await;
+    write(2 << 10).await?;
+    sleep(3 * LONG_PAUSE).await;
+    assert!((1..=4).contains(&guide::trial::printed("max_message_size")));
+    cluster.restart(2).await;
+    assert!(write(2 << 10).await.unwrap_err().message().contains("max_message_size"));
+
+    *limit.lock().unwrap() = 4 << 20;
+    cluster.restart(2).await;
+    cluster.restart(3).await;
+    sleep(2 * LONG_PAUSE).await;
+    assert!(disks.iter().all(|disk| disk.0.lock().unwrap().commit == sizes.len() + 2));
+    write(1).await?;
+    nodes.close().await;
+    assert!(write(1).await.unwrap_err().message().contains("closed"));
+    Ok(())
+}
+
+fn simulate_faults() {
     Simulation::new().seeds(12).must_reach([GAP, DUPLICATE, FAR_BEHIND]).run(async |sim| {
         // An even number of nodes tests the rounding of the majority.
         let size: u32 = if sim::chance(0.5) { 3 } else { 4 };
@@ -39,7 +81,7 @@ async fn lead(nodes: &Configuration, disks: &Arc<[Replica]>) {
         for _ in 0..sim::random(1..8) {
             let (leader, disks, index) = (leader.clone(), disks.clone(), writes.len());
             writes.push(tokio::spawn(async move {
-                assert_eq!(leader.write(index.to_string()).await, index);
+                assert_eq!(leader.write(index.to_string()).await.unwrap(), index);
                 assert_on_majority(&disks, index + 1);
             }));
         }

@@ -122,3 +122,17 @@ async fn forge(host: &Host) -> Result {
         pause(40).await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_refused_message_is_repeated_slowly_until_the_nodes_are_closed() {
+    let mut without_service = gorums::testing::Cluster::in_memory(1, |_| Server::builder()).await;
+    let nodes = without_service.configuration();
+    let node = Node::start(nodes.clone(), Memory::default(), mpsc::unbounded_channel().0);
+    node.broadcast(Message { origin: 1, number: 1, value: 7 });
+    sleep(25_000 * MS).await;
+    assert_eq!(nodes.nodes()[0].stats().queue.sent, 3);
+    nodes.close().await;
+    without_service.finish().await;
+    sleep(25_000 * MS).await;
+    assert_eq!(tokio::runtime::Handle::current().metrics().num_alive_tasks(), 0);
+}
