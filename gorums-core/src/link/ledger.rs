@@ -95,6 +95,14 @@ impl Ledger {
         missed
     }
 
+    /// Whether a straggler that was sent on this stream is unanswered, and within its deadline.
+    pub(crate) fn awaits_reply_on(&self, channel: Ordinal, epoch: Epoch, now: Instant) -> bool {
+        self.stragglers.values().any(|straggler| {
+            (straggler.channel, straggler.sent_on_stream) == (channel, Some(epoch))
+                && straggler.deadline.is_none_or(|deadline| now < deadline)
+        })
+    }
+
     /// Counts the stragglers as missed that can no longer be sent or answered in time.
     pub(crate) fn expire(&mut self, now: Instant) {
         self.take_missed(|straggler| {

@@ -222,3 +222,35 @@ async fn a_node_without_credit_is_bounded_in_bytes_and_fails_alone() {
     told.dedup();
     assert_eq!(told, [wire::CANCEL]);
 }
+
+/// A Go server drops its replies, and cancels its handlers, as soon as the client ends its side of the stream.
+#[tokio::test(start_paused = true)]
+async fn closing_waits_for_the_replies_of_a_node_without_features() {
+    for is_straggler in [false, true] {
+        let (near, far) = tokio::io::duplex(MIB);
+        let near = std::sync::Mutex::new(Some(near));
+        let connector = move |_: std::sync::Arc<str>| {
+            let io: BoxedIo = Box::new(near.lock().unwrap().take().unwrap());
+            async { Ok::<_, std::io::Error>(io) }
+        };
+        let builder = Configuration::builder().node(1, "go:1").local_node(2, Blobs::default());
+        let nodes = builder.connector(connector).drain_timeout(5 * SECOND).connect_lazy().unwrap();
+        let call: gorums_core::QuorumCall<_, _> = gorums_core::QuorumTarget::quorum_call(&nodes, &PING, ());
+        let call = tokio::spawn(if is_straggler { call.first() } else { call.all() });
+        let mut connection = h2::server::handshake(far).await.unwrap();
+        let (request, mut respond) = connection.accept().await.unwrap().unwrap();
+        tokio::spawn(async move { connection.accept().await });
+        let response = http::Response::builder().header("content-type", "application/grpc");
+        let output = respond.send_response(response.body(()).unwrap(), false).unwrap();
+        let mut peer = Peer { output, input: request.into_body(), messages: Messages::new(usize::MAX) };
+
+        let id = peer.receive().await[0].message_seq_no;
+        tokio::join!(nodes.close(), async {
+            assert!(peer.receive().await.is_empty() && !peer.input.is_end_stream());
+            peer.send(id, PING.name(), "");
+            assert!(peer.receive().await.is_empty() && peer.input.is_end_stream());
+        });
+        call.await.unwrap().unwrap();
+        assert_eq!(nodes.node(1).unwrap().stats().missed, 0);
+    }
+}

@@ -9,6 +9,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{Channel, wake};
 use crate::error::{NodeErrorKind, Source};
+use crate::link::ids::Epoch;
 use crate::link::queue::Queue;
 use crate::link::state::Connectivity;
 
@@ -71,6 +72,13 @@ impl Channel {
     pub(crate) fn drain_deadline(&self) -> Option<Instant> {
         let closed_at = *self.closed_at.get()?;
         closed_at.checked_add(self.pool.options().drain_timeout).or_else(|| closed_at.checked_add(NEVER))
+    }
+
+    /// Whether a call or a straggler waits for a reply on the stream `epoch`.
+    pub(crate) fn awaits_replies_on(&self, epoch: Epoch) -> bool {
+        // Records move from their calls to the ledger, so look in that order.
+        self.pool.pending().any_unexpired_call(|entry| entry.awaits_reply_on_stream(self.ordinal, epoch))
+            || self.endpoint.ledger().awaits_reply_on(self.ordinal, epoch, Instant::now())
     }
 
     pub(crate) fn keep_open(self: &Arc<Self>) -> KeepOpenGuard {

@@ -196,7 +196,10 @@ impl Network {
         if is_closed && may_be_called && self.channel.with_queue(|queue| queue.is_empty()) {
             router.send_go_away();
         }
-        self.closes_when_idle || is_closed && !may_be_called
+        // A Go server drops its replies as soon as the client closes its side.
+        let would_lose_replies =
+            || !router.peer_can_retire && self.channel.awaits_replies_on(router.outbox().epoch());
+        self.closes_when_idle || is_closed && !may_be_called && !would_lose_replies()
     }
 
     /// Counts the buffers of the stream against the memory of its peer.
