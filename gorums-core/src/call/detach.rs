@@ -14,6 +14,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 use crate::error::{Fault, NodeErrorKind};
 use crate::id::MessageId;
 use crate::link::budget::{CHECK_INTERVAL, Detach};
+use crate::link::handling;
 use crate::link::node::Node;
 use crate::link::queue::UnsentRequest;
 
@@ -44,6 +45,17 @@ impl UnsentWork {
         }
     }
 
+    /// Drops blocked work, and tells a caller that reads its stragglers.
+    fn leave_behind(self, node: &Node) {
+        match self {
+            Self::Request(unsent) if node.channel().withdraw(unsent.id, unsent.place) => {
+                node.channel().fail(unsent.id, Fault::unsent(NodeErrorKind::Lagging, None));
+            }
+            Self::Request(_) => {}
+            Self::Upload(_) => self.withdraw_or_cancel(node),
+        }
+    }
+
     fn withdraw_or_cancel(self, node: &Node) {
         match self {
             Self::Request(unsent) => node.channel().withdraw_or_cancel(unsent.id, unsent.place),
@@ -65,6 +77,8 @@ pub(super) struct PendingDetach {
     waker: Arc<AtomicWaker>,
     budget_check_timer: Option<Pin<Box<Sleep>>>,
     deadline: Option<Instant>,
+    /// When the blocked work is dropped, to leave time to the handler that made the call.
+    gives_up_at: Option<Instant>,
 }
 
 impl PendingDetach {
@@ -81,7 +95,10 @@ impl PendingDetach {
             tracing::debug!(node = %node.id(), "call waits for room in the node's backlog");
             let pending_detach = pending_detach.get_or_insert_default();
             pending_detach.blocked_work.push((node.clone(), work));
-            pending_detach.deadline = deadline;
+            if !matches!(work, UnsentWork::Request(unsent) if unsent.call_needs_node) {
+                pending_detach.gives_up_at = handling::limit_for_optional_wait();
+            }
+            pending_detach.deadline = deadline.into_iter().chain(pending_detach.gives_up_at).min();
         }
         outcome
     }
@@ -97,6 +114,9 @@ impl PendingDetach {
                 }
                 outcome == Detach::Blocked
             });
+            if self.gives_up_at.is_some_and(|at| Instant::now() >= at) {
+                self.blocked_work.drain(..).for_each(|(node, work)| work.leave_behind(&node));
+            }
             if self.blocked_work.is_empty() {
                 return Poll::Ready(());
             }

@@ -54,7 +54,8 @@ pub struct Each<'a, T, E> {
 
 impl<'a, T, E> Each<'a, T, E> {
     pub(crate) fn new(peers: Vec<Peer>, timeout: Option<Duration>, function: Function<'a, T, E>) -> Self {
-        let options = Options { timeout, retry: None, stage: None, max_stragglers: 1024 };
+        let options =
+            Options { timeout, retry: None, stage: None, max_stragglers: 1024, short_pauses: false };
         Self { peers, function, classify_error: None, options, admission: None }
     }
 
@@ -113,6 +114,13 @@ impl<'a, T, E> Each<'a, T, E> {
     /// stragglers are dropped, and it [misses](crate::NodeStats::missed) these calls, until it has caught up.
     pub fn max_stragglers(mut self, limit: usize) -> Self {
         self.options.max_stragglers = limit;
+        self
+    }
+
+    /// Sets whether a slow node is left behind sooner. The default is the
+    /// [setting of the configuration](crate::ConfigurationBuilder::short_pauses), and `false` for [`Clients`].
+    pub fn short_pauses(mut self, enabled: bool) -> Self {
+        self.options.short_pauses = enabled;
         self
     }
 }

@@ -25,7 +25,7 @@ pub(super) struct Expiry {
 struct CallingHandler {
     /// Resolves when the request that the handler serves is cancelled; `None` if the call ignores that.
     caller_gone: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
-    _nested_call_guard: NestedCallGuard,
+    nested_call_guard: NestedCallGuard,
 }
 
 impl Expiry {
@@ -42,7 +42,7 @@ impl Expiry {
             deadline_timer: None,
             calling_handler: Some(Box::new(CallingHandler {
                 caller_gone,
-                _nested_call_guard: inherited.nested_call_guard,
+                nested_call_guard: inherited.nested_call_guard,
             })),
         }
     }
@@ -51,6 +51,11 @@ impl Expiry {
     #[inline]
     pub(super) fn is_linked_to_handler(&self) -> bool {
         self.calling_handler.is_some()
+    }
+
+    /// Whether the handler that runs on this thread has made the call.
+    pub(super) fn is_call_of_current_handler(&self) -> bool {
+        self.calling_handler.as_ref().is_some_and(|handler| handler.nested_call_guard.is_of_current_handler())
     }
 
     /// Lets a successful call go on even if the caller of its handler goes away.

@@ -1,7 +1,10 @@
 //! Feeds the chunks of an upload to its nodes, as fast as they take them. It runs while the call is polled.
 //!
 //! Reading stops while one node is [too far](backlog_limit) behind. If the other nodes could decide the call, that node is dropped
-//! when its [budget](crate::link::budget) is used up, or when it takes nothing of this upload for too long.
+//! when its [budget](crate::link::budget) is used up, when it takes nothing of this upload for too long, or when the upload
+//! has no [time to spare](slack).
+
+mod slack;
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -15,23 +18,26 @@ use sync_wrapper::SyncWrapper;
 use tokio::time::{Instant, Sleep, sleep};
 use tonic::Status;
 
+use self::slack::Slack;
 use crate::call::flight::Flight;
 use crate::call::stage::WouldDecide;
 use crate::codec::Format;
 use crate::error::{Fault, NodeErrorKind, Source};
 use crate::id::{MessageId, NodeId};
-use crate::link::budget::CHECK_INTERVAL;
+use crate::link::budget::{CHECK_INTERVAL, UPLOAD_PATIENCE};
 use crate::link::entry::RawReply;
 use crate::link::flow::uploads::{Chunk, READ_AHEAD, backlog_limit};
 use crate::link::node::Node;
 use crate::wire::{self, signal};
 
-/// How long a quorum may be blocked without interruption before the upload drops the nodes whose backlogs are full. The
-/// wait budget alone would not drop a node that keeps taking other uploads. The time for their turns is added.
-const DEFAULT_PATIENCE: Duration = Duration::from_secs(2);
+/// The user's stream of requests.
+pub(super) struct Chunks {
+    poll_next: SyncWrapper<Box<PollChunk>>,
+    /// The number of requests, if the stream knows it.
+    count: Option<usize>,
+}
 
-/// Polls the user's stream, and encodes its next request for the call with this id.
-pub(super) type Chunks = SyncWrapper<Box<PollChunk>>;
+/// Polls the stream, and encodes its next request for the call with this id.
 type PollChunk = dyn FnMut(MessageId, &mut Context<'_>) -> Poll<Option<Result<Chunk, Source>>> + Send;
 
 pub(super) fn encode_chunks<Req>(
@@ -39,7 +45,8 @@ pub(super) fn encode_chunks<Req>(
     requests: impl Stream<Item = Result<Req, Source>> + Send + 'static,
 ) -> Chunks {
     let mut requests = Box::pin(requests);
-    SyncWrapper::new(Box::new(move |id, cx| {
+    let (least, most) = requests.size_hint();
+    let poll_next: Box<PollChunk> = Box::new(move |id, cx| {
         let encode = |request: Req| {
             let payload = codec.prepare(&request).map_err(|error| Arc::new(error) as Source)?;
             let (outline, len) = (wire::Outline::reply(id.to_wire(), signal::DATA), payload.len());
@@ -48,7 +55,8 @@ pub(super) fn encode_chunks<Req>(
             Ok(Chunk { message: message.freeze(), credit_cost: signal::cost(len) })
         };
         requests.poll_next_unpin(cx).map(|next| next.map(|request| request.and_then(encode)))
-    }))
+    });
+    Chunks { poll_next: SyncWrapper::new(poll_next), count: most.filter(|most| *most == least) }
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -65,6 +73,7 @@ pub(super) struct Feed {
     replied_nodes: SmallVec<[NodeId; 4]>,
     last_read_at: Instant,
     largest_chunk_cost: usize,
+    slack: Slack,
     /// Since when a quorum has been waiting for slower nodes, and the timer of the next check.
     quorum_stall: Option<(Instant, Pin<Box<Sleep>>)>,
 }
@@ -72,6 +81,7 @@ pub(super) struct Feed {
 impl Feed {
     pub(super) fn new(chunks: Chunks, patience: Option<Duration>, now: Instant) -> Self {
         Self {
+            slack: Slack::new(chunks.count),
             chunk_source: Some(chunks),
             patience,
             replied_nodes: SmallVec::new(),
@@ -103,21 +113,31 @@ impl Feed {
         let sizes = || backlogs.iter().map(|(_, backlog)| *backlog);
         let Some((least, most)) = sizes().min().zip(sizes().max()) else { return };
         if most < limit || !self.is_quorum_waiting_for_slow_nodes(flight, &backlogs, rule) {
-            self.quorum_stall = None;
+            if let Some((since, _)) = self.quorum_stall.take() {
+                self.slack.record_stall(since.elapsed());
+            }
             let room = READ_AHEAD.saturating_sub(least).min(limit.saturating_sub(most));
             return self.read_and_push_chunks(id, flight.targets.nodes(), room, cx);
         }
         let now = Instant::now();
         let (since, timer) = self.quorum_stall.get_or_insert_with(|| (now, Box::pin(sleep(Duration::ZERO))));
         let waited = now - *since;
+        // The user's own patience yields to a forecast, but not to a guess.
+        let deadline = flight.deadline().filter(|_| self.patience.is_none() || self.slack.knows_length());
+        let time_left = deadline.map_or(Duration::MAX, |deadline| {
+            self.slack.time_left(now - flight.started, waited, deadline - flight.started)
+        });
         for (node, _) in backlogs.iter().filter(|(_, backlog)| *backlog >= limit) {
-            // The budget depends on the round trip, which is unknown until the node is connected.
-            let has_budget = self.patience.is_none() && node.channel().is_up();
+            // A short budget depends on the round trip, which is unknown until the node is connected.
+            let has_budget = self.patience.is_none()
+                && (node.channel().is_up() || !node.channel().pool().options().short_pauses);
             let is_lagging = has_budget
                 && node.channel().uploads().record_quorum_blocked(id, node.counters().round_trip());
-            let default_patience = || DEFAULT_PATIENCE + node.channel().uploads().time_for_one_turn_each();
-            if is_lagging || waited >= self.patience.unwrap_or_else(default_patience) {
+            // The budget alone would not drop a node that keeps taking other uploads.
+            let default_patience = || UPLOAD_PATIENCE + node.channel().uploads().time_for_one_turn_each();
+            if is_lagging || time_left.is_zero() || waited >= self.patience.unwrap_or_else(default_patience) {
                 tracing::debug!(node = %node.id(), ?waited, is_lagging, "upload goes on without a slow node");
+                node.channel().uploads().forfeit_patience();
                 fail_upload_at_node(
                     node,
                     id,
@@ -125,11 +145,10 @@ impl Feed {
                 );
             }
         }
-        while timer.as_mut().poll(cx).is_ready() {
-            timer.set(sleep(
-                self.patience
-                    .map_or(CHECK_INTERVAL, |patience| patience.saturating_sub(waited).max(CHECK_INTERVAL)),
-            ));
+        let pause =
+            self.patience.map_or(CHECK_INTERVAL, |patience| patience.saturating_sub(waited)).min(time_left);
+        while !pause.is_zero() && timer.as_mut().poll(cx).is_ready() {
+            timer.set(sleep(pause));
         }
     }
 
@@ -162,7 +181,7 @@ impl Feed {
         let mut read = Vec::new();
         while room_bytes > 0
             && let Some(chunks) = &mut self.chunk_source
-            && let Poll::Ready(next) = chunks.get_mut()(id, cx)
+            && let Poll::Ready(next) = chunks.poll_next.get_mut()(id, cx)
         {
             match next {
                 None => self.chunk_source = None,
@@ -174,6 +193,7 @@ impl Feed {
                     }
                     room_bytes = room_bytes.saturating_sub(chunk.credit_cost);
                     self.largest_chunk_cost = self.largest_chunk_cost.max(chunk.credit_cost);
+                    self.slack.record_chunk(chunk.credit_cost);
                     read.push(chunk);
                 }
             }

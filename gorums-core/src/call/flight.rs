@@ -261,12 +261,15 @@ impl Flight {
         let (Some(id), Some(Some(progress))) = (self.id(), self.with_entry(progress_at_own_node)) else {
             return false;
         };
-        own.fail(id, Fault::unsent(NodeErrorKind::Status(status), None));
         if matches!(progress, Progress::Sent(_)) {
             own.cancel(id);
         } else {
             own.withdraw_or_cancel(id, None);
         }
+        // The request cannot have started if this handler has held the turn from before the call until after the cancellation.
+        let may_have_run =
+            !self.expiry.is_call_of_current_handler() || handling::possible_self_deadlock().is_none();
+        own.fail(id, Fault { sent: may_have_run, ..Fault::unsent(NodeErrorKind::Status(status), None) });
         true
     }
 

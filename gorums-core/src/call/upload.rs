@@ -129,8 +129,10 @@ impl<Resp, Q> QuorumUpload<Resp, Q> {
     /// How long a quorum waits for a node that is 8 MiB and five chunks behind, and takes nothing. Then the upload breaks on that node, and
     /// goes on to the others. A node that takes anything in this time sets the pace.
     ///
-    /// By default, a node is dropped if it stays under three quarters of the others' pace, or takes nothing for 2 s
-    /// beyond the time for one turn of each concurrent upload.
+    /// By default, a node that has kept up may take nothing, or have under half of the others' pace, for 2 s. Once it was dropped, it
+    /// gets this time again only after it has kept up with an upload. An upload whose stream has an exact
+    /// [`size_hint`](Stream::size_hint) stops waiting when the rest would otherwise miss the deadline. Any other gives up at most a
+    /// third of its timeout, unless you set this.
     ///
     /// With [`replies`](Self::replies), or a rule that [cannot tell](QuorumRule::would_decide) its quorums, the call
     /// drops a node only if you set this, and then as soon as any other node has waited that long.

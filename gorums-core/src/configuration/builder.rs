@@ -194,11 +194,24 @@ impl ConfigurationBuilder {
     ///
     /// - calls that have their quorum wait until there is room, so callers slow down to the pace of the nodes
     ///   that keep up;
-    /// - a node becomes [`Lagging`](crate::NodeState::Lagging) if it has under three quarters
+    /// - a node becomes [`Lagging`](crate::NodeState::Lagging) if it has under half
     ///   of their pace: calls that do not need it continue without it, and it misses their requests;
     /// - one-way messages wait or are dropped, depending on their [`Overflow`](crate::Overflow).
     pub fn queue_limit(mut self, bytes: usize) -> Self {
         self.options.queue_limit = bytes;
+        self
+    }
+
+    /// Sets whether calls leave a slow node behind sooner; they do not by default. Callers then pause less, but replicas miss more
+    /// writes, so turn this on only if you repair them.
+    ///
+    /// | | by default | with short pauses |
+    /// |---|---|---|
+    /// | a node keeps up with this share of the callers' pace | half | three quarters |
+    /// | calls wait at a full backlog for at least | 100 ms and three round trips | 20 ms |
+    /// | a running upload waits for a node that pauses | 2 s | as long as other calls |
+    pub fn short_pauses(mut self, enabled: bool) -> Self {
+        self.options.short_pauses = enabled;
         self
     }
 

@@ -45,6 +45,7 @@ impl ConfigurationExt {
             let of_pool = members.pool().options().call_options.as_deref().cloned().unwrap_or_default();
             Arc::new(CallOptions { metadata: Some(metadata), ..of_pool })
         });
+        let short_pauses = members.pool().options().short_pauses;
         let admission = Admission::new(members.clone(), std::any::type_name_of_val(&function));
         let start = move |index: usize| -> BoxFuture<'static, _> {
             let node = &members.nodes()[index];
@@ -52,6 +53,6 @@ impl ConfigurationExt {
                 with_metadata.clone().map_or_else(|| node.clone(), |options| node.with_call_options(options)),
             ))
         };
-        Each::new(peers, timeout, Box::new(start)).with_admission(admission)
+        Each::new(peers, timeout, Box::new(start)).with_admission(admission).short_pauses(short_pauses)
     }
 }

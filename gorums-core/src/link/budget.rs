@@ -4,7 +4,7 @@
 //! backlog is at its limit, calls are *blocked* until there is room. The node pays for that time from a budget:
 //!
 //! - While its backlog is long, the node spends the time that passes.
-//! - For work that it takes, it earns the time that this work would need at [`MIN_NODE_TO_CALLER_PACE_RATIO`] of the callers' pace.
+//! - For work that it takes, it earns the time that this work would need at the slowest speed that its [`Tolerance`] allows.
 //!
 //! So a node that nearly keeps up never runs out. A node that does run out *lags*: calls go on without it until it has worked
 //! off its backlog. The budget is already spent while the backlog grows, so a slow node is mostly found out before any call waits.
@@ -15,17 +15,17 @@
 //! Pure: no lock and no clock.
 
 mod pace;
+mod patience;
+mod tolerance;
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use self::pace::Pace;
+pub(crate) use self::patience::{Patience, Trial, UPLOAD_PATIENCE};
+pub(crate) use self::tolerance::Tolerance;
 
-/// The slowest speed at which a node does not run out of wait budget, as a fraction of the rate at which callers add
-/// work. It lies between the two bounds of guarantee G2: a node at 0.9 of that rate misses nothing, and callers are
-/// never slowed below 0.5 of it.
-const MIN_NODE_TO_CALLER_PACE_RATIO: f64 = 0.75;
 /// How long calls may wait for a slow node, before allowances for distance and load. It covers bursts, and pauses of a
 /// scheduler or garbage collector.
 const BASE_BUDGET: Duration = Duration::from_millis(150);
@@ -87,6 +87,7 @@ pub(crate) enum Event {
 /// Tracks how much longer calls that have their quorum may wait for a slow node, before it is marked as lagging.
 #[derive(Debug, Default)]
 pub(crate) struct WaitBudget {
+    tolerance: Tolerance,
     spent: Duration,
     /// Time that the node has earned while its budget was full, up to one more budget. It evens out the progress of a node that
     /// takes work into its buffers early, and less later. It is paid out only when the node takes work.
@@ -114,6 +115,15 @@ struct Lag {
 }
 
 impl WaitBudget {
+    pub(crate) fn set_tolerance(&mut self, tolerance: Tolerance) {
+        self.tolerance = tolerance;
+    }
+
+    /// Forgets how the node has done so far.
+    pub(crate) fn reset(&mut self) {
+        *self = Self { tolerance: self.tolerance, ..Self::default() };
+    }
+
     #[inline]
     pub(crate) fn is_lagging(&self) -> bool {
         self.lag.is_some()
@@ -173,8 +183,11 @@ impl WaitBudget {
     }
 
     /// How long the slowest node that still keeps up needs for `work`.
+    #[expect(clippy::cast_precision_loss, reason = "a pace is an estimate")]
     pub(crate) fn time_allowed_for(&self, work: usize) -> Duration {
-        self.caller_pace.time_to_produce(work).div_f64(MIN_NODE_TO_CALLER_PACE_RATIO)
+        let share_of_backlog = (work as f64 / self.load.backlog_limit.max(1) as f64).min(1.0);
+        let by_pace = self.caller_pace.time_to_produce(work).div_f64(self.tolerance.min_pace_ratio);
+        by_pace.max(self.tolerance.sufficient_drain_time.mul_f64(share_of_backlog))
     }
 
     /// Credits the node with the time that `work` is worth, and with its savings.
@@ -201,19 +214,29 @@ impl WaitBudget {
     /// Spends `elapsed` from the budget if the backlog was long, and refills the budget otherwise.
     fn spend_or_refill(&mut self, elapsed: Duration) {
         self.spent = if self.load.has_blocked_calls {
-            // Blocked calls check regularly. A longer gap means that this process was paused, which is not the node's fault.
-            self.spent + elapsed.min(2 * CHECK_INTERVAL)
+            self.spent + without_own_pause(elapsed)
         } else if self.throttled_since.is_some() {
             self.spent + elapsed
         } else if self.load.is_backlog_long() {
-            (self.spent + elapsed).min(self.total_budget().saturating_sub(CHECK_INTERVAL))
+            (self.spent + elapsed).min(self.total_budget().saturating_sub(self.min_wait()))
         } else {
             let limit =
                 if self.is_on_probation { self.total_budget() } else { self.load_independent_budget() };
             // A larger budget is full again in the same time.
             let share = (elapsed / REFILL_DIVISOR).div_duration_f64(self.load_independent_budget()).min(1.0);
-            self.spent.min(limit.saturating_sub(CHECK_INTERVAL)).saturating_sub(limit.mul_f64(share))
+            self.spent.min(limit.saturating_sub(self.min_wait())).saturating_sub(limit.mul_f64(share))
         };
+    }
+
+    /// The part of the budget that is kept until calls are blocked.
+    fn min_wait(&self) -> Duration {
+        let Tolerance { min_wait, min_wait_round_trips, .. } = self.tolerance;
+        if self.is_on_probation { CHECK_INTERVAL } else { min_wait + min_wait_round_trips * self.round_trip }
+    }
+
+    /// Forgets what was spent beyond the budget, because the node's [`Patience`] pays for it.
+    pub(crate) fn forgive_debt(&mut self) {
+        self.spent = self.spent.min(self.total_budget());
     }
 
     /// The total time for which calls may wait for the node, including the part that is already spent.
@@ -255,6 +278,12 @@ impl WaitBudget {
     }
 }
 
+/// The part of the time since the last check for which a node has blocked calls. They check regularly, so a longer gap means that
+/// this process was paused, which is not the node's fault.
+pub(crate) fn without_own_pause(elapsed: Duration) -> Duration {
+    elapsed.min(2 * CHECK_INTERVAL)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -271,7 +300,15 @@ mod tests {
 
     impl Model {
         fn new() -> Self {
-            Self { budget: WaitBudget::default(), now: Instant::now(), backlog: 0 }
+            Self::with(Tolerance::SHORT_PAUSES)
+        }
+
+        fn with(tolerance: Tolerance) -> Self {
+            Self {
+                budget: WaitBudget { tolerance, ..WaitBudget::default() },
+                now: Instant::now(),
+                backlog: 0,
+            }
         }
 
         fn update(&mut self, event: Event) {
@@ -303,7 +340,18 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_kept_above_three_quarters_of_the_pace_and_costs_little_below() {
+    fn by_default_a_node_is_kept_at_half_the_pace_or_if_it_drains_its_queue_quickly() {
+        for (tolerance, kept_from) in [(Tolerance::FUNCTIONS, 50), (Tolerance::REQUESTS, 25)] {
+            for taken in 0..=110 {
+                let (calls, missed) = Model::with(tolerance).run(10_000, taken);
+                assert!(taken < kept_from || missed == 0, "{taken}: {missed} missed");
+                assert!(3 * taken > 2 * kept_from || calls >= 8_000, "{taken}: {calls} calls");
+            }
+        }
+    }
+
+    #[test]
+    fn with_short_pauses_a_node_is_kept_above_three_quarters_of_the_pace_and_costs_little_below() {
         for taken in 0..=110 {
             let (calls, missed) = Model::new().run(10_000, taken);
             assert!(taken < 78 || missed == 0, "{taken}: {missed} missed");

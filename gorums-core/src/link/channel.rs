@@ -11,6 +11,7 @@ mod connectivity;
 mod drops;
 mod lagging;
 mod load;
+mod refusals;
 mod requests;
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed};
@@ -48,6 +49,8 @@ pub(crate) struct Channel {
     single_node_roster: OnceLock<Arc<Roster>>,
     queue: SharedQueue,
     drop_log: DropLog,
+    /// When the log last showed that the node has refused a one-way message.
+    refusal_warned_at: Mutex<Option<Instant>>,
     /// The outboxes of the current stream, and of retired streams that have not ended yet.
     stream_outboxes: Mutex<SmallVec<[Arc<Outbox>; 2]>>,
     next_epoch: AtomicU32,
@@ -90,7 +93,9 @@ impl Channel {
     }
 
     fn from_endpoint(pool: Arc<Pool>, endpoint: Arc<Endpoint>, order_key: u8, is_local: bool) -> Self {
-        let queue = Arc::new(CachePadded(Mutex::new(Queue::new(pool.options().queue_limit))));
+        let short_pauses = pool.options().short_pauses;
+        let queue = Queue::new(pool.options().queue_limit).with_short_pauses(short_pauses);
+        let queue = Arc::new(CachePadded(Mutex::new(queue)));
         let ordinal = pool.next_ordinal();
         endpoint.register_channel(order_key, ordinal, queue.clone());
         let liveness = Liveness {
@@ -110,9 +115,10 @@ impl Channel {
             single_node_roster: OnceLock::new(),
             queue,
             drop_log: DropLog::default(),
+            refusal_warned_at: Mutex::default(),
             stream_outboxes: Mutex::default(),
             next_epoch: AtomicU32::new(1),
-            uploads: Uploads::default(),
+            uploads: Uploads::new(short_pauses),
             liveness,
             reported_load: ReportedLoad::default(),
             closed_at: OnceLock::new(),

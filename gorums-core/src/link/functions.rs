@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::link::budget::{Detach, Event, Load, WaitBudget};
+use crate::link::budget::{Detach, Event, Load, Tolerance, WaitBudget};
 use crate::sync::Mutex;
 
 #[derive(Default)]
@@ -37,6 +37,7 @@ impl EachStragglers {
     pub(crate) fn add_straggler(
         &self,
         max_stragglers: usize,
+        short_pauses: bool,
         call_started: Instant,
         round_trip: Duration,
     ) -> Option<FunctionId> {
@@ -51,6 +52,7 @@ impl EachStragglers {
         } else {
             state.blocked_callers.insert(id, Waker::noop().clone());
         }
+        state.budget.set_tolerance(Tolerance::FUNCTIONS.or_short_pauses(short_pauses));
         state.budget.set_round_trip(round_trip);
         state.update_budget(Event::Added { work: 1, started: call_started });
         Some(id)

@@ -150,12 +150,24 @@ impl NestedCallGuard {
         handler.on_nested_call_start();
         Self(handler)
     }
+
+    /// Whether the marked handler runs on this thread.
+    pub(crate) fn is_of_current_handler(&self) -> bool {
+        with_current_request(|current| Some(Arc::ptr_eq(current, &self.0))).unwrap_or(false)
+    }
 }
 
 impl Drop for NestedCallGuard {
     fn drop(&mut self) {
         self.0.on_nested_call_end();
     }
+}
+
+/// Until when a call that has just succeeded may wait for nodes that it does not need; `None` unless the caller of the current
+/// handler waits with a deadline. Half of the time is left to the handler, so that its reply does not come too late.
+pub(crate) fn limit_for_optional_wait() -> Option<Instant> {
+    let deadline = with_current_request(|current| current.deadline().filter(|_| !current.is_one_way()))?;
+    Some(deadline - (deadline - Instant::now()) / 2)
 }
 
 /// Calls `read` with the metadata of the current handler's request, if there is any.

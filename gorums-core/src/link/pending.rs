@@ -65,8 +65,23 @@ pub(crate) struct LateAnswer {
     /// When the request was sent, for measuring latency. `None` unless its call was sampled for latency and no later
     /// call has ended in the same slot of the table.
     pub(crate) request_sent_at: Option<Instant>,
-    /// Whether the answer belongs to a one-way message, which a node answers only to refuse it.
-    pub(crate) is_one_way: bool,
+    pub(crate) one_way: OneWay,
+}
+
+/// Whether an answer belongs to a one-way message, which a node answers only to refuse it.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) enum OneWay {
+    #[default]
+    No,
+    Yes,
+    /// The call is too old to tell, and its slot of the table has had one-way calls.
+    Perhaps,
+}
+
+impl From<bool> for OneWay {
+    fn from(is_one_way: bool) -> Self {
+        if is_one_way { Self::Yes } else { Self::No }
+    }
 }
 
 impl PendingTable {
@@ -176,7 +191,7 @@ impl PendingTable {
         let Some(mut slot) = self.slot_of(id).map(|slot| slot.lock()) else {
             return Err(LateAnswer {
                 request_sent_at: None,
-                is_one_way: u64::from(Self::slot_index(id)) == NO_SLOT,
+                one_way: (u64::from(Self::slot_index(id)) == NO_SLOT).into(),
             });
         };
         let age = slot.generation.wrapping_sub(id.sequence() >> SLOT_BITS);
@@ -187,15 +202,17 @@ impl PendingTable {
                 .filter(|_| age == 1)
                 .map(|started| started.asked_at(ordinal));
             let bit = age.wrapping_sub(1).min(u64::from(u64::BITS - 1));
-            return Err(LateAnswer {
-                request_sent_at: asked,
-                is_one_way: slot.one_way_history_bits >> bit & 1 == 1,
-            });
+            let one_way = match slot.one_way_history_bits >> bit & 1 {
+                0 => OneWay::No,
+                _ if bit == u64::from(u64::BITS - 1) => OneWay::Perhaps,
+                _ => OneWay::Yes,
+            };
+            return Err(LateAnswer { request_sent_at: asked, one_way });
         }
         let Some(target) = slot.target_of(ordinal) else { return Err(LateAnswer::default()) };
         let effect = slot.entry.deliver(target, incoming(), now);
         if !effect.was_applied {
-            return Err(LateAnswer { request_sent_at: None, is_one_way: slot.entry.is_one_way() });
+            return Err(LateAnswer { request_sent_at: None, one_way: slot.entry.is_one_way().into() });
         }
         drop(slot);
         wake(effect);

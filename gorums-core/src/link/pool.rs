@@ -2,6 +2,7 @@
 
 mod clock;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -19,6 +20,7 @@ use crate::link::queue;
 use crate::link::redial::Backoff;
 use crate::link::spares::SpareBuffers;
 use crate::observe::Propagator;
+use crate::sync::Mutex;
 use crate::transport::{ClientSecurity, Connector, TransportOptions};
 
 /// The settings that all nodes of a pool share, including the defaults for calls.
@@ -27,6 +29,8 @@ pub(crate) struct PoolOptions {
     /// The default timeout of calls.
     pub(crate) timeout: Duration,
     pub(crate) queue_limit: usize,
+    /// Whether calls leave a slow node behind sooner.
+    pub(crate) short_pauses: bool,
     /// Whether calls are refused when their nodes are overloaded.
     pub(crate) admission_control: bool,
     pub(crate) backoff: Backoff,
@@ -55,6 +59,7 @@ impl Default for PoolOptions {
         Self {
             timeout: Duration::from_secs(5),
             queue_limit: queue::DEFAULT_LIMIT,
+            short_pauses: false,
             admission_control: true,
             backoff: Backoff::default(),
             connect_timeout: Duration::from_secs(2),
@@ -78,6 +83,8 @@ pub(crate) struct Pool {
     options: PoolOptions,
     pub(crate) admission_gates: Gates,
     next_ordinal: AtomicU32,
+    /// The one-way methods whose calls have had entries in the table of calls. Their ids look like those of other calls.
+    awaited_one_way_methods: Mutex<BTreeSet<&'static str>>,
     tasks: TaskTracker,
     /// The id of the Tokio runtime on which the pool's [clock] task runs; 0 if the task is not running.
     clock_runtime_id: AtomicU64,
@@ -106,6 +113,7 @@ impl Pool {
             options,
             admission_gates: Gates::default(),
             next_ordinal: AtomicU32::new(0),
+            awaited_one_way_methods: Mutex::default(),
             tasks: TaskTracker::new(),
             clock_runtime_id: AtomicU64::new(0),
             spare_buffers: SpareBuffers::default(),
@@ -118,6 +126,14 @@ impl Pool {
     #[cfg(any(test, feature = "bench"))]
     pub(crate) fn for_tests() -> Arc<Self> {
         Self::new(Initiator::Client, PoolOptions::default())
+    }
+
+    pub(crate) fn record_awaited_one_way_method(&self, method: &'static str) {
+        self.awaited_one_way_methods.lock().insert(method);
+    }
+
+    pub(crate) fn is_awaited_one_way_method(&self, method: &str) -> bool {
+        self.awaited_one_way_methods.lock().contains(method)
     }
 
     /// Whether this pool belongs to a server, so that its nodes are clients that have dialled this process.

@@ -24,7 +24,7 @@ pub(crate) use self::request::{Awaits, Body, Holder, LocalRequest, MAX_SCRATCH_P
 pub use self::request::{Overflow, QueueCounts};
 use crate::error::{NodeErrorKind, Source};
 use crate::id::MessageId;
-use crate::link::budget::{Event, WaitBudget};
+use crate::link::budget::{Event, Tolerance, WaitBudget};
 use crate::link::ids::Place;
 
 /// The default limit, in bytes, for queued requests whose callers are not waiting for them.
@@ -90,6 +90,11 @@ impl Queue {
     /// A queue for up to `max_detached_bytes` bytes of requests that no caller awaits.
     pub(crate) fn new(max_detached_bytes: usize) -> Self {
         Self { max_detached_bytes, ..Self::default() }
+    }
+
+    pub(crate) fn with_short_pauses(mut self, short_pauses: bool) -> Self {
+        self.budget.set_tolerance(Tolerance::REQUESTS.or_short_pauses(short_pauses));
+        self
     }
 
     pub(crate) fn counts(&self) -> QueueCounts {
@@ -353,7 +358,7 @@ impl Queue {
         if !self.is_closed() {
             self.accept_state = AcceptState::Down(source);
         }
-        self.budget = WaitBudget::default();
+        self.budget.reset();
         self.fail_matching(|request| !request.wait_for_ready)
     }
 
@@ -363,7 +368,7 @@ impl Queue {
 
     /// Accepts all requests again, and resets the budget, because there is a new connection or soon will be.
     pub(crate) fn resume_accepting(&mut self) {
-        self.budget = WaitBudget::default();
+        self.budget.reset();
         if matches!(self.accept_state, AcceptState::Down(_)) {
             self.accept_state = AcceptState::Open;
         }

@@ -275,8 +275,9 @@ impl MessageRouter {
         match message.status() {
             // No call has the sequence number 0, so this status answers a probe of the stream and can be ignored.
             Some(_) if id.sequence() == 0 => false,
-            Some(status) => self.channel.deliver(
+            Some(status) => self.channel.deliver_for_method(
                 id,
+                message.method(),
                 Incoming::from_status(self.status_with_metadata(&status, message)),
                 now,
             ),

@@ -139,7 +139,7 @@ impl Dispatcher {
             && !self.slice.is_spent()
             && !self.session.is_revoked()
             && self.session.has_room_for_handler()
-            && (self.session.is_closed() || self.session.reply_bytes() < MAX_REPLY_BYTES)
+            && (self.session.is_closed() || self.session.has_room_in_outbox())
     }
 
     /// Whether a request that arrives now need not wait.

@@ -7,6 +7,7 @@ use std::any::{Any, type_name};
 use std::fmt;
 use std::future::{Future, poll_fn};
 use std::panic::AssertUnwindSafe;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 
@@ -82,8 +83,8 @@ pub trait Interceptor: Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// Those of `next`, or an error of its own to refuse the call. The caller gets the error, unless the call
-    /// is one-way.
+    /// Those of `next`, or an error of its own to refuse the call. The caller gets the error. The sender of a
+    /// one-way message does not wait for it, but counts a refused message as [missed](crate::NodeStats::missed).
     ///
     /// # Cancel safety
     ///
@@ -166,6 +167,8 @@ pub struct ServerCall {
     payload: Bytes,
     facts: Facts,
     replier: Replier,
+    /// For a one-way message: set when all interceptors have passed it on.
+    has_passed: Option<Arc<AtomicBool>>,
 }
 
 impl ServerCall {
@@ -382,7 +385,9 @@ impl Chain {
     async fn run(self: Arc<Self>, mut context: ServerContext, payload: Bytes, replier: Replier) {
         let turn = context.hold_turn();
         let facts = self.facts;
-        let call = ServerCall { context, payload, facts, replier: replier.clone() };
+        let has_passed = facts.call_type.is_one_way().then(Arc::<AtomicBool>::default);
+        let call =
+            ServerCall { context, payload, facts, replier: replier.clone(), has_passed: has_passed.clone() };
         let running = AssertUnwindSafe(Next { chain: self, at: 0 }.run(call));
         let result = running.catch_unwind().await.unwrap_or_else(|panic| {
             tracing::error!(method = facts.method, reason = panic_text(&*panic), "interceptor panicked");
@@ -393,6 +398,9 @@ impl Chain {
         match result {
             Ok(_) if facts.call_type == CallType::StreamingQuorumCall => replier.end(),
             Ok(reply) => replier.reply_encoded(reply.payload),
+            Err(status) if has_passed.is_some_and(|passed| !passed.load(Relaxed)) => {
+                replier.refuse_always(&status)
+            }
             Err(status) => replier.refuse(&status),
         }
         // Panics are caught above, and this future is dropped only if no other request will start.
@@ -400,6 +408,9 @@ impl Chain {
     }
 
     async fn handle(&self, call: ServerCall) -> Result<Reply, Status> {
+        if let Some(has_passed) = &call.has_passed {
+            has_passed.store(true, Relaxed);
+        }
         let outcome = Arc::<Outcome>::default();
         let (payload, replier) = (Payload::Encoded(call.payload), call.replier.reporting_to(outcome.clone()));
         let (mut start, mut running) = (Some((call.context, payload, replier)), None);

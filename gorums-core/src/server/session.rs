@@ -24,6 +24,7 @@ use crate::link::channel::Channel;
 use crate::link::entry::Incoming;
 use crate::link::node::Node;
 use crate::link::outbox::Outbox;
+use crate::link::serving::MAX_REPLY_BYTES;
 use crate::server::registry::Registry;
 use crate::server::tasks::{Counted, Tasks};
 use crate::sync::Mutex;
@@ -53,6 +54,9 @@ pub(crate) struct Session {
     peer: Peer,
     /// Copied from the options, because it is read for every request.
     handler_limit: usize,
+    /// No request starts while the outbox holds this many bytes. The own node's outbox holds only control messages, which all have
+    /// to be read first: one of them may cancel a request that was reported as not run.
+    outbox_limit: usize,
     /// The way for requests to the caller.
     channel: Arc<Channel>,
     /// The way for replies, which ends with the stream.
@@ -96,6 +100,7 @@ impl Session {
             supports_short: AtomicBool::new(false),
             supports_load: AtomicBool::new(channel.is_local()),
             handler_limit: channel.pool().options().transport.max_concurrent_requests,
+            outbox_limit: if channel.is_local() { 1 } else { MAX_REPLY_BYTES },
             peer,
             channel,
             outbox,
@@ -283,6 +288,12 @@ impl Session {
         self.is_closed.load(SeqCst)
     }
 
+    /// Whether the outbox lets another request start.
+    #[inline]
+    pub(crate) fn has_room_in_outbox(&self) -> bool {
+        self.outbox.len() < self.outbox_limit
+    }
+
     /// Bytes of replies that wait to be written.
     pub(crate) fn reply_bytes(&self) -> usize {
         self.outbox.len()
@@ -317,7 +328,12 @@ impl Session {
     /// Sends an error reply.
     pub(crate) fn reply_status(&self, id: MessageId, method: &str, status: &Status) {
         if self.is_local() {
-            self.channel.deliver(id, Incoming::from_status(status.clone()), Instant::now());
+            self.channel.deliver_for_method(
+                id,
+                method,
+                Incoming::from_status(status.clone()),
+                Instant::now(),
+            );
         } else {
             self.outbox.push(|buf| wire::encode_status(buf, id.to_wire(), method, status));
         }

@@ -101,6 +101,7 @@ struct Scenario {
     slows_after: Duration,
     /// `None` for the default.
     queue_limit: Option<usize>,
+    short_pauses: bool,
 }
 
 impl Scenario {
@@ -131,6 +132,7 @@ impl Scenario {
             is_concurrent: !is_upload && rng.bool(),
             slows_after: if speed < 0.9 && rng.bool() { 5 * SECOND } else { Duration::ZERO },
             queue_limit: None,
+            short_pauses: true,
         }
     }
 
@@ -178,7 +180,10 @@ impl Scenario {
         let builder = Configuration::builder().nodes(0..self.nodes).connector(network);
         let builder =
             self.queue_limit.into_iter().fold(builder, gorums_core::ConfigurationBuilder::queue_limit);
-        let nodes = builder.jitter_seed(1).connect().await.unwrap();
+        // At half the pace, a full backlog takes longer than the default timeout.
+        let builder =
+            if !self.short_pauses && self.speed >= 0.5 { builder.timeout(60 * SECOND) } else { builder };
+        let nodes = builder.short_pauses(self.short_pauses).jitter_seed(1).connect().await.unwrap();
         let set_speed = |speed: f64| {
             let time = self.block_time.div_f64(speed);
             for (disk, link) in disks.iter().zip(&links).skip(majority) {
@@ -226,7 +231,11 @@ impl Scenario {
         let (share, missed) = self.run().await;
         let outcome = format!("{share:.2} of the pace, {missed} missed: {self:?}");
         eprintln!("{outcome}");
-        let is_right = share >= if self.speed < 0.5 { 0.8 } else { 0.5 } && (self.speed < 0.9 || missed == 0);
+        let is_right = if self.short_pauses {
+            share >= if self.speed < 0.5 { 0.8 } else { 0.5 } && (self.speed < 0.9 || missed == 0)
+        } else {
+            share >= if self.speed < 0.25 { 0.8 } else { 0.25 } && (self.speed < 0.5 || missed == 0)
+        };
         (!is_right).then_some(outcome)
     }
 }
@@ -253,6 +262,18 @@ async fn callers_keep_the_pace_of_the_majority_and_a_node_that_nearly_has_it_mis
 }
 
 #[tokio::test(start_paused = true)]
+async fn by_default_a_node_with_half_the_pace_misses_nothing_and_a_much_slower_one_costs_little() {
+    let mut faults = Vec::new();
+    for seed in seeds() {
+        let speeds = [0.001, 0.5, 0.1, 0.5, 0.24, 0.6, 0.33, 0.4, 0.45];
+        let drawn = Scenario::draw(seed).with_more_uploads(seed);
+        let scenario = Scenario { short_pauses: false, speed: speeds[seed as usize % speeds.len()], ..drawn };
+        faults.extend(scenario.check().await.map(|fault| format!("seed {seed}: {fault}")));
+    }
+    assert!(faults.is_empty(), "{faults:#?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_disk_that_is_twenty_times_slower_is_left_behind_by_every_kind_of_call() {
     // A short upload mostly fits into its first window, so the slow node seems to make progress with each new one.
     for kind in [Kind::Call, Kind::Each, Kind::Upload(8), Kind::Upload(128)] {
@@ -267,6 +288,7 @@ async fn a_disk_that_is_twenty_times_slower_is_left_behind_by_every_kind_of_call
             is_concurrent: false,
             slows_after: Duration::ZERO,
             queue_limit: None,
+            short_pauses: true,
         };
         let (share, _) = scenario.run().await;
         assert!(share > 0.9, "{kind:?}: {share}");
@@ -318,6 +340,7 @@ async fn a_node_that_lags_again_and_again_gets_no_fresh_budget() {
             is_concurrent: false,
             slows_after: Duration::ZERO,
             queue_limit: Some(1 << 20),
+            short_pauses: true,
         };
         faults.extend(scenario.check().await);
     }

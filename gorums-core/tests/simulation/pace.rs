@@ -24,7 +24,7 @@ pub const SLOW_MINORITY: &str = "G2 a slow minority costs little";
 /// How long the pace of the majority alone is measured, and then the pace beside a slow node.
 const ALONE: Duration = Duration::from_secs(3);
 const BESIDE: Duration = Duration::from_secs(15);
-/// The share of the majority's pace that callers keep beside a node with less than half of it.
+/// The share of the majority's pace that callers keep beside a node that they leave behind.
 const KEPT_PACE: f64 = 0.8;
 
 #[gorums_macros::service(package = "simulation")]
@@ -74,6 +74,7 @@ struct Load {
     disk: Duration,
     /// `None` for the default.
     queue_limit: Option<usize>,
+    short_pauses: bool,
 }
 
 impl Load {
@@ -83,7 +84,15 @@ impl Load {
         let block = one_of(&[256 * KIB, 512 * KIB]) / if queue_limit.is_some() { 2 } else { 1 };
         let writes = one_of(&[Writes::Calls, Writes::Calls, Writes::Uploads(8), Writes::Each]);
         let callers = if matches!(writes, Writes::Uploads(_)) { 2 } else { number(4..=8) };
-        Self { writes, uses_matching: chance(0.3), callers, block, disk: millis(25..=50), queue_limit }
+        Self {
+            writes,
+            uses_matching: chance(0.3),
+            callers,
+            block,
+            disk: millis(25..=50),
+            queue_limit,
+            short_pauses: chance(0.5),
+        }
     }
 
     /// Writes to a majority, and returns the number of blocks.
@@ -130,7 +139,7 @@ async fn script(sim: Sim) {
             .queue_limit
             .into_iter()
             .fold(host.configuration(), gorums::ConfigurationBuilder::queue_limit);
-        let nodes = builder.connect().await?;
+        let nodes = builder.short_pauses(load.short_pauses).connect().await?;
         let call = async || {
             while sim::elapsed() < SECOND + ALONE + BESIDE {
                 match load.write(&nodes).await {
@@ -151,7 +160,8 @@ async fn script(sim: Sim) {
     sleep(SECOND).await;
     // The disks set the pace, so the measurement can only fall short of it by chance.
     let alone = pace_during(ALONE).await.min(1.0 / load.disk.as_secs_f64());
-    let slowdown = one_of(&[3, 5, 10, 20, 50]);
+    // G2 gives its number for under half of the pace with short pauses, and otherwise for under a quarter.
+    let slowdown = one_of(&[if load.short_pauses { 3 } else { 5 }, 5, 10, 20, 50]);
     let fault = one_of(&["a slow disk", "a slow disk", "a slow link", "a hung node"]);
     match fault {
         "a slow disk" => drop(disks[0].fetch_update(Relaxed, Relaxed, |millis| Some(millis * slowdown))),

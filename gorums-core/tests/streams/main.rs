@@ -2,7 +2,11 @@
 #![allow(clippy::unwrap_used, missing_docs, unreachable_pub)]
 
 mod control;
+#[path = "../common/log.rs"]
+mod log;
+mod patience;
 mod peers;
+mod refusals;
 mod replies;
 #[allow(dead_code, reason = "shared with the matrix")]
 #[path = "../matrix/route.rs"]

@@ -64,10 +64,12 @@ impl Peer {
     pub(super) fn request_straggler_permit(
         &self,
         max_stragglers: usize,
+        short_pauses: bool,
         call_started: Instant,
     ) -> Option<StragglerPermit> {
         let id = self.counters().each_stragglers.add_straggler(
             max_stragglers,
+            short_pauses,
             call_started,
             self.counters().round_trip(),
         )?;

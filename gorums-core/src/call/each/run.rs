@@ -34,6 +34,7 @@ pub(super) struct Options {
     pub(super) retry: Option<Retry>,
     pub(super) stage: Option<Stage>,
     pub(super) max_stragglers: usize,
+    pub(super) short_pauses: bool,
 }
 
 /// One running `each` call, which runs the user's function for each node. Nodes are identified by their index.
@@ -52,6 +53,8 @@ pub(crate) struct Run<'a, T: 'static> {
     expiry: Expiry,
     /// Wakes the call to recheck the nodes' wait budgets, while it waits for permission to leave functions running.
     budget_check_timer: Option<Pin<Box<Sleep>>>,
+    /// When the call stops waiting for that permission, to leave time to the handler that made it.
+    gives_up_at: Option<Instant>,
     /// Node errors that the caller has not seen yet. They are yielded before any other result.
     pub(super) unreported_errors: VecDeque<NodeError>,
     successes: usize,
@@ -119,6 +122,7 @@ impl<'a, T> Run<'a, T> {
             started: Instant::now(),
             expiry: Expiry::default(),
             budget_check_timer: None,
+            gives_up_at: None,
             unreported_errors: VecDeque::new(),
             successes: 0,
             failures: 0,
@@ -312,12 +316,13 @@ impl<'a, T> Run<'a, T> {
     /// instead.
     pub(crate) fn poll_room_for_stragglers(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         while self.options.stage.is_none() && self.request_permits_and_check_blocked(cx.waker()) {
+            self.gives_up_at = self.gives_up_at.or_else(handling::limit_for_optional_wait);
+            let pause = self.gives_up_at.map_or(CHECK_INTERVAL, |at| CHECK_INTERVAL.min(at - Instant::now()));
+            if pause.is_zero() {
+                break;
+            }
             if self.poll_next(cx).is_pending() {
-                ready!(
-                    self.budget_check_timer
-                        .get_or_insert_with(|| Box::pin(sleep(CHECK_INTERVAL)))
-                        .poll_unpin(cx)
-                );
+                ready!(self.budget_check_timer.get_or_insert_with(|| Box::pin(sleep(pause))).poll_unpin(cx));
                 self.budget_check_timer = None;
             }
         }
@@ -329,8 +334,11 @@ impl<'a, T> Run<'a, T> {
         let mut is_blocked = false;
         for node in self.nodes.iter_mut().filter(|node| matches!(node.state, State::Running(_))) {
             if node.straggler_permit.is_none() {
-                node.straggler_permit =
-                    node.peer.request_straggler_permit(self.options.max_stragglers, self.started);
+                node.straggler_permit = node.peer.request_straggler_permit(
+                    self.options.max_stragglers,
+                    self.options.short_pauses,
+                    self.started,
+                );
             }
             is_blocked |= node
                 .straggler_permit

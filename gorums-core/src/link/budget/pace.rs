@@ -17,7 +17,7 @@ const MIN_MEASURED_CALLS: f64 = 32.0;
 const SHORT_BACKLOG_DECAY: f64 = 7.0 / 8.0;
 
 /// Throttled calls replace the estimate only if they are faster by this factor. Otherwise, the estimate would keep the
-/// highest of many noisy measurements. The estimate may thus be 3/4 of the true pace, so a node that is kept still has 9/16 of it (G2).
+/// highest of many noisy measurements. The estimate may thus be 3/4 of the true pace, for which G2 leaves room.
 const MIN_SPEEDUP: f64 = 4.0 / 3.0;
 /// The longest estimate. No caller waits so long, and sums of such times cannot overflow.
 const MAX_TIME_TO_PRODUCE: Duration = Duration::from_secs(3_600);

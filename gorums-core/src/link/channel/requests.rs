@@ -82,6 +82,10 @@ impl Channel {
         self.uploads.remove(id);
         self.record_straggler_missed(id, &"it was cancelled");
         self.stream_outboxes().for_each(|stream| stream.cancel(id));
+        if self.is_closed() {
+            // The stream may have stayed open only for this request.
+            self.wake_tasks();
+        }
     }
 
     /// Call this before a retry. All attempts have the same id, so a cancellation that is sent after the retry would end it, too.
@@ -144,12 +148,32 @@ impl Channel {
 
     /// Delivers a reply or failure from the node. Returns false if no call waits for it.
     pub(crate) fn deliver(&self, id: MessageId, incoming: Incoming, now: Instant) -> bool {
+        self.deliver_for_method(id, "", incoming, now)
+    }
+
+    /// Like [`deliver`](Self::deliver), for an answer that names its method.
+    pub(crate) fn deliver_for_method(
+        &self,
+        id: MessageId,
+        method: &str,
+        incoming: Incoming,
+        now: Instant,
+    ) -> bool {
         let fault = if let Incoming::Failure(fault) = &incoming { Some(fault.clone()) } else { None };
         if fault.is_some() {
             self.uploads.remove(id);
         }
         let delivered = self.pool.pending().deliver(id, self.ordinal, || incoming, now);
-        delivered.map_err(|late| self.record_late_answer(id, &late, fault.as_ref(), now)).is_ok()
+        let Err(late) = delivered else { return true };
+        // The ledger forgets a one-way message once it is sent, so its refusal is no straggler's.
+        if let Some(fault) = &fault
+            && !self.record_straggler_missed(id, &fault.kind)
+            && let NodeErrorKind::Status(status) = &fault.kind
+        {
+            self.record_if_refused_one_way(late.one_way, method, status, now);
+        }
+        self.record_late_answer(id, &late, fault.as_ref(), now);
+        false
     }
 
     /// Like [`deliver`](Self::deliver) for a reply. `make_payload` is only called if a call waits for it.
@@ -169,12 +193,8 @@ impl Channel {
     #[inline(always)]
     fn record_late_answer(&self, id: MessageId, late: &LateAnswer, fault: Option<&Fault>, now: Instant) {
         self.counters().record_late_reply();
-        match fault {
-            None => self.endpoint.ledger().remove_completed(id),
-            Some(fault) if self.record_straggler_missed(id, &fault.kind) => {}
-            // The ledger forgets a one-way message once it is sent, so count its refusal here.
-            Some(fault) if late.is_one_way && fault.is_unhandled() => self.record_missed(&fault.kind),
-            Some(_) => {}
+        if fault.is_none() {
+            self.endpoint.ledger().remove_completed(id);
         }
         if let Some(asked) = late.request_sent_at.filter(|_| !fault.is_some_and(Fault::is_unhandled)) {
             self.counters().record_latency(now - asked);

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use super::Credit;
 use super::handlers::UPLOAD_WINDOW;
 use crate::id::MessageId;
-use crate::link::budget::{Detach, Event, Load, WaitBudget};
+use crate::link::budget::{Detach, Event, Load, Patience, Tolerance, Trial, WaitBudget, without_own_pause};
 use crate::link::outbox::Outbox;
 use crate::sync::Mutex;
 use crate::wire::signal::Signal;
@@ -41,6 +41,10 @@ const UPLOAD_OVERHEAD_BYTES: usize = 4 << 10;
 /// It is about the time of the largest chunk at 10 MB/s.
 const MAX_BUSY_GAP: Duration = Duration::from_millis(500);
 
+/// A node that takes this many bytes at the callers' pace has kept up. It is more than a node buffers of one upload, and less than
+/// it has to work off after it has blocked one.
+const TRIAL_BYTES: usize = BASE_BACKLOG_LIMIT / 2;
+
 /// One encoded message of an upload, which all nodes of the call share.
 #[derive(Clone)]
 pub(crate) struct Chunk {
@@ -53,7 +57,6 @@ pub(crate) fn backlog_limit(largest_chunk_cost: usize) -> usize {
     BASE_BACKLOG_LIMIT.max(MIN_BACKLOG_CHUNKS * largest_chunk_cost)
 }
 
-#[derive(Default)]
 pub(crate) struct Uploads(Mutex<UploadTable>);
 
 #[derive(Default)]
@@ -68,6 +71,12 @@ struct UploadTable {
     /// The bytes that removed lanes had yet to count for the callers' pace. They are added to its next sample.
     uncounted_bytes: usize,
     budget: WaitBudget,
+    /// `None` with the setting `short_pauses`.
+    patience: Option<Patience>,
+    /// The time and the load of the last update.
+    last_update: Option<(Instant, Load)>,
+    /// The bytes that the node's handlers have consumed since the last update.
+    confirmed_bytes: usize,
 }
 
 /// One upload to one node.
@@ -104,6 +113,13 @@ enum LaneState {
 }
 
 impl Uploads {
+    pub(crate) fn new(short_pauses: bool) -> Self {
+        let mut table =
+            UploadTable { patience: (!short_pauses).then(Patience::default), ..UploadTable::default() };
+        table.budget.set_tolerance(Tolerance::UPLOADS.or_short_pauses(short_pauses));
+        Self(Mutex::new(table))
+    }
+
     pub(crate) fn open(&self, id: MessageId, deadline: Option<Instant>, round_trip: Duration) {
         let mut table = self.0.lock();
         table.budget.set_round_trip(round_trip);
@@ -164,6 +180,9 @@ impl Uploads {
         let Some(lane) = table.lanes.get_mut(&id) else { return false };
         let event = change(lane);
         let stream = lane.stream.clone().filter(|_| lane.can_send());
+        if let Event::Taken(bytes) = event {
+            table.confirmed_bytes += bytes;
+        }
         table.update_budget(event);
         if let Some(stream) = stream {
             stream.set_has_uploads(true);
@@ -190,12 +209,15 @@ impl Uploads {
             let sent = before - lane.backlog_bytes;
             begun = (sent > 0 && !mem::replace(&mut lane.has_sent_chunks, true)).then_some(id);
             lane.unconfirmed_bytes += sent;
-            let mut work = lane.take_progress();
+            let confirmed = lane.take_progress();
+            let mut work = confirmed;
             callers.extend(lane.caller_waker.take());
             if lane.has_last_chunk && lane.chunks.is_empty() {
                 work += lane.unconfirmed_bytes + UPLOAD_OVERHEAD_BYTES;
                 table.remove_lane(id);
+                table.patience.iter_mut().for_each(Patience::record_whole_upload);
             }
+            table.confirmed_bytes += confirmed;
             table.update_budget(Event::Taken(work));
             let blocked = table.lanes.values_mut().filter(|lane| lane.state == LaneState::BlocksCaller);
             callers.extend(blocked.filter_map(|lane| lane.caller_waker.take()));
@@ -221,7 +243,17 @@ impl Uploads {
         table.budget.set_round_trip(round_trip);
         let Some(lane) = table.lanes.get_mut(&id) else { return false };
         lane.state = LaneState::BlocksQuorum;
+        if table.has_patience() {
+            table.update_budget(Event::Other);
+            table.budget.forgive_debt();
+            return false;
+        }
         table.update_and_check_lag()
+    }
+
+    /// Records that a running upload has gone on without the node, so that later ones do not wait as long.
+    pub(crate) fn forfeit_patience(&self) {
+        self.0.lock().patience.iter_mut().for_each(Patience::forfeit);
     }
 
     /// How long a node that keeps up may need to take some chunks of each upload. An upload can wait that long for its turn.
@@ -245,8 +277,10 @@ impl Uploads {
         }
         table.lanes.retain(|_, lane| lane.state != LaneState::Detached || !lane.is_past_deadline(now));
         let detached = table.lanes.values().filter(|lane| lane.state == LaneState::Detached);
-        let (held, is_lagging) =
-            (detached.map(Lane::backlog_with_overhead).sum::<usize>(), table.budget.is_lagging());
+        let (held, is_lagging) = (
+            detached.map(Lane::backlog_with_overhead).sum::<usize>(),
+            table.budget.is_lagging() && !table.has_patience(),
+        );
         let Some(lane) = table.lanes.get_mut(&id) else { return Detach::Accepted };
         if !lane.has_last_chunk || lane.is_past_deadline(now) || is_lagging {
             return Detach::Dropped;
@@ -282,6 +316,23 @@ impl Uploads {
 }
 
 impl UploadTable {
+    fn has_patience(&self) -> bool {
+        self.patience.as_ref().is_some_and(Patience::is_left)
+    }
+
+    /// Accounts for the time and the node's progress since the last update.
+    fn update_patience(&mut self, load: Load, now: Instant) {
+        let (since, before) = self.last_update.replace((now, load)).unwrap_or((now, load));
+        let time = if before.is_backlog_long() { now - since } else { Duration::ZERO };
+        let progress = Trial { work: mem::take(&mut self.confirmed_bytes), time };
+        let Some(patience) = &mut self.patience else { return };
+        if before.has_blocked_calls {
+            patience.spend(without_own_pause(time));
+        }
+        let work = TRIAL_BYTES.max(load.backlog_limit / 4);
+        patience.record_progress(progress, Trial { work, time: self.budget.time_allowed_for(work) });
+    }
+
     /// Returns the start of the time that counts for a push. While another upload was running, the callers were busy even
     /// before the previous push of this one.
     fn callers_busy_since(&self, previous_push_at: Instant) -> Instant {
@@ -318,6 +369,7 @@ impl UploadTable {
         }
         // Each upload has a limit of its own, so concurrent ones can hold more. Their progress is uneven in proportion.
         load.backlog_limit = limit.max(load.backlog);
+        self.update_patience(load, now);
         self.budget.update(event, load, now);
         self.budget.try_end_lag(now);
     }

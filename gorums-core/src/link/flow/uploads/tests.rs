@@ -33,7 +33,7 @@ async fn pause_for_hung_node(uploads: &Uploads) -> Duration {
 
 #[tokio::test(start_paused = true)]
 async fn uploads_that_fit_into_the_buffers_do_not_prolong_a_later_pause() {
-    let (uploads, stream) = (Uploads::default(), Arc::new(Outbox::new(Epoch(1))));
+    let (uploads, stream) = (Uploads::new(true), Arc::new(Outbox::new(Epoch(1))));
     for number in 1..1_000 {
         let id = upload(&uploads, number, 2).await;
         uploads.add_credit(id, UPLOAD_WINDOW as u64, &stream);
@@ -47,7 +47,7 @@ async fn uploads_that_fit_into_the_buffers_do_not_prolong_a_later_pause() {
 
 #[tokio::test(start_paused = true)]
 async fn a_node_has_its_whole_budget_long_after_a_lag() {
-    let uploads = Uploads::default();
+    let uploads = Uploads::new(true);
     let first = pause_for_hung_node(&uploads).await;
     advance(60_000 * MS).await;
     assert_eq!(pause_for_hung_node(&uploads).await, first);

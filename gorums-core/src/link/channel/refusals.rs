@@ -1,0 +1,41 @@
+//! Counts and logs the one-way messages that a node refuses. No caller waits for such an answer, so nothing else would show it.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+use tonic::Status;
+
+use super::Channel;
+use crate::link::pending::OneWay;
+
+/// A channel warns of refused messages at most this often.
+const WARNING_INTERVAL: Duration = Duration::from_secs(30);
+
+impl Channel {
+    /// Accounts for an error that neither a call nor the ledger has expected. `method` is empty if the node has not read it.
+    #[cold]
+    pub(super) fn record_if_refused_one_way(
+        &self,
+        one_way: OneWay,
+        method: &str,
+        status: &Status,
+        now: Instant,
+    ) {
+        let is_one_way = match one_way {
+            OneWay::No => false,
+            OneWay::Yes => true,
+            OneWay::Perhaps => method.is_empty() || self.pool.is_awaited_one_way_method(method),
+        };
+        if !is_one_way {
+            return;
+        }
+        self.record_missed(&"it refused a one-way message");
+        let mut warned_at = self.refusal_warned_at.lock();
+        if warned_at.is_none_or(|at| now - at >= WARNING_INTERVAL) {
+            *warned_at = Some(now);
+            drop(warned_at);
+            let (node, address, code, reason) = (self.id(), self.address(), status.code(), status.message());
+            tracing::warn!(%node, %address, method, ?code, reason, "node refused a one-way message: `missed` counts them");
+        }
+    }
+}

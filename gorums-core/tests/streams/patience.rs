@@ -1,0 +1,251 @@
+//! G2: how long calls wait for a replica that they do not need, judged by the data that it has and by the callers' clocks.
+
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::stream::{self, BoxStream, StreamExt};
+use gorums_core::codegen::prost;
+use gorums_core::testing::Cluster;
+use gorums_core::{
+    CallType, Configuration, ConfigurationBuilder, Method, Methods, NodeTarget, QuorumCall, QuorumTarget,
+    QuorumUpload, Server, Service, UploadMethod,
+};
+use tokio::time::{Instant, sleep};
+
+use crate::world::{MIB, SECOND};
+
+const MS: Duration = Duration::from_millis(1);
+const HANGS: Duration = Duration::from_secs(3_600);
+/// What a healthy disk needs for a block.
+const HEALTHY: Duration = Duration::from_millis(6);
+
+static WRITE: Method<Bytes, ()> = Method::prost("test.Disk.Write", CallType::QuorumCall);
+static PUT: UploadMethod<Bytes, ()> =
+    UploadMethod::with_codecs("test.Disk.Put", CallType::QuorumUpload, prost(), prost());
+
+/// The time that a disk needs for a block, by the number of the block in its file, or of the write.
+type Speed = Box<dyn Fn(u64) -> Duration + Send>;
+
+#[derive(Clone)]
+struct Disk {
+    speed: Arc<Mutex<Speed>>,
+    stored: Arc<AtomicU64>,
+}
+
+impl Disk {
+    fn healthy() -> Self {
+        Self { speed: Arc::new(Mutex::new(Box::new(|_| HEALTHY))), stored: Arc::default() }
+    }
+
+    fn set_speed(&self, speed: impl Fn(u64) -> Duration + Send + 'static) {
+        *self.speed.lock().unwrap() = Box::new(speed);
+    }
+
+    fn pause_at(&self, blocks: &'static [u64], pause: Duration) {
+        self.set_speed(move |block| if blocks.contains(&block) { pause } else { HEALTHY });
+    }
+
+    async fn write(&self, number: u64) {
+        let time = self.speed.lock().unwrap()(number);
+        sleep(time).await;
+    }
+
+    /// How many files and writes it has, once all stragglers have ended.
+    async fn stored(&self) -> u64 {
+        sleep(60 * SECOND).await;
+        self.stored.load(SeqCst)
+    }
+}
+
+impl Service for Disk {
+    const NAME: &'static str = "test.Disk";
+
+    fn register(self, methods: &mut Methods) {
+        let disk = Arc::new(self);
+        methods.two_way(&WRITE, &disk, async |disk, _context, _| {
+            disk.write(disk.stored.load(SeqCst)).await;
+            disk.stored.fetch_add(1, SeqCst);
+            Ok(())
+        });
+        methods.upload(&PUT, &disk, async |disk, _context, mut blocks| {
+            let mut number = 0;
+            while blocks.message().await?.is_some() {
+                disk.write(number).await;
+                number += 1;
+            }
+            disk.stored.fetch_add(1, SeqCst);
+            Ok(())
+        });
+    }
+}
+
+/// Two healthy replicas, and the disk of a third.
+async fn replicas(
+    configure: impl FnOnce(ConfigurationBuilder) -> ConfigurationBuilder,
+) -> (Cluster, Configuration, Disk) {
+    let third = Disk::healthy();
+    let disk = third.clone();
+    let server =
+        move |id| Server::builder().add_service(if id == 3 { disk.clone() } else { Disk::healthy() });
+    let mut cluster = Cluster::in_memory(3, server).await;
+    let nodes = cluster.configure(configure).unwrap();
+    nodes.wait_connected().await.unwrap();
+    (cluster, nodes, third)
+}
+
+fn block() -> Bytes {
+    vec![0; MIB / 4].into()
+}
+
+fn file(blocks: usize) -> BoxStream<'static, Bytes> {
+    stream::repeat(block()).take(blocks).boxed()
+}
+
+fn file_of_unknown_length(blocks: usize) -> BoxStream<'static, Bytes> {
+    file(blocks).filter(|_| async { true }).boxed()
+}
+
+/// Uploads to a majority. Returns how long that took.
+async fn put(nodes: &Configuration, file: BoxStream<'static, Bytes>, timeout: Duration) -> Duration {
+    let (start, upload): (_, QuorumUpload<_>) =
+        (Instant::now(), QuorumTarget::quorum_upload(nodes, &PUT, file));
+    upload.timeout(timeout).majority().await.unwrap();
+    start.elapsed()
+}
+
+fn write(nodes: &Configuration) -> QuorumCall<Bytes, ()> {
+    QuorumTarget::quorum_call(nodes, &WRITE, block())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_that_pauses_has_every_file() {
+    for (blocks, pause, gap) in [(&[0][..], 1_900, 60), (&[16], 1_000, 0), (&[5, 45], 1_500, 1)] {
+        let (_cluster, nodes, disk) = replicas(|builder| builder).await;
+        disk.pause_at(blocks, pause * MS);
+        for _ in 0..3 {
+            put(&nodes, file(90), 5 * SECOND).await;
+            sleep(gap * SECOND).await;
+        }
+        assert_eq!(disk.stored().await, 3, "{pause} ms at {blocks:?}");
+    }
+    let (_cluster, nodes, disk) = replicas(|builder| builder).await;
+    disk.pause_at(&[16], 1_500 * MS);
+    put(&nodes, file_of_unknown_length(64), 5 * SECOND).await;
+    assert_eq!(disk.stored().await, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_with_half_the_speed_has_every_write() {
+    for is_each in [false, true] {
+        let (_cluster, nodes, disk) = replicas(|builder| builder).await;
+        disk.set_speed(|_| 2 * HEALTHY);
+        for _ in 0..400 {
+            if is_each {
+                let each = nodes.each(|node| NodeTarget::rpc(&node, &WRITE, Bytes::new()));
+                each.max_stragglers(64).majority().await.unwrap();
+            } else {
+                write(&nodes).majority().await.unwrap();
+            }
+        }
+        assert_eq!(disk.stored().await, 400, "each: {is_each}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_wait_a_tenth_of_a_second_at_a_full_queue() {
+    let (_cluster, nodes, disk) = replicas(|builder| builder).await;
+    disk.set_speed(|_| HANGS);
+    let mut longest = Duration::ZERO;
+    for _ in 0..100 {
+        let start = Instant::now();
+        write(&nodes).majority().await.unwrap();
+        longest = longest.max(start.elapsed());
+    }
+    assert!((100 * MS..170 * MS).contains(&longest), "{longest:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_that_stays_slow_or_hung_costs_the_wait_once_and_earns_it_back_by_keeping_up() {
+    for (from, time) in [(0, HANGS), (30, HANGS), (0, 20 * HEALTHY)] {
+        let (_cluster, nodes, disk) = replicas(|builder| builder).await;
+        disk.set_speed(move |block| if block < from { HEALTHY } else { time });
+        assert!(put(&nodes, file(80), 5 * SECOND).await > 2 * SECOND);
+        for gap in [0, 60] {
+            sleep(gap * SECOND).await;
+            let took = put(&nodes, file(80), 5 * SECOND).await;
+            assert!(took < 80 * HEALTHY + 200 * MS, "{took:?} with {time:?} from block {from}");
+        }
+        assert_eq!(disk.stored().await, 0);
+        for pause in [HEALTHY, SECOND] {
+            disk.pause_at(&[0], pause);
+            put(&nodes, file(50), 5 * SECOND).await;
+        }
+        assert_eq!(disk.stored().await, 2);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_upload_fails_for_having_waited() {
+    for time in [HANGS, 4 * HEALTHY, 11 * MS] {
+        // The majority needs 900 ms.
+        for (file, timeout) in [(file(150), 1_000 * MS), (file_of_unknown_length(150), 1_400 * MS)] {
+            let (_cluster, nodes, disk) = replicas(|builder| builder).await;
+            disk.set_speed(move |_| time);
+            put(&nodes, file, timeout).await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_handler_that_waits_for_a_replica_still_replies_in_time() {
+    struct Coordinator(Configuration, bool);
+
+    impl Service for Coordinator {
+        const NAME: &'static str = "test.Disk";
+
+        fn register(self, methods: &mut Methods) {
+            methods.two_way(&WRITE, &Arc::new(self), async |coordinator, _context, _| {
+                let Self(nodes, is_each) = &*coordinator;
+                if *is_each {
+                    let each = nodes.each(async |node| {
+                        sleep(if node.id() == 3 { HANGS } else { HEALTHY }).await;
+                        Ok::<_, gorums_core::Status>(())
+                    });
+                    each.max_stragglers(1).majority().await?;
+                } else {
+                    write(nodes).majority().await?;
+                }
+                sleep(HEALTHY).await;
+                Ok(())
+            });
+        }
+    }
+
+    for is_each in [false, true] {
+        let (_cluster, nodes, disk) = replicas(|builder| builder.queue_limit(MIB)).await;
+        disk.set_speed(|_| HANGS);
+        let client =
+            Configuration::builder().local_node(9, Coordinator(nodes, is_each)).connect().await.unwrap();
+        // Stragglers with distant deadlines fill the backlog.
+        for timeout in [5 * SECOND, 60 * MS, 60 * MS].repeat(25) {
+            write(&client).timeout(timeout).all().await.unwrap();
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn short_pauses_leave_a_replica_behind_sooner() {
+    let (_cluster, nodes, disk) = replicas(|builder| builder.short_pauses(true)).await;
+    disk.pause_at(&[16], SECOND);
+    let took = put(&nodes, file(64), 5 * SECOND).await;
+    assert!(took < 64 * HEALTHY + 170 * MS, "{took:?}");
+    disk.set_speed(|_| 2 * HEALTHY);
+    let start = Instant::now();
+    for _ in 0..400 {
+        let each = nodes.each(|node| NodeTarget::rpc(&node, &WRITE, Bytes::new()));
+        each.max_stragglers(64).majority().await.unwrap();
+    }
+    assert!(start.elapsed() < 500 * HEALTHY, "{:?}", start.elapsed());
+}
