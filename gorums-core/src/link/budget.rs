@@ -241,7 +241,8 @@ impl WaitBudget {
 
     /// The total time for which calls may wait for the node, including the part that is already spent.
     fn total_budget(&self) -> Duration {
-        let batch = (self.load.backlog_limit / BATCHES_PER_LIMIT).max(self.last_added_work);
+        let batch = (self.load.backlog_limit / BATCHES_PER_LIMIT)
+            .max(self.tolerance.messages_in_budget * self.last_added_work);
         self.load_independent_budget() + self.caller_pace.time_to_produce(batch)
     }
 

@@ -99,7 +99,7 @@ async fn a_hung_client_has_bounded_stragglers_and_pauses_calls_once() {
     for _ in 0..3_000 {
         clients.each(|millis| counted(millis, alive.clone())).majority().await.unwrap();
     }
-    assert_eq!((Arc::strong_count(&alive) - 1, start.elapsed()), (1_024, 3_020 * MS));
+    assert_eq!((Arc::strong_count(&alive) - 1, start.elapsed()), (1_024, 3_100 * MS));
     sleep(5_000 * MS).await;
     assert_eq!((Arc::strong_count(&alive), clients.missed(3)), (1, Some(3_000)));
     // It has recovered, and misses nothing of a burst beyond the limit.

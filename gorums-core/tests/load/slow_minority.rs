@@ -264,7 +264,8 @@ async fn callers_keep_the_pace_of_the_majority_and_a_node_that_nearly_has_it_mis
 #[tokio::test(start_paused = true)]
 async fn by_default_a_node_with_half_the_pace_misses_nothing_and_a_much_slower_one_costs_little() {
     let mut faults = Vec::new();
-    for seed in seeds() {
+    // With seed 14, the node needs longer for one large request than the callers need for a quarter of its queue.
+    for seed in seeds().chain([14]) {
         let speeds = [0.001, 0.5, 0.1, 0.5, 0.24, 0.6, 0.33, 0.4, 0.45];
         let drawn = Scenario::draw(seed).with_more_uploads(seed);
         let scenario = Scenario { short_pauses: false, speed: speeds[seed as usize % speeds.len()], ..drawn };

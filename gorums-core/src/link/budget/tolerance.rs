@@ -12,6 +12,8 @@ pub(crate) struct Tolerance {
     pub(super) min_pace_ratio: f64,
     /// A node that works off a full backlog in this time keeps up, however fast the callers are.
     pub(super) sufficient_drain_time: Duration,
+    /// The budget covers the time in which callers add this many messages, because a node that keeps up may need as long for one.
+    pub(super) messages_in_budget: usize,
     /// The least time for which blocked calls wait for a node that has kept up so far.
     pub(super) min_wait: Duration,
     /// Round trips that are added to `min_wait`.
@@ -25,6 +27,7 @@ impl Tolerance {
     /// For the functions of `each`.
     pub(crate) const FUNCTIONS: Self = Self {
         min_pace_ratio: 0.48,
+        messages_in_budget: 2,
         sufficient_drain_time: Duration::ZERO,
         min_wait: Duration::from_millis(100),
         min_wait_round_trips: 3,
@@ -34,6 +37,7 @@ impl Tolerance {
     /// For all backlogs, with the setting `short_pauses`.
     pub(super) const SHORT_PAUSES: Self = Self {
         min_pace_ratio: 0.75,
+        messages_in_budget: 1,
         sufficient_drain_time: Duration::ZERO,
         min_wait: CHECK_INTERVAL,
         min_wait_round_trips: 0,
