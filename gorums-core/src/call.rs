@@ -4,6 +4,8 @@
 //! request is encoded once, registered once, and offered to the queue of each node, without waiting. From
 //! then on a [`Flight`](flight::Flight) represents it. Dropping the `Flight` removes the call everywhere.
 
+#[cfg(feature = "testing")]
+pub(crate) mod blame;
 mod choice;
 mod correctable;
 mod decision;

@@ -2,22 +2,20 @@
 //!
 //! The runtime reports here, and `testing` listens, so the runtime does not depend on `testing`.
 
+mod panics;
+
 use std::cell::RefCell;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
-use tokio::runtime::{Handle, Id};
 
+pub(crate) use self::panics::{Caller, ChannelTag, PanicLog, RequestId, handler_panicked};
 use crate::id::Initiator;
 
 thread_local! {
     /// The simulation that runs on this thread, if any.
     static OBSERVER: RefCell<Option<Arc<dyn Observer>>> = const { RefCell::new(None) };
 }
-
-/// The logs of all test clusters, each with the runtime on which its cluster runs.
-static PANIC_LOGS: Mutex<Vec<(Id, Weak<PanicLog>)>> = Mutex::new(Vec::new());
 
 /// A simulation, as the runtime sees it.
 pub(crate) trait Observer {
@@ -61,32 +59,4 @@ pub(crate) fn repeatable_id(entropy: u128) -> u128 {
         rest /= DIGITS.len() as u128;
         id << 4 | digit
     })
-}
-
-/// Collects the panics of the handlers and interceptors on one runtime.
-#[derive(Default)]
-pub(crate) struct PanicLog(Mutex<Vec<String>>);
-
-impl PanicLog {
-    /// Starts to collect on the current runtime, until the log is dropped.
-    pub(crate) fn start() -> Arc<Self> {
-        let log = Arc::<Self>::default();
-        let mut logs = PANIC_LOGS.lock();
-        logs.retain(|(_, log)| log.strong_count() > 0);
-        logs.push((Handle::current().id(), Arc::downgrade(&log)));
-        log
-    }
-
-    pub(crate) fn take(&self) -> Vec<String> {
-        std::mem::take(&mut self.0.lock())
-    }
-}
-
-/// Reports a panic that the server has turned into an error reply.
-pub(crate) fn handler_panicked(method: &str, reason: &str) {
-    let Ok(runtime) = Handle::try_current() else { return };
-    let logs = PANIC_LOGS.lock();
-    for log in logs.iter().filter(|(id, _)| *id == runtime.id()).filter_map(|(_, log)| log.upgrade()) {
-        log.0.lock().push(format!("{method}: {reason}"));
-    }
 }

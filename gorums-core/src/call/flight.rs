@@ -41,6 +41,9 @@ pub(super) const INLINE_PLACES: usize = 4;
 /// A call in flight. Dropping it ends the call, and frees its entry in the table of calls (guarantee G4).
 pub(crate) struct Flight {
     pub(super) phase: Phase,
+    /// The id of the call, which `phase` forgets when the call ends.
+    #[cfg(feature = "testing")]
+    pub(super) registered_id: Option<MessageId>,
     pub(super) kind: Kind,
     pub(super) targets: Targets,
     pub(crate) method: &'static str,

@@ -132,13 +132,21 @@ impl<Resp> Replies<Resp> {
 
     /// Only the successful replies, in order of arrival.
     pub fn successes(self) -> impl Stream<Item = (NodeId, Resp)> + Unpin {
-        self.filter_map(|reply| ready(reply.result.ok().map(|value| (reply.node, value))))
+        self.unreported().filter_map(|reply| ready(reply.result.ok().map(|value| (reply.node, value))))
     }
 
     /// Only the replies and errors of one node. Useful for streaming calls.
     pub fn of_node(self, node: impl AsNodeId) -> impl Stream<Item = Result<Resp, NodeError>> + Unpin {
         let node = node.number();
-        self.filter_map(move |reply| ready((reply.node.get() == node).then_some(reply.result)))
+        let replies = self.unreported().filter(move |reply| ready(reply.node.get() == node));
+        #[cfg(feature = "testing")]
+        let replies = replies.inspect(crate::call::blame::report_reply);
+        replies.map(|reply| reply.result)
+    }
+
+    /// The same stream, for an adapter that drops errors: a test cluster does not count them as seen by the test.
+    fn unreported(mut self) -> impl Stream<Item = NodeReply<Resp>> + Unpin {
+        futures_util::stream::poll_fn(move |cx| self.poll_next_with_rule(NO_RULE, cx))
     }
 
     /// Waits for the first `count` successful replies, and returns them in order of arrival. Returns fewer if
@@ -201,7 +209,10 @@ impl<Resp> Replies<Resp> {
                 errors.push(error);
             }
         }
-        self.call.flight.quorum_error(kind, needed, errors)
+        let error = self.call.flight.quorum_error(kind, needed, errors);
+        #[cfg(feature = "testing")]
+        crate::call::blame::report_quorum_error(&error);
+        error
     }
 
     /// Puts back the failures that a terminal such as `majority()` has consumed, so that this stream yields them first.
@@ -393,7 +404,10 @@ impl<Resp> Stream for Replies<Resp> {
     type Item = NodeReply<Resp>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<NodeReply<Resp>>> {
-        self.poll_next_with_rule(NO_RULE, cx)
+        let reply = ready!(self.poll_next_with_rule(NO_RULE, cx));
+        #[cfg(feature = "testing")]
+        reply.iter().for_each(crate::call::blame::report_reply);
+        Poll::Ready(reply)
     }
 }
 

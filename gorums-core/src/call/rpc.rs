@@ -147,6 +147,8 @@ impl<Resp> RpcFuture<Resp> {
 
     #[inline]
     pub(super) fn from_replies(replies: Replies<Resp>) -> Self {
+        #[cfg(feature = "testing")]
+        crate::call::blame::FunctionRequests::record_rpc(replies.flight());
         Self { replies, last_failover_error: None }
     }
 }
@@ -171,6 +173,8 @@ impl<Resp> Future for RpcFuture<Resp> {
                 },
             }
         };
+        #[cfg(feature = "testing")]
+        let result = result.inspect_err(crate::call::blame::report_node_error);
         let flight = self.replies.flight_mut();
         flight.record_outcome(result.as_ref().map_or_else(|error| error.kind().into(), |_| CallOutcome::Ok));
         flight.end();

@@ -188,6 +188,8 @@ impl<Req, Resp> Description<Req, Resp> {
         let mut call = Call {
             flight: Flight {
                 phase: Phase::Finished,
+                #[cfg(feature = "testing")]
+                registered_id: None,
                 kind,
                 expiry: Expiry::new(self.deadline_from_options(now), kind != Kind::OneWay),
                 targets: mem::take(&mut self.targets),

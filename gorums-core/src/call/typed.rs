@@ -76,6 +76,10 @@ impl<Resp> Call<Resp> {
                 return None;
             }
         }
+        #[cfg(feature = "testing")]
+        if let Err(error) = &mut reply {
+            self.flight.attach_request(target, error);
+        }
         self.flight.count_result(target, reply.is_ok());
         Some(reply)
     }

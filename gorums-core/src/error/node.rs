@@ -168,7 +168,14 @@ impl Fault {
     }
 
     pub(crate) fn at(self, node: NodeId, address: Arc<str>) -> NodeError {
-        NodeError { node, left_out: false, address, fault: Box::new(self) }
+        NodeError {
+            node,
+            left_out: false,
+            address,
+            fault: Box::new(self),
+            #[cfg(feature = "testing")]
+            requests: Box::default(),
+        }
     }
 }
 
@@ -196,6 +203,9 @@ pub struct NodeError {
     left_out: bool,
     address: Arc<str>,
     fault: Box<Fault>,
+    /// The requests that this error stands for, so that a test cluster can trace it to a panic.
+    #[cfg(feature = "testing")]
+    pub(crate) requests: Box<[crate::probe::RequestId]>,
 }
 
 impl NodeError {

@@ -60,6 +60,8 @@ pub(crate) struct Channel {
     closed_at: OnceLock<Instant>,
     /// How many [`KeepOpenGuard`]s are keeping the stream open, even if the channel is closed.
     keep_open_guard_count: AtomicUsize,
+    #[cfg(feature = "testing")]
+    pub(crate) tag: crate::probe::ChannelTag,
 }
 
 /// Whether the channel has a stream, or needs one.
@@ -123,6 +125,8 @@ impl Channel {
             reported_load: ReportedLoad::default(),
             closed_at: OnceLock::new(),
             keep_open_guard_count: AtomicUsize::new(0),
+            #[cfg(feature = "testing")]
+            tag: crate::probe::ChannelTag::unique(),
         }
     }
 

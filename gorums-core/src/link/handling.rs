@@ -25,6 +25,9 @@ thread_local! {
 
 /// The request that a running handler serves, as seen by the calls which that handler makes.
 pub(crate) trait CurrentRequest: Send + Sync {
+    #[cfg(feature = "testing")]
+    fn id(&self) -> crate::probe::RequestId;
+
     fn method(&self) -> &'static str;
 
     fn is_one_way(&self) -> bool;
@@ -116,6 +119,12 @@ fn with_current_request<T>(read: impl FnOnce(&Arc<dyn CurrentRequest>) -> Option
 #[inline]
 pub(crate) fn is_in_handler() -> bool {
     with_current_request(|_| Some(())).is_some()
+}
+
+/// The request whose handler runs on this thread, if any.
+#[cfg(feature = "testing")]
+pub(crate) fn current_request_id() -> Option<crate::probe::RequestId> {
+    with_current_request(|current| Some(current.id()))
 }
 
 /// The deadline and cancellation that a call inherits from the handler that makes it.
@@ -217,6 +226,11 @@ pub(crate) fn detach_from_handler<T: 'static>(
 struct DetachedRequest(Arc<dyn CurrentRequest>);
 
 impl CurrentRequest for DetachedRequest {
+    #[cfg(feature = "testing")]
+    fn id(&self) -> crate::probe::RequestId {
+        self.0.id()
+    }
+
     fn method(&self) -> &'static str {
         self.0.method()
     }

@@ -140,7 +140,10 @@ where
             stream::poll_fn(move |cx| sent.poll_next(&|_, _| None, cx))
         };
         let others = select_all(asked.sent.into_iter().map(results));
-        Ok((output, Box::pin(stream::iter(failures).chain(others))))
+        let stragglers = stream::iter(failures).chain(others);
+        #[cfg(feature = "testing")]
+        let stragglers = stragglers.inspect(crate::call::blame::report_reply);
+        Ok((output, Box::pin(stragglers)))
     }
 
     async fn reach<'c, R: QuorumRule<Resp>>(
@@ -399,6 +402,9 @@ impl<'c, Resp: Clone + 'static> Asked<'c, Resp> {
         if self.may_have_run {
             self.failures = self.failures.into_iter().map(NodeError::after_earlier).collect();
         }
-        QuorumError::new(kind, self.method, (0, replies, size), self.failures).because(reason)
+        let error = QuorumError::new(kind, self.method, (0, replies, size), self.failures);
+        #[cfg(feature = "testing")]
+        crate::call::blame::report_quorum_error(&error);
+        error.because(reason)
     }
 }

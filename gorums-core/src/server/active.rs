@@ -109,6 +109,11 @@ impl Active {
 }
 
 impl CurrentRequest for Active {
+    #[cfg(feature = "testing")]
+    fn id(&self) -> crate::probe::RequestId {
+        self.channel().tag.request(self.facts.id)
+    }
+
     fn method(&self) -> &'static str {
         self.facts.method
     }

@@ -392,7 +392,7 @@ impl Chain {
         let result = running.catch_unwind().await.unwrap_or_else(|panic| {
             tracing::error!(method = facts.method, reason = panic_text(&*panic), "interceptor panicked");
             #[cfg(feature = "testing")]
-            crate::probe::handler_panicked(facts.method, panic_text(&*panic));
+            replier.report_panic(&*panic);
             Err(Status::internal(format!("an interceptor of {} panicked", facts.method)))
         });
         match result {

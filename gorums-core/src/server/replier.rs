@@ -199,8 +199,15 @@ impl Replier {
         let method = self.method();
         tracing::error!(method, reason = panic_text(panic), "handler panicked");
         #[cfg(feature = "testing")]
-        crate::probe::handler_panicked(method, panic_text(panic));
+        self.report_panic(panic);
         self.refuse(&Status::internal(format!("the handler of {method} panicked")));
+    }
+
+    /// Tells the test clusters on this runtime that a handler or an interceptor has panicked at this request.
+    #[cfg(feature = "testing")]
+    pub(crate) fn report_panic(&self, panic: &(dyn Any + Send)) {
+        let request = self.session().channel().tag.request(self.id());
+        crate::probe::handler_panicked(request, self.method(), panic_text(panic));
     }
 }
 

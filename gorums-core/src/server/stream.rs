@@ -83,6 +83,8 @@ impl Admitted {
             .reported(load)
             .with_expired_requests(fence.expired_requests());
         let (passed, headers) = (dispatcher.passed(), session.peer().metadata.as_ref());
+        #[cfg(feature = "testing")]
+        channel.tag.set_from(headers.get(crate::wire::STREAM));
         let mut router = MessageRouter::new(channel, outbox, Some(with_limits(dispatcher)));
         #[cfg(feature = "testing")]
         let duplex = duplex.traced(headers.get(crate::wire::STREAM), crate::id::Initiator::Server);

@@ -26,8 +26,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(5);
 /// A cluster of servers for a test, in memory or over TCP on the loopback address. You can inject faults into
 /// the link in front of each server.
 ///
-/// [`finish`](Self::finish) closes everything. It panics if a handler has panicked, or if the test has left calls in
-/// flight, handlers, connections or tasks behind.
+/// [`finish`](Self::finish) closes everything. It panics if a handler has panicked unnoticed, or if the test has left
+/// calls in flight, handlers, connections or tasks behind.
 ///
 /// ```
 /// # use gorums_core as gorums;
@@ -368,7 +368,7 @@ impl Cluster {
     }
 
     /// Returns the method and the message of each handler that has panicked, so that [`finish`](Self::finish) does not
-    /// fail for them. Use it in a test whose handlers panic on purpose.
+    /// fail for them. Use it if a handler panics on purpose, and no call of the test fails because of that.
     pub fn take_panics(&self) -> Vec<String> {
         self.panics.take()
     }
@@ -377,7 +377,11 @@ impl Cluster {
     ///
     /// # Panics
     ///
-    /// If a handler or an interceptor on this runtime has panicked, since its caller may not have waited for that node.
+    /// If a handler or an interceptor on this runtime has panicked, unless that panic has failed a call of the test: directly,
+    /// through nested calls, or as an error that the test has read from a stream of replies. So a panic fails the test if a quorum
+    /// has hidden it, if its message was one-way, or if its call has failed for another cause. Every call outside of a handler
+    /// counts as the test's, also one in a task that a handler has spawned.
+    ///
     /// Also if calls are still in flight, or if handlers, connections or tasks have not ended within 10 s after
     /// everything was closed. All tasks of the runtime count, so the test has to end its own tasks first.
     pub async fn finish(mut self) {
@@ -418,7 +422,7 @@ impl Cluster {
         self.network = None;
         eventually(LIMIT, || alive_tasks() <= self.tasks_before).await;
         left_over(&mut left, alive_tasks().saturating_sub(self.tasks_before), "tasks of the runtime");
-        let panics = self.take_panics();
+        let panics = self.panics.unseen();
         assert!(panics.is_empty(), "handlers have panicked (see `take_panics`):\n- {}", panics.join("\n- "));
         assert!(left.is_empty(), "the test has left behind:{left}");
     }

@@ -6,6 +6,7 @@ extern crate gorums_core as gorums;
 mod failures;
 mod histories;
 mod hosts;
+mod panics;
 mod register;
 mod repeats;
 

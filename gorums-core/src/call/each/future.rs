@@ -112,7 +112,7 @@ impl<T> Stragglers<'_, T> {
     ///
     /// You can drop the future and call this again; no result is lost.
     pub async fn next(&mut self) -> Option<NodeReply<T>> {
-        poll_fn(|cx| self.0.poll_next(cx)).await
+        poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
     }
 }
 
@@ -120,7 +120,10 @@ impl<T> Stream for Stragglers<'_, T> {
     type Item = NodeReply<T>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.0.poll_next(cx)
+        let reply = ready!(self.0.poll_next(cx));
+        #[cfg(feature = "testing")]
+        reply.iter().for_each(crate::call::blame::report_reply);
+        Poll::Ready(reply)
     }
 }
 

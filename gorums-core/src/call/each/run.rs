@@ -74,6 +74,8 @@ struct NodeRun {
     state: State,
     attempt_count: u32,
     straggler_permit: Option<StragglerPermit>,
+    #[cfg(feature = "testing")]
+    requests: crate::call::blame::FunctionRequests,
 }
 
 enum State {
@@ -110,7 +112,14 @@ impl<'a, T> Run<'a, T> {
             Some(Peer::Node(node)) => node.channel().pool().options().jitter_seed,
             _ => None,
         };
-        let target = |peer| NodeRun { peer, state: State::Unasked, attempt_count: 0, straggler_permit: None };
+        let target = |peer| NodeRun {
+            peer,
+            state: State::Unasked,
+            attempt_count: 0,
+            straggler_permit: None,
+            #[cfg(feature = "testing")]
+            requests: crate::call::blame::FunctionRequests::default(),
+        };
         Self {
             function,
             options: Options { retry: options.retry.filter(|_| options.stage.is_none()), ..options },
@@ -182,6 +191,8 @@ impl<'a, T> Run<'a, T> {
             None => start(),
         };
         let peer = peer.clone();
+        #[cfg(feature = "testing")]
+        let running = Box::pin(self.nodes[target].requests.collect(running));
         let running = Box::pin(async move {
             let result = run_until_deadline(limit, running).await;
             peer.record_client_result(result.as_ref().err(), now.elapsed());
@@ -239,9 +250,17 @@ impl<'a, T> Run<'a, T> {
         target: usize,
         result: Result<T, Fault>,
     ) -> Option<Result<T, NodeError>> {
-        let NodeRun { peer, state, attempt_count: attempts, straggler_permit: permit } =
-            &mut self.nodes[target];
+        let NodeRun {
+            peer,
+            state,
+            attempt_count: attempts,
+            straggler_permit: permit,
+            #[cfg(feature = "testing")]
+            requests,
+        } = &mut self.nodes[target];
         let result = result.map_err(|fault| peer.node_error(fault));
+        #[cfg(feature = "testing")]
+        let result = result.map_err(|error| requests.attach_to(error));
         permit.take().into_iter().for_each(|permit| permit.finish(result.is_ok()));
         match (&result, self.options.retry) {
             (Ok(_), _) => (*state, self.successes) = (State::Succeeded, self.successes + 1),
@@ -268,9 +287,17 @@ impl<'a, T> Run<'a, T> {
         self.running_attempts.clear();
         self.retry_delays.clear();
         self.expiry.unlink_from_handler();
-        for NodeRun { peer, state, straggler_permit: permit, .. } in &mut self.nodes {
+        for NodeRun {
+            peer,
+            state,
+            straggler_permit: permit,
+            #[cfg(feature = "testing")]
+            requests,
+            ..
+        } in &mut self.nodes
+        {
             *permit = None;
-            self.unreported_errors.push_back(match state {
+            let error = match state {
                 State::Succeeded | State::Failed => continue,
                 State::Unasked if self.refusal_delay.is_some() => {
                     peer.node_error(Fault::unsent(NodeErrorKind::Overloaded, None))
@@ -285,7 +312,10 @@ impl<'a, T> Run<'a, T> {
                     }
                     peer.node_error(Fault::sent(kind.clone(), None))
                 }
-            });
+            };
+            #[cfg(feature = "testing")]
+            let error = requests.attach_to(error);
+            self.unreported_errors.push_back(error);
             (*state, self.failures) = (State::Failed, self.failures + 1);
         }
     }
@@ -295,12 +325,15 @@ impl<'a, T> Run<'a, T> {
         self.admission.iter_mut().for_each(|admission| admission.record_call_end(false));
         self.fail_unfinished_nodes(&self.failure_kind.given(&[]).1);
         let errors = mem::take(&mut self.unreported_errors).into();
-        QuorumError::new(
+        let error = QuorumError::new(
             self.failure_kind,
             "each",
             (needed_successes, self.successes, self.node_ids.len()),
             errors,
-        )
+        );
+        #[cfg(feature = "testing")]
+        crate::call::blame::report_quorum_error(&error);
+        error
     }
 
     /// Marks the call as a success, so that dropping it lets unfinished functions continue in the background. A staged

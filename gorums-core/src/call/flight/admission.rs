@@ -45,6 +45,10 @@ impl Flight {
             entry.set_deadline(deadline);
             init_entry(entry);
         });
+        #[cfg(feature = "testing")]
+        {
+            self.registered_id = registered;
+        }
         match registered {
             Some(id) => self.phase = Phase::Running(id),
             None => self.refuse(NodeErrorKind::QueueFull, None),

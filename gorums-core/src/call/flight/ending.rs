@@ -269,6 +269,10 @@ impl Flight {
             record.mark_ambiguous_if_in_doubt(&mut fault);
             errors.push((target, self.node_error(target, fault)));
         }
+        #[cfg(feature = "testing")]
+        for (target, error) in &mut errors {
+            self.attach_request(*target, error);
+        }
         errors
     }
 

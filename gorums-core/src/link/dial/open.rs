@@ -191,6 +191,8 @@ impl Opener {
         }
         #[cfg(feature = "testing")]
         let stream = headers.get(wire::STREAM).cloned();
+        #[cfg(feature = "testing")]
+        channel.tag.set_from(stream.as_ref());
         let duplex = streams.open(channel.address(), &options.security, headers)?;
         #[cfg(feature = "testing")]
         let duplex = duplex.traced(stream.as_ref(), crate::id::Initiator::Client);

@@ -1,0 +1,137 @@
+//! The panics of handlers in a test cluster, and who has received the errors that they caused.
+//!
+//! A panic fails a request. The error goes to the test, or to another handler, whose own request may fail in turn. If that
+//! chain ends at the test, the test has *seen* the panic.
+
+use std::collections::{HashMap, HashSet};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
+
+use http::HeaderValue;
+use parking_lot::Mutex;
+use tokio::runtime::{Handle, Id};
+
+use crate::id::MessageId;
+
+/// The logs of all test clusters, each with the runtime on which its cluster runs.
+static PANIC_LOGS: Mutex<Vec<(Id, Weak<PanicLog>)>> = Mutex::new(Vec::new());
+
+/// Collects the panics of the handlers and interceptors on one runtime.
+#[derive(Default)]
+pub(crate) struct PanicLog(Mutex<PanicRecords>);
+
+#[derive(Default)]
+struct PanicRecords {
+    /// The request of each panic, with its method and message.
+    panics: Vec<(RequestId, String)>,
+    /// The requests whose handler has panicked, or has made a call that a panic has failed.
+    affected: HashSet<RequestId>,
+    /// Who has received the error of a request.
+    callers: HashMap<RequestId, Caller>,
+}
+
+/// The code that has made a call.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Caller {
+    /// Any code outside of handlers.
+    Test,
+    /// The handler of this request.
+    Handler(RequestId),
+}
+
+impl PanicLog {
+    /// Starts to collect on the current runtime, until the log is dropped.
+    pub(crate) fn start() -> Arc<Self> {
+        let log = Arc::<Self>::default();
+        let mut logs = PANIC_LOGS.lock();
+        logs.retain(|(_, log)| log.strong_count() > 0);
+        logs.push((Handle::current().id(), Arc::downgrade(&log)));
+        log
+    }
+
+    /// The logs of the clusters on the current runtime.
+    pub(crate) fn current() -> Vec<Arc<Self>> {
+        let Ok(runtime) = Handle::try_current() else { return Vec::new() };
+        let logs = PANIC_LOGS.lock();
+        logs.iter().filter(|(id, _)| *id == runtime.id()).filter_map(|(_, log)| log.upgrade()).collect()
+    }
+
+    /// Removes all panics, and returns their methods and messages.
+    pub(crate) fn take(&self) -> Vec<String> {
+        self.0.lock().panics.drain(..).map(|(_, text)| text).collect()
+    }
+
+    /// The methods and messages of the panics that have failed no call of the test.
+    pub(crate) fn unseen(&self) -> Vec<String> {
+        let PanicRecords { panics, callers, .. } = &*self.0.lock();
+        let is_seen = |request| {
+            let chain = std::iter::successors(callers.get(request), |caller| match caller {
+                Caller::Test => None,
+                Caller::Handler(outer) => callers.get(outer),
+            });
+            // Handlers that await one another's calls could form a loop.
+            chain.take(callers.len()).any(|caller| *caller == Caller::Test)
+        };
+        panics.iter().filter(|(request, _)| !is_seen(request)).map(|(_, text)| text.clone()).collect()
+    }
+
+    /// Whether the handler of one of these requests has panicked, or has made a call that a panic has failed.
+    pub(crate) fn affects_any(&self, requests: &[RequestId]) -> bool {
+        let records = self.0.lock();
+        requests.iter().any(|request| records.affected.contains(request))
+    }
+
+    /// Records that a panic has failed the call with these requests.
+    pub(crate) fn record_failed_call(&self, requests: &[RequestId], caller: Caller) {
+        if let Caller::Handler(outer) = caller {
+            self.0.lock().affected.insert(outer);
+        }
+        self.record_caller(requests, caller);
+    }
+
+    /// Records who has received the errors of these requests. Until the first panic, the log stays empty.
+    pub(crate) fn record_caller(&self, requests: &[RequestId], caller: Caller) {
+        let mut records = self.0.lock();
+        if !records.affected.is_empty() {
+            records.callers.extend(requests.iter().map(|request| (*request, caller)));
+        }
+    }
+}
+
+/// Reports a panic that the server has turned into an error reply.
+pub(crate) fn handler_panicked(request: RequestId, method: &str, reason: &str) {
+    for log in PanicLog::current() {
+        let mut records = log.0.lock();
+        records.panics.push((request, format!("{method}: {reason}")));
+        records.affected.insert(request);
+    }
+}
+
+/// Identifies a request within this process. Its caller and its handler arrive at the same value.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) struct RequestId {
+    channel: u64,
+    message: MessageId,
+}
+
+/// A number that both ends of a channel share. The channel to the own node has one end, and keeps its initial number.
+pub(crate) struct ChannelTag(AtomicU64);
+
+impl ChannelTag {
+    pub(crate) fn unique() -> Self {
+        static NEXT: AtomicU64 = AtomicU64::new(0);
+        Self(AtomicU64::new(NEXT.fetch_add(1, Relaxed)))
+    }
+
+    /// Derives the number from the client's name in the header [`STREAM`](crate::wire::STREAM), which outlasts reconnects.
+    pub(crate) fn set_from(&self, stream: Option<&HeaderValue>) {
+        if let Some((name, _)) = stream.and_then(|stream| stream.to_str().ok()?.rsplit_once('.')) {
+            self.0.store(BuildHasherDefault::<DefaultHasher>::new().hash_one(name), Relaxed);
+        }
+    }
+
+    pub(crate) fn request(&self, message: MessageId) -> RequestId {
+        RequestId { channel: self.0.load(Relaxed), message }
+    }
+}
