@@ -63,16 +63,19 @@ fn a_rolling_upgrade_loses_no_write() {
 
 #[test]
 #[ignore = "needs the last release: run .ci/upgrades"]
-fn the_cluster_id_is_assigned_once_while_nodes_are_old_or_down() {
+fn the_cluster_id_stays_while_nodes_are_old_or_down() {
     let cluster = cluster();
     (1..=3).for_each(|id| cluster.start(id, Old));
     cluster.run(New, "put before v");
+    // A founder that has not joined yet would need both others to come back.
+    let id = cluster_id(&cluster, 1);
+    assert_agreement(&cluster, id, "old");
     cluster.kill(3);
     cluster.stop(1);
     cluster.start(1, New);
     lead(&cluster, 1);
-    let id = cluster_id(&cluster, 1);
-    // The only node that has understood the id is gone, and an old leader passes it on.
+    assert_eq!(cluster_id(&cluster, 1), id);
+    // The only new node is gone, and an old one passes the id on.
     cluster.kill(1);
     cluster.start(3, New);
     lead(&cluster, 3);
