@@ -4,6 +4,7 @@
 mod disk;
 mod faults;
 pub mod fixtures;
+pub mod late_founder;
 pub mod model;
 #[cfg(target_os = "linux")]
 pub mod namespace;

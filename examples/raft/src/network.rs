@@ -10,7 +10,7 @@ pub(crate) use self::admission::Admission;
 pub(crate) use self::inbound::PeerService;
 pub(crate) use self::outbound::network;
 pub(crate) use self::peers::{Connect, Peers, Release};
-pub(crate) use self::standing::Standing;
+pub(crate) use self::standing::{FIRST_START, Standing};
 
 /// The order key of calls that are forwarded to the leader. No lane uses it.
 pub(crate) const FORWARDED: u8 = 3;

@@ -31,6 +31,9 @@ pub struct Options {
     pub snapshot_timeout: Duration,
     /// What election timeouts are drawn from; by default another one in each process.
     pub seed: u64,
+    /// The operator's word that this founder has never run on another storage; false. It then joins late even if too few of
+    /// the others can confirm that. If the word is wrong, acknowledged writes can be lost.
+    pub is_first_start: bool,
     pub(crate) defect: Option<Defect>,
 }
 
@@ -49,6 +52,7 @@ impl Options {
             snapshot_chunk: 256 << 10,
             snapshot_timeout: Duration::from_secs(10),
             seed: rand::random(),
+            is_first_start: false,
             defect: None,
         }
     }

@@ -5,7 +5,7 @@
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use common::testing::{Process, http, length, without_environment};
+use common::testing::{Process, http, late_founder, length, without_environment};
 
 fn program() -> Command {
     without_environment(Command::new(env!("CARGO_BIN_EXE_tso")), "TSO_")
@@ -51,6 +51,13 @@ fn a_node_that_has_lost_its_log_refuses_to_start() {
     let refused = program().args(serve).arg(&data).stdin(Stdio::null()).output().unwrap();
     assert_eq!(refused.status.code(), Some(1), "{refused:?}");
     assert!(text(&refused.stderr).contains("raft member replace"), "{refused:?}");
+}
+
+#[test]
+fn a_waiting_founder_restores_the_quorum_by_following_its_log() {
+    let outputs = late_founder::follow_advice(program, [&["get"]; 2]);
+    let [before, after] = outputs.map(|output| output.split(' ').next().unwrap().parse::<u64>().unwrap());
+    assert!(before < after, "{after} came after {before}");
 }
 
 #[test]

@@ -69,6 +69,7 @@ fn node_options(id: u32, address: &str, serve: &Serve, connection: &Connection) 
     options.election_timeout = serve.election_timeout;
     options.call_timeout = connection.timeout;
     options.max_calls = serve.max_calls;
+    options.is_first_start = serve.first_start;
     options.compact_every = serve.compact_every;
     options.keep_entries = options.keep_entries.min(options.compact_every);
     options

@@ -13,6 +13,10 @@ use crate::types::Id;
 /// The metadata of a call to a voter that has taken part before.
 const VETERAN: &str = "raft-veteran";
 
+/// What to do about a founder that is new, if its peers cannot confirm that.
+pub(crate) const FIRST_START: &str = "If this node has never run with another directory, start it once with `--first-start`, \
+     with the current members in `--nodes`, and without `--join`";
+
 /// Marks a call to a peer that must have a log.
 pub(crate) fn mark_veteran(metadata: &mut MetadataMap) {
     metadata.insert(VETERAN, MetadataValue::from_static("1"));
@@ -87,7 +91,11 @@ impl Standing {
     }
 
     fn loss(&self) -> String {
-        format!("node {} has been a member before, but its data is gone. {REPLACE}", self.id)
+        format!(
+            "node {} is empty, but its peers count it as a member that has taken part. {FIRST_START}; peers of 0.1.3 need an \
+             upgrade for that. Otherwise, its data is gone. {REPLACE}, while a majority of the members is up",
+            self.id
+        )
     }
 
     fn change(&self, from: State, to: State) -> bool {

@@ -37,6 +37,11 @@ impl Node {
         let members: BTreeMap<_, _> =
             members.into_iter().map(|(id, address)| (id, Member { address })).collect();
         let standing = &self.inner.standing;
+        if self.inner.options.is_first_start && standing.takes_part() {
+            tracing::warn!(
+                "this node has data: remove `--first-start`, which could hide the loss of its directory"
+            );
+        }
         // The engine says what is wrong if this node is no member.
         let has_peers = members.len() > 1 && members.contains_key(&self.id());
         if has_peers && standing.begin_enrolling() {

@@ -4,18 +4,22 @@
 //! founders, `n / 2` others are enough until the cluster has had a leader, so that a majority can found it. Later it takes
 //! `n - n / 2` others, of which at least one has stored any earlier number of this node. An empty founder may not know of the
 //! leader, so the remaining ones get an election timeout to object.
+//!
+//! If those others are gone, or have kept no complete roster, the operator can vouch for a founder. Then `n / 2` others are
+//! enough, and only a stored number of another directory counts against it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use gorums::{Code, NodeError, ServerContext, Status};
+use gorums::{Code, MetadataMap, MetadataValue, NodeError, ServerContext, Status};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{LogIdOptionExt, RaftMetrics};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
 
+use crate::network::FIRST_START;
 use crate::node::{Node, disk};
 use crate::proto::{
     AdminNodeClient, DiskRequest, DiskState, Disks, EnrolReply, EnrolRequest, Member, Roster,
@@ -27,10 +31,13 @@ use crate::types::{Id, Types};
 /// How often a founder that has to wait says for whom.
 const REPORT_EVERY: Duration = Duration::from_secs(10);
 
+/// The metadata of an enrolment for which the operator vouches.
+const VOUCHED: &str = "raft-first-start";
+
 /// Work for the task that keeps the roster.
 pub(super) enum RosterJob {
     /// Answers another founder.
-    Enrol(EnrolRequest, oneshot::Sender<Result<EnrolReply, Status>>),
+    Enrol { request: EnrolRequest, is_vouched: bool, reply: oneshot::Sender<Result<EnrolReply, Status>> },
     /// Stores that the cluster has had a leader, if this is true. Replies whether that was ever heard.
     NoteBegun(bool, oneshot::Sender<bool>),
 }
@@ -51,7 +58,8 @@ impl Node {
         let mut has_begun = self.note_begun(false).await;
         let (mut report_at, mut objections_until) = (Instant::now() + options.election_timeout, None);
         loop {
-            let needed = if has_begun { founders.len().div_ceil(2) } else { founders.len() / 2 };
+            let needs_proof = has_begun && !options.is_first_start;
+            let needed = if needs_proof { founders.len().div_ceil(2) } else { founders.len() / 2 };
             let has_enough = founders.len() - 1 - silent.len() >= needed;
             let deadline = if has_enough {
                 *objections_until.get_or_insert_with(|| Instant::now() + options.election_timeout)
@@ -62,9 +70,14 @@ impl Node {
                 if has_enough {
                     break;
                 }
-                tracing::info!(
+                let waiting = format!(
                     "this node has no data yet: waiting for nodes {silent:?} to confirm that it is new"
                 );
+                if needs_proof {
+                    tracing::warn!("{waiting}. Start them if you can. {FIRST_START}");
+                } else {
+                    tracing::info!("{waiting}. Start them, or give the current members in `--nodes`");
+                }
                 report_at += REPORT_EVERY;
                 continue;
             };
@@ -81,11 +94,16 @@ impl Node {
     /// Asks one founder until it answers.
     async fn ask_founder(&self, id: Id, member: &Member, request: &EnrolRequest) -> (Id, EnrolReply) {
         let (options, mut has_warned) = (&self.inner.options, false);
+        let mut metadata = MetadataMap::new();
+        if options.is_first_start {
+            metadata.insert(VOUCHED, MetadataValue::from_static("1"));
+        }
         loop {
             // Each founder has connections of its own, because a wrong list may mix clusters.
             if let Ok(peer) = self.inner.peers.of_any_cluster([(&id, member)].into_iter()) {
                 let (peer, timeout) = (&peer.nodes()[0], options.election_timeout);
-                match peer.enrol(request.clone()).wait_for_ready(true).timeout(timeout).await {
+                let call = peer.enrol(request.clone()).metadata(metadata.clone());
+                match call.wait_for_ready(true).timeout(timeout).await {
                     Ok(reply) => return (id, reply),
                     Err(error) if is_of_old_release(&error) => {
                         if let Some(has_begun) = has_old_node_begun(peer, timeout).await {
@@ -150,7 +168,9 @@ impl Node {
                 running = changes.changed() => if running.is_err() { return },
                 // The sender of a job may have stopped waiting.
                 Some(job) = requests.recv() => match job {
-                    RosterJob::Enrol(request, reply) => drop(reply.send(self.record(&log, &mut disks, &request).await)),
+                    RosterJob::Enrol { request, is_vouched, reply } => {
+                        let _ = reply.send(self.record(&log, &mut disks, &request, is_vouched).await);
+                    }
                     RosterJob::NoteBegun(has_begun, reply) => {
                         if has_begun && !disks.has_begun {
                             disks.has_begun = true;
@@ -170,14 +190,18 @@ impl Node {
         log: &LogStore,
         disks: &mut Disks,
         request: &EnrolRequest,
+        is_vouched: bool,
     ) -> Result<EnrolReply, Status> {
         let has_begun = has_had_leader(&self.inner.raft.metrics().borrow_watched());
         let has_lost_data = match disks.enrolled.get(&request.node) {
             Some(disk) => *disk != request.disk,
-            None => has_begun && self.inner.peers.veterans.borrow().contains(&request.node),
+            None => has_begun && !is_vouched && self.inner.peers.veterans.borrow().contains(&request.node),
         };
         if has_lost_data {
-            tracing::warn!("node {} has lost its data: replace it with `raft member replace`", request.node);
+            tracing::warn!(
+                "node {} has lost its data, or starts late: its own error says what to do",
+                request.node
+            );
         } else if !disks.enrolled.contains_key(&request.node) {
             let mut more = disks.clone();
             more.enrolled.insert(request.node, request.disk);
@@ -234,9 +258,10 @@ impl Roster for RosterService {
             )));
         }
         self.node.check_founder(&request).await?;
+        let is_vouched = ctx.metadata().contains_key(VOUCHED);
         let (reply, answer) = oneshot::channel();
         // If the node has stopped, this drops `reply`.
-        let _ = self.node.inner.roster.send(RosterJob::Enrol(request, reply)).await;
+        let _ = self.node.inner.roster.send(RosterJob::Enrol { request, is_vouched, reply }).await;
         answer.await.unwrap_or_else(|_| Err(Status::unavailable("the node has stopped")))
     }
 }

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 use futures_util::future::BoxFuture;
 use gorums::testing::Traffic;
@@ -143,6 +144,52 @@ async fn a_node_of_an_old_release_does_not_vouch_for_it() {
     sleep(20 * SECOND).await;
     cluster.start(1).await;
     assert_lost(&wiped).await;
+}
+
+/// Nodes 1 and 2 of three founders, with a key. Nodes that start while the switch is on get `--first-start`.
+async fn founded_without_node_3() -> (Cluster, Arc<AtomicBool>) {
+    let first_start = Arc::new(AtomicBool::new(false));
+    let switch = first_start.clone();
+    let builder = Cluster::builder(0).spare(5).options(move |mut options| {
+        options.is_first_start = switch.load(SeqCst);
+        options
+    });
+    let mut cluster = builder.start().await;
+    for id in [1, 2] {
+        cluster.found(id, &[1, 2, 3]).await;
+    }
+    cluster.client_of([1]).put("k", "old").await.unwrap();
+    (cluster, first_start)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refused_founder_restores_the_quorum_by_following_its_error() {
+    let (mut cluster, first_start) = founded_without_node_3().await;
+    for (old, new) in [(1, 4), (2, 5)] {
+        cluster.start(new).await;
+        cluster.client_of([2]).replace(old, new, Links::address(new)).await.unwrap();
+        cluster.stop(old).await;
+        cluster.leader().await;
+    }
+    cluster.kill(5).await;
+    let late = cluster.found(3, &[3, 4, 5]).await;
+    assert_lost(&late).await;
+    assert!(late.failed().await.contains("`--first-start`"));
+
+    cluster.stop(3).await;
+    first_start.store(true, SeqCst);
+    cluster.found(3, &[3, 4, 5]).await;
+    cluster.leader().await;
+    let client = cluster.client_of([3]);
+    assert_eq!(client.get("k", Consistency::Linearizable).await.unwrap().value.unwrap(), "old");
+    client.put("k", "new").await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn first_start_does_not_overrule_a_peer_that_knows_an_earlier_directory() {
+    let (mut cluster, first_start) = founded_without_node_3().await;
+    first_start.store(true, SeqCst);
+    assert_lost(&restart_empty(&mut cluster, 2, &[1, 2, 3]).await).await;
 }
 
 /// Reaches `node1` under the name `alias1`, and so on.

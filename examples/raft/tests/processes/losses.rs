@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 use std::os::unix::fs::FileExt;
 use std::time::Instant;
 
-use ::common::testing::limited;
+use ::common::testing::{late_founder, limited};
 use futures_util::future::join_all;
 use gorums::Configuration;
 use raft::proto::{AdminNodeClient, StatusRequest};
@@ -48,6 +48,13 @@ fn a_node_without_its_log_or_its_state_refuses_to_start() {
     cluster.spawn(2);
     cluster.spawn(3);
     assert_eq!(cluster.ok(&["get", "x", "--timeout", "20s"]), "acknowledged (revision 1)\n");
+}
+
+#[test]
+fn a_waiting_founder_restores_the_quorum_by_following_its_log() {
+    let [_, after] =
+        late_founder::follow_advice(crate::cluster::program, [&["put", "k", "v"], &["get", "k"]]);
+    assert!(after.starts_with("v (revision "), "{after}");
 }
 
 #[test]

@@ -116,6 +116,10 @@ pub(crate) struct Serve {
     /// cluster.
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) join: Option<String>,
+    /// Vouch that this founder has never run with another directory, where the other nodes cannot confirm it. Give it for one
+    /// start only: on a node that has lost its data, it can lose acknowledged writes.
+    #[arg(long)]
+    pub(crate) first_start: bool,
     /// How often the leader sends heartbeats.
     #[arg(long, value_parser = duration, value_name = "TIME", default_value = "100ms")]
     pub(crate) heartbeat: Duration,

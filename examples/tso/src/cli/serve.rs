@@ -26,6 +26,7 @@ pub(crate) async fn run(options: Serve, connection: Connection) -> Result<ExitCo
     let mut raft = raft::Options::new(options.id, address.clone());
     raft.heartbeat_interval = options.heartbeat;
     raft.election_timeout = options.election_timeout;
+    raft.is_first_start = options.first_start;
     let how =
         Options { window_ahead: options.window_ahead, max_ahead: options.max_ahead, ..Options::default() };
     let defect = options.below_the_floor.then_some(Defect::BelowTheFloor);
