@@ -166,26 +166,31 @@ impl Registry {
         id.get() >= FIRST_CLIENT || self.own == Some(id) || self.is_member(id)
     }
 
-    /// These are the members from now on, unless a newer view was followed before. The server has to have an id.
+    /// These are the members from now on, unless a newer view was followed before. Those that leave stay connected.
     pub(crate) fn follow(&self, epoch: u64, members: impl Iterator<Item = NodeId>) {
-        let mut state = self.state.lock();
-        if epoch <= state.epoch || self.own.is_none() {
+        if self.replace_members(Some(epoch), members).is_none() {
             return;
         }
-        (state.epoch, state.known) = (epoch, members.collect());
-        self.publish_peers(&state);
-        drop(state);
         // The others are to have this process among their peers, too.
         let dialled = self.dialled.get().and_then(Weak::upgrade);
         dialled.iter().flat_map(|pool| pool.nodes()).for_each(|node| node.channel().request_connection());
     }
 
-    /// Replaces the members by those of a committee, and returns the previous ones.
-    pub(super) fn replace_members(&self, members: impl Iterator<Item = NodeId>) -> BTreeSet<NodeId> {
+    /// Replaces the members, for both views and committees, and returns the previous ones. Only a view has an `epoch`.
+    /// Returns `None`, and changes nothing, if that is outdated or the server has no id.
+    pub(super) fn replace_members(
+        &self,
+        epoch: Option<u64>,
+        members: impl Iterator<Item = NodeId>,
+    ) -> Option<BTreeSet<NodeId>> {
         let (members, mut state) = (members.collect(), self.state.lock());
+        if self.own.is_none() || epoch.is_some_and(|epoch| epoch <= state.epoch) {
+            return None;
+        }
+        state.epoch = epoch.unwrap_or(state.epoch);
         let previous = std::mem::replace(&mut state.known, members);
         self.publish_peers(&state);
-        previous
+        Some(previous)
     }
 
     /// Lets new committees replace the configuration of a system.
