@@ -156,7 +156,7 @@ impl Committee {
         };
         let left =
             previous.filter(|id| !self.contains(id)).map(|id| (id, Status::permission_denied(refusal(id))));
-        access.change_committee(left.collect(), |id| self.contains(id));
+        access.change_committee(left.collect(), &self.ids);
         self.pin(pins);
     }
 }

@@ -5,7 +5,9 @@
 
 mod accounts;
 mod bucket;
+mod holders;
 mod peer;
+mod rates;
 mod throttle;
 
 use std::future::pending;
@@ -99,8 +101,8 @@ impl Access {
 
     /// Disconnects the nodes that have `left` the committee, and refuses each from now on with its status. Former
     /// members that have rejoined are accepted again.
-    pub(crate) fn change_committee(&self, left: Vec<(NodeId, Status)>, is_member: impl Fn(NodeId) -> bool) {
-        self.update(|accounts| accounts.change_committee(left, is_member));
+    pub(crate) fn change_committee(&self, left: Vec<(NodeId, Status)>, members: &[NodeId]) {
+        self.update(|accounts| accounts.change_committee(left, members));
     }
 
     /// The memory that all peers hold; 0 unless it is limited.

@@ -11,7 +11,7 @@ use crate::world::{Member, World, committee, id, key, settle};
 use crate::{MIB, MS, SECOND, assert_says};
 
 /// Three connected members, of which the first has this server.
-async fn start(world: &World, server: ServerBuilder) -> [Member; 3] {
+pub async fn start(world: &World, server: ServerBuilder) -> [Member; 3] {
     let all = committee(&[1, 2, 3]);
     let members = [world.start_with(key(1), &all, server), world.start(2, &all), world.start(3, &all)];
     settle().await;
@@ -19,7 +19,7 @@ async fn start(world: &World, server: ServerBuilder) -> [Member; 3] {
 }
 
 /// The ways to the first member: two order keys, and calls back.
-fn routes(from: &Member) -> [Node; 3] {
+pub fn routes(from: &Member) -> [Node; 3] {
     [from.node(1), from.node(1).with_order_key(1), from.back_to(1).nodes()[0].clone()]
 }
 

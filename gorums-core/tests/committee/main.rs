@@ -11,6 +11,7 @@ mod openssl;
 mod pem;
 mod pinned;
 mod proofs;
+mod rates;
 mod resumption;
 mod service;
 mod world;

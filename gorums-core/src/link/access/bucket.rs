@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The capacity of a bucket, given as the time that an empty bucket needs to refill.
-const BURST_DURATION: Duration = Duration::from_secs(1);
+pub(super) const BURST_DURATION: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Bucket {
@@ -30,6 +30,12 @@ impl Bucket {
             *self = after;
         }
         has_token
+    }
+
+    /// The tokens that can be taken without debt.
+    pub(super) fn balance(self, tokens_per_second: u64, now: Instant) -> u64 {
+        let filled = BURST_DURATION.saturating_sub(self.time_to_fill(now));
+        (filled.as_micros() * u128::from(tokens_per_second) / 1_000_000) as u64
     }
 
     /// The time until the token balance is no longer negative.

@@ -87,12 +87,15 @@ impl PeerLimits {
 
     /// Limits the requests of all call types. Further ones fail with `RESOURCE_EXHAUSTED`, and their handlers do not run.
     /// Beyond 2,000 refusals a second, the server also reads more slowly from that peer.
+    ///
+    /// After a stall of up to 20 s, a peer may send the requests of that time at once, if it had been sending for half a
+    /// second within this limit.
     pub fn requests_per_second(self, requests: u64) -> Self {
         Self { requests: Some(requests.max(1)), ..self }
     }
 
     /// Limits how fast the peer's messages are read, including uploads and replies. A faster peer has to wait, as on a slow
-    /// link.
+    /// link. Its streams take turns, so bulk data does not hold up other order keys.
     pub fn bytes_per_second(self, bytes: u64) -> Self {
         Self { bytes: Some(bytes.max(1)), ..self }
     }

@@ -216,9 +216,9 @@ impl Network {
         else {
             return;
         };
-        throttle.charge_buffer_bytes(|| {
+        throttle.charge_buffer_bytes(|held| {
             messages.release_spare();
-            let incoming = duplex.unread(*unreleased_window_bytes)
+            let incoming = duplex.unread(*unreleased_window_bytes + held)
                 + messages.buffered()
                 + router.outbox().flows().unread_bytes();
             incoming + router.outbox().len() + batch.len()
