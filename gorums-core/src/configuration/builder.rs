@@ -1,6 +1,6 @@
 //! Configurations from addresses.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,6 +30,8 @@ pub(crate) struct NodeSpec {
     address: String,
     /// Absent if the id means as much as those of the first nodes.
     naming: Option<IdSource>,
+    /// Whether the address may be malformed, or that of another node. Only nodes with pinned keys may have this set.
+    is_lenient: bool,
     /// For a node in this process.
     handles: Option<ChannelTaskFactory>,
 }
@@ -42,7 +44,11 @@ impl fmt::Debug for NodeSpec {
 
 impl NodeSpec {
     pub(crate) fn new(id: u32, address: String) -> Self {
-        Self { id, address, naming: None, handles: None }
+        Self { id, address, naming: None, is_lenient: false, handles: None }
+    }
+
+    pub(crate) fn lenient(self, is_lenient: bool) -> Self {
+        Self { is_lenient, ..self }
     }
 
     pub(crate) fn named(self, naming: IdSource) -> Self {
@@ -156,7 +162,7 @@ impl ConfigurationBuilder {
 
     /// Adds a node that is in this process.
     pub(crate) fn here(self, id: u32, address: String, handles: ChannelTaskFactory) -> Self {
-        self.add(NodeSpec { id, address, naming: None, handles: Some(handles) })
+        self.add(NodeSpec { handles: Some(handles), ..NodeSpec::new(id, address) })
     }
 
     /// Offers services to the nodes.
@@ -435,10 +441,13 @@ pub(crate) fn add_nodes(
     let places: HashMap<_, _> = nodes.iter().map(Node::id).zip(0_usize..).collect();
     let mut members: Vec<_> = nodes.iter().cloned().map(Member::Known).collect();
     let mut given = HashMap::with_capacity(specs.len());
+    let mut unchecked = HashSet::new();
     for spec in specs {
         let address = spec.address().to_owned();
         let id = NodeId::new(spec.id).ok_or_else(|| ConfigError::ZeroId { address: address.clone() })?;
-        if spec.handles.is_none() && directory.pool.options().connector.is_none() {
+        if spec.is_lenient {
+            unchecked.insert(id);
+        } else if spec.handles.is_none() && directory.pool.options().connector.is_none() {
             check_address(&address)?;
         }
         // The node in this process is called here, at whatever address others reach it.
@@ -459,6 +468,7 @@ pub(crate) fn add_nodes(
     let is_taken_over =
         |local: &Node| nodes.iter().any(|node| node.id() != local.id() && node.address() == local.address());
     check_distinct(members.iter().filter_map(|member| match (given.get(&member.id()), member) {
+        _ if unchecked.contains(&member.id()) => None,
         (Some(address), _) => Some((member.id(), address.as_str())),
         (None, Member::Known(node)) if node.channel().is_local() && is_taken_over(node) => None,
         (None, _) => Some((member.id(), member.address())),

@@ -15,6 +15,10 @@ use crate::transport::Pins;
 #[cfg(feature = "tls")]
 use crate::transport::tls::{KeyMap, PublicKey};
 
+/// The longest DNS name has 253 characters. With its port, no usable address is longer than this.
+#[cfg(feature = "tls")]
+const MAX_ADDRESS_LEN: usize = 260;
+
 /// The members of a system for some time, such as the validators of an epoch: their ids, addresses and public keys. It is
 /// immutable, and cheap to clone.
 ///
@@ -25,6 +29,8 @@ use crate::transport::tls::{KeyMap, PublicKey};
 pub struct Committee {
     ids: Arc<[NodeId]>,
     addresses: Arc<HashMap<NodeId, String>>,
+    /// Whether malformed and repeated addresses are accepted.
+    is_lenient: bool,
     #[cfg(feature = "tls")]
     keys: Option<Arc<KeyMap>>,
 }
@@ -40,9 +46,42 @@ impl Committee {
     pub fn new<I: AsNodeId, A: ToString>(
         members: impl IntoIterator<Item = (I, A, PublicKey)>,
     ) -> Result<Self, ConfigError> {
+        Self::with_keys(members, Self::without_keys)
+    }
+
+    /// Does the same as [`new`](Self::new), but accepts any address. Use it if members register their own addresses, so that
+    /// one of them cannot block an epoch.
+    ///
+    /// A member with a malformed address counts as down, and so does one at whose address another key answers. It stays in
+    /// the configuration, so quorums keep their size, and it may still call the others. Control characters in addresses are
+    /// replaced, and addresses are cut at 260 characters.
+    ///
+    /// [`Configuration::union`] and [`Configuration::extend`] still refuse two nodes with one address.
+    ///
+    /// # Errors
+    ///
+    /// A [`ConfigError`] if there are no members, if an id is 0, or if two members have the same id or key.
+    #[cfg(feature = "tls")]
+    pub fn new_lenient<I: AsNodeId, A: ToString>(
+        members: impl IntoIterator<Item = (I, A, PublicKey)>,
+    ) -> Result<Self, ConfigError> {
+        // Addresses appear in errors, logs and metrics.
+        let printable =
+            |address: A| format!("{:.MAX_ADDRESS_LEN$}", address.to_string().replace(char::is_control, "?"));
+        Self::with_keys(
+            members.into_iter().map(|(id, address, key)| (id, printable(address), key)),
+            Self::with_addresses,
+        )
+    }
+
+    #[cfg(feature = "tls")]
+    fn with_keys<I: AsNodeId, A: ToString>(
+        members: impl IntoIterator<Item = (I, A, PublicKey)>,
+        from_addresses: impl FnOnce(Vec<(u32, A)>) -> Result<Self, ConfigError>,
+    ) -> Result<Self, ConfigError> {
         let (addresses, keys): (Vec<_>, Vec<_>) =
             members.into_iter().map(|(id, address, key)| ((id.number(), address), (id, key))).unzip();
-        let committee = Self::without_keys(addresses)?;
+        let committee = from_addresses(addresses)?;
         let keys = KeyMap::new(keys).map_err(ConfigError::bad_committee)?;
         Ok(Self { keys: Some(Arc::new(keys)), ..committee })
     }
@@ -53,6 +92,15 @@ impl Committee {
     ///
     /// A [`ConfigError`] if there are no members, if an id is 0, or if two members have the same id or address.
     pub fn without_keys<I: AsNodeId, A: ToString>(
+        members: impl IntoIterator<Item = (I, A)>,
+    ) -> Result<Self, ConfigError> {
+        let committee = Self::with_addresses(members)?;
+        builder::check_distinct(committee.ids.iter().map(|id| (*id, committee.addresses[id].as_str())))?;
+        Ok(Self { is_lenient: false, ..committee })
+    }
+
+    /// Checks the ids, but not the addresses.
+    fn with_addresses<I: AsNodeId, A: ToString>(
         members: impl IntoIterator<Item = (I, A)>,
     ) -> Result<Self, ConfigError> {
         let (mut ids, mut addresses) = (Vec::new(), HashMap::new());
@@ -67,10 +115,10 @@ impl Committee {
         if ids.is_empty() {
             return Err(ConfigError::bad_committee("it needs at least one member"));
         }
-        builder::check_distinct(ids.iter().map(|id| (*id, addresses[id].as_str())))?;
         Ok(Self {
             ids: ids.into(),
             addresses: Arc::new(addresses),
+            is_lenient: true,
             #[cfg(feature = "tls")]
             keys: None,
         })
@@ -104,7 +152,11 @@ impl Committee {
     }
 
     pub(crate) fn specs(&self) -> impl Iterator<Item = NodeSpec> {
-        self.ids.iter().map(|id| NodeSpec::new(id.get(), self.addresses[id].clone()).named(IdSource::Given))
+        self.ids.iter().map(|id| {
+            NodeSpec::new(id.get(), self.addresses[id].clone())
+                .named(IdSource::Given)
+                .lenient(self.is_lenient)
+        })
     }
 
     #[cfg_attr(

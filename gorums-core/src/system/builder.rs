@@ -8,6 +8,7 @@ use futures_util::{Stream, StreamExt};
 use crate::configuration::{Committee, Configuration, ConfigurationBuilder, NodeSpec};
 use crate::error::{ServerError, SystemError};
 use crate::id::AsNodeId;
+use crate::link::claims::IdSource;
 use crate::server::registry::member;
 use crate::server::{BoundServer, Incoming, Server, ServerBuilder, TcpIncoming};
 use crate::system::System;
@@ -252,7 +253,7 @@ impl SystemBuilder {
             if member.id() == id.get() {
                 builder.member(id, address.clone(), &services, &shared.registry)
             } else {
-                builder.node(member.id(), member.address())
+                builder.add(member.named(IdSource::Given))
             }
         });
         let configuration = builder.connect_lazy()?;

@@ -127,3 +127,40 @@ async fn another_member_may_take_the_former_address_of_this_one() {
     assert_eq!(ids(&first.to(1).union(&first.to(2)).unwrap().extend([(3, address(3))]).unwrap()), [1, 2, 3]);
     assert_served(&first.to(1), &first.journal).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_member_that_gives_the_address_of_another_counts_as_down() {
+    for copied in [1, 2, 4] {
+        let (world, first) = (World::default(), committee(&[1, 2, 3, 4]));
+        let mut members = [1, 2, 4].map(|id| world.start(id, &first));
+        let client = world.dialler().tls(ClientTls::pinned(&key(3), &PinnedKeys::default()));
+        let client = client.committee(&first).connect_lazy().unwrap();
+        settle().await;
+        let listed = [(5, copied), (1, 1), (2, 2), (3, 3)].map(|(id, at)| (id, address(at), public(id)));
+        let next = Committee::new_lenient(listed).unwrap();
+        members[..2].iter_mut().for_each(|member| member.system.set_committee(&next).unwrap());
+        let (late, client) = (world.start(3, &next), client.switch_committee(&next).unwrap());
+        settle().await;
+        for nodes in [members[0].system.configuration(), late.system.configuration(), &client] {
+            assert_eq!(ids(nodes), [5, 1, 2, 3]);
+            nodes.who(0).threshold(3).await.unwrap();
+            assert_says(nodes.node(5).unwrap().who(0).await.unwrap_err(), "expected the key");
+        }
+        members[2].node(1).who(0).await.unwrap_err();
+    }
+}
+
+#[tokio::test]
+async fn a_member_with_a_malformed_address_counts_as_down() {
+    for useless in ["", "127.0.0.1", "127.0.0.1:99999", "two\nlines", &"x".repeat(10_000)] {
+        let connect =
+            |committee: Committee| gorums::Configuration::builder().committee(&committee).connect_lazy();
+        let members = [(1, useless, public(1))];
+        connect(Committee::new(members.clone()).unwrap()).unwrap_err();
+        let nodes = connect(Committee::new_lenient(members).unwrap()).unwrap();
+        let error = nodes.nodes()[0].who(0).no_timeout().await.unwrap_err();
+        assert!(matches!(error.kind(), gorums::NodeErrorKind::Unavailable), "{error:#}");
+        let text = format!("{error:#}");
+        assert!(text.len() < 2_000 && !text.contains('\n'), "{text}");
+    }
+}

@@ -58,6 +58,8 @@ trait Votes {
 struct Run {
     members: Vec<u32>,
     keys: BTreeMap<u32, PrivateKey>,
+    /// A member that has registered the address of node 1, until things heal.
+    misplaced: Option<u32>,
     has_faults: bool,
     has_limits: bool,
     is_healed: bool,
@@ -114,6 +116,7 @@ async fn script(sim: Sim) {
         while sim::elapsed() < BUSY {
             sleep(millis(20..=300)).await;
             run.lock().unwrap().members = [STEADY.into(), subset(&OTHERS)].concat();
+            run.lock().unwrap().misplaced = chance(0.2).then(|| one_of(&OTHERS));
             if chance(0.3) {
                 let id = one_of(&OTHERS);
                 run.lock().unwrap().keys.insert(id, draw_key());
@@ -139,8 +142,10 @@ async fn script(sim: Sim) {
 
 impl Run {
     fn committee(&self, ids: &[u32]) -> Committee {
-        Committee::new(ids.iter().map(|id| (id, format!("node{id}:9000"), self.keys[id].public_key())))
-            .unwrap()
+        let misplaced = self.misplaced.filter(|_| !self.is_healed);
+        let address = |id| format!("node{}:9000", if misplaced == Some(id) { 1 } else { id });
+        let members = ids.iter().map(|id| (id, address(*id), self.keys[id].public_key()));
+        if misplaced.is_some() { Committee::new_lenient(members) } else { Committee::new(members) }.unwrap()
     }
 }
 
@@ -165,7 +170,15 @@ async fn serve(host: &Host, run: Arc<Mutex<Run>>) -> sim::Result {
     let mut sequences = BTreeMap::new();
     while !voter.run.lock().unwrap().is_healed {
         match number(0..=19) {
-            0..=1 => voter.adopt_committee(&mut system)?,
+            0..=1 => {
+                let old = voter.policy.lock().unwrap().committee.clone();
+                voter.adopt_committee(&mut system)?;
+                // Calls to an old and a new address have no order between them.
+                let new = voter.policy.lock().unwrap().committee.clone();
+                sequences.retain(|&(node, route): &(u32, u8), _| {
+                    route == BACK || old.address(node) == new.address(node)
+                });
+            }
             2 => voter.punish(&system),
             _ => voter.vote(&system, &mut sequences),
         }
