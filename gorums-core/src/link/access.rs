@@ -49,6 +49,13 @@ pub(crate) enum MemoryHolder {
     ByHandler,
 }
 
+/// The events that the metrics have not published yet.
+#[derive(Default)]
+pub(crate) struct Counts {
+    pub(crate) bans: u64,
+    pub(crate) refused_requests: u64,
+}
+
 #[derive(Default)]
 pub(crate) struct Access {
     /// The server's limits on its peers; `None` for a configuration without a server.
@@ -108,6 +115,16 @@ impl Access {
     /// The memory that all peers hold; 0 unless it is limited.
     pub(crate) fn total_memory_bytes(&self) -> usize {
         self.accounts.lock().memory()
+    }
+
+    #[cfg(feature = "metrics")]
+    pub(crate) fn banned_peers(&self) -> usize {
+        self.accounts.lock().banned_peers(Instant::now())
+    }
+
+    #[cfg(feature = "metrics")]
+    pub(crate) fn take_counts(&self) -> Counts {
+        std::mem::take(&mut self.accounts.lock().counts)
     }
 
     /// Changes the accounts. The streams that this revokes are woken after the lock is released.

@@ -78,6 +78,12 @@ pub(crate) fn describe() {
         ("gorums_node_connections_total", "Connections made"),
         ("gorums_node_calls_refused_total", "Calls refused because of overload"),
         ("gorums_server_requests_total", "Requests that were handled, by method and status code"),
+        ("gorums_server_bans_total", "Bans of peers"),
+        (
+            "gorums_server_refused_connections_total",
+            "Connections, streams and gRPC calls that were not admitted",
+        ),
+        ("gorums_server_refused_requests_total", "Requests refused by the limits for peers"),
     ] {
         describe_counter!(name, what);
     }
@@ -89,6 +95,7 @@ pub(crate) fn describe() {
         ("gorums_node_queue_requests", "Requests that wait to be sent"),
         ("gorums_node_wait_seconds", "How long requests wait at the node while it is overloaded"),
         ("gorums_server_connections", "Connections that were accepted and are open"),
+        ("gorums_server_banned_peers", "Peers that are banned now"),
         ("gorums_server_streams", "Node streams"),
         ("gorums_server_handlers", "Handlers that wait for something"),
         ("gorums_server_detached", "Pieces of work that handlers have detached"),

@@ -22,6 +22,8 @@ struct Window {
     lines: u32,
     /// Not told, since the last line.
     suppressed: u64,
+    /// The refusals that the metrics have not published yet.
+    unpublished: u64,
 }
 
 impl Refusals {
@@ -33,11 +35,18 @@ impl Refusals {
             tracing::warn!(peer, %reason, suppressed, "refused a connection");
         }
     }
+
+    /// The number of refusals since the last call.
+    #[cfg(feature = "metrics")]
+    pub(crate) fn take_count(&self) -> u64 {
+        std::mem::take(&mut self.0.lock().unpublished)
+    }
 }
 
 impl Window {
     /// How many were suppressed before, if this one is to be told.
     fn admit(&mut self, now: Instant) -> Option<u64> {
+        self.unpublished += 1;
         if self.start.is_none_or(|start| now - start >= WINDOW) {
             (self.start, self.lines) = (Some(now), 0);
         }

@@ -7,6 +7,7 @@ mod bans;
 mod changes;
 mod formats;
 mod limits;
+mod metrics;
 mod openssl;
 mod pem;
 mod pinned;

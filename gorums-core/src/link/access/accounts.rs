@@ -11,7 +11,7 @@ use tonic::Status;
 use crate::id::NodeId;
 use crate::link::access::holders::{Holders, Holding};
 use crate::link::access::rates::Rates;
-use crate::link::access::{ConnectionId, Limits, MemoryHolder, PeerId};
+use crate::link::access::{ConnectionId, Counts, Limits, MemoryHolder, PeerId};
 use crate::transport::Revocation;
 
 /// To make room for one peer's request, another peer is evicted only if it holds this many times as much memory.
@@ -31,6 +31,7 @@ pub(super) struct Accounts {
     /// The nodes that have left the committee, each with the error with which its streams are refused.
     former_members: BTreeMap<NodeId, Status>,
     holders: Holders,
+    pub(super) counts: Counts,
     streams_opened: u64,
     /// Unused accounts are removed when there are more accounts than this.
     prune_threshold: usize,
@@ -65,6 +66,11 @@ impl Accounts {
 
     pub(super) fn memory(&self) -> usize {
         self.holders.total_bytes()
+    }
+
+    #[cfg(feature = "metrics")]
+    pub(super) fn banned_peers(&self, now: Instant) -> usize {
+        self.peers.values().filter_map(|account| account.remaining_ban(now)).count()
     }
 
     pub(super) fn take_revoked(&mut self) -> Vec<(Revocation, Status)> {
@@ -168,6 +174,7 @@ impl Accounts {
     pub(super) fn ban(&mut self, peer: PeerId, duration: Duration, now: Instant) {
         self.prune_unused_accounts(now);
         self.peers.entry(peer).or_default().ban_start_and_duration = Some((now, duration));
+        self.counts.bans += u64::from(!duration.is_zero());
         if let Err(reason) = self.check_peer_allowed(peer, now) {
             self.revoke(peer, &reason);
         }
@@ -218,6 +225,7 @@ impl Accounts {
 
     fn refuse(&mut self, peer: PeerId, reason: String, now: Instant) -> Status {
         self.peers.entry(peer).or_default().rates.record_refusal(now);
+        self.counts.refused_requests += 1;
         Status::resource_exhausted(reason)
     }
 
