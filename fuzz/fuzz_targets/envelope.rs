@@ -26,12 +26,10 @@ fuzz_target!(|data: &[u8]| {
         let status = rpc_status.to_status();
         let back = RpcStatus::from_status(&status);
         assert_eq!(back.code, status.code() as i32);
-        match (rpc_status.details.len(), rpc_status.details.first().cloned().map(Any::decode)) {
-            // A single detail without a type only wraps the bytes of a handler.
-            (1, Some(Ok(any))) if any.type_url.is_empty() && !any.value.is_empty() => {
-                assert_eq!(status.details(), any.value);
-            }
-            _ => assert_eq!(back.details, rpc_status.details),
+        assert!(back.details.iter().all(|detail| Any::decode(detail.clone()).is_ok()));
+        // Longer details are left out.
+        if status.details().len() <= 64 << 10 {
+            assert_eq!(back.to_status().details(), status.details());
         }
     }
     let encoded = envelope.encode_to_vec();

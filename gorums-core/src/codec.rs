@@ -10,6 +10,8 @@ mod limited;
 pub(crate) mod payload;
 #[cfg(feature = "postcard")]
 mod postcard;
+#[cfg(any(feature = "cbor", feature = "postcard"))]
+mod untyped;
 #[cfg(feature = "zstd")]
 pub(crate) mod zstd;
 
@@ -17,10 +19,11 @@ use bytes::{Bytes, BytesMut};
 use prost::Message;
 
 use crate::codec::payload::{Payload, Typed};
+use crate::one_line::OneLine;
 
 /// The error for a message that could not be encoded or decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
+#[error("{}", OneLine(.0))]
 pub struct MessageError(String);
 
 impl MessageError {

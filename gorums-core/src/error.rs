@@ -1,6 +1,6 @@
 //! What can go wrong with a call: on one node, and for a quorum.
 //!
-//! Nothing in this crate tells errors apart by their text. A [`NodeErrorKind`] says what happened on one
+//! No error of this crate is told apart by its text. A [`NodeErrorKind`] says what happened on one
 //! node. [`NodeError::class`] and [`NodeError::is_ambiguous`] say what you can do about it. A [`QuorumError`]
 //! names every node that did not contribute.
 //!
@@ -8,8 +8,10 @@
 //! of crates such as `anyhow` name each cause once. `{error:#}` prints the causes too, as it does there.
 
 mod ambiguity;
+mod broken_call;
 mod class;
 mod config;
+mod forward;
 mod node;
 mod quorum;
 mod reason;
@@ -24,11 +26,13 @@ pub(crate) use self::ambiguity::{
 };
 pub use self::class::ErrorClass;
 pub use self::config::{ConfigError, ServerError};
+pub(crate) use self::forward::for_remote_caller;
 pub(crate) use self::node::{Fault, Source, StreamStatus};
 pub use self::node::{NodeError, NodeErrorKind};
 pub use self::quorum::{QuorumError, QuorumErrorKind};
 pub use self::reason::Reason;
 pub use self::system::SystemError;
+use crate::one_line::OneLine;
 
 /// Prints what went wrong, and for `{:#}` its causes too.
 pub(crate) fn print(
@@ -36,7 +40,7 @@ pub(crate) fn print(
     what: fmt::Arguments<'_>,
     cause: Option<&(dyn Error + 'static)>,
 ) -> fmt::Result {
-    f.write_fmt(what)?;
+    write!(f, "{}", OneLine(what))?;
     let mut causes = successors(cause.filter(|_| f.alternate()), |&cause| cause.source());
-    causes.try_for_each(|cause| write!(f, ": {cause}"))
+    causes.try_for_each(|cause| write!(f, ": {}", OneLine(cause)))
 }

@@ -27,6 +27,7 @@ mod method;
 #[cfg(all(test, gorums_model))]
 mod models;
 mod observe;
+mod one_line;
 mod parts;
 #[cfg(feature = "testing")]
 mod probe;

@@ -4,8 +4,8 @@ use prost::Message;
 #[cfg(feature = "postcard")]
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::codec::Format;
 use crate::codec::custom::{Codec, custom};
+use crate::codec::{Format, NOTHING};
 
 /// How a method is called.
 ///
@@ -97,7 +97,12 @@ impl<Req, Resp> Method<Req, Resp> {
         Req: Clone + Send + Sync,
         Resp: Clone + Send + Sync,
     {
-        Self::with_codecs(name, call_type, custom::<C, Req>(), custom::<C, Resp>())
+        let mut response = custom::<C, Resp>();
+        if call_type.is_one_way() {
+            // No reply arrives, and a codec may refuse to read `()` from no bytes.
+            response.open = |_| (custom::<C, Resp>().open)((NOTHING.keep)((), &NOTHING));
+        }
+        Self::with_codecs(name, call_type, custom::<C, Req>(), response)
     }
 
     /// Describes a method with these codecs.

@@ -7,21 +7,25 @@
 //! [`FEATURES`] may be used on the stream.
 
 mod envelope;
+mod error_info;
 mod load;
 mod message;
 mod messages;
 pub(crate) mod signal;
+mod status;
 mod timeout;
 
-pub(crate) use self::envelope::{
-    Any, MAX_STATUS_METADATA, Outline, encode, encode_status, metadata_size, restamp, shorten,
-};
-pub use self::envelope::{DecodeError, Entry, Envelope, RpcStatus};
+pub use self::envelope::{DecodeError, Entry, Envelope};
+pub(crate) use self::envelope::{Outline, encode, encode_status, restamp};
+pub(crate) use self::error_info::{AMBIGUOUS, ErrorInfo, MAY_HAVE_RUN};
 pub(crate) use self::load::LoadReport;
 pub(crate) use self::message::Message;
 pub use self::messages::{Cut, FrameError, Messages};
+pub use self::status::RpcStatus;
+pub(crate) use self::status::{Any, MAX_STATUS_METADATA, metadata_size, shorten};
+pub(crate) use self::timeout::TIMEOUT;
 #[cfg(feature = "grpc")]
-pub(crate) use self::timeout::{TIMEOUT, parse as parse_timeout};
+pub(crate) use self::timeout::parse as parse_timeout;
 
 /// The path of the gRPC method that carries a node stream.
 pub const NODE_STREAM: &str = "/stream.Gorums/NodeStream";
@@ -123,6 +127,11 @@ pub(crate) const PREFIX: usize = 5;
 /// How much longer a reply is than its payload, at the most.
 pub(crate) const fn overhead(method: &str) -> usize {
     method.len() + 4 * 11
+}
+
+/// The algorithm with which a gRPC client that sends these headers may compress its messages.
+pub(crate) fn compression(headers: &http::HeaderMap) -> Option<&http::HeaderValue> {
+    headers.get("grpc-encoding").filter(|encoding| *encoding != "identity")
 }
 
 /// The status of a request whose method is not known.

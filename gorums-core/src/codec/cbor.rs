@@ -8,6 +8,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use crate::codec::checked::{self, Layout};
 use crate::codec::custom::{Codec, CodecError};
 use crate::codec::limited;
+use crate::codec::untyped::Untyped;
 
 /// A [`Codec`] for serde types that sends the names of fields and variants, as CBOR.
 ///
@@ -28,15 +29,21 @@ impl<T: Serialize + DeserializeOwned> Codec<T> for Cbor {
     }
 
     fn decode(bytes: &[u8]) -> Result<T, CodecError> {
-        // ciborium refuses some strings that are longer than this buffer, which also has to hold any one character.
-        let mut scratch = vec![0; bytes.len() + size_of::<char>()];
-        let mut rest = bytes;
-        let Decoded(message) = ciborium::de::from_reader_with_buffer(&mut rest, &mut scratch)?;
-        let message = message?;
-        match rest.len() {
-            0 => Ok(message),
-            left => Err(format!("{left} of {} bytes are left over", bytes.len()).into()),
+        let (message, untyped) = read::<T, false, false>(bytes)?;
+        let message = match message {
+            // A `Deserialize` that is written by hand may take null only as `None`.
+            Err(reason) if untyped.has_null.get() => read::<T, true, false>(bytes)?.0.or(Err(reason))?,
+            message => message?,
+        };
+        // An untagged enum may have taken bytes for its variant with a text. As a list, they find their own variant.
+        if untyped.has_bytes.get()
+            && let Some(kept) = count_byte_strings(&message).filter(|kept| *kept < untyped.byte_strings.get())
+            && let Ok(other) = read::<T, false, true>(bytes)?.0
+            && count_byte_strings(&other) > Some(kept)
+        {
+            return Ok(other);
         }
+        Ok(message)
     }
 
     fn encoded_len(message: &T) -> Result<usize, CodecError> {
@@ -49,13 +56,42 @@ fn write<W: Write>(message: &impl Serialize, mut writer: W) -> Result<W, CodecEr
     Ok(writer)
 }
 
-/// Applies the limits for untrusted input to ciborium's deserializer, which only a `Deserialize` can reach.
-struct Decoded<T>(Result<T, String>);
+/// Makes one attempt to decode a whole message, with these settings of [`Untyped`].
+fn read<T: DeserializeOwned, const NULL_AS_NONE: bool, const BYTES_AS_LIST: bool>(
+    bytes: &[u8],
+) -> Result<(Result<T, String>, Untyped), CodecError> {
+    // ciborium refuses some strings that are longer than this buffer, which also has to hold any one character.
+    let mut scratch = vec![0; bytes.len() + size_of::<char>()];
+    let mut rest = bytes;
+    let Decoded::<T, NULL_AS_NONE, BYTES_AS_LIST>(message, untyped) =
+        ciborium::de::from_reader_with_buffer(&mut rest, &mut scratch)?;
+    let message = message.and_then(|message| match rest.len() {
+        0 => Ok(message),
+        left => Err(format!("{left} of {} bytes are left over", bytes.len())),
+    });
+    Ok((message, untyped))
+}
 
-impl<'de, T: Deserialize<'de>> Deserialize<'de> for Decoded<T> {
+/// `None` if the message cannot be encoded.
+fn count_byte_strings(message: &impl Serialize) -> Option<usize> {
+    let count = checked::encode::<Cbor, _, _, _>(message, |message| {
+        ciborium::into_writer(message, &mut ByteCounter(0)).map(|()| message.byte_strings())
+    });
+    count.ok()
+}
+
+/// Applies the limits for untrusted input to ciborium's deserializer, which only a `Deserialize` can reach. That takes no
+/// arguments, so the settings are parameters of the type.
+struct Decoded<T, const NULL_AS_NONE: bool, const BYTES_AS_LIST: bool>(Result<T, String>, Untyped);
+
+impl<'de, T: Deserialize<'de>, const NULL_AS_NONE: bool, const BYTES_AS_LIST: bool> Deserialize<'de>
+    for Decoded<T, NULL_AS_NONE, BYTES_AS_LIST>
+{
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let untyped =
+            Untyped { null_as_none: NULL_AS_NONE, bytes_as_list: BYTES_AS_LIST, ..Untyped::default() };
         // Every element takes at least one byte, so their number needs no limit of its own.
-        Ok(Self(limited::decode::<Cbor, _, _>(deserializer, usize::MAX)))
+        Ok(Self(limited::decode::<Cbor, _, _>(deserializer, usize::MAX, &untyped), untyped))
     }
 }
 

@@ -20,19 +20,29 @@ pub(super) fn encode<L, T, R, E: Display>(
     message: &T,
     write: impl FnOnce(&Checked<'_, L, &T>) -> Result<R, E>,
 ) -> Result<R, String> {
-    let refusal = Cell::new(None);
-    let written = write(&Checked { inner: message, refusal: &refusal, in_some: false, layout: PhantomData });
-    written.map_err(|error| refusal.take().map_or_else(|| error.to_string(), |refusal| refusal.to_string()))
+    let findings = Findings::default();
+    let written =
+        write(&Checked { inner: message, findings: &findings, in_some: false, layout: PhantomData });
+    written.map_err(|error| {
+        findings.refusal.take().map_or_else(|| error.to_string(), |refusal| refusal.to_string())
+    })
 }
 
 /// A value or a serializer whose contents are checked.
 pub(super) struct Checked<'a, L, T> {
     inner: T,
-    /// Kept here because postcard's errors carry no text.
-    refusal: &'a Cell<Option<Refusal>>,
+    findings: &'a Findings,
     /// Whether the value is directly inside a `Some`.
     in_some: bool,
     layout: PhantomData<L>,
+}
+
+/// What the check has met so far.
+#[derive(Default)]
+struct Findings {
+    /// Kept here because postcard's errors carry no text.
+    refusal: Cell<Option<Refusal>>,
+    byte_strings: Cell<usize>,
 }
 
 #[derive(Clone, Copy, Debug, thiserror::Error)]
@@ -47,13 +57,18 @@ enum Refusal {
 }
 
 impl<'a, L: Layout, T> Checked<'a, L, T> {
+    /// How many byte strings have been written, if the layout is self-describing.
+    pub(super) fn byte_strings(&self) -> usize {
+        self.findings.byte_strings.get()
+    }
+
     fn wrap<U>(&self, inner: U, in_some: bool) -> Checked<'a, L, U> {
-        Checked { inner, refusal: self.refusal, in_some, layout: PhantomData }
+        Checked { inner, findings: self.findings, in_some, layout: PhantomData }
     }
 
     fn refuse_if<E: Error>(&self, condition: bool, refusal: Refusal) -> Result<(), E> {
         if condition {
-            self.refusal.set(Some(refusal));
+            self.findings.refusal.set(Some(refusal));
             return Err(E::custom(refusal));
         }
         Ok(())
@@ -92,7 +107,7 @@ macro_rules! compounds {
 
         fn $method(self, $($argument: $type),*) -> Result<Self::$compound, S::Error> {
             let inner = self.inner.$method($($argument),*)?;
-            Ok(Checked { inner, refusal: self.refusal, in_some: false, layout: PhantomData })
+            Ok(Checked { inner, findings: self.findings, in_some: false, layout: PhantomData })
         }
     )*};
 }
@@ -105,7 +120,7 @@ impl<'a, L: Layout, S: Serializer> Serializer for Checked<'a, L, S> {
         serialize_bool: bool, serialize_char: char, serialize_f32: f32, serialize_f64: f64,
         serialize_i8: i8, serialize_i16: i16, serialize_i32: i32, serialize_i64: i64, serialize_i128: i128,
         serialize_u8: u8, serialize_u16: u16, serialize_u32: u32, serialize_u64: u64, serialize_u128: u128,
-        serialize_str: &str, serialize_bytes: &[u8]
+        serialize_str: &str
     }
 
     nulls! { serialize_none(), serialize_unit(), serialize_unit_struct(name) }
@@ -118,6 +133,13 @@ impl<'a, L: Layout, S: Serializer> Serializer for Checked<'a, L, S> {
         serialize_struct(name: Name, len: usize) -> SerializeStruct;
         serialize_tuple_variant(name: Name, index: u32, variant: Name, len: usize) -> SerializeTupleVariant;
         serialize_struct_variant(name: Name, index: u32, variant: Name, len: usize) -> SerializeStructVariant;
+    }
+
+    fn serialize_bytes(self, value: &[u8]) -> Result<S::Ok, S::Error> {
+        if L::SELF_DESCRIBING {
+            self.findings.byte_strings.set(self.byte_strings() + 1);
+        }
+        self.inner.serialize_bytes(value)
     }
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<S::Ok, S::Error> {

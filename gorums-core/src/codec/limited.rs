@@ -10,12 +10,14 @@
 use std::cell::{Cell, RefCell};
 use std::fmt;
 
+use serde::de::value::SeqDeserializer;
 use serde::de::{
     Deserialize, DeserializeSeed, Deserializer, EnumAccess, Error, MapAccess, SeqAccess, VariantAccess,
     Visitor,
 };
 
 use crate::codec::checked::Layout;
+use crate::codec::untyped::Untyped;
 
 /// How deeply values may be nested in each other.
 const DEPTH: u8 = 128;
@@ -25,22 +27,29 @@ const EMPTY_ELEMENTS: usize = 1024;
 const MOST_EXPECTED: usize = 1024;
 
 /// Decodes a value within the limits for a message of this length.
-pub(super) fn decode<'de, L: Layout, T, D>(deserializer: D, len: usize) -> Result<T, String>
+pub(super) fn decode<'de, L: Layout, T, D>(
+    deserializer: D,
+    len: usize,
+    untyped: &Untyped,
+) -> Result<T, String>
 where
     T: Deserialize<'de>,
     D: Deserializer<'de>,
 {
     let elements = Cell::new(len.saturating_add(EMPTY_ELEMENTS));
-    let limits = Limits { elements, reason: RefCell::default(), self_describing: L::SELF_DESCRIBING };
-    let limited = Limited { inner: deserializer, limits: &limits, depth: DEPTH, counts: false };
+    let limits =
+        Limits { elements, reason: RefCell::default(), self_describing: L::SELF_DESCRIBING, untyped };
+    let limited =
+        Limited { inner: deserializer, limits: &limits, depth: DEPTH, counts: false, is_untyped: false };
     T::deserialize(limited).map_err(|reason| reason.0)
 }
 
 /// What is left of the limits, and why decoding has failed.
-struct Limits {
+struct Limits<'u> {
     elements: Cell<usize>,
     reason: RefCell<Option<String>>,
     self_describing: bool,
+    untyped: &'u Untyped,
 }
 
 /// Why decoding failed.
@@ -61,7 +70,7 @@ impl Error for Reason {
     }
 }
 
-impl Limits {
+impl Limits<'_> {
     /// On the way in: the error of the layer below cannot carry the reason, which is put aside.
     fn put<E: Error>(&self, reason: Reason) -> E {
         let error = E::custom(&reason);
@@ -92,17 +101,19 @@ impl Limits {
 /// Anything of serde, with the limits for what is in it.
 struct Limited<'l, T> {
     inner: T,
-    limits: &'l Limits,
+    limits: &'l Limits<'l>,
     /// How many levels there may be below.
     depth: u8,
     /// Its length is in the message, so that its elements count.
     counts: bool,
+    /// It is the visitor of a type that has not said what it expects.
+    is_untyped: bool,
 }
 
 impl<'l, T> Limited<'l, T> {
     /// Something else on the same level.
     fn with<U>(&self, inner: U) -> Limited<'l, U> {
-        Limited { inner, limits: self.limits, depth: self.depth, counts: false }
+        Limited { inner, limits: self.limits, depth: self.depth, counts: false, is_untyped: false }
     }
 
     /// The visitor of something that has a length of its own.
@@ -114,7 +125,7 @@ impl<'l, T> Limited<'l, T> {
     fn below<U>(&self, inner: U) -> Result<Limited<'l, U>, Reason> {
         let too_deep = || Reason(format!("it is nested more than {DEPTH} levels deep"));
         let depth = self.depth.checked_sub(1).ok_or_else(too_deep)?;
-        Ok(Limited { inner, limits: self.limits, depth, counts: self.counts })
+        Ok(Limited { depth, counts: self.counts, ..self.with(inner) })
     }
 
     /// How many elements are to come, unless a peer may just claim it: some types make room for all of them at once. The
@@ -139,7 +150,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Limited<'_, D> {
     type Error = Reason;
 
     forward! {
-        deserialize_any(), deserialize_bool(), deserialize_i8(), deserialize_i16(), deserialize_i32(),
+        deserialize_bool(), deserialize_i8(), deserialize_i16(), deserialize_i32(),
         deserialize_i64(), deserialize_i128(), deserialize_u8(), deserialize_u16(), deserialize_u32(),
         deserialize_u64(), deserialize_u128(), deserialize_f32(), deserialize_f64(), deserialize_char(),
         deserialize_str(), deserialize_string(), deserialize_bytes(), deserialize_byte_buf(),
@@ -149,6 +160,11 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Limited<'_, D> {
         deserialize_tuple_struct(name: &'static str, len: usize),
         deserialize_struct(name: &'static str, fields: &'static [&'static str]),
         deserialize_enum(name: &'static str, variants: &'static [&'static str]),
+    }
+
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Reason> {
+        let visitor = Limited { is_untyped: true, ..self.with(visitor) };
+        self.inner.deserialize_any(visitor).map_err(|error| self.limits.take(&error))
     }
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Reason> {
@@ -175,6 +191,22 @@ macro_rules! visit {
     )*};
 }
 
+macro_rules! visit_bytes {
+    ($($name:ident: $type:ty),*) => {$(
+        fn $name<E: Error>(self, bytes: $type) -> Result<V::Value, E> {
+            let untyped = self.limits.untyped;
+            untyped.byte_strings.set(untyped.byte_strings.get() + 1);
+            untyped.has_bytes.set(untyped.has_bytes.get() || self.is_untyped);
+            let value = if self.is_untyped && untyped.bytes_as_list {
+                self.inner.visit_seq(SeqDeserializer::new(bytes.iter().copied()))
+            } else {
+                self.inner.$name(bytes)
+            };
+            value.map_err(|reason| self.limits.put(reason))
+        }
+    )*};
+}
+
 macro_rules! visit_compound {
     ($($name:ident: $trait:ident),* $(,)?) => {$(
         fn $name<T: $trait<'de>>(self, inner: T) -> Result<V::Value, T::Error> {
@@ -195,8 +227,10 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Limited<'_, V> {
         visit_bool: bool, visit_i8: i8, visit_i16: i16, visit_i32: i32, visit_i64: i64, visit_i128: i128,
         visit_u8: u8, visit_u16: u16, visit_u32: u32, visit_u64: u64, visit_u128: u128, visit_f32: f32,
         visit_f64: f64, visit_char: char, visit_str: &str, visit_borrowed_str: &'de str, visit_string: String,
-        visit_bytes: &[u8], visit_borrowed_bytes: &'de [u8], visit_byte_buf: Vec<u8>,
+        visit_borrowed_bytes: &'de [u8],
     }
+
+    visit_bytes! { visit_bytes: &[u8], visit_byte_buf: Vec<u8> }
 
     visit_compound! {
         visit_some: Deserializer, visit_newtype_struct: Deserializer, visit_seq: SeqAccess, visit_map: MapAccess,
@@ -204,6 +238,10 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Limited<'_, V> {
     }
 
     fn visit_none<E: Error>(self) -> Result<V::Value, E> {
+        if self.is_untyped && !self.limits.untyped.null_as_none {
+            self.limits.untyped.has_null.set(true);
+            return self.visit_unit();
+        }
         self.inner.visit_none().map_err(|reason| self.limits.put(reason))
     }
 

@@ -10,29 +10,38 @@ use bytes::Bytes;
 use prost::Message;
 use tonic::{Code, Status};
 
-use crate::wire::{Any, RpcStatus};
+use crate::error::broken_call;
+use crate::wire::{AMBIGUOUS, Any, ErrorInfo, MAY_HAVE_RUN, RpcStatus};
 
-const TYPE: &str = "type.googleapis.com/google.rpc.ErrorInfo";
-const MAY_HAVE_RUN: &str = "MAY_HAVE_TAKEN_EFFECT";
 const NEVER_STARTED: &str = "NEVER_STARTED";
 const NEVER_SENT: &str = "NEVER_SENT";
-const DOMAIN: &str = "gorums";
-
-/// `google.rpc.ErrorInfo`, without its metadata.
-#[derive(Clone, PartialEq, prost::Message)]
-struct ErrorInfo {
-    #[prost(string, tag = "1")]
-    reason: String,
-    #[prost(string, tag = "2")]
-    domain: String,
-}
 
 /// Whether a request may have taken effect that was answered with this status.
 pub(super) fn may_have_run(status: &Status) -> bool {
-    match reason(status) {
-        Some(reason) => reason == MAY_HAVE_RUN,
-        None => is_told_by(status.code()),
+    states_doubt(status) || broken_call::may_have_run(status)
+}
+
+/// Whether the request may have taken effect, although a peer could not tell that from the status.
+pub(super) fn has_unstated_doubt(status: &Status) -> bool {
+    broken_call::may_have_run(status) && !states_doubt(status)
+}
+
+/// Makes a status say that the request may have taken effect. Its code, its text and the user's details stay.
+pub(super) fn with_doubt(mut status: Status) -> Status {
+    if states_doubt(&status) {
+        return status;
     }
+    if !status.details().is_empty() {
+        status.metadata_mut().insert(AMBIGUOUS, 1.into());
+        return status;
+    }
+    let mut marked = with_reason(status.code(), status.message().to_owned(), MAY_HAVE_RUN);
+    *marked.metadata_mut() = std::mem::take(status.metadata_mut());
+    marked
+}
+
+fn states_doubt(status: &Status) -> bool {
+    reason(status).map_or_else(|| is_told_by(status.code()), |reason| reason == MAY_HAVE_RUN)
 }
 
 /// The status of a request that was not handled, because its deadline had passed before its turn came.
@@ -61,23 +70,20 @@ pub(crate) fn unfinished(text: String) -> Status {
 
 /// The status of work whose nested call failed. `may_have_run` says whether that may have taken effect.
 pub(crate) fn of_nested_call(code: Code, text: String, may_have_run: bool) -> Status {
-    if !may_have_run || is_told_by(code) {
-        return Status::new(code, text);
-    }
-    with_reason(code, text, MAY_HAVE_RUN)
+    let status = Status::new(code, text);
+    if may_have_run { with_doubt(status) } else { status }
 }
 
 fn with_reason(code: Code, text: String, reason: &str) -> Status {
-    with_detail(code, text, TYPE, &ErrorInfo { reason: reason.to_owned(), domain: DOMAIN.to_owned() })
+    with_detail(code, text, ErrorInfo::TYPE, &ErrorInfo::new(reason))
 }
 
 /// A status with one detail, of the type with this URL.
 pub(crate) fn with_detail(code: Code, text: String, type_url: &str, detail: &impl Message) -> Status {
-    let detail = Any { type_url: type_url.to_owned(), value: detail.encode_to_vec().into() };
     let whole = RpcStatus {
         code: code as i32,
         message: Bytes::copy_from_slice(text.as_bytes()),
-        details: vec![detail.encode_to_vec().into()],
+        details: vec![Any::pack(type_url, detail.encode_to_vec())],
     };
     Status::with_details(code, text, whole.encode_to_vec().into())
 }
@@ -87,9 +93,12 @@ fn is_told_by(code: Code) -> bool {
     matches!(code, Code::Unknown | Code::Internal | Code::DeadlineExceeded | Code::Cancelled | Code::DataLoss)
 }
 
-/// The reason that the details of a status give, if any.
+/// The reason that gorums has added to a status, if any.
 fn reason(status: &Status) -> Option<String> {
-    details::<ErrorInfo>(status, TYPE).find(|info| info.domain == DOMAIN).map(|info| info.reason)
+    if status.metadata().contains_key(AMBIGUOUS) {
+        return Some(MAY_HAVE_RUN.to_owned());
+    }
+    RpcStatus::decode(status.details()).ok()?.details.iter().find_map(ErrorInfo::reason)
 }
 
 /// The valid details of a status that are of the type with this URL.
@@ -134,7 +143,7 @@ mod tests {
     #[test]
     fn details_of_others_say_nothing_of_it() {
         let info = ErrorInfo { reason: MAY_HAVE_RUN.to_owned(), domain: "example.com".to_owned() };
-        let foreign = Any { type_url: TYPE.to_owned(), value: info.encode_to_vec().into() };
+        let foreign = Any { type_url: ErrorInfo::TYPE.to_owned(), value: info.encode_to_vec().into() };
         for details in [foreign.encode_to_vec(), b"\xff\xff".to_vec()] {
             let whole = RpcStatus { code: 14, message: Bytes::new(), details: vec![details.into()] };
             assert!(!may_have_run(&whole.to_status()));

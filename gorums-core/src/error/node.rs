@@ -9,6 +9,7 @@ use tonic::{Code, Status};
 use crate::codec::MessageError;
 use crate::error::{ErrorClass, ambiguity, print};
 use crate::id::NodeId;
+use crate::one_line::OneLine;
 
 /// The cause of a fault, shared by all calls that it ended.
 pub(crate) type Source = Arc<dyn Error + Send + Sync>;
@@ -82,13 +83,13 @@ impl fmt::Display for NodeErrorKind {
         match self {
             Self::Function(_) => f.write_str("the function failed"),
             Self::Status(status) if ambiguity::is_unsent(status) => {
-                write!(f, "refused at the caller: {}", status.message())
+                write!(f, "refused at the caller: {}", OneLine(status.message()))
             }
             Self::Status(status) if status.message().is_empty() => {
                 write!(f, "the node answered {:?}", status.code())
             }
             Self::Status(status) => {
-                write!(f, "the node answered {:?}: {}", status.code(), status.message())
+                write!(f, "the node answered {:?}: {}", status.code(), OneLine(status.message()))
             }
             Self::Unavailable => {
                 f.write_str("no connection, never sent (is the node up, and its address right?)")
@@ -119,7 +120,7 @@ impl fmt::Display for NodeErrorKind {
 
 /// The status with which a server has refused or ended a whole stream.
 #[derive(Clone, Debug, thiserror::Error)]
-#[error("the server {} the node stream: {:?}: {}", if *.is_refusal { "refused" } else { "ended" }, .status.code(), .status.message())]
+#[error("the server {} the node stream: {:?}: {}", if *.is_refusal { "refused" } else { "ended" }, .status.code(), OneLine(.status.message()))]
 pub(crate) struct StreamStatus {
     pub(crate) status: Status,
     /// It is certain that no request on the stream was handled.
@@ -326,7 +327,7 @@ impl NodeError {
     ///
     /// If the node answered with a status, the request had no effect, with two exceptions: the code leaves this open
     /// (`UNKNOWN`, `INTERNAL`, `DEADLINE_EXCEEDED`, `CANCELLED`, `DATA_LOSS`), or the handler passed on an ambiguous
-    /// error.
+    /// error, such as that of a tonic call whose connection broke.
     ///
     /// All attempts count: if an earlier one was lost with its connection, the error is ambiguous, whatever the
     /// node answered to the last one.
@@ -371,7 +372,7 @@ impl Error for NodeError {
 impl From<NodeError> for Status {
     /// Lets a handler pass on the errors of other nodes with `?`. If the nested call may have taken effect,
     /// the status says so, and the error of the handler's caller [is ambiguous](NodeError::is_ambiguous),
-    /// whatever its code.
+    /// whatever its code. To pass on the node's details and metadata, too, use [`NodeError::into_forwarded_status`].
     fn from(error: NodeError) -> Self {
         let code = match &error.fault.kind {
             NodeErrorKind::Status(status) => status.code(),

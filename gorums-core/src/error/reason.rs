@@ -5,6 +5,7 @@ use std::fmt;
 
 use crate::error::ErrorClass;
 use crate::id::NodeId;
+use crate::one_line::OneLine;
 
 /// Why a [quorum rule](crate::quorum::QuorumRule) will have no output. See
 /// [`Verdict`](crate::quorum::Verdict) for an example.
@@ -84,7 +85,7 @@ impl fmt::Display for Reason {
             }
             Self::TooFewLeft => f.write_str("too few nodes are left"),
             Self::Neither(first, second) => write!(f, "{first}, and {second}"),
-            Self::Other(reason) => f.write_str(reason),
+            Self::Other(reason) => write!(f, "{}", OneLine(reason)),
         }
     }
 }

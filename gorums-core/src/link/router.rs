@@ -278,7 +278,7 @@ impl MessageRouter {
             Some(status) => self.channel.deliver_for_method(
                 id,
                 message.method(),
-                Incoming::from_status(self.status_with_metadata(&status, message)),
+                Incoming::from_status(self.status_with_metadata(status, message)),
                 now,
             ),
             None => self.channel.deliver_reply(id, || Payload::Encoded(message.payload()), now),
@@ -286,14 +286,10 @@ impl MessageRouter {
     }
 
     #[cold]
-    fn status_with_metadata(&self, status: &wire::RpcStatus, message: &Message<'_>) -> Status {
-        let mut status = status.to_status();
-        if message.metadata_size() <= self.max_metadata_size.max(wire::MAX_STATUS_METADATA)
-            && let Some(message) = message.with_metadata()
-        {
-            *status.metadata_mut() = Message::metadata(&message);
-        }
-        status
+    fn status_with_metadata(&self, status: wire::RpcStatus, message: &Message<'_>) -> Status {
+        let fits = message.metadata_size() <= self.max_metadata_size.max(wire::MAX_STATUS_METADATA);
+        let metadata = message.with_metadata().filter(|_| fits).map(|message| Message::metadata(&message));
+        status.join(metadata.unwrap_or_default())
     }
 
     /// Enables the protocol features that the peer has announced in its headers.

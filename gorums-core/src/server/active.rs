@@ -54,7 +54,12 @@ impl Metadata {
         match self {
             Self::None => MetadataMap::new(),
             Self::Encoded(message) => Message::metadata(message),
-            Self::Local(metadata) => MetadataMap::clone(metadata),
+            Self::Local(metadata) => {
+                let mut metadata = MetadataMap::clone(metadata);
+                // As for a remote caller, this key is reserved for the deadline.
+                metadata.remove(crate::wire::TIMEOUT);
+                metadata
+            }
         }
     }
 }

@@ -172,7 +172,8 @@ impl ServerContext {
         self.metadata.get_mut().expect("initialized in the line above")
     }
 
-    /// The metadata that the sender gave when it connected.
+    /// The metadata that the sender gave when it connected. A call to the own node has that of its configuration. A call
+    /// back has none, because its sender did not open the connection.
     pub fn connection_metadata(&self) -> &MetadataMap {
         &self.session().peer().metadata
     }

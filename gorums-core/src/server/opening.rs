@@ -95,6 +95,10 @@ pub(super) async fn admit(server: &Shared, headers: HeaderMap, origin: &Origin) 
     if let Some(load) = admitted.load().to_header().filter(|_| announces(&headers, wire::FEATURE_BACKLOG)) {
         response.headers_mut().insert(wire::LOAD_HEADER, load);
     }
+    // The stream is accepted, because such a client may still send its messages uncompressed.
+    if wire::compression(&headers).is_some() {
+        response.headers_mut().insert("grpc-accept-encoding", HeaderValue::from_static("identity"));
+    }
     let peer = Peer {
         address: origin.address,
         metadata: MetadataMap::from_headers(headers),

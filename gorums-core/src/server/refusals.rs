@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::one_line::OneLine;
 use crate::sync::Mutex;
 
 /// So many lines at the most in each window.
@@ -32,7 +33,7 @@ impl Refusals {
         let suppressed = self.0.lock().admit(Instant::now());
         if let Some(suppressed) = suppressed {
             let peer = peer.map_or_else(|| "unknown".to_owned(), |peer| peer.to_string());
-            tracing::warn!(peer, %reason, suppressed, "refused a connection");
+            tracing::warn!(peer, reason = %OneLine(reason), suppressed, "refused a connection");
         }
     }
 

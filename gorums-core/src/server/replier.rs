@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use tokio::task::coop::consume_budget;
 use tokio::time::Instant;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use crate::codec::payload::Payload;
 use crate::codec::{Format, MessageError};
@@ -14,6 +14,7 @@ use crate::id::MessageId;
 use crate::link::entry::Incoming;
 use crate::link::handling::CurrentRequest;
 use crate::link::serving::MAX_REPLY_BYTES;
+use crate::method::CallType;
 use crate::server::active::Active;
 use crate::server::flow::FlowHandle;
 use crate::server::interceptor::Outcome;
@@ -64,6 +65,10 @@ impl Replier {
 
     fn is_one_way(&self) -> bool {
         self.request.facts().call_type.is_one_way()
+    }
+
+    fn needs_reply(&self) -> bool {
+        !self.is_one_way() && self.request.facts().call_type != CallType::StreamingQuorumCall
     }
 
     /// Sends a reply. False if the caller waits for no more of them: it has gone, or has got an error instead.
@@ -171,6 +176,12 @@ impl Replier {
 
     /// Answers with an error, unless the caller expects no answer.
     pub(crate) fn refuse(&self, status: &Status) {
+        if status.code() == Code::Ok && self.needs_reply() {
+            // The caller would take this status for an empty reply.
+            let reason =
+                format!("{} failed with the code OK, which is no error: {}", self.method(), status.message());
+            return self.refuse(&Status::internal(reason));
+        }
         self.request.fails_with(status.code());
         match &self.outcome {
             // The first answer counts.

@@ -18,6 +18,7 @@ use tonic::Status;
 use tonic::metadata::MetadataMap;
 
 use crate::codec::payload::Payload;
+use crate::error::for_remote_caller;
 use crate::id::MessageId;
 use crate::link::access::Permit;
 use crate::link::channel::Channel;
@@ -335,7 +336,8 @@ impl Session {
                 Instant::now(),
             );
         } else {
-            self.outbox.push(|buf| wire::encode_status(buf, id.to_wire(), method, status));
+            let status = for_remote_caller(status);
+            self.outbox.push(|buf| wire::encode_status(buf, id.to_wire(), method, &status));
         }
     }
 

@@ -22,7 +22,7 @@ use crate::server::opening::Origin;
 use crate::server::registry::{Caller, Claim, Registration};
 use crate::server::session::{Peer, Session};
 use crate::transport::{Duplex, TransportError};
-use crate::wire::LoadReport;
+use crate::wire::{self, FrameError, LoadReport};
 
 /// A stream that has its place among those of the server.
 pub(super) struct Admitted {
@@ -87,7 +87,7 @@ impl Admitted {
         channel.tag.set_from(headers.get(crate::wire::STREAM));
         let mut router = MessageRouter::new(channel, outbox, Some(with_limits(dispatcher)));
         #[cfg(feature = "testing")]
-        let duplex = duplex.traced(headers.get(crate::wire::STREAM), crate::id::Initiator::Server);
+        let duplex = duplex.traced(headers.get(wire::STREAM), crate::id::Initiator::Server);
         let mut network = Network::new(duplex, &router, &permit);
         network.apply_peer_headers(&mut router, headers);
         Box::new(NodeStream {
@@ -96,6 +96,7 @@ impl Admitted {
             fence,
             passed,
             expected: NodeName::read(headers),
+            compression: wire::compression(headers).cloned(),
             claim: caller.claim,
             hold,
             permit,
@@ -111,6 +112,8 @@ pub(super) struct NodeStream {
     fence: Fence,
     passed: CancellationToken,
     expected: NodeName,
+    /// The compression that the client has announced.
+    compression: Option<http::HeaderValue>,
     claim: Claim,
     /// Keeps the main stream open during a shutdown, for the calls back of this stream's handlers.
     hold: Option<KeepOpenGuard>,
@@ -121,7 +124,12 @@ pub(super) struct NodeStream {
 
 impl NodeStream {
     pub(super) async fn run(mut self: Box<Self>, server: &Shared) {
-        let Err(end) = self.serve(server).await;
+        let Err(mut end) = self.serve(server).await;
+        if let End::Lost(error @ TransportError::Frame(FrameError::Compressed)) = &mut end
+            && let Some(algorithm) = self.compression.take()
+        {
+            *error = TransportError::Compression(algorithm);
+        }
         if let End::Lost(error) = &end {
             tracing::debug!(peer = %self.driver.channel().address(), %error, "node stream ended");
         }

@@ -8,6 +8,7 @@ use tonic::{Code, Status};
 use crate::error::{Source, StreamStatus};
 use crate::id::NodeId;
 use crate::identity::WrongServer;
+use crate::one_line::OneLine;
 use crate::wire;
 
 /// Why a connection could not be made, or ended.
@@ -32,7 +33,7 @@ pub(crate) enum TransportError {
     #[error(transparent)]
     Http2(#[from] h2::Error),
     #[cfg(feature = "mount")]
-    #[error("the server in which this one is mounted has ended the stream: {0}")]
+    #[error("the server in which this one is mounted has ended the stream: {}", OneLine(.0))]
     Host(String),
     /// The connection of the stream was given up.
     #[error("{0}")]
@@ -48,7 +49,7 @@ pub(crate) enum TransportError {
     #[error(transparent)]
     Status(StreamStatus),
     /// This end has shut the peer out.
-    #[error("{}", .0.message())]
+    #[error("{}", OneLine(.0.message()))]
     Revoked(Status),
     #[error(
         "expected node {expected}, but the server was verified as {}; check its address",
@@ -65,6 +66,12 @@ pub(crate) enum TransportError {
     Frame(#[from] wire::FrameError),
     #[error(transparent)]
     Message(#[from] wire::DecodeError),
+    #[error(
+        "a message is compressed with {0:?}, which the node stream does not support: turn compression off"
+    )]
+    Compression(http::HeaderValue),
+    #[error(transparent)]
+    Metadata(#[from] super::headers::ForbiddenKey),
     #[error("the address is not valid in an HTTP request")]
     Address(#[from] http::Error),
 }
@@ -125,6 +132,7 @@ impl TransportError {
             }
             Self::Frame(error) => Some(Status::internal(error.to_string())),
             Self::Message(error) => Some(Status::internal(error.to_string())),
+            Self::Compression(_) => Some(Status::unimplemented(self.to_string())),
             Self::Revoked(reason) => Some(reason.clone()),
             Self::WrongServer(wrong) => Some(Status::failed_precondition(wrong.to_string())),
             _ => None,

@@ -6,10 +6,10 @@ use bytes::{Bytes, BytesMut};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use prost::Message;
 use prost::encoding::{decode_varint, encoded_len_varint};
+use tonic::Status;
 use tonic::metadata::MetadataMap;
-use tonic::{Code, Status};
 
-use super::{PREFIX, timeout};
+use super::{PREFIX, RpcStatus, timeout};
 
 /// One message of a node stream, as `stream.Message` of Go Gorums.
 ///
@@ -42,29 +42,6 @@ pub struct Entry {
     /// The value.
     #[prost(bytes = "bytes", tag = "2")]
     pub value: Bytes,
-}
-
-/// `google.rpc.Status`.
-#[derive(Clone, PartialEq, prost::Message)]
-pub struct RpcStatus {
-    /// The gRPC code.
-    #[prost(int32, tag = "1")]
-    pub code: i32,
-    /// The error in words.
-    #[prost(bytes = "bytes", tag = "2")]
-    pub message: Bytes,
-    /// Any further details, each an encoded `google.protobuf.Any`.
-    #[prost(bytes = "bytes", repeated, tag = "3")]
-    pub details: Vec<Bytes>,
-}
-
-/// `google.protobuf.Any`.
-#[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct Any {
-    #[prost(string, tag = "1")]
-    pub(crate) type_url: String,
-    #[prost(bytes = "bytes", tag = "2")]
-    pub(crate) value: Bytes,
 }
 
 /// A message that is not a valid envelope.
@@ -125,58 +102,6 @@ pub(super) fn append(headers: &mut HeaderMap, key: &[u8], value: &[u8]) {
     }
 }
 
-impl RpcStatus {
-    /// The form that handlers and callers use.
-    pub fn to_status(&self) -> Status {
-        let message = String::from_utf8_lossy(&self.message).into_owned();
-        let untyped = if let [only] = &*self.details { untyped(only) } else { None };
-        let details = match untyped {
-            Some(details) => details,
-            None if self.details.is_empty() => Bytes::new(),
-            None => self.encode_to_vec().into(),
-        };
-        Status::with_details(Code::from_i32(self.code), message, details)
-    }
-
-    /// The form on the wire. By convention, tonic keeps details as an encoded `google.rpc.Status`; other bytes become a
-    /// detail without a type. A text that is longer than 64 KiB is cut, and details that are longer are left out: an error
-    /// must not cost the connection.
-    pub fn from_status(status: &Status) -> Self {
-        let mut details = Self::decode(status.details()).map(|whole| whole.details).unwrap_or_default();
-        if details.is_empty() && !status.details().is_empty() {
-            let any = Any { type_url: String::new(), value: Bytes::copy_from_slice(status.details()) };
-            details.push(any.encode_to_vec().into());
-        }
-        if details.iter().map(Bytes::len).sum::<usize>() > MAX_STATUS {
-            details.clear();
-        }
-        let message = Bytes::copy_from_slice(shorten(status.message(), MAX_STATUS).as_bytes());
-        Self { code: status.code() as i32, message, details }
-    }
-}
-
-/// The bytes of a detail without a type.
-fn untyped(detail: &Bytes) -> Option<Bytes> {
-    let any = Any::decode(detail.clone()).ok()?;
-    (any.type_url.is_empty() && !any.value.is_empty()).then_some(any.value)
-}
-
-/// The longest text and the longest details of a status.
-const MAX_STATUS: usize = 64 << 10;
-
-/// The largest metadata of a status. Receivers of earlier releases end the stream at twice as much.
-pub(crate) const MAX_STATUS_METADATA: usize = 8 << 10;
-
-/// The start of a text, of at most `len` bytes.
-pub(crate) fn shorten(text: &str, len: usize) -> &str {
-    (0..=len.min(text.len())).rev().find_map(|end| text.get(..end)).unwrap_or_default()
-}
-
-/// The size of metadata, as HTTP/2 counts headers.
-pub(crate) fn metadata_size(metadata: &HeaderMap) -> usize {
-    metadata.iter().map(|(key, value)| key.as_str().len() + value.len() + 32).sum()
-}
-
 /// All of a message but its payload.
 pub(crate) struct Outline<'a> {
     pub(crate) id: u64,
@@ -228,15 +153,8 @@ pub(crate) fn encode(
 
 /// Appends an error reply, or the end of a streaming call, with its prefix to `buf`.
 pub(crate) fn encode_status(buf: &mut BytesMut, id: u64, method: &str, status: &Status) {
-    let (metadata, mut status) = (status.metadata().as_ref(), RpcStatus::from_status(status));
-    // Go ends the stream at a value that is not UTF-8.
-    let fits = metadata_size(metadata) <= MAX_STATUS_METADATA
-        && metadata.values().all(|value| str::from_utf8(value.as_bytes()).is_ok());
-    if !fits {
-        status.message =
-            [&status.message[..], b" [metadata left out: it is over 8 KiB, or not text]"].concat().into();
-    }
-    let outline = Outline { metadata: fits.then_some(metadata), ..Outline::reply(id, method) };
+    let (status, metadata) = RpcStatus::split(status);
+    let outline = Outline { metadata: Some(&metadata), ..Outline::reply(id, method) };
     let start = begin(buf, &outline, Some((0x1a, status.encoded_len())));
     status.encode_raw(buf);
     finish(buf, start);

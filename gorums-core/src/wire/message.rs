@@ -13,8 +13,8 @@ use prost::{DecodeError as Malformed, Message as _};
 use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
 
-use super::envelope::{self, DecodeError, Envelope, RpcStatus};
-use super::timeout;
+use super::envelope::{self, DecodeError, Envelope};
+use super::{RpcStatus, timeout};
 
 /// What an entry counts for beyond its bytes, as a header in HTTP/2 (RFC 9113, 6.5.2).
 const PER_ENTRY: usize = 32;

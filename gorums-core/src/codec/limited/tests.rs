@@ -7,7 +7,11 @@ use serde::Serialize;
 use super::*;
 
 fn decoded<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Result<T, String> {
-    decode::<crate::codec::Postcard, _, _>(&mut postcard::Deserializer::from_bytes(bytes), bytes.len())
+    decode::<crate::codec::Postcard, _, _>(
+        &mut postcard::Deserializer::from_bytes(bytes),
+        bytes.len(),
+        &Untyped::default(),
+    )
 }
 
 /// Contains itself in every way in which a value can be in another one.

@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use super::payload;
+use crate::one_line::OneLine;
 
 /// Bounds the memory of a long run to about 100 MB. Older events are dropped.
 const MAX_EVENTS: usize = 500_000;
@@ -101,7 +102,7 @@ impl Message {
 
     pub(super) fn label(&self) -> String {
         let (method, body) = payload::describe(&self.head, self.len);
-        format!("{} #{}{body}", if self.is_reply { "reply" } else { &method }, self.call)
+        format!("{} #{}{}", if self.is_reply { "reply" } else { &method }, self.call, OneLine(body))
     }
 }
 

@@ -71,10 +71,16 @@ fn decide(size: usize, replied: usize, failed: usize, newer: Vec<NodeId>) -> Dec
 
 /// The error of a node, with its cause if there is one.
 pub(crate) fn reason(error: &NodeError) -> String {
-    let kind = error.kind();
+    let kind = match error.status() {
+        // The status of a nested call has a line for each node, which the error itself would print as one.
+        Some(status) if status.message().contains('\n') => {
+            format!("the node answered {:?}: {}", status.code(), status.message())
+        }
+        _ => error.kind().to_string(),
+    };
     match error.source() {
         Some(cause) => format!("{kind}: {cause}"),
-        None => kind.to_string(),
+        None => kind,
     }
 }
 

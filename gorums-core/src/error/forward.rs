@@ -1,0 +1,77 @@
+//! The status with which a handler passes on a failure to its own caller.
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+use prost::Message;
+use tonic::Status;
+
+use crate::error::{NodeError, QuorumError, ambiguity};
+use crate::id::AsNodeId;
+use crate::wire::{Any, ErrorInfo, RpcStatus};
+
+/// How the types of the details begin with which a member refuses a call.
+const MEMBERSHIP_TYPES: &str = "type.googleapis.com/gorums.Membership.";
+
+impl NodeError {
+    /// The node's own status, for a handler that passes it on: with its code, text, details and metadata. In contrast,
+    /// `?` keeps only the code, and describes the failure in a new text.
+    ///
+    /// If this error [is ambiguous](Self::is_ambiguous), so is that of the handler's caller. gorums' own details are left
+    /// out, because they are true only of the nested call. An error without a status is converted as by `?`.
+    ///
+    /// ```
+    /// # use gorums_core::{NodeError, Rpc, Status};
+    /// # trait Log { fn append(&self, _: u64) -> Rpc<u64, ()>; }
+    /// # async fn handler(leader: impl Log, entry: u64) -> Result<(), Status> {
+    /// leader.append(entry).await.map_err(NodeError::into_forwarded_status)
+    /// # }
+    /// ```
+    pub fn into_forwarded_status(self) -> Status {
+        match self.status() {
+            Some(status) => forwarded(status, self.is_ambiguous()),
+            None => self.into(),
+        }
+    }
+}
+
+impl QuorumError {
+    /// The status of one `node`, as from [`NodeError::into_forwarded_status`]. It is ambiguous if the request may have
+    /// taken effect on any node. If that node has no status, the error is converted as by `?`.
+    pub fn into_forwarded_status(self, node: impl AsNodeId) -> Status {
+        let id = node.number();
+        match self.nodes().iter().find(|error| error.node().get() == id).and_then(NodeError::status) {
+            Some(status) => forwarded(status, self.is_ambiguous()),
+            None => self.into(),
+        }
+    }
+}
+
+/// Prepares a status for a caller in another process, who cannot see the sources that make it ambiguous.
+pub(crate) fn for_remote_caller(status: &Status) -> Cow<'_, Status> {
+    if ambiguity::has_unstated_doubt(status) {
+        Cow::Owned(ambiguity::with_doubt(status.clone()))
+    } else {
+        Cow::Borrowed(status)
+    }
+}
+
+fn forwarded(status: &Status, may_have_run: bool) -> Status {
+    let (details, metadata) = (without_own_details(status.details()), status.metadata().clone());
+    let status = Status::with_details_and_metadata(status.code(), status.message(), details, metadata);
+    if may_have_run { ambiguity::with_doubt(status) } else { status }
+}
+
+fn without_own_details(details: &[u8]) -> Bytes {
+    let mut whole = RpcStatus::decode(details).unwrap_or_default();
+    if !whole.details.iter().any(is_own) {
+        return Bytes::copy_from_slice(details);
+    }
+    whole.details.retain(|detail| !is_own(detail));
+    whole.tonic_details()
+}
+
+fn is_own(detail: &Bytes) -> bool {
+    ErrorInfo::reason(detail).is_some()
+        || Any::decode(detail.clone()).is_ok_and(|any| any.type_url.starts_with(MEMBERSHIP_TYPES))
+}

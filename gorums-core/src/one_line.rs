@@ -1,0 +1,23 @@
+//! Prints text that a peer may have chosen, so that it cannot forge a line of a log, or steer a terminal.
+
+use std::fmt::{self, Display, Write};
+
+/// Displays a value with its control characters escaped, as in `\n`. Backslashes stay, so nested errors are escaped once.
+pub(crate) struct OneLine<T>(pub(crate) T);
+
+impl<T: Display> Display for OneLine<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.to_string().chars().try_for_each(|character| {
+            if needs_escape(character) {
+                write!(f, "{}", character.escape_default())
+            } else {
+                f.write_char(character)
+            }
+        })
+    }
+}
+
+/// Control characters, Unicode's separators of lines and paragraphs, and its overrides of the writing direction.
+fn needs_escape(character: char) -> bool {
+    character.is_control() || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}

@@ -1,0 +1,183 @@
+//! A status on the wire.
+//!
+//! tonic's details are any bytes, by convention an encoded `google.rpc.Status`. Those on the wire are a list of `Any`, and
+//! Go ends the stream at anything else. A Rust caller gets the handler's bytes back from each of these forms:
+//!
+//! | tonic's details | on the wire |
+//! |---|---|
+//! | a `google.rpc.Status` with the same code and text | its details |
+//! | other bytes that parse as one, with typed details | those details, for Go; the last one also holds the [`Original`] |
+//! | anything else | one detail without a type |
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+use http::{HeaderMap, HeaderValue};
+use prost::Message;
+use tonic::metadata::MetadataMap;
+use tonic::{Code, Status};
+
+use super::error_info::{AMBIGUOUS, ErrorInfo, MAY_HAVE_RUN};
+
+/// `google.rpc.Status`.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct RpcStatus {
+    /// The gRPC code.
+    #[prost(int32, tag = "1")]
+    pub code: i32,
+    /// The error in words.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub message: Bytes,
+    /// Any further details, each an encoded `google.protobuf.Any`.
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    pub details: Vec<Bytes>,
+}
+
+/// `google.protobuf.Any`.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct Any {
+    #[prost(string, tag = "1")]
+    pub(crate) type_url: String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub(crate) value: Bytes,
+}
+
+impl Any {
+    /// An encoded detail.
+    pub(crate) fn pack(type_url: &str, value: Vec<u8>) -> Bytes {
+        Self { type_url: type_url.to_owned(), value: value.into() }.encode_to_vec().into()
+    }
+}
+
+/// An additional field of an [`Any`], which other implementations skip.
+#[derive(Clone, PartialEq, prost::Message)]
+struct Original {
+    /// The details of the status, as its handler has given them.
+    #[prost(bytes = "bytes", tag = "1000")]
+    bytes: Bytes,
+}
+
+impl RpcStatus {
+    /// The form that handlers and callers use.
+    pub fn to_status(&self) -> Status {
+        Status::with_details(
+            Code::from_i32(self.code),
+            String::from_utf8_lossy(&self.message),
+            self.tonic_details(),
+        )
+    }
+
+    /// The form on the wire, from which [`to_status`](Self::to_status) restores the same details, whatever their bytes. A text
+    /// that is longer than 64 KiB is cut, and details that are longer are left out: an error must not cost the connection.
+    pub fn from_status(status: &Status) -> Self {
+        Self::with_note(status, "")
+    }
+
+    /// The status and the metadata of an error reply.
+    pub(super) fn split(status: &Status) -> (Self, Cow<'_, HeaderMap>) {
+        let metadata = status.metadata().as_ref();
+        // Go ends the stream at a value that is not UTF-8.
+        let fits = metadata_size(metadata) <= MAX_STATUS_METADATA
+            && metadata.values().all(|value| str::from_utf8(value.as_bytes()).is_ok());
+        let (mut sent, mut entries) = if fits {
+            (Self::from_status(status), Cow::Borrowed(metadata))
+        } else {
+            (Self::with_note(status, " [metadata left out: it is over 8 KiB, or not text]"), Cow::default())
+        };
+        if metadata.contains_key(AMBIGUOUS) {
+            sent.details.push(doubt());
+            entries.to_mut().insert(AMBIGUOUS, HeaderValue::from(1));
+        }
+        (sent, entries)
+    }
+
+    /// The inverse of [`split`](Self::split).
+    pub(crate) fn join(mut self, metadata: MetadataMap) -> Status {
+        self.details.pop_if(|last| metadata.contains_key(AMBIGUOUS) && *last == doubt());
+        let mut status = self.to_status();
+        *status.metadata_mut() = metadata;
+        status
+    }
+
+    /// The details as [`Status::details`] returns them.
+    pub(crate) fn tonic_details(&self) -> Bytes {
+        if self.details.is_empty() {
+            return Bytes::new();
+        }
+        self.untyped().or_else(|| self.original()).unwrap_or_else(|| self.encode_to_vec().into())
+    }
+
+    /// The form on the wire, with a note behind its text.
+    fn with_note(status: &Status, note: &str) -> Self {
+        let (original, message) = (status.details(), [shorten(status.message(), MAX_STATUS), note].concat());
+        let parsed = Self::decode(original).ok().filter(Self::has_valid_details).unwrap_or_default();
+        let mut sent = Self { code: status.code() as i32, message: message.into(), details: parsed.details };
+        if original.len() > MAX_STATUS {
+            // Conventional details repeat the text, which does not count towards their limit.
+            let fits = (parsed.code, &*parsed.message) == (sent.code, status.message().as_bytes())
+                && sent.details.iter().map(Bytes::len).sum::<usize>() <= MAX_STATUS;
+            if !fits {
+                sent.details = sent.details.contains(&doubt()).then(doubt).into_iter().collect();
+            }
+        } else if sent.tonic_details() != original {
+            sent.details = if sent.details.iter().any(has_type) {
+                with_original(sent.details, original)
+            } else {
+                vec![Any::pack("", original.to_vec())]
+            };
+        }
+        sent
+    }
+
+    fn has_valid_details(&self) -> bool {
+        self.details.iter().all(|detail| Any::decode(detail.clone()).is_ok())
+    }
+
+    /// The bytes of a lone detail without a type.
+    fn untyped(&self) -> Option<Bytes> {
+        let [only] = &*self.details else { return None };
+        let any = Any::decode(only.clone()).ok()?;
+        (any.type_url.is_empty() && !any.value.is_empty()).then_some(any.value)
+    }
+
+    /// The [`Original`], unless a node that does not know it has changed the details while it passed them on.
+    fn original(&self) -> Option<Bytes> {
+        let original = Original::decode(self.details.last()?.clone()).ok()?.bytes;
+        (with_original(Self::decode(original.clone()).ok()?.details, &original) == self.details)
+            .then_some(original)
+    }
+}
+
+fn with_original(mut details: Vec<Bytes>, original: &[u8]) -> Vec<Bytes> {
+    if let Some(last) = details.last_mut() {
+        let field = Original { bytes: Bytes::copy_from_slice(original) }.encode_to_vec();
+        *last = [&last[..], &field].concat().into();
+    }
+    details
+}
+
+/// Protobuf requires a slash in the URL of a type.
+fn has_type(detail: &Bytes) -> bool {
+    Any::decode(detail.clone()).is_ok_and(|any| any.type_url.contains('/'))
+}
+
+/// The detail of a request that may have taken effect.
+fn doubt() -> Bytes {
+    Any::pack(ErrorInfo::TYPE, ErrorInfo::new(MAY_HAVE_RUN).encode_to_vec())
+}
+
+/// The longest text and the longest details of a status.
+const MAX_STATUS: usize = 64 << 10;
+
+/// The largest metadata of a status. Receivers of earlier releases end the stream at twice as much.
+pub(crate) const MAX_STATUS_METADATA: usize = 8 << 10;
+
+/// The start of a text, of at most `len` bytes.
+pub(crate) fn shorten(text: &str, len: usize) -> &str {
+    (0..=len.min(text.len())).rev().find_map(|end| text.get(..end)).unwrap_or_default()
+}
+
+/// The size of metadata, as HTTP/2 counts headers.
+pub(crate) fn metadata_size(metadata: &HeaderMap) -> usize {
+    metadata.iter().map(|(key, value)| key.as_str().len() + value.len() + 32).sum()
+}
