@@ -1,6 +1,7 @@
 //! The Raft groups of one process, with messages that serde encodes.
 
 mod append;
+mod changed;
 mod connections;
 mod packing;
 mod progress;
@@ -18,6 +19,7 @@ use gorums::{ConfigurationBuilder, Service};
 use openraft::storage::RaftStateMachine;
 use openraft::{Raft, RaftTypeConfig};
 
+use self::changed::ChangedEntries;
 use self::connections::Connections;
 pub use self::packing::{Unsendable, check_command};
 use self::quarantine::Quarantine;
@@ -91,7 +93,8 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Gro
         raft: Raft<C, SM>,
         destination: <SM::SnapshotData as SnapshotData>::Destination,
     ) -> Option<Raft<C, SM>> {
-        self.replicas.insert(group, Replica { raft, destination }).map(|replica| replica.raft.clone())
+        let replica = Replica { raft, destination, changed: ChangedEntries::default() };
+        self.replicas.insert(group, replica).map(|replica| replica.raft.clone())
     }
 
     /// The `Raft` of a group.

@@ -2,15 +2,25 @@
 //!
 //! An entry that is in the leader's log has to reach the followers, or the group commits nothing after it. postcard is compact,
 //! but does not describe itself, so it cannot carry `serde_json::Value`, tagged enums or skipped fields. Those travel as CBOR.
-//! Inside a tagged enum or a flattened field, serde reads an address or a UUID only from its text, but writes bytes to CBOR.
-//! Such values travel as `MessagePack`, which can be told to write the text.
+//! Inside a tagged enum or a flattened field, serde reads an address, a UUID or `()` only in the form that JSON has. Such values
+//! travel as `MessagePack`, which can be told to write that form.
+//!
+//! A value can decode without an error, and yet be another one. So the sender reads each encoding back, and compares.
 
-mod outline;
+mod difference;
+mod like_json;
+mod walk;
 
+use std::any::type_name;
+use std::fmt::Debug;
+
+use gorums::{Codec, CodecError, Postcard};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use self::outline::Outline;
+use self::difference::Difference;
+use self::like_json::LikeJson;
+use self::walk::{Form, fingerprint};
 use super::wire::Chunk;
 
 /// How deep values may be nested in `MessagePack`. ciborium has the same limit, which protects the stack.
@@ -18,7 +28,7 @@ const MAX_DEPTH: usize = 256;
 
 /// Why a value cannot be sent to other nodes: see [`check_command`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("`{name}` cannot be sent, because no encoding can write it and read it back: {reason}")]
+#[error("`{name}` cannot be sent, because no encoding can write it and read it back: {}", .reason.replace(char::is_control, " "))]
 pub struct Unsendable {
     name: &'static str,
     reason: String,
@@ -26,6 +36,8 @@ pub struct Unsendable {
 
 /// Checks that a command can reach other nodes. Call it before `client_write` if the `Serialize` or `Deserialize` of your
 /// commands can fail: once such a command is in the leader's log, it takes an election to drop it.
+///
+/// It also refuses a command that followers would read as another variant of an untagged enum.
 ///
 /// ```
 /// # #[cfg(unix)] {
@@ -36,11 +48,16 @@ pub struct Unsendable {
 /// # }
 /// ```
 pub fn check_command<D: Serialize + DeserializeOwned>(command: &D) -> Result<(), Unsendable> {
-    Packed::new(command).map(drop)
+    if Trial::ranked(command)?[0].difference.changes_type {
+        let reason =
+            "it is read as another variant of an untagged enum; reorder the variants, or give them a tag";
+        return Err(Unsendable { name: type_name::<D>(), reason: reason.to_owned() });
+    }
+    Ok(())
 }
 
 /// An encoded value.
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Packed {
     Postcard(Chunk),
     Cbor(Chunk),
@@ -48,42 +65,35 @@ pub(super) enum Packed {
 }
 
 impl Packed {
-    pub(super) fn new<T: Serialize + DeserializeOwned>(value: &T) -> Result<Self, Unsendable> {
-        let postcard = Self::postcard(value);
-        if let Some((packed, true)) = postcard {
-            return Ok(packed);
-        }
-        // A type whose `Deserialize` normalizes it never comes back unchanged, in any encoding.
-        Self::cbor(value)
-            .or_else(|reason| Self::message_pack(value).ok_or(reason))
-            .or_else(|reason| postcard.map(|(packed, _)| packed).ok_or(reason))
-            .map_err(|reason| Unsendable { name: std::any::type_name::<T>(), reason })
+    /// Packs a value in the first encoding that carries it unchanged, or else in the closest one: a type whose `Deserialize`
+    /// normalizes it never comes back unchanged. Also returns how the receiver's copy differs.
+    pub(super) fn new<T: Serialize + DeserializeOwned + Debug>(
+        value: &T,
+    ) -> Result<(Self, Difference), Unsendable> {
+        let mut trials = Trial::ranked(value)?;
+        let skips_first = trials.len() > 1 && trials[0].fills_unwritten_field();
+        let Trial { packed, difference, .. } = trials.swap_remove(usize::from(skips_first));
+        Ok((packed, difference))
     }
 
-    /// `None` if postcard cannot read the value back. Otherwise, also whether it comes back with the same outline.
-    fn postcard<T: Serialize + DeserializeOwned>(value: &T) -> Option<(Self, bool)> {
-        let outline = Outline::of(value).filter(|outline| !outline.skips_fields())?;
-        let packed = Self::Postcard(Chunk(postcard::to_allocvec(value).ok()?.into()));
-        let is_unchanged = Outline::of(&packed.unpack::<T>().ok()?) == Some(outline);
-        Some((packed, is_unchanged))
+    fn postcard<T: Serialize + DeserializeOwned>(value: &T) -> Result<Self, CodecError> {
+        Ok(Self::Postcard(Chunk(Postcard::encode(value)?.into())))
     }
 
-    fn cbor<T: Serialize + DeserializeOwned>(value: &T) -> Result<Self, String> {
+    fn cbor<T: Serialize>(value: &T) -> Result<Self, CodecError> {
         let mut bytes = Vec::new();
-        ciborium::into_writer(value, &mut bytes).map_err(|error| error.to_string())?;
-        let packed = Self::Cbor(Chunk(bytes.into()));
-        packed.unpack::<T>()?;
-        Ok(packed)
+        ciborium::into_writer(value, &mut bytes)?;
+        Ok(Self::Cbor(Chunk(bytes.into())))
     }
 
-    fn message_pack<T: Serialize + DeserializeOwned>(value: &T) -> Option<Self> {
+    fn message_pack<T: Serialize>(value: &T) -> Result<Self, CodecError> {
         let mut bytes = Vec::new();
         value
-            .serialize(&mut rmp_serde::Serializer::new(&mut bytes).with_struct_map().with_human_readable())
-            .ok()?;
-        Some(Self::MessagePack(Chunk(bytes.into()))).filter(|packed| packed.unpack::<T>().is_ok())
+            .serialize(&mut rmp_serde::Serializer::new(&mut bytes).with_struct_map().with_human_readable())?;
+        Ok(Self::MessagePack(Chunk(bytes.into())))
     }
 
+    /// Decodes the value. All releases have to do this alike, because a sender predicts the result with its own code.
     pub(super) fn unpack<T: DeserializeOwned>(&self) -> Result<T, String> {
         match self {
             Self::Postcard(bytes) => match postcard::take_from_bytes(&bytes.0) {
@@ -100,6 +110,11 @@ impl Packed {
         }
     }
 
+    /// Whether this is CBOR with more in it than the value that was unpacked from it.
+    pub(super) fn is_longer_than(&self, unpacked: &impl Serialize) -> bool {
+        matches!(self, Self::Cbor(_)) && Self::cbor(unpacked).is_ok_and(|again| again.len() < self.len())
+    }
+
     pub(super) fn is_postcard(&self) -> bool {
         matches!(self, Self::Postcard(_))
     }
@@ -108,6 +123,66 @@ impl Packed {
         let (Self::Postcard(bytes) | Self::Cbor(bytes) | Self::MessagePack(bytes)) = self;
         bytes.0.len()
     }
+}
+
+/// An encoding of a value, and what a receiver reads from it.
+struct Trial<T> {
+    packed: Packed,
+    copy: T,
+    difference: Difference,
+}
+
+impl<T: Serialize + DeserializeOwned> Trial<T> {
+    /// The first trial without a difference, or else all that decode, the closest first. The list is never empty.
+    fn ranked(value: &T) -> Result<Vec<Self>, Unsendable> {
+        let encoders = [
+            Packed::postcard,
+            Packed::cbor,
+            Packed::message_pack,
+            |value: &T| Packed::message_pack(&LikeJson::<_, false>(value)),
+            |value: &T| Packed::message_pack(&LikeJson::<_, true>(value)),
+        ];
+        let (mut trials, mut reason) = (Vec::new(), String::new());
+        for encode in encoders {
+            match encode(value).and_then(|packed| Self::read_back(value, packed)) {
+                Ok(trial) if trial.difference.is_none() => return Ok(vec![trial]),
+                Ok(trial) => trials.push(trial),
+                Err(error) => reason = error.to_string(),
+            }
+        }
+        if trials.is_empty() {
+            return Err(Unsendable { name: type_name::<T>(), reason });
+        }
+        trials.sort_by_key(|trial| trial.difference);
+        Ok(trials)
+    }
+
+    /// Whether postcard has filled a field that has `skip_serializing` with the bytes of one that has `skip_deserializing`.
+    /// `Serialize` cannot show that. But such a copy changes again on a second trip, which `Debug` shows.
+    fn fills_unwritten_field(&self) -> bool
+    where
+        T: Debug,
+    {
+        let again = || Packed::postcard(&self.copy).ok()?.unpack::<T>().ok();
+        self.packed.is_postcard()
+            && again().is_none_or(|again| sorted_debug(&again) != sorted_debug(&self.copy))
+    }
+
+    fn read_back(value: &T, packed: Packed) -> Result<Self, CodecError> {
+        let copy = packed.unpack()?;
+        let matches = |form| fingerprint(value, form) == fingerprint(&copy, form);
+        // Two variants of an untagged enum may look alike in one form. postcard reads no such enums.
+        let is_equal = matches(Form::Compact) && (packed.is_postcard() || matches(Form::Text));
+        let difference = if is_equal { Difference::default() } else { Difference::between(value, &copy) };
+        Ok(Self { packed, copy, difference })
+    }
+}
+
+/// The bytes of a value's `Debug` text. They are sorted, because the order of a hash map differs between copies.
+fn sorted_debug(value: &impl Debug) -> Vec<u8> {
+    let mut bytes = format!("{value:?}").into_bytes();
+    bytes.sort_unstable();
+    bytes
 }
 
 /// About how many bytes a value takes once it is packed.
@@ -123,7 +198,6 @@ pub(super) fn size(value: &impl Serialize) -> usize {
 #[cfg(test)]
 mod tests {
     use std::collections::{BTreeMap, HashSet};
-    use std::fmt::Debug;
 
     use super::*;
 
@@ -153,7 +227,7 @@ mod tests {
 
     #[track_caller]
     fn is_postcard<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: &T) -> bool {
-        let packed = Packed::new(value).unwrap();
+        let (packed, _) = Packed::new(value).unwrap();
         assert_eq!(packed.unpack::<T>().as_ref(), Ok(value));
         packed.is_postcard()
     }
@@ -175,6 +249,29 @@ mod tests {
             Join { address: std::net::SocketAddr },
         }
         assert!(!is_postcard(&Tagged::Join { address: ([10, 0, 0, 1], 7000).into() }));
+    }
+
+    #[test]
+    fn a_value_that_changes_on_purpose_stays_postcard() {
+        #[derive(Debug, Serialize, Deserialize)]
+        #[serde(from = "u8")]
+        struct Percent(u8);
+
+        impl From<u8> for Percent {
+            fn from(number: u8) -> Self {
+                Self(number.min(100))
+            }
+        }
+        let (packed, difference) = Packed::new(&Percent(200)).unwrap();
+        assert!(packed.is_postcard() && !difference.is_none());
+        assert_eq!(check_command(&Percent(200)), Ok(()));
+    }
+
+    #[test]
+    fn a_receiver_notices_that_it_has_ignored_a_field() {
+        let packed = Packed::cbor(&serde_json::json!({"second": 1, "rest": [], "address": 2})).unwrap();
+        assert!(packed.is_longer_than(&packed.unpack::<Sparse>().unwrap()));
+        assert!(!packed.is_longer_than(&packed.unpack::<serde_json::Value>().unwrap()));
     }
 
     #[test]

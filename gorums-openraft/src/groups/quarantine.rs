@@ -13,6 +13,7 @@ use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use openraft::type_config::alias::LogIdOf;
 use openraft::vote::{RaftLeaderId, RaftVote};
 
+use super::changed::ChangedEntries;
 use super::packing::{Packed, Unsendable};
 use super::wire::{GroupId, PackedAppend};
 
@@ -20,6 +21,7 @@ use super::wire::{GroupId, PackedAppend};
 #[derive(Debug)]
 pub(super) struct Quarantine<C: RaftTypeConfig> {
     group: GroupId,
+    changed: ChangedEntries,
     stuck: Mutex<Option<StuckEntry<C>>>,
 }
 
@@ -33,15 +35,21 @@ struct StuckEntry<C: RaftTypeConfig> {
 
 impl<C: RaftTypeConfig> Quarantine<C> {
     pub(super) fn new(group: GroupId) -> Self {
-        Self { group, stuck: Mutex::default() }
+        Self { group, changed: ChangedEntries::default(), stuck: Mutex::default() }
     }
 
     /// Encodes an append, unless it has to be held back. That includes heartbeats, which would prevent the election.
     pub(super) fn pack(&self, request: &AppendEntriesRequest<C>) -> Result<PackedAppend<C>, Unreachable<C>> {
         let pack = |entry: &C::Entry| {
-            Packed::new(entry).map_err(|error| self.record(request, entry.log_id(), error))
+            let (packed, difference) =
+                Packed::new(entry).map_err(|error| self.record(request, entry.log_id(), error))?;
+            if !difference.is_none() {
+                let cause = "no encoding reads it back unchanged; check the serde attributes of its type";
+                self.changed.record(self.group, entry.log_id(), cause);
+            }
+            Ok(packed)
         };
-        let entries = request.entries.iter().map(pack).collect::<Result<_, _>>()?;
+        let entries = request.entries.iter().map(pack).collect::<Result<_, Unreachable<C>>>()?;
         let mut stuck = self.lock();
         // An encoding that failed once may succeed on a retry.
         let is_packed = |id: &LogIdOf<C>| request.entries.iter().any(|entry| entry.log_id() == *id);

@@ -18,6 +18,7 @@ use openraft::type_config::alias::VoteOf;
 use openraft::vote::{RaftLeaderId, RaftVote};
 use openraft::{Raft, RaftTypeConfig};
 
+use super::changed::ChangedEntries;
 use super::snapshot::SnapshotData;
 use super::wire::{GroupId, PackedAppend, RaftMethods, Recipient, SnapshotPart};
 use crate::turn::in_turn;
@@ -39,9 +40,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Ser
         methods.two_way(
             RaftMethods::<C>::APPEND_PACKED,
             replicas,
-            |replicas, ctx, (to, packed)| async move {
-                replicas.append(&ctx, &to, packed.unpack().map_err(undecodable)?).await
-            },
+            |replicas, ctx, (to, packed)| async move { replicas.append_packed(&ctx, &to, packed).await },
         );
         methods.upload(RaftMethods::<C>::APPEND_LONG, replicas, |replicas, ctx, mut chunks| async move {
             let mut bytes = Vec::new();
@@ -50,7 +49,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Ser
             }
             let (to, packed): (_, PackedAppend<C>) = postcard::from_bytes(&bytes).map_err(undecodable)?;
             drop(bytes);
-            replicas.append(&ctx, &to, packed.unpack().map_err(undecodable)?).await
+            replicas.append_packed(&ctx, &to, packed).await
         });
         methods.two_way(RaftMethods::<C>::VOTE, replicas, |replicas, ctx, (to, request)| async move {
             answer(&ctx, &to, replicas.find(&to)?.raft.vote(request)).await
@@ -75,6 +74,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Ser
 pub(super) struct Replica<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> {
     pub(super) raft: Raft<C, SM>,
     pub(super) destination: <SM::SnapshotData as SnapshotData>::Destination,
+    pub(super) changed: ChangedEntries,
 }
 
 pub(super) struct Replicas<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>>(
@@ -116,6 +116,16 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Rep
             )));
         }
         Ok(replica)
+    }
+
+    async fn append_packed(
+        &self,
+        ctx: &ServerContext,
+        to: &Recipient<C>,
+        packed: PackedAppend<C>,
+    ) -> Result<AppendEntriesResponse<C>, Status> {
+        let request = packed.unpack(to.group, &self.find(to)?.changed).map_err(undecodable)?;
+        self.append(ctx, to, request).await
     }
 
     async fn append(

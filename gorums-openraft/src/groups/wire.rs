@@ -8,6 +8,7 @@ use bytes::Bytes;
 use gorums::codegen::postcard;
 use gorums::{CallType, Method, UploadMethod};
 use openraft::RaftTypeConfig;
+use openraft::entry::RaftEntry;
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
     VoteResponse,
@@ -16,6 +17,7 @@ use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, StoredMembershipOf, 
 use serde::de::{self, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use super::changed::ChangedEntries;
 use super::packing::{Packed, Unsendable};
 
 /// The id of a Raft group.
@@ -72,15 +74,27 @@ impl<C: RaftTypeConfig> PackedAppend<C> {
         }
     }
 
-    pub(super) fn unpack(self) -> Result<AppendEntriesRequest<C>, String> {
+    pub(super) fn unpack(
+        self,
+        group: GroupId,
+        changed: &ChangedEntries,
+    ) -> Result<AppendEntriesRequest<C>, String> {
         let Self { vote, prev_log_id, entries, leader_commit } = self;
-        let entries = entries.iter().map(Packed::unpack).collect::<Result<_, _>>()?;
+        let unpack = |packed: &Packed| {
+            let entry: C::Entry = packed.unpack()?;
+            if packed.is_longer_than(&entry) {
+                let cause = "this node has ignored a part of it; does the leader have other types, or run release 0.1.3?";
+                changed.record(group, entry.log_id(), cause);
+            }
+            Ok(entry)
+        };
+        let entries = entries.iter().map(unpack).collect::<Result<_, String>>()?;
         Ok(AppendEntriesRequest { vote, prev_log_id, entries, leader_commit })
     }
 }
 
 /// A snapshot is a header, and then any number of chunks.
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(bound = "")]
 pub(super) enum SnapshotPart<C: RaftTypeConfig> {
     Header {
@@ -102,13 +116,13 @@ impl<C: RaftTypeConfig> SnapshotPart<C> {
     ) -> Result<Self, Unsendable> {
         let header =
             Self::Header { to, vote, last_log_id: meta.last_log_id, last_membership: meta.last_membership };
-        let packed = Packed::new(&header)?;
+        let (packed, _) = Packed::new(&header)?;
         Ok(if packed.is_postcard() { header } else { Self::PackedHeader(packed) })
     }
 }
 
 /// Bytes that serde copies at once, not one by one.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub(super) struct Chunk(pub(super) Bytes);
 
 impl Chunk {

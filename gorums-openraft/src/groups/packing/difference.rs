@@ -1,0 +1,51 @@
+//! How a copy that was read back differs from its original.
+
+use std::collections::{HashMap, HashSet};
+
+use serde::Serialize;
+
+use super::walk::{Form, UNIT, walk};
+
+/// The smaller it is, the closer is the copy.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Difference {
+    /// Some part has another type, as when an untagged enum is read as another variant.
+    pub(super) changes_type: bool,
+    /// The number of places in which the values differ.
+    places: usize,
+}
+
+/// The parts of the original minus those of the copy, for one path and kind.
+#[derive(Default, PartialEq)]
+struct Balance {
+    count: i64,
+    values: i64,
+}
+
+impl Difference {
+    pub(super) fn between<T: Serialize>(original: &T, copy: &T) -> Self {
+        let mut balances = HashMap::<_, Balance>::new();
+        for form in [Form::Compact, Form::Text] {
+            for (value, sign) in [(original, 1), (copy, -1)] {
+                walk(value, form, &mut |part| {
+                    let balance = balances.entry((part.path, part.kind)).or_default();
+                    balance.count += sign;
+                    balance.values = balance.values.wrapping_add(part.value.cast_signed().wrapping_mul(sign));
+                });
+            }
+        }
+        balances.retain(|_, balance| *balance != Balance::default());
+        // Null does not count as a type: a dynamic value with `skip_deserializing` becomes null on purpose.
+        let paths = |sign| -> HashSet<u64> {
+            let typed = balances
+                .iter()
+                .filter(|((_, kind), balance)| *kind != UNIT && balance.count.signum() == sign);
+            typed.map(|((path, _), _)| *path).collect()
+        };
+        Self { changes_type: !paths(1).is_disjoint(&paths(-1)), places: balances.len() }
+    }
+
+    pub(crate) fn is_none(self) -> bool {
+        self.places == 0
+    }
+}

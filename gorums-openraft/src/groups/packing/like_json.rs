@@ -1,0 +1,112 @@
+//! Writes unit structs and bytes as JSON does: as null, and as a list of numbers.
+//!
+//! An untagged enum does not recognize a unit struct in the empty list that `MessagePack` has for it, and may take bytes
+//! for a text.
+
+use serde::ser::{
+    Serialize, SerializeMap, SerializeSeq, SerializeStruct, SerializeStructVariant, SerializeTuple,
+    SerializeTupleStruct, SerializeTupleVariant, Serializer,
+};
+
+/// Wraps a value or a serializer. Bytes become a list only if `LISTS` is set, because that can double their size.
+pub(super) struct LikeJson<T, const LISTS: bool>(pub(super) T);
+
+impl<T: Serialize + ?Sized, const LISTS: bool> Serialize for LikeJson<&T, LISTS> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.0.serialize(LikeJson::<_, LISTS>(serializer))
+    }
+}
+
+type Name = &'static str;
+
+macro_rules! scalars {
+    ($($method:ident($($argument:ident: $type:ty),*)),*) => {$(
+        fn $method(self, $($argument: $type),*) -> Result<S::Ok, S::Error> {
+            self.0.$method($($argument),*)
+        }
+    )*};
+}
+
+macro_rules! newtypes {
+    ($($method:ident($($argument:ident: $type:ty),*)),*) => {$(
+        fn $method<T: Serialize + ?Sized>(self, $($argument: $type,)* value: &T) -> Result<S::Ok, S::Error> {
+            self.0.$method($($argument,)* &LikeJson::<_, LISTS>(value))
+        }
+    )*};
+}
+
+macro_rules! compounds {
+    ($($method:ident($($argument:ident: $type:ty),*) -> $compound:ident;)*) => {$(
+        type $compound = LikeJson<S::$compound, LISTS>;
+
+        fn $method(self, $($argument: $type),*) -> Result<Self::$compound, S::Error> {
+            self.0.$method($($argument),*).map(LikeJson)
+        }
+    )*};
+}
+
+impl<S: Serializer, const LISTS: bool> Serializer for LikeJson<S, LISTS> {
+    type Ok = S::Ok;
+    type Error = S::Error;
+
+    scalars! {
+        serialize_bool(value: bool), serialize_char(value: char), serialize_str(value: &str),
+        serialize_i8(value: i8), serialize_i16(value: i16), serialize_i32(value: i32), serialize_i64(value: i64),
+        serialize_u8(value: u8), serialize_u16(value: u16), serialize_u32(value: u32), serialize_u64(value: u64),
+        serialize_i128(value: i128), serialize_u128(value: u128), serialize_f32(value: f32), serialize_f64(value: f64),
+        serialize_none(), serialize_unit(), serialize_unit_variant(name: Name, index: u32, variant: Name)
+    }
+
+    newtypes! {
+        serialize_some(), serialize_newtype_struct(name: Name),
+        serialize_newtype_variant(name: Name, index: u32, variant: Name)
+    }
+
+    compounds! {
+        serialize_seq(len: Option<usize>) -> SerializeSeq;
+        serialize_map(len: Option<usize>) -> SerializeMap;
+        serialize_tuple(len: usize) -> SerializeTuple;
+        serialize_tuple_struct(name: Name, len: usize) -> SerializeTupleStruct;
+        serialize_struct(name: Name, len: usize) -> SerializeStruct;
+        serialize_tuple_variant(name: Name, index: u32, variant: Name, len: usize) -> SerializeTupleVariant;
+        serialize_struct_variant(name: Name, index: u32, variant: Name, len: usize) -> SerializeStructVariant;
+    }
+
+    fn serialize_unit_struct(self, _: Name) -> Result<S::Ok, S::Error> {
+        self.0.serialize_unit()
+    }
+
+    fn serialize_bytes(self, bytes: &[u8]) -> Result<S::Ok, S::Error> {
+        if LISTS { self.0.collect_seq(bytes) } else { self.0.serialize_bytes(bytes) }
+    }
+
+    fn is_human_readable(&self) -> bool {
+        true
+    }
+}
+
+/// Implements a trait for the parts of a compound value: each method wraps its part.
+macro_rules! parts {
+    ($trait:ident: $($method:ident($($key:ident)?)),*) => {
+        impl<S: $trait, const LISTS: bool> $trait for LikeJson<S, LISTS> {
+            type Ok = S::Ok;
+            type Error = S::Error;
+
+            $(fn $method<T: Serialize + ?Sized>(&mut self, $($key: Name,)? value: &T) -> Result<(), S::Error> {
+                self.0.$method($($key,)? &LikeJson::<_, LISTS>(value))
+            })*
+
+            fn end(self) -> Result<S::Ok, S::Error> {
+                self.0.end()
+            }
+        }
+    };
+}
+
+parts!(SerializeSeq: serialize_element());
+parts!(SerializeTuple: serialize_element());
+parts!(SerializeTupleStruct: serialize_field());
+parts!(SerializeTupleVariant: serialize_field());
+parts!(SerializeMap: serialize_key(), serialize_value());
+parts!(SerializeStruct: serialize_field(key));
+parts!(SerializeStructVariant: serialize_field(key));
