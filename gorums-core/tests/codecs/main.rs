@@ -4,6 +4,13 @@
 extern crate gorums_core as gorums;
 
 mod calls;
+mod forwarding;
+mod law;
+#[path = "../common/log.rs"]
+#[allow(unreachable_pub, reason = "other tests export it")]
+mod log;
+mod peer_text;
 mod serde_types;
+mod tonic_calls;
 #[cfg(feature = "zstd")]
 mod zstd;

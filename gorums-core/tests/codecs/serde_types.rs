@@ -107,6 +107,31 @@ fn cbor_refuses_a_some_that_would_arrive_as_none() {
 }
 
 #[test]
+fn cbor_serves_a_visitor_that_takes_null_only_as_none() {
+    #[derive(Debug, PartialEq, Serialize)]
+    struct Absent;
+
+    impl<'de> Deserialize<'de> for Absent {
+        fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+            deserializer.deserialize_any(Self)
+        }
+    }
+
+    impl serde::de::Visitor<'_> for Absent {
+        type Value = Self;
+
+        fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            f.write_str("none")
+        }
+
+        fn visit_none<E>(self) -> Result<Self, E> {
+            Ok(self)
+        }
+    }
+    assert_cbor_keeps(&Absent);
+}
+
+#[test]
 fn cbor_limits_nesting_and_claimed_lengths() {
     let deep = <Cbor as Codec<Tree>>::decode(&vec![0x81; 100_000]).unwrap_err();
     // A `Some` takes no byte, so this type would recurse forever on any number.

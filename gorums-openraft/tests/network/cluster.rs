@@ -73,7 +73,7 @@ impl Replica {
 
     /// Returns the index of the write.
     pub(crate) async fn write(&self, value: impl Into<String>) -> u64 {
-        self.raft.client_write(Command(value.into())).await.unwrap().log_id.index
+        self.raft.client_write(Command(value.into(), None)).await.unwrap().log_id.index
     }
 
     pub(crate) async fn applied(&self, index: u64) {

@@ -6,12 +6,16 @@ use serde::de::{Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
 
+use crate::shapes::Shape;
+
 /// The text of a command whose `Serialize` fails.
 pub(crate) const UNSENDABLE: &str = "unsendable";
+/// The text of a command that is followed by a [`Shape`].
+pub(crate) const SHAPE: &str = "shape";
 
 /// In postcard, a plain text has the bytes of a `String`. One that starts with `{` is followed by the JSON that it spells.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Command(pub(crate) String);
+pub(crate) struct Command(pub(crate) String, pub(crate) Option<Shape>);
 
 impl Command {
     fn json(&self) -> Option<Value> {
@@ -21,7 +25,7 @@ impl Command {
 
 impl From<&str> for Command {
     fn from(text: &str) -> Self {
-        Self(text.to_owned())
+        Self(text.to_owned(), None)
     }
 }
 
@@ -38,6 +42,7 @@ impl Serialize for Command {
         }
         match self.json() {
             Some(json) => (&self.0, json).serialize(serializer),
+            None if self.0 == SHAPE => (&self.0, &self.1).serialize(serializer),
             None => (&self.0, ()).serialize(serializer),
         }
     }
@@ -57,9 +62,10 @@ impl<'de> Visitor<'de> for Command {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut parts: A) -> Result<Self, A::Error> {
-        let command = Self(parts.next_element()?.ok_or_else(|| Error::missing_field("text"))?);
+        let mut command = Self(parts.next_element()?.ok_or_else(|| Error::missing_field("text"))?, None);
         match command.json() {
             Some(json) => assert_eq!(parts.next_element()?, Some(json)),
+            None if command.0 == SHAPE => command.1 = parts.next_element()?.flatten(),
             None => assert_eq!(parts.next_element()?, Some(())),
         }
         Ok(command)

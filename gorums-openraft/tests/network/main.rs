@@ -5,11 +5,14 @@ mod cluster;
 mod command;
 mod entries;
 mod groups;
+mod law;
 mod peers;
 mod pipeline;
 mod releases;
 mod scale;
 mod service;
+#[path = "../../../gorums-core/tests/codecs/law/shapes.rs"]
+mod shapes;
 mod snapshots;
 mod store;
 

@@ -1,0 +1,77 @@
+//! A forwarded status keeps the doubt of its call, and leaves out gorums' own details.
+
+use gorums::testing::Cluster;
+use gorums::wire::RpcStatus;
+use gorums::{CallType, Code, MetadataMap, NodeError, NodeTarget, Server, ServerContext, Status};
+use prost::Message;
+use prost_types::Any;
+
+use crate::law::routes::{ROUTES, Route, TEXTS, World};
+
+#[gorums_macros::service]
+trait Log {
+    #[quorumcall]
+    async fn append(&self, ctx: &ServerContext, entry: ()) -> Result<(), Status>;
+}
+
+impl Log for Result<(), Status> {
+    async fn append(&self, _: &ServerContext, (): ()) -> Result<(), Status> {
+        self.clone()
+    }
+}
+
+/// The error of a caller whose handler returns this status.
+async fn error_of(status: Status, route: Route) -> NodeError {
+    let world = World::start(&TEXTS, route, &MetadataMap::new()).await;
+    world.fail_with(status);
+    world.call(CallType::Rpc, String::new(), &MetadataMap::new()).await.unwrap_err()
+}
+
+/// Forwards the status of one node from a quorum call that has run on another.
+async fn after_partial_write(status: Status) -> Status {
+    let mut cluster = Cluster::in_memory(1, |_| Server::builder().add_service(LogServer::new(Ok(())))).await;
+    let nodes = cluster.configure(|builder| builder.local_node(2, LogServer::new(Err(status)))).unwrap();
+    // The call waits for node 1, and fails because it rejects that reply.
+    let call = nodes
+        .append(())
+        .map_reply(|reply, node| reply.and(Err(NodeError::from_status(node, Status::aborted("")))));
+    call.first().await.unwrap_err().into_forwarded_status(2)
+}
+
+fn with_detail(status: &Status, name: &str, len: usize) -> Status {
+    let detail = Any { type_url: format!("type.googleapis.com/{name}"), value: vec![1; len] };
+    let mut whole = RpcStatus::from_status(status);
+    whole.details.push(detail.encode_to_vec().into());
+    whole.to_status()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_hint_is_ambiguous_only_if_its_call_was() {
+    let hint = Status::with_details(Code::FailedPrecondition, "not the leader", "node 3".into());
+    for route in ROUTES {
+        assert!(!error_of(hint.clone(), route).await.is_ambiguous());
+        let error = error_of(after_partial_write(hint.clone()).await, route).await;
+        assert!(error.is_ambiguous() && error.status().unwrap().details() == b"node 3", "{route:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_doubt_outlives_details_that_are_too_long() {
+    let (plain, lengthen) = (Status::aborted(""), |status: &Status| with_detail(status, "Hint", 65 << 10));
+    for status in [after_partial_write(lengthen(&plain)).await, lengthen(&after_partial_write(plain).await)] {
+        let error = error_of(status, Route::Remote).await;
+        assert!(error.is_ambiguous() && error.status().unwrap().details().len() < 1 << 10);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_details_of_gorums_are_left_out() {
+    let world = World::start(&TEXTS, Route::Remote, &MetadataMap::new()).await;
+    let unsent = NodeTarget::rpc(world.node(), &TEXTS.unary, "x".repeat(5 << 20)).await.unwrap_err();
+    assert!(!unsent.status().unwrap().details().is_empty());
+    assert!(unsent.into_forwarded_status().details().is_empty());
+
+    let hint = with_detail(&Status::failed_precondition("moved"), "Hint", 1);
+    let error = error_of(with_detail(&hint, "gorums.Membership.View", 1), Route::Nested).await;
+    assert_eq!(error.status().unwrap().details(), hint.details());
+}

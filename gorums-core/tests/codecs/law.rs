@@ -1,0 +1,7 @@
+//! Whatever a user hands in arrives equal, or is refused with its cause: for every codec, call type and route.
+
+mod messages;
+mod metadata;
+pub(crate) mod routes;
+mod shapes;
+mod statuses;

@@ -1,0 +1,187 @@
+//! Draws values of every shape and attribute of serde, nested in each other. The tests of `gorums-openraft` use them, too.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::ffi::CString;
+use std::marker::PhantomData;
+use std::net::{Ipv4Addr, SocketAddr};
+
+use fastrand::Rng;
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::{Value, json};
+
+macro_rules! types {
+    ($($item:item)*) => { $(#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)] $item)* };
+}
+
+type Inner = Box<Shape>;
+
+types! {
+    pub(crate) enum Shape {
+        Empty,
+        Scalars(bool, i64, u64, char, f32),
+        Float(f64),
+        Wide(u128, i128),
+        Text(String),
+        // serde writes a `CString` as bytes.
+        Bytes(CString),
+        Outcome(Result<(), u8>),
+        Marker(PhantomData<u8>),
+        Address(SocketAddr),
+        Set(HashSet<u8>),
+        Json(Value),
+        Nullable(Option<Nullable>),
+        Guessed(Guessed),
+        Shifted(Shifted),
+        Lossy { #[serde(skip)] cache: u8, #[serde(deserialize_with = "lowercase")] name: String },
+        OneSided { #[serde(skip_serializing, default)] secret: u8, #[serde(skip_deserializing)] derived: u8 },
+        List(Vec<Shape>),
+        Names(HashMap<String, Shape>),
+        Numbers(BTreeMap<u8, Shape>),
+        #[serde(rename = "sparse", rename_all = "UPPERCASE")]
+        Sparse { #[serde(default, skip_serializing_if = "Option::is_none")] lease: Option<u8>, value: Inner },
+        Internal(Internal),
+        Adjacent(Adjacent),
+        Untagged(Untagged),
+        Flat { id: u8, #[serde(flatten)] rest: Option<Holder> },
+        FlatEnum { #[serde(flatten)] operation: Operation },
+    }
+    pub(crate) struct Nullable(Option<u8>);
+    pub(crate) struct Holder { value: Inner }
+    pub(crate) enum Operation { Delete, Put(Inner) }
+    pub(crate) enum Shifted { #[serde(skip)] _Local, First, Second }
+    #[serde(untagged)]
+    pub(crate) enum Guessed { Null, Number(i64), Octets([u8; 4]), Host(Ipv4Addr), Text(String), Bytes(CString) }
+    #[serde(tag = "type")]
+    pub(crate) enum Internal { Unit, Newtype(Holder) }
+    #[serde(tag = "type", content = "content")]
+    pub(crate) enum Adjacent { Unit, Newtype(Inner) }
+    #[serde(untagged)]
+    pub(crate) enum Untagged { Long { id: u8, value: Inner }, Short { id: u8 } }
+}
+
+fn lowercase<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+    String::deserialize(deserializer).map(|text| text.to_lowercase())
+}
+
+/// A value, and what may arrive for it.
+#[derive(Debug)]
+pub(crate) struct Sample {
+    pub(crate) sent: Shape,
+    /// The value without the parts that its type drops on purpose.
+    pub(crate) intended: Shape,
+    /// The same with `None` for `Some(None)`, which is a documented loss of formats with names.
+    with_one_null: Shape,
+    via_json: Option<Shape>,
+}
+
+impl Sample {
+    pub(crate) fn draw(seed: u64) -> Self {
+        let draw = |as_read, has_one_null| {
+            Generator { rng: Rng::with_seed(seed), as_read, has_one_null }.shape(seed % 4)
+        };
+        let sent = draw(false, false);
+        let via_json = serde_json::from_slice(&serde_json::to_vec(&sent).unwrap()).ok();
+        Self { sent, intended: draw(true, false), with_one_null: draw(true, true), via_json }
+    }
+
+    /// Whether JSON carries the value. If so, a format with names must not refuse it.
+    pub(crate) fn survives_json(&self) -> bool {
+        self.via_json.as_ref() == Some(&self.intended)
+    }
+
+    pub(crate) fn may_arrive_as(&self, arrived: &Shape) -> bool {
+        [Some(&self.sent), Some(&self.intended), Some(&self.with_one_null), self.via_json.as_ref()]
+            .contains(&Some(arrived))
+    }
+}
+
+/// The seeds of a test. `GORUMS_SEEDS` sets another number of them.
+pub(crate) fn seeds(default: u64) -> std::ops::Range<u64> {
+    0..std::env::var("GORUMS_SEEDS").map_or(default, |count| count.parse().unwrap())
+}
+
+/// Fails with the shortest violations, which are the easiest to read.
+#[track_caller]
+pub(crate) fn assert_none(mut violations: Vec<String>) {
+    violations.sort_by_key(String::len);
+    let shortest: Vec<_> = violations.iter().take(30).map(|text| format!("{text:.600}")).collect();
+    assert!(violations.is_empty(), "{} violations:\n{}", violations.len(), shortest.join("\n"));
+}
+
+struct Generator {
+    rng: Rng,
+    /// Whether to apply the intended losses.
+    as_read: bool,
+    has_one_null: bool,
+}
+
+impl Generator {
+    fn shape(&mut self, depth: u64) -> Shape {
+        if depth == 0 {
+            return if self.rng.u8(..6) == 0 { self.leaf_beyond_json() } else { self.leaf() };
+        }
+        let (value, id) = (Box::new(self.shape(depth - 1)), self.rng.u8(..3));
+        match self.rng.u8(..10) {
+            0 => Shape::List(vec![self.leaf(), *value, self.leaf()]),
+            1 => Shape::Names([(self.text(), *value), ("other".into(), self.leaf())].into()),
+            2 => Shape::Numbers([(id, *value)].into()),
+            3 => Shape::Sparse { lease: id.checked_sub(1), value },
+            4 => Shape::Internal(Internal::Newtype(Holder { value })),
+            5 => Shape::Adjacent(Adjacent::Newtype(value)),
+            6 => Shape::Flat { id, rest: Some(Holder { value }) },
+            7 => Shape::FlatEnum { operation: Operation::Put(value) },
+            _ => Shape::Untagged(Untagged::Long { id, value }),
+        }
+    }
+
+    fn leaf(&mut self) -> Shape {
+        let (id, text, bytes) = (self.rng.u8(..3), self.text(), self.bytes());
+        let (rng, dropped) = (&mut self.rng, u8::from(!self.as_read));
+        match rng.u8(..23) {
+            0 => Shape::Empty,
+            1 => Shape::Scalars(rng.bool(), rng.i64(..), rng.u64(..), rng.char(..), rng.f32()),
+            2 => Shape::Text(text),
+            3 => Shape::Bytes(bytes),
+            4 => Shape::Outcome(if id == 0 { Err(id) } else { Ok(()) }),
+            5 => Shape::Marker(PhantomData),
+            6 => Shape::Address(([192, 0, 2, id], rng.u16(..)).into()),
+            7 => Shape::Set((0..id * 4).collect()),
+            8 => Shape::Json(json!({"list": [id, -1, 0.5, null, text, {}]})),
+            9 => Shape::Guessed(Guessed::Null),
+            10 => Shape::Guessed(Guessed::Number(rng.i64(..))),
+            11 => Shape::Guessed(Guessed::Octets([id; 4])),
+            12 => Shape::Guessed(Guessed::Host([192, 0, 2, id].into())),
+            13 => Shape::Guessed(Guessed::Text(text)),
+            14 => Shape::Guessed(Guessed::Bytes(bytes)),
+            15 => Shape::Shifted(if id == 0 { Shifted::Second } else { Shifted::First }),
+            16 => {
+                Shape::Lossy { cache: dropped, name: if self.as_read { text.to_lowercase() } else { text } }
+            }
+            17 => Shape::OneSided { secret: dropped, derived: dropped * id },
+            18 => Shape::Internal(Internal::Unit),
+            19 => Shape::Adjacent(Adjacent::Unit),
+            20 => Shape::Untagged(Untagged::Short { id }),
+            21 => Shape::Flat { id, rest: None },
+            _ => Shape::FlatEnum { operation: Operation::Delete },
+        }
+    }
+
+    /// A value that JSON loses, at least inside some attributes.
+    fn leaf_beyond_json(&mut self) -> Shape {
+        match self.rng.u8(..3) {
+            0 => Shape::Float(f64::INFINITY),
+            1 => Shape::Wide(u128::MAX >> self.rng.u8(..128), i128::MIN >> self.rng.u8(..128)),
+            _ => Shape::Nullable((!self.has_one_null).then_some(Nullable(None))),
+        }
+    }
+
+    fn text(&mut self) -> String {
+        // The long ones exceed the 4 KiB that ciborium buffers by default.
+        let count = if self.rng.u8(..30) == 0 { 1500 } else { 1 };
+        self.rng.choice(["", "Key", "Grüße\n\0"]).unwrap().repeat(count)
+    }
+
+    fn bytes(&mut self) -> CString {
+        self.rng.choice([c"", c"ascii", c"\xff\x01"]).unwrap().into()
+    }
+}
