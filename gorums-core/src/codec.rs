@@ -64,6 +64,7 @@ pub const fn prost<T: ProstMessage>() -> Format<T> {
 pub struct Format<T: 'static> {
     pub(crate) encoding: Encoding<T>,
     pub(crate) open: fn(Payload) -> Result<T, MessageError>,
+    pub(crate) decompressed_len: Option<fn(&[u8]) -> usize>,
     pub(crate) copy: fn(&T) -> T,
     pub(crate) keep: fn(T, &'static Self) -> Payload,
 }
@@ -145,6 +146,7 @@ impl<T: Message + Default + Clone + 'static> Format<T> {
         },
         copy: T::clone,
         keep: |message, codec| Payload::Value(Box::new(Typed { message, codec })),
+        decompressed_len: None,
     };
 }
 
@@ -169,5 +171,6 @@ impl Format<()> {
         },
         copy: |()| (),
         keep: |(), _| Payload::Encoded(Bytes::from_static(OPENING)),
+        decompressed_len: None,
     };
 }

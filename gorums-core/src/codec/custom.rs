@@ -36,6 +36,11 @@ use crate::codec::{Encoding, Format, MessageError};
     note = "derive the traits that the codec needs on the message, or implement `gorums::Codec<{T}>` for `{Self}`"
 )]
 pub trait Codec<T> {
+    /// For a codec that compresses: a function that returns the length to which [`decode`](Self::decode) would expand these
+    /// bytes. A server counts that length towards [`max_peer_memory`](crate::ServerBuilder::max_peer_memory) before it
+    /// decodes a request.
+    const DECOMPRESSED_LEN: Option<fn(&[u8]) -> usize> = None;
+
     /// Encodes a message. A request is encoded once, however many nodes get it. An error fails only its own call.
     fn encode(message: &T) -> Result<Vec<u8>, CodecError>;
 
@@ -90,6 +95,7 @@ pub const fn custom<C: Codec<T>, T: Clone + Send + Sync + 'static>() -> Format<T
         open: |payload| payload.open(|bytes| C::decode_shared(bytes).map_err(describe::<C, T>)),
         copy: T::clone,
         keep: |message, codec| Payload::Value(Box::new(Typed { message, codec })),
+        decompressed_len: C::DECOMPRESSED_LEN,
     }
 }
 

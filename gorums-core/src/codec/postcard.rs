@@ -55,6 +55,7 @@ impl<T: Serialize + DeserializeOwned + Clone + Send + Sync + 'static> Format<T> 
         open: |payload| payload.open(|payload| Postcard::decode(&payload).map_err(error::<T>)),
         copy: T::clone,
         keep: |message, codec| Payload::Value(Box::new(Typed { message, codec })),
+        decompressed_len: None,
     };
 }
 

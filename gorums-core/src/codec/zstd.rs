@@ -33,19 +33,8 @@ impl<C, const LIMIT: usize> Zstd<C, LIMIT> {
         }
         Ok(len)
     }
-}
 
-impl<T, C: Codec<T>, const LIMIT: usize> Codec<T> for Zstd<C, LIMIT> {
-    fn encode(message: &T) -> Result<Vec<u8>, CodecError> {
-        let plain = C::encode(message)?;
-        Self::check_len(plain.len())?;
-        let mut compressed = COMPRESSOR.with_borrow_mut(|context| context.compress(&plain))?;
-        // Queues count the length of a message, so it must not hold the memory of the uncompressed one.
-        compressed.shrink_to_fit();
-        Ok(compressed)
-    }
-
-    fn decode(bytes: &[u8]) -> Result<T, CodecError> {
+    fn decompress(bytes: &[u8]) -> Result<Vec<u8>, CodecError> {
         let declared = get_frame_content_size(bytes)
             .map_err(|_| "it is not compressed with zstd; use the same codec at both ends")?;
         // Streaming compressors declare no size. zstd never writes beyond the capacity, whatever was declared.
@@ -56,7 +45,32 @@ impl<T, C: Codec<T>, const LIMIT: usize> Codec<T> for Zstd<C, LIMIT> {
             .with_borrow_mut(|context| context.decompress_to_buffer(bytes, &mut plain))
             .map_err(|error| format!("it cannot be decompressed into {capacity} bytes: {error}"))?;
         plain.shrink_to_fit();
-        C::decode_shared(plain.into())
+        Ok(plain)
+    }
+
+    /// Returns 0 for a message that is too long or not compressed, so that `decode` gets to name the cause.
+    fn decompressed_len(bytes: &[u8]) -> usize {
+        match get_frame_content_size(bytes) {
+            Ok(Some(len)) if len <= LIMIT as u64 => len as usize,
+            _ => Self::decompress(bytes).map_or(0, |plain| plain.len()),
+        }
+    }
+}
+
+impl<T, C: Codec<T>, const LIMIT: usize> Codec<T> for Zstd<C, LIMIT> {
+    const DECOMPRESSED_LEN: Option<fn(&[u8]) -> usize> = Some(Self::decompressed_len);
+
+    fn encode(message: &T) -> Result<Vec<u8>, CodecError> {
+        let plain = C::encode(message)?;
+        Self::check_len(plain.len())?;
+        let mut compressed = COMPRESSOR.with_borrow_mut(|context| context.compress(&plain))?;
+        // Queues count the length of a message, so it must not hold the memory of the uncompressed one.
+        compressed.shrink_to_fit();
+        Ok(compressed)
+    }
+
+    fn decode(bytes: &[u8]) -> Result<T, CodecError> {
+        C::decode_shared(Self::decompress(bytes)?.into())
     }
 
     /// The uncompressed length, because a message within a process is not compressed.

@@ -191,6 +191,20 @@ impl Permit {
         self.access.accounts.lock().stop_counting_connection(self.stream);
     }
 
+    /// Charges more memory for a request that was admitted already, or refuses it. Without a memory limit, returns `None`
+    /// and does not call `measure`.
+    pub(crate) fn try_charge_handler(
+        self: &Arc<Self>,
+        measure: impl FnOnce() -> usize,
+    ) -> Result<Option<Charge>, Status> {
+        let Some(mut charge) = self.charge_memory(MemoryHolder::ByHandler, 0) else { return Ok(None) };
+        // A codec may pass on any length that the peer declares, and sums of it must not overflow.
+        let bytes = measure().min(usize::MAX / 2);
+        self.access.update(|accounts| accounts.check_memory(self.peer(), bytes, Instant::now()))?;
+        charge.set_bytes(bytes);
+        Ok(Some(charge))
+    }
+
     /// Charges `bytes` to the peer until the returned guard is dropped; `None` if the server has no memory limit.
     pub(crate) fn charge_memory(self: &Arc<Self>, held: MemoryHolder, bytes: usize) -> Option<Charge> {
         self.access.limits?.memory?;

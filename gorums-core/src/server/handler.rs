@@ -21,6 +21,7 @@ use crate::server::interceptor::{AnyInterceptor, Facts, Interceptor, MessageType
 use crate::server::limit::limited;
 use crate::server::load::MethodLoad;
 use crate::server::memory::{HandlerMemory, Running};
+use crate::server::metered::charging_decompression;
 use crate::server::registry::Registry;
 use crate::server::replier::{Replier, Updates};
 
@@ -303,6 +304,7 @@ impl Methods {
 
     fn insert<Req, Resp>(&mut self, method: &'static Method<Req, Resp>, start: Start) {
         let (name, call_type, idempotent) = (method.name(), method.call_type(), method.is_idempotent());
+        let start = charging_decompression(start, method.request.decompressed_len);
         let streaming = call_type == CallType::StreamingQuorumCall;
         let reply = if streaming { MessageType::of(&NOTHING) } else { MessageType::of(&method.response) };
         let facts = Facts { method: name, call_type, request: MessageType::of(&method.request), reply };

@@ -1,5 +1,6 @@
 //! Applies the limits of a peer to its requests. It wraps the dispatcher, so streams without limits do not pay for it.
 
+use std::panic::catch_unwind;
 use std::sync::Arc;
 use std::task::Context;
 
@@ -9,10 +10,13 @@ use http::HeaderMap;
 use tokio::time::Instant;
 use tonic::Status;
 
+use crate::codec::payload::Payload;
 use crate::id::MessageId;
 use crate::link::access::{Charge, MemoryHolder, Permit, REQUEST_OVERHEAD};
 use crate::link::serving::{Content, Dispatch, MAX_REPLY_BYTES, Request};
 use crate::server::dispatch::Dispatcher;
+use crate::server::handler::Start;
+use crate::server::memory::Running;
 use crate::wire::Message;
 
 struct Metered {
@@ -30,6 +34,27 @@ pub(super) fn with_limits(dispatcher: Dispatcher) -> Box<dyn Dispatch> {
         }
         None => inner,
     }
+}
+
+/// Makes the requests of a method count with their decompressed size, if its codec compresses. They are charged when they
+/// are decoded, because they wait for their turn in compressed form.
+pub(super) fn charging_decompression(start: Start, decompressed_len: Option<fn(&[u8]) -> usize>) -> Start {
+    let Some(decompressed_len) = decompressed_len else { return start };
+    Box::new(move |context, payload, replier, memory, cx| {
+        let charge = match (&context.request().session().peer().permit, &payload) {
+            (Some(permit), Payload::Encoded(bytes)) => {
+                let bytes: &[u8] = bytes;
+                // The dispatcher charges the compressed bytes. If the codec panics, the request counts as too large.
+                permit.try_charge_handler(|| {
+                    catch_unwind(|| decompressed_len(bytes)).unwrap_or(usize::MAX).saturating_sub(bytes.len())
+                })
+            }
+            _ => Ok(None),
+        };
+        let charge = charge.inspect_err(|status| replier.refuse_always(status)).ok()?;
+        let running = start(context, payload, replier, memory, cx)?;
+        Some(if charge.is_some() { Running::new(running.map(|()| drop(charge))) } else { running })
+    })
 }
 
 impl Metered {

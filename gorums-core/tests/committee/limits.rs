@@ -154,3 +154,29 @@ async fn a_peer_that_stays_just_below_the_limit_does_not_starve_the_others() {
     assert!(!call.is_finished(), "{:?}", call.await);
     assert_says(upload.await.unwrap().unwrap_err(), "because it held the most");
 }
+
+#[tokio::test(start_paused = true)]
+async fn compressed_requests_count_with_their_full_size() {
+    for (is_intercepted, is_queued) in [(false, false), (true, false), (false, true)] {
+        let mut server = Server::builder().max_peer_memory(4 * MIB);
+        if is_intercepted {
+            server = server.interceptor(async |call, next: gorums::Next| {
+                sleep(MS).await;
+                next.run(call).await
+            });
+        }
+        let [first, flooder, third] = start(&World::default(), server).await;
+        let _turn = is_queued.then(|| flooder.node(1).block(Bytes::new()).timeout(100 * MS).send());
+        let calls = [(); 20].map(|()| flooder.node(1).hoard_compressed(vec![0; MIB / 4].into()).send());
+        settle().await;
+        assert_eq!(first.journal.take().len(), 7, "just under half of the memory");
+        assert_served(&third.to(1), &first.journal).await;
+        let errors = join_all(calls).await.into_iter().filter_map(Result::err);
+        let refused: Vec<_> = errors.filter(|error| !error.is_ambiguous()).collect();
+        assert_eq!(refused.len(), 13);
+        assert_exhausted(&refused[0], "share of the `max_peer_memory`");
+        drop((flooder, third));
+        sleep(10 * SECOND).await;
+        assert_eq!(first.system.server().stats().peer_memory, 0);
+    }
+}

@@ -30,6 +30,8 @@ pub trait Calls {
     /// Keeps its request until it is cancelled.
     #[rpc(concurrent)]
     async fn hoard(&self, ctx: &ServerContext, data: Bytes) -> Result<(), Status>;
+    #[rpc(concurrent, codec = gorums::Zstd<gorums::Prost>)]
+    async fn hoard_compressed(&self, ctx: &ServerContext, data: Bytes) -> Result<(), Status>;
     /// Runs for a second.
     #[unicast(concurrent)]
     async fn linger(&self, ctx: &ServerContext, number: u32);
@@ -93,6 +95,11 @@ impl Calls for Journal {
     }
 
     async fn hoard(&self, ctx: &ServerContext, data: Bytes) -> Result<(), Status> {
+        self.block(ctx, data).await
+    }
+
+    async fn hoard_compressed(&self, ctx: &ServerContext, data: Bytes) -> Result<(), Status> {
+        self.record(0);
         self.block(ctx, data).await
     }
 
