@@ -11,5 +11,6 @@ mod replies;
 #[allow(dead_code, reason = "shared with the matrix")]
 #[path = "../matrix/route.rs"]
 mod route;
+mod stalls;
 mod uploads;
 mod world;

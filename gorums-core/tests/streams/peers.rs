@@ -254,3 +254,48 @@ async fn closing_waits_for_the_replies_of_a_node_without_features() {
         assert_eq!(nodes.node(1).unwrap().stats().missed, 0);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_caller_that_cannot_cancel_loses_its_oldest_watches_at_the_limit() {
+    use gorums_core::{CallType, Method, Methods, Service};
+
+    static WATCH: Method<(), ()> = Method::prost("test.Watches.Watch", CallType::StreamingQuorumCall);
+
+    struct Watches;
+
+    impl Service for Watches {
+        const NAME: &'static str = "test.Watches";
+
+        fn register(self, methods: &mut Methods) {
+            methods.streaming(&WATCH, &std::sync::Arc::new(()), async |_, context, (), _updates| {
+                context.release();
+                context.cancelled().await;
+                Ok(())
+            });
+        }
+    }
+
+    for (features, answered) in [("", &[1, 2, 9][..]), ("cancel", &[])] {
+        let (network, _) = serve(Server::builder().max_concurrent_requests(4).add_service(Watches));
+        let mut peer = Peer::open(&network, wire::FEATURES, features).await.unwrap();
+        (1..=4).for_each(|id| peer.send(id, WATCH.name(), ""));
+        sleep(8 * SECOND).await;
+        assert!(peer.receive().await.is_empty(), "nothing needs their places");
+        peer.send(9, PING.name(), "");
+        let ids: Vec<_> = peer.receive().await.iter().map(|answer| answer.message_seq_no).collect();
+        assert_eq!(ids, answered);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn expired_requests_of_a_caller_that_does_not_read_cost_nothing_until_it_does() {
+    let (mut peer, _) = Peer::client("").await;
+    peer.send(1, GET.name(), part(8, MIB).encode_to_vec());
+    peer.send_with(2, PING.name(), "", vec![Entry { key: "grpc-timeout".into(), value: "1S".into() }]);
+    sleep(2 * SECOND).await;
+    let parks = || tokio::runtime::Handle::current().metrics().worker_park_count(0);
+    let before = parks();
+    sleep(5 * SECOND).await;
+    assert!(parks() - before < 20, "{} wake-ups", parks() - before);
+    assert!(peer.receive().await.iter().any(|answer| answer.message_seq_no == 2 && answer.status.is_some()));
+}

@@ -1,0 +1,195 @@
+//! Once its work has ended, the runtime rests: it frees the memory of that work, and only keepalive wakes it. Waiting costs nothing either.
+//!
+//! The witnesses are the allocator and Tokio, not the counters of gorums. There is only one test, because threads share the heap.
+#![allow(clippy::unwrap_used, missing_docs, unreachable_pub)]
+
+extern crate gorums_core as gorums;
+
+use std::alloc::System;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use gorums::testing::Cluster;
+use gorums::{Configuration, Requests, Server, ServerContext, Status, Updates};
+use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
+use tokio::runtime::Handle;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+#[global_allocator]
+static HEAP: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
+
+const MIB: usize = 1 << 20;
+const SECOND: Duration = Duration::from_secs(1);
+/// What a client and two servers may keep beyond idle connections. The guide's page on tuning lists the parts.
+const KEPT_BYTES: usize = 6 * MIB;
+/// How often keepalive may wake them in a minute.
+const KEEPALIVE_WAKEUPS: u64 = 100;
+
+#[gorums_macros::service(package = "rest")]
+trait Store {
+    #[quorumcall(concurrent, idempotent)]
+    async fn write(&self, ctx: &ServerContext, value: Bytes) -> Result<(), Status>;
+    #[quorumcall]
+    async fn read(&self, ctx: &ServerContext, len: u64) -> Result<Bytes, Status>;
+    #[quorumcall(upload)]
+    async fn put(&self, ctx: &ServerContext, chunks: Requests<Bytes>) -> Result<(), Status>;
+    #[quorumcall(stream)]
+    async fn get(&self, ctx: &ServerContext, len: u64, chunks: Updates<Bytes>) -> Result<(), Status>;
+    #[multicast]
+    async fn note(&self, ctx: &ServerContext, value: Bytes);
+    #[multicast]
+    async fn stall(&self, ctx: &ServerContext, seconds: u64);
+}
+
+struct Replica {
+    write_time: Duration,
+    _witness: Arc<()>,
+}
+
+impl Store for Replica {
+    async fn write(&self, _: &ServerContext, value: Bytes) -> Result<(), Status> {
+        drop(value);
+        sleep(self.write_time).await;
+        Ok(())
+    }
+
+    async fn read(&self, _: &ServerContext, len: u64) -> Result<Bytes, Status> {
+        Ok(zeros(len as usize))
+    }
+
+    async fn put(&self, _: &ServerContext, mut chunks: Requests<Bytes>) -> Result<(), Status> {
+        while chunks.message().await?.is_some() {}
+        Ok(())
+    }
+
+    async fn get(&self, _: &ServerContext, len: u64, mut chunks: Updates<Bytes>) -> Result<(), Status> {
+        chunks.send(zeros(len as usize)).await
+    }
+
+    async fn note(&self, _: &ServerContext, _: Bytes) {}
+
+    async fn stall(&self, _: &ServerContext, seconds: u64) {
+        sleep(Duration::from_secs(seconds)).await;
+    }
+}
+
+fn zeros(len: usize) -> Bytes {
+    vec![0; len].into()
+}
+
+fn live_bytes() -> usize {
+    let stats = HEAP.stats();
+    stats.bytes_allocated - stats.bytes_deallocated
+}
+
+async fn wakeups_in_a_minute() -> u64 {
+    let parks = || Handle::current().metrics().worker_park_count(0);
+    let before = parks();
+    sleep(60 * SECOND).await;
+    parks() - before
+}
+
+/// The ways in which the runtime has failed to rest.
+#[derive(Default)]
+struct Faults(Vec<String>);
+
+impl Faults {
+    /// Runs `work` on a fast and a slow node, and judges the time after it.
+    async fn after(&mut self, name: &str, work: impl AsyncFnOnce(&Configuration, &mut Self)) {
+        let witness = Arc::new(());
+        let services = Arc::downgrade(&witness);
+        let mut cluster = Cluster::in_memory(2, move |id| {
+            let write_time = if id == 1 { SECOND / 200 } else { 4 * SECOND };
+            Server::builder().add_service(StoreServer::new(Replica { write_time, _witness: witness.clone() }))
+        })
+        .await;
+        let nodes = cluster.configuration();
+        nodes.read(0).all().await.unwrap();
+        let idle = live_bytes();
+        work(&nodes, self).await;
+        sleep(60 * SECOND).await;
+        self.check_heap(name, idle, KEPT_BYTES);
+        self.check_wakeups(name).await;
+        cluster.finish().await;
+        assert_eq!(services.strong_count(), 0, "{name}: a service outlives its server");
+    }
+
+    fn check_heap(&mut self, name: &str, idle: usize, bound: usize) {
+        let kept = live_bytes().saturating_sub(idle);
+        eprintln!("{name}: {} KiB", kept >> 10);
+        self.0.extend((kept > bound).then(|| format!("{name}: {} KiB are kept", kept >> 10)));
+    }
+
+    async fn check_wakeups(&mut self, name: &str) {
+        let wakeups = wakeups_in_a_minute().await;
+        eprintln!("{name}: {wakeups} wake-ups");
+        self.0
+            .extend((wakeups > KEEPALIVE_WAKEUPS).then(|| format!("{name}: {wakeups} wake-ups in a minute")));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_runtime_rests_after_every_kind_of_work() {
+    let mut faults = Faults::default();
+    faults
+        .after("large idempotent requests", async |nodes, _| {
+            let writes: JoinSet<_> = (0..40).map(|_| nodes.write(zeros(MIB)).all()).collect();
+            assert!(writes.join_all().await.iter().all(Result::is_ok));
+        })
+        .await;
+    faults
+        .after("idempotent stragglers", async |nodes, faults| {
+            let idle = live_bytes();
+            for _ in 0..300 {
+                let ((), stragglers) = nodes.write(zeros(MIB / 4)).first().with_stragglers().await.unwrap();
+                tokio::spawn(stragglers.count());
+            }
+            faults.check_heap("while stragglers are read", idle, 40 * MIB);
+        })
+        .await;
+    faults
+        .after("a burst of calls", async |nodes, _| {
+            let calls: Vec<_> = (0..40_000).map(|_| nodes.nodes()[0].read(0).send()).collect();
+            for call in calls {
+                call.await.unwrap();
+            }
+        })
+        .await;
+    faults
+        .after("a burst of messages", async |nodes, _| {
+            for _ in 0..70_000 {
+                nodes.note(Bytes::new()).send().unwrap();
+            }
+        })
+        .await;
+    faults
+        .after("large replies, uploads and streams", async |nodes, _| {
+            for _ in 0..3 {
+                nodes.put(stream::repeat(zeros(3 * MIB)).take(3)).all().await.unwrap();
+                assert_eq!(nodes.get(3 << 20).send().successes().count().await, 2);
+                nodes.read(3 << 20).all().await.unwrap();
+            }
+        })
+        .await;
+    faults
+        .after("waiting senders", async |nodes, faults| {
+            nodes.stall(100).await.unwrap();
+            let senders: JoinSet<_> = (0..40).map(|_| nodes.note(zeros(MIB)).no_timeout().queued()).collect();
+            faults.check_wakeups("while senders wait").await;
+            assert!(senders.join_all().await.iter().all(Result::is_ok));
+        })
+        .await;
+    faults
+        .after("a node that has hung", async |nodes, _| {
+            nodes.only([2]).stall(30).await.unwrap();
+            for _ in 0..40 {
+                nodes.write(zeros(MIB)).first().await.unwrap();
+            }
+            nodes.put(stream::repeat(zeros(MIB)).take(7)).first().await.unwrap();
+        })
+        .await;
+    assert!(faults.0.is_empty(), "{:#?}", faults.0);
+}

@@ -1,0 +1,138 @@
+//! A limit does nothing but limit, and a call that is stuck behind a turn or a limit says so.
+
+use std::future::pending;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::sync::{Arc, OnceLock};
+
+use futures_util::future::join_all;
+use gorums_core::testing::{Cluster, Network};
+use gorums_core::{
+    Backoff, CallType, Configuration, Connector, Method, Methods, Node, NodeError, NodeTarget, Server,
+    ServerBuilder, Service,
+};
+use tokio::time::{Instant, sleep};
+use tracing::Level;
+
+use crate::log::Log;
+use crate::world::{Blobs, PING, SECOND, WAYS, World};
+
+static HANG: Method<(), ()> = Method::prost("test.Stalls.Hang", CallType::Rpc);
+static HANG_BESIDE: Method<(), ()> = Method::prost("test.Stalls.HangBeside", CallType::Rpc).concurrent();
+/// Releases its turn, and pings through its caller's configuration, with the order key in the request.
+static NEST: Method<u32, ()> = Method::prost("test.Stalls.Nest", CallType::Rpc);
+static NEST_BESIDE: Method<u32, ()> = Method::prost("test.Stalls.NestBeside", CallType::Rpc).concurrent();
+
+#[derive(Clone, Default)]
+struct Stalls(Arc<OnceLock<Node>>);
+
+impl Service for Stalls {
+    const NAME: &'static str = "test.Stalls";
+
+    fn register(self, methods: &mut Methods) {
+        for method in [&HANG, &HANG_BESIDE] {
+            methods.two_way(method, &self.0, async |_, _context, ()| pending().await);
+        }
+        for method in [&NEST, &NEST_BESIDE] {
+            methods.two_way(method, &self.0, async |node, context, key| {
+                context.release();
+                NodeTarget::rpc(node.get().unwrap(), &PING, ()).order_key(key as u8).await?;
+                Ok(())
+            });
+        }
+    }
+}
+
+async fn node(server: fn() -> ServerBuilder) -> (Cluster, Node) {
+    let stalls = Stalls::default();
+    let service = stalls.clone();
+    let server = move |_| server().add_service(service.clone()).add_service(Blobs::default());
+    let mut cluster = Cluster::in_memory(1, server).await;
+    // With a delay, the caller's timer fires before the node's answer arrives.
+    cluster.faults(1).set_link(SECOND / 100, 1_000_000_000);
+    let node = stalls.0.get_or_init(|| cluster.configuration().nodes()[0].clone()).clone();
+    (cluster, node)
+}
+
+#[track_caller]
+fn assert_names(error: &NodeError, words: &[&str]) {
+    let text = format!("{error:#}");
+    assert!(words.iter().all(|word| text.contains(word)), "{text}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_timeout_behind_a_turn_names_the_handler_and_the_node_warns_of_it() {
+    for &way in WAYS {
+        let World { node, .. } = &World::with_service(way, Some(Stalls::default())).await;
+        let (log, _guard) = Log::capture(Level::WARN);
+        let own_fault = NodeTarget::rpc(node, &HANG, ()).await.unwrap_err();
+        assert!(!format!("{own_fault:#}").contains("release"));
+        for timeout in [SECOND / 10, 20 * SECOND, SECOND] {
+            let error = NodeTarget::rpc(node, &PING, ()).timeout(timeout).await.unwrap_err();
+            assert_names(&error, &[HANG.name(), "`concurrent`", "ctx.release()"]);
+        }
+        assert_eq!(log.lines(HANG.name()).len(), 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_timeout_behind_a_limit_names_the_limit_and_a_remedy_that_works() {
+    let (_cluster, node) = node(|| {
+        Server::builder()
+            .max_concurrent_handlers(NEST.name(), 1)
+            .max_concurrent_handlers(HANG_BESIDE.name(), 1)
+    })
+    .await;
+    let nest = |key| join_all([(); 3].map(|()| NodeTarget::rpc(&node, &NEST, key)));
+    for result in nest(0).await {
+        assert_names(&result.unwrap_err(), &[NEST.name(), "`max_concurrent_handlers`", "order key"]);
+    }
+    assert!(nest(1).await.iter().all(Result::is_ok));
+    let own_fault = NodeTarget::rpc(&node, &HANG_BESIDE, ()).await.unwrap_err();
+    assert!(!format!("{own_fault:#}").contains("max_concurrent"));
+    let error = NodeTarget::rpc(&node, &HANG_BESIDE, ()).await.unwrap_err();
+    assert_names(&error, &[HANG_BESIDE.name(), "`max_concurrent_handlers`"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn requests_that_wait_for_one_limit_do_not_use_up_another() {
+    let (_cluster, node) =
+        node(|| Server::builder().max_concurrent_requests(8).max_concurrent_handlers(NEST_BESIDE.name(), 2))
+            .await;
+    for result in join_all([(); 20].map(|()| NodeTarget::rpc(&node, &NEST_BESIDE, 0))).await {
+        result.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_have_a_node_dialled_soon_at_a_bounded_rate_unless_a_backoff_is_set() {
+    for (backoff, key, expected_dials) in
+        [(None, 0, 60..130), (None, 1, 60..130), (Some(Backoff::default()), 0, 8..30)]
+    {
+        let (network, dials) = (Network::new(), Arc::new(AtomicUsize::new(0)));
+        let (dialled, counted) = (network.clone(), dials.clone());
+        let builder = Configuration::builder().nodes(["node:1"]).jitter_seed(1).connector(move |address| {
+            counted.fetch_add(1, SeqCst);
+            let network = dialled.clone();
+            async move { network.connect(address).await }
+        });
+        let nodes = backoff
+            .into_iter()
+            .fold(builder, gorums_core::ConfigurationBuilder::backoff)
+            .connect_lazy()
+            .unwrap();
+        let ping = || NodeTarget::rpc(&nodes.nodes()[0], &PING, ()).order_key(key);
+        ping().await.unwrap_err();
+        let start = Instant::now();
+        for _ in 0..600 {
+            ping().await.unwrap_err();
+            sleep(SECOND / 20).await;
+        }
+        assert_eq!(start.elapsed(), 30 * SECOND, "calls fail at once");
+        assert!(expected_dials.contains(&dials.load(SeqCst)), "{dials:?}");
+        dials.store(0, SeqCst);
+        sleep(30 * SECOND).await;
+        assert!(dials.swap(0, SeqCst) < 30, "without calls");
+        ping().wait_for_ready(true).timeout(30 * SECOND).await.unwrap_err();
+        assert!(expected_dials.contains(&dials.load(SeqCst)), "{dials:?} for a call that waits");
+    }
+}
