@@ -7,18 +7,48 @@
 pub(crate) mod watch;
 
 #[cfg(gorums_model)]
-pub(crate) use self::model::{AtomicU64, AtomicUsize, Mutex, MutexGuard, Ordering};
+pub(crate) use self::model::{
+    AtomicU64, AtomicUsize, MappedMutexGuard, Mutex, MutexGuard, Ordering, map_guard, map_to_whole,
+};
 #[cfg(not(gorums_model))]
-pub(crate) use parking_lot::{Mutex, MutexGuard};
+pub(crate) use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 #[cfg(not(gorums_model))]
 pub(crate) use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 #[cfg(not(feature = "testing"))]
 pub(crate) use tokio::sync::watch;
 
+/// Narrows a guard to a part of its value.
+#[cfg(not(gorums_model))]
+#[inline]
+pub(crate) fn map_guard<T, U>(
+    guard: MutexGuard<'_, T>,
+    part: impl FnOnce(&mut T) -> &mut U,
+) -> MappedMutexGuard<'_, U> {
+    MutexGuard::map(guard, part)
+}
+
+/// Gives a guard the type of a narrowed one.
+#[cfg(not(gorums_model))]
+#[inline]
+pub(crate) fn map_to_whole<T>(guard: MutexGuard<'_, T>) -> MappedMutexGuard<'_, T> {
+    map_guard(guard, |whole| whole)
+}
+
 #[cfg(gorums_model)]
 mod model {
+    pub(crate) use std::convert::identity as map_to_whole;
+
     pub(crate) use loom::sync::MutexGuard;
     pub(crate) use loom::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+
+    pub(crate) type MappedMutexGuard<'a, T> = MutexGuard<'a, T>;
+
+    pub(crate) fn map_guard<T, U>(
+        _: MutexGuard<'_, T>,
+        _: impl FnOnce(&mut T) -> &mut U,
+    ) -> MappedMutexGuard<'_, U> {
+        unreachable!("loom cannot narrow a guard, and no model has enough calls to need that")
+    }
 
     #[derive(Debug, Default)]
     pub(crate) struct Mutex<T>(loom::sync::Mutex<T>);

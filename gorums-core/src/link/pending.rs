@@ -1,11 +1,12 @@
 //! The calls in flight of one pool, found by message id.
 //!
 //! Ids are slots with a generation: `generation << 20 | slot`. A slot may be reused at once, and a reply that
-//! comes late meets a newer generation and finds nothing, so no entry outlives its call (I1, G4). Slots
-//! lie in segments that only grow, each behind a lock of its own that is held for a few statements.
+//! comes late meets a newer generation and finds nothing, so no entry outlives its call (I1, G4). The first slots
+//! lie in segments that only grow, each behind a lock of its own that is held for a few statements. The others lie in [`pages`].
 //! Lock order: one slot, or the free slots, never both.
 
 mod free;
+mod pages;
 
 use std::collections::HashMap;
 use std::sync::OnceLock;
@@ -15,11 +16,12 @@ use std::task::Waker;
 use tokio::time::Instant;
 
 use self::free::FreeSlots;
+use self::pages::Pages;
 use crate::error::Fault;
 use crate::id::{Initiator, MessageId};
 use crate::link::entry::{AmbiguityCause, Entry, EntryUpdate, Incoming, Progress, ReplyPoll, StartTimes};
 use crate::link::ids::{Epoch, Ordinal, Target};
-use crate::sync::{AtomicU64, CachePadded, Mutex, MutexGuard};
+use crate::sync::{AtomicU64, CachePadded, MappedMutexGuard, Mutex, map_to_whole};
 
 const SLOT_BITS: u32 = 20;
 const MAX_SLOTS: u32 = (1 << SLOT_BITS) - 1;
@@ -30,7 +32,10 @@ const NO_SLOT: u64 = MAX_SLOTS as u64;
 const FIRST_SEGMENT_SLOTS: u32 = if cfg!(gorums_model) { 1 } else { 64 };
 /// With more calls in flight than this, only one call in this many is timed. That is enough for an average.
 const LATENCY_SAMPLING_INTERVAL: usize = 8;
-const SEGMENT_COUNT: usize = 15;
+/// Six segments have 4,032 slots, which take about 1 MiB.
+const SEGMENT_COUNT: usize = 6;
+/// The slots in segments, which are never freed.
+const PERMANENT_SLOTS: u32 = FIRST_SEGMENT_SLOTS * ((1 << SEGMENT_COUNT) - 1);
 
 #[derive(Debug)]
 pub(crate) struct PendingTable {
@@ -39,6 +44,7 @@ pub(crate) struct PendingTable {
     /// reply.
     samples_latency: bool,
     segments: [OnceLock<Segment>; SEGMENT_COUNT],
+    pages: Pages,
     free_slots: CachePadded<Mutex<FreeSlots>>,
     one_way_id_counter: CachePadded<AtomicU64>,
 }
@@ -90,6 +96,7 @@ impl PendingTable {
             initiator,
             samples_latency: true,
             segments: std::array::from_fn(|_| OnceLock::new()),
+            pages: Pages::default(),
             free_slots: CachePadded::default(),
             one_way_id_counter: CachePadded(AtomicU64::new(1)),
         }
@@ -116,7 +123,7 @@ impl PendingTable {
             let mut free = self.free_slots.lock();
             (free.take()?, free.in_use())
         };
-        let mut slot = self.get_or_allocate_slot(index).lock();
+        let mut slot = self.lock_or_allocate_slot(index);
         init_entry(&mut slot.entry);
         if self.samples_latency
             && open > LATENCY_SAMPLING_INTERVAL
@@ -149,7 +156,10 @@ impl PendingTable {
         drop(slot);
         // Dropping these values may run user code, so no lock may be held.
         drop(kept);
-        self.free_slots.lock().give_back(Self::slot_index(id));
+        let shrunk_to = self.free_slots.lock().give_back(Self::slot_index(id));
+        if let Some(kept_slots) = shrunk_to {
+            self.pages.free_unused(kept_slots);
+        }
         Some(result)
     }
 
@@ -188,11 +198,13 @@ impl PendingTable {
         incoming: impl FnOnce() -> Incoming,
         now: Instant,
     ) -> Result<(), LateAnswer> {
-        let Some(mut slot) = self.slot_of(id).map(|slot| slot.lock()) else {
-            return Err(LateAnswer {
-                request_sent_at: None,
-                one_way: (u64::from(Self::slot_index(id)) == NO_SLOT).into(),
-            });
+        let Some(mut slot) = self.lock_slot_of(id) else {
+            let one_way = match Self::slot_index(id) {
+                ..PERMANENT_SLOTS => OneWay::No,
+                PERMANENT_SLOTS..MAX_SLOTS => OneWay::Perhaps,
+                MAX_SLOTS.. => OneWay::Yes,
+            };
+            return Err(LateAnswer { request_sent_at: None, one_way });
         };
         let age = slot.generation.wrapping_sub(id.sequence() >> SLOT_BITS);
         if age != 0 || !slot.is_occupied {
@@ -247,9 +259,7 @@ impl PendingTable {
 
     /// Fails all unanswered requests that were sent on the stream `epoch` of the channel `ordinal`.
     pub(crate) fn fail_sent(&self, ordinal: Ordinal, epoch: Epoch, fault: &Fault) {
-        let used = self.free_slots.lock().slots_ever_used();
-        for index in used {
-            let mut slot = self.get_or_allocate_slot(index).lock();
+        for mut slot in self.occupied_slots() {
             let Some(target) = slot.target_of(ordinal) else { continue };
             if slot.entry.progress(target) == Progress::Sent(epoch) {
                 let effect = slot.entry.fail(target, fault.clone());
@@ -262,30 +272,23 @@ impl PendingTable {
     /// Counts the calls that wait for an answer on each channel, in one scan of the table. Channels without such calls
     /// are omitted.
     pub(crate) fn unanswered_calls_by_channel(&self) -> HashMap<Ordinal, usize> {
-        let used = self.free_slots.lock().slots_ever_used();
         let mut owed = HashMap::new();
-        for index in used {
-            let slot = self.get_or_allocate_slot(index).lock();
-            if slot.is_occupied {
-                slot.entry.channels_in_flight().for_each(|ordinal| *owed.entry(ordinal).or_default() += 1);
-            }
+        for slot in self.occupied_slots() {
+            slot.entry.channels_in_flight().for_each(|ordinal| *owed.entry(ordinal).or_default() += 1);
         }
         owed
     }
 
     /// Whether `predicate` is true of any call in flight. Calls past their deadlines do not count, even if their handles are kept.
     pub(crate) fn any_unexpired_call(&self, predicate: impl Fn(&Entry) -> bool) -> bool {
-        let (used, now) = (self.free_slots.lock().slots_ever_used(), Instant::now());
-        let mut slots = used.map(|index| self.get_or_allocate_slot(index).lock());
-        slots.any(|slot| slot.is_occupied && !slot.entry.is_past_deadline(now) && predicate(&slot.entry))
+        let now = Instant::now();
+        self.occupied_slots().any(|slot| !slot.entry.is_past_deadline(now) && predicate(&slot.entry))
     }
 
     /// Calls `select` for each call in flight, and wakes the wakers that it returns.
     pub(crate) fn wake_selected_callers(&self, select: impl Fn(&mut Entry) -> Option<Waker>) {
-        let used = self.free_slots.lock().slots_ever_used();
-        for index in used {
-            let mut slot = self.get_or_allocate_slot(index).lock();
-            let waker = if slot.is_occupied { select(&mut slot.entry) } else { None };
+        for mut slot in self.occupied_slots() {
+            let waker = select(&mut slot.entry);
             drop(slot);
             if let Some(waker) = waker {
                 waker.wake();
@@ -329,29 +332,41 @@ impl PendingTable {
 
     /// The slot of a call, if it is still in flight.
     #[inline]
-    fn lock_call_slot(&self, id: MessageId) -> Option<MutexGuard<'_, Slot>> {
-        let slot = self.slot_of(id)?.lock();
+    fn lock_call_slot(&self, id: MessageId) -> Option<MappedMutexGuard<'_, Slot>> {
+        let slot = self.lock_slot_of(id)?;
         (slot.generation == id.sequence() >> SLOT_BITS && slot.is_occupied).then_some(slot)
     }
 
     /// The slot to which a message id points, even if its call has ended; `None` if this table has no such slot.
     #[inline]
-    fn slot_of(&self, id: MessageId) -> Option<&Mutex<Slot>> {
-        if id.initiator() != self.initiator {
-            return None;
-        }
-        let (segment, offset) = segment_and_offset(Self::slot_index(id));
-        Some(self.segments[segment].get()?.get(offset)?)
+    fn lock_slot_of(&self, id: MessageId) -> Option<MappedMutexGuard<'_, Slot>> {
+        if id.initiator() == self.initiator { self.lock_slot(Self::slot_index(id)) } else { None }
+    }
+
+    #[inline(always)]
+    fn lock_slot(&self, index: u32) -> Option<MappedMutexGuard<'_, Slot>> {
+        let (segment, offset) = segment_and_offset(index);
+        let Some(segment) = self.segments.get(segment) else { return self.pages.lock(index) };
+        Some(map_to_whole(segment.get()?.get(offset)?.lock()))
+    }
+
+    /// Locks the slots of the calls in flight, one after the other.
+    fn occupied_slots(&self) -> impl Iterator<Item = MappedMutexGuard<'_, Slot>> {
+        let used = self.free_slots.lock().used_slots();
+        used.into_iter().filter_map(|index| self.lock_slot(index)).filter(|slot| slot.is_occupied)
     }
 
     #[inline]
-    fn get_or_allocate_slot(&self, index: u32) -> &Mutex<Slot> {
+    fn lock_or_allocate_slot(&self, index: u32) -> MappedMutexGuard<'_, Slot> {
+        if index >= PERMANENT_SLOTS {
+            return self.pages.lock_or_allocate(index);
+        }
         let (segment, offset) = segment_and_offset(index);
         let slots = self.segments[segment].get_or_init(|| {
             let len = FIRST_SEGMENT_SLOTS << segment;
             (0..len).map(|_| CachePadded(Mutex::new(Slot::new()))).collect()
         });
-        &slots[offset]
+        map_to_whole(slots[offset].lock())
     }
 
     /// Marks all slots as used, so that tests can see how a full table refuses calls.
@@ -371,6 +386,12 @@ impl Slot {
             previous_call_start: None,
             one_way_history_bits: 0,
         }
+    }
+
+    /// Replaces a freed slot. Its ids are new, and all earlier calls count as too old to tell whether they were one-way.
+    fn after(last_generation: u64) -> Self {
+        let generation = last_generation + u64::from(u64::BITS);
+        Self { generation, one_way_history_bits: 1 << (u64::BITS - 1), ..Self::new() }
     }
 
     /// The target of this slot's call that uses the channel `ordinal`; `None` if there is no such call or target.
@@ -434,6 +455,19 @@ mod tests {
         assert!(end(&table, old).is_none());
         assert!(reply(&table, new, 1));
         assert_eq!(table.calls_in_flight(), 1);
+    }
+
+    #[test]
+    fn ids_stay_unique_and_calls_stay_in_flight_while_pages_are_freed() {
+        let (table, mut given) = (PendingTable::new(Initiator::Client), std::collections::HashSet::new());
+        for round in 1..=3 {
+            let begin = |entry: &mut Entry| entry.begin(None, Mode::Each, Instant::now());
+            let burst: Vec<_> = (0..2 * PERMANENT_SLOTS).map(|_| table.register(begin).unwrap()).collect();
+            let lasting = register(&table);
+            assert!(burst.iter().all(|id| given.insert(*id) && end(&table, *id).is_some()));
+            assert!(table.lock_slot(PERMANENT_SLOTS).is_none() && table.awaits_answer(lasting, Ordinal(0)));
+            assert_eq!(table.unanswered_calls_by_channel()[&Ordinal(0)], round);
+        }
     }
 
     #[test]
@@ -511,6 +545,6 @@ mod tests {
                 expected = (expected.0 + 1, 0);
             }
         }
-        assert!(segment_and_offset(MAX_SLOTS - 1).0 < SEGMENT_COUNT);
+        assert_eq!(segment_and_offset(PERMANENT_SLOTS), (SEGMENT_COUNT, 0));
     }
 }

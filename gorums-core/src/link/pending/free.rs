@@ -2,7 +2,10 @@
 
 use std::ops::Range;
 
-use super::MAX_SLOTS;
+use super::{MAX_SLOTS, PERMANENT_SLOTS};
+
+/// The table shrinks when its calls have fallen by this factor, so that a load which only fluctuates keeps its memory.
+const SHRINK_FACTOR: usize = 4;
 
 /// Hands out free slots of the table of calls in ascending order. The search wraps around at 1.5 times the number of
 /// slots in use.
@@ -16,6 +19,8 @@ pub(super) struct FreeSlots {
     in_use: usize,
     /// The index at which the search for the next free slot starts.
     search_start: usize,
+    /// The table shrinks when fewer slots than this are in use.
+    shrinks_below: usize,
 }
 
 impl FreeSlots {
@@ -27,6 +32,9 @@ impl FreeSlots {
         }
         // A third of the slots before `end` are free, so a search is short.
         let end = (self.in_use + self.in_use / 2 + 1).min(MAX_SLOTS as usize);
+        if end > PERMANENT_SLOTS as usize {
+            self.shrinks_below = self.shrinks_below.max(self.in_use / SHRINK_FACTOR);
+        }
         if self.is_free.len() < end {
             self.is_free.resize(end, true);
         }
@@ -38,10 +46,23 @@ impl FreeSlots {
         Some(slot as u32)
     }
 
+    /// Frees a slot. If the table should now shrink, returns how many slots new calls may soon need.
     #[inline]
-    pub(super) fn give_back(&mut self, slot: u32) {
+    pub(super) fn give_back(&mut self, slot: u32) -> Option<u32> {
         self.is_free[slot as usize] = true;
         self.in_use -= 1;
+        (self.in_use < self.shrinks_below).then(|| self.shrink())
+    }
+
+    #[cold]
+    fn shrink(&mut self) -> u32 {
+        let len = self.is_free.iter().rposition(|is_free| !is_free).map_or(0, |last| last + 1);
+        self.is_free.truncate(len);
+        self.is_free.shrink_to_fit();
+        let kept = 2 * self.in_use;
+        let has_pages = len.max(kept) > PERMANENT_SLOTS as usize;
+        self.shrinks_below = if has_pages { self.in_use.div_ceil(SHRINK_FACTOR) } else { 0 };
+        kept as u32
     }
 
     #[inline]
@@ -49,9 +70,10 @@ impl FreeSlots {
         self.in_use
     }
 
-    /// A range of indices that covers every slot that has ever been in use.
-    pub(super) fn slots_ever_used(&self) -> Range<u32> {
-        0..self.is_free.len() as u32
+    /// The indices of the slots in use.
+    pub(super) fn used_slots(&self) -> Vec<u32> {
+        let used = (0..).zip(&self.is_free).filter(|(_, is_free)| !**is_free);
+        used.map(|(index, _)| index).take(self.in_use).collect()
     }
 
     /// Marks all slots as used, so that tests can see how a full table refuses calls.
@@ -78,7 +100,7 @@ mod tests {
             free.give_back(ended);
             in_use.remove(&ended);
             let slot = free.take().unwrap();
-            assert!(in_use.insert(slot) && slot < 1_500 && free.slots_ever_used().contains(&slot), "{slot}");
+            assert!(in_use.insert(slot) && slot < 1_500, "{slot}");
             rounds += usize::from(slot < last);
             last = slot;
             calls.push(slot);
@@ -86,6 +108,7 @@ mod tests {
         // A round takes at least the 500 that are free when it starts.
         assert!(rounds <= 20, "{rounds}");
         assert_eq!(free.in_use(), 1_000);
+        assert_eq!(free.used_slots().into_iter().collect::<HashSet<_>>(), in_use);
     }
 
     #[test]
@@ -95,7 +118,7 @@ mod tests {
         assert_eq!(free.take(), None);
         free.give_back(7);
         assert_eq!((free.take(), free.take()), (Some(7), None));
-        (0..MAX_SLOTS).for_each(|slot| free.give_back(slot));
+        (0..MAX_SLOTS).for_each(|slot| _ = free.give_back(slot));
         for _ in 0..3 {
             assert_eq!(free.take(), Some(0));
             free.give_back(0);

@@ -1,0 +1,63 @@
+//! The slots of the table of calls that only a burst needs. They lie in pages, which are freed when the burst is over.
+
+use std::sync::OnceLock;
+
+use super::{MAX_SLOTS, PERMANENT_SLOTS, Slot};
+use crate::sync::{MappedMutexGuard, Mutex, map_guard};
+
+/// The slots that share a lock and an allocation. With this many, the empty pages for a million calls take 160 KiB.
+const PAGE_SLOTS: u32 = 256;
+
+#[derive(Debug, Default)]
+pub(super) struct Pages(OnceLock<Box<[Mutex<Page>]>>);
+
+#[derive(Debug, Default)]
+struct Page {
+    slots: Vec<Slot>,
+    /// The highest generation that a slot had when the page was freed.
+    last_generation: u64,
+}
+
+impl Pages {
+    /// Locks a slot; `None` if its page is not allocated.
+    #[cold]
+    pub(super) fn lock(&self, index: u32) -> Option<MappedMutexGuard<'_, Slot>> {
+        let (page, offset) = page_and_offset(index);
+        let page = self.0.get()?.get(page)?.lock();
+        (index < MAX_SLOTS && !page.slots.is_empty())
+            .then(|| map_guard(page, move |page| &mut page.slots[offset]))
+    }
+
+    #[cold]
+    pub(super) fn lock_or_allocate(&self, index: u32) -> MappedMutexGuard<'_, Slot> {
+        let (page, offset) = page_and_offset(index);
+        let pages =
+            self.0.get_or_init(|| (0..MAX_SLOTS.div_ceil(PAGE_SLOTS)).map(|_| Mutex::default()).collect());
+        let mut page = pages[page].lock();
+        if page.slots.is_empty() {
+            page.slots = (0..PAGE_SLOTS).map(|_| Slot::after(page.last_generation)).collect();
+        }
+        map_guard(page, move |page| &mut page.slots[offset])
+    }
+
+    /// Frees the pages without a call, except those for the first `kept_slots` slots of the table.
+    #[cold]
+    pub(super) fn free_unused(&self, kept_slots: u32) {
+        let kept_pages = kept_slots.saturating_sub(PERMANENT_SLOTS).div_ceil(PAGE_SLOTS);
+        for page in self.0.get().into_iter().flatten().skip(kept_pages as usize) {
+            let mut page = page.lock();
+            if !page.slots.iter().any(|slot| slot.is_occupied) {
+                let generations = page.slots.iter().map(|slot| slot.generation);
+                *page = Page {
+                    slots: Vec::new(),
+                    last_generation: generations.fold(page.last_generation, u64::max),
+                };
+            }
+        }
+    }
+}
+
+fn page_and_offset(index: u32) -> (usize, usize) {
+    let index = index - PERMANENT_SLOTS;
+    ((index / PAGE_SLOTS) as usize, (index % PAGE_SLOTS) as usize)
+}
