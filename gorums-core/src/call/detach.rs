@@ -45,6 +45,21 @@ impl UnsentWork {
         }
     }
 
+    /// Whether the call waits for room even if the node lags.
+    fn needs_node(self) -> bool {
+        matches!(self, Self::Request(unsent) if unsent.call_needs_node)
+    }
+
+    /// When the mere passing of time may unblock the work: the node's budget runs out, or requests ahead of it expire.
+    fn next_check(self, node: &Node) -> Option<Instant> {
+        let soon = Instant::now() + CHECK_INTERVAL;
+        if self.needs_node() {
+            Some(node.channel().with_queue(|queue| queue.next_expiry())?.max(soon))
+        } else {
+            Some(soon)
+        }
+    }
+
     /// Drops blocked work, and tells a caller that reads its stragglers.
     fn leave_behind(self, node: &Node) {
         match self {
@@ -95,7 +110,7 @@ impl PendingDetach {
             tracing::debug!(node = %node.id(), "call waits for room in the node's backlog");
             let pending_detach = pending_detach.get_or_insert_default();
             pending_detach.blocked_work.push((node.clone(), work));
-            if !matches!(work, UnsentWork::Request(unsent) if unsent.call_needs_node) {
+            if !work.needs_node() {
                 pending_detach.gives_up_at = handling::limit_for_optional_wait();
             }
             pending_detach.deadline = deadline.into_iter().chain(pending_detach.gives_up_at).min();
@@ -120,10 +135,12 @@ impl PendingDetach {
             if self.blocked_work.is_empty() {
                 return Poll::Ready(());
             }
-            let next_check = self.budget_check_timer.get_or_insert_with(|| {
-                let check = Instant::now() + CHECK_INTERVAL;
-                Box::pin(sleep_until(self.deadline.map_or(check, |deadline| deadline.min(check))))
-            });
+            if self.budget_check_timer.is_none() {
+                let checks = self.blocked_work.iter().filter_map(|(node, work)| work.next_check(node));
+                self.budget_check_timer =
+                    checks.chain(self.deadline).min().map(|at| Box::pin(sleep_until(at)));
+            }
+            let Some(next_check) = &mut self.budget_check_timer else { return Poll::Pending };
             ready!(next_check.as_mut().poll(cx));
             self.budget_check_timer = None;
             self.blocked_work.iter().for_each(|(node, _)| node.channel().expire_to_unblock_calls());

@@ -201,6 +201,16 @@ impl Channel {
         }
     }
 
+    /// Frees spare memory, and forgets expired stragglers. Returns whether others may expire later.
+    pub(crate) fn trim(&self) -> bool {
+        let now = Instant::now();
+        self.with_queue(Queue::trim);
+        let has_uploads = self.uploads.drop_expired(now);
+        let mut ledger = self.endpoint.ledger();
+        ledger.expire(now);
+        has_uploads || ledger.has_deadlines()
+    }
+
     fn stream_outboxes(&self) -> impl Iterator<Item = Arc<Outbox>> + use<> {
         self.stream_outboxes.lock().clone().into_iter()
     }

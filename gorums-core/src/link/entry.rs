@@ -93,6 +93,8 @@ pub(crate) struct Entry {
     is_mailbox_overrun: bool,
     /// Whether the pool's shared clock has already woken the caller to set its own timer for the deadline.
     has_deadline_timer: bool,
+    /// The call has its quorum, and its caller reads the stragglers.
+    has_succeeded: bool,
     records: Records,
     mode: Mode,
     caller_waker: Option<Waker>,
@@ -125,6 +127,7 @@ impl Entry {
             unfinished_requests: 0,
             is_mailbox_overrun: false,
             has_deadline_timer: false,
+            has_succeeded: false,
             records: Records::new(),
             mode: Mode::Each,
             caller_waker: None,
@@ -166,6 +169,15 @@ impl Entry {
         }
     }
 
+    pub(crate) fn has_succeeded(&self) -> bool {
+        self.has_succeeded
+    }
+
+    /// Whether the call still waits for the node of this channel.
+    pub(crate) fn awaits_answer_on(&self, ordinal: Ordinal) -> bool {
+        self.target_of(ordinal).is_some_and(|target| self.progress(target).is_unfinished())
+    }
+
     pub(crate) fn set_deadline(&mut self, deadline: Option<Instant>) {
         self.deadline = deadline;
     }
@@ -193,7 +205,7 @@ impl Entry {
             self.records.iter().filter(|one| one.progress.is_unfinished()).count()
         );
         self.records.clear();
-        self.reply_windows = None;
+        (self.reply_windows, self.has_succeeded) = (None, false);
         (self.replaced_reply_count, self.is_mailbox_overrun, self.has_deadline_timer, self.deadline) =
             (0, false, false, None);
         // Drop only encoded replies under the lock. Dropping local values or the sources of errors may run user code.
@@ -285,7 +297,8 @@ impl Entry {
     }
 
     /// Wakes the caller for each further reply, because it reads the stragglers of a call that has succeeded.
-    pub(crate) fn wake_on_each_reply(&mut self) {
+    pub(crate) fn begin_reading_stragglers(&mut self) {
+        self.has_succeeded = true;
         if matches!(self.mode, Mode::Counted(_)) {
             self.mode = Mode::Each;
         }

@@ -95,6 +95,10 @@ impl Ledger {
         missed
     }
 
+    pub(crate) fn has_deadlines(&self) -> bool {
+        self.stragglers.values().any(|straggler| straggler.deadline.is_some())
+    }
+
     /// Whether a straggler that was sent on this stream is unanswered, and within its deadline.
     pub(crate) fn awaits_reply_on(&self, channel: Ordinal, epoch: Epoch, now: Instant) -> bool {
         self.stragglers.values().any(|straggler| {

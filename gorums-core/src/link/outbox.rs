@@ -144,6 +144,11 @@ impl Outbox {
         self.queued_bytes.load(Relaxed)
     }
 
+    /// Frees spare memory.
+    pub(crate) fn trim(&self) {
+        self.state.lock().messages.trim();
+    }
+
     /// Takes the messages that wait, if there are any.
     pub(crate) fn take(&self) -> Option<BytesMut> {
         if self.len() == 0 {

@@ -233,10 +233,7 @@ impl PendingTable {
 
     /// Whether a call still waits for a node.
     pub(crate) fn awaits_answer(&self, id: MessageId, ordinal: Ordinal) -> bool {
-        let open = |entry: &mut Entry| {
-            entry.target_of(ordinal).is_some_and(|target| entry.progress(target).is_unfinished())
-        };
-        self.with_entry(id, open).unwrap_or(false)
+        self.with_entry(id, |entry| entry.awaits_answer_on(ordinal)).unwrap_or(false)
     }
 
     /// Fails a call's request on the channel `ordinal`. Returns false if that request is not queued or sent.

@@ -7,7 +7,7 @@ mod buffer;
 mod detach;
 mod request;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::task::Waker;
 use std::time::Duration;
 
@@ -79,7 +79,7 @@ pub(crate) struct Queue {
     /// Roughly how many entries of `blocked_calls` belong to calls that have stopped waiting.
     abandoned_blocked_calls: usize,
     /// Requests that have failed in the queue. They are kept until [`detach`](Self::detach) reports the failure to their calls.
-    unreported_failures: Vec<(MessageId, Option<Place>)>,
+    unreported_failures: BTreeSet<(MessageId, Option<Place>)>,
     /// Whether the driver has dequeued requests that it may not have marked as sent yet.
     driver_holds_batch: bool,
     /// Requests that were withdrawn while the driver held them in a batch. The driver leaves them out.
@@ -229,11 +229,7 @@ impl Queue {
 
     /// Forgets a failed request whose call has yet to learn of the failure. Returns whether there was such a request.
     fn take_unreported_failure(&mut self, id: MessageId, place: Option<Place>) -> bool {
-        let lost = self.unreported_failures.iter().position(|lost| *lost == (id, place));
-        lost.is_some_and(|index| {
-            self.unreported_failures.swap_remove(index);
-            true
-        })
+        self.unreported_failures.remove(&(id, place))
     }
 
     /// Removes the requests whose deadlines have passed.
@@ -241,6 +237,13 @@ impl Queue {
         let expired = self.requests.expire(now);
         self.record_expired(&expired);
         self.budget.update(Event::Other, self.backlog_load(), now);
+    }
+
+    /// Frees spare memory.
+    pub(crate) fn trim(&mut self) {
+        self.requests.trim();
+        self.blocked_calls.shrink_to_fit();
+        self.withdrawn_from_batch.shrink_to_fit();
     }
 
     /// The total size of the queued requests, in bytes.

@@ -40,7 +40,7 @@ impl Flight {
         let was_running = matches!(self.phase, Phase::Running(_));
         self.record_success();
         let snapshot = |entry: &mut Entry| {
-            entry.wake_on_each_reply();
+            entry.begin_reading_stragglers();
             (Records::from_slice(entry.records()), entry.last_answer_at)
         };
         if let Some(id) = self.id().filter(|_| was_running)

@@ -97,7 +97,9 @@ impl Channel {
     /// dequeued may then still be sent.
     pub(crate) fn withdraw(&self, id: MessageId, place: Option<Place>) -> bool {
         self.uploads.remove(id);
-        let is_withdrawn = self.queue.lock().withdraw(id, place);
+        let (is_withdrawn, admitted) =
+            self.with_queue(|queue| (queue.withdraw(id, place), queue.unblock_calls()));
+        wake_all(&admitted);
         if is_withdrawn {
             self.record_straggler_missed(id, &"it was withdrawn");
         }
@@ -137,6 +139,8 @@ impl Channel {
         }
         if outcome == Detach::Dropped {
             self.fail(unsent.id, Fault::unsent(NodeErrorKind::Lagging, None));
+            // Calls that need the node may have waited behind this one.
+            wake_all(&self.with_queue(Queue::unblock_calls));
         }
         outcome
     }

@@ -3,24 +3,24 @@
 //! An upload is opened by an ordinary request. It belongs to the stream on which its first credit arrives, and stays
 //! there when that stream retires. All uploads of a channel share one [budget](crate::link::budget).
 
-use std::collections::{BTreeMap, VecDeque};
+mod lane;
+mod lanes;
+
 use std::mem;
-use std::ops::Bound::{Excluded, Unbounded};
 use std::ops::DerefMut;
 use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::Credit;
-use super::handlers::UPLOAD_WINDOW;
+use self::lane::{Lane, LaneState};
+use self::lanes::Lanes;
 use crate::id::MessageId;
 use crate::link::budget::{Detach, Event, Load, Patience, Tolerance, Trial, WaitBudget, without_own_pause};
 use crate::link::outbox::Outbox;
 use crate::sync::Mutex;
-use crate::wire::signal::Signal;
 
 /// How many bytes of an upload are read ahead of its fastest node.
 pub(crate) const READ_AHEAD: usize = 512 << 10;
@@ -31,10 +31,6 @@ const MIN_BACKLOG_CHUNKS: usize = 5;
 /// For large chunks, the wait budget's backlog limit is this multiple of the bytes last appended to an upload. This
 /// keeps a node from counting as slow merely because it alternates between two uploads.
 const BACKLOG_LIMIT_IN_CHUNK_BATCHES: usize = 8;
-/// How many bytes of one upload are written before other calls have their turn.
-const BYTES_PER_TURN: usize = 256 << 10;
-/// Chunks shorter than this are copied into one piece, which is cheaper to write.
-const MAX_JOINED_CHUNK_LEN: usize = 32 << 10;
 /// Bytes added to the size of each upload, so that the backlog and the budget also account for the number of small uploads.
 const UPLOAD_OVERHEAD_BYTES: usize = 4 << 10;
 /// A longer pause between the pushes of two uploads counts as idle time, because a running upload may wait for its source.
@@ -61,7 +57,7 @@ pub(crate) struct Uploads(Mutex<UploadTable>);
 
 #[derive(Default)]
 struct UploadTable {
-    lanes: BTreeMap<MessageId, Lane>,
+    lanes: Lanes,
     /// The upload that was served last. Uploads take turns.
     last_served_upload: Option<MessageId>,
     /// When a call last pushed chunks or reached its quorum. The budget knows the callers' pace up to this time.
@@ -79,39 +75,6 @@ struct UploadTable {
     confirmed_bytes: usize,
 }
 
-/// One upload to one node.
-#[derive(Default)]
-struct Lane {
-    chunks: VecDeque<Chunk>,
-    /// The flow-control credit, in bytes, that is needed to send all of `chunks`.
-    backlog_bytes: usize,
-    /// The call has pushed its last chunk.
-    has_last_chunk: bool,
-    has_sent_chunks: bool,
-    /// The sent bytes that do not count as the node's progress yet: see [`take_progress`](Self::take_progress).
-    unconfirmed_bytes: usize,
-    /// The pushed bytes that do not count for the callers' pace yet, because the quorum may only have buffered them.
-    bytes_ahead_of_quorum: usize,
-    credit: Credit,
-    stream: Option<Arc<Outbox>>,
-    caller_waker: Option<Waker>,
-    deadline: Option<Instant>,
-    state: LaneState,
-}
-
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-enum LaneState {
-    /// The call is running.
-    #[default]
-    Running,
-    /// The call is running, and a quorum of other nodes waits because this backlog is full.
-    BlocksQuorum,
-    /// The call has succeeded, and waits until there is room to detach the rest of the upload.
-    BlocksCaller,
-    /// The call has ended, and the rest of the upload goes on without it.
-    Detached,
-}
-
 impl Uploads {
     pub(crate) fn new(short_pauses: bool) -> Self {
         let mut table =
@@ -123,16 +86,16 @@ impl Uploads {
     pub(crate) fn open(&self, id: MessageId, deadline: Option<Instant>, round_trip: Duration) {
         let mut table = self.0.lock();
         table.budget.set_round_trip(round_trip);
-        table.lanes.insert(id, Lane { deadline, ..Lane::default() });
+        table.lanes.open(id, deadline);
     }
 
     /// Returns the unsent bytes of an upload, or `None` if it has ended at this node. `caller` is woken when chunks
     /// are sent or the upload is removed.
     pub(crate) fn watch_backlog_bytes(&self, id: MessageId, caller: &Waker) -> Option<usize> {
-        let mut table = self.0.lock();
-        let lane = table.lanes.get_mut(&id)?;
-        lane.caller_waker = Some(caller.clone());
-        Some(lane.backlog_bytes)
+        self.0.lock().lanes.change(id, |lane| {
+            lane.caller_waker = Some(caller.clone());
+            lane.backlog_bytes
+        })
     }
 
     /// Appends chunks to an upload. `previous_push_at` is when the call last pushed chunks, which tells the budget the callers' pace.
@@ -177,9 +140,9 @@ impl Uploads {
         id: MessageId,
         change: impl FnOnce(&mut Lane) -> Event,
     ) -> bool {
-        let Some(lane) = table.lanes.get_mut(&id) else { return false };
-        let event = change(lane);
-        let stream = lane.stream.clone().filter(|_| lane.can_send());
+        let changed =
+            table.lanes.change(id, |lane| (change(lane), lane.stream.clone().filter(|_| lane.can_send())));
+        let Some((event, stream)) = changed else { return false };
         if let Event::Taken(bytes) = event {
             table.confirmed_bytes += bytes;
         }
@@ -196,33 +159,29 @@ impl Uploads {
     /// are its first chunks.
     pub(crate) fn take_sendable_chunks(&self, stream: &Outbox) -> (Vec<Bytes>, Option<MessageId>) {
         let mut table = self.0.lock();
-        let is_ready = |lane: &Lane| lane.uses_stream(stream) && lane.can_send();
-        let behind = table.lanes.range((table.last_served_upload.map_or(Unbounded, Excluded), Unbounded));
-        table.last_served_upload =
-            behind.chain(&table.lanes).find(|(_, lane)| is_ready(lane)).map(|(id, _)| *id);
+        table.last_served_upload = table.lanes.next_sendable(stream, table.last_served_upload);
         let (mut pieces, mut begun, mut callers) = (Vec::new(), None, Vec::new());
-        if let Some(id) = table.last_served_upload
-            && let Some(lane) = table.lanes.get_mut(&id)
-        {
+        let mut take_turn = |id, lane: &mut Lane| {
             let before = lane.backlog_bytes;
             pieces = lane.take_sendable_chunks(id);
             let sent = before - lane.backlog_bytes;
             begun = (sent > 0 && !mem::replace(&mut lane.has_sent_chunks, true)).then_some(id);
             lane.unconfirmed_bytes += sent;
-            let confirmed = lane.take_progress();
-            let mut work = confirmed;
             callers.extend(lane.caller_waker.take());
-            if lane.has_last_chunk && lane.chunks.is_empty() {
+            (lane.take_progress(), lane.has_last_chunk && lane.chunks.is_empty())
+        };
+        if let Some(id) = table.last_served_upload
+            && let Some((mut work, is_complete)) = table.lanes.change(id, |lane| take_turn(id, lane))
+        {
+            table.confirmed_bytes += work;
+            if is_complete && let Some(lane) = table.remove_lane(id) {
                 work += lane.unconfirmed_bytes + UPLOAD_OVERHEAD_BYTES;
-                table.remove_lane(id);
                 table.patience.iter_mut().for_each(Patience::record_whole_upload);
             }
-            table.confirmed_bytes += confirmed;
             table.update_budget(Event::Taken(work));
-            let blocked = table.lanes.values_mut().filter(|lane| lane.state == LaneState::BlocksCaller);
-            callers.extend(blocked.filter_map(|lane| lane.caller_waker.take()));
+            callers.extend(table.lanes.take_waker_awaiting_room());
         }
-        stream.set_has_uploads(table.lanes.values().any(is_ready));
+        stream.set_has_uploads(table.lanes.next_sendable(stream, None).is_some());
         drop(table);
         callers.into_iter().for_each(Waker::wake);
         (pieces, begun)
@@ -241,8 +200,9 @@ impl Uploads {
     pub(crate) fn record_quorum_blocked(&self, id: MessageId, round_trip: Duration) -> bool {
         let mut table = self.0.lock();
         table.budget.set_round_trip(round_trip);
-        let Some(lane) = table.lanes.get_mut(&id) else { return false };
-        lane.state = LaneState::BlocksQuorum;
+        if table.lanes.change(id, |lane| lane.state = LaneState::BlocksQuorum).is_none() {
+            return false;
+        }
         if table.has_patience() {
             table.update_budget(Event::Other);
             table.budget.forgive_debt();
@@ -259,10 +219,7 @@ impl Uploads {
     /// How long a node that keeps up may need to take some chunks of each upload. An upload can wait that long for its turn.
     pub(crate) fn time_for_one_turn_each(&self) -> Duration {
         let table = self.0.lock();
-        let live = table.lanes.values().filter(|lane| !lane.is_past_deadline(Instant::now()));
-        let turn =
-            |lane: &Lane| Some(lane.chunks.front()?.credit_cost.max(BYTES_PER_TURN).min(lane.backlog_bytes));
-        table.budget.time_allowed_for(live.filter_map(turn).sum())
+        table.budget.time_allowed_for(table.lanes.summary().next_turn_bytes)
     }
 
     /// Lets the rest of an upload outlive its successful call, if it is the only detached upload or all of them fit in
@@ -270,27 +227,30 @@ impl Uploads {
     pub(crate) fn detach(&self, id: MessageId, queue_limit: usize, caller: &Waker) -> Detach {
         let (mut table, now) = (self.0.lock(), Instant::now());
         // The quorum has now consumed the whole upload. A blocked call has recorded that on its first try.
-        let is_repeat = table.lanes.get(&id).is_some_and(|lane| lane.state == LaneState::BlocksCaller);
+        let is_repeat = table.lanes.get(id).is_some_and(|lane| lane.state == LaneState::BlocksCaller);
         if let Some(started) = table.pace_measured_until.filter(|_| !is_repeat) {
-            let work = table.lanes.get_mut(&id).map_or(0, |lane| mem::take(&mut lane.bytes_ahead_of_quorum));
+            let work = table.lanes.change(id, |lane| mem::take(&mut lane.bytes_ahead_of_quorum)).unwrap_or(0);
             table.update_budget(Event::Added { work, started });
         }
-        table.lanes.retain(|_, lane| lane.state != LaneState::Detached || !lane.is_past_deadline(now));
-        let detached = table.lanes.values().filter(|lane| lane.state == LaneState::Detached);
-        let (held, is_lagging) = (
-            detached.map(Lane::backlog_with_overhead).sum::<usize>(),
-            table.budget.is_lagging() && !table.has_patience(),
-        );
-        let Some(lane) = table.lanes.get_mut(&id) else { return Detach::Accepted };
+        table.lanes.expire(now);
+        let held = table.lanes.summary().detached_bytes;
+        let is_lagging = table.budget.is_lagging() && !table.has_patience();
+        let Some(lane) = table.lanes.get(id) else { return Detach::Accepted };
         if !lane.has_last_chunk || lane.is_past_deadline(now) || is_lagging {
             return Detach::Dropped;
         }
         if held == 0 || held + lane.backlog_with_overhead() <= queue_limit {
-            (lane.state, lane.caller_waker) = (LaneState::Detached, None);
+            table.lanes.change(id, |lane| (lane.state, lane.caller_waker) = (LaneState::Detached, None));
             table.update_budget(Event::Other);
+            // There may be room for the next blocked call, too.
+            let next = table.lanes.take_waker_awaiting_room();
+            drop(table);
+            next.into_iter().for_each(Waker::wake);
             return Detach::Accepted;
         }
-        (lane.state, lane.caller_waker) = (LaneState::BlocksCaller, Some(caller.clone()));
+        table.lanes.change(id, |lane| {
+            (lane.state, lane.caller_waker) = (LaneState::BlocksCaller, Some(caller.clone()))
+        });
         if table.update_and_check_lag() { Detach::Dropped } else { Detach::Blocked }
     }
 
@@ -298,7 +258,12 @@ impl Uploads {
     /// and is assumed to need the current one.
     pub(crate) fn needs_stream(&self, stream: &Outbox, is_current: bool) -> bool {
         let needs = |lane: &Lane| lane.uses_stream(stream) || is_current && lane.stream.is_none();
-        self.0.lock().lanes.values().any(|lane| needs(lane) && !lane.is_past_deadline(Instant::now()))
+        self.0
+            .lock()
+            .lanes
+            .ids_where(|lane| needs(lane) && !lane.is_past_deadline(Instant::now()))
+            .next()
+            .is_some()
     }
 
     /// Drops the uploads of a stream that has ended.
@@ -307,11 +272,18 @@ impl Uploads {
     /// because their opening requests may be lost.
     pub(crate) fn end_stream(&self, stream: &Outbox, is_last_stream: bool) -> Vec<MessageId> {
         let mut table = self.0.lock();
-        table.lanes.retain(|_, lane| !lane.uses_stream(stream));
+        for id in table.lanes.ids_where(|lane| lane.uses_stream(stream)).collect::<Vec<_>>() {
+            table.remove_lane(id);
+        }
         table.update_budget(Event::Other);
-        let orphans =
-            table.lanes.iter().filter(|(_, lane)| is_last_stream && lane.state == LaneState::Detached);
-        orphans.map(|(id, _)| *id).collect()
+        table.lanes.ids_where(|lane| is_last_stream && lane.state == LaneState::Detached).collect()
+    }
+
+    /// Drops the detached uploads whose deadlines have passed. Returns whether others may expire later.
+    pub(crate) fn drop_expired(&self, now: Instant) -> bool {
+        let mut table = self.0.lock();
+        table.lanes.expire(now);
+        table.lanes.has_deadlines()
     }
 }
 
@@ -336,15 +308,14 @@ impl UploadTable {
     /// Returns the start of the time that counts for a push. While another upload was running, the callers were busy even
     /// before the previous push of this one.
     fn callers_busy_since(&self, previous_push_at: Instant) -> Instant {
-        let is_busy =
-            self.lanes.values().any(|lane| lane.state == LaneState::Running && lane.backlog_bytes > 0);
+        let is_busy = self.lanes.summary().busy > 0;
         self.pace_measured_until
             .filter(|until| is_busy && previous_push_at - *until <= MAX_BUSY_GAP)
             .map_or(previous_push_at, |until| until.min(previous_push_at))
     }
 
     fn remove_lane(&mut self, id: MessageId) -> Option<Lane> {
-        self.lanes.remove(&id).inspect(|lane| self.uncounted_bytes += lane.bytes_ahead_of_quorum)
+        self.lanes.remove(id).inspect(|lane| self.uncounted_bytes += lane.bytes_ahead_of_quorum)
     }
 
     fn update_budget(&mut self, mut event: Event) {
@@ -356,19 +327,11 @@ impl UploadTable {
             self.pace_measured_until = Some(now);
         }
         let limit = BASE_BACKLOG_LIMIT.max(BACKLOG_LIMIT_IN_CHUNK_BATCHES * self.last_push_len);
-        let mut load = Load::default();
-        for lane in self.lanes.values().filter(|lane| !lane.is_past_deadline(now)) {
-            load.has_blocked_calls |= matches!(lane.state, LaneState::BlocksQuorum | LaneState::BlocksCaller);
-            load.backlog += match lane.state {
-                // Do not count the read-ahead as backlog, because even the fastest node has that many bytes waiting.
-                LaneState::Running | LaneState::BlocksQuorum => lane.backlog_bytes.saturating_sub(READ_AHEAD),
-                LaneState::BlocksCaller | LaneState::Detached => {
-                    lane.backlog_with_overhead() + lane.unconfirmed_bytes
-                }
-            };
-        }
+        self.lanes.expire(now);
+        let (backlog, has_blocked_calls) =
+            (self.lanes.summary().backlog_bytes, self.lanes.summary().blocking > 0);
         // Each upload has a limit of its own, so concurrent ones can hold more. Their progress is uneven in proportion.
-        load.backlog_limit = limit.max(load.backlog);
+        let load = Load { backlog, backlog_limit: limit.max(backlog), has_blocked_calls };
         self.update_patience(load, now);
         self.budget.update(event, load, now);
         self.budget.try_end_lag(now);
@@ -379,76 +342,6 @@ impl UploadTable {
         self.update_budget(Event::Other);
         self.budget.try_begin_lag(Instant::now());
         self.budget.is_lagging()
-    }
-}
-
-impl Lane {
-    fn backlog_with_overhead(&self) -> usize {
-        self.backlog_bytes + UPLOAD_OVERHEAD_BYTES
-    }
-
-    /// Returns the bytes that the quorum must have consumed to make room for the `pushed` chunks. The first chunks of an upload
-    /// only fill buffers, in no time, so counting them at once would overestimate the callers' pace.
-    fn take_consumed_by_quorum(&mut self, pushed: &[Chunk]) -> usize {
-        let costs = pushed.iter().map(|chunk| chunk.credit_cost);
-        let Some(largest) = costs.clone().max() else { return 0 };
-        let ahead = self.bytes_ahead_of_quorum + costs.sum::<usize>();
-        // A node that waits for chunks shows that the source sets the pace, so nothing is ahead.
-        if self.chunks.is_empty() && self.credit.has_remaining() {
-            self.bytes_ahead_of_quorum = 0;
-            return ahead;
-        }
-        // The read-ahead and the window each hold at least one chunk, and the handler works on another.
-        self.bytes_ahead_of_quorum =
-            ahead.min(READ_AHEAD.max(largest) + UPLOAD_WINDOW.max(largest) + largest);
-        ahead - self.bytes_ahead_of_quorum
-    }
-
-    /// Returns the bytes that newly count as the node's progress. Even a hung node accepts the initial window, so the part of it
-    /// that is in use counts only when the node grants it again, or when the whole upload has been sent.
-    fn take_progress(&mut self) -> usize {
-        let window_in_use = UPLOAD_WINDOW.saturating_sub(self.credit.remaining_bytes());
-        let progress = self.unconfirmed_bytes.saturating_sub(window_in_use);
-        self.unconfirmed_bytes -= progress;
-        progress
-    }
-
-    fn uses_stream(&self, stream: &Outbox) -> bool {
-        self.stream.as_ref().is_some_and(|own| own.epoch() == stream.epoch())
-    }
-
-    fn is_past_deadline(&self, now: Instant) -> bool {
-        self.deadline.is_some_and(|deadline| now >= deadline)
-    }
-
-    /// Whether the upload can send now: it has a chunk and credit, or only its end marker is left.
-    fn can_send(&self) -> bool {
-        if self.chunks.is_empty() { self.has_last_chunk } else { self.credit.has_remaining() }
-    }
-
-    fn take_sendable_chunks(&mut self, id: MessageId) -> Vec<Bytes> {
-        let (mut pieces, mut joined, before) = (Vec::new(), BytesMut::new(), self.backlog_bytes);
-        while before - self.backlog_bytes < BYTES_PER_TURN
-            && self.credit.has_remaining()
-            && let Some(Chunk { message, credit_cost: cost }) = self.chunks.pop_front()
-        {
-            self.credit.spend(cost);
-            self.backlog_bytes -= cost;
-            if message.len() < MAX_JOINED_CHUNK_LEN {
-                joined.extend_from_slice(&message);
-            } else {
-                pieces.extend([joined.split().freeze(), message]);
-            }
-        }
-        if self.has_last_chunk && self.chunks.is_empty() {
-            Signal::DataEnd.write(id.to_wire(), &mut joined);
-        } else if self.credit.take_blocked_signal() {
-            Signal::DataBlocked.write(id.to_wire(), &mut joined);
-        }
-        debug_assert!(!self.chunks.is_empty() || self.backlog_bytes == 0);
-        pieces.push(joined.freeze());
-        pieces.retain(|piece| !piece.is_empty());
-        pieces
     }
 }
 

@@ -53,6 +53,12 @@ impl Backlog {
         self.len() == 0
     }
 
+    /// Frees spare memory.
+    pub(super) fn trim(&mut self) {
+        self.requests.shrink_to(2 * self.requests.len());
+        self.copied_messages.trim();
+    }
+
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }

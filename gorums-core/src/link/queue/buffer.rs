@@ -76,6 +76,13 @@ impl Buffer {
         last
     }
 
+    /// Frees the memory of an empty buffer.
+    pub(crate) fn trim(&mut self) {
+        if self.bytes.is_empty() {
+            *self = Self::default();
+        }
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.bytes.len()
     }

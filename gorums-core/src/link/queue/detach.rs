@@ -160,11 +160,18 @@ impl Queue {
     /// Removes expired requests, and returns the wakers of the blocked calls whose requests then fit. Does nothing
     /// while a call that has its quorum is blocked, because the freed space would hide that the node is too slow.
     pub(crate) fn expire_to_unblock_calls(&mut self, now: Instant) -> Vec<Arc<AtomicWaker>> {
-        if self.blocked_calls.iter().any(|call| !call.call_needs_node && call.waker.strong_count() > 0) {
+        if self.blocked_calls_not_needing_node > 0
+            && self.blocked_calls.iter().any(|call| !call.call_needs_node && call.waker.strong_count() > 0)
+        {
             return Vec::new();
         }
         self.expire(now);
         self.unblock_calls()
+    }
+
+    /// The earliest time at which a queued request may expire, and so make room.
+    pub(crate) fn next_expiry(&self) -> Option<Instant> {
+        self.requests.earliest_deadline
     }
 
     /// Marks the node as lagging if its wait budget is used up. In that case, returns the wakers of all blocked calls.

@@ -173,6 +173,13 @@ impl Batch {
         self.push(bytes);
     }
 
+    /// Frees spare memory and answered requests. Returns whether requests are still kept for a resend.
+    pub(crate) fn trim(&mut self, channel: &Channel) -> bool {
+        self.pieces.shrink_to_fit();
+        self.dequeued_requests.shrink_to_fit();
+        self.resend_buffer.trim(channel)
+    }
+
     /// The idempotent requests that were sent and not yet answered, in the order in which they were sent.
     pub(crate) fn take_unanswered(&mut self) -> Vec<Outgoing> {
         std::mem::take(&mut self.resend_buffer).into_requests()

@@ -8,9 +8,10 @@ use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::Context;
+use std::time::Duration;
 
 use futures_util::FutureExt;
-use tokio::time::{Sleep, sleep_until};
+use tokio::time::{Sleep, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use crate::error::{Fault, NodeErrorKind, Source};
@@ -26,6 +27,9 @@ use crate::transport::TransportError;
 /// How many rounds of receiving and sending the driver makes before it yields to other tasks.
 const MAX_PASSES_BEFORE_YIELD: usize = 16;
 
+/// How long after some work a stream frees the memory that it no longer needs. A busy stream does so once in this time.
+const TRIM_DELAY: Duration = Duration::from_secs(10);
+
 /// Carries the messages of a channel: over a [network](super::network), or [within the process](super::loopback).
 ///
 /// No method waits. One that cannot go on has `cx` woken when it can.
@@ -39,6 +43,9 @@ pub(crate) trait Transport {
     /// Advances the graceful shutdown of the stream, if either end has begun one. Returns true once the stream is
     /// closed.
     fn advance_close_if_due(&mut self, router: &mut MessageRouter) -> bool;
+
+    /// Frees memory that only past work has needed. Returns whether more may become free without further work.
+    fn trim(&mut self) -> bool;
 
     /// Stops using the stream. Returns the requests that were sent and may be resent, oldest first.
     fn abandon(&mut self, end: &End) -> Vec<Outgoing>;
@@ -69,11 +76,20 @@ pub(crate) struct Driver<T: Transport> {
     has_ended: bool,
     /// The timer for the drain timeout. It is created once the channel is closed.
     drain_timer: Option<Pin<Box<Sleep>>>,
+    /// Runs for [`TRIM_DELAY`]; `None` while the stream rests.
+    trim_timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl<T: Transport> Driver<T> {
     pub(crate) fn new(transport: T, router: MessageRouter) -> Self {
-        Self { transport, router, may_next_stream_start: false, has_ended: false, drain_timer: None }
+        Self {
+            transport,
+            router,
+            may_next_stream_start: false,
+            has_ended: false,
+            drain_timer: None,
+            trim_timer: None,
+        }
     }
 
     pub(crate) fn channel(&self) -> &Arc<Channel> {
@@ -128,7 +144,7 @@ impl<T: Transport> Driver<T> {
         const COMPANION_FUTURE_INDEX: usize = 0;
         const STOP_FUTURE_INDEX: usize = 1;
         const STREAM_FUTURE_INDEX: usize = 2;
-        const CLOSING_FUTURE_INDEX: usize = 3;
+        const UPKEEP_FUTURE_INDEX: usize = 3;
         let parts = Parts::<4>::new();
         let mut until = pin!(until);
         let mut closing = pin!(self.channel().pool().closing().clone().cancelled_owned().fuse());
@@ -139,8 +155,15 @@ impl<T: Transport> Driver<T> {
                     Part::Waits
                 }
                 STOP_FUTURE_INDEX => until.as_mut().poll(cx).map(Ok).into(),
-                STREAM_FUTURE_INDEX => self.poll(cx),
-                CLOSING_FUTURE_INDEX.. => {
+                STREAM_FUTURE_INDEX => {
+                    if self.trim_timer.is_none() {
+                        self.trim_timer = Some(Box::pin(sleep(TRIM_DELAY)));
+                        parts.wake(UPKEEP_FUTURE_INDEX);
+                    }
+                    self.poll(cx)
+                }
+                UPKEEP_FUTURE_INDEX.. => {
+                    self.trim_if_due(cx);
                     if closing.as_mut().poll(cx).is_ready() {
                         self.shut_down();
                         parts.wake(STREAM_FUTURE_INDEX);
@@ -150,6 +173,15 @@ impl<T: Transport> Driver<T> {
             })
         })
         .await
+    }
+
+    #[cold]
+    fn trim_if_due(&mut self, cx: &mut Context<'_>) {
+        while self.trim_timer.as_mut().is_some_and(|timer| timer.as_mut().poll(cx).is_ready()) {
+            self.router.outbox().trim();
+            let may_free_more = self.transport.trim() | self.channel().trim();
+            self.trim_timer = may_free_more.then(|| Box::pin(sleep(TRIM_DELAY)));
+        }
     }
 
     /// Begins a graceful shutdown by closing the channel. A server sends `GO_AWAY` instead if its client understands

@@ -78,6 +78,11 @@ impl Transport for Loopback {
         router.channel().is_closed() && router.is_idle()
     }
 
+    fn trim(&mut self) -> bool {
+        self.dequeued_requests.shrink_to_fit();
+        false
+    }
+
     fn abandon(&mut self, _: &End) -> Vec<Outgoing> {
         Vec::new()
     }

@@ -454,6 +454,11 @@ impl Transport for Network {
             && self.advance_shutdown(router)
     }
 
+    fn trim(&mut self) -> bool {
+        self.incoming_messages.release_spare();
+        self.outgoing_batch.trim(&self.channel)
+    }
+
     fn abandon(&mut self, end: &End) -> Vec<Outgoing> {
         match end {
             End::Closed if !self.has_closed_gracefully() => self.duplex.reset(),

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 
 use crate::error::{Fault, NodeErrorKind};
 use crate::link::channel::Channel;
+use crate::link::entry::Entry;
 use crate::link::ids::Epoch;
 use crate::link::queue::{Awaits, Outgoing};
 use crate::transport::TransportError;
@@ -80,14 +81,31 @@ impl ResendBuffer {
         }
     }
 
-    /// Removes the requests that were answered. A request that survives two prunings is copied, so that it does not
+    /// Frees answered requests now. Returns whether any are left.
+    pub(super) fn trim(&mut self, channel: &Channel) -> bool {
+        self.remove_answered(channel);
+        self.requests.shrink_to_fit();
+        !self.requests.is_empty()
+    }
+
+    /// Removes the requests that were answered, and the stragglers beyond `queue_limit`, which then fail if the stream breaks.
+    /// A request that survives two prunings is copied, so that it does not
     /// keep its whole batch in memory.
     fn remove_answered(&mut self, channel: &Channel) {
         let mut survivors_of_last_prune = std::mem::take(&mut self.survivors_of_last_prune);
+        let (limit, mut straggler_bytes) = (channel.pool().options().queue_limit, 0);
         self.requests.retain_mut(|request| {
             let is_old = survivors_of_last_prune > 0;
             survivors_of_last_prune -= usize::from(is_old);
-            let is_open = channel.pool().pending().awaits_answer(request.id, channel.ordinal());
+            let is_needed = |entry: &mut Entry| {
+                let is_kept = entry.awaits_answer_on(channel.ordinal())
+                    && (!entry.has_succeeded() || straggler_bytes <= limit);
+                if is_kept && entry.has_succeeded() {
+                    straggler_bytes += request.memory_size();
+                }
+                is_kept
+            };
+            let is_open = channel.pool().pending().with_entry(request.id, is_needed).unwrap_or(false);
             if is_open && is_old {
                 request.copy_out_of_batch();
             }

@@ -3,6 +3,7 @@ use tokio::time::advance;
 use super::*;
 use crate::id::Initiator;
 use crate::link::budget::CHECK_INTERVAL;
+use crate::link::flow::handlers::UPLOAD_WINDOW;
 use crate::link::ids::Epoch;
 
 const MS: Duration = Duration::from_millis(1);

@@ -1,0 +1,130 @@
+//! The unsent chunks and the credit of one upload to one node.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::task::Waker;
+
+use bytes::{Bytes, BytesMut};
+use tokio::time::Instant;
+
+use super::{Chunk, READ_AHEAD, UPLOAD_OVERHEAD_BYTES};
+use crate::id::MessageId;
+use crate::link::flow::Credit;
+use crate::link::flow::handlers::UPLOAD_WINDOW;
+use crate::link::outbox::Outbox;
+use crate::wire::signal::Signal;
+
+/// How many bytes of one upload are written before other calls have their turn.
+const BYTES_PER_TURN: usize = 256 << 10;
+/// Chunks shorter than this are copied into one piece, which is cheaper to write.
+const MAX_JOINED_CHUNK_LEN: usize = 32 << 10;
+
+/// One upload to one node.
+#[derive(Default)]
+pub(super) struct Lane {
+    pub(super) chunks: VecDeque<Chunk>,
+    /// The flow-control credit, in bytes, that is needed to send all of `chunks`.
+    pub(super) backlog_bytes: usize,
+    /// The call has pushed its last chunk.
+    pub(super) has_last_chunk: bool,
+    pub(super) has_sent_chunks: bool,
+    /// The sent bytes that do not count as the node's progress yet: see [`take_progress`](Self::take_progress).
+    pub(super) unconfirmed_bytes: usize,
+    /// The pushed bytes that do not count for the callers' pace yet, because the quorum may only have buffered them.
+    pub(super) bytes_ahead_of_quorum: usize,
+    pub(super) credit: Credit,
+    pub(super) stream: Option<Arc<Outbox>>,
+    pub(super) caller_waker: Option<Waker>,
+    pub(super) deadline: Option<Instant>,
+    /// Set once the deadline is seen to have passed. The lane then no longer counts as backlog.
+    pub(super) has_expired: bool,
+    pub(super) state: LaneState,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum LaneState {
+    /// The call is running.
+    #[default]
+    Running,
+    /// The call is running, and a quorum of other nodes waits because this backlog is full.
+    BlocksQuorum,
+    /// The call has succeeded, and waits until there is room to detach the rest of the upload.
+    BlocksCaller,
+    /// The call has ended, and the rest of the upload goes on without it.
+    Detached,
+}
+
+impl Lane {
+    /// About how many bytes the upload sends when it next has its turn.
+    pub(super) fn next_turn_bytes(&self) -> usize {
+        self.chunks.front().map_or(0, |chunk| chunk.credit_cost.max(BYTES_PER_TURN).min(self.backlog_bytes))
+    }
+
+    pub(super) fn backlog_with_overhead(&self) -> usize {
+        self.backlog_bytes + UPLOAD_OVERHEAD_BYTES
+    }
+
+    /// Returns the bytes that the quorum must have consumed to make room for the `pushed` chunks. The first chunks of an upload
+    /// only fill buffers, in no time, so counting them at once would overestimate the callers' pace.
+    pub(super) fn take_consumed_by_quorum(&mut self, pushed: &[Chunk]) -> usize {
+        let costs = pushed.iter().map(|chunk| chunk.credit_cost);
+        let Some(largest) = costs.clone().max() else { return 0 };
+        let ahead = self.bytes_ahead_of_quorum + costs.sum::<usize>();
+        // A node that waits for chunks shows that the source sets the pace, so nothing is ahead.
+        if self.chunks.is_empty() && self.credit.has_remaining() {
+            self.bytes_ahead_of_quorum = 0;
+            return ahead;
+        }
+        // The read-ahead and the window each hold at least one chunk, and the handler works on another.
+        self.bytes_ahead_of_quorum =
+            ahead.min(READ_AHEAD.max(largest) + UPLOAD_WINDOW.max(largest) + largest);
+        ahead - self.bytes_ahead_of_quorum
+    }
+
+    /// Returns the bytes that newly count as the node's progress. Even a hung node accepts the initial window, so the part of it
+    /// that is in use counts only when the node grants it again, or when the whole upload has been sent.
+    pub(super) fn take_progress(&mut self) -> usize {
+        let window_in_use = UPLOAD_WINDOW.saturating_sub(self.credit.remaining_bytes());
+        let progress = self.unconfirmed_bytes.saturating_sub(window_in_use);
+        self.unconfirmed_bytes -= progress;
+        progress
+    }
+
+    pub(super) fn uses_stream(&self, stream: &Outbox) -> bool {
+        self.stream.as_ref().is_some_and(|own| own.epoch() == stream.epoch())
+    }
+
+    pub(super) fn is_past_deadline(&self, now: Instant) -> bool {
+        self.deadline.is_some_and(|deadline| now >= deadline)
+    }
+
+    /// Whether the upload can send now: it has a chunk and credit, or only its end marker is left.
+    pub(super) fn can_send(&self) -> bool {
+        if self.chunks.is_empty() { self.has_last_chunk } else { self.credit.has_remaining() }
+    }
+
+    pub(super) fn take_sendable_chunks(&mut self, id: MessageId) -> Vec<Bytes> {
+        let (mut pieces, mut joined, before) = (Vec::new(), BytesMut::new(), self.backlog_bytes);
+        while before - self.backlog_bytes < BYTES_PER_TURN
+            && self.credit.has_remaining()
+            && let Some(Chunk { message, credit_cost: cost }) = self.chunks.pop_front()
+        {
+            self.credit.spend(cost);
+            self.backlog_bytes -= cost;
+            if message.len() < MAX_JOINED_CHUNK_LEN {
+                joined.extend_from_slice(&message);
+            } else {
+                pieces.extend([joined.split().freeze(), message]);
+            }
+        }
+        if self.has_last_chunk && self.chunks.is_empty() {
+            Signal::DataEnd.write(id.to_wire(), &mut joined);
+        } else if self.credit.take_blocked_signal() {
+            Signal::DataBlocked.write(id.to_wire(), &mut joined);
+        }
+        debug_assert!(!self.chunks.is_empty() || self.backlog_bytes == 0);
+        pieces.push(joined.freeze());
+        pieces.retain(|piece| !piece.is_empty());
+        pieces
+    }
+}

@@ -1,0 +1,135 @@
+//! The lanes of a channel, with running totals and indexes, so that no chunk or credit has to look at all of them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Excluded, Unbounded};
+use std::task::Waker;
+
+use tokio::time::Instant;
+
+use super::READ_AHEAD;
+use super::lane::{Lane, LaneState};
+use crate::id::MessageId;
+use crate::link::outbox::Outbox;
+
+#[derive(Default)]
+pub(super) struct Lanes {
+    by_id: BTreeMap<MessageId, Lane>,
+    /// The lanes that have a deadline, and have not expired.
+    by_deadline: BTreeSet<(Instant, MessageId)>,
+    summary: Summary,
+}
+
+/// Follows every change of a lane.
+#[derive(Default)]
+pub(super) struct Summary {
+    /// The bytes by which the node is behind.
+    pub(super) backlog_bytes: usize,
+    /// The bytes of uploads whose calls have ended.
+    pub(super) detached_bytes: usize,
+    /// The bytes of one turn of each upload.
+    pub(super) next_turn_bytes: usize,
+    /// How many uploads make a call wait that does not need the node.
+    pub(super) blocking: usize,
+    /// How many running uploads have unsent chunks.
+    pub(super) busy: usize,
+    sendable: BTreeSet<MessageId>,
+    awaiting_room: BTreeSet<MessageId>,
+}
+
+impl Lanes {
+    pub(super) fn summary(&self) -> &Summary {
+        &self.summary
+    }
+
+    pub(super) fn get(&self, id: MessageId) -> Option<&Lane> {
+        self.by_id.get(&id)
+    }
+
+    pub(super) fn ids_where(&self, predicate: impl Fn(&Lane) -> bool) -> impl Iterator<Item = MessageId> {
+        self.by_id.iter().filter(move |(_, lane)| predicate(lane)).map(|(id, _)| *id)
+    }
+
+    pub(super) fn open(&mut self, id: MessageId, deadline: Option<Instant>) {
+        self.by_id.insert(id, Lane { deadline, ..Lane::default() });
+        self.by_deadline.extend(deadline.map(|deadline| (deadline, id)));
+    }
+
+    /// Applies `change` to a lane; `None` if there is no such lane.
+    pub(super) fn change<T>(&mut self, id: MessageId, change: impl FnOnce(&mut Lane) -> T) -> Option<T> {
+        let lane = self.by_id.get_mut(&id)?;
+        self.summary.subtract(id, lane);
+        let result = change(lane);
+        self.summary.add(id, lane);
+        Some(result)
+    }
+
+    pub(super) fn remove(&mut self, id: MessageId) -> Option<Lane> {
+        let lane = self.by_id.remove(&id)?;
+        self.summary.subtract(id, &lane);
+        if let Some(deadline) = lane.deadline {
+            self.by_deadline.remove(&(deadline, id));
+        }
+        Some(lane)
+    }
+
+    /// Marks the lanes whose deadlines have passed, and removes those that have no call to do so.
+    pub(super) fn expire(&mut self, now: Instant) {
+        while let Some(&(_, id)) = self.by_deadline.first().filter(|(deadline, _)| now >= *deadline) {
+            self.by_deadline.pop_first();
+            self.change(id, |lane| lane.has_expired = true);
+            if self.by_id[&id].state == LaneState::Detached {
+                self.remove(id);
+            }
+        }
+    }
+
+    pub(super) fn has_deadlines(&self) -> bool {
+        !self.by_deadline.is_empty()
+    }
+
+    /// The next lane after `previous`, in a circle, that can send on `stream`.
+    pub(super) fn next_sendable(&self, stream: &Outbox, previous: Option<MessageId>) -> Option<MessageId> {
+        let later = self.summary.sendable.range((previous.map_or(Unbounded, Excluded), Unbounded));
+        later.chain(&self.summary.sendable).copied().find(|id| self.by_id[id].uses_stream(stream))
+    }
+
+    /// Takes the waker of the first successful call that waits for room.
+    pub(super) fn take_waker_awaiting_room(&mut self) -> Option<Waker> {
+        self.by_id.get_mut(self.summary.awaiting_room.first()?)?.caller_waker.take()
+    }
+}
+
+impl Summary {
+    fn add(&mut self, id: MessageId, lane: &Lane) {
+        self.sendable.extend((lane.stream.is_some() && lane.can_send()).then_some(id));
+        self.awaiting_room.extend((lane.state == LaneState::BlocksCaller).then_some(id));
+        self.for_each_share(lane, |total, share| *total += share);
+    }
+
+    fn subtract(&mut self, id: MessageId, lane: &Lane) {
+        self.sendable.remove(&id);
+        self.awaiting_room.remove(&id);
+        self.for_each_share(lane, |total, share| *total -= share);
+    }
+
+    /// Calls `apply` with each total, and the lane's share of it.
+    fn for_each_share(&mut self, lane: &Lane, apply: impl Fn(&mut usize, usize)) {
+        if lane.has_expired {
+            return;
+        }
+        let backlog = match lane.state {
+            // Do not count the read-ahead as backlog, because even the fastest node has that many bytes waiting.
+            LaneState::Running | LaneState::BlocksQuorum => lane.backlog_bytes.saturating_sub(READ_AHEAD),
+            LaneState::BlocksCaller | LaneState::Detached => {
+                lane.backlog_with_overhead() + lane.unconfirmed_bytes
+            }
+        };
+        apply(&mut self.backlog_bytes, backlog);
+        apply(&mut self.next_turn_bytes, lane.next_turn_bytes());
+        match lane.state {
+            LaneState::Running => apply(&mut self.busy, usize::from(lane.backlog_bytes > 0)),
+            LaneState::BlocksQuorum | LaneState::BlocksCaller => apply(&mut self.blocking, 1),
+            LaneState::Detached => apply(&mut self.detached_bytes, lane.backlog_with_overhead()),
+        }
+    }
+}
