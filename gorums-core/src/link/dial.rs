@@ -28,6 +28,10 @@ use crate::link::stream::driver::End;
 use crate::sync::watch;
 use crate::transport::TransportError;
 
+/// The pause before a dial while calls ask for the node, to which jitter adds up to as much again. A restarted node is then back
+/// before a rolling restart stops the next one.
+const PAUSE_ON_DEMAND: Duration = Duration::from_millis(250);
+
 /// Returns a factory for the tasks that serve the channels to the node of `main`. Each task runs until its channel is
 /// closed and drained.
 pub(crate) fn channel_task_factory(
@@ -72,7 +76,7 @@ impl Dialler {
         let seed = options.jitter_seed.map(|seed| seed.wrapping_add(u64::from(channel.ordinal().0)));
         Self {
             opener: Opener::new(channel.clone(), node.clone()),
-            redial_state: RedialState::new(options.backoff),
+            redial_state: RedialState::new(options.backoff.unwrap_or_default()),
             jitter_rng: seed.map(fastrand::Rng::with_seed),
             drain_tasks: TaskTracker::new(),
             keep_retired_stream_open: None,
@@ -118,7 +122,7 @@ impl Dialler {
                 Ok(()) => self.redial_state.record_retirement(Instant::now(), jitter),
                 Err(error) => self.handle_failure(error, jitter),
             };
-            self.wait_before_redial(pause).await;
+            self.wait_before_redial(pause, jitter).await;
         }
     }
 
@@ -173,9 +177,14 @@ impl Dialler {
         }
     }
 
-    /// Waits before the next dial. The wait ends early if the channel has drained, a redial is requested, or the main
+    /// Waits before the next dial. The wait ends early if the channel has drained, calls ask for the node, a redial is requested, or the main
     /// channel's connection changes.
-    async fn wait_before_redial(&mut self, pause: Duration) {
+    async fn wait_before_redial(&mut self, pause: Duration, jitter: f64) {
+        let demanded = async {
+            let least_pause = sleep(PAUSE_ON_DEMAND.mul_f64(1.0 + jitter));
+            self.channel.demanded().await;
+            least_pause.await;
+        };
         let main_connection = &mut self.opener.main_connection;
         let is_back = tokio::select! {
             biased;
@@ -183,6 +192,7 @@ impl Dialler {
             () = self.channel.drained() => false,
             _ = main_connection.changed(), if !self.channel.is_main() => !matches!(*main_connection.borrow(), MainConnection::Down { .. }),
             () = poll_fn(|cx| self.channel.poll_redial_requested(cx)) => true,
+            () = demanded, if self.channel.pool().options().backoff.is_none() => false,
         };
         if is_back {
             self.redial_state.reset_backoff();

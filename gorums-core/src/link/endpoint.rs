@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::id::NodeId;
@@ -19,6 +20,8 @@ pub(crate) struct Endpoint {
     pub(crate) id: NodeId,
     pub(crate) address: Arc<str>,
     pub(crate) counters: CachePadded<Counters>,
+    /// Notified when a call asks for the node while it is down.
+    pub(crate) demand: Notify,
     straggler_ledger: CachePadded<Mutex<Ledger>>,
     connectivity: watch::Sender<Connectivity>,
     order_keys: Mutex<BTreeMap<u8, OrderKeyState>>,
@@ -35,7 +38,15 @@ impl Endpoint {
     pub(crate) fn new(id: NodeId, address: Arc<str>) -> Arc<Self> {
         let connectivity = watch::Sender::new(Connectivity::Waiting);
         let (counters, ledger, keys) = Default::default();
-        Arc::new(Self { id, address, counters, straggler_ledger: ledger, connectivity, order_keys: keys })
+        Arc::new(Self {
+            id,
+            address,
+            counters,
+            demand: Notify::new(),
+            straggler_ledger: ledger,
+            connectivity,
+            order_keys: keys,
+        })
     }
 
     #[inline]

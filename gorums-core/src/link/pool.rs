@@ -33,7 +33,8 @@ pub(crate) struct PoolOptions {
     pub(crate) short_pauses: bool,
     /// Whether calls are refused when their nodes are overloaded.
     pub(crate) admission_control: bool,
-    pub(crate) backoff: Backoff,
+    /// The user's back-off; `None` for the default, which calls to the node cut short.
+    pub(crate) backoff: Option<Backoff>,
     pub(crate) connect_timeout: Duration,
     /// How long a closed channel may take to write its queued requests.
     pub(crate) drain_timeout: Duration,
@@ -61,7 +62,7 @@ impl Default for PoolOptions {
             queue_limit: queue::DEFAULT_LIMIT,
             short_pauses: false,
             admission_control: true,
-            backoff: Backoff::default(),
+            backoff: None,
             connect_timeout: Duration::from_secs(2),
             drain_timeout: Duration::from_secs(1),
             transport: TransportOptions::default(),

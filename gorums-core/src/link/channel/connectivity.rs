@@ -1,5 +1,6 @@
 //! Whether a channel has a stream, and whether it needs one.
 
+use std::future::{pending, poll_fn};
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -106,6 +107,22 @@ impl Channel {
         self.poll_queue_until(cx, |queue| {
             !queue.is_empty() || queue.is_closed() || self.liveness.is_connection_requested.load(Relaxed)
         })
+    }
+
+    /// Resolves on the main channel when a call with any order key waits for the node, or has failed for lack of it. Other
+    /// channels only pass their demand on, because the main one dials.
+    pub(crate) async fn demanded(&self) {
+        let queued = poll_fn(|cx| self.poll_queue_until(cx, |queue| !queue.is_empty()));
+        if !self.is_main() {
+            queued.await;
+            self.endpoint.demand.notify_one();
+            return pending().await;
+        }
+        tokio::select! {
+            biased;
+            () = self.endpoint.demand.notified() => {}
+            () = queued => {}
+        }
     }
 
     /// Makes a disconnected channel dial again at once, for example because the node has just dialled this process.

@@ -34,6 +34,9 @@ impl Channel {
                 drops::on_message_dropped(self);
             }
             Push::Refused(kind, source) => {
+                if matches!(kind, NodeErrorKind::Unavailable) {
+                    self.endpoint.demand.notify_one();
+                }
                 self.counters().record_failure(kind.clone());
                 return Err(Fault::unsent(kind, source));
             }
