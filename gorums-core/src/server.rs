@@ -1,9 +1,11 @@
 //! The server: offers the services of a node to the clients that connect to it.
 
+mod abandon;
 pub(crate) mod active;
 pub(crate) mod connect;
 pub(crate) mod connection;
 pub(crate) mod context;
+mod delay;
 pub(crate) mod dispatch;
 pub(crate) mod fence;
 pub(crate) mod flow;
@@ -18,6 +20,7 @@ pub(crate) mod session;
 pub(crate) mod tasks;
 pub(crate) mod trace;
 pub(crate) mod turn_queue;
+mod watches;
 
 mod authenticate;
 mod builder;

@@ -155,7 +155,7 @@ pub(crate) fn inherit_from_handler(awaits_replies: bool) -> Option<InheritedCont
 pub(crate) struct NestedCallGuard(Arc<dyn CurrentRequest>);
 
 impl NestedCallGuard {
-    fn new(handler: Arc<dyn CurrentRequest>) -> Self {
+    pub(crate) fn new(handler: Arc<dyn CurrentRequest>) -> Self {
         handler.on_nested_call_start();
         Self(handler)
     }

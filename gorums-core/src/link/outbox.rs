@@ -107,6 +107,10 @@ impl Outbox {
         self.supports_credit.load(Relaxed)
     }
 
+    pub(crate) fn supports_cancel(&self) -> bool {
+        self.state.lock().supports_cancel == Some(true)
+    }
+
     /// Records whether the peer understands cancellations and, if so, sends the deferred ones.
     pub(crate) fn set_supports_cancel(&self, supports_cancel: bool) {
         let mut state = self.state.lock();

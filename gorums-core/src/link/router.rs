@@ -342,7 +342,7 @@ impl MessageRouter {
         }
     }
 
-    /// Whether a waiting request has its turn, so that its handler can start now.
+    /// Whether a waiting request can now start, or be answered as expired.
     pub(crate) fn can_start_handler(&self) -> bool {
         self.dispatcher.as_ref().is_some_and(|dispatcher| dispatcher.can_start_handler())
     }

@@ -102,7 +102,7 @@ pub(crate) trait Dispatch: Send {
     /// here; another one goes on in a task of its own.
     fn start(&mut self, cx: &mut Context<'_>);
 
-    /// Whether a waiting request has its turn, so that its handler can start now.
+    /// Whether a waiting request can now start, or be answered as expired.
     fn can_start_handler(&self) -> bool;
 
     /// The total bytes of the requests that wait for their handlers to start.

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, AtomicI32, AtomicUsize, Ordering::Relaxed};
 use bytes::Bytes;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use tonic::Code;
 use tonic::metadata::MetadataMap;
+use tonic::{Code, Status};
 
 use crate::id::MessageId;
 use crate::link::channel::Channel;
@@ -22,7 +22,7 @@ pub(crate) struct Active {
     session: Arc<Session>,
     facts: Facts,
     asked_for_cancellation: AtomicBool,
-    /// The handler was told to end because this end of the link closes.
+    /// The handler was told to end because this end of the link closes, or needs its place.
     cut_short: AtomicBool,
     /// Calls that the handler has made, and that have not ended.
     calls: AtomicUsize,
@@ -89,6 +89,13 @@ impl Active {
         }
         self.session.channel().pool().closing().cancelled().await;
         self.cut_short.store(true, Relaxed);
+    }
+
+    /// Ends a streaming call with an error, and tells its handler to return.
+    pub(crate) fn end_stream_with(&self, status: &Status) {
+        self.cut_short.store(true, Relaxed);
+        self.session.cancel(self.facts.id);
+        self.session.reply_status(self.facts.id, self.facts.method, status);
     }
 
     /// Whether the replies are incomplete, however the handler ends. Its caller learns that when the link ends.

@@ -221,6 +221,8 @@ impl ServerBuilder {
     ///
     /// A request of a `concurrent` method releases its turn while it waits, so later requests of its sender may start first.
     /// A request of any other method keeps its turn. A handler counts until it returns, also while it waits for a call.
+    /// So if members call this method on one another, give the calls that its handlers make an
+    /// [order key](crate::CallOptions::order_key) of their own. Otherwise, they can wait behind a request that waits for them.
     ///
     /// ```
     /// # use gorums_core as gorums;
@@ -233,11 +235,25 @@ impl ServerBuilder {
         self
     }
 
+    /// Sets whether a handler is dropped when its deadline passes, or its caller cancels or disconnects, as tonic does. By default, it
+    /// is only [told](crate::ServerContext::cancelled), and one that never returns keeps its turn and its place for good.
+    ///
+    /// Turn this on only if handlers may stop at any `await`, and [detach](crate::ServerContext::detach) work that has to finish.
+    /// One-way handlers are never dropped, and a disconnect does not drop those of idempotent methods.
+    #[must_use]
+    pub fn drop_abandoned_handlers(mut self, enabled: bool) -> Self {
+        self.methods = self.methods.drop_abandoned_handlers(enabled);
+        self
+    }
+
     /// Sets how many requests of one stream may be in progress at the same time: 1,024 by default, and at
     /// least 1.
     ///
     /// Streaming calls and uploads count for as long as they run. Further requests wait; if their deadline passes
     /// meanwhile, the error names this limit. When they fill the window (4 to 32 MiB), the client sends no more of them.
+    ///
+    /// A Go client cannot cancel its streaming calls. If they take over half of this limit while requests wait for it, the oldest
+    /// end with an error, once they have run for 5 s.
     #[must_use]
     pub fn max_concurrent_requests(mut self, requests: usize) -> Self {
         self.transport.max_concurrent_requests = requests.max(1);

@@ -1,5 +1,7 @@
 //! Takes the requests of one stream in turn: the next starts when the one before it returned or released.
 
+mod sweep;
+
 use std::fmt::Write;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -21,8 +23,10 @@ use crate::link::access::{MemoryHolder, REQUEST_OVERHEAD};
 use crate::link::handling;
 use crate::link::queue::LocalRequest;
 use crate::link::serving::{Content, Dispatch, MAX_REPLY_BYTES, Request};
+use crate::method::CallType;
 use crate::server::active::{Active, Facts, Metadata, RequestSlot};
 use crate::server::context::ServerContext;
+use crate::server::delay::Delay;
 use crate::server::expiry::ExpiryTimer;
 use crate::server::fence::ExpiredRequests;
 use crate::server::handler::{Handler, Methods};
@@ -34,6 +38,7 @@ use crate::server::services::Services;
 use crate::server::session::Session;
 use crate::server::time_slice::TimeSlice;
 use crate::server::turn_queue::TurnQueue;
+use crate::server::watches::Watches;
 use crate::wire::{self, LoadReport, Message};
 
 pub(crate) struct Dispatcher {
@@ -43,6 +48,13 @@ pub(crate) struct Dispatcher {
     session: Arc<Session>,
     waiting: TurnQueue,
     expiry: ExpiryTimer,
+    /// Sweeps are suspended until the caller reads its replies.
+    sweep_awaits_room: bool,
+    /// Why requests wait for their turn, if one has waited for half of its timeout.
+    delay: Option<Delay>,
+    /// The turn and the deadline of the last handler that did not finish at once.
+    last_spawned: Option<(u64, Instant)>,
+    watches: Watches,
     expired_requests: ExpiredRequests,
     reporter: Reporter,
     /// The method of the last request that was started.
@@ -80,6 +92,10 @@ impl Dispatcher {
             session,
             waiting,
             expiry: ExpiryTimer::default(),
+            sweep_awaits_room: false,
+            delay: None,
+            last_spawned: None,
+            watches: Watches::default(),
             expired_requests: ExpiredRequests::default(),
             reporter,
             last: None,
@@ -140,6 +156,10 @@ impl Dispatcher {
             && !self.session.is_revoked()
             && self.session.has_room_for_handler()
             && (self.session.is_closed() || self.session.has_room_in_outbox())
+    }
+
+    fn has_startable_request(&self) -> bool {
+        !self.waiting.is_empty() && self.after.is_empty() && self.has_turn()
     }
 
     /// Whether a request that arrives now need not wait.
@@ -224,53 +244,29 @@ impl Dispatcher {
 
     /// Lets a handler of the method at `place` go on in a task of its own.
     #[inline(never)]
-    fn spawn(&self, place: usize, request: &Arc<Active>, size: usize, received: Instant, running: Running) {
+    fn spawn(
+        &mut self,
+        place: usize,
+        request: &Arc<Active>,
+        size: usize,
+        received: Instant,
+        running: Running,
+    ) {
         let load = self.methods.as_ref().and_then(|methods| methods.handler(place).load());
         let measurement =
             load.and_then(|load| Measurement::begin(load, self.reporter.overloads(), request, received));
         let (facts, handler) = (request.facts(), handling::scope(request.clone(), running));
+        self.last_spawned = facts.deadline.map(|deadline| (facts.turn, deadline));
+        if facts.call_type == CallType::StreamingQuorumCall
+            && facts.deadline.is_none()
+            && !self.session.outbox().supports_cancel()
+        {
+            self.watches.add(request);
+        }
         let permit = self.session.peer().permit.as_ref();
         let charge =
             permit.and_then(|permit| permit.charge_memory(MemoryHolder::ByHandler, size + REQUEST_OVERHEAD));
         self.session.spawn(facts.id, facts.turn, handler.map(|()| drop((measurement, charge))));
-    }
-
-    /// Drops and answers the waiting requests whose deadlines have passed, so that their sender may send others.
-    fn drop_expired(&mut self, cx: &mut Context<'_>) {
-        while let Some(earliest) = self.waiting.earliest_deadline()
-            && let Some(now) = self.expiry.poll_due(earliest, cx)
-        {
-            let (session, status, mut count) = (&self.session, self.expiry_status(), 0_usize);
-            let waiting = self.waiting.len();
-            self.waiting.expire(now, |request| {
-                // The answers to a caller that does not read must not pile up.
-                let has_room = session.reply_bytes() < MAX_REPLY_BYTES;
-                if has_room {
-                    session.reply_status(request.id, request.content.method(), &status);
-                    if session.is_closed() {
-                        self.expired_requests.record(request.id);
-                    }
-                    count += 1;
-                    self.reporter.record_loss(request, now, waiting - count);
-                }
-                has_room
-            });
-            if count > 0 {
-                let (peer, reason) = (session.channel().address(), status.message());
-                tracing::debug!(%peer, count, reason, "dropped waiting requests");
-            }
-        }
-    }
-
-    /// The answer to a request that expires while it waits.
-    fn expiry_status(&self) -> Status {
-        if !self.session.has_room_for_handler() {
-            let limit = self.session.handler_limit();
-            return never_started(format!(
-                "{EXPIRED}, because `max_concurrent_requests` ({limit}) was reached"
-            ));
-        }
-        expired(self.methods.as_ref().zip(self.last).map(|(methods, last)| methods.handler(last).name()))
     }
 }
 
@@ -368,7 +364,7 @@ impl Dispatch for Dispatcher {
         loop {
             // Clear `starting` before the check, so that a turn which ends after the check wakes this task.
             self.session.set_starting(false);
-            if !self.can_start_handler() {
+            if !self.has_startable_request() {
                 break;
             }
             self.session.set_starting(true);
@@ -379,9 +375,10 @@ impl Dispatch for Dispatcher {
                 self.start_request(request, now, cx);
             }
         }
-        if !self.waiting.is_empty() || self.reporter.is_active() {
-            self.drop_expired(cx);
-            self.reporter.poll(&self.session, self.waiting.len(), self.next, cx);
+        if !self.waiting.is_empty() || self.reporter.is_active() || self.session.has_long_wait_for_limit() {
+            self.sweep_if_due(cx);
+            let delay = self.session.delay_by_limit().or(self.delay);
+            self.reporter.poll(&self.session, delay, self.waiting.len(), self.next, cx);
             if self.slice.is_spent() && !self.waiting.is_empty() {
                 // Wakes this task after the runtime has polled its sockets and timers.
                 let _ = pin!(yield_now()).poll(cx);
@@ -394,7 +391,9 @@ impl Dispatch for Dispatcher {
     }
 
     fn can_start_handler(&self) -> bool {
-        !self.waiting.is_empty() && self.after.is_empty() && self.has_turn()
+        !self.waiting.is_empty()
+            && (self.has_startable_request()
+                || self.sweep_awaits_room && self.session.reply_bytes() < MAX_REPLY_BYTES)
     }
 
     fn finish(mut self: Box<Self>) -> BoxFuture<'static, ()> {
@@ -428,7 +427,7 @@ fn expired(last: Option<&str>) -> Status {
     if let Some(last) = last {
         let _ = write!(
             reason,
-            ", because the handler of {last} was running: handlers that wait should call `ctx.release()`"
+            ", because the handler of {last} was running: handlers that wait should call `ctx.release()`, or be `concurrent`"
         );
     }
     never_started(reason)

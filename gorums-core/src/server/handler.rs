@@ -15,10 +15,12 @@ use tonic::Status;
 use crate::codec::payload::Payload;
 use crate::codec::{Format, NOTHING};
 use crate::method::{CallType, Method, UploadMethod};
+use crate::server::abandon::dropped_when_abandoned;
 use crate::server::context::ServerContext;
+use crate::server::delay::Delay;
 use crate::server::flow::{Requests, ending_flow};
 use crate::server::interceptor::{AnyInterceptor, Facts, Interceptor, MessageType, intercepted};
-use crate::server::limit::limited;
+use crate::server::limit::{Limit, limited};
 use crate::server::load::MethodLoad;
 use crate::server::memory::{HandlerMemory, Running};
 use crate::server::metered::charging_decompression;
@@ -39,6 +41,8 @@ pub(crate) struct Handler {
     concurrent: bool,
     /// Only for methods with one request and one reply: the others take as long as their callers want, and are never refused.
     load: Option<Arc<MethodLoad>>,
+    /// Its `max_concurrent_handlers`.
+    pub(super) limit: Option<Arc<Limit>>,
     /// To be called [while](crate::link::handling::within) the request is handled.
     pub(crate) start: Start,
 }
@@ -68,6 +72,10 @@ impl Handler {
 
     pub(super) fn load(&self) -> Option<&Arc<MethodLoad>> {
         self.load.as_ref()
+    }
+
+    pub(super) fn reached_limit(&self) -> Option<Delay> {
+        self.limit.as_ref()?.reached()
     }
 
     /// The same method, started in another way.
@@ -113,6 +121,7 @@ pub struct Methods {
     interceptors: Vec<Box<dyn AnyInterceptor>>,
     /// How many handlers of a method may run at once.
     limits: HashMap<String, usize>,
+    drops_abandoned_handlers: bool,
     /// Called when a server offers the methods.
     on_offer: Vec<OnOffer>,
 }
@@ -145,6 +154,14 @@ impl Methods {
     #[must_use]
     pub fn max_concurrent_handlers(mut self, method: impl Into<String>, handlers: usize) -> Self {
         self.limits.insert(method.into(), handlers);
+        self
+    }
+
+    /// Sets whether a handler is dropped when its caller no longer waits. See
+    /// [`ServerBuilder::drop_abandoned_handlers`](crate::ServerBuilder::drop_abandoned_handlers).
+    #[must_use]
+    pub fn drop_abandoned_handlers(mut self, enabled: bool) -> Self {
+        self.drops_abandoned_handlers = enabled;
         self
     }
 
@@ -184,6 +201,9 @@ impl Methods {
     /// Puts the interceptors around all methods, also around those that were added before them. Without
     /// interceptors, the methods stay as they are.
     pub(crate) fn finish(mut self) -> Arc<Self> {
+        if self.drops_abandoned_handlers {
+            self.table = self.table.into_iter().map(dropped_when_abandoned).collect();
+        }
         let limit = |handler: Handler| match self.limits.remove(handler.name()) {
             Some(limit) => limited(handler, limit),
             None => handler,
@@ -309,7 +329,7 @@ impl Methods {
         let reply = if streaming { MessageType::of(&NOTHING) } else { MessageType::of(&method.response) };
         let facts = Facts { method: name, call_type, request: MessageType::of(&method.request), reply };
         let load = matches!(call_type, CallType::Rpc | CallType::QuorumCall).then(|| MethodLoad::new(name));
-        self.put(Handler { facts, idempotent, concurrent: method.is_concurrent(), load, start });
+        self.put(Handler { facts, idempotent, concurrent: method.is_concurrent(), load, limit: None, start });
     }
 
     fn put(&mut self, handler: Handler) {

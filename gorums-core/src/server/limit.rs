@@ -6,26 +6,43 @@ use std::task::Poll;
 
 use tokio::sync::Semaphore;
 use tokio::task::coop::unconstrained;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep};
 
 use crate::codec::payload::Payload;
 use crate::error::never_started;
+use crate::link::handling::NestedCallGuard;
+use crate::server::abandon::abandoned;
 use crate::server::context::ServerContext;
+use crate::server::delay::Delay;
 use crate::server::handler::{Handler, Start};
 use crate::server::memory::HandlerMemory;
 use crate::server::replier::Replier;
 
+/// The places for the handlers of one method.
+pub(super) struct Limit {
+    permits: Semaphore,
+    delay: Delay,
+}
+
+impl Limit {
+    /// Describes the limit if all places are taken.
+    pub(super) fn reached(&self) -> Option<Delay> {
+        (self.permits.available_permits() == 0).then_some(self.delay)
+    }
+}
+
 struct Limited {
     start: Start,
-    permits: Semaphore,
-    limit: usize,
+    limit: Arc<Limit>,
 }
 
 /// The same handler, of which at most `limit` run at once. Further requests wait in the order of their arrival.
-pub(super) fn limited(handler: Handler, limit: usize) -> Handler {
+pub(super) fn limited(mut handler: Handler, limit: usize) -> Handler {
+    let permits = Semaphore::new(limit.clamp(1, Semaphore::MAX_PERMITS));
+    let limit = Arc::new(Limit { permits, delay: Delay::Limit { method: handler.name(), limit } });
+    handler.limit = Some(limit.clone());
     handler.wrap(|_, start| {
-        let permits = Semaphore::new(limit.clamp(1, Semaphore::MAX_PERMITS));
-        let limited = Arc::new(Limited { start, permits, limit });
+        let limited = Arc::new(Limited { start, limit });
         Box::new(move |context, payload, replier, memory, cx| {
             memory.start(limited.clone().run(context, payload, replier), cx)
         })
@@ -37,18 +54,18 @@ impl Limited {
         // Unconstrained, so that the request takes its place in the line at the first poll.
         let permit = tokio::select! {
             biased;
-            permit = unconstrained(self.permits.acquire()) => permit.ok(),
-            () = given_up(&context) => None,
+            permit = unconstrained(self.limit.permits.acquire()) => permit.ok(),
+            // The end of the stream is no reason to drop a request: one-way messages are still handled after it.
+            () = abandoned(context.request(), true) => None,
+            () = context.request().cut_short() => None,
+            () = show_wait(&context, self.limit.delay) => None,
         };
         if permit.is_none()
             || context.request().session().is_revoked()
             || context.deadline().is_some_and(|deadline| Instant::now() >= deadline)
         {
-            let (method, limit) = (context.method(), self.limit);
-            tracing::debug!(method, limit, "dropped a request that waited for `max_concurrent_handlers`");
-            let reason = format!(
-                "the request was given up while {method} had its `max_concurrent_handlers` of {limit}"
-            );
+            let reason = format!("the request was given up: {}", self.limit.delay);
+            tracing::debug!(reason, "dropped a request that waited for `max_concurrent_handlers`");
             return replier.refuse_always(&never_started(reason));
         }
         let (mut request, mut running) = (Some((context, payload, replier)), None);
@@ -63,14 +80,13 @@ impl Limited {
     }
 }
 
-/// Resolves at the deadline, or when the caller cancels. The end of the stream alone is no reason to drop a request: one-way
-/// messages are still handled after it.
-async fn given_up(context: &ServerContext) {
-    context.cancelled().await;
-    if context.request().session().is_closed() {
-        match context.deadline() {
-            Some(deadline) => sleep_until(deadline).await,
-            None => pending().await,
-        }
+/// Marks a request as waiting for a place, until this future is dropped. It never resolves.
+async fn show_wait(context: &ServerContext, delay: Delay) {
+    // Waiting requests must leave room within `max_concurrent_requests` for the calls that the running handlers wait for.
+    let _waiting = NestedCallGuard::new(context.request().clone());
+    if let Some(deadline) = context.deadline() {
+        sleep((deadline - Instant::now()) / 2).await;
     }
+    let _reported = context.request().session().report_long_wait(delay);
+    pending::<()>().await;
 }

@@ -9,6 +9,7 @@ use tokio::time::{Instant, Sleep, sleep};
 
 use crate::link::admission::meter::{Meter, Outcome, SLOW_ANSWER_SHARE, Sample};
 use crate::link::serving::{MAX_REPLY_BYTES, Request};
+use crate::server::delay::Delay;
 use crate::server::load::Overloads;
 use crate::server::session::Session;
 use crate::wire::LoadReport;
@@ -30,6 +31,7 @@ pub(super) struct Reporter {
     has_queue_moved: bool,
     /// What the caller knows.
     sent: LoadReport,
+    sent_delay: Option<Delay>,
     schedule: Option<Schedule>,
 }
 
@@ -51,6 +53,7 @@ impl Reporter {
             last_start: None,
             has_queue_moved: false,
             sent: LoadReport::default(),
+            sent_delay: None,
             schedule: None,
         }
     }
@@ -62,7 +65,10 @@ impl Reporter {
     /// Whether [`poll`](Self::poll) has work although no request waits.
     #[inline]
     pub(super) fn is_active(&self) -> bool {
-        self.overloads.is_any() || self.schedule.is_some() || self.sent.handler_limit > 0
+        self.overloads.is_any()
+            || self.schedule.is_some()
+            || self.sent.handler_limit > 0
+            || self.sent_delay.is_some()
     }
 
     /// Records that a request has got its turn, while so many others are still `waiting`.
@@ -101,7 +107,14 @@ impl Reporter {
     }
 
     /// Sends a report if one is due. So many requests are `waiting`, and so many handlers have `started`.
-    pub(super) fn poll(&mut self, session: &Session, waiting: usize, started: u64, cx: &mut Context<'_>) {
+    pub(super) fn poll(
+        &mut self,
+        session: &Session,
+        delay: Option<Delay>,
+        waiting: usize,
+        started: u64,
+        cx: &mut Context<'_>,
+    ) {
         if !session.supports_reports() {
             return;
         }
@@ -113,12 +126,13 @@ impl Reporter {
             }
             None => self.overloads.is_any() || self.turns.is_overloaded(),
         };
-        if !is_due && handler_limit == self.sent.handler_limit {
+        if !is_due && handler_limit == self.sent.handler_limit && delay == self.sent_delay {
             return;
         }
         let now = Instant::now();
         let (mut report, mut timeout) = self.overloads.report(now);
         report.handler_limit = handler_limit;
+        report.delay_cause = delay.map(|delay| delay.to_string()).unwrap_or_default();
         if let Some(estimate) = self.turns.estimate(waiting, now) {
             report.turn_wait = LoadReport::micros(estimate.wait_for_admission);
             report.longest_wait =
@@ -134,7 +148,7 @@ impl Reporter {
                 tracing::debug!(%peer, is_reached = handler_limit > 0, "reported `max_concurrent_requests`");
             }
             session.report(&report);
-            self.sent = report;
+            (self.sent, self.sent_delay) = (report, delay);
         }
         self.schedule = timeout.map(|timeout| self.next(timeout, started, now, cx));
     }

@@ -26,6 +26,7 @@ use crate::link::entry::Incoming;
 use crate::link::node::Node;
 use crate::link::outbox::Outbox;
 use crate::link::serving::MAX_REPLY_BYTES;
+use crate::server::delay::Delay;
 use crate::server::registry::Registry;
 use crate::server::tasks::{Counted, Tasks};
 use crate::sync::Mutex;
@@ -70,6 +71,9 @@ pub(crate) struct Session {
     running: AtomicUsize,
     /// Handlers that wait for calls of their own.
     waiting: AtomicUsize,
+    /// How many requests have waited for half of their time for `max_concurrent_handlers`, and the limit of the latest.
+    long_waits_for_limit: AtomicUsize,
+    last_reached_limit: Mutex<Option<Delay>>,
     /// A caller in another process wants to be told when a streaming call ends.
     supports_end: AtomicBool,
     /// The caller needs no method names in replies.
@@ -110,6 +114,8 @@ impl Session {
             turn: AtomicU64::new(0),
             running: AtomicUsize::new(0),
             waiting: AtomicUsize::new(0),
+            long_waits_for_limit: AtomicUsize::new(0),
+            last_reached_limit: Mutex::default(),
             closed: CancellationToken::new(),
             is_closed: AtomicBool::new(false),
             starting: AtomicBool::new(false),
@@ -222,6 +228,32 @@ impl Session {
     pub(crate) fn handler_goes_on(&self) {
         let before = self.waiting.fetch_sub(1, AcqRel);
         debug_assert!(before > 0, "no handler was waiting");
+    }
+
+    /// Tells the caller that a request waits for this limit, until the returned guard is dropped.
+    pub(crate) fn report_long_wait(&self, limit: Delay) -> impl Drop {
+        struct Guard<'a>(&'a Session);
+
+        impl Drop for Guard<'_> {
+            fn drop(&mut self) {
+                self.0.long_waits_for_limit.fetch_sub(1, AcqRel);
+                self.0.wake();
+            }
+        }
+
+        *self.last_reached_limit.lock() = Some(limit);
+        self.long_waits_for_limit.fetch_add(1, AcqRel);
+        self.wake();
+        Guard(self)
+    }
+
+    #[inline]
+    pub(crate) fn has_long_wait_for_limit(&self) -> bool {
+        self.long_waits_for_limit.load(Acquire) > 0
+    }
+
+    pub(crate) fn delay_by_limit(&self) -> Option<Delay> {
+        if self.has_long_wait_for_limit() { *self.last_reached_limit.lock() } else { None }
     }
 
     /// Lets a handler that did not finish at once go on in a task of its own.

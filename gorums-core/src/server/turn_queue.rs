@@ -36,6 +36,8 @@ pub(crate) struct TurnQueue {
     owned: usize,
     /// No waiting request expires before this. It may be the deadline of a request that has left.
     earliest_deadline: Option<Instant>,
+    /// When a request that has not been seen to wait for long will first have used half of its timeout.
+    earliest_half_time: Option<Instant>,
 }
 
 impl TurnQueue {
@@ -63,6 +65,16 @@ impl TurnQueue {
         self.earliest_deadline
     }
 
+    pub(crate) fn earliest_half_time(&self) -> Option<Instant> {
+        self.earliest_half_time
+    }
+
+    /// Whether a request has waited for half of its timeout. If so, the others need not be watched for that.
+    pub(crate) fn find_long_wait(&mut self, now: Instant) -> bool {
+        self.earliest_half_time = self.requests.iter().filter_map(half_time).min();
+        self.earliest_half_time.take_if(|half_time| now >= *half_time).is_some()
+    }
+
     /// Whether further requests should wait elsewhere, if they can.
     pub(crate) fn has_too_many_waiting_requests(&self) -> bool {
         self.requests.len() >= CROWD
@@ -77,6 +89,7 @@ impl TurnQueue {
         {
             self.earliest_deadline = Some(deadline);
         }
+        self.earliest_half_time = self.earliest_half_time.into_iter().chain(half_time(&request)).min();
         self.bytes += request.size;
         self.requests.push_back(request);
     }
@@ -182,6 +195,10 @@ impl TurnQueue {
             self.index.get_or_insert_with(|| requests.iter().map(|request| request.id).zip(left..).collect());
         index.get(&id).map(|before| (before - left) as usize)
     }
+}
+
+fn half_time(request: &Request) -> Option<Instant> {
+    Some(request.received_at + (request.deadline? - request.received_at) / 2)
 }
 
 /// Drops the content of a request, which keeps its place for now. Returns the bytes that it counted for.

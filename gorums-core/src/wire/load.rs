@@ -31,6 +31,9 @@ pub(crate) struct LoadReport {
     /// The longest wait as it was measured, for operators.
     #[prost(uint64, tag = "4")]
     pub(crate) longest_wait: u64,
+    /// Why a request on this stream has waited for half of its timeout, for the errors of calls that time out; empty if none has.
+    #[prost(string, tag = "5")]
+    pub(crate) delay_cause: String,
 }
 
 impl LoadReport {

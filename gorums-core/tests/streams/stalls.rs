@@ -136,3 +136,25 @@ async fn calls_have_a_node_dialled_soon_at_a_bounded_rate_unless_a_backoff_is_se
         assert!(expected_dials.contains(&dials.load(SeqCst)), "{dials:?} for a call that waits");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_server_can_drop_abandoned_handlers() {
+    fn dropping() -> ServerBuilder {
+        Server::builder().max_concurrent_requests(1).drop_abandoned_handlers(true)
+    }
+
+    for server in [dropping, || dropping().interceptor(gorums_core::TraceHandlers::new())] {
+        let (cluster, node) = node(server).await;
+        for method in [&HANG, &HANG_BESIDE] {
+            let hang = || NodeTarget::rpc(&node, method, ());
+            assert!(hang().await.unwrap_err().is_ambiguous());
+            tokio::time::timeout(SECOND, hang().no_timeout()).await.unwrap_err();
+            let cut_off = hang().no_timeout().send();
+            sleep(SECOND).await;
+            cluster.faults(1).reset();
+            cut_off.await.unwrap_err();
+            NodeTarget::rpc(&node, &PING, ()).await.unwrap();
+        }
+        cluster.finish().await;
+    }
+}

@@ -27,6 +27,11 @@ struct HandlerLimitReached {
     limit: u64,
 }
 
+/// The cause of a timeout in the node's own words.
+#[derive(Debug, thiserror::Error)]
+#[error("the node reports that {}", .0.escape_debug())]
+struct ReportedDelay(String);
+
 impl Channel {
     pub(crate) fn set_load_report(&self, report: LoadReport) {
         self.counters().set_reported_wait(self.order_key, Duration::from_micros(report.longest_wait));
@@ -50,8 +55,12 @@ impl Channel {
 
     /// Why requests wait at the node, if it has given a reason.
     pub(crate) fn reported_delay_cause(&self) -> Option<Source> {
-        let limit = self.reported_load.report.lock().handler_limit;
-        (limit > 0).then(|| Arc::new(HandlerLimitReached { limit }) as Source)
+        let report = self.reported_load.report.lock();
+        if report.handler_limit > 0 {
+            return Some(Arc::new(HandlerLimitReached { limit: report.handler_limit }));
+        }
+        (!report.delay_cause.is_empty())
+            .then(|| Arc::new(ReportedDelay(report.delay_cause.clone())) as Source)
     }
 }
 
