@@ -27,6 +27,8 @@ mod peer;
 mod raw;
 #[path = "hostile/scene.rs"]
 mod scene;
+#[path = "hostile/stopwatch.rs"]
+mod stopwatch;
 #[path = "hostile/streams.rs"]
 mod streams;
 #[path = "soak/tools.rs"]

@@ -12,7 +12,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use crate::common::{COUNT, ECHO, OnConfiguration, OnNode, SAFE, Test, number, text, within};
 use crate::node::{Conversation, Mallory};
 use crate::peer::{ECHO as ECHO_NAME, HIGH_BIT, framed, message, request};
-use crate::tools::{MS, SECOND, alone, length, report, resident_bytes};
+use crate::stopwatch::{Stopwatch, alone};
+use crate::tools::{MS, SECOND, length, report, resident_bytes};
 
 /// A configuration of a healthy node, 1, and of one that means harm, 2.
 struct Both {
@@ -20,7 +21,7 @@ struct Both {
     mallory: Mallory,
     serving: tokio::task::JoinHandle<()>,
     /// Some tests measure the memory of the whole process, so no other may run beside them.
-    _alone: tokio::sync::MutexGuard<'static, ()>,
+    _alone: Stopwatch,
 }
 
 impl Both {

@@ -13,7 +13,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use crate::common::{ECHO, OnNode, Test, number, soon};
 use crate::raw::{PREFACE, Raw, SETTINGS, frame};
 use crate::scene::{Scene, connections};
-use crate::tools::{MS, SECOND, alone, length};
+use crate::stopwatch::alone;
+use crate::tools::{MS, SECOND, length};
 
 /// Sockets that this process can open besides those that it has; a connection takes two.
 fn spare_connections() -> usize {

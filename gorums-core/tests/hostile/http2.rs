@@ -11,7 +11,8 @@ use crate::raw::{
     PROTOCOL_ERROR, RST_STREAM, Raw, SETTINGS, STREAM_CLOSED, WINDOW_UPDATE, frame, open, open_block, reset,
 };
 use crate::scene::Scene;
-use crate::tools::{alone, length};
+use crate::stopwatch::alone;
+use crate::tools::length;
 
 const FLOOD: [usize; 2] = [5_000, 20_000];
 const LONG_FLOOD: [usize; 2] = [250_000, 1_000_000];

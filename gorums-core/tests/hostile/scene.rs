@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 
 use gorums_core::{Configuration, Node, NodeError, Server, ServerBuilder, ServerHandle, ServerStats};
 use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
-use tokio::sync::MutexGuard;
 use tokio::task::JoinHandle;
 
 use crate::common::{ECHO, OnNode, Test, number, soon, within};
-use crate::tools::{MS, SECOND, alone, is_soak, median, report, resident_bytes};
+use crate::stopwatch::{Stopwatch, alone};
+use crate::tools::{MS, SECOND, is_soak, median, report, resident_bytes};
 
 /// How much more memory the process may have after the larger attack than after the smaller one. What the allocator
 /// keeps varies by as much; what is kept of each of some thousand messages would be more.
@@ -43,7 +43,7 @@ pub(crate) struct Scene {
     before: ServerStats,
     memory: fn() -> Option<u64>,
     /// Measured alone, and not beside the healthy clients of another one.
-    _alone: MutexGuard<'static, ()>,
+    _alone: Stopwatch,
 }
 
 /// The calls of a healthy client.
