@@ -38,6 +38,7 @@ pub use self::choice::{Decided, Undecided};
 pub use self::correctable::Correctable;
 pub(crate) use self::each::{Admission, Peer, Run};
 pub use self::each::{Clients, Each, EachFuture, Stragglers};
+pub use self::feed::LeftBehind;
 pub use self::future::QuorumFuture;
 pub use self::intercept::{CallInterceptor, NodeRequest};
 pub use self::oneway::{Multicast, Unicast};

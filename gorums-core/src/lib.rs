@@ -44,9 +44,9 @@ pub use tonic::metadata::{MetadataMap, MetadataValue};
 pub use tonic::{Code, Status};
 
 pub use crate::call::{
-    CallInterceptor, Clients, Correctable, Decided, Each, EachFuture, Multicast, NodeRequest, QuorumCall,
-    QuorumFuture, QuorumUpload, Replies, RequestStream, Rpc, RpcFuture, Stage, Stragglers, StreamingCall,
-    Undecided, Unicast, Upload, UploadItem,
+    CallInterceptor, Clients, Correctable, Decided, Each, EachFuture, LeftBehind, Multicast, NodeRequest,
+    QuorumCall, QuorumFuture, QuorumUpload, Replies, RequestStream, Rpc, RpcFuture, Stage, Stragglers,
+    StreamingCall, Undecided, Unicast, Upload, UploadItem,
 };
 pub use crate::codec::MessageError;
 #[cfg(feature = "postcard")]

@@ -59,9 +59,15 @@ pub(super) fn encode_chunks<Req>(
     Chunks { poll_next: SyncWrapper::new(poll_next), count: most.filter(|most| *most == least) }
 }
 
-#[derive(Debug, thiserror::Error)]
-#[error("the node held up the upload for {0:?}, so it went on without the node: see `patience`")]
-struct Stalled(Duration);
+/// The cause of a node's error if an upload has gone on without that node. The kind of this error is
+/// [`DeadlineExceeded`](NodeErrorKind::DeadlineExceeded), so use [`find_source`](crate::NodeError::find_source) to tell it from a timeout.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[error("the node held up the upload for {waited:?}, so it went on without the node: see `patience`")]
+#[non_exhaustive]
+pub struct LeftBehind {
+    /// How long the quorum had waited since it last got a chunk.
+    pub waited: Duration,
+}
 
 pub(super) struct Feed {
     /// The source of the upload's chunks; `None` once it has ended or failed.
@@ -141,7 +147,7 @@ impl Feed {
                 fail_upload_at_node(
                     node,
                     id,
-                    Fault::sent(NodeErrorKind::DeadlineExceeded, Some(Arc::new(Stalled(waited)))),
+                    Fault::sent(NodeErrorKind::DeadlineExceeded, Some(Arc::new(LeftBehind { waited }))),
                 );
             }
         }

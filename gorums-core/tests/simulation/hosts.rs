@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 use crate::SECOND;
 use crate::draw::{millis, number};
 use crate::http2::Http2;
-use crate::plan::{BUSY, Plan, Route};
+use crate::plan::{BUSY, Feature, Plan, Route};
 use crate::record::Scene;
 use crate::service::{LogServer, Pong, ProbeServer, Replica};
 
@@ -62,6 +62,12 @@ async fn serve(
     server = server.add_service(ProbeServer::new(Pong));
     if !limits.are_default {
         server = server.max_message_size(limits.message).max_concurrent_requests(limits.handlers);
+        server = server.drop_abandoned_handlers(scene.plan.swarm.has(Feature::DroppedHandlers));
+        if scene.plan.swarm.has(Feature::LimitedHandlers) {
+            for method in ["AddOne", "SetOne", "Add", "Set", "Hint", "Spread"] {
+                server = server.max_concurrent_handlers(format!("simulation.Log.{method}"), number(1..=3));
+            }
+        }
     }
     let route = scene.plan.route(node);
     if route == Route::Mounted {
@@ -94,7 +100,10 @@ pub fn configuration(host: &Host, plan: &Plan) -> ConfigurationBuilder {
         return builder;
     }
     let builder = builder.keepalive(limits.keepalive.0, limits.keepalive.1).backoff(limits.backoff);
-    builder.connect_timeout(limits.connect_timeout).queue_limit(limits.queue)
+    builder
+        .connect_timeout(limits.connect_timeout)
+        .queue_limit(limits.queue)
+        .short_pauses(plan.swarm.has(Feature::ShortPauses))
 }
 
 /// G9: sends the nodes input that is invalid at each layer. The oracle then judges the calls of the other clients as usual.

@@ -46,6 +46,9 @@ pub enum Feature {
     SlowDisk,
     SlowLink,
     BadInput,
+    ShortPauses,
+    DroppedHandlers,
+    LimitedHandlers,
 }
 
 impl Feature {
@@ -76,6 +79,9 @@ impl Feature {
         Self::SlowDisk,
         Self::SlowLink,
         Self::BadInput,
+        Self::ShortPauses,
+        Self::DroppedHandlers,
+        Self::LimitedHandlers,
     ];
 }
 

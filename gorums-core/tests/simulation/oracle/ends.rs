@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use gorums::testing::catalog::CallKind;
 use gorums::testing::sim;
-use gorums::{NodeError, NodeErrorKind, QuorumError, QuorumErrorKind};
+use gorums::{LeftBehind, NodeError, NodeErrorKind, QuorumError, QuorumErrorKind};
 
 use super::Case;
 use crate::plan::Feature;
@@ -48,6 +48,10 @@ fn is_late(error: &NodeError) -> bool {
     matches!(error.kind(), NodeErrorKind::DeadlineExceeded)
 }
 
+fn is_left_behind(error: &NodeError) -> bool {
+    error.find_source::<LeftBehind>().is_some()
+}
+
 /// Whether its requests may have less time than the whole call.
 fn has_attempts(case: &Case<'_>) -> bool {
     matches!(case.call.shape, Shape::Rpc { fails_over: true, .. })
@@ -67,13 +71,11 @@ fn ends_in_time(case: &Case<'_>, ended: Moment, verdict: &mut Verdict) {
             format_args!("took {took:?} of {timeout:?}"),
         );
     }
-    // A node that an upload has stopped waiting for has run out of its own time.
-    let leaves_nodes_behind = case.call.kind == CallKind::QuorumUpload;
     let is_call_late = matches!(
         &case.called.result,
         Some((_, CallResult::QuorumFailed(error))) if error.kind() == QuorumErrorKind::DeadlineExceeded
     );
-    if (is_call_late || case.errors().any(is_late) && !leaves_nodes_behind)
+    if (is_call_late || case.errors().any(|error| is_late(error) && !is_left_behind(error)))
         && took + SLACK < timeout
         && !has_attempts(case)
     {
@@ -148,8 +150,7 @@ fn notices_broken_streams(case: &Case<'_>, all_runs: &[Run], verdict: &mut Verdi
     for run in &case.runs {
         let Some(Told::Failed(error)) = case.called.nodes.get(&run.node) else { continue };
         // An upload gives a node that it leaves behind the same kind of error, but before it has its result.
-        let is_left_behind = format!("{error:#}").contains("held up the upload");
-        let result_at = case.called.result.as_ref().filter(|_| is_left_behind).map(|(at, _)| at.time);
+        let result_at = case.called.result.as_ref().filter(|_| is_left_behind(error)).map(|(at, _)| at.time);
         let waited_until = result_at.unwrap_or(case.started.time + timeout);
         let is_newer = |other: &Run| {
             other.stream.0 == run.stream.0

@@ -34,6 +34,8 @@ pub fn judge(cases: &[Case<'_>], missed: &BTreeMap<(usize, u32), u64>, verdict: 
 
 fn is_successful_write(case: &Case<'_>) -> bool {
     let writes = matches!(case.call.kind, CallKind::QuorumCall | CallKind::QuorumUpload | CallKind::Each);
+    // A one-way message can be lost with its connection.
+    let writes = writes || case.call.is_one_way() && case.plan.is_calm;
     // A correctable call is cancelled when it is dropped.
     let stays = !matches!(case.call.shape, Shape::Correctable { .. });
     writes
