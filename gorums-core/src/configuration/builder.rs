@@ -229,7 +229,7 @@ impl ConfigurationBuilder {
     }
 
     /// How long to wait before reconnecting to a node. By default, up to 100 ms at first, and then up to 5 s, but
-    /// at most 500 ms while calls ask for the node. Calls do not shorten a back-off that you set.
+    /// at most 1 s while calls ask for the node. Calls do not shorten a back-off that you set.
     pub fn backoff(mut self, backoff: Backoff) -> Self {
         self.options.backoff = Some(backoff);
         self

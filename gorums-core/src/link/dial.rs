@@ -6,6 +6,7 @@ mod open;
 mod stream;
 
 use std::future::poll_fn;
+use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,9 +29,10 @@ use crate::link::stream::driver::End;
 use crate::sync::watch;
 use crate::transport::TransportError;
 
-/// The pause before a dial while calls ask for the node, to which jitter adds up to as much again. A restarted node is then back
+/// The pause before a dial while calls ask for the node. With its jitter, it is just under a second, so a restarted node is back
 /// before a rolling restart stops the next one.
-const PAUSE_ON_DEMAND: Duration = Duration::from_millis(250);
+const PAUSE_ON_DEMAND: Duration = Duration::from_millis(850);
+const JITTER_ON_DEMAND: Duration = Duration::from_millis(100);
 
 /// Returns a factory for the tasks that serve the channels to the node of `main`. Each task runs until its channel is
 /// closed and drained.
@@ -62,6 +64,8 @@ struct Dialler {
     node: Arc<DialledNode>,
     opener: Opener,
     redial_state: RedialState,
+    /// Whether calls have cut the last pause of the current outage short.
+    has_dialled_on_demand: bool,
     /// A seeded generator for reproducible back-off jitter; `None` to use the thread's generator.
     jitter_rng: Option<fastrand::Rng>,
     /// The tasks that run retired streams and old connections until their remaining calls have ended.
@@ -77,6 +81,7 @@ impl Dialler {
         Self {
             opener: Opener::new(channel.clone(), node.clone()),
             redial_state: RedialState::new(options.backoff.unwrap_or_default()),
+            has_dialled_on_demand: false,
             jitter_rng: seed.map(fastrand::Rng::with_seed),
             drain_tasks: TaskTracker::new(),
             keep_retired_stream_open: None,
@@ -130,6 +135,7 @@ impl Dialler {
     async fn serve(&mut self, mut stream: Box<DialledStream>) -> Result<(), TransportError> {
         let (node, key, epoch) = (self.channel.id(), self.channel.order_key(), stream.driver.epoch().0);
         tracing::debug!(%node, key, epoch, "stream accepted");
+        self.has_dialled_on_demand = false;
         self.redial_state.record_connected(Instant::now());
         let mut served = stream.serve().await;
         self.publish_main_connection(MainConnection::Dialling);
@@ -180,19 +186,24 @@ impl Dialler {
     /// Waits before the next dial. The wait ends early if the channel has drained, calls ask for the node, a redial is requested, or the main
     /// channel's connection changes.
     async fn wait_before_redial(&mut self, pause: Duration, jitter: f64) {
+        let pause_on_demand = PAUSE_ON_DEMAND + JITTER_ON_DEMAND.mul_f64(jitter);
+        // Dials on demand replace those of the back-off, so that their rates do not add up.
+        let pause =
+            if mem::take(&mut self.has_dialled_on_demand) { pause.max(pause_on_demand) } else { pause };
+        let least_pause = sleep(pause_on_demand);
         let demanded = async {
-            let least_pause = sleep(PAUSE_ON_DEMAND.mul_f64(1.0 + jitter));
             self.channel.demanded().await;
             least_pause.await;
+            self.has_dialled_on_demand = true;
         };
         let main_connection = &mut self.opener.main_connection;
         let is_back = tokio::select! {
             biased;
+            () = demanded, if self.channel.pool().options().backoff.is_none() => false,
             () = sleep(pause) => false,
             () = self.channel.drained() => false,
             _ = main_connection.changed(), if !self.channel.is_main() => !matches!(*main_connection.borrow(), MainConnection::Down { .. }),
             () = poll_fn(|cx| self.channel.poll_redial_requested(cx)) => true,
-            () = demanded, if self.channel.pool().options().backoff.is_none() => false,
         };
         if is_back {
             self.redial_state.reset_backoff();

@@ -106,7 +106,7 @@ async fn requests_that_wait_for_one_limit_do_not_use_up_another() {
 #[tokio::test(start_paused = true)]
 async fn calls_have_a_node_dialled_soon_at_a_bounded_rate_unless_a_backoff_is_set() {
     for (backoff, key, expected_dials) in
-        [(None, 0, 60..130), (None, 1, 60..130), (Some(Backoff::default()), 0, 8..30)]
+        [(None, 0, 30..45), (None, 1, 30..45), (Some(Backoff::default()), 0, 8..25)]
     {
         let (network, dials) = (Network::new(), Arc::new(AtomicUsize::new(0)));
         let (dialled, counted) = (network.clone(), dials.clone());
@@ -131,7 +131,7 @@ async fn calls_have_a_node_dialled_soon_at_a_bounded_rate_unless_a_backoff_is_se
         assert!(expected_dials.contains(&dials.load(SeqCst)), "{dials:?}");
         dials.store(0, SeqCst);
         sleep(30 * SECOND).await;
-        assert!(dials.swap(0, SeqCst) < 30, "without calls");
+        assert!(dials.swap(0, SeqCst) < 25, "without calls");
         ping().wait_for_ready(true).timeout(30 * SECOND).await.unwrap_err();
         assert!(expected_dials.contains(&dials.load(SeqCst)), "{dials:?} for a call that waits");
     }
