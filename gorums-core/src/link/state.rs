@@ -21,7 +21,7 @@ pub enum NodeState {
     Idle,
     /// The node has accepted the stream. A connection to a proxy in front of it is not enough.
     Connected,
-    /// The node is connected but too slow: it takes requests at less than three quarters of the rate at which they are
+    /// The node is connected but too slow: it takes requests at less than half of the rate at which they are
     /// made, and its queue has reached [its limit](crate::ConfigurationBuilder::queue_limit). Calls that have their
     /// quorum do not wait for it, and the requests that it [misses](crate::NodeStats::missed) are counted. It is
     /// `Connected` again once it has caught up on every order key.

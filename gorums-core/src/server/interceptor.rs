@@ -399,7 +399,7 @@ impl Chain {
             Ok(_) if facts.call_type == CallType::StreamingQuorumCall => replier.end(),
             Ok(reply) => replier.reply_encoded(reply.payload),
             Err(status) if has_passed.is_some_and(|passed| !passed.load(Relaxed)) => {
-                replier.refuse_always(&status)
+                replier.refuse_always(&status);
             }
             Err(status) => replier.refuse(&status),
         }

@@ -99,6 +99,7 @@ pub(crate) enum Command {
 
 /// The options of a node.
 #[derive(Clone, Debug, clap::Args)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag of the command line")]
 pub(crate) struct Serve {
     /// The id of this node.
     #[arg(long)]

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::Channel;
 use crate::error::Source;
+use crate::one_line::OneLine;
 use crate::sync::Mutex;
 use crate::wire::LoadReport;
 
@@ -29,7 +30,7 @@ struct HandlerLimitReached {
 
 /// The cause of a timeout in the node's own words.
 #[derive(Debug, thiserror::Error)]
-#[error("the node reports that {}", .0.escape_debug())]
+#[error("the node reports that {}", OneLine(.0))]
 struct ReportedDelay(String);
 
 impl Channel {

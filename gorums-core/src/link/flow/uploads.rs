@@ -249,7 +249,7 @@ impl Uploads {
             return Detach::Accepted;
         }
         table.lanes.change(id, |lane| {
-            (lane.state, lane.caller_waker) = (LaneState::BlocksCaller, Some(caller.clone()))
+            (lane.state, lane.caller_waker) = (LaneState::BlocksCaller, Some(caller.clone()));
         });
         if table.update_and_check_lag() { Detach::Dropped } else { Detach::Blocked }
     }
