@@ -57,6 +57,6 @@ async fn in_a_reply_that_cannot_be_decoded() {
 #[tokio::test(start_paused = true)]
 async fn in_the_error_of_a_function() {
     let clients = Clients::new([(1, ())]).unwrap();
-    let error = clients.each(|_| async { Err::<(), _>(TEXT) }).all().await.unwrap_err();
+    let error = clients.each(|()| async { Err::<(), _>(TEXT) }).all().await.unwrap_err();
     assert!(error.to_string().ends_with(ESCAPED), "{error}");
 }

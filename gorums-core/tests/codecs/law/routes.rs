@@ -196,7 +196,7 @@ impl<T: Clone + Send + Sync + Unpin> Service for Echo<T> {
         let (api, echo) = (self.api, &Arc::new(self));
         methods.two_way(&api.unary, echo, Self::handle);
         methods.one_way(&api.one_way, echo, |echo, ctx, message| async move {
-            drop(echo.handle(ctx, message).await)
+            drop(echo.handle(ctx, message).await);
         });
         methods.streaming(&api.streaming, echo, |echo, ctx, message, mut updates| async move {
             updates.send(echo.handle(ctx, message).await?).await
