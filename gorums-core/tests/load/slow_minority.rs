@@ -348,12 +348,30 @@ async fn a_node_that_lags_again_and_again_gets_no_fresh_budget() {
     assert!(faults.is_empty(), "{faults:#?}");
 }
 
-#[tokio::test(start_paused = true)]
-async fn one_narrow_link_among_long_ones_does_not_show_in_the_latency() {
+/// Steady writes over three long links, of which one is too narrow for them.
+async fn writes_beside_a_narrow_link(short_pauses: bool) -> Log {
     let world = World::linked([80; 3], 1_000);
     world.links[2].set_link(80 * MS, 10_000_000);
-    let (nodes, log) = (world.client().await, Log::new());
+    let (nodes, log) = (world.builder().short_pauses(short_pauses).connect().await.unwrap(), Log::new());
     log.offer(10e6 / 65_536.0, 30, None, || world::call(&nodes, &world::SERIAL, 0, 64 << 10)).await;
+    log
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_narrow_link_among_long_ones_delays_calls_once() {
+    let log = writes_beside_a_narrow_link(false).await;
+    let slowest = |second| log.latencies(Outcome::Ok, second..second + 1).pop().unwrap_or_default();
+    let slow: Vec<_> = (0..31).filter(|second| slowest(*second) >= 130 * MS).collect();
+    // The queue is full after about 2.5 s.
+    assert!(
+        slow.iter().all(|second| *second < 4) && log.counts(0..99)[1..] == [0, 0],
+        "slow seconds: {slow:?}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn with_short_pauses_one_narrow_link_among_long_ones_does_not_show_in_the_latency() {
+    let log = writes_beside_a_narrow_link(true).await;
     let latencies = log.latencies(Outcome::Ok, 0..99);
     let p99 = latencies[latencies.len() * 99 / 100];
     assert!(p99 < 130 * MS && log.counts(0..99)[1..] == [0, 0], "{p99:?}, {:?}", log.counts(0..99));

@@ -96,13 +96,11 @@ impl World {
     }
 
     pub async fn client(&self) -> Configuration {
-        Configuration::builder()
-            .nodes(0..self.nodes.len())
-            .connector(self.network.clone())
-            .jitter_seed(1)
-            .connect()
-            .await
-            .unwrap()
+        self.builder().connect().await.unwrap()
+    }
+
+    pub fn builder(&self) -> gorums_core::ConfigurationBuilder {
+        Configuration::builder().nodes(0..self.nodes.len()).connector(self.network.clone()).jitter_seed(1)
     }
 
     pub fn handled(&self) -> Vec<usize> {
