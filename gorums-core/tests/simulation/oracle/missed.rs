@@ -48,5 +48,6 @@ fn lacks(case: &Case<'_>, node: u32) -> bool {
     // A rule for each set succeeds even if nothing was written anywhere.
     let was_written =
         case.call.handler.outcome == Outcome::Succeeds && case.runs.iter().any(|run| run.completed.is_some());
-    was_written && !case.runs_at(node).any(|run| run.completed.is_some())
+    // A one-way message is delivered once its handler starts. If that handler gives up, it has no way to say so.
+    was_written && !case.runs_at(node).any(|run| run.completed.is_some() || case.call.is_one_way())
 }
