@@ -9,6 +9,13 @@ use crate::common::{MS, SECOND};
 
 const FULL: Usage = Usage { size: 1 << 30, free: RESERVE - 1 };
 
+/// Waits until each node has the first entry. A founder that has yet to join needs the disks of both others for that.
+pub(crate) async fn wait_for_all_founders(cluster: &Cluster) {
+    for node in cluster.nodes() {
+        assert!(timeout(60 * SECOND, node.wait_applied(1)).await.unwrap());
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_leader_with_a_full_disk_hands_over_to_a_node_with_room() {
     let cluster = Cluster::builder(3).start().await;
@@ -73,6 +80,8 @@ async fn a_leader_whose_disk_hangs_says_so_and_is_followed_by_another() {
         options
     };
     let mut cluster = Cluster::builder(3).threads().options(quick).start().await;
+    cluster.client().put("k", "v").await.unwrap();
+    wait_for_all_founders(&cluster).await;
     let (client, hung) = (cluster.client(), cluster.leader().await);
     cluster.log_disk(hung).hold_syncs();
     let works = async {

@@ -97,6 +97,7 @@ async fn what_only_the_followers_have_on_disk_survives_the_leader() {
     let mut cluster = Cluster::builder(3).threads().start().await;
     let client = cluster.client();
     client.put("k1", "1").await.unwrap();
+    crate::disks::wait_for_all_founders(&cluster).await;
     cluster.log_disk(cluster.leader().await).hold_syncs();
     client.put("k1", "2").await.unwrap();
     for id in 1..=3 {
