@@ -10,13 +10,13 @@ use tokio::time::Instant;
 
 use crate::codec::payload::Payload;
 use crate::id::{Initiator, MessageId};
-use crate::link::entry::{Entry, Incoming, Mode, ReplyPoll};
+use crate::link::calls::entry::{Entry, Incoming, Mode, ReplyPoll};
+use crate::link::calls::pending::PendingTable;
 use crate::link::ids::Epoch;
-use crate::link::members::Targets;
 use crate::link::node::Node;
-use crate::link::pending::PendingTable;
+use crate::link::node::members::Targets;
+use crate::link::queue::spares::SpareBuffers;
 use crate::link::queue::{Awaits, Body, DEFAULT_LIMIT, Outgoing, Push, Queue};
-use crate::link::spares::SpareBuffers;
 use crate::quorum::tally::{Outcome, Quorum, Tally};
 use crate::wire::{self, Message, Outline};
 

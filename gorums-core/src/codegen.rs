@@ -15,10 +15,10 @@ pub use crate::codec::postcard;
 pub use crate::codec::prost;
 pub use crate::configuration::{NodeTarget, QuorumTarget};
 pub use crate::method::{CallType, Method, UploadMethod};
-pub use crate::server::context::ServerContext;
-pub use crate::server::flow::Requests;
+pub use crate::server::handler::context::ServerContext;
+pub use crate::server::handler::flow::Requests;
+pub use crate::server::handler::replier::Updates;
 pub use crate::server::handler::{Methods, Service};
-pub use crate::server::replier::Updates;
 #[cfg(feature = "testing")]
 pub use crate::testing::mock::show::Show;
 #[cfg(feature = "testing")]

@@ -27,10 +27,10 @@ pub(crate) use self::scope::sealed::Sealed;
 pub use self::scope::{NodeTarget, QuorumTarget};
 use crate::error::ConfigError;
 use crate::id::{AsNodeId, NodeId};
-use crate::link::directory::Directory;
-use crate::link::members::Members;
+use crate::link::calls::options::CallOptions;
 use crate::link::node::Node;
-use crate::link::options::CallOptions;
+use crate::link::node::directory::Directory;
+use crate::link::node::members::Members;
 use crate::link::pool::Pool;
 
 /// An immutable, ordered set of nodes that you make calls on.
@@ -63,7 +63,8 @@ pub struct Configuration {
 impl Node {
     /// Nodes with ids from 1 to `size`, without the tasks that drive them.
     pub(crate) fn detached(size: u32) -> Configuration {
-        let directory = Directory::new(Pool::for_tests(), crate::link::claims::IdSource::Position, None);
+        let directory =
+            Directory::new(Pool::for_tests(), crate::link::dial::claims::IdSource::Position, None);
         let nodes = (1..=size).filter_map(NodeId::new).map(|id| {
             let address = format!("node{id}:1").into();
             directory.add(crate::link::channel::Channel::new(directory.pool.clone(), id, address), None)

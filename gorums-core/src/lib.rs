@@ -8,6 +8,7 @@
 #[macro_use]
 mod debug;
 
+mod backlog;
 #[cfg(feature = "bench")]
 #[doc(hidden)]
 pub mod bench;
@@ -20,7 +21,6 @@ mod configuration;
 mod error;
 mod essential;
 mod id;
-mod identity;
 mod link;
 pub mod membership;
 mod method;
@@ -28,7 +28,9 @@ mod method;
 mod models;
 mod observe;
 mod one_line;
+mod overload;
 mod parts;
+mod peer;
 #[cfg(feature = "testing")]
 mod probe;
 pub mod quorum;
@@ -65,37 +67,37 @@ pub use crate::error::{
     ConfigError, ErrorClass, NodeError, NodeErrorKind, QuorumError, QuorumErrorKind, ServerError, SystemError,
 };
 pub use crate::id::{AsNodeId, Initiator, InvalidNodeId, MessageId, NodeId};
-pub use crate::identity::{ClusterId, InvalidClusterId, ServerIdentity};
-pub use crate::link::access::{PeerId, PeerLimits};
-pub use crate::link::entry::MailboxOverflow;
+pub use crate::link::calls::entry::MailboxOverflow;
+pub use crate::link::calls::options::{CallOptions, Retry};
+pub use crate::link::dial::redial::Backoff;
+pub use crate::link::node::state::NodeState;
+pub use crate::link::node::stats::NodeStats;
 pub use crate::link::node::{Handle as NodeExt, Node};
-pub use crate::link::options::{CallOptions, Retry};
 pub use crate::link::queue::{Overflow, QueueCounts};
-pub use crate::link::redial::Backoff;
-pub use crate::link::state::NodeState;
-pub use crate::link::stats::NodeStats;
 pub use crate::method::{CallType, Method, UploadMethod};
 pub use crate::observe::Propagator;
+pub use crate::peer::access::{PeerId, PeerLimits};
+pub use crate::peer::identity::{ClusterId, InvalidClusterId, ServerIdentity};
 pub use crate::quorum::function::{
     Decision, FunctionRule, IntoDecision, NodeReply, QuorumFunction, ReplySet,
 };
 pub use crate::quorum::newest::Versioned;
 pub use crate::quorum::tally::Quorum;
-pub use crate::server::connect::ConnectRequest;
-pub use crate::server::context::{ServerContext, Turn};
-pub use crate::server::flow::Requests;
+#[cfg(feature = "mount")]
+pub use crate::server::accept::mount::MountedServer;
 #[cfg(feature = "grpc")]
 pub use crate::server::grpc::GrpcPeer;
 #[cfg(feature = "health")]
 pub use crate::server::grpc::Health;
+pub use crate::server::handler::context::{ServerContext, Turn};
+pub use crate::server::handler::flow::Requests;
+pub use crate::server::handler::interceptor::{Interceptor, Next, Reply, ServerCall};
+pub use crate::server::handler::replier::Updates;
+pub use crate::server::handler::trace::TraceHandlers;
 pub use crate::server::handler::{Methods, Service};
-pub use crate::server::interceptor::{Interceptor, Next, Reply, ServerCall};
 #[cfg(feature = "metrics")]
 pub use crate::server::metrics::MeasureHandlers;
-#[cfg(feature = "mount")]
-pub use crate::server::mount::MountedServer;
-pub use crate::server::replier::Updates;
-pub use crate::server::trace::TraceHandlers;
+pub use crate::server::peers::connect::ConnectRequest;
 pub use crate::server::{
     BoundServer, Incoming, MembersOnly, Server, ServerBuilder, ServerHandle, ServerStats, TcpIncoming,
 };

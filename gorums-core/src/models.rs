@@ -13,15 +13,15 @@ use loom::thread;
 use tokio::time::Instant;
 
 use crate::Configuration;
+use crate::backlog::budget::Detach;
 use crate::codec::payload::Payload;
 use crate::error::{Fault, NodeErrorKind};
 use crate::id::MessageId;
-use crate::link::budget::Detach;
+use crate::link::calls::entry::{Entry, Incoming, Mode, Progress, RawReply, ReplyPoll};
 use crate::link::channel::Channel;
-use crate::link::entry::{Entry, Incoming, Mode, Progress, RawReply, ReplyPoll};
 use crate::link::ids::{Epoch, Target};
-use crate::link::members::Targets;
 use crate::link::node::Node;
+use crate::link::node::members::Targets;
 use crate::link::pool::Pool;
 use crate::link::queue::{Awaits, Body, Outgoing, Queue, UnsentRequest};
 use crate::parts::{Part, Parts};

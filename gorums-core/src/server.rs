@@ -1,66 +1,36 @@
 //! The server: offers the services of a node to the clients that connect to it.
 
-mod abandon;
-pub(crate) mod active;
-pub(crate) mod connect;
-pub(crate) mod connection;
-pub(crate) mod context;
-mod delay;
+pub(crate) mod accept;
 pub(crate) mod dispatch;
-pub(crate) mod fence;
-pub(crate) mod flow;
 #[cfg(feature = "grpc")]
 pub(crate) mod grpc;
 pub(crate) mod handler;
-pub(crate) mod interceptor;
-pub(crate) mod registry;
-pub(crate) mod replier;
-pub(crate) mod services;
-pub(crate) mod session;
+pub(crate) mod overload;
+pub(crate) mod peers;
 pub(crate) mod tasks;
-pub(crate) mod trace;
-pub(crate) mod turn_queue;
-mod watches;
 
-mod authenticate;
 mod builder;
 mod callbacks;
-mod committee;
-mod expiry;
-mod handshake;
-mod identity;
-mod limit;
-mod listen;
-mod load;
-mod memory;
-mod metered;
 #[cfg(feature = "metrics")]
 pub(crate) mod metrics;
-#[cfg(feature = "mount")]
-pub(crate) mod mount;
-mod opening;
-mod refusals;
-mod reporter;
-mod stream;
-mod time_slice;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use self::accept::listen::{BoundServer, Incoming, ServerHandle, TcpIncoming};
 pub use self::builder::ServerBuilder;
-use self::connect::Hooks;
-use self::fence::Fences;
+use self::dispatch::fence::Fences;
 #[cfg(feature = "grpc")]
 use self::grpc::GrpcServices;
-pub use self::identity::MembersOnly;
-pub use self::listen::{BoundServer, Incoming, ServerHandle, TcpIncoming};
-use self::refusals::Refusals;
-use self::registry::Registry;
-use self::services::Services;
+use self::handler::services::Services;
+use self::peers::connect::Hooks;
+pub use self::peers::identity::MembersOnly;
+use self::peers::refusals::Refusals;
+use self::peers::registry::Registry;
 pub use self::tasks::ServerStats;
 use self::tasks::Tasks;
-use crate::identity::ClusterId;
 use crate::link::pool::Pool;
+use crate::peer::identity::ClusterId;
 use crate::sync::Mutex;
 use crate::transport::ServerSecurity;
 

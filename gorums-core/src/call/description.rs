@@ -13,9 +13,9 @@ use crate::call::stage::Stage;
 use crate::codec::MessageError;
 use crate::error::{Fault, NodeErrorKind};
 use crate::id::MessageId;
-use crate::link::members::Targets;
+use crate::link::calls::options::CallOptions;
 use crate::link::node::Node;
-use crate::link::options::CallOptions;
+use crate::link::node::members::Targets;
 use crate::link::queue::Body;
 use crate::method::Method;
 

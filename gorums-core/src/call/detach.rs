@@ -1,7 +1,7 @@
 //! Detaches the unsent work of a successful call, so that slower nodes still get it after the call has returned.
 //!
 //! A node has room for only so much of such work. Without room, the call waits for as long as the
-//! [budget](crate::link::budget) of the node lasts.
+//! [budget](crate::backlog::budget) of the node lasts.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -11,10 +11,10 @@ use futures_util::task::AtomicWaker;
 use smallvec::SmallVec;
 use tokio::time::{Instant, Sleep, sleep_until};
 
+use crate::backlog::budget::{CHECK_INTERVAL, Detach};
 use crate::error::{Fault, NodeErrorKind};
 use crate::id::MessageId;
-use crate::link::budget::{CHECK_INTERVAL, Detach};
-use crate::link::handling;
+use crate::link::calls::handling;
 use crate::link::node::Node;
 use crate::link::queue::UnsentRequest;
 

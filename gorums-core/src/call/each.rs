@@ -21,7 +21,7 @@ use self::run::Options;
 pub(crate) use self::run::Run;
 use crate::call::stage::Stage;
 use crate::error::{ErrorClass, Fault, NodeError, NodeErrorKind, QuorumError, Source};
-use crate::link::options::Retry;
+use crate::link::calls::options::Retry;
 use crate::quorum::function::{FunctionRule, QuorumFunction};
 use crate::quorum::newest::Versioned;
 use crate::quorum::tally::Quorum;

@@ -8,7 +8,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use crate::error::QuorumErrorKind;
-use crate::link::handling::{self, NestedCallGuard};
+use crate::link::calls::handling::{self, NestedCallGuard};
 use crate::link::pool::Pool;
 
 #[derive(Default)]

@@ -1,7 +1,7 @@
 //! Feeds the chunks of an upload to its nodes, as fast as they take them. It runs while the call is polled.
 //!
 //! Reading stops while one node is [too far](backlog_limit) behind. If the other nodes could decide the call, that node is dropped
-//! when its [budget](crate::link::budget) is used up, when it takes nothing of this upload for too long, or when the upload
+//! when its [budget](crate::backlog::budget) is used up, when it takes nothing of this upload for too long, or when the upload
 //! has no [time to spare](slack).
 
 mod slack;
@@ -19,13 +19,13 @@ use tokio::time::{Instant, Sleep, sleep};
 use tonic::Status;
 
 use self::slack::Slack;
+use crate::backlog::budget::{CHECK_INTERVAL, UPLOAD_PATIENCE};
 use crate::call::flight::Flight;
 use crate::call::stage::WouldDecide;
 use crate::codec::Format;
 use crate::error::{Fault, NodeErrorKind, Source};
 use crate::id::{MessageId, NodeId};
-use crate::link::budget::{CHECK_INTERVAL, UPLOAD_PATIENCE};
-use crate::link::entry::RawReply;
+use crate::link::calls::entry::RawReply;
 use crate::link::flow::uploads::{Chunk, READ_AHEAD, backlog_limit};
 use crate::link::node::Node;
 use crate::wire::{self, signal};

@@ -19,15 +19,15 @@ use crate::call::expiry::Expiry;
 use crate::call::observed::CallTelemetry;
 use crate::error::{Fault, NodeError, NodeErrorKind, QuorumError, QuorumErrorKind};
 use crate::id::MessageId;
-use crate::link::admission::Ticket;
-use crate::link::entry::{Entry, Progress, Records, ReplyPoll};
-use crate::link::handling;
+use crate::link::calls::entry::{Entry, Progress, Records, ReplyPoll};
+use crate::link::calls::handling;
 use crate::link::ids::{Place, Target};
-use crate::link::members::Targets;
 use crate::link::node::Node;
+use crate::link::node::members::Targets;
 use crate::link::pool::Pool;
 use crate::link::queue::Awaits;
 use crate::observe::CallOutcome;
+use crate::overload::admission::Ticket;
 
 /// How much earlier than this process a node may report that the deadline has passed. The node measures the time from
 /// the arrival of the request, in whole milliseconds.

@@ -6,8 +6,8 @@ use sync_wrapper::SyncWrapper;
 use tonic::metadata::MetadataMap;
 
 use crate::error::{Fault, NodeError, NodeErrorKind};
+use crate::link::calls::options::CallOptions;
 use crate::link::node::Node;
-use crate::link::options::CallOptions;
 
 /// Sees the request for each node and each reply of one call, and may change or leave out any of them.
 ///

@@ -7,9 +7,9 @@ use tonic::metadata::MetadataMap;
 use tracing::{Level, Span, field};
 
 use crate::error::NodeError;
-use crate::link::handling;
-use crate::link::members::Targets;
+use crate::link::calls::handling;
 use crate::link::node::Node;
+use crate::link::node::members::Targets;
 use crate::method::{CallType, Method};
 use crate::observe::{CallOutcome, type_label};
 
@@ -24,7 +24,7 @@ pub(crate) struct CallTelemetry {
     failures: u64,
     has_ended: bool,
     #[cfg(feature = "metrics")]
-    metrics: Option<std::sync::Arc<crate::link::metrics::MethodMetrics>>,
+    metrics: Option<std::sync::Arc<crate::link::node::metrics::MethodMetrics>>,
 }
 
 impl CallTelemetry {

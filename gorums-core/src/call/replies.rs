@@ -19,7 +19,7 @@ use crate::call::terminal::terminals;
 use crate::call::typed::Call;
 use crate::error::{NodeError, QuorumError, QuorumErrorKind};
 use crate::id::{AsNodeId, NodeId};
-use crate::link::entry::{Entry, ReplyPoll};
+use crate::link::calls::entry::{Entry, ReplyPoll};
 use crate::link::ids::Target;
 use crate::observe::CallOutcome;
 use crate::quorum::function::{FunctionRule, NodeReply, QuorumFunction};

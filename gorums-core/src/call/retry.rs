@@ -10,10 +10,10 @@ use tokio_util::sync::WaitForCancellationFutureOwned;
 use crate::call::flight::Flight;
 use crate::call::prepared::PreparedRequests;
 use crate::error::{Fault, NodeError, NodeErrorKind};
-use crate::link::entry::{Progress, RawReply};
+use crate::link::calls::entry::{Progress, RawReply};
+use crate::link::calls::options::Retry;
 use crate::link::ids::Target;
-use crate::link::members::Targets;
-use crate::link::options::Retry;
+use crate::link::node::members::Targets;
 
 /// The retries of one call.
 pub(super) struct Retries {

@@ -15,9 +15,9 @@ use crate::call::intercept::call_interceptors;
 use crate::call::replies::Replies;
 use crate::call::stage::{NO_RULE, Stage, indices_by_rank};
 use crate::error::{NodeError, never_sent};
-use crate::link::members::{Members, Targets};
+use crate::link::calls::options::{common_options, single_reply_options};
 use crate::link::node::Node;
-use crate::link::options::{common_options, single_reply_options};
+use crate::link::node::members::{Members, Targets};
 use crate::method::Method;
 use crate::observe::CallOutcome;
 

@@ -8,7 +8,7 @@ use crate::call::flight::Flight;
 use crate::call::retry::Retries;
 use crate::call::stage::{Stages, WouldDecide};
 use crate::error::{Fault, NodeError};
-use crate::link::entry::ReplyPoll;
+use crate::link::calls::entry::ReplyPoll;
 use crate::link::ids::Target;
 
 pub(super) enum Schedule {

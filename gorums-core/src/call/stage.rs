@@ -23,10 +23,10 @@ use crate::call::prepared::PreparedRequests;
 use crate::error::{ErrorClass, NodeError, NodeErrorKind};
 use crate::id::NodeId;
 use crate::link::ids::Target;
-use crate::link::members::Targets;
 use crate::link::node::Node;
-use crate::link::state::NodeState;
-use crate::link::stats::Counters;
+use crate::link::node::members::Targets;
+use crate::link::node::state::NodeState;
+use crate::link::node::stats::Counters;
 use crate::quorum::tally::Quorum;
 
 /// Which nodes a [staged](crate::QuorumCall::staged) call asks first, and when it asks the others.
@@ -293,7 +293,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::link::state::Connectivity;
+    use crate::link::node::state::Connectivity;
 
     const MS: Duration = Duration::from_millis(1);
 

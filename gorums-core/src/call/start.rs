@@ -18,11 +18,11 @@ use crate::call::stage::{Stages, WouldDecide};
 use crate::call::typed::Call;
 use crate::error::Fault;
 use crate::id::MessageId;
-use crate::link::entry::{Entry, Mode};
+use crate::link::calls::entry::{Entry, Mode};
+use crate::link::calls::options::Timeout;
 use crate::link::ids::Target;
-use crate::link::members::Targets;
 use crate::link::node::Node;
-use crate::link::options::Timeout;
+use crate::link::node::members::Targets;
 use crate::link::queue::Awaits;
 use crate::quorum::tally::{Quorum, Tally};
 

@@ -6,9 +6,9 @@ use crate::call::correctable::Correctable;
 use crate::call::description::Description;
 use crate::call::intercept::call_interceptors;
 use crate::call::replies::Replies;
-use crate::link::entry::MailboxOverflow;
-use crate::link::members::Targets;
-use crate::link::options::common_options;
+use crate::link::calls::entry::MailboxOverflow;
+use crate::link::calls::options::common_options;
+use crate::link::node::members::Targets;
 use crate::method::Method;
 
 /// A call to all nodes of a configuration, where each node may reply any number of times.

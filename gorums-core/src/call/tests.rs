@@ -13,7 +13,7 @@ use crate::codec::payload::Payload;
 use crate::configuration::{Configuration, NodeTarget, QuorumTarget};
 use crate::error::{NodeErrorKind, QuorumErrorKind};
 use crate::id::MessageId;
-use crate::link::entry::Incoming;
+use crate::link::calls::entry::Incoming;
 use crate::link::ids::Epoch;
 use crate::link::node::Node;
 use crate::link::queue::Queue;

@@ -10,7 +10,7 @@ use crate::call::stage::WouldDecide;
 use crate::codec::MessageError;
 use crate::codec::payload::Payload;
 use crate::error::{Fault, NodeError, NodeErrorKind};
-use crate::link::entry::{Entry, RawReply, ReplyPoll};
+use crate::link::calls::entry::{Entry, RawReply, ReplyPoll};
 use crate::link::ids::Target;
 
 pub(crate) struct Call<Resp> {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::configuration::{Configuration, ConfigurationExt, NodeSpec, builder};
 use crate::error::{ConfigError, NodeError, NodeErrorKind, QuorumError};
 use crate::id::{AsNodeId, NodeId};
-use crate::link::claims::IdSource;
+use crate::link::dial::claims::IdSource;
 use crate::link::node::Node;
 
 impl Configuration {

@@ -12,16 +12,16 @@ use tonic::metadata::MetadataMap;
 use crate::configuration::{Committee, Configuration};
 use crate::error::{ConfigError, Fault, NodeError, NodeErrorKind};
 use crate::id::{AsNodeId, Initiator, NodeId};
-use crate::identity::ClusterId;
-use crate::link::claims::IdSource;
-use crate::link::directory::Directory;
+use crate::link::calls::options::CallOptions;
+use crate::link::dial::claims::IdSource;
+use crate::link::dial::redial::Backoff;
+use crate::link::node::directory::Directory;
+use crate::link::node::state::Connectivity;
 use crate::link::node::{ChannelTaskFactory, Node};
-use crate::link::options::CallOptions;
 use crate::link::pool::{Pool, PoolOptions};
-use crate::link::redial::Backoff;
-use crate::link::serving::Callbacks;
-use crate::link::state::Connectivity;
+use crate::link::stream::serving::Callbacks;
 use crate::observe::Propagator;
+use crate::peer::identity::ClusterId;
 use crate::transport::Connector;
 
 /// A node that is to be added.

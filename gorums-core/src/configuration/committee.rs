@@ -8,9 +8,9 @@ use tonic::Status;
 use crate::configuration::{Configuration, ConfigurationExt, NodeSpec, builder};
 use crate::error::ConfigError;
 use crate::id::{AsNodeId, NodeId};
-use crate::link::access::Access;
-use crate::link::claims::IdSource;
+use crate::link::dial::claims::IdSource;
 use crate::link::node::Node;
+use crate::peer::access::Access;
 use crate::transport::Pins;
 #[cfg(feature = "tls")]
 use crate::transport::tls::{KeyMap, PublicKey};

@@ -6,8 +6,8 @@ use futures_util::future::BoxFuture;
 
 use crate::call::{Admission, Each, Peer};
 use crate::configuration::ConfigurationExt;
+use crate::link::calls::options::{CallOptions, Timeout};
 use crate::link::node::Node;
-use crate::link::options::{CallOptions, Timeout};
 
 impl ConfigurationExt {
     /// Describes a quorum call that runs an async function for each node: several steps, or a call and a check of its reply.

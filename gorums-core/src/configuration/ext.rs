@@ -4,8 +4,8 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use crate::configuration::Configuration;
-use crate::identity::ClusterId;
-use crate::link::members::Members;
+use crate::link::node::members::Members;
+use crate::peer::identity::ClusterId;
 
 /// More methods of [`Configuration`], which dereferences to this type.
 ///

@@ -8,8 +8,8 @@ use crate::configuration::Configuration;
 use crate::error::NodeErrorKind;
 use crate::id::NodeId;
 use crate::link::node::Node;
-use crate::link::state::NodeState;
-use crate::link::stats::NodeStats;
+use crate::link::node::state::NodeState;
+use crate::link::node::stats::NodeStats;
 
 /// A snapshot of a configuration, from [`Configuration::stats`]. It prints as a table:
 ///

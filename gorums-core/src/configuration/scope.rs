@@ -5,8 +5,8 @@ use crate::call::{
     Unicast, Upload,
 };
 use crate::configuration::{Configuration, QuorumConfiguration};
-use crate::link::members::Targets;
 use crate::link::node::Node;
+use crate::link::node::members::Targets;
 use crate::method::{Method, UploadMethod};
 use crate::quorum::tally::Quorum;
 

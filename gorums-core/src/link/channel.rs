@@ -1,6 +1,6 @@
 //! A channel: the request queue, uploads and streams for one order key of a node.
 //!
-//! Callers put requests into the [queue](super::queue), which always has room for requests that a live call holds. The
+//! Callers put requests into the [queue](crate::link::queue), which always has room for requests that a live call holds. The
 //! driver of the current stream takes them out and writes them. The lock on the queue is held for a few statements only. No
 //! other lock is taken and no waker runs while it is held (I4).
 //!
@@ -26,15 +26,15 @@ use self::drops::DropLog;
 use self::load::ReportedLoad;
 pub(crate) use self::load::quorum_queue_delay;
 use crate::id::NodeId;
-use crate::link::endpoint::{Endpoint, SharedQueue};
 use crate::link::flow::uploads::Uploads;
 use crate::link::ids::{Epoch, Ordinal};
-use crate::link::outbox::Outbox;
+use crate::link::node::endpoint::{Endpoint, SharedQueue};
+use crate::link::node::roster::{Roster, TargetChannel};
+use crate::link::node::state::{Connectivity, NodeState};
+use crate::link::node::stats::{Counters, NodeStats};
 use crate::link::pool::Pool;
 use crate::link::queue::Queue;
-use crate::link::roster::{Roster, TargetChannel};
-use crate::link::state::{Connectivity, NodeState};
-use crate::link::stats::{Counters, NodeStats};
+use crate::link::stream::outbox::Outbox;
 use crate::sync::{CachePadded, Mutex};
 
 pub(crate) struct Channel {

@@ -1,8 +1,10 @@
 //! Keeps a stream open for each channel to a node that this process dials: opens one, runs it, and starts again.
 
 mod accept;
+pub(crate) mod claims;
 mod connection;
 mod open;
+pub(crate) mod redial;
 mod stream;
 
 use std::future::poll_fn;
@@ -19,13 +21,13 @@ use self::connection::MainConnection;
 use self::open::{DialledNode, Opener};
 use self::stream::DialledStream;
 use crate::error::NodeErrorKind;
-use crate::identity::Token;
 use crate::link::channel::{Channel, NEVER};
-use crate::link::claims::Claims;
+use crate::link::dial::claims::Claims;
+use crate::link::dial::redial::{Redial, RedialState};
 use crate::link::queue::Queue;
-use crate::link::redial::{Redial, RedialState};
-use crate::link::serving::Callbacks;
 use crate::link::stream::driver::End;
+use crate::link::stream::serving::Callbacks;
+use crate::peer::identity::Token;
 use crate::sync::watch;
 use crate::transport::TransportError;
 

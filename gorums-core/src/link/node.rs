@@ -1,5 +1,15 @@
 //! A node: a cheap handle to one process that can be called.
 
+pub(crate) mod directory;
+pub(crate) mod endpoint;
+pub(crate) mod ledger;
+pub(crate) mod members;
+#[cfg(feature = "metrics")]
+pub(crate) mod metrics;
+pub(crate) mod roster;
+pub(crate) mod state;
+pub(crate) mod stats;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -13,12 +23,12 @@ use tonic::Status;
 
 use crate::error::{Fault, NodeError, NodeErrorKind};
 use crate::id::NodeId;
-use crate::identity::ServerIdentity;
+use crate::link::calls::options::CallOptions;
 use crate::link::channel::Channel;
-use crate::link::directory::Directory;
-use crate::link::options::CallOptions;
-use crate::link::state::{Connectivity, NodeState};
-use crate::link::stats::{Counters, NodeStats};
+use crate::link::node::directory::Directory;
+use crate::link::node::state::{Connectivity, NodeState};
+use crate::link::node::stats::{Counters, NodeStats};
+use crate::peer::identity::ServerIdentity;
 use crate::sync::{Mutex, watch};
 
 /// A handle to a process that you can call. Handles are cheap to clone. They share one connection, which closes

@@ -11,15 +11,15 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::id::Initiator;
-use crate::link::access::Access;
-use crate::link::admission::Gates;
+use crate::link::calls::options::CallOptions;
+use crate::link::calls::pending::PendingTable;
+use crate::link::dial::redial::Backoff;
 use crate::link::ids::Ordinal;
-use crate::link::options::CallOptions;
-use crate::link::pending::PendingTable;
 use crate::link::queue;
-use crate::link::redial::Backoff;
-use crate::link::spares::SpareBuffers;
+use crate::link::queue::spares::SpareBuffers;
 use crate::observe::Propagator;
+use crate::overload::admission::Gates;
+use crate::peer::access::Access;
 use crate::sync::Mutex;
 use crate::transport::{ClientSecurity, Connector, TransportOptions};
 
@@ -96,7 +96,7 @@ pub(crate) struct Pool {
     /// Cancelled when the pool is aborted: its tasks then stop without writing their queued requests.
     abort_token: CancellationToken,
     #[cfg(feature = "metrics")]
-    metrics: Option<crate::link::metrics::Metrics>,
+    metrics: Option<crate::link::node::metrics::Metrics>,
 }
 
 impl Pool {
@@ -110,7 +110,7 @@ impl Pool {
             metrics: options
                 .metrics
                 .as_ref()
-                .map(|(name, _)| crate::link::metrics::Metrics::new(name.clone())),
+                .map(|(name, _)| crate::link::node::metrics::Metrics::new(name.clone())),
             options,
             admission_gates: Gates::default(),
             next_ordinal: AtomicU32::new(0),
@@ -152,7 +152,7 @@ impl Pool {
 
     /// The metrics of the pool; `None` unless the user has enabled them.
     #[cfg(feature = "metrics")]
-    pub(crate) fn metrics(&self) -> Option<&crate::link::metrics::Metrics> {
+    pub(crate) fn metrics(&self) -> Option<&crate::link::node::metrics::Metrics> {
         self.metrics.as_ref()
     }
 

@@ -1,11 +1,12 @@
 //! The queue of requests that wait to be written to one node: bounded, in order, and counted.
 //!
-//! Pure: no lock, no clock, no I/O. [`Channel`](super::channel::Channel) keeps it behind a lock.
+//! Pure: no lock, no clock, no I/O. [`Channel`](crate::link::channel::Channel) keeps it behind a lock.
 
 mod backlog;
 mod buffer;
 mod detach;
 mod request;
+pub(crate) mod spares;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::task::Waker;
@@ -22,9 +23,9 @@ pub(crate) use self::detach::{UnsentRequest, wake_all};
 pub(crate) use self::request::MIN_ZERO_COPY_LEN;
 pub(crate) use self::request::{Awaits, Body, Holder, LocalRequest, MAX_SCRATCH_PAYLOAD_LEN, Outgoing};
 pub use self::request::{Overflow, QueueCounts};
+use crate::backlog::budget::{Event, Tolerance, WaitBudget};
 use crate::error::{NodeErrorKind, Source};
 use crate::id::MessageId;
-use crate::link::budget::{Event, Tolerance, WaitBudget};
 use crate::link::ids::Place;
 
 /// The default limit, in bytes, for queued requests whose callers are not waiting for them.

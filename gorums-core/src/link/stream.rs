@@ -5,6 +5,8 @@ mod delay;
 pub(crate) mod driver;
 pub(crate) mod loopback;
 pub(crate) mod network;
+pub(crate) mod outbox;
 mod portion;
 mod precedence;
 mod resend;
+pub(crate) mod serving;

@@ -8,8 +8,8 @@ use tonic::Status;
 
 use crate::configuration::{Configuration, QuorumTarget};
 use crate::error::{ErrorClass, NodeError, NodeErrorKind, QuorumError, of_nested_call, unfinished};
+use crate::link::calls::options::Retry;
 use crate::link::node::Node;
-use crate::link::options::Retry;
 use crate::membership::change::Change;
 use crate::membership::decree::{Vote, proposal};
 use crate::membership::lineage::Relation;

@@ -9,7 +9,7 @@ use crate::membership::messages::{CHANGE, EPOCH, LEARN, LINEAGE, NAME, VOTE, for
 use crate::membership::pace::Pace;
 use crate::membership::view::View;
 use crate::method::CallType;
-use crate::server::interceptor::ServerCall;
+use crate::server::handler::interceptor::ServerCall;
 
 /// A request that counts in an epoch, and the requests of older epochs that still run.
 pub(super) type Running = (TaskTrackerToken, Vec<TaskTracker>);

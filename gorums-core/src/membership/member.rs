@@ -13,7 +13,7 @@ use tokio_util::task::TaskTracker;
 use tonic::Status;
 
 use crate::id::{AsNodeId, NodeId};
-use crate::link::handling::CurrentRequest;
+use crate::link::calls::handling::CurrentRequest;
 use crate::membership::decree::{Accepted, Acceptor, Vote};
 use crate::membership::format;
 use crate::membership::gate::{Caller, Gate, Running};
@@ -23,9 +23,9 @@ use crate::membership::messages::{CHANGE, LEARN, Learned, NAME, TRANSFER, VIEW, 
 use crate::membership::storage::Storage;
 use crate::membership::view::{View, ids};
 use crate::quorum::QuorumSystem;
+use crate::server::handler::interceptor::{Next, ServerCall};
 use crate::server::handler::{Methods, Service};
-use crate::server::interceptor::{Next, ServerCall};
-use crate::server::registry::Registry;
+use crate::server::peers::registry::Registry;
 use crate::sync::Mutex;
 
 /// The time limit of an attempt to agree on the cluster id. A graceful shutdown waits for it.

@@ -14,8 +14,7 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 use crate::ClusterId;
 use crate::configuration::{Configuration, QuorumTarget, latency};
 use crate::error::{ConfigError, ErrorClass, NodeError, QuorumError, QuorumErrorKind, Reason};
-use crate::identity::differ;
-use crate::link::options::{CallOptions, Retry};
+use crate::link::calls::options::{CallOptions, Retry};
 use crate::membership::call::MembersCall;
 use crate::membership::change::Change;
 use crate::membership::lineage::Relation;
@@ -24,6 +23,7 @@ use crate::membership::pace::Pace;
 use crate::membership::request::MakeCall;
 use crate::membership::seeds::{is_wrong_server, probe};
 use crate::membership::view::View;
+use crate::peer::identity::differ;
 use crate::sync::{Mutex, watch};
 
 /// How long a member may take to begin a change before the next one is asked, too. Beginning takes a few round trips and syncs.
@@ -120,7 +120,7 @@ impl Members {
     /// [`node_map`](crate::ConfigurationBuilder::node_map).
     #[expect(clippy::needless_pass_by_value, reason = "the members take its connections over")]
     pub fn new(seeds: Configuration) -> Self {
-        seeds.set_id_source(crate::link::claims::IdSource::Seed);
+        seeds.set_id_source(crate::link::dial::claims::IdSource::Seed);
         let view = View { epoch: 0, ..View::first(seeds.iter().map(|node| (node.id(), node.address()))) };
         let owns_pool = seeds.members().directory().is_some_and(|all| all.nodes().len() == seeds.len());
         let shared = Shared { owns_pool, seeds: view.nodes(), ..Shared::default() };

@@ -12,18 +12,18 @@ use tonic::Status;
 
 use crate::error::ServerError;
 use crate::id::{AsNodeId, Initiator, NodeId};
-use crate::identity::ClusterId;
-use crate::link::access::{Access, Limits, PeerLimits};
 use crate::link::pool::{Pool, PoolOptions};
-use crate::server::connect::{ConnectRequest, Hooks};
+use crate::peer::access::{Access, Limits, PeerLimits};
+use crate::peer::identity::ClusterId;
+use crate::server::accept::listen::{BoundServer, Incoming, TcpIncoming};
 #[cfg(feature = "grpc")]
 use crate::server::grpc::GrpcServices;
+use crate::server::handler::interceptor::Interceptor;
+use crate::server::handler::services::Services;
 use crate::server::handler::{Methods, Service};
-use crate::server::interceptor::Interceptor;
-use crate::server::listen::{BoundServer, Incoming, TcpIncoming};
-use crate::server::refusals::Refusals;
-use crate::server::registry::{Membership, Registry, member};
-use crate::server::services::Services;
+use crate::server::peers::connect::{ConnectRequest, Hooks};
+use crate::server::peers::refusals::Refusals;
+use crate::server::peers::registry::{Membership, Registry, member};
 use crate::server::tasks::Tasks;
 use crate::server::{ServerOptions, Shared};
 use crate::sync::Mutex;

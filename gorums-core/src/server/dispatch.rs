@@ -1,6 +1,13 @@
 //! Takes the requests of one stream in turn: the next starts when the one before it returned or released.
 
+pub(crate) mod delay;
+pub(crate) mod expiry;
+pub(crate) mod fence;
+pub(crate) mod session;
 mod sweep;
+pub(crate) mod time_slice;
+pub(crate) mod turn_queue;
+pub(crate) mod watches;
 
 use std::fmt::Write;
 use std::future::poll_fn;
@@ -19,26 +26,26 @@ use tonic::Status;
 use crate::codec::payload::Payload;
 use crate::error::never_started;
 use crate::id::MessageId;
-use crate::link::access::{MemoryHolder, REQUEST_OVERHEAD};
-use crate::link::handling;
+use crate::link::calls::handling;
 use crate::link::queue::LocalRequest;
-use crate::link::serving::{Content, Dispatch, MAX_REPLY_BYTES, Request};
+use crate::link::stream::serving::{Content, Dispatch, MAX_REPLY_BYTES, Request};
 use crate::method::CallType;
-use crate::server::active::{Active, Facts, Metadata, RequestSlot};
-use crate::server::context::ServerContext;
-use crate::server::delay::Delay;
-use crate::server::expiry::ExpiryTimer;
-use crate::server::fence::ExpiredRequests;
+use crate::peer::access::{MemoryHolder, REQUEST_OVERHEAD};
+use crate::server::dispatch::delay::Delay;
+use crate::server::dispatch::expiry::ExpiryTimer;
+use crate::server::dispatch::fence::ExpiredRequests;
+use crate::server::dispatch::session::Session;
+use crate::server::dispatch::time_slice::TimeSlice;
+use crate::server::dispatch::turn_queue::TurnQueue;
+use crate::server::dispatch::watches::Watches;
+use crate::server::handler::active::{Active, Facts, Metadata, RequestSlot};
+use crate::server::handler::context::ServerContext;
+use crate::server::handler::memory::{HandlerMemory, Running};
+use crate::server::handler::replier::Replier;
+use crate::server::handler::services::Services;
 use crate::server::handler::{Handler, Methods};
-use crate::server::load::Measurement;
-use crate::server::memory::{HandlerMemory, Running};
-use crate::server::replier::Replier;
-use crate::server::reporter::Reporter;
-use crate::server::services::Services;
-use crate::server::session::Session;
-use crate::server::time_slice::TimeSlice;
-use crate::server::turn_queue::TurnQueue;
-use crate::server::watches::Watches;
+use crate::server::overload::load::Measurement;
+use crate::server::overload::reporter::Reporter;
 use crate::wire::{self, LoadReport, Message};
 
 pub(crate) struct Dispatcher {

@@ -1,5 +1,16 @@
 //! The methods of a server, by name, and how their handlers are started.
 
+pub(crate) mod abandon;
+pub(crate) mod active;
+pub(crate) mod context;
+pub(crate) mod flow;
+pub(crate) mod interceptor;
+pub(crate) mod limit;
+pub(crate) mod memory;
+pub(crate) mod replier;
+pub(crate) mod services;
+pub(crate) mod trace;
+
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::fmt;
@@ -15,17 +26,17 @@ use tonic::Status;
 use crate::codec::payload::Payload;
 use crate::codec::{Format, NOTHING};
 use crate::method::{CallType, Method, UploadMethod};
-use crate::server::abandon::dropped_when_abandoned;
-use crate::server::context::ServerContext;
-use crate::server::delay::Delay;
-use crate::server::flow::{Requests, ending_flow};
-use crate::server::interceptor::{AnyInterceptor, Facts, Interceptor, MessageType, intercepted};
-use crate::server::limit::{Limit, limited};
-use crate::server::load::MethodLoad;
-use crate::server::memory::{HandlerMemory, Running};
-use crate::server::metered::charging_decompression;
-use crate::server::registry::Registry;
-use crate::server::replier::{Replier, Updates};
+use crate::server::dispatch::delay::Delay;
+use crate::server::handler::abandon::dropped_when_abandoned;
+use crate::server::handler::context::ServerContext;
+use crate::server::handler::flow::{Requests, ending_flow};
+use crate::server::handler::interceptor::{AnyInterceptor, Facts, Interceptor, MessageType, intercepted};
+use crate::server::handler::limit::{Limit, limited};
+use crate::server::handler::memory::{HandlerMemory, Running};
+use crate::server::handler::replier::{Replier, Updates};
+use crate::server::overload::load::MethodLoad;
+use crate::server::peers::metered::charging_decompression;
+use crate::server::peers::registry::Registry;
 
 /// Starts a handler in this memory, and polls it once. Returns it if it has not finished.
 pub(crate) type Start = Box<
@@ -43,7 +54,7 @@ pub(crate) struct Handler {
     load: Option<Arc<MethodLoad>>,
     /// Its `max_concurrent_handlers`.
     pub(super) limit: Option<Arc<Limit>>,
-    /// To be called [while](crate::link::handling::within) the request is handled.
+    /// To be called [while](crate::link::calls::handling::within) the request is handled.
     pub(crate) start: Start,
 }
 

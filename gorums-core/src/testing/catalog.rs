@@ -3,7 +3,7 @@
 //! Tests cannot match the public types exhaustively, so these enums mirror them. A new call type or option does not compile
 //! until it is added here, and then the simulation does not compile until it draws it.
 
-use crate::link::options::CallOptions;
+use crate::link::calls::options::CallOptions;
 use crate::method::CallType;
 
 /// Declares an enum together with the list of its variants.

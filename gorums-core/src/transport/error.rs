@@ -7,8 +7,8 @@ use tonic::{Code, Status};
 
 use crate::error::{Source, StreamStatus};
 use crate::id::NodeId;
-use crate::identity::WrongServer;
 use crate::one_line::OneLine;
+use crate::peer::identity::WrongServer;
 use crate::wire;
 
 /// Why a connection could not be made, or ended.

@@ -7,9 +7,9 @@ use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 use crate::essential;
-use crate::link::admission::{CallEnding, Candidate, Ticket};
 use crate::link::channel::quorum_queue_delay;
-use crate::link::members::Members;
+use crate::link::node::members::Members;
+use crate::overload::admission::{CallEnding, Candidate, Ticket};
 use crate::quorum::tally::Quorum;
 
 /// The admission control state of one `each` call on a configuration.

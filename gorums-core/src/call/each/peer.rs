@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::backlog::budget::Detach;
+use crate::backlog::functions::FunctionId;
 use crate::call::stage::Rank;
 use crate::error::{Fault, NodeError};
 use crate::id::NodeId;
-use crate::link::budget::Detach;
-use crate::link::functions::FunctionId;
 use crate::link::node::Node;
-use crate::link::stats::Counters;
+use crate::link::node::stats::Counters;
 
 #[derive(Clone)]
 pub(crate) enum Peer {

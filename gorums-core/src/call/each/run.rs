@@ -14,6 +14,7 @@ use tokio::task::coop::poll_proceed;
 use tokio::time::{Instant, Sleep, sleep, timeout_at};
 use tracing::Instrument;
 
+use crate::backlog::budget::{CHECK_INTERVAL, Detach};
 use crate::call::decision::{NodeResult, Results};
 use crate::call::each::Function;
 use crate::call::each::admission::Admission;
@@ -22,9 +23,8 @@ use crate::call::expiry::Expiry;
 use crate::call::stage::{Selection, Stage, WouldDecide};
 use crate::error::{Fault, NodeError, NodeErrorKind, QuorumError, QuorumErrorKind};
 use crate::id::NodeId;
-use crate::link::budget::{CHECK_INTERVAL, Detach};
-use crate::link::handling;
-use crate::link::options::Retry;
+use crate::link::calls::handling;
+use crate::link::calls::options::Retry;
 use crate::quorum::function::NodeReply;
 use crate::quorum::tally::Quorum;
 

@@ -1,4 +1,4 @@
-//! How a call begins: [admission control](crate::link::admission) refuses it, or it gets an entry in the table of calls.
+//! How a call begins: [admission control](crate::overload::admission) refuses it, or it gets an entry in the table of calls.
 
 use std::time::Duration;
 
@@ -6,10 +6,10 @@ use tokio::time::{Instant, sleep};
 
 use super::{CLOCK_TOLERANCE, Flight, Kind, Phase, Refusal};
 use crate::error::NodeErrorKind;
-use crate::link::admission::{CallEnding, Candidate, Ticket};
+use crate::link::calls::entry::{Entry, Mode};
 use crate::link::channel::quorum_queue_delay;
-use crate::link::entry::{Entry, Mode};
 use crate::link::ids::Target;
+use crate::overload::admission::{CallEnding, Candidate, Ticket};
 
 impl Flight {
     /// Registers the call in the table of calls, unless the nodes are overloaded or the table is full. `init_entry`

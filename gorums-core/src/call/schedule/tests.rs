@@ -15,7 +15,7 @@ use crate::codec::Encoding;
 use crate::codec::payload::Payload;
 use crate::configuration::{Configuration, QuorumTarget};
 use crate::id::MessageId;
-use crate::link::entry::Incoming;
+use crate::link::calls::entry::Incoming;
 use crate::link::ids::Epoch;
 use crate::link::node::Node;
 use crate::link::queue::{Body, Queue};

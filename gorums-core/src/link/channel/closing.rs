@@ -10,8 +10,8 @@ use tokio::time::{Instant, timeout_at};
 use super::{Channel, wake};
 use crate::error::{NodeErrorKind, Source};
 use crate::link::ids::Epoch;
+use crate::link::node::state::Connectivity;
 use crate::link::queue::Queue;
-use crate::link::state::Connectivity;
 
 /// A delay that stands for "never", but can be added to an `Instant` without overflow.
 pub(crate) const NEVER: Duration = Duration::from_secs(24 * 3600);

@@ -9,8 +9,8 @@ use tokio::time::Instant;
 
 use super::Channel;
 use crate::error::{NodeErrorKind, Source};
+use crate::link::node::state::{Connectivity, NodeState};
 use crate::link::queue::Queue;
-use crate::link::state::{Connectivity, NodeState};
 
 /// A node counts as responsive for this long, plus a round trip, after data has arrived from it.
 const MAX_SILENCE_WHILE_RESPONSIVE: Duration = Duration::from_millis(50);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use crate::link::channel::Channel;
-use crate::link::state::Connectivity;
+use crate::link::node::state::Connectivity;
 use crate::sync::{Mutex, watch};
 
 /// Drops are logged at most this often.

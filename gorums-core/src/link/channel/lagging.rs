@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use crate::link::channel::Channel;
-use crate::link::state::Connectivity;
+use crate::link::node::state::Connectivity;
 
 /// How often to check whether a lagging node has caught up.
 const LAG_RECOVERY_CHECK_INTERVAL: Duration = Duration::from_millis(100);

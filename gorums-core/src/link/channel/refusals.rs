@@ -6,7 +6,7 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use super::Channel;
-use crate::link::pending::OneWay;
+use crate::link::calls::pending::OneWay;
 
 /// A channel warns of refused messages at most this often.
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);

@@ -1,7 +1,7 @@
 //! The way of a request through its channel: it is offered, sent and answered, or it is withdrawn or fails.
 //!
 //! Each step updates the record of the request. That record is in the entry of its call or, if the call has already succeeded,
-//! in the [ledger](crate::link::ledger) of the node. Always look in this order, because records move from the first to the second.
+//! in the [ledger](crate::link::node::ledger) of the node. Always look in this order, because records move from the first to the second.
 
 use std::sync::Arc;
 
@@ -10,15 +10,15 @@ use futures_util::task::AtomicWaker;
 use tokio::time::Instant;
 
 use super::{Channel, drops, lagging, wake};
+use crate::backlog::budget::Detach;
 use crate::codec::payload::Payload;
 use crate::error::{Fault, NodeErrorKind, Source};
 use crate::id::MessageId;
-use crate::link::budget::Detach;
-use crate::link::entry::Incoming;
+use crate::link::calls::entry::Incoming;
+use crate::link::calls::pending::LateAnswer;
 use crate::link::ids::{Epoch, Place};
-use crate::link::outbox::Outbox;
-use crate::link::pending::LateAnswer;
 use crate::link::queue::{Awaits, Holder, Outgoing, Push, Queue, UnsentRequest, wake_all};
+use crate::link::stream::outbox::Outbox;
 use crate::wire::signal::Signal;
 
 impl Channel {

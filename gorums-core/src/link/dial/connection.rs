@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::error::Source;
-use crate::link::claims::Claim;
+use crate::link::dial::claims::Claim;
 use crate::transport::{ClientConnection, PeerCertificates, Streams, Traffic, TransportError};
 
 /// The state of the main channel's connection, on which the channels of other order keys open their streams.

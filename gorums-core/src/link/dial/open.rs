@@ -5,17 +5,17 @@ use std::sync::Arc;
 use http::HeaderMap;
 use tokio::time::timeout;
 
-use crate::identity::{NodeName, ServerIdentity, Token, set_header};
-use crate::link::access::Permit;
 use crate::link::channel::Channel;
-use crate::link::claims::Claims;
 use crate::link::dial::accept::accepted;
+use crate::link::dial::claims::Claims;
 use crate::link::dial::connection::{Connection, MainConnection, SharedConnectionState};
 use crate::link::dial::stream::{DialledStream, Role};
 use crate::link::router::MessageRouter;
-use crate::link::serving::{Callbacks, Handling};
 use crate::link::stream::driver::Driver;
 use crate::link::stream::network::Network;
+use crate::link::stream::serving::{Callbacks, Handling};
+use crate::peer::access::Permit;
+use crate::peer::identity::{NodeName, ServerIdentity, Token, set_header};
 use crate::sync::watch;
 use crate::transport::{
     self, Connected, Duplex, PeerCertificates, PingPolicy, Streams, TcpDialler, TransportError,

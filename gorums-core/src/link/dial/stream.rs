@@ -15,13 +15,13 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use crate::identity::NodeName;
-use crate::link::access::Permit;
+use crate::link::calls::entry::Entry;
 use crate::link::dial::connection::{Connection, SharedConnectionState};
-use crate::link::entry::Entry;
-use crate::link::serving::Handling;
 use crate::link::stream::driver::{Driver, End};
 use crate::link::stream::network::Network;
+use crate::link::stream::serving::Handling;
+use crate::peer::access::Permit;
+use crate::peer::identity::NodeName;
 use crate::transport::TransportError;
 
 /// The first pause between checks for unanswered calls on a draining stream. The pause doubles up to the maximum below.

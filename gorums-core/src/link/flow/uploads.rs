@@ -1,7 +1,7 @@
 //! The uploads on one channel. Calls push their chunks, and drivers take them as far as there is credit.
 //!
 //! An upload is opened by an ordinary request. It belongs to the stream on which its first credit arrives, and stays
-//! there when that stream retires. All uploads of a channel share one [budget](crate::link::budget).
+//! there when that stream retires. All uploads of a channel share one [budget](crate::backlog::budget).
 
 mod lane;
 mod lanes;
@@ -17,9 +17,11 @@ use tokio::time::Instant;
 
 use self::lane::{Lane, LaneState};
 use self::lanes::Lanes;
+use crate::backlog::budget::{
+    Detach, Event, Load, Patience, Tolerance, Trial, WaitBudget, without_own_pause,
+};
 use crate::id::MessageId;
-use crate::link::budget::{Detach, Event, Load, Patience, Tolerance, Trial, WaitBudget, without_own_pause};
-use crate::link::outbox::Outbox;
+use crate::link::stream::outbox::Outbox;
 use crate::sync::Mutex;
 
 /// How many bytes of an upload are read ahead of its fastest node.

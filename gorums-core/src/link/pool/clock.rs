@@ -5,7 +5,7 @@
 //! whose deadlines are near. These then set timers. Calls on another runtime than the clock always set timers, because
 //! the clock's runtime may not be running.
 //!
-//! The clock also gives up [spare memory](crate::link::spares) that is no longer used, and runs until there is none.
+//! The clock also gives up [spare memory](crate::link::queue::spares) that is no longer used, and runs until there is none.
 
 use std::hash::{Hash, Hasher};
 use std::sync::atomic::Ordering::Relaxed;
@@ -16,7 +16,7 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
 
 use super::Pool;
-use crate::link::entry::Entry;
+use crate::link::calls::entry::Entry;
 
 const TICK: Duration = Duration::from_millis(500);
 /// A call whose deadline is at most this far away (two ticks) needs a timer of its own, because the shared clock is too
@@ -24,7 +24,7 @@ const TICK: Duration = Duration::from_millis(500);
 const NEAR_DEADLINE: Duration = Duration::from_secs(1);
 
 impl Pool {
-    /// Tries to have the pool's shared clock wake a [registered](crate::link::pending::PendingTable::register) call
+    /// Tries to have the pool's shared clock wake a [registered](crate::link::calls::pending::PendingTable::register) call
     /// before `deadline`, starting the clock if needed. Returns false if the call needs its own timer.
     pub(crate) fn try_schedule_wake_before(self: &Arc<Self>, deadline: Instant) -> bool {
         if deadline <= Instant::now() + NEAR_DEADLINE {

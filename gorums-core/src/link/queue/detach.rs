@@ -1,7 +1,7 @@
 //! Takes over the queued requests of calls that have succeeded without the node.
 //!
 //! The queue holds such requests up to its limit. When it is full, their calls are blocked, for as long as the
-//! [budget](crate::link::budget) of the node lasts.
+//! [budget](crate::backlog::budget) of the node lasts.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -10,8 +10,8 @@ use futures_util::task::AtomicWaker;
 use tokio::time::Instant;
 
 use super::{AcceptState, Awaits, Holder, Queue};
+use crate::backlog::budget::{Detach, Event, Load};
 use crate::id::MessageId;
-use crate::link::budget::{Detach, Event, Load};
 use crate::link::ids::Place;
 
 /// The entries of dropped calls are removed from the list of blocked calls once there are more than this.

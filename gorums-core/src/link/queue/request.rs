@@ -11,7 +11,7 @@ use tonic::metadata::MetadataMap;
 use crate::codec::payload::Payload;
 use crate::id::MessageId;
 use crate::link::ids::Place;
-use crate::link::spares::SpareBuffers;
+use crate::link::queue::spares::SpareBuffers;
 
 /// What happens to a one-way message for which a node's queue has [no room](crate::ConfigurationBuilder::queue_limit).
 ///

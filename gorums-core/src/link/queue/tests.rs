@@ -5,9 +5,9 @@ use futures_util::task::AtomicWaker;
 use proptest::prelude::*;
 
 use super::*;
+use crate::backlog::budget::{CHECK_INTERVAL, Detach};
 use crate::id::Initiator;
-use crate::link::budget::{CHECK_INTERVAL, Detach};
-use crate::link::spares::SpareBuffers;
+use crate::link::queue::spares::SpareBuffers;
 
 /// A one-way message, which the queue holds.
 fn request(id: u64, len: usize) -> Outgoing {

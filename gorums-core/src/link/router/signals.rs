@@ -2,7 +2,7 @@
 
 use super::MessageRouter;
 use crate::id::{Initiator, MessageId};
-use crate::link::serving::MAX_REPLY_BYTES;
+use crate::link::stream::serving::MAX_REPLY_BYTES;
 use crate::wire::signal::Signal;
 use crate::wire::{self, Message};
 

@@ -209,9 +209,9 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::link::entry::Mode;
-    use crate::link::members::Targets;
+    use crate::link::calls::entry::Mode;
     use crate::link::node::Node;
+    use crate::link::node::members::Targets;
     use crate::link::queue::{Awaits, MIN_ZERO_COPY_LEN};
 
     fn request(channel: &Channel, body: Body, late: bool) -> Outgoing {

@@ -19,8 +19,8 @@ use crate::link::channel::Channel;
 use crate::link::ids::Epoch;
 use crate::link::queue::{Outgoing, Queue};
 use crate::link::router::MessageRouter;
-use crate::link::serving::Dispatch;
 use crate::link::stream::resend;
+use crate::link::stream::serving::Dispatch;
 use crate::parts::{Part, Parts};
 use crate::transport::TransportError;
 

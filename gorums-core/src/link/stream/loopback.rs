@@ -10,8 +10,8 @@ use tokio::time::Instant;
 use crate::link::channel::Channel;
 use crate::link::queue::{Body, Outgoing, wake_all};
 use crate::link::router::MessageRouter;
-use crate::link::serving::{Content, Handling, Request};
 use crate::link::stream::driver::{Driver, End, NextPass, Transport};
+use crate::link::stream::serving::{Content, Handling, Request};
 use crate::transport::TransportError;
 use crate::wire::{Message, Messages};
 

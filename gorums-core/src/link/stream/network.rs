@@ -8,7 +8,6 @@ use http::HeaderMap;
 use tokio::task::yield_now;
 use tokio::time::Instant;
 
-use crate::link::access::{Permit, Throttle};
 use crate::link::channel::Channel;
 use crate::link::queue::Outgoing;
 use crate::link::router::MessageRouter;
@@ -17,6 +16,7 @@ use crate::link::stream::delay::{Delay, Load, Round};
 use crate::link::stream::driver::{End, NextPass, Transport};
 use crate::link::stream::portion::Portions;
 use crate::link::stream::precedence::ReplyPrecedence;
+use crate::peer::access::{Permit, Throttle};
 use crate::transport::{Duplex, Received, Traffic, TransportError, announces};
 use crate::wire::{self, Cut, Messages};
 

@@ -4,8 +4,8 @@
 use std::collections::VecDeque;
 
 use crate::error::{Fault, NodeErrorKind};
+use crate::link::calls::entry::Entry;
 use crate::link::channel::Channel;
-use crate::link::entry::Entry;
 use crate::link::ids::Epoch;
 use crate::link::queue::{Awaits, Outgoing};
 use crate::transport::TransportError;

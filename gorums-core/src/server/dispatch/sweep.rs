@@ -9,8 +9,8 @@ use tonic::Status;
 
 use super::{Dispatcher, EXPIRED, expired};
 use crate::error::never_started;
-use crate::link::serving::MAX_REPLY_BYTES;
-use crate::server::delay::Delay;
+use crate::link::stream::serving::MAX_REPLY_BYTES;
+use crate::server::dispatch::delay::Delay;
 use crate::server::handler::Handler;
 
 /// A handler that keeps requests waiting for this long after its deadline is taken to hang. It is the default timeout of calls.

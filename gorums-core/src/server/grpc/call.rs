@@ -16,11 +16,11 @@ use super::body::RequestBody;
 use super::reply::{Gone, Reply};
 use super::{GrpcPeer, Route};
 use crate::server::Shared;
-use crate::server::authenticate::{Authenticated, authenticate};
-use crate::server::connect::ConnectRequest;
-use crate::server::opening::Origin;
-use crate::server::registry::Claim;
-use crate::server::replier::panic_text;
+use crate::server::accept::opening::Origin;
+use crate::server::handler::replier::panic_text;
+use crate::server::peers::authenticate::{Authenticated, authenticate};
+use crate::server::peers::connect::ConnectRequest;
+use crate::server::peers::registry::Claim;
 use crate::wire;
 
 /// Runs a call until the response has been handed over or the client has gone.

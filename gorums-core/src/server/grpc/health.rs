@@ -15,7 +15,7 @@ use tonic_health::pb::health_server::{Health as HealthRpc, HealthServer};
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
 use crate::server::ServerBuilder;
-use crate::server::services::Services;
+use crate::server::handler::services::Services;
 
 /// The health of a server, as its health service reports it; see [`ServerBuilder::health`]. Clones share the
 /// same state.

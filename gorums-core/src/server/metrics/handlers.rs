@@ -9,8 +9,8 @@ use tonic::{Code, Status};
 
 use crate::observe::metrics::{describe, of_method};
 use crate::server::handler::Handler;
-use crate::server::interceptor::{Interceptor, Next, Reply, ServerCall};
-use crate::server::memory::Running;
+use crate::server::handler::interceptor::{Interceptor, Next, Reply, ServerCall};
+use crate::server::handler::memory::Running;
 
 /// The codes of gRPC, from 0 on.
 const CODES: usize = Code::Unauthenticated as usize + 1;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use crate::id::NodeId;
-use crate::server::replier::panic_text;
+use crate::server::handler::replier::panic_text;
 use crate::sync::Mutex;
 
 /// How long a test waits for a request.

@@ -8,9 +8,9 @@ use tokio::sync::oneshot;
 use tonic::Status;
 
 use crate::method::{Method, UploadMethod};
-use crate::server::context::ServerContext;
-use crate::server::flow::Requests;
 use crate::server::handler::Methods;
+use crate::server::handler::context::ServerContext;
+use crate::server::handler::flow::Requests;
 use crate::testing::mock::journal::Journal;
 use crate::testing::mock::script::{Script, recorded};
 use crate::testing::mock::show::{Printer, Show};

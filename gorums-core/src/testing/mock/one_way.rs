@@ -4,8 +4,8 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use crate::method::Method;
-use crate::server::context::ServerContext;
 use crate::server::handler::Methods;
+use crate::server::handler::context::ServerContext;
 use crate::testing::mock::script::{Script, recorded};
 use crate::testing::mock::show::{Printer, Show};
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use tokio::sync::{oneshot, watch};
 
-use crate::server::context::ServerContext;
+use crate::server::handler::context::ServerContext;
 use crate::sync::Mutex;
 use crate::testing::mock::journal::{Journal, Recorded};
 use crate::testing::mock::show::Printer;

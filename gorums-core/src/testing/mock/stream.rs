@@ -7,9 +7,9 @@ use tokio::sync::mpsc;
 use tonic::Status;
 
 use crate::method::Method;
-use crate::server::context::ServerContext;
 use crate::server::handler::Methods;
-use crate::server::replier::Updates;
+use crate::server::handler::context::ServerContext;
+use crate::server::handler::replier::Updates;
 use crate::testing::mock::method::{dropped, untold};
 use crate::testing::mock::script::{Script, recorded};
 use crate::testing::mock::show::{Printer, Show};

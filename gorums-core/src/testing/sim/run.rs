@@ -15,7 +15,7 @@ use super::script::Sim;
 use super::stepper::Stepper;
 use super::trace::Trace;
 use super::world::{Problem, World, derive_seed};
-use crate::server::replier::panic_text;
+use crate::server::handler::replier::panic_text;
 
 /// The futures of unoptimized builds are large, and all hosts share one stack.
 const STACK_SIZE: usize = 32 << 20;

@@ -214,7 +214,7 @@ impl Process {
         let main = AssertUnwindSafe(main).catch_unwind().map(move |ended| {
             // The panic hook has usually failed the run already, with the place of the panic.
             if let Err(panic) = ended {
-                let text = crate::server::replier::panic_text(&*panic);
+                let text = crate::server::handler::replier::panic_text(&*panic);
                 world.fail(Problem::new("panic", format!("panicked: {text}")));
             }
         });

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use super::READ_AHEAD;
 use super::lane::{Lane, LaneState};
 use crate::id::MessageId;
-use crate::link::outbox::Outbox;
+use crate::link::stream::outbox::Outbox;
 
 #[derive(Default)]
 pub(super) struct Lanes {

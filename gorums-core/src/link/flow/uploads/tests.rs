@@ -1,8 +1,8 @@
 use tokio::time::advance;
 
 use super::*;
+use crate::backlog::budget::CHECK_INTERVAL;
 use crate::id::Initiator;
-use crate::link::budget::CHECK_INTERVAL;
 use crate::link::flow::handlers::UPLOAD_WINDOW;
 use crate::link::ids::Epoch;
 

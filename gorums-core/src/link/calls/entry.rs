@@ -1,0 +1,452 @@
+//! The shared state of one call in flight: a [record](Record) for each node, and the replies that the caller has not taken yet.
+//!
+//! Pure: no lock, no clock, no I/O. The table in [`pending`](crate::link::calls::pending) keeps entries behind locks.
+
+mod record;
+mod staged;
+mod streamed;
+
+use std::collections::VecDeque;
+use std::mem;
+use std::sync::Arc;
+use std::task::Waker;
+
+use tokio::time::Instant;
+use tonic::{Code, Status};
+
+pub(crate) use self::record::{AmbiguityCause, Progress, Record, Records};
+pub(crate) use self::staged::StartTimes;
+pub use self::streamed::MailboxOverflow;
+use crate::codec::payload::Payload;
+use crate::error::{Fault, NodeErrorKind};
+use crate::link::ids::{Epoch, Ordinal, Target};
+use crate::link::node::endpoint::Endpoint;
+use crate::link::node::roster::{Roster, TargetChannel};
+use crate::quorum::tally::{Outcome, Tally};
+
+/// An entry keeps room for up to this many replies for its next call.
+const MAX_KEPT_REPLY_CAPACITY: usize = 16;
+
+/// A reply or failure that has not been decoded yet.
+#[derive(Debug)]
+pub(crate) struct RawReply {
+    pub(crate) target: Target,
+    pub(crate) result: Result<Payload, Fault>,
+}
+
+/// What the caller waits for.
+#[derive(Debug)]
+pub(crate) enum Mode {
+    /// One reply from each target; the caller is woken for each.
+    Each,
+    /// One reply from each target; the caller is woken once, when the tally is decided.
+    Counted(Tally),
+    /// No replies: a request ends when it is handed to the transport. The caller is woken when a quorum of requests was handed over, or all
+    /// have ended. The call does not fail earlier, because that would withdraw the message from the other nodes.
+    Handover(Tally),
+    /// Any number of replies from each target. `mailbox` limits the unread replies; without it, flow control pauses the
+    /// nodes until the caller reads.
+    Streaming { mailbox: Option<(usize, MailboxOverflow)> },
+}
+
+/// An answer of a node.
+#[derive(Debug)]
+pub(crate) enum Incoming {
+    Reply(Payload),
+    /// A streamed reply from a handler in this process, and the length that it would have if it were encoded.
+    Update(Payload, usize),
+    Failure(Fault),
+    /// The node has ended its stream of replies without an error.
+    End,
+}
+
+impl Incoming {
+    /// The answer for a status that a node has sent.
+    pub(crate) fn from_status(status: Status) -> Self {
+        if status.code() == Code::Ok {
+            Self::End
+        } else {
+            Self::Failure(Fault::sent(NodeErrorKind::Status(status), None))
+        }
+    }
+}
+
+/// The result of a change to an entry.
+#[derive(Debug, Default)]
+pub(crate) struct EntryUpdate {
+    /// False if the change came too late, and was ignored.
+    pub(crate) was_applied: bool,
+    /// The caller, to be woken once no lock is held.
+    pub(crate) caller_to_wake: Option<Waker>,
+}
+
+/// The shared state of one call in flight. A vacant entry keeps its allocations for the next call.
+///
+/// The most used fields come first, because threads pass an entry back and forth, and pay for each cache line.
+#[derive(Debug)]
+#[repr(C)]
+pub(crate) struct Entry {
+    roster: Option<Arc<Roster>>,
+    /// How many requests have not ended yet.
+    unfinished_requests: u32,
+    /// Whether the call has failed because its unread streamed replies exceeded the mailbox limit.
+    is_mailbox_overrun: bool,
+    /// Whether the pool's shared clock has already woken the caller to set its own timer for the deadline.
+    has_deadline_timer: bool,
+    /// The call has its quorum, and its caller reads the stragglers.
+    has_succeeded: bool,
+    records: Records,
+    mode: Mode,
+    caller_waker: Option<Waker>,
+    deadline: Option<Instant>,
+    start_times: StartTimes,
+    /// When the last answer arrived.
+    pub(crate) last_answer_at: Option<Instant>,
+    unread_replies: VecDeque<RawReply>,
+    /// How many streamed replies were replaced by newer ones.
+    replaced_reply_count: usize,
+    /// The flow control of a streaming call.
+    reply_windows: Option<Box<streamed::Windows>>,
+}
+
+/// The result of checking a call's entry for the next reply.
+pub(crate) enum ReplyPoll {
+    /// No reply is ready yet. The caller's waker was registered.
+    Wait,
+    /// The next reply, in order of arrival.
+    Reply(RawReply),
+    /// All replies were taken, and the call needs no more.
+    Done,
+}
+
+impl Entry {
+    /// An entry without a call.
+    pub(crate) fn vacant() -> Self {
+        Self {
+            roster: None,
+            unfinished_requests: 0,
+            is_mailbox_overrun: false,
+            has_deadline_timer: false,
+            has_succeeded: false,
+            records: Records::new(),
+            mode: Mode::Each,
+            caller_waker: None,
+            deadline: None,
+            start_times: StartTimes::at(Instant::now()),
+            last_answer_at: None,
+            unread_replies: VecDeque::new(),
+            replaced_reply_count: 0,
+            reply_windows: None,
+        }
+    }
+
+    /// Begins a call, and reuses the memory of the previous one.
+    #[inline(always)]
+    pub(crate) fn begin(&mut self, roster: Option<Arc<Roster>>, mode: Mode, started: Instant) {
+        debug_assert!(
+            self.records.is_empty() && self.unread_replies.is_empty(),
+            "the previous call was not cleared"
+        );
+        self.roster = roster;
+        let size = self.target_channels().len();
+        self.unfinished_requests = size as u32;
+        if size <= self.records.inline_size() && !self.records.spilled() {
+            self.records = Records::from_buf_and_len([Record::QUEUED; 4], size);
+        } else {
+            self.records.resize(size, Record::QUEUED);
+        }
+        self.mode = mode;
+        self.last_answer_at = None;
+        self.start_times = StartTimes::at(started);
+        self.start_times.measures_latency = !self.is_streaming();
+    }
+
+    /// Marks the request to a lagging node as undelivered without queueing it, and counts it as a failure.
+    pub(crate) fn skip_lagging(&mut self, target: Target) {
+        self.end_request(target, Progress::Undelivered);
+        if let Mode::Counted(tally) = &mut self.mode {
+            tally.count(false);
+        }
+    }
+
+    pub(crate) fn has_succeeded(&self) -> bool {
+        self.has_succeeded
+    }
+
+    /// Whether the call still waits for the node of this channel.
+    pub(crate) fn awaits_answer_on(&self, ordinal: Ordinal) -> bool {
+        self.target_of(ordinal).is_some_and(|target| self.progress(target).is_unfinished())
+    }
+
+    pub(crate) fn set_deadline(&mut self, deadline: Option<Instant>) {
+        self.deadline = deadline;
+    }
+
+    pub(crate) fn is_past_deadline(&self, now: Instant) -> bool {
+        self.deadline.is_some_and(|deadline| now >= deadline)
+    }
+
+    /// Returns the caller's waker if the deadline is at or before `horizon`. It does so only once, because the caller then sets a timer.
+    pub(crate) fn waker_once_if_deadline_near(&mut self, horizon: Instant) -> Option<Waker> {
+        (self.is_past_deadline(horizon) && !mem::replace(&mut self.has_deadline_timer, true))
+            .then(|| self.caller_waker())
+            .flatten()
+    }
+
+    pub(crate) fn caller_waker(&mut self) -> Option<Waker> {
+        self.caller_waker.clone()
+    }
+
+    /// Makes the entry vacant. Drop the returned values with no lock held.
+    #[inline]
+    pub(crate) fn clear(&mut self) -> impl Sized + use<> {
+        debug_assert_eq!(
+            self.unfinished_requests as usize,
+            self.records.iter().filter(|one| one.progress.is_unfinished()).count()
+        );
+        self.records.clear();
+        (self.reply_windows, self.has_succeeded) = (None, false);
+        (self.replaced_reply_count, self.is_mailbox_overrun, self.has_deadline_timer, self.deadline) =
+            (0, false, false, None);
+        // Drop only encoded replies under the lock. Dropping local values or the sources of errors may run user code.
+        while let Some(RawReply { result: Ok(Payload::Encoded(_)), .. }) = self.unread_replies.front() {
+            self.unread_replies.pop_front();
+        }
+        let frees_replies =
+            self.unread_replies.capacity() > MAX_KEPT_REPLY_CAPACITY || !self.unread_replies.is_empty();
+        let replies = frees_replies.then(|| mem::take(&mut self.unread_replies));
+        (self.roster.take(), replies, self.caller_waker.take())
+    }
+
+    #[inline]
+    fn target_channels(&self) -> &[TargetChannel] {
+        self.roster.as_ref().map_or(&[], |roster| roster.target_channels())
+    }
+
+    /// The target that uses the channel with this ordinal.
+    #[inline]
+    pub(crate) fn target_of(&self, ordinal: Ordinal) -> Option<Target> {
+        self.roster.as_ref()?.target_of(ordinal)
+    }
+
+    #[inline]
+    pub(crate) fn records(&self) -> &[Record] {
+        &self.records
+    }
+
+    #[inline]
+    pub(crate) fn progress(&self, target: Target) -> Progress {
+        self.records()[target.index()].progress
+    }
+
+    #[inline]
+    fn record_mut(&mut self, target: Target) -> &mut Record {
+        // Index through a slice, because the indexing of `SmallVec` is not inlined.
+        &mut (*self.records)[target.index()]
+    }
+
+    pub(crate) fn is_one_way(&self) -> bool {
+        matches!(self.mode, Mode::Handover(_))
+    }
+
+    /// How many nodes have not replied successfully, including those that were not asked.
+    #[inline]
+    pub(crate) fn count_without_reply(&self) -> usize {
+        self.records().iter().filter(|record| record.progress != Progress::Replied).count()
+    }
+
+    /// Whether any request is still held back, queued, or waiting for its reply.
+    pub(crate) fn has_unfinished_requests(&self) -> bool {
+        self.unfinished_requests > 0
+    }
+
+    /// Whether the call waits for a reply on the stream `epoch` of this channel.
+    pub(crate) fn awaits_reply_on_stream(&self, ordinal: Ordinal, epoch: Epoch) -> bool {
+        self.target_of(ordinal).is_some_and(|target| self.progress(target) == Progress::Sent(epoch))
+    }
+
+    /// Whether this call could count one server's reply twice, because the server has moved from `previous_node` to
+    /// `current_node`. True if the call started by `released_at`, has an answer from the former, and may also count
+    /// one from the latter.
+    pub(crate) fn may_count_server_twice(
+        &self,
+        current_node: &Arc<Endpoint>,
+        previous_node: &Arc<Endpoint>,
+        released_at: Instant,
+    ) -> bool {
+        let progress_at = |endpoint| {
+            let index = self.target_channels().iter().position(|one| Arc::ptr_eq(&one.endpoint, endpoint))?;
+            Some(self.records[index].progress)
+        };
+        self.start_times.call_started_at <= released_at
+            && matches!(progress_at(previous_node), Some(Progress::Replied | Progress::Failed))
+            && progress_at(current_node)
+                .is_some_and(|progress| !self.is_streaming() || progress.is_in_flight())
+    }
+
+    /// The channels on which the call waits for an answer.
+    pub(crate) fn channels_in_flight(&self) -> impl Iterator<Item = Ordinal> {
+        let requests = self.target_channels().iter().zip(&self.records);
+        requests.filter(|(_, record)| record.progress.is_in_flight()).map(|(channel, _)| channel.ordinal)
+    }
+
+    /// If exactly one request has not ended, and it is queued or sent, returns its target.
+    pub(crate) fn sole_unfinished_target(&self) -> Option<Target> {
+        let in_flight = || self.records.iter().position(|record| record.progress.is_in_flight());
+        (self.unfinished_requests == 1).then(in_flight).flatten().map(Target::at)
+    }
+
+    /// Wakes the caller for each further reply, because it reads the stragglers of a call that has succeeded.
+    pub(crate) fn begin_reading_stragglers(&mut self) {
+        self.has_succeeded = true;
+        if matches!(self.mode, Mode::Counted(_)) {
+            self.mode = Mode::Each;
+        }
+    }
+
+    /// Records that the request is about to go out on the stream `epoch`.
+    #[inline(always)]
+    pub(crate) fn mark_sent(&mut self, target: Target, epoch: Epoch) -> EntryUpdate {
+        if !self.progress(target).is_in_flight() {
+            return EntryUpdate::default();
+        }
+        if self.is_one_way() {
+            return self.end_with_result(target, Ok(Payload::default()));
+        }
+        self.record_mut(target).progress = Progress::Sent(epoch);
+        EntryUpdate { was_applied: true, caller_to_wake: None }
+    }
+
+    /// Marks a request as queued again, because the stream `epoch` broke. Returns false if it was not in flight on that stream.
+    pub(crate) fn mark_requeued(&mut self, target: Target, epoch: Epoch, may_have_run: bool) -> bool {
+        let is_on_stream = self.progress(target) == Progress::Sent(epoch);
+        if is_on_stream {
+            self.record_mut(target).progress = Progress::Queued;
+            if may_have_run {
+                self.mark_may_have_run(target, AmbiguityCause::EarlierAttempt);
+            }
+        }
+        is_on_stream
+    }
+
+    /// Records that the request may have been executed, so that any later error for this target is reported as
+    /// ambiguous.
+    pub(crate) fn mark_may_have_run(&mut self, target: Target, ambiguity: AmbiguityCause) {
+        self.record_mut(target).mark_may_have_run(ambiguity);
+    }
+
+    /// Takes an answer of a node. It is ignored unless the request was sent and has not ended.
+    #[inline]
+    pub(crate) fn deliver(&mut self, target: Target, incoming: Incoming, now: Instant) -> EntryUpdate {
+        if !matches!(self.progress(target), Progress::Sent(_)) {
+            return EntryUpdate::default();
+        }
+        if matches!(incoming, Incoming::Reply(_)) && self.start_times.measures_latency {
+            let node = &self.target_channels()[target.index()];
+            node.endpoint.counters.record_latency(now - self.start_times.asked_at(node.ordinal));
+        }
+        self.last_answer_at = Some(now);
+        match (incoming, &self.mode) {
+            (Incoming::Failure(fault), _) if self.may_be_from_cancelled_attempt(target, &fault) => {
+                EntryUpdate::default()
+            }
+            (Incoming::Failure(fault), _) => self.end_with_result(target, Err(fault)),
+            (Incoming::End, Mode::Streaming { .. }) => self.end_reply_stream(target),
+            (Incoming::Reply(payload), Mode::Streaming { .. }) => {
+                self.push_streamed_reply(target, payload, 0)
+            }
+            (Incoming::Update(payload, len), Mode::Streaming { .. }) => {
+                self.push_streamed_reply(target, payload, len)
+            }
+            (Incoming::Reply(payload) | Incoming::Update(payload, _), _) => {
+                self.end_with_result(target, Ok(payload))
+            }
+            (Incoming::End, _) => self.end_with_result(target, Ok(Payload::default())),
+        }
+    }
+
+    /// Fails a request that is queued or sent.
+    pub(crate) fn fail(&mut self, target: Target, fault: Fault) -> EntryUpdate {
+        if self.progress(target).is_in_flight() {
+            self.end_with_result(target, Err(fault))
+        } else {
+            EntryUpdate::default()
+        }
+    }
+
+    /// Takes the next reply, or registers `waker` for it. With a tally, replies are held back until it is decided.
+    #[inline]
+    pub(crate) fn poll_reply(&mut self, waker: &Waker) -> ReplyPoll {
+        if self.should_wake_caller() {
+            return self.unread_replies.pop_front().map_or(ReplyPoll::Done, ReplyPoll::Reply);
+        }
+        if !self.caller_waker.as_ref().is_some_and(|kept| kept.will_wake(waker)) {
+            self.caller_waker = Some(waker.clone());
+        }
+        ReplyPoll::Wait
+    }
+
+    /// Whether the caller should be woken: it has a reply to take, or its tally is decided.
+    #[inline]
+    fn should_wake_caller(&self) -> bool {
+        self.unfinished_requests == 0
+            || match &self.mode {
+                Mode::Counted(tally) => tally.outcome() != Outcome::Pending,
+                Mode::Handover(tally) => tally.outcome() == Outcome::Reached,
+                Mode::Each | Mode::Streaming { .. } => !self.unread_replies.is_empty(),
+            }
+    }
+
+    /// Takes all replies that have arrived, even if the tally is undecided.
+    pub(crate) fn take_replies(&mut self) -> Vec<RawReply> {
+        self.unread_replies.drain(..).collect()
+    }
+
+    /// Recounts one success as a failure, because its reply could not be decoded.
+    pub(crate) fn recount_success_as_failure(&mut self) {
+        if let Mode::Counted(tally) = &mut self.mode {
+            tally.retract();
+        }
+    }
+
+    /// Moves a request to its final state. All requests end here, so that each ends exactly once.
+    #[inline]
+    fn end_request(&mut self, target: Target, end: Progress) {
+        let progress = &mut self.record_mut(target).progress;
+        debug_assert!(progress.is_unfinished() && !end.is_unfinished(), "{progress:?} cannot end as {end:?}");
+        *progress = end;
+        self.unfinished_requests -= 1;
+    }
+
+    /// Ends a request, and passes its result to the caller.
+    #[inline(always)]
+    fn end_with_result(&mut self, target: Target, mut result: Result<Payload, Fault>) -> EntryUpdate {
+        let end = match &mut result {
+            Ok(_) => Progress::Replied,
+            Err(fault) => self.record_fault(target, fault),
+        };
+        self.end_request(target, end);
+        if let Mode::Counted(tally) | Mode::Handover(tally) = &mut self.mode {
+            tally.count(result.is_ok());
+        }
+        self.unread_replies.push_back(RawReply { target, result });
+        EntryUpdate {
+            was_applied: true,
+            caller_to_wake: if self.should_wake_caller() { self.caller_waker.take() } else { None },
+        }
+    }
+
+    /// Makes the fault ambiguous if the request may have run, and notes it as the node's last error. Returns the request's final state.
+    #[cold]
+    fn record_fault(&self, target: Target, fault: &mut Fault) -> Progress {
+        if matches!(fault.kind, NodeErrorKind::Skipped) {
+            return Progress::Skipped;
+        }
+        self.records[target.index()].mark_ambiguous_if_in_doubt(fault);
+        self.target_channels()[target.index()].endpoint.counters.record_failure(fault.kind.clone());
+        if fault.is_missed() { Progress::Undelivered } else { Progress::Failed }
+    }
+}
+
+#[cfg(test)]
+mod tests;

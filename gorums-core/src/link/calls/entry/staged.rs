@@ -1,0 +1,208 @@
+//! The parts of an entry for stages and retries, which ask some nodes later than others.
+
+use tokio::time::Instant;
+use tonic::Code;
+
+use super::{AmbiguityCause, Entry, EntryUpdate, Progress};
+use crate::error::{Fault, NodeErrorKind};
+use crate::link::ids::{Ordinal, Target};
+
+/// When a call started and when it asked each later node, for measuring the nodes' latencies.
+#[derive(Clone, Debug)]
+pub(crate) struct StartTimes {
+    pub(super) call_started_at: Instant,
+    /// The channels that were asked after the start, each with the time of its last attempt.
+    later_request_times: Vec<(Ordinal, Instant)>,
+    is_staged: bool,
+    /// Whether the replies to this call update the latency averages of their nodes.
+    pub(super) measures_latency: bool,
+}
+
+impl StartTimes {
+    #[inline]
+    pub(super) fn at(at: Instant) -> Self {
+        Self {
+            call_started_at: at,
+            later_request_times: Vec::new(),
+            is_staged: false,
+            measures_latency: true,
+        }
+    }
+
+    /// When the node with this ordinal was asked.
+    #[inline]
+    pub(crate) fn asked_at(&self, ordinal: Ordinal) -> Instant {
+        let later = self.later_request_times.iter().find(|(later, _)| *later == ordinal);
+        later.map_or(self.call_started_at, |&(_, at)| at)
+    }
+}
+
+impl Entry {
+    /// Makes the call a staged one. These targets are held back until they are [released](Self::release_held_request).
+    pub(crate) fn hold_for_later_stage(&mut self, targets: impl IntoIterator<Item = Target>) {
+        self.start_times.is_staged = true;
+        for target in targets {
+            self.records[target.index()].progress = Progress::Held;
+        }
+    }
+
+    /// Records that a held request is about to be offered to its node. Returns false if it was not held.
+    pub(crate) fn release_held_request(&mut self, target: Target, now: Instant) -> bool {
+        if self.progress(target) != Progress::Held {
+            return false;
+        }
+        self.records[target.index()].progress = Progress::Queued;
+        let ordinal = self.target_channels()[target.index()].ordinal;
+        let later = &mut self.start_times.later_request_times;
+        match later.iter_mut().find(|(asked, _)| *asked == ordinal) {
+            Some((_, at)) => *at = now,
+            None => later.push((ordinal, now)),
+        }
+        true
+    }
+
+    /// Moves an ended request back to `Held`, so that it can be retried. `may_have_run` says whether the last attempt
+    /// may have taken effect.
+    pub(crate) fn reopen_for_retry(&mut self, target: Target, may_have_run: bool) {
+        if !self.progress(target).is_unfinished() {
+            self.records[target.index()].progress = Progress::Held;
+            self.unfinished_requests += 1;
+            if may_have_run {
+                self.mark_may_have_run(target, AmbiguityCause::EarlierAttempt);
+            }
+        }
+    }
+
+    /// Fails the current attempt at a target. If [`EntryUpdate::was_applied`] is true, the request was sent, and the caller has to cancel it.
+    pub(crate) fn time_out_attempt(&mut self, target: Target) -> EntryUpdate {
+        let sent = matches!(self.progress(target), Progress::Sent(_));
+        self.records[target.index()].has_cancelled_attempt |= sent;
+        let fault = Fault { sent, ..Fault::unsent(NodeErrorKind::DeadlineExceeded, None) };
+        EntryUpdate { was_applied: sent, ..self.fail(target, fault) }
+    }
+
+    /// Whether a failure may be the answer to an attempt that was cancelled. All attempts have the same id.
+    #[cold]
+    pub(super) fn may_be_from_cancelled_attempt(&self, target: Target, fault: &Fault) -> bool {
+        self.records[target.index()].has_cancelled_attempt
+            && matches!(&fault.kind, NodeErrorKind::Status(status) if status.code() == Code::Cancelled)
+    }
+
+    /// Takes the start times of a call that ends, for the latency of late replies. `None` if the call is not timed.
+    #[inline]
+    pub(crate) fn take_start_times(&mut self) -> Option<StartTimes> {
+        let started = StartTimes {
+            later_request_times: std::mem::take(&mut self.start_times.later_request_times),
+            ..self.start_times
+        };
+        started.measures_latency.then_some(started)
+    }
+
+    /// Excludes this call from the nodes' latency averages. Staged calls are always timed, because they choose their
+    /// nodes by latency.
+    pub(crate) fn skip_latency_unless_staged(&mut self) {
+        self.start_times.measures_latency &= self.start_times.is_staged;
+    }
+
+    pub(crate) fn is_staged(&self) -> bool {
+        self.start_times.is_staged
+    }
+
+    /// Updates latencies at the end of a call. If a staged call had to ask more nodes, the nodes that have
+    /// not answered yet are at least as slow as the time so far. Without this, a node that hangs would keep its old,
+    /// low latency.
+    pub(crate) fn record_unanswered_latencies(&self, now: Instant) {
+        if self.start_times.later_request_times.is_empty() {
+            return;
+        }
+        for (node, record) in self.target_channels().iter().zip(&self.records) {
+            if record.progress.is_in_flight() {
+                node.endpoint
+                    .counters
+                    .record_latency_lower_bound(now - self.start_times.asked_at(node.ordinal));
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use crate::codec::payload::Payload;
+
+    use super::*;
+    use crate::link::calls::entry::{Incoming, Mode};
+    use crate::link::ids::Epoch;
+    use crate::link::node::Node;
+    use crate::link::node::members::Targets;
+
+    const MS: Duration = Duration::from_millis(1);
+
+    /// A call to three nodes, of which the last two are asked later.
+    fn staged(start: Instant) -> Entry {
+        let mut entry = Entry::vacant();
+        entry.begin(Targets::Many(Node::detached(3).members().clone()).roster(), Mode::Each, start);
+        entry.hold_for_later_stage([1, 2].map(Target::at));
+        entry
+    }
+
+    fn owed(entry: &Entry) -> [bool; 3] {
+        [0, 1, 2].map(|target| entry.progress(Target::at(target)).is_in_flight())
+    }
+
+    fn latencies(entry: &Entry) -> [Option<Duration>; 3] {
+        [0, 1, 2].map(|target| entry.target_channels()[target].endpoint.counters.latency())
+    }
+
+    #[test]
+    fn a_node_owes_nothing_before_it_is_asked() {
+        let start = Instant::now();
+        let mut entry = staged(start);
+        assert_eq!(owed(&entry), [true, false, false]);
+        let fault = Fault::unsent(NodeErrorKind::Closed, None);
+        assert!(
+            !entry.fail(Target::at(1), fault).was_applied
+                && !entry.mark_sent(Target::at(1), Epoch(1)).was_applied
+        );
+        assert!(
+            entry.release_held_request(Target::at(1), start)
+                && !entry.release_held_request(Target::at(1), start)
+                && !entry.release_held_request(Target::at(0), start)
+        );
+        assert_eq!(owed(&entry), [true, true, false]);
+        let _ = entry.clear();
+        assert_eq!(entry.channels_in_flight().count(), 0);
+    }
+
+    #[test]
+    fn the_latency_of_a_node_starts_when_it_is_asked() {
+        let start = Instant::now();
+        let mut entry = staged(start);
+        assert!(
+            entry.mark_sent(Target::at(0), Epoch(1)).was_applied
+                && entry.release_held_request(Target::at(1), start + 40 * MS)
+                && entry.mark_sent(Target::at(1), Epoch(1)).was_applied
+        );
+        for target in [0, 1] {
+            assert!(
+                entry
+                    .deliver(Target::at(target), Incoming::Reply(Payload::default()), start + 50 * MS)
+                    .was_applied
+            );
+        }
+        assert_eq!(latencies(&entry), [Some(50 * MS), Some(10 * MS), None]);
+    }
+
+    #[test]
+    fn a_node_that_was_too_slow_is_measured_by_how_long_it_was_waited_for() {
+        let start = Instant::now();
+        let mut entry = staged(start);
+        entry.record_unanswered_latencies(start + 50 * MS);
+        assert_eq!(latencies(&entry), [None; 3], "nobody was asked in its stead");
+        assert!(entry.release_held_request(Target::at(1), start + 40 * MS));
+        entry.target_channels()[1].endpoint.counters.record_latency(20 * MS);
+        entry.record_unanswered_latencies(start + 50 * MS);
+        assert_eq!(latencies(&entry), [Some(50 * MS), Some(20 * MS), None], "20 ms may still be right");
+    }
+}

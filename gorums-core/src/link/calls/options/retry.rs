@@ -1,0 +1,117 @@
+//! When nodes are asked again.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::error::NodeError;
+use crate::link::dial::redial::Backoff;
+
+/// Which nodes a call asks again after a failure, how often, and when.
+///
+/// A node is asked again if its error is [transient](NodeError::is_transient) and a retry is safe: the request
+/// cannot have taken effect, or its method is idempotent. A node that has replied is asked again only if
+/// [`map_reply`](crate::QuorumCall::map_reply) turns its reply into a transient error, and the method is idempotent.
+///
+/// A failure that can still be retried does not count against the quorum. The call ends at its deadline, even
+/// if there are attempts left. Its error then has the last failure of each node. If any attempt may have taken
+/// effect, the error is [ambiguous](NodeError::is_ambiguous), whatever happened to the last one.
+///
+/// [`Backoff`] sets the pauses between attempts. They grow exponentially, with full jitter, so that callers
+/// that failed together do not retry together.
+///
+/// While a node is [overloaded](crate::NodeErrorKind::Overloaded), retries have a budget: one for every ten calls of the
+/// method, and ten that can be saved up. Without budget, the failure stands.
+///
+/// Only rpcs and quorum calls are retried. One-way and streaming calls are not, nor are
+/// [staged](crate::QuorumCall::staged) ones, which ask the next node instead. Unsent requests, and idempotent
+/// ones whose connection broke, are sent after a reconnect even without a `Retry`.
+///
+/// - *Order*: a node that is asked again gets the request at that time, which may be after calls that were
+///   started later.
+/// - *Cancel safety*: nodes are asked again while the call is polled. Dropping the call stops the retries.
+///
+/// ```
+/// # use gorums_core as gorums;
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), gorums_core::ConfigError> {
+/// use std::time::Duration;
+///
+/// use gorums::{Backoff, CallOptions, Configuration, Retry};
+///
+/// let backoff = Backoff { initial: Duration::from_millis(50), max: Duration::from_secs(2) };
+/// let configuration = Configuration::builder()
+///     .nodes(["10.0.0.1:8080", "10.0.0.2:8080", "10.0.0.3:8080"])
+///     .call_options(CallOptions::new().retry(Retry::up_to(5).backoff(backoff)))
+///     .connect_lazy()?;
+/// # Ok(()) }
+/// ```
+#[derive(Clone, Copy, Debug)]
+pub struct Retry {
+    attempts: u32,
+    attempt_timeout: Option<Duration>,
+    backoff: Backoff,
+    filter: Option<fn(&NodeError) -> bool>,
+}
+
+/// The shortest delay before a retry.
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(1);
+/// The longest delay before a retry. The cap keeps the sum with an `Instant` from overflowing.
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(24 * 60 * 60);
+
+impl Retry {
+    /// Asks each node up to `attempts` times in all, so that 1 means no retry. The first wait is up to 20 ms,
+    /// and the longest up to 1 s.
+    pub fn up_to(attempts: u32) -> Self {
+        let backoff = Backoff { initial: Duration::from_millis(20), max: Duration::from_secs(1) };
+        Self { attempts, attempt_timeout: None, backoff, filter: None }
+    }
+
+    /// Asks each node again until the deadline of the call. Use it where nodes restart or elect a leader, which
+    /// takes longer than a few attempts.
+    pub fn until_deadline() -> Self {
+        Self::up_to(u32::MAX)
+    }
+
+    /// Sets the waits before further attempts. Each is at least 1 ms.
+    #[must_use]
+    pub fn backoff(mut self, backoff: Backoff) -> Self {
+        self.backoff = backoff;
+        self
+    }
+
+    /// Retries only after errors for which `filter` returns true, and only where this is safe.
+    #[must_use]
+    pub fn only(mut self, filter: fn(&NodeError) -> bool) -> Self {
+        self.filter = Some(filter);
+        self
+    }
+
+    /// Cancels an attempt that has no reply after this time. By default, an attempt has until the deadline of the call.
+    ///
+    /// The attempt fails as [`DeadlineExceeded`](crate::NodeErrorKind::DeadlineExceeded). If its request was sent, it may
+    /// have taken effect, so only an idempotent method gets another attempt. The node is told the deadline of the call.
+    #[must_use]
+    pub fn attempt_timeout(mut self, timeout: Duration) -> Self {
+        self.attempt_timeout = Some(timeout);
+        self
+    }
+
+    pub(crate) fn has_retries_or_attempt_timeout(&self) -> bool {
+        self.attempts > 1 || self.attempt_timeout.is_some()
+    }
+
+    /// When an attempt that starts `now` is given up.
+    pub(crate) fn attempt_deadline(&self, now: Instant) -> Option<Instant> {
+        now.checked_add(self.attempt_timeout?)
+    }
+
+    /// Whether the policy wants another attempt, after `attempts` attempts of which the last failed with `error`.
+    pub(crate) fn wants_retry(&self, error: &NodeError, attempts: u32) -> bool {
+        attempts < self.attempts && error.is_transient() && self.filter.is_none_or(|picks| picks(error))
+    }
+
+    /// The back-off before the next attempt at a node that has failed `failures` times.
+    pub(crate) fn retry_delay(&self, failures: u32, jitter: f64) -> Duration {
+        self.backoff.jittered_delay(failures, jitter).clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY)
+    }
+}

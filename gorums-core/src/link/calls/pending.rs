@@ -1,0 +1,549 @@
+//! The calls in flight of one pool, found by message id.
+//!
+//! Ids are slots with a generation: `generation << 20 | slot`. A slot may be reused at once, and a reply that
+//! comes late meets a newer generation and finds nothing, so no entry outlives its call (I1, G4). The first slots
+//! lie in segments that only grow, each behind a lock of its own that is held for a few statements. The others lie in [`pages`].
+//! Lock order: one slot, or the free slots, never both.
+
+mod free;
+mod pages;
+
+use std::collections::HashMap;
+use std::sync::OnceLock;
+use std::sync::atomic::Ordering::Relaxed;
+use std::task::Waker;
+
+use tokio::time::Instant;
+
+use self::free::FreeSlots;
+use self::pages::Pages;
+use crate::error::Fault;
+use crate::id::{Initiator, MessageId};
+use crate::link::calls::entry::{
+    AmbiguityCause, Entry, EntryUpdate, Incoming, Progress, ReplyPoll, StartTimes,
+};
+use crate::link::ids::{Epoch, Ordinal, Target};
+use crate::sync::{AtomicU64, CachePadded, MappedMutexGuard, Mutex, map_to_whole};
+
+const SLOT_BITS: u32 = 20;
+const MAX_SLOTS: u32 = (1 << SLOT_BITS) - 1;
+/// A reserved slot number for the ids of one-way messages that have no entry in the table.
+const NO_SLOT: u64 = MAX_SLOTS as u64;
+/// The number of slots in the table's first segment. Loom models use a single slot, so that they have fewer states to
+/// explore.
+const FIRST_SEGMENT_SLOTS: u32 = if cfg!(gorums_model) { 1 } else { 64 };
+/// With more calls in flight than this, only one call in this many is timed. That is enough for an average.
+const LATENCY_SAMPLING_INTERVAL: usize = 8;
+/// Six segments have 4,032 slots, which take about 1 MiB.
+const SEGMENT_COUNT: usize = 6;
+/// The slots in segments, which are never freed.
+const PERMANENT_SLOTS: u32 = FIRST_SEGMENT_SLOTS * ((1 << SEGMENT_COUNT) - 1);
+
+#[derive(Debug)]
+pub(crate) struct PendingTable {
+    initiator: Initiator,
+    /// Whether only some calls measure latency while many are in flight. False if metrics need the latency of every
+    /// reply.
+    samples_latency: bool,
+    segments: [OnceLock<Segment>; SEGMENT_COUNT],
+    pages: Pages,
+    free_slots: CachePadded<Mutex<FreeSlots>>,
+    one_way_id_counter: CachePadded<AtomicU64>,
+}
+
+type Segment = Box<[CachePadded<Mutex<Slot>>]>;
+
+#[derive(Debug)]
+#[repr(C)]
+struct Slot {
+    generation: u64,
+    is_occupied: bool,
+    /// The state of the slot's current call. The next call in this slot reuses its allocations.
+    entry: Entry,
+    /// When the previous call in this slot started. It is kept to measure the latency of that call's late replies.
+    previous_call_start: Option<StartTimes>,
+    /// A bit mask of which earlier calls in this slot were one-way, so that a late refusal can be counted as a miss.
+    /// Bit 0 is the previous call; the highest bit covers all calls too old for a bit of their own.
+    one_way_history_bits: u64,
+}
+
+/// An answer that no call has accepted: its call has ended, or was never made.
+#[derive(Debug, Default)]
+pub(crate) struct LateAnswer {
+    /// When the request was sent, for measuring latency. `None` unless its call was sampled for latency and no later
+    /// call has ended in the same slot of the table.
+    pub(crate) request_sent_at: Option<Instant>,
+    pub(crate) one_way: OneWay,
+}
+
+/// Whether an answer belongs to a one-way message, which a node answers only to refuse it.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) enum OneWay {
+    #[default]
+    No,
+    Yes,
+    /// The call is too old to tell, and its slot of the table has had one-way calls.
+    Perhaps,
+}
+
+impl From<bool> for OneWay {
+    fn from(is_one_way: bool) -> Self {
+        if is_one_way { Self::Yes } else { Self::No }
+    }
+}
+
+impl PendingTable {
+    pub(crate) fn new(initiator: Initiator) -> Self {
+        Self {
+            initiator,
+            samples_latency: true,
+            segments: std::array::from_fn(|_| OnceLock::new()),
+            pages: Pages::default(),
+            free_slots: CachePadded::default(),
+            one_way_id_counter: CachePadded(AtomicU64::new(1)),
+        }
+    }
+
+    #[cfg(feature = "metrics")]
+    pub(crate) fn without_latency_sampling(self) -> Self {
+        Self { samples_latency: false, ..self }
+    }
+
+    pub(crate) fn initiator(&self) -> Initiator {
+        self.initiator
+    }
+
+    /// How many calls are in flight.
+    pub(crate) fn calls_in_flight(&self) -> usize {
+        self.free_slots.lock().in_use()
+    }
+
+    /// Registers a call, which `init_entry` puts into its entry; `None` when there are a million calls in flight.
+    #[inline]
+    pub(crate) fn register(&self, init_entry: impl FnOnce(&mut Entry)) -> Option<MessageId> {
+        let (index, open) = {
+            let mut free = self.free_slots.lock();
+            (free.take()?, free.in_use())
+        };
+        let mut slot = self.lock_or_allocate_slot(index);
+        init_entry(&mut slot.entry);
+        if self.samples_latency
+            && open > LATENCY_SAMPLING_INTERVAL
+            && !(slot.generation + u64::from(index)).is_multiple_of(LATENCY_SAMPLING_INTERVAL as u64)
+        {
+            slot.entry.skip_latency_unless_staged();
+        }
+        slot.is_occupied = true;
+        Some(MessageId::new(self.initiator, slot.generation << SLOT_BITS | u64::from(index)))
+    }
+
+    /// An id for a one-way call that nobody waits for.
+    pub(crate) fn next_one_way_id(&self) -> MessageId {
+        let generation = self.one_way_id_counter.fetch_add(1, Relaxed);
+        MessageId::new(self.initiator, generation << SLOT_BITS | NO_SLOT)
+    }
+
+    /// Removes the entry of a call. Just before that, it runs `before_removal` on the entry, under the entry's lock.
+    #[inline]
+    pub(crate) fn end<T>(&self, id: MessageId, before_removal: impl FnOnce(&mut Entry) -> T) -> Option<T> {
+        let mut slot = self.lock_call_slot(id)?;
+        let result = before_removal(&mut slot.entry);
+        slot.previous_call_start = slot.entry.take_start_times();
+        let oldest = slot.one_way_history_bits & (1 << (u64::BITS - 1));
+        slot.one_way_history_bits =
+            oldest | slot.one_way_history_bits << 1 | u64::from(slot.entry.is_one_way());
+        let kept = slot.entry.clear();
+        slot.is_occupied = false;
+        slot.generation += 1;
+        drop(slot);
+        // Dropping these values may run user code, so no lock may be held.
+        drop(kept);
+        let shrunk_to = self.free_slots.lock().give_back(Self::slot_index(id));
+        if let Some(kept_slots) = shrunk_to {
+            self.pages.free_unused(kept_slots);
+        }
+        Some(result)
+    }
+
+    /// Marks a request as handed to a connection. False if nobody waits for it any more at this node.
+    #[inline(always)]
+    pub(crate) fn mark_sent(&self, id: MessageId, ordinal: Ordinal, epoch: Epoch) -> bool {
+        self.update_request_and_wake(
+            id,
+            ordinal,
+            #[inline(always)]
+            |entry, target| entry.mark_sent(target, epoch),
+        )
+    }
+
+    /// Marks a request of the broken stream `epoch` as queued again. Returns false if the call no longer waits for a reply on that
+    /// stream: the node has answered, or a later attempt with the same id is under way.
+    pub(crate) fn mark_requeued(
+        &self,
+        id: MessageId,
+        ordinal: Ordinal,
+        epoch: Epoch,
+        may_have_run: bool,
+    ) -> bool {
+        self.update_request_and_wake(id, ordinal, |entry, target| {
+            let taken = entry.mark_requeued(target, epoch, may_have_run);
+            EntryUpdate { was_applied: taken, ..EntryUpdate::default() }
+        })
+    }
+
+    /// Delivers an answer of a node to its call.
+    #[inline(always)]
+    pub(crate) fn deliver(
+        &self,
+        id: MessageId,
+        ordinal: Ordinal,
+        incoming: impl FnOnce() -> Incoming,
+        now: Instant,
+    ) -> Result<(), LateAnswer> {
+        let Some(mut slot) = self.lock_slot_of(id) else {
+            let one_way = match Self::slot_index(id) {
+                ..PERMANENT_SLOTS => OneWay::No,
+                PERMANENT_SLOTS..MAX_SLOTS => OneWay::Perhaps,
+                MAX_SLOTS.. => OneWay::Yes,
+            };
+            return Err(LateAnswer { request_sent_at: None, one_way });
+        };
+        let age = slot.generation.wrapping_sub(id.sequence() >> SLOT_BITS);
+        if age != 0 || !slot.is_occupied {
+            let asked = slot
+                .previous_call_start
+                .as_ref()
+                .filter(|_| age == 1)
+                .map(|started| started.asked_at(ordinal));
+            let bit = age.wrapping_sub(1).min(u64::from(u64::BITS - 1));
+            let one_way = match slot.one_way_history_bits >> bit & 1 {
+                0 => OneWay::No,
+                _ if bit == u64::from(u64::BITS - 1) => OneWay::Perhaps,
+                _ => OneWay::Yes,
+            };
+            return Err(LateAnswer { request_sent_at: asked, one_way });
+        }
+        let Some(target) = slot.target_of(ordinal) else { return Err(LateAnswer::default()) };
+        let effect = slot.entry.deliver(target, incoming(), now);
+        if !effect.was_applied {
+            return Err(LateAnswer { request_sent_at: None, one_way: slot.entry.is_one_way().into() });
+        }
+        drop(slot);
+        wake(effect);
+        Ok(())
+    }
+
+    /// Whether a call still waits for a node.
+    pub(crate) fn awaits_answer(&self, id: MessageId, ordinal: Ordinal) -> bool {
+        self.with_entry(id, |entry| entry.awaits_answer_on(ordinal)).unwrap_or(false)
+    }
+
+    /// Fails a call's request on the channel `ordinal`. Returns false if that request is not queued or sent.
+    pub(crate) fn fail(&self, id: MessageId, ordinal: Ordinal, fault: Fault) -> bool {
+        self.update_request_and_wake(id, ordinal, |entry, target| entry.fail(target, fault))
+    }
+
+    /// Records that the first chunk of an upload goes to a node. From now on, any error there is ambiguous.
+    pub(crate) fn record_chunks_sent(&self, id: MessageId, ordinal: Ordinal) {
+        self.update_request_and_wake(id, ordinal, |entry, target| {
+            entry.mark_may_have_run(target, AmbiguityCause::ChunksSent);
+            EntryUpdate::default()
+        });
+    }
+
+    /// Gives up the current attempt at a node. True if its request was sent.
+    pub(crate) fn time_out_attempt(&self, id: MessageId, ordinal: Ordinal) -> bool {
+        self.update_request_and_wake(id, ordinal, Entry::time_out_attempt)
+    }
+
+    /// Fails all unanswered requests that were sent on the stream `epoch` of the channel `ordinal`.
+    pub(crate) fn fail_sent(&self, ordinal: Ordinal, epoch: Epoch, fault: &Fault) {
+        for mut slot in self.occupied_slots() {
+            let Some(target) = slot.target_of(ordinal) else { continue };
+            if slot.entry.progress(target) == Progress::Sent(epoch) {
+                let effect = slot.entry.fail(target, fault.clone());
+                drop(slot);
+                wake(effect);
+            }
+        }
+    }
+
+    /// Counts the calls that wait for an answer on each channel, in one scan of the table. Channels without such calls
+    /// are omitted.
+    pub(crate) fn unanswered_calls_by_channel(&self) -> HashMap<Ordinal, usize> {
+        let mut owed = HashMap::new();
+        for slot in self.occupied_slots() {
+            slot.entry.channels_in_flight().for_each(|ordinal| *owed.entry(ordinal).or_default() += 1);
+        }
+        owed
+    }
+
+    /// Whether `predicate` is true of any call in flight. Calls past their deadlines do not count, even if their handles are kept.
+    pub(crate) fn any_unexpired_call(&self, predicate: impl Fn(&Entry) -> bool) -> bool {
+        let now = Instant::now();
+        self.occupied_slots().any(|slot| !slot.entry.is_past_deadline(now) && predicate(&slot.entry))
+    }
+
+    /// Calls `select` for each call in flight, and wakes the wakers that it returns.
+    pub(crate) fn wake_selected_callers(&self, select: impl Fn(&mut Entry) -> Option<Waker>) {
+        for mut slot in self.occupied_slots() {
+            let waker = select(&mut slot.entry);
+            drop(slot);
+            if let Some(waker) = waker {
+                waker.wake();
+            }
+        }
+    }
+
+    /// Takes the next reply of a call, or registers `waker` for it.
+    #[inline(always)]
+    pub(crate) fn poll_reply(&self, id: MessageId, waker: &Waker) -> ReplyPoll {
+        match self.lock_call_slot(id) {
+            Some(mut slot) => slot.entry.poll_reply(waker),
+            None => ReplyPoll::Done,
+        }
+    }
+
+    /// Runs `change` on the entry of a call, under its lock. Returns `None` if the call has ended.
+    pub(crate) fn with_entry<T>(&self, id: MessageId, change: impl FnOnce(&mut Entry) -> T) -> Option<T> {
+        self.lock_call_slot(id).map(|mut slot| change(&mut slot.entry))
+    }
+
+    #[inline(always)]
+    fn update_request_and_wake(
+        &self,
+        id: MessageId,
+        ordinal: Ordinal,
+        change: impl FnOnce(&mut Entry, Target) -> EntryUpdate,
+    ) -> bool {
+        let Some(mut slot) = self.lock_call_slot(id) else { return false };
+        let Some(target) = slot.target_of(ordinal) else { return false };
+        let effect = change(&mut slot.entry, target);
+        drop(slot);
+        let taken = effect.was_applied;
+        wake(effect);
+        taken
+    }
+
+    fn slot_index(id: MessageId) -> u32 {
+        (id.sequence() & u64::from(MAX_SLOTS)) as u32
+    }
+
+    /// The slot of a call, if it is still in flight.
+    #[inline]
+    fn lock_call_slot(&self, id: MessageId) -> Option<MappedMutexGuard<'_, Slot>> {
+        let slot = self.lock_slot_of(id)?;
+        (slot.generation == id.sequence() >> SLOT_BITS && slot.is_occupied).then_some(slot)
+    }
+
+    /// The slot to which a message id points, even if its call has ended; `None` if this table has no such slot.
+    #[inline]
+    fn lock_slot_of(&self, id: MessageId) -> Option<MappedMutexGuard<'_, Slot>> {
+        if id.initiator() == self.initiator { self.lock_slot(Self::slot_index(id)) } else { None }
+    }
+
+    #[inline(always)]
+    fn lock_slot(&self, index: u32) -> Option<MappedMutexGuard<'_, Slot>> {
+        let (segment, offset) = segment_and_offset(index);
+        let Some(segment) = self.segments.get(segment) else { return self.pages.lock(index) };
+        Some(map_to_whole(segment.get()?.get(offset)?.lock()))
+    }
+
+    /// Locks the slots of the calls in flight, one after the other.
+    fn occupied_slots(&self) -> impl Iterator<Item = MappedMutexGuard<'_, Slot>> {
+        let used = self.free_slots.lock().used_slots();
+        used.into_iter().filter_map(|index| self.lock_slot(index)).filter(|slot| slot.is_occupied)
+    }
+
+    #[inline]
+    fn lock_or_allocate_slot(&self, index: u32) -> MappedMutexGuard<'_, Slot> {
+        if index >= PERMANENT_SLOTS {
+            return self.pages.lock_or_allocate(index);
+        }
+        let (segment, offset) = segment_and_offset(index);
+        let slots = self.segments[segment].get_or_init(|| {
+            let len = FIRST_SEGMENT_SLOTS << segment;
+            (0..len).map(|_| CachePadded(Mutex::new(Slot::new()))).collect()
+        });
+        map_to_whole(slots[offset].lock())
+    }
+
+    /// Marks all slots as used, so that tests can see how a full table refuses calls.
+    #[cfg(test)]
+    pub(crate) fn mark_all_slots_used(&self) {
+        self.free_slots.lock().mark_all_used();
+    }
+}
+
+impl Slot {
+    fn new() -> Self {
+        // Generations start at 1, so that no id is 0.
+        Self {
+            generation: 1,
+            is_occupied: false,
+            entry: Entry::vacant(),
+            previous_call_start: None,
+            one_way_history_bits: 0,
+        }
+    }
+
+    /// Replaces a freed slot. Its ids are new, and all earlier calls count as too old to tell whether they were one-way.
+    fn after(last_generation: u64) -> Self {
+        let generation = last_generation + u64::from(u64::BITS);
+        Self { generation, one_way_history_bits: 1 << (u64::BITS - 1), ..Self::new() }
+    }
+
+    /// The target of this slot's call that uses the channel `ordinal`; `None` if there is no such call or target.
+    #[inline]
+    fn target_of(&self, ordinal: Ordinal) -> Option<Target> {
+        if self.is_occupied { self.entry.target_of(ordinal) } else { None }
+    }
+}
+
+/// Wakes the caller; to be called with no lock held.
+#[inline]
+fn wake(effect: EntryUpdate) {
+    if let Some(waker) = effect.caller_to_wake {
+        waker.wake();
+    }
+}
+
+/// The segment of a slot, and its offset there. Segment `n` has the 64 * 2^n slots from 64 * (2^n - 1) on.
+#[inline]
+fn segment_and_offset(index: u32) -> (usize, usize) {
+    let shifted = index + FIRST_SEGMENT_SLOTS;
+    let bit = shifted.ilog2();
+    ((bit - FIRST_SEGMENT_SLOTS.ilog2()) as usize, (shifted ^ (1 << bit)) as usize)
+}
+
+#[cfg(test)]
+mod streams;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codec::payload::Payload;
+    use crate::link::calls::entry::{Mode, RawReply};
+    use crate::sync::AtomicUsize;
+
+    fn register(table: &PendingTable) -> MessageId {
+        let targets = crate::link::node::members::Targets::Many(crate::Node::detached(2).members().clone());
+        table.register(|entry| entry.begin(targets.roster(), Mode::Each, Instant::now())).unwrap()
+    }
+
+    fn end(table: &PendingTable, id: MessageId) -> Option<Vec<RawReply>> {
+        table.end(id, Entry::take_replies)
+    }
+
+    fn reply(table: &PendingTable, id: MessageId, ordinal: u32) -> bool {
+        table.deliver(id, Ordinal(ordinal), || Incoming::Reply(Payload::default()), Instant::now()).is_ok()
+    }
+
+    #[test]
+    fn a_late_reply_finds_nothing_although_its_slot_is_in_use_again() {
+        let table = PendingTable::new(Initiator::Client);
+        let old = register(&table);
+        assert!(table.mark_sent(old, Ordinal(0), Epoch(1)));
+        assert!(reply(&table, old, 0));
+        end(&table, old).unwrap();
+        let new = register(&table);
+        assert_eq!(PendingTable::slot_index(old), PendingTable::slot_index(new));
+        assert_ne!(old, new);
+        assert!(table.mark_sent(new, Ordinal(1), Epoch(1)));
+        assert!(!reply(&table, old, 1));
+        assert!(end(&table, old).is_none());
+        assert!(reply(&table, new, 1));
+        assert_eq!(table.calls_in_flight(), 1);
+    }
+
+    #[test]
+    fn ids_stay_unique_and_calls_stay_in_flight_while_pages_are_freed() {
+        let (table, mut given) = (PendingTable::new(Initiator::Client), std::collections::HashSet::new());
+        for round in 1..=3 {
+            let begin = |entry: &mut Entry| entry.begin(None, Mode::Each, Instant::now());
+            let burst: Vec<_> = (0..2 * PERMANENT_SLOTS).map(|_| table.register(begin).unwrap()).collect();
+            let lasting = register(&table);
+            assert!(burst.iter().all(|id| given.insert(*id) && end(&table, *id).is_some()));
+            assert!(table.lock_slot(PERMANENT_SLOTS).is_none() && table.awaits_answer(lasting, Ordinal(0)));
+            assert_eq!(table.unanswered_calls_by_channel()[&Ordinal(0)], round);
+        }
+    }
+
+    #[test]
+    fn ids_that_were_never_given_find_nothing() {
+        let table = PendingTable::new(Initiator::Client);
+        let id = register(&table);
+        assert!(table.mark_sent(id, Ordinal(0), Epoch(1)));
+        for wrong in [
+            MessageId::from_wire(0),
+            MessageId::from_wire(u64::MAX),
+            MessageId::from_wire(id.to_wire() + 1),
+            MessageId::new(Initiator::Server, id.sequence()),
+            table.next_one_way_id(),
+        ] {
+            assert!(!reply(&table, wrong, 0), "{wrong}");
+        }
+        assert!(!reply(&table, id, 7), "from a node that was not called");
+        assert!(reply(&table, id, 0));
+    }
+
+    #[test]
+    fn only_what_was_sent_on_the_stream_that_broke_fails() {
+        let table = PendingTable::new(Initiator::Client);
+        let [queued, sent, resent] = [(); 3].map(|()| register(&table));
+        assert!(
+            table.mark_sent(sent, Ordinal(0), Epoch(1))
+                && table.mark_sent(resent, Ordinal(0), Epoch(1))
+                && table.mark_sent(resent, Ordinal(0), Epoch(2))
+        );
+        table.fail_sent(Ordinal(0), Epoch(1), &Fault::sent(crate::NodeErrorKind::ConnectionLost, None));
+        let failed = |id| !table.awaits_answer(id, Ordinal(0));
+        assert_eq!([queued, sent, resent].map(failed), [false, true, false]);
+    }
+
+    #[test]
+    fn each_node_owes_the_calls_that_it_was_asked() {
+        let table = PendingTable::new(Initiator::Client);
+        assert_eq!(table.unanswered_calls_by_channel(), HashMap::new());
+        let [both, one, ended] = [(); 3].map(|()| register(&table));
+        assert!(
+            table.mark_sent(both, Ordinal(0), Epoch(1))
+                && table.mark_sent(one, Ordinal(1), Epoch(1))
+                && reply(&table, one, 1)
+        );
+        end(&table, ended).unwrap();
+        assert_eq!(table.unanswered_calls_by_channel(), HashMap::from([(Ordinal(0), 2), (Ordinal(1), 1)]));
+    }
+
+    /// I1: however many threads race, a call at a node ends exactly once.
+    #[test]
+    fn exactly_one_of_many_ends_a_call() {
+        let table = PendingTable::new(Initiator::Client);
+        for _ in 0..2_000 {
+            let id = register(&table);
+            assert!(table.mark_sent(id, Ordinal(0), Epoch(1)));
+            let ended = AtomicUsize::new(0);
+            std::thread::scope(|scope| {
+                scope.spawn(|| ended.fetch_add(usize::from(reply(&table, id, 0)), Relaxed));
+                let lost = Fault::sent(crate::NodeErrorKind::ConnectionLost, None);
+                scope.spawn(|| ended.fetch_add(usize::from(table.fail(id, Ordinal(0), lost)), Relaxed));
+            });
+            assert_eq!(ended.into_inner(), 1);
+            assert_eq!(end(&table, id).unwrap().len(), 1);
+        }
+        assert_eq!(table.calls_in_flight(), 0);
+    }
+
+    #[test]
+    fn every_index_has_a_place_of_its_own() {
+        let mut expected = (0, 0);
+        for index in 0..MAX_SLOTS {
+            assert_eq!(segment_and_offset(index), expected);
+            expected.1 += 1;
+            if expected.1 == (FIRST_SEGMENT_SLOTS as usize) << expected.0 {
+                expected = (expected.0 + 1, 0);
+            }
+        }
+        assert_eq!(segment_and_offset(PERMANENT_SLOTS), (SEGMENT_COUNT, 0));
+    }
+}

@@ -1,0 +1,335 @@
+//! Which server each node of a pool leads to. Keeps one server from counting twice, and two clusters from mixing.
+//!
+//! A stream carries no request before its node holds a [`Claim`] on the server that accepted it.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
+use tokio::time::Instant;
+
+use crate::link::channel::Channel;
+use crate::link::ids::Ordinal;
+use crate::link::node::endpoint::Endpoint;
+use crate::link::node::state::NodeState;
+use crate::peer::identity::{ClusterId, NodeName, ServerIdentity, WrongServer, differ};
+use crate::sync::{Mutex, watch};
+
+/// How many past servers are remembered for each node's address, because calls in flight may still hold their replies.
+const MAX_REMEMBERED_SERVERS: usize = 8;
+
+/// Where a node's id came from. That decides how strictly it is checked against the id that the server reports.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum IdSource {
+    /// The id is only the node's position in a list of addresses, and says nothing about the server.
+    Position,
+    /// The id is a position in the seed list from which `Members` learns its view. `Members` itself checks the clusters
+    /// of these nodes.
+    Seed,
+    /// The user chose the id. The server rejects it only if it is the id of another member of its cluster.
+    Given,
+    /// The id comes from a membership view, so the server must have exactly this id.
+    Member,
+}
+
+impl IdSource {
+    /// Whether the node comes from the user's configuration, and not from a seed list or a membership view.
+    fn is_user_listed(self) -> bool {
+        matches!(self, Self::Position | Self::Given)
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Claims {
+    state: Mutex<ClaimTable>,
+    /// Tells open streams to check their servers again.
+    recheck_signal: watch::Sender<()>,
+}
+
+#[derive(Default)]
+struct ClaimTable {
+    cluster: Option<ClusterId>,
+    /// The record of each node, keyed by the ordinal of the node's main channel.
+    nodes: BTreeMap<Ordinal, NodeRecord>,
+    /// The records of dropped nodes are removed when there are more records than this.
+    prune_threshold: usize,
+}
+
+struct NodeRecord {
+    endpoint: Weak<Endpoint>,
+    id_source: IdSource,
+    /// The server that accepted the last stream, even if the stream was not used.
+    last_seen_server: Option<ServerIdentity>,
+    server_uses: Vec<ServerUse>,
+}
+
+/// A server to which the requests for a node are sent, or were sent earlier.
+struct ServerUse {
+    server: ServerIdentity,
+    claim_count: usize,
+    /// When the node last released a claim on this server.
+    last_released_at: Instant,
+}
+
+/// Reserves a server for one node, so that a call cannot count that server twice through two addresses.
+pub(crate) struct Claim {
+    claims: Arc<Claims>,
+    main_channel_ordinal: Ordinal,
+    server: ServerIdentity,
+}
+
+impl Claims {
+    pub(crate) fn add_node(&self, channel: &Channel, id_source: IdSource) {
+        let record = NodeRecord {
+            endpoint: Arc::downgrade(channel.endpoint()),
+            id_source,
+            last_seen_server: None,
+            server_uses: Vec::new(),
+        };
+        let ClaimTable { nodes, prune_threshold: prune_above, .. } = &mut *self.state.lock();
+        if nodes.len() > *prune_above {
+            nodes.retain(|_, node| node.endpoint.strong_count() > 0);
+            *prune_above = 2 * nodes.len();
+        }
+        nodes.insert(channel.ordinal(), record);
+    }
+
+    pub(crate) fn cluster(&self) -> Option<ClusterId> {
+        self.state.lock().cluster
+    }
+
+    pub(crate) fn set_cluster(&self, cluster: ClusterId) {
+        self.state.lock().cluster = Some(cluster);
+        self.recheck_signal.send_replace(());
+    }
+
+    /// Changes how the id of a node is checked, unless the node is already a `IdSource::Member`.
+    pub(crate) fn set_id_source(&self, channel: &Channel, id_source: IdSource) {
+        let mut state = self.state.lock();
+        if let Some(node) =
+            state.nodes.get_mut(&channel.ordinal()).filter(|node| node.id_source != IdSource::Member)
+        {
+            node.id_source = id_source;
+            drop(state);
+            self.recheck_signal.send_replace(());
+        }
+    }
+
+    /// Returns the node id and cluster that the next stream on this channel expects of its server.
+    pub(crate) fn expected_server_name(&self, channel: &Channel) -> NodeName {
+        let state = self.state.lock();
+        let is_named = state
+            .nodes
+            .get(&channel.ordinal())
+            .is_some_and(|node| matches!(node.id_source, IdSource::Given | IdSource::Member));
+        NodeName { node: is_named.then(|| channel.id()), cluster: state.cluster }
+    }
+
+    /// The server that accepted the last stream of a node.
+    pub(crate) fn last_seen_server(&self, channel: &Channel) -> Option<ServerIdentity> {
+        self.state.lock().nodes.get(&channel.ordinal())?.last_seen_server
+    }
+
+    /// Checks the server that has accepted a stream, and reserves it for this node. With `is_id_certified`, the server's
+    /// certificate names only this node, so the claims of other nodes cannot block it. Returns `None` for a server that
+    /// sends no identity.
+    pub(crate) fn claim(
+        self: &Arc<Self>,
+        channel: &Channel,
+        server: Option<ServerIdentity>,
+        is_id_certified: bool,
+    ) -> Result<Option<Claim>, WrongServer> {
+        let (mut state, ordinal) = (self.state.lock(), channel.ordinal());
+        state.nodes.entry(ordinal).and_modify(|node| node.last_seen_server = server);
+        let Some(server) = server else { return Ok(None) };
+        let mut verdict = state.check_node_and_cluster_id(channel, server);
+        if !is_id_certified {
+            verdict = verdict.and_then(|()| state.check_conflicting_nodes(channel, server));
+        }
+        if verdict.is_ok() {
+            state.nodes.entry(ordinal).and_modify(|node| node.add_claim(server));
+        }
+        let concerns_others = state.find_node_in_other_cluster(server).is_some()
+            || state.is_view_member(channel)
+                && state.find_other_node_with_server(channel, server, IdSource::is_user_listed).is_some();
+        drop(state);
+        if concerns_others {
+            self.recheck_signal.send_replace(());
+        }
+        verdict.map(|()| Some(Claim { claims: self.clone(), main_channel_ordinal: ordinal, server }))
+    }
+}
+
+impl ClaimTable {
+    /// The live nodes that do not come from a membership view. Members of views are checked by their ids instead.
+    fn non_member_nodes(&self) -> impl Iterator<Item = (Arc<Endpoint>, &NodeRecord)> {
+        let listed = self.nodes.values().filter(|node| node.id_source != IdSource::Member);
+        listed.filter_map(|node| Some((node.endpoint.upgrade()?, node)))
+    }
+
+    fn is_view_member(&self, channel: &Channel) -> bool {
+        self.nodes.get(&channel.ordinal()).is_some_and(|node| node.id_source == IdSource::Member)
+    }
+
+    /// Finds a node with a different id and address that last connected to `server`, among those that pass
+    /// `id_source_filter`.
+    fn find_other_node_with_server(
+        &self,
+        channel: &Channel,
+        server: ServerIdentity,
+        id_source_filter: fn(IdSource) -> bool,
+    ) -> Option<Arc<Endpoint>> {
+        let is_same =
+            |node: &&NodeRecord| node.last_seen_server.is_some_and(|seen| seen.instance == server.instance);
+        let nodes = self.nodes.values().filter(|node| id_source_filter(node.id_source)).filter(is_same);
+        let own = channel.endpoint();
+        nodes
+            .filter_map(|node| node.endpoint.upgrade())
+            .find(|other| other.id != own.id && other.address != own.address)
+    }
+
+    /// Finds a node whose server is in a different cluster than `server`. Returns `None` if the pool already knows its
+    /// cluster.
+    fn find_node_in_other_cluster(&self, server: ServerIdentity) -> Option<(Arc<Endpoint>, ServerIdentity)> {
+        let cluster = server.cluster_id().filter(|_| self.cluster.is_none())?;
+        let mut seen = self
+            .non_member_nodes()
+            .filter(|(_, node)| node.id_source != IdSource::Seed)
+            .filter_map(|(endpoint, node)| Some((endpoint, node.last_seen_server?)));
+        seen.find(|(endpoint, other)| {
+            differ(other.cluster_id(), Some(cluster)) && endpoint.state() != NodeState::Closed
+        })
+    }
+
+    /// Checks the node id and cluster id of a server. If the pool's addresses lead to several clusters, only a cluster
+    /// with a majority of them is accepted.
+    fn check_node_and_cluster_id(
+        &self,
+        channel: &Channel,
+        server: ServerIdentity,
+    ) -> Result<(), WrongServer> {
+        let is_member = self.is_view_member(channel);
+        NodeName { node: is_member.then(|| channel.id()), cluster: self.cluster }.check(server)?;
+        // If a node from the user's list and a member of a view lead to the same server, refuse the listed node, even
+        // if it connected first.
+        if self.nodes.get(&channel.ordinal()).is_some_and(|node| node.id_source.is_user_listed())
+            && let Some(member) =
+                self.find_other_node_with_server(channel, server, |id_source| id_source == IdSource::Member)
+        {
+            return Err(conflict_error(server, &member, server));
+        }
+        let Some((endpoint, other)) = self.find_node_in_other_cluster(server).filter(|_| !is_member) else {
+            return Ok(());
+        };
+        let agrees = |node: &NodeRecord| {
+            node.last_seen_server.is_some_and(|seen| seen.cluster_id() == server.cluster_id())
+        };
+        if 2 * self.non_member_nodes().filter(|(_, node)| agrees(node)).count()
+            > self.non_member_nodes().count()
+        {
+            return Ok(());
+        }
+        Err(conflict_error(server, &endpoint, other))
+    }
+
+    /// Fails if a call could count this server twice through two nodes, or together with a server of another cluster.
+    fn check_conflicting_nodes(&self, channel: &Channel, server: ServerIdentity) -> Result<(), WrongServer> {
+        if self.is_view_member(channel) {
+            return Ok(());
+        }
+        let own = channel.endpoint();
+        // Nodes with the same id or address are never in one configuration.
+        let others =
+            self.non_member_nodes().filter(|(other, _)| other.id != own.id && other.address != own.address);
+        for (endpoint, node) in others {
+            for used in &node.server_uses {
+                let has_same_name = server.node_id().is_some() && used.server.name == server.name;
+                let is_same =
+                    used.server.instance == server.instance || has_same_name && server.cluster_id().is_some();
+                let is_rival = is_same
+                    || node.id_source != IdSource::Seed
+                        && differ(used.server.cluster_id(), server.cluster_id());
+                let conflicts = if used.claim_count > 0 {
+                    is_rival
+                } else {
+                    // The other node no longer uses this server, which has moved or restarted. That is a conflict only
+                    // if a running call may already have the server's reply.
+                    (is_rival || has_same_name)
+                        && channel.pool().pending().any_unexpired_call(|entry| {
+                            entry.may_count_server_twice(own, &endpoint, used.last_released_at)
+                        })
+                };
+                if conflicts {
+                    return Err(conflict_error(server, &endpoint, used.server));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+fn conflict_error(
+    server: ServerIdentity,
+    other_node: &Endpoint,
+    other_server: ServerIdentity,
+) -> WrongServer {
+    let Endpoint { id, address, .. } = other_node;
+    let fault = if differ(server.cluster_id(), other_server.cluster_id()) {
+        "the list of nodes mixes two clusters"
+    } else {
+        "two addresses lead to the same server, which counts only once"
+    };
+    WrongServer(format!(
+        "{fault}: this address leads to {server}, and the address of node {id} ({address}) leads to {other_server}; correct the addresses"
+    ))
+}
+
+impl NodeRecord {
+    fn add_claim(&mut self, server: ServerIdentity) {
+        if let Some(used) = self.server_uses.iter_mut().find(|used| used.server == server) {
+            used.claim_count += 1;
+            return;
+        }
+        if self.server_uses.len() >= MAX_REMEMBERED_SERVERS
+            && let Some(oldest) = self.server_uses.iter().position(|used| used.claim_count == 0)
+        {
+            self.server_uses.remove(oldest);
+        }
+        self.server_uses.push(ServerUse { server, claim_count: 1, last_released_at: Instant::now() });
+    }
+}
+
+impl Claim {
+    /// Resolves when the stream that was opened with `expected_name` has to end. Returns an error if its server has
+    /// turned out to be wrong, and `Ok` if a new stream is needed to check the server's cluster.
+    pub(crate) async fn wait_until_outdated(
+        &self,
+        channel: &Channel,
+        expected_name: NodeName,
+    ) -> Result<(), WrongServer> {
+        let mut recheck_signal = self.claims.recheck_signal.subscribe();
+        loop {
+            self.claims.state.lock().check_node_and_cluster_id(channel, self.server)?;
+            if self.server.cluster_id().is_none()
+                && self.claims.expected_server_name(channel).cluster != expected_name.cluster
+            {
+                return Ok(());
+            }
+            // `changed` cannot fail, because `self.claims` keeps the sender alive.
+            let _ = recheck_signal.changed().await;
+        }
+    }
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        let mut state = self.claims.state.lock();
+        let uses = state
+            .nodes
+            .get_mut(&self.main_channel_ordinal)
+            .into_iter()
+            .flat_map(|node| &mut node.server_uses);
+        for used in uses.filter(|used| used.server == self.server) {
+            (used.claim_count, used.last_released_at) = (used.claim_count - 1, Instant::now());
+        }
+    }
+}

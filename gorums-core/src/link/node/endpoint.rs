@@ -1,0 +1,114 @@
+//! The state that all channels of a node share: its id, address, connectivity and counters.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use crate::id::NodeId;
+use crate::link::ids::Ordinal;
+use crate::link::node::ledger::Ledger;
+use crate::link::node::state::{Connectivity, NodeState};
+use crate::link::node::stats::{Counters, NodeStats};
+use crate::link::queue::{Queue, QueueCounts};
+use crate::sync::{CachePadded, Mutex, MutexGuard, watch};
+
+pub(crate) type SharedQueue = Arc<CachePadded<Mutex<Queue>>>;
+
+pub(crate) struct Endpoint {
+    pub(crate) id: NodeId,
+    pub(crate) address: Arc<str>,
+    pub(crate) counters: CachePadded<Counters>,
+    /// Notified when a call asks for the node while it is down.
+    pub(crate) demand: Notify,
+    straggler_ledger: CachePadded<Mutex<Ledger>>,
+    connectivity: watch::Sender<Connectivity>,
+    order_keys: Mutex<BTreeMap<u8, OrderKeyState>>,
+}
+
+/// The queue and lag flag of one channel, from which the node's state and statistics are computed.
+struct OrderKeyState {
+    ordinal: Ordinal,
+    queue: SharedQueue,
+    is_lagging: bool,
+}
+
+impl Endpoint {
+    pub(crate) fn new(id: NodeId, address: Arc<str>) -> Arc<Self> {
+        let connectivity = watch::Sender::new(Connectivity::Waiting);
+        let (counters, ledger, keys) = Default::default();
+        Arc::new(Self {
+            id,
+            address,
+            counters,
+            demand: Notify::new(),
+            straggler_ledger: ledger,
+            connectivity,
+            order_keys: keys,
+        })
+    }
+
+    #[inline]
+    pub(crate) fn ledger(&self) -> MutexGuard<'_, Ledger> {
+        self.straggler_ledger.lock()
+    }
+
+    pub(crate) fn register_channel(&self, order_key: u8, ordinal: Ordinal, queue: SharedQueue) {
+        self.order_keys.lock().insert(order_key, OrderKeyState { ordinal, queue, is_lagging: false });
+    }
+
+    /// Records the state of a channel. The node is connected if its main stream is, and lags if any channel does.
+    pub(crate) fn record_connectivity(&self, key: u8, reported: &Connectivity) {
+        self.connectivity.send_if_modified(|state| {
+            let mut keys = self.order_keys.lock();
+            keys.entry(key).and_modify(|key| key.is_lagging = matches!(reported, Connectivity::Lagging));
+            if key == 0 {
+                *state = reported.clone();
+            }
+            if state.is_up() {
+                *state = if keys.values().any(|key| key.is_lagging) {
+                    Connectivity::Lagging
+                } else {
+                    Connectivity::Up
+                };
+            }
+            key == 0 || state.is_up()
+        });
+    }
+
+    pub(crate) fn connectivity(&self) -> watch::Receiver<Connectivity> {
+        self.connectivity.subscribe()
+    }
+
+    pub(crate) fn state(&self) -> NodeState {
+        (&*self.connectivity.borrow()).into()
+    }
+
+    pub(crate) fn is_up(&self) -> bool {
+        self.connectivity.borrow().is_up()
+    }
+
+    /// Returns how many calls wait for this node, by adding up the counts in `calls_by_channel` for the node's channels.
+    pub(crate) fn unanswered_call_count(&self, calls_by_channel: &HashMap<Ordinal, usize>) -> usize {
+        self.order_keys.lock().values().filter_map(|key| calls_by_channel.get(&key.ordinal)).sum()
+    }
+
+    /// Returns a snapshot of the node's counters. `pending_calls` is the number of calls that wait for the node.
+    pub(crate) fn stats(&self, pending_calls: usize) -> NodeStats {
+        let mut counts = QueueCounts::default();
+        let mut missed = {
+            let mut ledger = self.ledger();
+            ledger.expire(Instant::now());
+            ledger.missed_count()
+        };
+        for key in self.order_keys.lock().values() {
+            let queue = key.queue.lock();
+            counts = counts + queue.counts();
+            missed += queue.missed_one_way_count();
+        }
+        self.counters.snapshot(counts, pending_calls, missed)
+    }
+}
+
+impl_debug! { Endpoint, |endpoint| id = endpoint.id, address = endpoint.address }

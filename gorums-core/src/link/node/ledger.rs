@@ -1,0 +1,212 @@
+//! The stragglers of one node: requests whose calls have succeeded before the node answered.
+//!
+//! When such a call ends, the record of its request moves here from the call's [entry](crate::link::calls::entry). It leaves exactly once:
+//! the node confirms the request, or the request counts as missed.
+//!
+//! Pure: no lock and no clock. The [endpoint](crate::link::node::endpoint) keeps it behind a lock.
+
+use std::collections::HashMap;
+use std::hash::{BuildHasherDefault, Hasher};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::id::MessageId;
+use crate::link::ids::{Epoch, Ordinal};
+
+/// How long after its deadline the reply to a sent request may still arrive. The node measures the timeout from the
+/// arrival of the request, and its handler may finish a little late.
+const REPLY_GRACE: Duration = Duration::from_secs(2);
+/// The most stragglers in the ledger; further ones count as missed at once. Only calls without a deadline can get this far.
+const MAX_STRAGGLERS: usize = 1 << 20;
+/// A ledger up to this size is cheap, so it is neither searched for expired stragglers on insertion nor shrunk.
+const SMALL_LEDGER_LEN: usize = 1 << 10;
+
+#[derive(Debug, Default)]
+pub(crate) struct Ledger {
+    stragglers: HashMap<MessageId, Straggler, BuildHasherDefault<IdHasher>>,
+    /// How many stragglers were left after the last search for expired ones.
+    len_after_expiry_scan: usize,
+    missed_count: u64,
+}
+
+/// A request that was still unanswered when its call succeeded.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Straggler {
+    pub(crate) channel: Ordinal,
+    /// The stream on which the request was sent; `None` while it is queued.
+    pub(crate) sent_on_stream: Option<Epoch>,
+    pub(crate) deadline: Option<Instant>,
+    /// Whether the request is one-way, so that it is complete once it is sent.
+    pub(crate) is_one_way: bool,
+}
+
+impl Ledger {
+    /// How many of the tracked requests have failed, expired or were dropped without a successful reply.
+    pub(crate) fn missed_count(&self) -> u64 {
+        self.missed_count
+    }
+
+    #[inline]
+    pub(crate) fn insert(&mut self, id: MessageId, straggler: Straggler, now: impl FnOnce() -> Instant) {
+        if self.stragglers.len() > SMALL_LEDGER_LEN + 2 * self.len_after_expiry_scan {
+            self.expire(now());
+        }
+        if self.stragglers.len() >= MAX_STRAGGLERS {
+            self.missed_count += 1;
+            return;
+        }
+        let replaced = self.stragglers.insert(id, straggler);
+        debug_assert!(replaced.is_none(), "call {id} has ended twice");
+    }
+
+    /// Records that a queued straggler goes out on this stream.
+    pub(crate) fn mark_sent(&mut self, id: MessageId, epoch: Epoch) {
+        match self.stragglers.get_mut(&id) {
+            Some(straggler) if straggler.is_one_way => self.remove_completed(id),
+            Some(straggler) => straggler.sent_on_stream = Some(epoch),
+            None => {}
+        }
+    }
+
+    /// Stops tracking a request without counting a miss, for example after a successful reply or once a one-way
+    /// message is sent.
+    #[inline]
+    pub(crate) fn remove_completed(&mut self, id: MessageId) {
+        self.stragglers.remove(&id);
+        if self.stragglers.is_empty() && self.stragglers.capacity() > SMALL_LEDGER_LEN {
+            self.shrink();
+        }
+    }
+
+    /// Counts a straggler as missed. Returns false if the request is no straggler, or has already left the ledger.
+    pub(crate) fn record_missed(&mut self, id: MessageId) -> bool {
+        let is_known = self.stragglers.remove(&id).is_some();
+        self.missed_count += u64::from(is_known);
+        is_known
+    }
+
+    /// Removes the stragglers that were sent on a stream that has ended, and counts them as missed. Returns their ids,
+    /// sorted.
+    pub(crate) fn end_stream(&mut self, channel: Ordinal, epoch: Epoch) -> Vec<MessageId> {
+        let mut missed = self
+            .take_missed(|straggler| straggler.channel == channel && straggler.sent_on_stream == Some(epoch));
+        missed.sort_unstable();
+        missed
+    }
+
+    pub(crate) fn has_deadlines(&self) -> bool {
+        self.stragglers.values().any(|straggler| straggler.deadline.is_some())
+    }
+
+    /// Whether a straggler that was sent on this stream is unanswered, and within its deadline.
+    pub(crate) fn awaits_reply_on(&self, channel: Ordinal, epoch: Epoch, now: Instant) -> bool {
+        self.stragglers.values().any(|straggler| {
+            (straggler.channel, straggler.sent_on_stream) == (channel, Some(epoch))
+                && straggler.deadline.is_none_or(|deadline| now < deadline)
+        })
+    }
+
+    /// Counts the stragglers as missed that can no longer be sent or answered in time.
+    pub(crate) fn expire(&mut self, now: Instant) {
+        self.take_missed(|straggler| {
+            let grace = if straggler.sent_on_stream.is_some() { REPLY_GRACE } else { Duration::ZERO };
+            straggler.deadline.is_some_and(|deadline| now >= deadline && now - deadline >= grace)
+        });
+        self.len_after_expiry_scan = self.stragglers.len();
+    }
+
+    /// Removes the stragglers for which `is_missed` is true, and counts them.
+    fn take_missed(&mut self, is_missed: impl Fn(&Straggler) -> bool) -> Vec<MessageId> {
+        let missed: Vec<_> =
+            self.stragglers.extract_if(|_, straggler| is_missed(straggler)).map(|(id, _)| id).collect();
+        self.missed_count += missed.len() as u64;
+        if self.stragglers.is_empty() {
+            self.shrink();
+        }
+        missed
+    }
+
+    #[cold]
+    fn shrink(&mut self) {
+        self.stragglers.shrink_to(SMALL_LEDGER_LEN / 2);
+        self.len_after_expiry_scan = 0;
+    }
+}
+
+/// A cheap hash for message ids. This process chooses the ids that are inserted, so a peer cannot make them collide.
+#[derive(Default)]
+struct IdHasher(u64);
+
+impl Hasher for IdHasher {
+    fn write(&mut self, bytes: &[u8]) {
+        for byte in bytes {
+            self.write_u64(u64::from(*byte));
+        }
+    }
+
+    #[inline]
+    fn write_u64(&mut self, id: u64) {
+        /// 2^64 divided by the golden ratio, as in Knuth's multiplicative hashing.
+        const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
+        let product = (self.0 ^ id).wrapping_mul(MULTIPLIER);
+        self.0 = product ^ (product >> 32);
+    }
+
+    #[inline]
+    fn finish(&self) -> u64 {
+        self.0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[test]
+    fn a_straggler_is_missed_once_whatever_ends_it() {
+        let (now, id) = (Instant::now(), MessageId::from_wire(1));
+        let (channel, deadline) = (Ordinal(0), Some(now + SECOND));
+        let ends: [&dyn Fn(&mut Ledger); 3] = [
+            &|ledger| _ = ledger.record_missed(id),
+            &|ledger| _ = ledger.end_stream(channel, Epoch(1)),
+            &|ledger| {
+                ledger.expire(now + SECOND + REPLY_GRACE);
+            },
+        ];
+        for (first, is_confirmed) in ends.iter().flat_map(|end| [(end, false), (end, true)]) {
+            let mut ledger = Ledger::default();
+            ledger.insert(
+                id,
+                Straggler { channel, sent_on_stream: None, deadline, is_one_way: false },
+                || now,
+            );
+            ledger.mark_sent(id, Epoch(1));
+            ledger.end_stream(channel, Epoch(2));
+            ledger.end_stream(Ordinal(1), Epoch(1));
+            ledger.expire(now + SECOND);
+            assert_eq!(ledger.missed_count(), 0);
+            if is_confirmed {
+                ledger.remove_completed(id);
+            }
+            first(&mut ledger);
+            assert_eq!(ledger.missed_count(), u64::from(!is_confirmed));
+            for end in ends {
+                end(&mut ledger);
+            }
+            assert_eq!(ledger.missed_count(), u64::from(!is_confirmed));
+        }
+    }
+
+    #[test]
+    fn expired_stragglers_are_removed_although_nobody_reads_the_counters() {
+        let (mut ledger, now) = (Ledger::default(), Instant::now());
+        let late =
+            Straggler { channel: Ordinal(0), sent_on_stream: None, deadline: Some(now), is_one_way: false };
+        (0..10_000).for_each(|id| ledger.insert(MessageId::from_wire(id), late, || now));
+        assert!(ledger.stragglers.len() <= SMALL_LEDGER_LEN + 1);
+        assert_eq!(ledger.missed_count() + ledger.stragglers.len() as u64, 10_000);
+    }
+}

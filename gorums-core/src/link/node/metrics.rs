@@ -1,0 +1,234 @@
+//! Metrics of the calls and nodes of a configuration.
+#![expect(clippy::cast_precision_loss, reason = "gauges are floats")]
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use dashmap::DashMap;
+use metrics::{Counter, Histogram, SharedString, counter, histogram};
+
+use crate::link::calls::pending::PendingTable;
+use crate::link::ids::Ordinal;
+use crate::link::node::endpoint::Endpoint;
+use crate::link::node::state::NodeState;
+use crate::link::node::stats::NodeStats;
+use crate::method::CallType;
+use crate::observe::metrics::gauges::Gauges;
+use crate::observe::metrics::{describe, of_method};
+use crate::observe::{CallOutcome, type_label};
+use crate::sync::Mutex;
+
+/// The metrics of a configuration and of all configurations derived from it.
+pub(crate) struct Metrics {
+    configuration_name: SharedString,
+    gauges: Arc<Gauges>,
+    methods: DashMap<&'static str, Arc<MethodMetrics>>,
+    /// The metrics of each live node, by ordinal, so that the newer of two nodes with equal labels is published last.
+    /// The lock is held for a whole publication, so that no count is added twice and no stale value overwrites a newer
+    /// one.
+    nodes: Mutex<BTreeMap<Ordinal, NodeMetrics>>,
+}
+
+/// The gauges of one node, and the counter values that were last published for it.
+struct NodeMetrics {
+    endpoint: Arc<Endpoint>,
+    gauges: Arc<Gauges>,
+    /// The counter values that were last published. Only increments are published, because the recorder may continue
+    /// the counters of an earlier node with the same labels.
+    published_counts: [u64; NODE_COUNTER_NAMES.len()],
+}
+
+const NODE_COUNTER_NAMES: [&str; 8] = [
+    "gorums_node_requests_offered_total",
+    "gorums_node_requests_sent_total",
+    "gorums_node_requests_dropped_total",
+    "gorums_node_requests_failed_total",
+    "gorums_node_requests_missed_total",
+    "gorums_node_late_replies_total",
+    "gorums_node_connections_total",
+    "gorums_node_calls_refused_total",
+];
+
+/// The metrics of the calls of one method.
+pub(crate) struct MethodMetrics {
+    configuration: SharedString,
+    method: &'static str,
+    call_type: &'static str,
+    calls_by_outcome: [OnceLock<Counter>; CallOutcome::COUNT],
+    retries: OnceLock<Counter>,
+    duration: Histogram,
+}
+
+impl Metrics {
+    pub(crate) fn new(name: String) -> Self {
+        describe();
+        let name = SharedString::from(name);
+        let gauges = Gauges::of(vec![("configuration", name.clone())]);
+        Self { configuration_name: name, gauges, methods: DashMap::new(), nodes: Mutex::default() }
+    }
+
+    /// The metrics of a method.
+    pub(crate) fn for_method(&self, method: &'static str, call_type: CallType) -> Arc<MethodMetrics> {
+        of_method(&self.methods, method, || {
+            MethodMetrics::new(self.configuration_name.clone(), method, type_label(call_type))
+        })
+    }
+
+    /// Starts to record the latencies of a node and to publish its counters, until the node is
+    /// [removed](Self::remove_node).
+    pub(crate) fn add_node(&self, ordinal: Ordinal, node: &Arc<Endpoint>) {
+        let gauges = Gauges::of(vec![
+            ("configuration", self.configuration_name.clone()),
+            ("node", node.id.to_string().into()),
+            ("address", node.address.to_string().into()),
+        ]);
+        node.counters.set_latency_histogram(|| histogram!("gorums_node_latency_seconds", gauges.labels()));
+        let published =
+            NodeMetrics { endpoint: node.clone(), gauges, published_counts: [0; NODE_COUNTER_NAMES.len()] };
+        self.nodes.lock().insert(ordinal, published);
+    }
+
+    /// Copies the number of pending calls and the current statistics of each node to the metrics recorder.
+    pub(crate) fn publish(&self, pending: &PendingTable) {
+        let mut nodes = self.nodes.lock();
+        let owed = pending.unanswered_calls_by_channel();
+        self.gauges.set("gorums_client_pending_calls", pending.calls_in_flight() as f64);
+        for node in nodes.values_mut() {
+            node.publish(node.endpoint.unanswered_call_count(&owed));
+        }
+    }
+
+    /// Publishes the final counts of a node whose channel is dropped, and stops tracking the node.
+    pub(crate) fn remove_node(&self, ordinal: Ordinal) {
+        let gone = self.nodes.lock().remove(&ordinal);
+        if let Some(mut node) = gone {
+            node.publish_counters(&node.endpoint.stats(0));
+        }
+    }
+}
+
+impl NodeMetrics {
+    fn publish(&mut self, pending: usize) {
+        let stats = self.endpoint.stats(pending);
+        self.publish_counters(&stats);
+        for (name, value) in [
+            ("gorums_node_connected", f64::from(u8::from(self.endpoint.is_up()))),
+            ("gorums_node_lagging", f64::from(u8::from(self.endpoint.state() == NodeState::Lagging))),
+            ("gorums_node_pending_calls", stats.pending as f64),
+            ("gorums_node_queue_requests", stats.queue.queued as f64),
+            ("gorums_node_wait_seconds", stats.wait.as_secs_f64()),
+            ("gorums_node_queue_bytes", stats.queue.queued_bytes as f64),
+        ] {
+            self.gauges.set(name, value);
+        }
+        if let Some(window) = stats.window {
+            self.gauges.set("gorums_node_window_bytes", window as f64);
+        }
+        if let Some(ping) = stats.ping {
+            self.gauges.set("gorums_node_ping_seconds", ping.as_secs_f64());
+        }
+    }
+
+    fn publish_counters(&mut self, stats: &NodeStats) {
+        let counted = [
+            stats.queue.offered,
+            stats.queue.sent,
+            stats.queue.dropped,
+            stats.queue.failed,
+            stats.missed,
+            stats.late_replies,
+            stats.connections,
+            stats.refused,
+        ];
+        for ((name, before), now) in
+            NODE_COUNTER_NAMES.into_iter().zip(&mut self.published_counts).zip(counted)
+        {
+            // The count of sent requests falls when requests are requeued after a reconnect, but a published counter
+            // must never fall.
+            let added = now.saturating_sub(*before);
+            counter!(name, self.gauges.labels()).increment(added);
+            *before += added;
+        }
+    }
+}
+
+impl MethodMetrics {
+    fn new(configuration: SharedString, method: &'static str, call_type: &'static str) -> Self {
+        let duration = histogram!(
+            "gorums_client_call_duration_seconds",
+            "configuration" => configuration.clone(), "method" => method, "type" => call_type
+        );
+        Self {
+            configuration,
+            method,
+            call_type,
+            calls_by_outcome: [const { OnceLock::new() }; CallOutcome::COUNT],
+            retries: OnceLock::new(),
+            duration,
+        }
+    }
+
+    /// Counts one retry of a request.
+    pub(crate) fn record_retry(&self) {
+        let counter = self.retries.get_or_init(|| {
+            counter!(
+                "gorums_client_retries_total",
+                "configuration" => self.configuration.clone(), "method" => self.method, "type" => self.call_type
+            )
+        });
+        counter.increment(1);
+    }
+
+    /// Records the outcome and duration of a call that has ended.
+    pub(crate) fn record_call_end(&self, outcome: CallOutcome, duration: Duration) {
+        let counter = self.calls_by_outcome[outcome as usize].get_or_init(|| {
+            counter!(
+                "gorums_client_calls_total",
+                "configuration" => self.configuration.clone(), "method" => self.method, "type" => self.call_type,
+                "outcome" => outcome.label()
+            )
+        });
+        counter.increment(1);
+        self.duration.record(duration);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use metrics_util::debugging::{DebugValue, DebuggingRecorder};
+
+    use super::*;
+    use crate::id::{Initiator, NodeId};
+    use crate::link::channel::Channel;
+    use crate::link::pool::{Pool, PoolOptions};
+
+    /// As while a configuration is closed and aborted at once, or closed when it is time to publish.
+    #[test]
+    fn who_publishes_at_once_counts_nothing_twice() {
+        let recorder = &DebuggingRecorder::new();
+        let options =
+            PoolOptions { metrics: Some(("at once".into(), Duration::MAX)), ..PoolOptions::default() };
+        let pool = Pool::new(Initiator::Client, options);
+        let node = Channel::new(pool.clone(), NodeId::new(1).unwrap(), "node1:1".into());
+        let publish = || pool.metrics().unwrap().publish(pool.pending());
+        pool.metrics().unwrap().add_node(node.ordinal(), node.endpoint());
+        for _ in 0..5 {
+            node.counters().record_connection();
+        }
+        std::thread::scope(|scope| {
+            for _ in 0..4 {
+                let often = || (0..1_000).for_each(|_| publish());
+                scope.spawn(move || metrics::with_local_recorder(recorder, often));
+            }
+        });
+        // Nothing is left for the end.
+        metrics::with_local_recorder(recorder, || drop(node));
+        let found = recorder.snapshotter().snapshot().into_vec().into_iter();
+        let connections: Vec<_> = found
+            .filter(|(key, ..)| key.key().name() == "gorums_node_connections_total")
+            .map(|(.., value)| value)
+            .collect();
+        assert_eq!(connections, [DebugValue::Counter(5)]);
+    }
+}

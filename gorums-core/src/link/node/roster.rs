@@ -1,0 +1,74 @@
+//! The targets of a call, as the table of calls knows them: by the ordinals of their channels.
+
+use std::sync::Arc;
+
+use crate::link::ids::{Ordinal, Target};
+use crate::link::node::endpoint::Endpoint;
+use crate::overload::admission::{Candidate, GateCache, Gates, Ticket};
+
+/// One channel that a call uses.
+#[derive(Clone, Debug)]
+pub(crate) struct TargetChannel {
+    pub(crate) ordinal: Ordinal,
+    pub(crate) endpoint: Arc<Endpoint>,
+}
+
+/// The targets of a call, in order.
+///
+/// Aligned, so that the reference count, which each call changes, has a cache line of its own.
+#[derive(Debug)]
+#[repr(align(128))]
+pub(crate) struct Roster {
+    targets: Vec<TargetChannel>,
+    /// Ordinals and their targets, sorted by ordinal.
+    by_ordinal: Vec<(Ordinal, Target)>,
+    admission_gates: GateCache,
+}
+
+impl Roster {
+    pub(crate) fn new(targets: Vec<TargetChannel>) -> Arc<Self> {
+        let mut by_ordinal: Vec<_> =
+            targets.iter().map(|target| target.ordinal).zip(Target::all(targets.len())).collect();
+        by_ordinal.sort_unstable_by_key(|(ordinal, _)| *ordinal);
+        Arc::new(Self { targets, by_ordinal, admission_gates: GateCache::default() })
+    }
+
+    /// Admits or refuses a call on these targets.
+    #[inline]
+    pub(crate) fn admit(&self, gates: &Gates, call: &Candidate) -> Ticket {
+        self.admission_gates.admit_or_refuse(gates, || self.ordinals(), call)
+    }
+
+    /// Returns the method that this user function of `each` last called while that method was overloaded.
+    pub(crate) fn overloaded_nested_method(
+        &self,
+        gates: &Gates,
+        function_type_name: &'static str,
+    ) -> Option<&'static str> {
+        self.admission_gates.overloaded_nested_method(gates, function_type_name, || self.ordinals())
+    }
+
+    fn ordinals(&self) -> Vec<u32> {
+        self.by_ordinal.iter().map(|(ordinal, _)| ordinal.0).collect()
+    }
+
+    #[inline]
+    pub(crate) fn target_channels(&self) -> &[TargetChannel] {
+        &self.targets
+    }
+
+    /// The target that uses the channel with this ordinal.
+    #[inline]
+    pub(crate) fn target_of(&self, ordinal: Ordinal) -> Option<Target> {
+        // Fast path: in most configurations, the ordinal of a node equals its index among the targets.
+        if self.targets.get(ordinal.0 as usize).is_some_and(|target| target.ordinal == ordinal) {
+            return Some(Target::at(ordinal.0 as usize));
+        }
+        self.binary_search_target(ordinal)
+    }
+
+    fn binary_search_target(&self, ordinal: Ordinal) -> Option<Target> {
+        let found = self.by_ordinal.binary_search_by_key(&ordinal, |&(ordinal, _)| ordinal).ok()?;
+        Some(self.by_ordinal[found].1)
+    }
+}

@@ -1,0 +1,264 @@
+//! Counters and gauges of a node.
+
+use std::collections::BTreeMap;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::backlog::functions::EachStragglers;
+use crate::error::NodeErrorKind;
+use crate::link::queue::QueueCounts;
+use crate::sync::{CachePadded, Mutex};
+
+/// A snapshot of the counters of a node.
+///
+/// ```
+/// # use gorums_core as gorums;
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), gorums_core::ConfigError> {
+/// use gorums::Configuration;
+///
+/// let configuration = Configuration::builder().nodes(["10.0.0.1:8080", "10.0.0.2:8080"]).connect_lazy()?;
+/// for node in &configuration {
+///     let stats = node.stats();
+///     println!("{node}: {} calls wait, {} requests missed", stats.pending, stats.missed);
+/// }
+/// # Ok(()) }
+/// ```
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NodeStats {
+    /// What happened to the requests to the node.
+    pub queue: QueueCounts,
+    /// Calls that wait for a reply of the node.
+    pub pending: usize,
+    /// Calls that succeeded although the node did not confirm their request. If there were writes among them, the node may need
+    /// repair. [`with_stragglers`](crate::QuorumFuture::with_stragglers) tells which calls these are. Such a call is
+    /// counted when its stragglers have ended or are dropped.
+    ///
+    /// The node was down or [lagged](crate::NodeState::Lagging), it answered with an error, its connection broke before it
+    /// replied, or it has not replied 2 s after the deadline. In the last two cases, it may have handled the request.
+    ///
+    /// A call of [`each`](crate::ConfigurationExt::each) counts if its function did not succeed for the node. A one-way
+    /// message counts if it was not sent, or the node refused it. Staged calls, failovers and streaming calls never count.
+    pub missed: u64,
+    /// Replies that arrived after their call had ended, or that belong to no call.
+    pub late_replies: u64,
+    /// Connections made so far.
+    pub connections: u64,
+    /// The moving average of the time to a reply; `None` before the first. See
+    /// [`Node::latency`](crate::Node::latency) for staged calls.
+    pub latency: Option<Duration>,
+    /// The round-trip time of the last keepalive ping, without handlers. Busy connections are not pinged. `None` before
+    /// the first answer, and for a node in this process.
+    pub ping: Option<Duration>,
+    /// Calls for this node that were refused as [overloaded](NodeErrorKind::Overloaded).
+    pub refused: u64,
+    /// How long requests wait at the node, by its own report: the longest wait of any method or order key. Zero unless the node
+    /// is [overloaded](NodeErrorKind::Overloaded), and for nodes that send no reports.
+    pub wait: Duration,
+    /// How many bytes the node lets one stream have in flight: the most that it has granted to the stream that grew last.
+    /// `None` before the first request, and without [lean frames](crate::ServerBuilder::lean_frames).
+    pub window: Option<u64>,
+}
+
+/// The live counters behind [`NodeStats`].
+#[derive(Default)]
+pub(crate) struct Counters {
+    /// Missed requests, except those that the queues and the ledger of the node count.
+    missed_requests: StripedCounter,
+    pub(crate) each_stragglers: EachStragglers,
+    late_replies: AtomicU64,
+    connections_made: AtomicU64,
+    refused_calls: AtomicU64,
+    /// The longest queueing delay that the node reports for each order key.
+    reported_waits: Mutex<BTreeMap<u8, Duration>>,
+    granted_window_bytes: AtomicU64,
+    /// The shortest ping of the connection, in nanoseconds.
+    min_ping_nanos: AtomicU64,
+    /// The moving average of the reply latency in nanoseconds, or 0 before the first reply.
+    average_latency_nanos: AtomicU64,
+    /// The round-trip time of the last ping in nanoseconds, or 0 before the first answer.
+    last_ping_nanos: AtomicU64,
+    last_error: Mutex<Option<(NodeErrorKind, Instant)>>,
+    /// False if `last_error` is certainly not recent, which lets calls skip its lock. Written only under that lock.
+    may_have_recent_error: CachePadded<AtomicBool>,
+    #[cfg(feature = "metrics")]
+    latency_histogram: OnceLock<metrics::Histogram>,
+}
+
+/// A counter that is spread over several cache lines, to avoid contention: while a node lags, every call increments its
+/// count of missed requests.
+#[derive(Default)]
+struct StripedCounter(OnceLock<Box<[CachePadded<AtomicU64>; 8]>>);
+
+impl StripedCounter {
+    fn increment(&self) {
+        static THREADS: AtomicUsize = AtomicUsize::new(0);
+        thread_local!(static THREAD: usize = THREADS.fetch_add(1, Relaxed));
+        let stripes = self.0.get_or_init(Box::default);
+        stripes[THREAD.with(|thread| thread % stripes.len())].fetch_add(1, Relaxed);
+    }
+
+    fn sum(&self) -> u64 {
+        self.0.get().map_or(0, |stripes| stripes.iter().map(|stripe| stripe.load(Relaxed)).sum())
+    }
+}
+
+/// Each reply moves the average latency by its difference divided by this number, as in TCP's smoothed round-trip time
+/// (RFC 6298).
+const LATENCY_SMOOTHING_DIVISOR: u64 = 8;
+/// For this long after a failure, a node does not count as one of the healthy nodes that allow a call to skip a lagging
+/// node.
+const RECENT_FAILURE_PERIOD: Duration = Duration::from_secs(10);
+
+impl Counters {
+    pub(crate) fn record_late_reply(&self) {
+        self.late_replies.fetch_add(1, Relaxed);
+    }
+
+    /// Counts a request that the node has missed.
+    pub(crate) fn record_missed(&self) {
+        self.missed_requests.increment();
+    }
+
+    pub(crate) fn missed_so_far(&self) -> u64 {
+        self.missed_requests.sum()
+    }
+
+    pub(crate) fn record_refusal(&self) {
+        self.refused_calls.fetch_add(1, Relaxed);
+    }
+
+    pub(crate) fn set_reported_wait(&self, order_key: u8, wait: Duration) {
+        let mut waits = self.reported_waits.lock();
+        if wait.is_zero() {
+            waits.remove(&order_key)
+        } else {
+            waits.insert(order_key, wait)
+        };
+    }
+
+    pub(crate) fn set_granted_window(&self, bytes: usize) {
+        self.granted_window_bytes.store(bytes as u64, Relaxed);
+    }
+
+    /// The shortest ping time of the current connection, capped at 1 s; zero if it is not known.
+    pub(crate) fn round_trip(&self) -> Duration {
+        load_duration(&self.min_ping_nanos).unwrap_or_default().min(Duration::from_secs(1))
+    }
+
+    pub(crate) fn record_connection(&self) {
+        self.min_ping_nanos.store(0, Relaxed);
+        self.connections_made.fetch_add(1, Relaxed);
+    }
+
+    /// Records the latency of a reply. Of two concurrent updates, one may be lost, which does no harm to an average.
+    #[inline]
+    pub(crate) fn record_latency(&self, latency: Duration) {
+        #[cfg(feature = "metrics")]
+        if let Some(histogram) = self.latency_histogram.get() {
+            histogram.record(latency);
+        }
+        self.update_average_latency(latency);
+    }
+
+    #[inline]
+    fn update_average_latency(&self, latency: Duration) {
+        let sample = u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX).max(1);
+        let average = match self.average_latency_nanos.load(Relaxed) {
+            0 => sample,
+            old => (old - old / LATENCY_SMOOTHING_DIVISOR)
+                .saturating_add(sample / LATENCY_SMOOTHING_DIVISOR)
+                .max(1),
+        };
+        self.average_latency_nanos.store(average, Relaxed);
+    }
+
+    /// Records that a request is still unanswered after `time`. This can only raise the average latency.
+    pub(crate) fn record_latency_lower_bound(&self, time: Duration) {
+        if self.latency().is_none_or(|average| average < time) {
+            self.update_average_latency(time);
+        }
+    }
+
+    /// Sets a metrics histogram that also receives all further latencies.
+    #[cfg(feature = "metrics")]
+    pub(crate) fn set_latency_histogram(&self, histogram: impl FnOnce() -> metrics::Histogram) {
+        self.latency_histogram.get_or_init(histogram);
+    }
+
+    /// Records the round-trip time of a ping.
+    pub(crate) fn record_ping(&self, time: Duration) {
+        let nanos = u64::try_from(time.as_nanos()).unwrap_or(u64::MAX).max(1);
+        self.last_ping_nanos.store(nanos, Relaxed);
+        if !(1..=nanos).contains(&self.min_ping_nanos.load(Relaxed)) {
+            self.min_ping_nanos.store(nanos, Relaxed);
+        }
+    }
+
+    pub(crate) fn record_failure(&self, kind: NodeErrorKind) {
+        let mut last_error = self.last_error.lock();
+        *last_error = Some((kind, Instant::now()));
+        self.may_have_recent_error.store(true, Relaxed);
+    }
+
+    pub(crate) fn latency(&self) -> Option<Duration> {
+        load_duration(&self.average_latency_nanos)
+    }
+
+    pub(crate) fn last_error(&self) -> Option<NodeErrorKind> {
+        self.last_error.lock().as_ref().map(|(kind, _)| kind.clone())
+    }
+
+    /// Whether a call or a connection has failed at the node in the last seconds.
+    pub(crate) fn has_failed_lately(&self, now: Instant) -> bool {
+        if !self.may_have_recent_error.load(Relaxed) {
+            return false;
+        }
+        let last_error = self.last_error.lock();
+        let is_recent = last_error.as_ref().is_some_and(|(_, failed)| now < *failed + RECENT_FAILURE_PERIOD);
+        self.may_have_recent_error.store(is_recent, Relaxed);
+        is_recent
+    }
+
+    pub(crate) fn snapshot(
+        &self,
+        queue: QueueCounts,
+        pending_calls: usize,
+        missed_in_queues_and_ledger: u64,
+    ) -> NodeStats {
+        NodeStats {
+            queue,
+            pending: pending_calls,
+            missed: missed_in_queues_and_ledger + self.missed_requests.sum(),
+            late_replies: self.late_replies.load(Relaxed),
+            connections: self.connections_made.load(Relaxed),
+            latency: self.latency(),
+            ping: load_duration(&self.last_ping_nanos),
+            refused: self.refused_calls.load(Relaxed),
+            wait: self.reported_waits.lock().values().max().copied().unwrap_or_default(),
+            window: Some(self.granted_window_bytes.load(Relaxed)).filter(|window| *window > 0),
+        }
+    }
+}
+
+fn load_duration(nanos: &AtomicU64) -> Option<Duration> {
+    Some(nanos.load(Relaxed)).filter(|&nanos| nanos > 0).map(Duration::from_nanos)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn latency_is_an_average_that_moves() {
+        let counters = Counters::default();
+        assert_eq!(counters.latency(), None);
+        counters.record_latency(Duration::from_nanos(800));
+        assert_eq!(counters.latency(), Some(Duration::from_nanos(800)));
+        counters.record_latency(Duration::from_nanos(1_600));
+        assert_eq!(counters.latency(), Some(Duration::from_nanos(900)));
+    }
+}

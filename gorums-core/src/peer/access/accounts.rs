@@ -1,0 +1,326 @@
+//! The streams, rates, memory and bans of each peer. Pure: the time is passed in, and the caller wakes revoked streams.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::mem;
+use std::time::Duration;
+
+use tokio::time::Instant;
+use tonic::Status;
+
+use crate::id::NodeId;
+use crate::peer::access::holders::{Holders, Holding};
+use crate::peer::access::rates::Rates;
+use crate::peer::access::{ConnectionId, Counts, Limits, MemoryHolder, PeerId};
+use crate::transport::Revocation;
+
+/// To make room for one peer's request, another peer is evicted only if it holds this many times as much memory.
+/// Otherwise the request is refused, which fails no call in flight.
+const MIN_MEMORY_RATIO_FOR_EVICTION: usize = 8;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct StreamId {
+    pub(super) peer: PeerId,
+    number: u64,
+}
+
+#[derive(Default)]
+pub(super) struct Accounts {
+    limits: Limits,
+    peers: BTreeMap<PeerId, Box<Account>>,
+    /// The nodes that have left the committee, each with the error with which its streams are refused.
+    former_members: BTreeMap<NodeId, Status>,
+    holders: Holders,
+    pub(super) counts: Counts,
+    streams_opened: u64,
+    /// Unused accounts are removed when there are more accounts than this.
+    prune_threshold: usize,
+    pending_revocations: Vec<(Revocation, Status)>,
+}
+
+/// The resource usage of one peer. It is kept after a disconnect while a ban or rate limit is in effect, so that
+/// reconnecting resets no limit.
+#[derive(Default)]
+struct Account {
+    /// The streams that were not revoked, by their numbers.
+    streams: BTreeMap<u64, Stream>,
+    /// How many of these streams each accepted connection has.
+    connections: BTreeMap<ConnectionId, usize>,
+    /// The bytes of memory that the peer's streams and running handlers hold.
+    memory_bytes: usize,
+    /// The start and the length of the last ban.
+    ban_start_and_duration: Option<(Instant, Duration)>,
+    rates: Rates,
+}
+
+struct Stream {
+    revocation: Revocation,
+    connection: Option<ConnectionId>,
+    memory_bytes: usize,
+}
+
+impl Accounts {
+    pub(super) fn new(limits: Limits) -> Self {
+        Self { limits, ..Self::default() }
+    }
+
+    pub(super) fn memory(&self) -> usize {
+        self.holders.total_bytes()
+    }
+
+    #[cfg(feature = "metrics")]
+    pub(super) fn banned_peers(&self, now: Instant) -> usize {
+        self.peers.values().filter_map(|account| account.remaining_ban(now)).count()
+    }
+
+    pub(super) fn take_revoked(&mut self) -> Vec<(Revocation, Status)> {
+        mem::take(&mut self.pending_revocations)
+    }
+
+    /// Fails if the peer is banned, or has left the committee.
+    pub(super) fn check_peer_allowed(&self, peer: PeerId, now: Instant) -> Result<(), Status> {
+        if let PeerId::Node(id) = peer
+            && let Some(refusal) = self.former_members.get(&id)
+        {
+            return Err(refusal.clone());
+        }
+        self.check_ban(peer, now)
+    }
+
+    fn check_ban(&self, peer: PeerId, now: Instant) -> Result<(), Status> {
+        match self.peers.get(&peer).and_then(|account| account.remaining_ban(now)) {
+            Some(left) => Err(Status::permission_denied(format!("{peer} is banned for another {left:.1?}"))),
+            None => Ok(()),
+        }
+    }
+
+    pub(super) fn open_stream(
+        &mut self,
+        peer: PeerId,
+        connection: Option<ConnectionId>,
+        now: Instant,
+    ) -> Result<(StreamId, Revocation), Status> {
+        self.check_peer_allowed(peer, now)?;
+        self.prune_unused_accounts(now);
+        if let Some((limit, connection)) = self.limits.per_peer.connections.zip(connection)
+            && let Some(Account { connections, .. }) = self.peers.get(&peer).map(Box::as_ref)
+            && connections.len() >= limit
+            && !connections.contains_key(&connection)
+        {
+            return Err(Status::resource_exhausted(format!(
+                "{peer} has reached its limit of {limit} connections; close one, or raise the server's `peer_limits`"
+            )));
+        }
+        self.streams_opened += 1;
+        let (number, revocation) = (self.streams_opened, Revocation::default());
+        self.change(peer, |account| account.add_stream(number, &revocation, connection));
+        Ok((StreamId { peer, number }, revocation))
+    }
+
+    /// Lists an open stream under another node too, so that it is revoked with that node's streams. It uses none of
+    /// that node's limits. Fails if the node is banned.
+    pub(super) fn open_alias(
+        &mut self,
+        id: StreamId,
+        node: NodeId,
+        revocation: &Revocation,
+        now: Instant,
+    ) -> Result<StreamId, Status> {
+        let peer = node.into();
+        self.check_ban(peer, now)?;
+        self.change(peer, |account| account.add_stream(id.number, revocation, None));
+        Ok(StreamId { peer, ..id })
+    }
+
+    pub(super) fn stop_counting_connection(&mut self, id: StreamId) {
+        if let Some(account) = self.peers.get_mut(&id.peer)
+            && let Some(connection) =
+                account.streams.get_mut(&id.number).and_then(|stream| stream.connection.take())
+            && let Entry::Occupied(streams) =
+                account.connections.entry(connection).and_modify(|streams| *streams -= 1)
+            && *streams.get() == 0
+        {
+            streams.remove();
+        }
+    }
+
+    pub(super) fn close_stream(&mut self, id: StreamId, now: Instant) {
+        self.stop_counting_connection(id);
+        let stream = self.change(id.peer, |account| account.streams.remove(&id.number));
+        debug_assert!(
+            stream.is_none_or(|stream| stream.memory_bytes == 0),
+            "a charge has outlived its permit"
+        );
+        if self.peers[&id.peer].is_unused(now) {
+            self.peers.remove(&id.peer);
+        }
+    }
+
+    /// Revokes all streams of a peer. Their memory counts as free at once, so that no other peer is evicted for it.
+    pub(super) fn revoke(&mut self, peer: PeerId, reason: &Status) {
+        if !self.peers.contains_key(&peer) {
+            return;
+        }
+        let streams = self.change(peer, |account| {
+            account.connections.clear();
+            account.memory_bytes -= account.streams.values().map(|stream| stream.memory_bytes).sum::<usize>();
+            mem::take(&mut account.streams)
+        });
+        self.pending_revocations
+            .extend(streams.into_values().map(|stream| (stream.revocation, reason.clone())));
+    }
+
+    /// Bans a peer, and revokes its streams. The ban replaces any earlier one, so a duration of zero lifts a ban.
+    pub(super) fn ban(&mut self, peer: PeerId, duration: Duration, now: Instant) {
+        self.prune_unused_accounts(now);
+        self.peers.entry(peer).or_default().ban_start_and_duration = Some((now, duration));
+        self.counts.bans += u64::from(!duration.is_zero());
+        if let Err(reason) = self.check_peer_allowed(peer, now) {
+            self.revoke(peer, &reason);
+        }
+    }
+
+    pub(super) fn change_committee(&mut self, removed_members: Vec<(NodeId, Status)>, members: &[NodeId]) {
+        for id in members {
+            self.former_members.remove(id);
+        }
+        for (id, reason) in removed_members {
+            self.revoke(id.into(), &reason);
+            self.former_members.entry(id).or_insert(reason);
+        }
+    }
+
+    /// Admits a request if it is within the memory limit and the peer's request rate. May disconnect other peers to
+    /// free memory.
+    pub(super) fn admit_request(
+        &mut self,
+        peer: PeerId,
+        request_bytes: usize,
+        now: Instant,
+    ) -> Result<(), Status> {
+        self.check_memory(peer, request_bytes, now)?;
+        if let Some(rate) = self.limits.per_peer.requests
+            && !self.peers.entry(peer).or_default().rates.try_request(rate, now)
+        {
+            let reason = format!(
+                "{peer} is over its limit of {rate} requests a second; slow down, or raise the server's `peer_limits`"
+            );
+            return Err(self.refuse(peer, reason, now));
+        }
+        Ok(())
+    }
+
+    /// Fails unless the peer may hold `bytes` more. May disconnect other peers to free memory.
+    pub(super) fn check_memory(&mut self, peer: PeerId, bytes: usize, now: Instant) -> Result<(), Status> {
+        if let Some(limit) = self.limits.memory
+            && !self.try_make_memory_room(peer, bytes, limit)
+        {
+            let reason = format!(
+                "{peer} would exceed its share of the `max_peer_memory` of {limit} bytes; send less at a time"
+            );
+            return Err(self.refuse(peer, reason, now));
+        }
+        Ok(())
+    }
+
+    fn refuse(&mut self, peer: PeerId, reason: String, now: Instant) -> Status {
+        self.peers.entry(peer).or_default().rates.record_refusal(now);
+        self.counts.refused_requests += 1;
+        Status::resource_exhausted(reason)
+    }
+
+    /// Reserves up to `bytes` for reading. Returns how many, and the time until they may be read.
+    pub(super) fn reserve_slice(&mut self, peer: PeerId, bytes: usize, now: Instant) -> (usize, Duration) {
+        self.peers.entry(peer).or_default().rates.reserve_slice(bytes, self.limits.per_peer.bytes, now)
+    }
+
+    /// Updates the memory that a stream or handler holds. Replies and partial messages cannot be refused, so peers
+    /// are disconnected while the total exceeds the limit.
+    pub(super) fn resize_memory_charge(
+        &mut self,
+        id: StreamId,
+        holder: MemoryHolder,
+        old_bytes: usize,
+        new_bytes: usize,
+    ) {
+        self.change(id.peer, |account| {
+            if let MemoryHolder::ByStream = holder {
+                let Some(stream) = account.streams.get_mut(&id.number) else { return };
+                stream.memory_bytes = stream.memory_bytes - old_bytes + new_bytes;
+            }
+            account.memory_bytes = account.memory_bytes - old_bytes + new_bytes;
+        });
+        while let Some(limit) = self.limits.memory.filter(|limit| self.memory() > *limit)
+            && let Some((_, peer)) = self.holders.eviction_candidate()
+        {
+            self.disconnect_for_memory(peer, limit);
+        }
+    }
+
+    /// Returns whether a peer may hold `request_bytes` more bytes, and may evict the largest holder to make room. A peer may
+    /// hold only as much as is still free, which leaves memory for smaller peers. Replies and partial messages cannot
+    /// be refused and may use up that reserve, so their holder can be evicted.
+    fn try_make_memory_room(&mut self, peer: PeerId, request_bytes: usize, max_peer_memory: usize) -> bool {
+        let needed = self.peers.get(&peer).map_or(0, |account| account.memory_bytes) + request_bytes;
+        while needed > max_peer_memory.saturating_sub(self.memory() + request_bytes) {
+            let Some((held, largest)) = self.holders.eviction_candidate() else { return false };
+            // Nodes have priority over clients: even a client with little memory can be evicted for a node that is not
+            // using much.
+            let has_priority = matches!((peer, largest), (PeerId::Node(_), PeerId::Client(_)));
+            let held = if has_priority { max_peer_memory } else { held };
+            if needed >= held / MIN_MEMORY_RATIO_FOR_EVICTION {
+                return false;
+            }
+            self.disconnect_for_memory(largest, max_peer_memory);
+        }
+        true
+    }
+
+    fn disconnect_for_memory(&mut self, peer: PeerId, max_peer_memory: usize) {
+        let reason = format!(
+            "{peer} was disconnected, because it held the most when the `max_peer_memory` of {max_peer_memory} bytes ran out"
+        );
+        self.revoke(peer, &Status::resource_exhausted(reason));
+    }
+
+    /// Changes the streams or the memory of an account, and keeps `holders` in step.
+    fn change<T>(&mut self, peer: PeerId, change: impl FnOnce(&mut Account) -> T) -> T {
+        let account = self.peers.entry(peer).or_default();
+        let (before, result) = (account.holding(), change(account));
+        self.holders.replace(peer, before, account.holding());
+        result
+    }
+
+    fn prune_unused_accounts(&mut self, now: Instant) {
+        if self.peers.len() > self.prune_threshold {
+            self.peers.retain(|_, account| !account.is_unused(now));
+            self.prune_threshold = 2 * self.peers.len();
+        }
+    }
+}
+
+impl Account {
+    fn holding(&self) -> Holding {
+        Holding { bytes: self.memory_bytes, is_connected: !self.streams.is_empty() }
+    }
+
+    fn add_stream(&mut self, number: u64, revocation: &Revocation, connection: Option<ConnectionId>) {
+        self.streams.insert(number, Stream { revocation: revocation.clone(), connection, memory_bytes: 0 });
+        if let Some(connection) = connection {
+            *self.connections.entry(connection).or_default() += 1;
+        }
+    }
+
+    fn remaining_ban(&self, now: Instant) -> Option<Duration> {
+        let (start, length) = self.ban_start_and_duration?;
+        Some(length.saturating_sub(now - start)).filter(|left| !left.is_zero())
+    }
+
+    /// Whether the account can be removed: it has no streams, memory or ban, and its rates are at rest.
+    fn is_unused(&self, now: Instant) -> bool {
+        self.streams.is_empty()
+            && self.memory_bytes == 0
+            && self.remaining_ban(now).is_none()
+            && self.rates.is_at_rest(now)
+    }
+}

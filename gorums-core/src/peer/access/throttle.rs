@@ -1,0 +1,105 @@
+//! Paces a stream whose peer has limits, and counts its buffers.
+//!
+//! Received data passes in slices. A stream reserves each slice in its peer's bucket, and then waits until that is paid
+//! for. Reservations fall due in their order, so the streams of a peer take turns, and bulk data cannot starve heartbeats.
+
+use std::collections::VecDeque;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::{Buf, Bytes};
+use tokio::time::{Instant, Sleep, sleep};
+
+use crate::peer::access::{Charge, MemoryHolder, Permit};
+use crate::transport::{Duplex, Received, TransportError};
+
+/// An estimate of the memory of an idle stream, so that many of them do not go uncounted.
+const STREAM_OVERHEAD: usize = 32 << 10;
+
+type Input = Result<Option<Received>, TransportError>;
+
+pub(crate) struct Throttle {
+    permit: Arc<Permit>,
+    /// Data that has arrived and may not pass yet. The stream's window bounds it.
+    held: VecDeque<u8>,
+    /// The end or the error that has arrived behind the held data.
+    end: Option<Input>,
+    /// While data is held: the length of its next slice, and the wait for it.
+    slice: Option<(usize, Pin<Box<Sleep>>)>,
+    buffer_charge: Option<Charge>,
+}
+
+impl Throttle {
+    /// Creates the throttle of a stream, or returns `None` if the server limits neither rates nor memory.
+    pub(crate) fn new(permit: &Arc<Permit>) -> Option<Box<Self>> {
+        let buffer_charge = permit.charge_memory(MemoryHolder::ByStream, STREAM_OVERHEAD);
+        permit.is_metered().then(|| {
+            Box::new(Self {
+                permit: permit.clone(),
+                held: VecDeque::new(),
+                end: None,
+                slice: None,
+                buffer_charge,
+            })
+        })
+    }
+
+    /// Receives no faster than the limits of the peer allow. Returns empty data when it has held back what arrived.
+    pub(crate) fn poll_receive(&mut self, duplex: &mut Duplex, cx: &mut Context<'_>) -> Poll<Input> {
+        // The revocation itself wakes the stream's task, which ends the stream.
+        if self.permit.is_revoked() {
+            return Poll::Pending;
+        }
+        let data = match self.take_due_slice(cx) {
+            Some(slice) => slice,
+            None => match self.end.take().map_or_else(|| duplex.poll_receive(cx), Poll::Ready) {
+                Poll::Ready(Ok(Some(Received::Data(data)))) => self.pass_or_hold(data),
+                other if self.held.is_empty() => return other,
+                other => {
+                    self.end = Some(ready!(other));
+                    return Poll::Pending;
+                }
+            },
+        };
+        // The data may now be charged as requests. The driver measures the buffers again after it has sent.
+        self.charge_buffer_bytes(|_| 0);
+        Poll::Ready(Ok(Some(Received::Data(data))))
+    }
+
+    /// Records the size of the stream's buffers, if memory is limited. `measure` gets the number of bytes that are held
+    /// here, and returns the size of all other buffers.
+    pub(crate) fn charge_buffer_bytes(&mut self, measure: impl FnOnce(usize) -> usize) {
+        if let Some(buffers) = &mut self.buffer_charge {
+            buffers.set_bytes(STREAM_OVERHEAD + self.held.len() + measure(self.held.len()));
+        }
+    }
+
+    fn pass_or_hold(&mut self, data: Bytes) -> Bytes {
+        if self.held.is_empty() && !data.is_empty() {
+            match self.reserve(data.len()) {
+                (len, Duration::ZERO) if len == data.len() => return data,
+                (len, wait) => self.slice = Some((len, Box::pin(sleep(wait)))),
+            }
+        }
+        self.held.extend(&data[..]);
+        Bytes::new()
+    }
+
+    fn take_due_slice(&mut self, cx: &mut Context<'_>) -> Option<Bytes> {
+        let (len, _) = self.slice.take_if(|(_, wait)| wait.as_mut().poll(cx).is_ready())?;
+        let slice = self.held.copy_to_bytes(len);
+        if self.held.is_empty() {
+            self.held.shrink_to_fit();
+        } else {
+            let (len, wait) = self.reserve(self.held.len());
+            self.slice = Some((len, Box::pin(sleep(wait))));
+        }
+        Some(slice)
+    }
+
+    fn reserve(&self, bytes: usize) -> (usize, Duration) {
+        self.permit.access.accounts.lock().reserve_slice(self.permit.peer(), bytes, Instant::now())
+    }
+}

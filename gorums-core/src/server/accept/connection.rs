@@ -1,0 +1,175 @@
+//! One accepted connection: its node streams, and its keepalive.
+
+use std::future::{Future, poll_fn};
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::FusedFuture;
+use h2::server::SendResponse;
+use h2::{Reason, RecvStream};
+use http::HeaderMap;
+use tokio::time::sleep;
+use tokio_util::task::TaskTracker;
+
+use crate::parts::{Part, Parts};
+use crate::peer::access::ConnectionId;
+use crate::server::accept::handshake::{self, Accepted, Refused};
+use crate::server::accept::opening::{self, Opening, Origin, Refusal};
+use crate::server::accept::stream::NodeStream;
+#[cfg(feature = "grpc")]
+use crate::server::grpc;
+use crate::server::tasks::Counted;
+use crate::server::{Incoming, Shared};
+use crate::transport::{Duplex, LeanStream, Opened, ServerConnection, TransportError};
+
+/// The parts of the task of a connection, in order.
+const STOPPING: usize = 0;
+const CONNECTION: usize = 1;
+const UNUSED: usize = 2;
+
+/// The time for a peer that was shut out to read why, before its connection is closed.
+const HANG_UP_DELAY: Duration = Duration::from_millis(500);
+
+/// Serves a connection until it ends.
+pub(crate) async fn serve(server: Arc<Shared>, incoming: Incoming, id: ConnectionId) {
+    let Incoming { io, address, verified } = incoming;
+    // Boxed, so that what it takes is free again when it is done.
+    let accepting = Box::pin(handshake::accept(&server, io));
+    // A client that is silent must not hold up a shutdown.
+    let Some(accepted) = server.pool.closing().run_until_cancelled(accepting).await else { return };
+    match accepted {
+        Ok(Accepted { connection, certificates }) => {
+            let origin = Origin {
+                address,
+                certificates: certificates.or(verified),
+                needs_proof: server.security.has_optional_certificates(),
+                is_pinned: server.security.pins().is_some(),
+                connection: Some(id),
+                hop: connection.hop.clone(),
+                ..Origin::default()
+            };
+            if let Err(error) = run(&server, connection, origin).await {
+                tracing::debug!(peer = ?address, %error, "connection ended");
+            }
+        }
+        Err(Refused { error, only_looked: true }) => {
+            tracing::debug!(peer = ?address, %error, "connection ended");
+        }
+        Err(Refused { error, only_looked: false }) => server.refusals.log(address, error),
+    }
+}
+
+async fn run(
+    server: &Arc<Shared>,
+    mut connection: Box<ServerConnection>,
+    origin: Origin,
+) -> Result<(), TransportError> {
+    let mut unwelcome = pin!(async {
+        origin.unwelcome.cancelled().await;
+        sleep(HANG_UP_DELAY).await;
+    });
+    let streams = TaskTracker::new();
+    streams.close();
+    let limit = server.options.idle_timeout;
+    let mut unused = pin!(unused(&streams, limit));
+    let mut stopping = pin!(server.pool.closing().cancelled().fuse());
+    let mut leaving = false;
+    let parts = Parts::<3>::new();
+    loop {
+        let accepted = poll_fn(|cx| {
+            parts.poll(cx, |part, cx| match part {
+                STOPPING => {
+                    if !stopping.is_terminated() && stopping.as_mut().poll(cx).is_ready() {
+                        connection.graceful_shutdown();
+                    }
+                    unwelcome.as_mut().poll(cx).map(|()| Ok(None)).into()
+                }
+                CONNECTION => connection.poll_accept(cx).into(),
+                UNUSED.. => {
+                    let is_unused = unused.as_mut().poll(cx).is_ready();
+                    if is_unused && server.has_grpc_services() && !leaving {
+                        // This tells gRPC clients to reconnect, without losing the calls that they are making.
+                        leaving = true;
+                        connection.graceful_shutdown();
+                        unused.set(self::unused(&streams, limit));
+                        return Part::Yields;
+                    }
+                    if is_unused { Part::Ready(Err(TransportError::Unused(limit))) } else { Part::Waits }
+                }
+            })
+        });
+        let Some(opened) = accepted.await? else { return Ok(()) };
+        accept_stream(server, opened, &origin, &streams);
+        if !streams.is_empty() {
+            unused.set(self::unused(&streams, limit));
+        }
+        parts.wake(UNUSED);
+    }
+}
+
+/// Resolves when there has been no node stream for `limit`. To be made anew for each one.
+async fn unused(streams: &TaskTracker, limit: Duration) {
+    streams.wait().await;
+    sleep(limit).await;
+}
+
+fn accept_stream(
+    server: &Arc<Shared>,
+    (request, mut respond, lean): Opened,
+    origin: &Origin,
+    streams: &TaskTracker,
+) {
+    let (head, body) = request.into_parts();
+    #[cfg(feature = "grpc")]
+    if head.method == http::Method::POST
+        && opening::is_grpc(&head)
+        && let Some(route) = server.grpc.route(head.uri.path())
+    {
+        let call = grpc::run(server.clone(), route, head, body, respond, origin.clone());
+        server.tasks.spawn(Counted::GrpcCall, Box::pin(streams.track_future(call)));
+        return;
+    }
+    if let Some(response) = opening::misdirected(&head, &origin.hop) {
+        // Fails if the client has reset the stream. This does not affect the other streams of the connection.
+        let _ = respond.send_response(response, true);
+        return;
+    }
+    // Boxed, so that its memory is free again when it is done.
+    let opening = Box::pin(open(server.clone(), head.headers, (body, respond, lean), origin.clone()));
+    let shared = server.clone();
+    let stream = async move {
+        if let Some(stream) = opening.await {
+            stream.run(&shared).await;
+        }
+    };
+    server.tasks.spawn(Counted::Stream, Box::pin(streams.track_future(stream)));
+}
+
+/// Answers the request for a node stream. `None` if the stream was refused or is gone.
+async fn open(
+    server: Arc<Shared>,
+    headers: HeaderMap,
+    (body, mut respond, lean): (RecvStream, SendResponse<Bytes>, LeanStream),
+    origin: Origin,
+) -> Option<Box<NodeStream>> {
+    let admitted = tokio::select! {
+        biased;
+        admitted = opening::admit(&server, headers, &origin) => admitted,
+        _ = poll_fn(|cx| respond.poll_reset(cx)) => return None,
+    };
+    match admitted {
+        Ok(Opening { admitted, peer, response }) => {
+            let sink = respond.send_response(response, false).ok()?;
+            return Some(admitted.start(&server, peer, Duplex::accepted(sink, body, lean, origin.hop)));
+        }
+        // Fails if the client has reset the stream.
+        Err(Refusal::Status(status)) => {
+            drop(respond.send_response(opening::refused(&status, &origin.hop), true));
+        }
+        Err(Refusal::Outdated) => respond.send_reset(Reason::REFUSED_STREAM),
+    }
+    None
+}

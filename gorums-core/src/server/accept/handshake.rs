@@ -1,0 +1,66 @@
+//! From an accepted byte stream to an HTTP/2 connection, in bounded time.
+
+use std::time::Duration;
+
+use tokio::io::{AsyncWriteExt, copy, sink};
+use tokio::time::{Instant, timeout};
+
+use crate::server::Shared;
+use crate::transport::{
+    self, BoxedIo, PeerCertificates, Secured, ServerConnection, TransportError, Unsecured,
+};
+
+/// How long a client may take to read why it was refused.
+const LINGER: Duration = Duration::from_secs(1);
+
+/// A connection, and who is at its other end.
+pub(crate) struct Accepted {
+    /// Boxed, because it is large, and each future that it passes through would reserve space for it.
+    pub(crate) connection: Box<ServerConnection>,
+    pub(crate) certificates: Option<PeerCertificates>,
+}
+
+/// Why there is no connection.
+pub(crate) struct Refused {
+    pub(crate) error: TransportError,
+    /// The client disconnected without sending a byte, as port checks do.
+    pub(crate) only_looked: bool,
+}
+
+/// Secures a byte stream and lets HTTP/2 begin on it, all of it within the handshake timeout.
+pub(crate) async fn accept(server: &Shared, io: BoxedIo) -> Result<Accepted, Refused> {
+    let (io, activity) = transport::watch(io, server.security.is_plain());
+    let limit = server.options.handshake_timeout;
+    let start = Instant::now();
+    let late = |_| TransportError::HandshakeTimeout(limit);
+    let refused = |error| {
+        let waited = matches!(error, TransportError::HandshakeTimeout(_));
+        Refused { error, only_looked: !waited && activity.signs() == 0 }
+    };
+    let secured =
+        timeout(limit, server.security.secure(io)).await.map_err(|elapsed| refused(late(elapsed)))?;
+    let Secured { io, certificates } = match secured {
+        Ok(secured) => secured,
+        Err(Unsecured { error, io }) => {
+            linger(io).await;
+            return Err(refused(error));
+        }
+    };
+    let options = server.pool.options().transport;
+    let accepting = transport::accept(io, activity.clone(), server.max_streams(), &options);
+    let connection = timeout(limit.saturating_sub(start.elapsed()), accepting)
+        .await
+        .map_err(late)
+        .and_then(|accepted| accepted);
+    Ok(Accepted { connection: connection.map_err(refused)?, certificates })
+}
+
+/// Gives the client time to read the last message. Closing a socket with unread bytes could discard that message.
+async fn linger(mut io: BoxedIo) {
+    let read_out = async {
+        if io.shutdown().await.is_ok() {
+            let _ = copy(&mut io, &mut sink()).await;
+        }
+    };
+    let _ = timeout(LINGER, read_out).await;
+}

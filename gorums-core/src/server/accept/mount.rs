@@ -1,0 +1,207 @@
+//! A server without a listener: another HTTP server, its host, hands it the requests for node streams.
+
+use std::convert::Infallible;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use futures_util::stream;
+use http::{Extensions, Request, Response};
+use tokio::runtime::Handle;
+use tokio_rustls::rustls::pki_types::CertificateDer;
+use tokio_util::sync::{CancellationToken, DropGuard};
+use tonic::Status;
+use tonic::body::Body;
+use tonic::server::NamedService;
+use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
+
+use crate::error::ServerError;
+use crate::id::NodeId;
+use crate::peer::access::ConnectionId;
+use crate::server::accept::opening::{self, Opening, Origin, Refusal};
+use crate::server::grpc::GrpcPeer;
+use crate::server::tasks::Counted;
+use crate::server::{Incoming, ServerBuilder, ServerHandle, Shared};
+use crate::transport::{Duplex, PeerCertificates, tls};
+use crate::wire;
+
+/// A gorums server as a tower service, for a server of tonic or axum. Clones belong to the same server, which shuts down
+/// when the last one is dropped.
+///
+/// ```no_run
+/// # use gorums_core as gorums;
+/// # async fn run(storage: impl gorums_core::codegen::Service) -> Result<(), Box<dyn std::error::Error>> {
+/// # let signal = async {};
+/// let mounted = gorums::Server::builder().add_service(storage).mount()?;
+/// let node = mounted.handle();
+/// let (stop_host, host_signal) = tokio::sync::oneshot::channel();
+/// let host = tonic::transport::Server::builder()
+///     .add_service(mounted)
+///     .serve_with_shutdown("127.0.0.1:8080".parse()?, async { _ = host_signal.await });
+/// let shutdown = async {
+///     signal.await;
+///     node.shutdown().await; // ends the streams, for which the host waits
+///     _ = stop_host.send(());
+///     // Without this bound, a client that sends nothing would keep the host waiting for ever.
+///     tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+/// };
+/// tokio::select! {
+///     result = host => result?,
+///     () = shutdown => eprintln!("some clients have not closed their connections"),
+/// }
+/// # Ok(()) }
+/// ```
+///
+/// The layers of the host see one long request for each order key of a client, not its calls. The address and the
+/// certificates of a client are those that tonic reports, unless a layer has added a [`GrpcPeer`] to the request.
+#[derive(Clone)]
+pub struct MountedServer {
+    handle: ServerHandle,
+    /// Absent if a `System` decides when the server stops.
+    _stop: Option<Arc<DropGuard>>,
+}
+
+impl MountedServer {
+    /// The path of all requests for this service, for `axum::Router::route_service`.
+    pub const PATH: &'static str = wire::NODE_STREAM;
+
+    pub(crate) fn new(handle: ServerHandle, stop: Option<DropGuard>) -> Self {
+        Self { handle, _stop: stop.map(Arc::new) }
+    }
+
+    /// Returns a handle that can shut the server down, and find its peers and clients.
+    pub fn handle(&self) -> ServerHandle {
+        self.handle.clone()
+    }
+}
+
+impl NamedService for MountedServer {
+    const NAME: &'static str = "stream.Gorums";
+}
+
+impl<B> tower_service::Service<Request<B>> for MountedServer
+where
+    B: http_body::Body<Data = Bytes> + Send + 'static,
+    B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
+{
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Response<Body>, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<B>) -> Self::Future {
+        let (server, request) = (self.clone(), request.map(Body::new));
+        Box::pin(async move {
+            let opened = open(server.handle.shared.clone(), request).await;
+            Ok(opened.unwrap_or_else(|refusal| refusal.map(|()| Body::empty())))
+        })
+    }
+}
+
+impl_debug! { MountedServer }
+
+/// Starts a node stream, or returns the response that refuses it.
+async fn open(server: Arc<Shared>, request: Request<Body>) -> Result<Response<Body>, Response<()>> {
+    let (mut head, body) = request.into_parts();
+    let origin = origin(std::mem::take(&mut head.extensions));
+    opening::misdirected(&head, &origin.hop).map_or(Ok(()), Err)?;
+    let admitting = server.pool.closing().run_until_cancelled(opening::admit(&server, head.headers, &origin));
+    let admitted =
+        admitting.await.unwrap_or(Err(Refusal::Status(Status::unavailable("the node shuts down"))));
+    let Opening { admitted, peer, response } = admitted.map_err(|refusal| {
+        let status = match refusal {
+            Refusal::Status(status) => status,
+            Refusal::Outdated => Status::unavailable("the client has opened a newer stream"),
+        };
+        opening::refused(&status, &origin.hop)
+    })?;
+    let (duplex, body) = Duplex::mounted(body);
+    let (stream, shared) = (admitted.start(&server, peer, duplex), server.clone());
+    server.tasks.spawn(Counted::Stream, Box::pin(async move { stream.run(&shared).await }));
+    Ok(response.map(|()| Body::new(body)))
+}
+
+impl GrpcPeer {
+    /// Describes a client to a [`MountedServer`] whose host is not tonic. Add it to the extensions of the request.
+    pub fn new(address: Option<SocketAddr>) -> Self {
+        Self { address, certificates: None }
+    }
+
+    /// Adds the certificates of the client in DER, its own first. gorums believes them, so the host must have verified them.
+    #[must_use]
+    pub fn with_certificates(mut self, chain: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Self {
+        let chain: Vec<_> =
+            chain.into_iter().map(|der| CertificateDer::from(der.as_ref().to_vec())).collect();
+        self.certificates = Some(tls::shown(&chain));
+        self
+    }
+
+    /// Says that the host has authenticated the client as this node, or with `None`, that it is no node. This overrides the
+    /// names in certificates that were added before, but not pinned keys.
+    #[must_use]
+    pub fn verified_as(mut self, node: Option<NodeId>) -> Self {
+        let identified = self.certificates.map(|shown| shown.identified(node));
+        self.certificates = identified.or_else(|| Some(PeerCertificates::verified(node)));
+        self
+    }
+}
+
+/// Describes a client by what the host has added to its request.
+fn origin(extensions: Extensions) -> Origin {
+    let over_tcp = extensions.get::<TlsConnectInfo<TcpConnectInfo>>();
+    // Present if the host has used TLS, over any of the transports that tonic knows.
+    let session = over_tcp
+        .map(TlsConnectInfo::peer_certs)
+        .or_else(|| extensions.get().map(TlsConnectInfo::<()>::peer_certs));
+    #[cfg(unix)]
+    let session = session.or_else(|| {
+        extensions.get().map(TlsConnectInfo::<tonic::transport::server::UdsConnectInfo>::peer_certs)
+    });
+    let needs_proof = session.is_some();
+    let tcp = over_tcp.map(TlsConnectInfo::get_ref).or_else(|| extensions.get());
+    let GrpcPeer { address, certificates } = extensions.get().cloned().unwrap_or_else(|| GrpcPeer {
+        address: tcp.and_then(TcpConnectInfo::remote_addr),
+        certificates: session.flatten().map(|chain| tls::shown(&chain)),
+    });
+    let connection = address.map(ConnectionId::Hosted);
+    Origin { address, certificates, needs_proof, connection, extensions, ..Origin::default() }
+}
+
+impl ServerBuilder {
+    /// Starts the server without a listener, as a service for a server of tonic or axum.
+    ///
+    /// Connections belong to that host, and so do their options: [`keepalive`](Self::keepalive),
+    /// [`max_streams`](Self::max_streams), [`max_connections`](Self::max_connections),
+    /// [`idle_timeout`](Self::idle_timeout) and [`lean_frames`](Self::lean_frames) have no effect.
+    ///
+    /// # Errors
+    ///
+    /// [`ServerError::Mount`] outside of a Tokio runtime, and if this builder has ordinary gRPC services, or TLS other than
+    /// pinned keys. For those, the host makes the handshakes with [`PrivateKey::tls_incoming`](crate::PrivateKey::tls_incoming).
+    pub fn mount(self) -> Result<MountedServer, ServerError> {
+        let runtime = self.check_mount()?;
+        let bound = self.with_incoming(stream::pending::<io::Result<Incoming>>());
+        let stop = CancellationToken::new();
+        let mounted = MountedServer::new(bound.handle(), Some(stop.clone().drop_guard()));
+        runtime.spawn(bound.serve_with_shutdown(stop.cancelled_owned()));
+        Ok(mounted)
+    }
+
+    /// Refuses options that a mounted server would ignore at a risk. Returns the runtime on which it is to run.
+    pub(crate) fn check_mount(&self) -> Result<Handle, ServerError> {
+        let refused = |reason| ServerError::Mount { reason };
+        if !self.security.is_plain() && self.security.pins().is_none() {
+            return Err(refused("it has `tls`, but makes no connections itself; set up TLS on the host"));
+        }
+        if !self.grpc.is_empty() {
+            return Err(refused("it has gRPC services, health or reflection; add these to the host"));
+        }
+        Handle::try_current().map_err(|_| refused("there is no Tokio runtime; call this from async code"))
+    }
+}

@@ -1,0 +1,202 @@
+//! A node stream that the server has admitted, from its start to its end.
+
+use std::convert::Infallible;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use crate::link::channel::{Channel, KeepOpenGuard};
+use crate::link::router::MessageRouter;
+use crate::link::stream::driver::{Driver, End};
+use crate::link::stream::network::Network;
+use crate::peer::access::Permit;
+use crate::peer::identity::NodeName;
+use crate::server::Shared;
+use crate::server::accept::opening::Origin;
+use crate::server::dispatch::Dispatcher;
+use crate::server::dispatch::fence::{Fence, Handover};
+use crate::server::dispatch::session::{Peer, Session};
+use crate::server::peers::metered::with_limits;
+use crate::server::peers::registry::{Caller, Claim, Registration};
+use crate::transport::{Duplex, TransportError};
+use crate::wire::{self, FrameError, LoadReport};
+
+/// A stream that has its place among those of the server.
+pub(crate) struct Admitted {
+    fence: Fence,
+    registration: Registration,
+    caller: Caller,
+    /// Cancelled when the requests of the stream that this one follows have had their turns.
+    after: Option<CancellationToken>,
+    hold: Option<KeepOpenGuard>,
+    /// The report that goes with the headers of the response.
+    load: LoadReport,
+    permit: Arc<Permit>,
+    closer: Option<CancellationToken>,
+}
+
+impl Admitted {
+    /// `main` is given for the stream of an order key other than 0.
+    pub(crate) fn new(
+        server: &Shared,
+        fence: Fence,
+        claim: Claim,
+        main: Option<Caller>,
+        permit: Arc<Permit>,
+        origin: &Origin,
+    ) -> Self {
+        let (registration, after) = if let Some(Handover { registration, passed }) = fence.take_over(claim) {
+            (registration, Some(passed))
+        } else {
+            let address = origin.address.map_or_else(|| "unknown".into(), |address| address.to_string());
+            let channel = |id| Channel::new(server.pool.clone(), id, address.into());
+            // Only the main stream carries calls back.
+            let claim = if main.is_some() { Claim::Plain } else { claim };
+            (server.registry.enter(claim, fence.has_name(), channel), None)
+        };
+        let hold = main.as_ref().and_then(|main| main.node.as_ref()).map(|node| node.channel().keep_open());
+        let caller = main.unwrap_or_else(|| Caller { claim, node: registration.node().cloned() });
+        fence.set_caller(caller.clone());
+        let (load, _) = server.services.overloads().report(Instant::now());
+        Self { fence, registration, caller, after, hold, load, permit, closer: origin.closer().cloned() }
+    }
+
+    pub(crate) fn caller(&self) -> &Caller {
+        &self.caller
+    }
+
+    pub(crate) fn load(&self) -> &LoadReport {
+        &self.load
+    }
+
+    /// The stream is boxed, because each future that it is passed through would have room for a copy.
+    pub(crate) fn start(self, server: &Shared, peer: Peer, duplex: Duplex) -> Box<NodeStream> {
+        let Self { fence, registration, caller, after, hold, load, permit, closer } = self;
+        let channel = registration.channel().clone();
+        let (outbox, registry) = (channel.open_stream(), Some(server.registry.clone()));
+        let session = Session::new(peer, channel.clone(), outbox.clone(), server.tasks.clone(), registry);
+        let dispatcher = Dispatcher::new(server.services.clone(), session.clone())
+            .after(after)
+            .reported(load)
+            .with_expired_requests(fence.expired_requests());
+        let (passed, headers) = (dispatcher.passed(), session.peer().metadata.as_ref());
+        #[cfg(feature = "testing")]
+        channel.tag.set_from(headers.get(crate::wire::STREAM));
+        let mut router = MessageRouter::new(channel, outbox, Some(with_limits(dispatcher)));
+        #[cfg(feature = "testing")]
+        let duplex = duplex.traced(headers.get(wire::STREAM), crate::id::Initiator::Server);
+        let mut network = Network::new(duplex, &router, &permit);
+        network.apply_peer_headers(&mut router, headers);
+        Box::new(NodeStream {
+            driver: Driver::new(network, router),
+            registration: Some(registration),
+            fence,
+            passed,
+            expected: NodeName::read(headers),
+            compression: wire::compression(headers).cloned(),
+            claim: caller.claim,
+            hold,
+            permit,
+            closer,
+        })
+    }
+}
+
+pub(crate) struct NodeStream {
+    driver: Driver<Network>,
+    /// Absent once nobody is there to be called, or it was left to the next stream.
+    registration: Option<Registration>,
+    fence: Fence,
+    passed: CancellationToken,
+    expected: NodeName,
+    /// The compression that the client has announced.
+    compression: Option<http::HeaderValue>,
+    claim: Claim,
+    /// Keeps the main stream open during a shutdown, for the calls back of this stream's handlers.
+    hold: Option<KeepOpenGuard>,
+    permit: Arc<Permit>,
+    /// Closes the connection, if that belongs to this client alone.
+    closer: Option<CancellationToken>,
+}
+
+impl NodeStream {
+    pub(crate) async fn run(mut self: Box<Self>, server: &Shared) {
+        let Err(mut end) = self.serve(server).await;
+        if let End::Lost(error @ TransportError::Frame(FrameError::Compressed)) = &mut end
+            && let Some(algorithm) = self.compression.take()
+        {
+            *error = TransportError::Compression(algorithm);
+        }
+        if let End::Lost(error) = &end {
+            tracing::debug!(peer = %self.driver.channel().address(), %error, "node stream ended");
+        }
+        self.permit.stop_counting_connection();
+        if let Some(closer) = self.closer.filter(|_| self.permit.is_revoked()) {
+            closer.cancel();
+        }
+        let registration = self.registration.or_else(|| self.fence.withdraw());
+        registration.iter().for_each(Registration::leave);
+        if let (Some(registration), End::Lost(error @ TransportError::Revoked(_))) = (&registration, &end) {
+            // Later calls back learn the reason, too.
+            registration.channel().close_because(Some(error.to_source()));
+        }
+        let dispatcher = self.driver.end(&end);
+        drop((self.driver, registration, self.hold));
+        if let Some(dispatcher) = dispatcher {
+            dispatcher.finish().await;
+        }
+    }
+
+    /// Runs the stream to its end, which comes at once if the client is shut out, replaces it, or means another server.
+    async fn serve(&mut self, server: &Shared) -> Result<Infallible, End> {
+        let permit = self.permit.clone();
+        let mut revoked = pin!(permit.revoked());
+        tokio::select! {
+            biased;
+            reason = &mut revoked => return Err(End::Lost(TransportError::Revoked(reason))),
+            may_start = Box::pin(self.may_start(server)) => if !may_start {
+                return Err(End::Lost(TransportError::Superseded));
+            },
+        }
+        let Self { driver, fence, registration, passed, expected, claim, .. } = self;
+        let mut cut = pin!(async {
+            End::Lost(tokio::select! {
+                biased;
+                reason = revoked => TransportError::Revoked(reason),
+                () = fence.superseded() => TransportError::Superseded,
+                wrong = server.registry.contradicts(*expected, *claim) => wrong.into(),
+            })
+        });
+        let retired = driver.peer_retired_token();
+        if let Some(end) = driver.run(retired.run_until_cancelled(&mut cut)).await? {
+            return Err(end);
+        }
+        // The client's next stream takes over its channel, so that calls back go on. During a shutdown there is none.
+        if !server.pool.closing().is_cancelled() {
+            driver.retire();
+            driver.let_next_stream_start();
+            if let Some(registration) = registration.take() {
+                fence.offer(Handover { registration, passed: passed.clone() });
+            }
+        }
+        Err(driver.run(cut).await?)
+    }
+
+    /// Waits until an older stream of the client has ended. False if a newer one was opened first. If the client
+    /// disconnects meanwhile, it can no longer be called, but its requests are still handled.
+    async fn may_start(&mut self, server: &Shared) -> bool {
+        let mut wait = pin!(self.fence.wait(server.options.handshake_timeout));
+        tokio::select! {
+            biased;
+            may_start = &mut wait => return may_start,
+            error = poll_fn(|cx| self.driver.transport().poll_reset_or_disconnect(cx)) => {
+                self.registration.iter().for_each(Registration::leave);
+                self.driver.channel().mark_disconnected(error.to_source(), true);
+            }
+        }
+        wait.await
+    }
+}

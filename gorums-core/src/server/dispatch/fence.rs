@@ -1,0 +1,369 @@
+//! Keeps the order of a client's requests across its reconnects.
+//!
+//! A client identifies itself when it opens a stream. Before its new stream is served, the old one is ended, even if
+//! its connection still seems to work. Requests that were not read from the old stream are never handled. Those that
+//! were read have had their turns. So a request that the client has given up as lost never runs after a later one.
+//!
+//! A client may ask that its old stream drains instead. If it has retired that stream, the new one takes over at once, and
+//! its requests wait for their turns. Otherwise, the new one waits for the end of the old one.
+
+mod departed;
+mod expired;
+
+use std::collections::HashMap;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use http::HeaderMap;
+use tokio::time::{Instant, timeout};
+use tokio_util::sync::CancellationToken;
+
+use self::departed::Departed;
+use self::expired::ExpiredIds;
+pub(crate) use self::expired::ExpiredRequests;
+use crate::server::peers::registry::{Caller, Claim, Registration};
+use crate::sync::Mutex;
+use crate::wire;
+
+/// A client does not need a longer name.
+const MAX_NAME: usize = 64;
+
+/// The clients that have named themselves, and of which there is a stream.
+#[derive(Default)]
+pub(crate) struct Fences {
+    clients: Mutex<HashMap<String, Streams>>,
+    /// Used only under the lock of `clients`, so that a client is always in one of the two.
+    departed: Mutex<Departed>,
+}
+
+/// The streams of one client. At most two of them matter: no other stream between them was served, or ever will be.
+#[derive(Default)]
+struct Streams {
+    /// The client's number for its newest attempt to open one.
+    dial: u64,
+    /// The stream that the client opened last, unless it has ended.
+    newest: Option<Arc<Marks>>,
+    /// The stream that was served last, while some of its requests may still start.
+    served: Option<Arc<Marks>>,
+    /// The stream that has taken over from it, and need not wait for its end.
+    followed_by: Option<Arc<Marks>>,
+}
+
+/// What the streams of one client know of each other.
+#[derive(Default)]
+struct Marks {
+    /// There is a newer stream.
+    superseded: CancellationToken,
+    /// Nothing of this stream will start any more.
+    ended: CancellationToken,
+    caller: OnceLock<Caller>,
+    handover: Mutex<Option<Handover>>,
+    expired: ExpiredIds,
+}
+
+/// What a retired stream leaves to the next one.
+pub(crate) struct Handover {
+    pub(crate) registration: Registration,
+    /// Cancelled when all of its requests have had their turns.
+    pub(crate) passed: CancellationToken,
+}
+
+/// When a stream may be served.
+enum Turn {
+    Now,
+    After(Arc<Marks>),
+    /// There is a newer one.
+    Never,
+}
+
+/// The place of a stream among those of its client. Dropping it lets the next one start.
+pub(crate) struct Fence {
+    fences: Arc<Fences>,
+    /// Absent for clients that do not identify themselves, such as Go clients. Their requests have no order across
+    /// streams.
+    client: Option<String>,
+    own: Arc<Marks>,
+    /// The stream before this one, while it may drain.
+    draining: Mutex<Option<Arc<Marks>>>,
+    /// The expired requests of the stream that was being served when this one was opened.
+    previous_expired: Option<ExpiredIds>,
+}
+
+impl Fences {
+    /// How many clients there are.
+    pub(crate) fn len(&self) -> usize {
+        self.clients.lock().len()
+    }
+
+    /// Makes a stream the newest of the client that its headers name; `None` if that has opened a newer one.
+    pub(crate) fn enter(self: &Arc<Self>, headers: &HeaderMap) -> Option<Fence> {
+        let own = Arc::<Marks>::default();
+        let Some((client, dial)) = named(headers) else {
+            return Some(Fence {
+                fences: self.clone(),
+                client: None,
+                own,
+                draining: Mutex::default(),
+                previous_expired: None,
+            });
+        };
+        let (drains, mut older, previous_expired) = {
+            let mut clients = self.clients.lock();
+            let newest = clients.get(&client).map(|streams| streams.dial);
+            if newest.map_or_else(|| self.departed.lock().had_newer(&client, dial), |newest| newest > dial) {
+                tracing::debug!(dial, "refused a stream, because its client has opened a newer one");
+                return None;
+            }
+            let streams = clients.entry(client.clone()).or_default();
+            (
+                is_draining(headers, std::mem::replace(&mut streams.dial, dial)),
+                streams.newest.replace(own.clone()),
+                streams.served.as_ref().map(|served| served.expired.clone()),
+            )
+        };
+        if let Some(older) = older.take_if(|_| !drains) {
+            older.superseded.cancel();
+        }
+        Some(Fence {
+            fences: self.clone(),
+            client: Some(client),
+            own,
+            draining: Mutex::new(older),
+            previous_expired,
+        })
+    }
+
+    /// Who has opened the newest stream with this name.
+    pub(crate) fn caller(&self, name: &str) -> Option<Caller> {
+        self.clients.lock().get(name)?.newest.as_ref()?.caller.get().cloned()
+    }
+}
+
+/// The client that opens a stream, and the number of its attempt.
+fn named(headers: &HeaderMap) -> Option<(String, u64)> {
+    let text = |name| headers.get(name).filter(|value| value.len() <= MAX_NAME)?.to_str().ok();
+    let split = |name, separator| text(name)?.rsplit_once(separator);
+    let (client, dial) = split(wire::CLIENT, '-').or_else(|| split(wire::STREAM, '.'))?;
+    Some((client.to_owned(), dial.parse().ok()?))
+}
+
+/// Whether the headers list the stream with this number as one that drains.
+fn is_draining(headers: &HeaderMap, dial: u64) -> bool {
+    crate::transport::lists(headers, wire::DRAINING, &dial.to_string())
+}
+
+impl Fence {
+    pub(crate) fn set_caller(&self, caller: Caller) {
+        self.own.caller.get_or_init(|| caller);
+    }
+
+    /// The record of expired requests, for the dispatcher of this stream.
+    pub(crate) fn expired_requests(&self) -> ExpiredRequests {
+        ExpiredRequests { own: self.own.expired.clone(), previous: self.previous_expired.clone() }
+    }
+
+    pub(crate) fn offer(&self, handover: Handover) {
+        *self.own.handover.lock() = Some(handover);
+    }
+
+    /// Takes back what no stream has taken over.
+    pub(crate) fn withdraw(&self) -> Option<Registration> {
+        self.own.handover.lock().take().map(|handover| handover.registration)
+    }
+
+    /// Takes the place of the stream before this one, if that has retired and has the same claim.
+    pub(crate) fn take_over(&self, claim: Claim) -> Option<Handover> {
+        let older = self.draining.lock().clone()?;
+        older.caller.get().filter(|caller| caller.claim == claim)?;
+        let mut clients = self.fences.clients.lock();
+        let streams = clients.get_mut(self.client.as_ref()?)?;
+        let handover = older.handover.lock().take()?;
+        // The older stream counts as served until this one has started: see `try_start`.
+        streams.followed_by = Some(self.own.clone());
+        Some(handover)
+    }
+
+    /// Whether the client identifies itself.
+    pub(crate) fn has_name(&self) -> bool {
+        self.client.is_some()
+    }
+
+    /// Resolves to true when this stream may be served, and to false when there is a newer one, so that it never may.
+    /// An older stream that drains is ended after `patience`.
+    pub(crate) async fn wait(&self, patience: Duration) -> bool {
+        if self.draining.lock().is_some() {
+            if let Ok(may_start) = timeout(patience, self.turn()).await {
+                return may_start;
+            }
+            self.end_draining();
+        }
+        self.turn().await
+    }
+
+    fn end_draining(&self) {
+        let older = self.draining.lock().take();
+        older.inspect(|older| older.superseded.cancel());
+    }
+
+    async fn turn(&self) -> bool {
+        loop {
+            match self.try_start() {
+                Turn::Now => return true,
+                Turn::Never => return false,
+                Turn::After(served) => tokio::select! {
+                    biased;
+                    () = self.own.superseded.cancelled() => {}
+                    () = served.ended.cancelled() => {}
+                },
+            }
+        }
+    }
+
+    /// Makes this stream the one that is served, if it may be.
+    fn try_start(&self) -> Turn {
+        let Some(client) = &self.client else { return Turn::Now };
+        let mut clients = self.fences.clients.lock();
+        let is_own = |marks: &Arc<Marks>| Arc::ptr_eq(marks, &self.own);
+        let Some(streams) =
+            clients.get_mut(client).filter(|streams| streams.newest.as_ref().is_some_and(is_own))
+        else {
+            return Turn::Never;
+        };
+        match &streams.served {
+            Some(served) if !is_own(served) && !streams.followed_by.as_ref().is_some_and(is_own) => {
+                Turn::After(served.clone())
+            }
+            _ => {
+                streams.served = Some(self.own.clone());
+                self.draining.lock().take();
+                Turn::Now
+            }
+        }
+    }
+
+    /// Resolves when the client has opened a newer stream.
+    pub(crate) async fn superseded(&self) {
+        self.own.superseded.cancelled().await;
+    }
+}
+
+impl Drop for Fence {
+    fn drop(&mut self) {
+        // A stream that never started leaves no older one running that the next would wait for.
+        self.end_draining();
+        drop(self.withdraw());
+        if let Some(client) = &self.client {
+            let mut clients = self.fences.clients.lock();
+            if let Some(streams) = clients.get_mut(client) {
+                // Must not remove the entries of other streams (I3).
+                for place in [&mut streams.newest, &mut streams.served, &mut streams.followed_by] {
+                    place.take_if(|marks| Arc::ptr_eq(marks, &self.own));
+                }
+                if streams.newest.is_none() && streams.served.is_none() {
+                    self.fences.departed.lock().remember(client, streams.dial, Instant::now());
+                    clients.remove(client);
+                }
+            }
+        }
+        self.own.ended.cancel();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    fn headers(client: &str) -> HeaderMap {
+        let mut headers = HeaderMap::new();
+        headers.insert(wire::CLIENT, client.parse().unwrap());
+        headers
+    }
+
+    fn may_start(fence: &Fence) -> bool {
+        fence.turn().now_or_never() == Some(true)
+    }
+
+    #[test]
+    fn a_newer_stream_waits_for_the_end_of_the_older_one() {
+        let fences = Arc::new(Fences::default());
+        let first = fences.enter(&headers("a-1")).unwrap();
+        assert!(may_start(&first));
+        let second = fences.enter(&headers("a-2")).unwrap();
+        assert!(first.superseded().now_or_never().is_some());
+        assert!(!may_start(&second));
+        drop(first);
+        assert!(may_start(&second));
+        drop(second);
+        assert_eq!(fences.len(), 0);
+    }
+
+    /// However often a client comes again while its first stream goes on, nothing piles up.
+    #[test]
+    fn a_stream_that_waits_is_superseded_at_once() {
+        let fences = Arc::new(Fences::default());
+        let first = fences.enter(&headers("a-1")).unwrap();
+        assert!(may_start(&first));
+        let second = fences.enter(&headers("a-2")).unwrap();
+        assert!(second.turn().now_or_never().is_none());
+        let third = fences.enter(&headers("a-5")).unwrap();
+        assert_eq!(second.turn().now_or_never(), Some(false));
+        drop(second);
+        assert!(!may_start(&third), "beside the first");
+        assert!(fences.enter(&headers("a-3")).is_none(), "older than the third");
+        drop(third);
+        assert!(fences.enter(&headers("a-3")).is_none(), "the third has been forgotten beside the first");
+        let fourth = fences.enter(&headers("a-6")).unwrap();
+        assert!(!may_start(&fourth));
+        drop(first);
+        assert!(may_start(&fourth));
+        drop(fourth);
+        assert_eq!(fences.len(), 0);
+    }
+
+    /// I3. After `TestAcceptPeerStaleCleanupDoesNotDetachReplacement` of Go Gorums.
+    #[test]
+    fn the_end_of_an_old_stream_does_not_touch_its_successor() {
+        let fences = Arc::new(Fences::default());
+        let first = fences.enter(&headers("a-1")).unwrap();
+        assert!(may_start(&first));
+        let second = fences.enter(&headers("a-2")).unwrap();
+        drop(first);
+        assert!(may_start(&second));
+        let third = fences.enter(&headers("a-3")).unwrap();
+        assert!(second.superseded().now_or_never().is_some(), "the clean-up of the first has detached it");
+        assert!(!may_start(&third));
+        drop((second, third));
+        assert_eq!(fences.len(), 0);
+    }
+
+    #[test]
+    fn a_stream_that_comes_too_late_is_refused_and_disturbs_nobody() {
+        let fences = Arc::new(Fences::default());
+        let second = fences.enter(&headers("a-2")).unwrap();
+        assert!(fences.enter(&headers("a-1")).is_none());
+        assert!(second.superseded().now_or_never().is_none());
+    }
+
+    #[test]
+    fn a_stream_that_comes_after_the_end_of_a_newer_one_is_refused() {
+        let fences = Arc::new(Fences::default());
+        drop(fences.enter(&headers("a-2")).unwrap());
+        assert!(fences.enter(&headers("a-1")).is_none());
+        assert_eq!(fences.len(), 0);
+        assert!(["b-1", "a-3"].iter().all(|name| may_start(&fences.enter(&headers(name)).unwrap())));
+        assert!(fences.enter(&headers("a-2")).is_none());
+    }
+
+    #[test]
+    fn others_are_not_waited_for() {
+        let fences = Arc::new(Fences::default());
+        let mut all = vec![fences.enter(&HeaderMap::new()).unwrap(), fences.enter(&headers("a-1")).unwrap()];
+        let too_long = "x".repeat(MAX_NAME);
+        for other in ["b-1", "no number", "a-", "a-x", "a-18446744073709551616", &too_long] {
+            all.push(fences.enter(&headers(other)).unwrap());
+        }
+        assert!(all.iter().all(may_start));
+    }
+}

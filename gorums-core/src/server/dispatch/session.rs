@@ -1,0 +1,434 @@
+//! What the handlers of one stream share: whose turn it is, who is running, and the way back to the caller.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::atomic::{
+    AtomicBool, AtomicU64, AtomicUsize,
+    Ordering::{AcqRel, Acquire, Relaxed, SeqCst},
+};
+use std::sync::{Arc, Weak};
+use std::task::Waker;
+
+use bytes::BytesMut;
+use http::HeaderMap;
+use smallvec::SmallVec;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use tonic::Status;
+use tonic::metadata::MetadataMap;
+
+use crate::codec::payload::Payload;
+use crate::error::for_remote_caller;
+use crate::id::MessageId;
+use crate::link::calls::entry::Incoming;
+use crate::link::channel::Channel;
+use crate::link::node::Node;
+use crate::link::stream::outbox::Outbox;
+use crate::link::stream::serving::MAX_REPLY_BYTES;
+use crate::peer::access::Permit;
+use crate::server::dispatch::delay::Delay;
+use crate::server::peers::registry::Registry;
+use crate::server::tasks::{Counted, Tasks};
+use crate::sync::Mutex;
+use crate::transport::{PeerCertificates, announces};
+use crate::wire::{self, LoadReport};
+
+/// Who is at the other end of a stream.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Peer {
+    pub(crate) address: Option<SocketAddr>,
+    pub(crate) metadata: MetadataMap,
+    pub(crate) certificates: Option<PeerCertificates>,
+    /// It can be called.
+    pub(crate) node: Option<Node>,
+    /// Absent for this process itself.
+    pub(crate) permit: Option<Arc<Permit>>,
+    #[cfg(feature = "mount")]
+    pub(crate) extensions: http::Extensions,
+}
+
+/// Handlers that wait for calls of their own do not count as running. Including them, there may be this many times the
+/// limit.
+const MAX_NESTED: usize = 16;
+
+/// A stream, as its handlers see it.
+pub(crate) struct Session {
+    peer: Peer,
+    /// Copied from the options, because it is read for every request.
+    handler_limit: usize,
+    /// No request starts while the outbox holds this many bytes. The own node's outbox holds only control messages, which all have
+    /// to be read first: one of them may cancel a request that was reported as not run.
+    outbox_limit: usize,
+    /// The way for requests to the caller.
+    channel: Arc<Channel>,
+    /// The way for replies, which ends with the stream.
+    outbox: Arc<Outbox>,
+    tasks: Tasks,
+    /// Who else is connected to this process.
+    registry: Option<Arc<Registry>>,
+    /// The turn of the request that may start.
+    turn: AtomicU64,
+    running: AtomicUsize,
+    /// Handlers that wait for calls of their own.
+    waiting: AtomicUsize,
+    /// How many requests have waited for half of their time for `max_concurrent_handlers`, and the limit of the latest.
+    long_waits_for_limit: AtomicUsize,
+    last_reached_limit: Mutex<Option<Delay>>,
+    /// A caller in another process wants to be told when a streaming call ends.
+    supports_end: AtomicBool,
+    /// The caller needs no method names in replies.
+    supports_short: AtomicBool,
+    /// The caller understands reports of the load.
+    supports_load: AtomicBool,
+    closed: CancellationToken,
+    /// The same as `closed`, but cheaper to read, because it is read for every request.
+    is_closed: AtomicBool,
+    /// Requests are being started. The turn is checked again before this ends.
+    starting: AtomicBool,
+    /// By request and turn: a call that retries after an error uses the same id again, and the handler of the failed
+    /// attempt may not have ended yet.
+    cancellations: Mutex<BTreeMap<(MessageId, u64), Option<CancellationToken>>>,
+    /// Wakes the task that starts the remaining requests after the stream has ended.
+    finisher: Mutex<Option<Waker>>,
+}
+
+impl Session {
+    pub(crate) fn new(
+        peer: Peer,
+        channel: Arc<Channel>,
+        outbox: Arc<Outbox>,
+        tasks: Tasks,
+        registry: Option<Arc<Registry>>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            supports_end: AtomicBool::new(false),
+            supports_short: AtomicBool::new(false),
+            supports_load: AtomicBool::new(channel.is_local()),
+            handler_limit: channel.pool().options().transport.max_concurrent_requests,
+            outbox_limit: if channel.is_local() { 1 } else { MAX_REPLY_BYTES },
+            peer,
+            channel,
+            outbox,
+            tasks,
+            registry,
+            turn: AtomicU64::new(0),
+            running: AtomicUsize::new(0),
+            waiting: AtomicUsize::new(0),
+            long_waits_for_limit: AtomicUsize::new(0),
+            last_reached_limit: Mutex::default(),
+            closed: CancellationToken::new(),
+            is_closed: AtomicBool::new(false),
+            starting: AtomicBool::new(false),
+            cancellations: Mutex::default(),
+            finisher: Mutex::default(),
+        })
+    }
+
+    pub(crate) fn apply_peer_headers(&self, headers: &HeaderMap) {
+        self.supports_end.store(announces(headers, wire::FEATURE_END), Relaxed);
+        self.supports_short.store(announces(headers, wire::FEATURE_SHORT), Relaxed);
+        self.supports_load.store(announces(headers, wire::FEATURE_BACKLOG), Relaxed);
+    }
+
+    pub(crate) fn peer(&self) -> &Peer {
+        &self.peer
+    }
+
+    /// Whether the peer was shut out, so that none of its requests may start.
+    #[inline]
+    pub(crate) fn is_revoked(&self) -> bool {
+        self.peer.permit.as_deref().is_some_and(Permit::is_revoked)
+    }
+
+    pub(crate) fn registry(&self) -> Option<&Registry> {
+        self.registry.as_deref()
+    }
+
+    pub(crate) fn channel(&self) -> &Arc<Channel> {
+        &self.channel
+    }
+
+    pub(crate) fn outbox(&self) -> &Outbox {
+        &self.outbox
+    }
+
+    pub(crate) fn weak_outbox(&self) -> Weak<Outbox> {
+        Arc::downgrade(&self.outbox)
+    }
+
+    /// Whether the caller is in this process.
+    pub(crate) fn is_local(&self) -> bool {
+        self.channel.is_local()
+    }
+
+    /// The longest message that either end accepts, as far as this end knows.
+    #[inline]
+    pub(crate) fn max_message_size(&self) -> usize {
+        self.channel().pool().options().transport.max_message_size
+    }
+
+    pub(crate) fn turn(&self) -> u64 {
+        self.turn.load(SeqCst)
+    }
+
+    /// Lets the request after the one with this turn start.
+    #[inline]
+    pub(crate) fn pass(&self, turn: u64) {
+        if self.turn.compare_exchange(turn, turn + 1, SeqCst, Relaxed).is_ok() && !self.starting.load(SeqCst)
+        {
+            self.wake();
+        }
+    }
+
+    /// Sets whether requests are being started. If a turn ends meanwhile, no wake-up is needed.
+    pub(crate) fn set_starting(&self, starting: bool) {
+        self.starting.store(starting, SeqCst);
+    }
+
+    fn wake(&self) {
+        self.outbox.wake_driver();
+        let finisher = if self.is_closed() { self.finisher.lock().take() } else { None };
+        if let Some(waker) = finisher {
+            waker.wake();
+        }
+    }
+
+    pub(crate) fn park(&self, waker: &Waker) {
+        *self.finisher.lock() = Some(waker.clone());
+    }
+
+    /// How many handlers run in tasks of their own.
+    pub(crate) fn running(&self) -> usize {
+        self.running.load(Acquire)
+    }
+
+    #[inline]
+    pub(crate) fn handler_limit(&self) -> usize {
+        self.handler_limit
+    }
+
+    /// Whether one more handler may run. Those that wait for calls of their own do not count, up to a limit.
+    #[inline]
+    pub(crate) fn has_room_for_handler(&self) -> bool {
+        let (running, limit) = (self.running(), self.handler_limit());
+        running < limit
+            || running - self.waiting.load(Acquire).min(running) < limit
+                && running < limit.saturating_mul(MAX_NESTED)
+    }
+
+    /// A handler waits for a call of its own, which makes room for another one.
+    pub(crate) fn handler_waits(&self) {
+        self.waiting.fetch_add(1, AcqRel);
+        if self.running() >= self.handler_limit() {
+            self.wake();
+        }
+    }
+
+    /// A handler does not wait for calls any longer.
+    pub(crate) fn handler_goes_on(&self) {
+        let before = self.waiting.fetch_sub(1, AcqRel);
+        debug_assert!(before > 0, "no handler was waiting");
+    }
+
+    /// Tells the caller that a request waits for this limit, until the returned guard is dropped.
+    pub(crate) fn report_long_wait(&self, limit: Delay) -> impl Drop {
+        struct Guard<'a>(&'a Session);
+
+        impl Drop for Guard<'_> {
+            fn drop(&mut self) {
+                self.0.long_waits_for_limit.fetch_sub(1, AcqRel);
+                self.0.wake();
+            }
+        }
+
+        *self.last_reached_limit.lock() = Some(limit);
+        self.long_waits_for_limit.fetch_add(1, AcqRel);
+        self.wake();
+        Guard(self)
+    }
+
+    #[inline]
+    pub(crate) fn has_long_wait_for_limit(&self) -> bool {
+        self.long_waits_for_limit.load(Acquire) > 0
+    }
+
+    pub(crate) fn delay_by_limit(&self) -> Option<Delay> {
+        if self.has_long_wait_for_limit() { *self.last_reached_limit.lock() } else { None }
+    }
+
+    /// Lets a handler that did not finish at once go on in a task of its own.
+    pub(crate) fn spawn(
+        self: &Arc<Self>,
+        id: MessageId,
+        turn: u64,
+        handler: impl Future<Output = ()> + Send + 'static,
+    ) {
+        self.running.fetch_add(1, AcqRel);
+        self.cancellations.lock().entry((id, turn)).or_default();
+        let guard = RunningGuard { session: self.clone(), id, turn };
+        self.tasks.spawn(Counted::Handler, async move {
+            let _guard = guard;
+            handler.await;
+        });
+    }
+
+    /// The tasks of the server.
+    pub(crate) fn tasks(&self) -> &Tasks {
+        &self.tasks
+    }
+
+    /// The token that tells the handler of a request that its caller has gone.
+    pub(crate) fn cancellation(&self, id: MessageId, turn: u64) -> CancellationToken {
+        let mut cancellations = self.cancellations.lock();
+        let token = cancellations.entry((id, turn)).or_default();
+        token.get_or_insert_with(|| self.closed.child_token()).clone()
+    }
+
+    pub(crate) fn forget_cancellation(&self, id: MessageId, turn: u64) {
+        self.cancellations.lock().remove(&(id, turn));
+    }
+
+    /// The caller has given a request up that may be running.
+    pub(crate) fn cancel(&self, id: MessageId) {
+        let tokens: SmallVec<[_; 1]> = {
+            let mut cancellations = self.cancellations.lock();
+            let running = cancellations.range_mut((id, 0)..=(id, u64::MAX));
+            running.map(|(_, token)| token.get_or_insert_with(|| self.closed.child_token()).clone()).collect()
+        };
+        tokens.iter().for_each(CancellationToken::cancel);
+    }
+
+    /// Whether the caller is known to have given up a request that runs.
+    pub(crate) fn is_cancelled(&self, id: MessageId, turn: u64) -> bool {
+        let cancellations = self.cancellations.lock();
+        cancellations.get(&(id, turn)).and_then(Option::as_ref).is_some_and(CancellationToken::is_cancelled)
+    }
+
+    /// Whether a handler of another attempt of the same call is running.
+    pub(crate) fn has_other_attempt(&self, id: MessageId, turn: u64) -> bool {
+        self.cancellations.lock().range((id, 0)..=(id, u64::MAX)).any(|((_, other), _)| *other != turn)
+    }
+
+    /// The stream has ended: handlers are told, and nobody is there to get replies.
+    pub(crate) fn close(&self) {
+        self.is_closed.store(true, SeqCst);
+        self.closed.cancel();
+        self.wake();
+    }
+
+    #[inline]
+    pub(crate) fn is_closed(&self) -> bool {
+        self.is_closed.load(SeqCst)
+    }
+
+    /// Whether the outbox lets another request start.
+    #[inline]
+    pub(crate) fn has_room_in_outbox(&self) -> bool {
+        self.outbox.len() < self.outbox_limit
+    }
+
+    /// Bytes of replies that wait to be written.
+    pub(crate) fn reply_bytes(&self) -> usize {
+        self.outbox.len()
+    }
+
+    /// Waits until there is room for another reply of a streaming call. False if the caller has gone.
+    pub(crate) async fn room_for_reply(&self, limit: usize) -> bool {
+        self.outbox.wait_until_len_below(limit).await;
+        !self.is_closed()
+    }
+
+    /// Sends a reply to a caller elsewhere. `encode` writes `len` bytes. False if the caller has gone.
+    #[inline]
+    pub(crate) fn reply(
+        &self,
+        id: MessageId,
+        method: &str,
+        len: usize,
+        encode: impl FnOnce(&mut BytesMut),
+    ) -> bool {
+        let method = if self.supports_short.load(Relaxed) { "" } else { method };
+        let outline = wire::Outline::reply(id.to_wire(), method);
+        self.outbox.push(|buf| wire::encode(buf, &outline, len, encode));
+        !self.is_closed()
+    }
+
+    /// Hands a reply to the caller in this process. False if it has gone.
+    pub(crate) fn reply_local(&self, id: MessageId, payload: Payload) -> bool {
+        self.channel().deliver_reply(id, || payload, Instant::now())
+    }
+
+    /// Sends an error reply.
+    pub(crate) fn reply_status(&self, id: MessageId, method: &str, status: &Status) {
+        if self.is_local() {
+            self.channel.deliver_for_method(
+                id,
+                method,
+                Incoming::from_status(status.clone()),
+                Instant::now(),
+            );
+        } else {
+            let status = for_remote_caller(status);
+            self.outbox.push(|buf| wire::encode_status(buf, id.to_wire(), method, &status));
+        }
+    }
+
+    /// Whether the caller is there, and understands reports.
+    pub(crate) fn supports_reports(&self) -> bool {
+        self.supports_load.load(Relaxed) && !self.is_closed()
+    }
+
+    pub(crate) fn report(&self, report: &LoadReport) {
+        let id = MessageId::new(self.channel.pool().pending().initiator(), 0);
+        self.outbox.push(|buf| report.write(id.to_wire(), buf));
+    }
+
+    /// Tells the caller that a streaming call has ended well, if it wants to know.
+    pub(crate) fn reply_end(&self, id: MessageId, method: &str) {
+        if self.is_local() || self.supports_end.load(Relaxed) {
+            self.reply_status(id, method, &Status::ok(""));
+        }
+    }
+}
+
+struct RunningGuard {
+    session: Arc<Session>,
+    id: MessageId,
+    turn: u64,
+}
+
+impl Drop for RunningGuard {
+    fn drop(&mut self) {
+        self.session.forget_cancellation(self.id, self.turn);
+        let before = self.session.running.fetch_sub(1, AcqRel);
+        debug_assert!(before > 0, "no handler was running");
+        self.session.wake();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::{pending, ready};
+
+    use super::*;
+    use crate::id::Initiator;
+
+    /// G8: a call that asks again after an error does so while the guard of the handler that has answered is still there.
+    #[tokio::test]
+    async fn an_attempt_that_ends_leaves_the_next_one_what_cancels_it() {
+        let nodes = Node::detached(1);
+        let channel = nodes.nodes()[0].channel().clone();
+        let session = Session::new(Peer::default(), channel, Arc::default(), Tasks::default(), None);
+        let id = MessageId::new(Initiator::Client, 1);
+        // Its task, and so the end of the first attempt, comes to run when this one waits.
+        session.spawn(id, 0, ready(()));
+        session.spawn(id, 1, pending());
+        while session.running() > 1 {
+            tokio::task::yield_now().await;
+        }
+        session.cancel(id);
+        assert!(session.is_cancelled(id, 1));
+        assert!(session.cancellation(id, 1).is_cancelled());
+        session.tasks().abort();
+    }
+}

@@ -1,0 +1,320 @@
+//! The requests of one stream that wait for their turn, in order. Pure.
+
+use std::collections::{HashMap, VecDeque};
+use std::mem;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use crate::id::MessageId;
+use crate::link::stream::serving::{Content, Request};
+
+/// With this many waiting requests, the queue counts as crowded.
+const CROWD: usize = 1024;
+/// The memory for up to this many requests is kept while none waits. The window of the stream limits how many can wait.
+const MAX_KEPT: usize = 4096;
+/// With more requests than this, those that are cancelled are found through an index.
+const MAX_SCANNED: usize = 64;
+/// Waiting requests are slices of received data, so they keep other messages in memory. This is how many bytes of other
+/// messages they may keep, beyond a multiple of their own size.
+const MAX_WASTED: usize = 1 << 20;
+
+#[derive(Default)]
+pub(crate) struct TurnQueue {
+    requests: VecDeque<Request>,
+    bytes: usize,
+    /// How many requests have left.
+    left: u64,
+    /// How many requests came before each one. Built when it is first needed, and kept until the queue is empty or
+    /// tidied up.
+    index: Option<HashMap<MessageId, u64>>,
+    /// How many requests were cancelled, but still have a place.
+    cancelled: usize,
+    /// Bytes that are in memory only because waiting requests are slices of the same received data.
+    wasted: usize,
+    /// How many requests, from the first on, have memory of their own.
+    owned: usize,
+    /// No waiting request expires before this. It may be the deadline of a request that has left.
+    earliest_deadline: Option<Instant>,
+    /// When a request that has not been seen to wait for long will first have used half of its timeout.
+    earliest_half_time: Option<Instant>,
+}
+
+impl TurnQueue {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.requests.is_empty()
+    }
+
+    /// How many requests wait.
+    pub(crate) fn len(&self) -> usize {
+        self.requests.len() - self.cancelled
+    }
+
+    /// The size of the requests.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// The size of the newest request.
+    pub(crate) fn newest_bytes(&self) -> usize {
+        let is_live = |request: &&Request| !matches!(request.content, Content::Cancelled);
+        self.requests.iter().rfind(is_live).map_or(0, |request| request.size)
+    }
+
+    pub(crate) fn earliest_deadline(&self) -> Option<Instant> {
+        self.earliest_deadline
+    }
+
+    pub(crate) fn earliest_half_time(&self) -> Option<Instant> {
+        self.earliest_half_time
+    }
+
+    /// Whether a request has waited for half of its timeout. If so, the others need not be watched for that.
+    pub(crate) fn find_long_wait(&mut self, now: Instant) -> bool {
+        self.earliest_half_time = self.requests.iter().filter_map(half_time).min();
+        self.earliest_half_time.take_if(|half_time| now >= *half_time).is_some()
+    }
+
+    /// Whether further requests should wait elsewhere, if they can.
+    pub(crate) fn has_too_many_waiting_requests(&self) -> bool {
+        self.requests.len() >= CROWD
+    }
+
+    pub(crate) fn push(&mut self, request: Request) {
+        if let Some(index) = &mut self.index {
+            index.insert(request.id, self.left + self.requests.len() as u64);
+        }
+        if let Some(deadline) = request.deadline
+            && self.earliest_deadline.is_none_or(|earliest| deadline < earliest)
+        {
+            self.earliest_deadline = Some(deadline);
+        }
+        self.earliest_half_time = self.earliest_half_time.into_iter().chain(half_time(&request)).min();
+        self.bytes += request.size;
+        self.requests.push_back(request);
+    }
+
+    /// The next request that was not cancelled.
+    pub(crate) fn pop(&mut self) -> Option<Request> {
+        loop {
+            let request = self.requests.pop_front()?;
+            self.left += 1;
+            self.bytes -= request.size;
+            self.owned = self.owned.saturating_sub(1);
+            let cancelled = matches!(request.content, Content::Cancelled);
+            self.cancelled -= usize::from(cancelled);
+            if let Some(index) = &mut self.index
+                && index.get(&request.id) == Some(&(self.left - 1))
+            {
+                index.remove(&request.id);
+            }
+            if self.requests.is_empty() {
+                debug_assert_eq!((self.bytes, self.cancelled), (0, 0), "left over in an empty queue");
+                (self.wasted, self.index) = (0, None);
+                if self.requests.capacity() > MAX_KEPT {
+                    self.requests = VecDeque::new();
+                }
+            }
+            if !cancelled {
+                return Some(request);
+            }
+        }
+    }
+
+    /// Forgets a request. `show` sees it first. False if it does not wait here.
+    pub(crate) fn cancel(&mut self, id: MessageId, show: impl FnOnce(&Request)) -> bool {
+        let Some(position) = self.position(id) else { return false };
+        let request = &mut self.requests[position];
+        if matches!(request.content, Content::Cancelled) {
+            return false;
+        }
+        show(request);
+        let size = vacate(request);
+        self.bytes -= size;
+        self.cancelled += 1;
+        self.record_non_request_bytes(size);
+        true
+    }
+
+    /// Removes the requests whose deadlines have passed by `now`, except those for which `answer` returns false.
+    pub(crate) fn expire(&mut self, now: Instant, mut answer: impl FnMut(&Request) -> bool) {
+        let mut freed = 0;
+        for request in &mut self.requests {
+            if request.deadline.is_some_and(|deadline| deadline <= now) && answer(request) {
+                freed += vacate(request);
+                self.cancelled += 1;
+            }
+        }
+        self.bytes -= freed;
+        self.earliest_deadline = self.requests.iter().filter_map(|request| request.deadline).min();
+        self.record_non_request_bytes(freed);
+    }
+
+    /// Records received bytes that belong to no waiting request.
+    pub(crate) fn record_non_request_bytes(&mut self, bytes: usize) {
+        if self.requests.is_empty() {
+            return;
+        }
+        self.wasted += bytes;
+        let many = self.cancelled > MAX_SCANNED && 2 * self.cancelled > self.requests.len();
+        if many || self.cancelled == self.requests.len() || self.wasted > MAX_WASTED + 4 * self.bytes {
+            self.tidy_up();
+        }
+    }
+
+    /// Frees memory that is kept for nothing. Each request is copied at most once, and so rarely that this costs
+    /// little.
+    fn tidy_up(&mut self) {
+        for request in self.requests.iter_mut().skip(self.owned) {
+            if let Content::Received(message) = &mut request.content {
+                *message = Bytes::copy_from_slice(message);
+            }
+        }
+        self.requests.retain(|request| !matches!(request.content, Content::Cancelled));
+        (self.owned, self.cancelled, self.wasted, self.index) = (self.requests.len(), 0, 0, None);
+        debug_assert_eq!(self.bytes, self.requests.iter().map(|request| request.size).sum::<usize>());
+    }
+
+    /// Forgets what is behind the last request of a kind.
+    pub(crate) fn drop_behind_last(&mut self, of_kind: impl Fn(&str) -> bool) {
+        let is_of_kind = |request: &Request| {
+            !matches!(request.content, Content::Cancelled) && of_kind(request.content.method())
+        };
+        let kept = self.requests.iter().rposition(is_of_kind).map_or(0, |last| last + 1);
+        self.bytes -= self.requests.drain(kept..).map(|request| request.size).sum::<usize>();
+        self.tidy_up();
+    }
+
+    fn position(&mut self, id: MessageId) -> Option<usize> {
+        if self.index.is_none() && self.requests.len() <= MAX_SCANNED {
+            // The attempts of a call share their id, and all but the last were cancelled.
+            return self.requests.iter().rposition(|request| request.id == id);
+        }
+        let (left, requests) = (self.left, &self.requests);
+        let index =
+            self.index.get_or_insert_with(|| requests.iter().map(|request| request.id).zip(left..).collect());
+        index.get(&id).map(|before| (before - left) as usize)
+    }
+}
+
+fn half_time(request: &Request) -> Option<Instant> {
+    Some(request.received_at + (request.deadline? - request.received_at) / 2)
+}
+
+/// Drops the content of a request, which keeps its place for now. Returns the bytes that it counted for.
+fn vacate(request: &mut Request) -> usize {
+    (request.content, request.deadline) = (Content::Cancelled, None);
+    mem::take(&mut request.size)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::id::Initiator;
+
+    fn id(number: u64) -> MessageId {
+        MessageId::new(Initiator::Client, number)
+    }
+
+    fn request(number: u64) -> Request {
+        let content = Content::Received(Bytes::new());
+        Request {
+            id: id(number),
+            content,
+            size: number as usize % 7,
+            received_at: Instant::now(),
+            deadline: None,
+        }
+    }
+
+    #[derive(Clone, Debug)]
+    enum Step {
+        Push,
+        Pop,
+        Cancel(u64),
+        Waste(usize),
+    }
+
+    fn steps() -> impl Strategy<Value = Vec<Step>> {
+        let step = prop_oneof![4 => Just(Step::Push), 3 => Just(Step::Pop), 2 => (0..400_u64).prop_map(Step::Cancel), 1 => (0..1_usize << 19).prop_map(Step::Waste)];
+        prop::collection::vec(step, 0..600)
+    }
+
+    /// Behind a request that does not go, others come and are cancelled.
+    #[test]
+    fn what_is_cancelled_keeps_no_place() {
+        let mut waiting = TurnQueue::default();
+        waiting.push(request(0));
+        for number in 1..100_000 {
+            waiting.push(request(number));
+            if number % 10 != 0 {
+                assert!(waiting.cancel(id(number), |_| {}));
+            }
+        }
+        assert!(waiting.requests.len() < 25_000, "{} for 10,000", waiting.requests.len());
+        assert!((0..10_000).all(|number| waiting.pop().is_some_and(|request| request.id == id(10 * number))));
+        assert!(waiting.pop().is_none());
+    }
+
+    #[test]
+    fn what_waits_keeps_nothing_that_came_with_it() {
+        let piece = Bytes::from([8, 1].repeat(1 << 19));
+        let mut waiting = TurnQueue::default();
+        for number in 0..10 {
+            let content = Content::Received(piece.slice(..10));
+            waiting.push(Request { content, ..request(number) });
+        }
+        assert!(!piece.is_unique());
+        waiting.record_non_request_bytes(2 << 20);
+        assert!(piece.is_unique(), "requests of 100 bytes keep a mebibyte");
+    }
+
+    #[test]
+    fn expired_requests_leave_from_any_place_once_they_are_answered() {
+        let (mut waiting, start) = (TurnQueue::default(), Instant::now());
+        let at = |seconds| start + Duration::from_secs(seconds);
+        for (number, seconds) in [(1, None), (2, Some(9)), (3, Some(1)), (4, Some(2)), (5, Some(5))] {
+            waiting.push(Request { deadline: seconds.map(at), ..request(number) });
+        }
+        waiting.expire(at(2), |request| request.id == id(3));
+        assert_eq!((waiting.bytes(), waiting.earliest_deadline()), (1 + 2 + 4 + 5, Some(at(2))));
+        waiting.expire(at(5), |_| true);
+        assert_eq!((waiting.bytes(), waiting.earliest_deadline()), (1 + 2, Some(at(9))));
+        assert_eq!(std::iter::from_fn(|| Some(waiting.pop()?.id)).collect::<Vec<_>>(), [id(1), id(2)]);
+    }
+
+    proptest! {
+        #[test]
+        fn gives_what_was_not_cancelled_in_order(pushed in 0..300_u64, steps in steps()) {
+            let mut waiting = TurnQueue::default();
+            let mut model = VecDeque::new();
+            let mut next = 0;
+            let steps = std::iter::repeat_n(Step::Push, pushed as usize).chain(steps);
+            for step in steps {
+                match step {
+                    Step::Push => {
+                        waiting.push(request(next));
+                        model.push_back(next);
+                        next += 1;
+                    }
+                    Step::Pop => prop_assert_eq!(waiting.pop().map(|request| request.id), model.pop_front().map(id)),
+                    Step::Cancel(number) => {
+                        let found = model.iter().position(|&waits| waits == number);
+                        prop_assert_eq!(waiting.cancel(id(number), |_| {}), found.is_some());
+                        found.and_then(|position| model.remove(position));
+                    }
+                    Step::Waste(bytes) => waiting.record_non_request_bytes(bytes),
+                }
+                prop_assert_eq!(waiting.len(), model.len());
+                prop_assert_eq!(waiting.bytes(), model.iter().map(|number| *number as usize % 7).sum::<usize>());
+            }
+            let rest: Vec<_> = std::iter::from_fn(|| waiting.pop().map(|request| request.id)).collect();
+            prop_assert_eq!(rest, model.into_iter().map(id).collect::<Vec<_>>());
+            prop_assert!(waiting.is_empty());
+        }
+    }
+}

@@ -1,0 +1,57 @@
+//! Drops handlers whose callers no longer wait for them, if the server asks for that.
+
+use std::future::{pending, poll_fn};
+use std::sync::Arc;
+
+use tokio::time::{Instant, sleep_until};
+use tonic::Status;
+
+use crate::link::calls::handling::CurrentRequest;
+use crate::server::handler::Handler;
+use crate::server::handler::active::Active;
+use crate::server::handler::memory::Running;
+use crate::server::handler::replier::Replier;
+use crate::wire;
+
+/// The same handler, which is dropped when its request is abandoned. Nobody waits for a one-way handler, so it stays as it is.
+pub(crate) fn dropped_when_abandoned(handler: Handler) -> Handler {
+    // The handlers of gorums itself, such as a change of members, have to reach their end.
+    if handler.is_one_way() || handler.name().as_bytes().starts_with(wire::CONTROL) {
+        return handler;
+    }
+    // A request that will be sent again has to take effect before the one-way messages that followed it (G1).
+    let outlives_stream = handler.is_sent_again();
+    handler.wrap(|_, start| {
+        Box::new(move |context, payload, replier, memory, cx| {
+            let running = start(context, payload, replier.clone(), memory, cx)?;
+            memory.start(run_until_abandoned(running, replier, outlives_stream), cx)
+        })
+    })
+}
+
+async fn run_until_abandoned(mut running: Running, replier: Replier, outlives_stream: bool) {
+    let request = replier.request();
+    tokio::select! {
+        biased;
+        () = poll_fn(|cx| running.poll(cx)) => return,
+        () = abandoned(request, outlives_stream) => drop(running),
+    }
+    let reason =
+        format!("the handler of {} was dropped, because its caller no longer waits", request.method());
+    let is_late = request.deadline().is_some_and(|deadline| Instant::now() >= deadline);
+    replier.refuse(&if is_late { Status::deadline_exceeded(reason) } else { Status::cancelled(reason) });
+}
+
+/// Resolves at the deadline, or when the caller cancels. The end of the stream counts too, unless the request `outlives_stream`.
+pub(crate) async fn abandoned(request: &Arc<Active>, outlives_stream: bool) {
+    let late = || async {
+        match request.deadline() {
+            Some(deadline) => sleep_until(deadline).await,
+            None => pending().await,
+        }
+    };
+    request.cancellation().run_until_cancelled(late()).await;
+    if outlives_stream && request.session().is_closed() {
+        late().await;
+    }
+}

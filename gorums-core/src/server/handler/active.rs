@@ -1,0 +1,211 @@
+//! A request that is being handled: what its handler, the way back to its caller, and the calls of the handler share.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicI32, AtomicUsize, Ordering::Relaxed};
+
+use bytes::Bytes;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use tonic::metadata::MetadataMap;
+use tonic::{Code, Status};
+
+use crate::id::MessageId;
+use crate::link::calls::handling::CurrentRequest;
+use crate::link::channel::Channel;
+use crate::method::CallType;
+use crate::server::dispatch::session::Session;
+use crate::wire::Message;
+
+/// A request that is being handled.
+pub(crate) struct Active {
+    session: Arc<Session>,
+    facts: Facts,
+    asked_for_cancellation: AtomicBool,
+    /// The handler was told to end because this end of the link closes, or needs its place.
+    cut_short: AtomicBool,
+    /// Calls that the handler has made, and that have not ended.
+    calls: AtomicUsize,
+    /// The code of the error with which it was answered, or 0.
+    code: AtomicI32,
+}
+
+/// What is known of a request.
+pub(crate) struct Facts {
+    pub(crate) id: MessageId,
+    pub(crate) turn: u64,
+    pub(crate) method: &'static str,
+    pub(crate) call_type: CallType,
+    pub(crate) deadline: Option<Instant>,
+    pub(crate) metadata: Metadata,
+}
+
+/// The metadata of a request, which few handlers look at.
+pub(crate) enum Metadata {
+    None,
+    /// In a message that was received.
+    Encoded(Bytes),
+    /// Of a caller in this process.
+    Local(Arc<MetadataMap>),
+}
+
+impl Metadata {
+    pub(crate) fn read(&self) -> MetadataMap {
+        match self {
+            Self::None => MetadataMap::new(),
+            Self::Encoded(message) => Message::metadata(message),
+            Self::Local(metadata) => {
+                let mut metadata = MetadataMap::clone(metadata);
+                // As for a remote caller, this key is reserved for the deadline.
+                metadata.remove(crate::wire::TIMEOUT);
+                metadata
+            }
+        }
+    }
+}
+
+impl Active {
+    #[inline]
+    pub(crate) fn session(&self) -> &Arc<Session> {
+        &self.session
+    }
+
+    #[inline]
+    pub(crate) fn facts(&self) -> &Facts {
+        &self.facts
+    }
+
+    /// Lets the next request of the same sender start.
+    #[inline]
+    pub(crate) fn release(&self) {
+        self.session.pass(self.facts.turn);
+    }
+
+    /// Resolves when this end of the link closes, if the request is for a stream of replies: such a handler may have no end
+    /// of its own, and would hold up the shutdown. Others have time to finish.
+    pub(crate) async fn cut_short(&self) {
+        if self.facts.call_type != CallType::StreamingQuorumCall {
+            return pending().await;
+        }
+        self.session.channel().pool().closing().cancelled().await;
+        self.cut_short.store(true, Relaxed);
+    }
+
+    /// Ends a streaming call with an error, and tells its handler to return.
+    pub(crate) fn end_stream_with(&self, status: &Status) {
+        self.cut_short.store(true, Relaxed);
+        self.session.cancel(self.facts.id);
+        self.session.reply_status(self.facts.id, self.facts.method, status);
+    }
+
+    /// Whether the replies are incomplete, however the handler ends. Its caller learns that when the link ends.
+    pub(crate) fn is_cut_short(&self) -> bool {
+        self.cut_short.load(Relaxed)
+    }
+
+    pub(crate) fn fails_with(&self, code: Code) {
+        self.code.store(code as i32, Relaxed);
+    }
+
+    /// How the handler has ended.
+    pub(crate) fn code(&self) -> Code {
+        Code::from_i32(self.code.load(Relaxed))
+    }
+
+    fn forget_cancellation(&mut self) {
+        if std::mem::take(self.asked_for_cancellation.get_mut()) {
+            *self.cut_short.get_mut() = false;
+            self.session.forget_cancellation(self.facts.id, self.facts.turn);
+        }
+    }
+}
+
+impl CurrentRequest for Active {
+    #[cfg(feature = "testing")]
+    fn id(&self) -> crate::probe::RequestId {
+        self.channel().tag.request(self.facts.id)
+    }
+
+    fn method(&self) -> &'static str {
+        self.facts.method
+    }
+
+    fn is_one_way(&self) -> bool {
+        self.facts.call_type.is_one_way()
+    }
+
+    fn deadline(&self) -> Option<Instant> {
+        self.facts.deadline
+    }
+
+    fn metadata(&self) -> Option<MetadataMap> {
+        (!matches!(self.facts.metadata, Metadata::None)).then(|| self.facts.metadata.read())
+    }
+
+    fn channel(&self) -> &Arc<Channel> {
+        self.session.channel()
+    }
+
+    fn holds_turn(&self) -> bool {
+        self.session.turn() == self.facts.turn
+    }
+
+    fn cancellation(&self) -> CancellationToken {
+        self.asked_for_cancellation.store(true, Relaxed);
+        self.session.cancellation(self.facts.id, self.facts.turn)
+    }
+
+    fn on_nested_call_start(&self) {
+        if self.calls.fetch_add(1, Relaxed) == 0 {
+            self.session.handler_waits();
+        }
+    }
+
+    fn on_nested_call_end(&self) {
+        if self.calls.fetch_sub(1, Relaxed) == 1 {
+            self.session.handler_goes_on();
+        }
+    }
+}
+
+impl Drop for Active {
+    fn drop(&mut self) {
+        self.forget_cancellation();
+    }
+}
+
+/// Memory for the requests of a stream: most are handled one after the other, in the same place.
+#[derive(Default)]
+pub(crate) struct RequestSlot(Option<Arc<Active>>);
+
+impl RequestSlot {
+    /// To be followed by [`end`](Self::end).
+    #[inline(always)]
+    pub(crate) fn start(&mut self, session: &Arc<Session>, facts: Facts) -> Arc<Active> {
+        if let Some(mut last) = self.0.take()
+            && let Some(active) = Arc::get_mut(&mut last)
+        {
+            active.facts = facts;
+            *active.code.get_mut() = 0;
+            return last;
+        }
+        Arc::new(Active {
+            session: session.clone(),
+            facts,
+            asked_for_cancellation: AtomicBool::new(false),
+            cut_short: AtomicBool::new(false),
+            calls: AtomicUsize::new(0),
+            code: AtomicI32::new(0),
+        })
+    }
+
+    /// The request has ended, or goes on elsewhere.
+    #[inline(always)]
+    pub(crate) fn end(&mut self, mut request: Arc<Active>) {
+        if let Some(active) = Arc::get_mut(&mut request) {
+            active.forget_cancellation();
+            active.facts.metadata = Metadata::None;
+            self.0 = Some(request);
+        }
+    }
+}

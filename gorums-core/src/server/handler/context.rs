@@ -1,0 +1,316 @@
+//! What a handler knows about its request.
+
+use std::future::pending;
+use std::net::SocketAddr;
+use std::panic::resume_unwind;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep_until, timeout};
+use tonic::metadata::MetadataMap;
+
+use crate::configuration::Configuration;
+use crate::id::NodeId;
+use crate::link::calls::handling::CurrentRequest;
+use crate::link::node::Node;
+use crate::peer::access::PeerId;
+use crate::server::dispatch::session::Session;
+use crate::server::handler::active::Active;
+use crate::server::peers::registry::Registry;
+use crate::server::tasks::Counted;
+use crate::sync::watch;
+use crate::transport::PeerCertificates;
+
+/// What a handler knows about its request: who sent it, its deadline, and its metadata.
+///
+/// Handlers start in the order in which their sender sent the requests. The next one starts when the one before
+/// it has returned or called [`release`](Self::release).
+///
+/// ```
+/// # use gorums_core as gorums;
+/// # use std::sync::{Arc, Mutex};
+/// # use gorums_core::{CallType, Configuration, Method, Methods, QuorumTarget, Service};
+/// # static APPEND: Method<String, u64> = Method::prost("Log.Append", CallType::QuorumCall);
+/// # trait Log { async fn append(&self, ctx: &ServerContext, entry: String) -> Result<u64, Status>; }
+/// # #[derive(Default)] struct Disk(Mutex<Vec<String>>);
+/// # impl Disk {
+/// #     fn write(&self, entry: String) -> u64 {
+/// #         let mut entries = self.0.lock().unwrap();
+/// #         entries.push(entry);
+/// #         entries.len() as u64
+/// #     }
+/// #     async fn flush(&self) {}
+/// # }
+/// # impl Service for Disk {
+/// #     const NAME: &'static str = "Log";
+/// #     fn register(self, methods: &mut Methods) {
+/// #         let disk = Arc::new(self);
+/// #         methods.two_way(&APPEND, &disk, |disk, ctx, entry| async move { disk.append(&ctx, entry).await });
+/// #     }
+/// # }
+/// use gorums::{ServerContext, Status};
+///
+/// impl Log for Disk {
+///     async fn append(&self, ctx: &ServerContext, entry: String) -> Result<u64, Status> {
+///         let position = self.write(entry); // in the order of the sender
+///         ctx.release(); // the next request may start while this one waits
+///         tokio::select! {
+///             () = self.flush() => Ok(position),
+///             () = ctx.cancelled() => Err(Status::cancelled("the caller has gone")),
+///         }
+///     }
+/// }
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let configuration = Configuration::builder().local_node(1, Disk::default()).connect_lazy()?;
+/// # assert_eq!(QuorumTarget::quorum_call(&configuration, &APPEND, "a".to_owned()).all().await?, 1);
+/// # Ok(()) }
+/// ```
+pub struct ServerContext {
+    request: Arc<Active>,
+    metadata: OnceLock<Box<MetadataMap>>,
+    /// Somebody else releases the turn.
+    turn_is_held: bool,
+}
+
+impl ServerContext {
+    pub(crate) fn new(request: Arc<Active>) -> Self {
+        Self { request, metadata: OnceLock::new(), turn_is_held: false }
+    }
+
+    pub(crate) fn request(&self) -> &Arc<Active> {
+        &self.request
+    }
+
+    fn session(&self) -> &Arc<Session> {
+        self.request.session()
+    }
+
+    /// Lets the next request of the same sender start before this handler returns. Further calls do nothing.
+    ///
+    /// Call it in a handler that waits for something, as soon as order no longer matters.
+    ///
+    /// If a handler calls its own caller, and the caller has to send another request before it can answer, the
+    /// handler has to release first. Otherwise, the call fails at its deadline, with an error that mentions
+    /// this method. If a handler calls its own node within the process, it gets this error at once.
+    ///
+    /// ```
+    /// # use gorums_core as gorums;
+    /// # fn append_to_log(_: u64) {}
+    /// # async fn sync_to_disk() {}
+    /// # async fn run(ctx: &gorums::ServerContext, entry: u64) -> Result<(), Box<dyn std::error::Error>> {
+    /// append_to_log(entry); // in the caller's order
+    /// ctx.release();
+    /// sync_to_disk().await; // while later requests run
+    /// # Ok(()) }
+    /// ```
+    #[inline]
+    pub fn release(&self) {
+        self.request.release();
+    }
+
+    /// The turn of this request, to release it after its handler has returned.
+    pub(crate) fn turn(&self) -> Turn {
+        Turn { session: self.session().clone(), number: self.request.facts().turn }
+    }
+
+    /// Keeps the turn, even after the handler has returned, until the caller releases it.
+    pub(crate) fn hold_turn(&mut self) -> Turn {
+        self.turn_is_held = true;
+        self.turn()
+    }
+
+    /// The network address of the sender; `None` for a call within the process.
+    pub fn peer_addr(&self) -> Option<SocketAddr> {
+        self.session().peer().address
+    }
+
+    /// The id of the sender, if it is a peer or a client that offers services; `None` for any other.
+    pub fn peer_id(&self) -> Option<NodeId> {
+        self.caller().map(Node::id)
+    }
+
+    /// The sender, as [bans](crate::ServerHandle::ban) and limits know it; `None` for a call within the process.
+    pub fn sender(&self) -> Option<PeerId> {
+        self.session().peer().permit.as_ref().map(|permit| permit.peer())
+    }
+
+    /// The certificates of the sender; `None` without mutual TLS, and for a call within the process.
+    pub fn peer_certificates(&self) -> Option<&PeerCertificates> {
+        self.session().peer().certificates.as_ref()
+    }
+
+    /// The sender as a node that you can call; `None` if it offers no services.
+    pub fn caller(&self) -> Option<&Node> {
+        let knows = |node: &&Node| self.session().registry().is_none_or(|registry| registry.knows(node.id()));
+        self.session().peer().node.as_ref().filter(knows)
+    }
+
+    /// The members of this system that are connected to this process, and this process itself, ordered by id.
+    pub fn peers(&self) -> Configuration {
+        self.connected(Registry::peers)
+    }
+
+    /// The clients of this process that offer services, ordered by id.
+    pub fn clients(&self) -> Configuration {
+        self.connected(Registry::clients)
+    }
+
+    fn connected(&self, whom: fn(&Registry) -> &watch::Sender<Configuration>) -> Configuration {
+        match self.session().registry() {
+            Some(registry) => whom(registry).borrow().clone(),
+            None => Configuration::from_nodes(self.session().channel().pool().clone(), Vec::new()),
+        }
+    }
+
+    /// The metadata of this request.
+    pub fn metadata(&self) -> &MetadataMap {
+        self.metadata.get_or_init(|| Box::new(self.request.facts().metadata.read()))
+    }
+
+    pub(crate) fn metadata_mut(&mut self) -> &mut MetadataMap {
+        self.metadata();
+        self.metadata.get_mut().expect("initialized in the line above")
+    }
+
+    /// The metadata that the sender gave when it connected. A call to the own node has that of its configuration. A call
+    /// back has none, because its sender did not open the connection.
+    pub fn connection_metadata(&self) -> &MetadataMap {
+        &self.session().peer().metadata
+    }
+
+    /// What the layers of the host added to the request for the sender's stream, such as the user that they have
+    /// authenticated. Empty unless the server is [mounted](crate::ServerBuilder::mount).
+    #[cfg(feature = "mount")]
+    pub fn connection_extensions(&self) -> &http::Extensions {
+        &self.session().peer().extensions
+    }
+
+    /// The full name of the method, such as `storage.Storage.ReadQC`.
+    pub fn method(&self) -> &'static str {
+        self.request.facts().method
+    }
+
+    /// When the caller stops waiting; `None` if it has sent no deadline. Go clients send none.
+    pub fn deadline(&self) -> Option<Instant> {
+        self.request.facts().deadline
+    }
+
+    /// How long the caller still waits: zero once the deadline has passed, `None` if there is no deadline.
+    pub fn remaining(&self) -> Option<Duration> {
+        self.deadline().map(|deadline| deadline.saturating_duration_since(Instant::now()))
+    }
+
+    /// Resolves when nobody waits for the reply any more: the caller cancelled the call, its connection broke,
+    /// or its deadline passed. Go clients report neither cancellations nor deadlines. It also resolves once
+    /// [`Updates::send`](crate::Updates::send) has failed.
+    ///
+    /// In the handler of a streaming method, it also resolves when the server begins to shut down, because such
+    /// a handler may never end by itself. Its call then fails as
+    /// [`ConnectionLost`](crate::NodeErrorKind::ConnectionLost), whatever the handler returns. Other handlers
+    /// have the [drain timeout](crate::ServerBuilder::drain_timeout) to finish.
+    ///
+    /// The handler keeps running unless it reacts, for example with `tokio::select!`.
+    ///
+    /// ```
+    /// # use gorums_core as gorums;
+    /// # async fn search() -> u64 { 7 }
+    /// # async fn run(ctx: &gorums::ServerContext) -> Result<(), Box<dyn std::error::Error>> {
+    /// let reply = tokio::select! {
+    ///     found = search() => Ok(found),
+    ///     () = ctx.cancelled() => Err(gorums::Status::cancelled("the caller no longer waits")),
+    /// };
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Cancel safety
+    ///
+    /// You can drop the future and call this again.
+    pub async fn cancelled(&self) {
+        let token = self.request.cancellation();
+        let late = async {
+            match self.deadline() {
+                Some(deadline) => sleep_until(deadline).await,
+                None => pending().await,
+            }
+        };
+        tokio::select! {
+            biased;
+            () = token.cancelled() => {}
+            () = late => {}
+            () = self.request.cut_short() => {}
+        }
+    }
+}
+
+impl ServerContext {
+    /// Runs `work` in a separate task for at most `limit`, even if the caller goes away or the handler returns.
+    ///
+    /// Use it for clean-up that must happen, such as releasing a lock on other nodes, or completing a quorum
+    /// call that reached only some of them. A graceful shutdown waits for the work within the drain timeout.
+    /// Calls that the work makes inherit neither the deadline nor the cancellation of the request.
+    ///
+    /// The returned future resolves to the result of the work, or to `None` if the limit passed or the server
+    /// was shut down first. Dropping this future does not stop the work.
+    ///
+    /// # Panics
+    ///
+    /// The returned future panics if the work did.
+    pub fn detach<T, F>(&self, limit: Duration, work: F) -> impl Future<Output = Option<T>> + Send + use<T, F>
+    where
+        T: Send + 'static,
+        F: Future<Output = T> + Send + 'static,
+    {
+        let task = self.session().tasks().spawn(Counted::Detached, timeout(limit, work));
+        async {
+            match task.await {
+                Ok(ended) => ended.and_then(Result::ok),
+                Err(error) => error.try_into_panic().map_or(None, |panic| resume_unwind(panic)),
+            }
+        }
+    }
+}
+
+impl Drop for ServerContext {
+    #[inline]
+    fn drop(&mut self) {
+        if !self.turn_is_held {
+            self.release();
+        }
+    }
+}
+
+/// The turn of a request: until it is released, no other request of the same sender starts.
+///
+/// An interceptor gets it from [`ServerCall::turn`](crate::ServerCall::turn):
+///
+/// ```
+/// # use gorums_core as gorums;
+/// use gorums::{Next, Reply, Server, ServerCall, Status};
+///
+/// async fn durable(call: ServerCall, next: Next) -> Result<Reply, Status> {
+///     let turn = call.turn();
+///     let reply = next.run(call).await?;
+///     turn.release(); // the next request need not wait for the disk
+///     flush().await;
+///     Ok(reply)
+/// }
+/// # async fn flush() {}
+///
+/// let server = Server::builder().interceptor(durable);
+/// ```
+#[derive(Clone)]
+pub struct Turn {
+    session: Arc<Session>,
+    number: u64,
+}
+
+impl Turn {
+    /// Lets the next request of the same sender start. Further calls do nothing.
+    pub fn release(&self) {
+        self.session.pass(self.number);
+    }
+}
+
+impl_debug! { Turn, |turn| number = turn.number }
+
+impl_debug! { ServerContext, |ctx| method = ctx.method(), peer_addr = ctx.peer_addr(), deadline = ctx.deadline() }

@@ -1,0 +1,244 @@
+//! The part of a handler in [flow control](crate::link::flow): it waits for credit, or for the requests of an upload.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::stream::{Stream, try_unfold};
+use tokio::task::coop::consume_budget;
+use tokio::time::{Instant, sleep, timeout_at};
+use tonic::Status;
+
+use crate::codec::Format;
+use crate::codec::payload::Payload;
+use crate::id::MessageId;
+use crate::link::flow::handlers::{Flow, UPLOAD_WINDOW, cancelled};
+use crate::server::handler::active::Active;
+use crate::wire::signal::{Signal, cost};
+
+/// How long a handler waits for credit during a shutdown.
+const SHUTDOWN_PATIENCE: Duration = Duration::from_secs(1);
+
+/// The requests of an upload, in the order in which they were sent.
+///
+/// ```
+/// # use gorums_core as gorums;
+/// use gorums::{Requests, Status};
+///
+/// async fn measure(mut chunks: Requests<Vec<u8>>) -> Result<u64, Status> {
+///     let mut size = 0;
+///     while let Some(chunk) = chunks.message().await? {
+///         size += chunk.len() as u64;
+///     }
+///     Ok(size) // only a complete upload gets here
+/// }
+/// ```
+///
+/// The caller sends only as fast as you read. Drop this, or return, to reply without reading the rest.
+pub struct Requests<Req: 'static> {
+    codec: &'static Format<Req>,
+    handle: FlowHandle,
+}
+
+impl<Req> Requests<Req> {
+    pub(crate) fn new(codec: &'static Format<Req>, request: &Arc<Active>) -> Self {
+        let handle = FlowHandle::open(request, true);
+        handle.signal(&Signal::DataCredit(UPLOAD_WINDOW as u64));
+        Self { codec, handle }
+    }
+
+    /// Waits for the next request. `None` means that the upload is complete. The first call
+    /// [releases](crate::ServerContext::release) the turn, so that an upload delays no other call.
+    ///
+    /// # Errors
+    ///
+    /// The upload broke, and every further call returns the same error: `CANCELLED` if the caller gave up or disconnected,
+    /// `DEADLINE_EXCEEDED`, or `DATA_LOSS` if a request was too long or could not be decoded. The call then fails, even if
+    /// the handler returns `Ok`.
+    ///
+    /// # Cancel safety
+    ///
+    /// You can drop the future and call this again; no request is lost.
+    pub async fn message(&mut self) -> Result<Option<Req>, Status> {
+        if let Some(end) = self.handle.flow.state.lock().final_read_result.clone() {
+            return end.map(|()| None);
+        }
+        self.handle.request.release();
+        consume_budget().await;
+        let next = self.receive().await;
+        if !matches!(next, Ok(Some(_))) {
+            self.handle.flow.state.lock().final_read_result =
+                Some(next.as_ref().map(drop).map_err(Status::clone));
+        }
+        next
+    }
+
+    /// The requests as a stream. If the upload breaks, its last item is the error.
+    pub fn into_stream(self) -> impl Stream<Item = Result<Req, Status>> {
+        try_unfold(self, |mut requests| async {
+            Ok(requests.message().await?.map(|request| (request, requests)))
+        })
+    }
+
+    async fn receive(&self) -> Result<Option<Req>, Status> {
+        let FlowHandle { request, flow } = &self.handle;
+        loop {
+            let uploads = request.session().outbox().flows().upload_count();
+            let (next, credit, end) = {
+                let mut state = flow.state.lock();
+                let next = state
+                    .unread_chunks
+                    .pop_front()
+                    .inspect(|next| state.upload_window.record_read(cost(next.len())));
+                (next, state.upload_window.take_due_credit(uploads), state.input_end.clone())
+            };
+            if let (Some(credit), None) = (credit, &end) {
+                self.handle.signal(&Signal::DataCredit(credit));
+            }
+            match (next, end) {
+                (Some(next), None | Some(Ok(()))) => {
+                    return (self.codec.open)(Payload::Encoded(next)).map(Some).map_err(|error| {
+                        Status::data_loss(format!(
+                            "could not decode a request of {}: {error}",
+                            request.facts().method
+                        ))
+                    });
+                }
+                (_, Some(end)) => return end.map(|()| None),
+                (None, None) => self.handle.changed().await?,
+            }
+        }
+    }
+}
+
+impl<Req> Drop for Requests<Req> {
+    fn drop(&mut self) {
+        if !matches!(self.handle.flow.state.lock().input_end, Some(Ok(()))) {
+            self.handle.signal(&Signal::DataStop);
+        }
+    }
+}
+
+impl_debug! { Requests<Req>, |requests| method = requests.handle.request.facts().method }
+
+/// The flow of one handler. Dropping it removes the flow from its stream.
+pub(crate) struct FlowHandle {
+    request: Arc<Active>,
+    flow: Arc<Flow>,
+}
+
+impl FlowHandle {
+    /// The flow for a stream of replies, if the caller grants credit.
+    pub(crate) fn of_replies(request: &Arc<Active>) -> Option<Self> {
+        request.session().outbox().supports_credit().then(|| Self::open(request, false))
+    }
+
+    fn open(request: &Arc<Active>, is_upload: bool) -> Self {
+        let (session, facts) = (request.session(), request.facts());
+        let flow = session.outbox().flows().open(facts.id.sequence(), is_upload);
+        // An interceptor may have held the request back.
+        if session.is_cancelled(facts.id, facts.turn) {
+            flow.cancel();
+        }
+        Self { request: request.clone(), flow }
+    }
+
+    pub(crate) fn spend(&self, len: usize) {
+        self.flow.state.lock().reply_credit.spend(cost(len));
+    }
+
+    /// Waits until a reply may be sent.
+    pub(crate) async fn credit(&self) -> Result<(), Status> {
+        loop {
+            let is_news = {
+                let mut state = self.flow.state.lock();
+                if state.reply_credit.has_remaining() {
+                    return Ok(());
+                }
+                state.input_end.clone().transpose()?;
+                state.reply_credit.take_blocked_signal()
+            };
+            if is_news {
+                self.signal(&Signal::Blocked);
+            }
+            // The caller may wait for another call before it reads on.
+            self.request.release();
+            // Boxed, because this is rare and would make each handler larger.
+            Box::pin(self.changed_unless_closing()).await?;
+        }
+    }
+
+    async fn changed_unless_closing(&self) -> Result<(), Status> {
+        let closing = async {
+            self.request.session().channel().pool().closing().cancelled().await;
+            sleep(SHUTDOWN_PATIENCE).await;
+            self.request.cut_short().await;
+        };
+        tokio::select! {
+            biased;
+            changed = self.changed() => changed,
+            () = closing => Err(Status::cancelled("this node shuts down, and the caller does not read")),
+        }
+    }
+
+    async fn changed(&self) -> Result<(), Status> {
+        let changed = self.flow.changed.notified();
+        let Some(deadline) = self.request.facts().deadline else {
+            changed.await;
+            return Ok(());
+        };
+        timeout_at(deadline, changed).await.map_err(|_| deadline_passed())
+    }
+
+    fn signal(&self, signal: &Signal) {
+        let session = self.request.session();
+        let own = session.channel().pool().pending().initiator();
+        session.outbox().push_signal(MessageId::new(own, self.request.facts().id.sequence()), signal);
+    }
+}
+
+impl Drop for FlowHandle {
+    fn drop(&mut self) {
+        self.request.session().outbox().flows().remove(self.request.facts().id.sequence(), &self.flow);
+    }
+}
+
+/// Runs the handler of a streaming call or an upload. Its `Ok` becomes an error if it may have [stopped early](interruption).
+///
+/// Breaks its flow when it ends, however it does: it may have passed the flow to another task.
+pub(crate) fn ending_flow<T, F: Future<Output = Result<T, Status>>>(
+    request: &Arc<Active>,
+    handler: F,
+) -> impl Future<Output = F::Output> + use<T, F> {
+    struct Guard(Arc<Flow>);
+
+    impl Drop for Guard {
+        fn drop(&mut self) {
+            self.0.cancel();
+        }
+    }
+
+    let guard = request.session().outbox().flows().get(request.facts().id.sequence()).map(Guard);
+    let request = request.clone();
+    futures_util::FutureExt::map(handler, move |result| {
+        let last_read = guard.and_then(|guard| guard.0.state.lock().final_read_result.clone());
+        let reply = result?;
+        last_read.unwrap_or_else(|| interruption(&request)).map(|()| reply)
+    })
+}
+
+/// An error if the deadline of a request has passed, or if it was cancelled. Handlers are told to return then, so their `Ok`
+/// does not mean that they have sent or read everything.
+fn interruption(request: &Active) -> Result<(), Status> {
+    let (session, facts) = (request.session(), request.facts());
+    if facts.deadline.is_some_and(|deadline| Instant::now() >= deadline) {
+        Err(deadline_passed())
+    } else if session.is_closed() || session.is_cancelled(facts.id, facts.turn) {
+        Err(cancelled())
+    } else {
+        Ok(())
+    }
+}
+
+fn deadline_passed() -> Status {
+    Status::deadline_exceeded("the deadline passed before the stream was complete")
+}

@@ -1,0 +1,92 @@
+//! Limits how many handlers of one method run at once, across all clients.
+
+use std::future::{pending, poll_fn};
+use std::sync::Arc;
+use std::task::Poll;
+
+use tokio::sync::Semaphore;
+use tokio::task::coop::unconstrained;
+use tokio::time::{Instant, sleep};
+
+use crate::codec::payload::Payload;
+use crate::error::never_started;
+use crate::link::calls::handling::NestedCallGuard;
+use crate::server::dispatch::delay::Delay;
+use crate::server::handler::abandon::abandoned;
+use crate::server::handler::context::ServerContext;
+use crate::server::handler::memory::HandlerMemory;
+use crate::server::handler::replier::Replier;
+use crate::server::handler::{Handler, Start};
+
+/// The places for the handlers of one method.
+pub(crate) struct Limit {
+    permits: Semaphore,
+    delay: Delay,
+}
+
+impl Limit {
+    /// Describes the limit if all places are taken.
+    pub(crate) fn reached(&self) -> Option<Delay> {
+        (self.permits.available_permits() == 0).then_some(self.delay)
+    }
+}
+
+struct Limited {
+    start: Start,
+    limit: Arc<Limit>,
+}
+
+/// The same handler, of which at most `limit` run at once. Further requests wait in the order of their arrival.
+pub(crate) fn limited(mut handler: Handler, limit: usize) -> Handler {
+    let permits = Semaphore::new(limit.clamp(1, Semaphore::MAX_PERMITS));
+    let limit = Arc::new(Limit { permits, delay: Delay::Limit { method: handler.name(), limit } });
+    handler.limit = Some(limit.clone());
+    handler.wrap(|_, start| {
+        let limited = Arc::new(Limited { start, limit });
+        Box::new(move |context, payload, replier, memory, cx| {
+            memory.start(limited.clone().run(context, payload, replier), cx)
+        })
+    })
+}
+
+impl Limited {
+    async fn run(self: Arc<Self>, context: ServerContext, payload: Payload, replier: Replier) {
+        // Unconstrained, so that the request takes its place in the line at the first poll.
+        let permit = tokio::select! {
+            biased;
+            permit = unconstrained(self.limit.permits.acquire()) => permit.ok(),
+            // The end of the stream is no reason to drop a request: one-way messages are still handled after it.
+            () = abandoned(context.request(), true) => None,
+            () = context.request().cut_short() => None,
+            () = show_wait(&context, self.limit.delay) => None,
+        };
+        if permit.is_none()
+            || context.request().session().is_revoked()
+            || context.deadline().is_some_and(|deadline| Instant::now() >= deadline)
+        {
+            let reason = format!("the request was given up: {}", self.limit.delay);
+            tracing::debug!(reason, "dropped a request that waited for `max_concurrent_handlers`");
+            return replier.refuse_always(&never_started(reason));
+        }
+        let (mut request, mut running) = (Some((context, payload, replier)), None);
+        poll_fn(|cx| {
+            if let Some((context, payload, replier)) = request.take() {
+                running = (self.start)(context, payload, replier, &mut HandlerMemory::default(), cx);
+                return if running.is_some() { Poll::Pending } else { Poll::Ready(()) };
+            }
+            running.as_mut().map_or(Poll::Ready(()), |running| running.poll(cx))
+        })
+        .await;
+    }
+}
+
+/// Marks a request as waiting for a place, until this future is dropped. It never resolves.
+async fn show_wait(context: &ServerContext, delay: Delay) {
+    // Waiting requests must leave room within `max_concurrent_requests` for the calls that the running handlers wait for.
+    let _waiting = NestedCallGuard::new(context.request().clone());
+    if let Some(deadline) = context.deadline() {
+        sleep((deadline - Instant::now()) / 2).await;
+    }
+    let _reported = context.request().session().report_long_wait(delay);
+    pending::<()>().await;
+}

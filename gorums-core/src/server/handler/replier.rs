@@ -1,0 +1,319 @@
+//! Sends the replies to one request, or its error, back to the caller.
+
+use std::any::Any;
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use tokio::task::coop::consume_budget;
+use tokio::time::Instant;
+use tonic::{Code, Status};
+
+use crate::codec::payload::Payload;
+use crate::codec::{Format, MessageError};
+use crate::id::MessageId;
+use crate::link::calls::entry::Incoming;
+use crate::link::calls::handling::CurrentRequest;
+use crate::link::stream::serving::MAX_REPLY_BYTES;
+use crate::method::CallType;
+use crate::server::dispatch::session::Session;
+use crate::server::handler::active::Active;
+use crate::server::handler::flow::FlowHandle;
+use crate::server::handler::interceptor::Outcome;
+use crate::wire;
+
+/// Sends replies to the caller of one request.
+#[derive(Clone)]
+pub(crate) struct Replier {
+    request: Arc<Active>,
+    /// If set, the interceptors get the reply first.
+    outcome: Option<Arc<Outcome>>,
+}
+
+impl Replier {
+    pub(crate) fn new(request: Arc<Active>) -> Self {
+        Self { request, outcome: None }
+    }
+
+    /// A replier that gives the reply to the interceptors instead of the caller.
+    pub(crate) fn reporting_to(&self, outcome: Arc<Outcome>) -> Self {
+        Self { outcome: Some(outcome), ..self.clone() }
+    }
+
+    /// A replier that bypasses the interceptors.
+    pub(crate) fn to_caller(&self) -> Self {
+        Self { outcome: None, ..self.clone() }
+    }
+
+    pub(crate) fn request(&self) -> &Arc<Active> {
+        &self.request
+    }
+
+    #[inline]
+    fn session(&self) -> &Session {
+        self.request.session()
+    }
+
+    #[inline]
+    fn id(&self) -> MessageId {
+        self.request.facts().id
+    }
+
+    #[inline]
+    fn method(&self) -> &'static str {
+        self.request.facts().method
+    }
+
+    fn is_one_way(&self) -> bool {
+        self.request.facts().call_type.is_one_way()
+    }
+
+    fn needs_reply(&self) -> bool {
+        !self.is_one_way() && self.request.facts().call_type != CallType::StreamingQuorumCall
+    }
+
+    /// Sends a reply. False if the caller waits for no more of them: it has gone, or has got an error instead.
+    #[inline]
+    pub(crate) fn reply<Resp>(&self, codec: &'static Format<Resp>, response: Resp) -> bool {
+        if let Some(outcome) = &self.outcome {
+            let encoded = codec.encoded(&response).map_err(|error| self.unencodable(&error));
+            return outcome.set(encoded).is_ok();
+        }
+        if self.session().is_local() {
+            return match codec.len(&response) {
+                Ok(len) => {
+                    self.fits(len) && self.session().reply_local(self.id(), (codec.keep)(response, codec))
+                }
+                Err(error) => self.refuse_reply(&error),
+            };
+        }
+        match codec.prepare(&response) {
+            Ok(reply) => self.send(reply.len(), |buf| reply.write(buf)),
+            Err(error) => self.refuse_reply(&error),
+        }
+    }
+
+    /// Sends one of many replies. Returns its length, or `None` if the caller waits for no more.
+    fn update<Resp>(&self, codec: &'static Format<Resp>, response: Resp) -> Option<usize> {
+        let sent = if self.session().is_local() {
+            codec.len(&response).map(|len| {
+                let update = Incoming::Update((codec.keep)(response, codec), len);
+                (self.fits(len) && self.session().channel().deliver(self.id(), update, Instant::now()))
+                    .then_some(len)
+            })
+        } else {
+            codec
+                .prepare(&response)
+                .map(|reply| self.send(reply.len(), |buf| reply.write(buf)).then(|| reply.len()))
+        };
+        sent.inspect_err(|error| self.refuse(&self.unencodable(error))).ok()?
+    }
+
+    /// Sends an error in place of a reply that cannot be encoded. Returns false, as this ends the call.
+    #[cold]
+    fn refuse_reply(&self, error: &MessageError) -> bool {
+        self.refuse(&self.unencodable(error));
+        false
+    }
+
+    #[cold]
+    fn unencodable(&self, error: &MessageError) -> Status {
+        let method = self.method();
+        tracing::error!(method, %error, "a reply cannot be encoded");
+        Status::internal(format!("could not encode the reply of {method}: {error}"))
+    }
+
+    /// Sends a reply that interceptors have seen.
+    pub(crate) fn reply_encoded(&self, payload: Bytes) {
+        if self.is_one_way() {
+            return;
+        }
+        if self.session().is_local() {
+            if self.fits(payload.len()) {
+                self.session().reply_local(self.id(), Payload::Encoded(payload));
+            }
+        } else {
+            self.send(payload.len(), |buf| buf.extend_from_slice(&payload));
+        }
+    }
+
+    #[inline]
+    fn send(&self, len: usize, encode: impl FnOnce(&mut BytesMut)) -> bool {
+        self.fits(len) && self.session().reply(self.id(), self.method(), len, encode)
+    }
+
+    /// The length of the longest reply that is within the limit for messages.
+    #[inline]
+    pub(crate) fn max_len(&self) -> usize {
+        self.session().max_message_size().saturating_sub(wire::overhead(self.method()))
+    }
+
+    /// Whether a reply is short enough. If not, the caller gets an error instead.
+    #[inline]
+    fn fits(&self, len: usize) -> bool {
+        let fits = len <= self.max_len();
+        if !fits {
+            self.refuse_long_reply(len);
+        }
+        fits
+    }
+
+    #[cold]
+    fn refuse_long_reply(&self, len: usize) {
+        let limit = self.session().max_message_size();
+        let reason = format!(
+            "the handler has run, and its reply of {len} bytes is longer than the limit of {limit}: raise \
+             `max_message_size` on both ends"
+        );
+        // The code must not say that the handler did nothing.
+        self.refuse(&Status::internal(reason));
+    }
+
+    pub(crate) fn end(&self) {
+        if self.outcome.is_none() && !self.request.is_cut_short() {
+            self.session().reply_end(self.id(), self.method());
+        }
+    }
+
+    /// Answers with an error, unless the caller expects no answer.
+    pub(crate) fn refuse(&self, status: &Status) {
+        if status.code() == Code::Ok && self.needs_reply() {
+            // The caller would take this status for an empty reply.
+            let reason =
+                format!("{} failed with the code OK, which is no error: {}", self.method(), status.message());
+            return self.refuse(&Status::internal(reason));
+        }
+        self.request.fails_with(status.code());
+        match &self.outcome {
+            // The first answer counts.
+            Some(outcome) => drop(outcome.set(Err(status.clone()))),
+            None if self.is_one_way() || self.request.is_cut_short() => {}
+            None => self.session().reply_status(self.id(), self.method(), status),
+        }
+    }
+
+    /// Answers with an error, even if the message is one-way. Go Gorums does the same for a message that it
+    /// cannot decode.
+    pub(crate) fn refuse_always(&self, status: &Status) {
+        self.refuse(status);
+        if self.is_one_way() {
+            self.session().reply_status(self.id(), self.method(), status);
+        }
+    }
+
+    /// Answers a request that could not be decoded.
+    pub(crate) fn refuse_undecodable(&self, error: &MessageError) {
+        let reason = format!("could not decode the request of {}: {error}", self.method());
+        self.refuse_always(&Status::invalid_argument(reason));
+    }
+
+    pub(crate) fn panicked(&self, panic: &(dyn Any + Send)) {
+        let method = self.method();
+        tracing::error!(method, reason = panic_text(panic), "handler panicked");
+        #[cfg(feature = "testing")]
+        self.report_panic(panic);
+        self.refuse(&Status::internal(format!("the handler of {method} panicked")));
+    }
+
+    /// Tells the test clusters on this runtime that a handler or an interceptor has panicked at this request.
+    #[cfg(feature = "testing")]
+    pub(crate) fn report_panic(&self, panic: &(dyn Any + Send)) {
+        let request = self.session().channel().tag.request(self.id());
+        crate::probe::handler_panicked(request, self.method(), panic_text(panic));
+    }
+}
+
+/// Sends the replies to one request of a streaming method. A handler may send any number of them.
+///
+/// The stream of replies ends when the handler returns. If the handler waits for anything other than
+/// [`send`](Self::send), it should also wait for [`cancelled`](crate::ServerContext::cancelled), which resolves when
+/// the caller has gone or the server is shutting down. Whatever it returns after that, the caller sees no regular end.
+///
+/// ```
+/// # use gorums_core as gorums;
+/// # use std::sync::Arc;
+/// # use gorums_core::{CallType, Configuration, Method, Methods, QuorumTarget, Service};
+/// # static COUNT: Method<u64, u64> = Method::prost("Counter.Count", CallType::StreamingQuorumCall);
+/// # trait Counter {
+/// #     async fn count(&self, ctx: &ServerContext, to: u64, updates: Updates<u64>) -> Result<(), Status>;
+/// # }
+/// # struct Node;
+/// # impl Service for Node {
+/// #     const NAME: &'static str = "Counter";
+/// #     fn register(self, methods: &mut Methods) {
+/// #         let node = Arc::new(self);
+/// #         methods.streaming(&COUNT, &node, |node, ctx, to, updates| async move {
+/// #             node.count(&ctx, to, updates).await
+/// #         });
+/// #     }
+/// # }
+/// use gorums::{ServerContext, Status, Updates};
+///
+/// impl Counter for Node {
+///     async fn count(&self, ctx: &ServerContext, to: u64, mut updates: Updates<u64>) -> Result<(), Status> {
+///         ctx.release(); // other requests of this caller need not wait
+///         for number in 1..=to {
+///             updates.send(number).await?; // an error once the caller waits for no more
+///         }
+///         Ok(())
+///     }
+/// }
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let configuration = Configuration::builder().local_node(1, Node).connect_lazy()?;
+/// # let mut replies = QuorumTarget::streaming_call(&configuration, &COUNT, 3).send();
+/// # for number in 1..=3 { assert_eq!(replies.next().await.unwrap().result?, number); }
+/// # assert!(replies.next().await.is_none());
+/// # Ok(()) }
+/// ```
+pub struct Updates<Resp: 'static> {
+    codec: &'static Format<Resp>,
+    replier: Replier,
+    /// Absent if the caller grants no credit.
+    flow: Option<FlowHandle>,
+}
+
+impl<Resp> Updates<Resp> {
+    pub(crate) fn new(codec: &'static Format<Resp>, replier: &Replier) -> Self {
+        Self { codec, replier: replier.to_caller(), flow: FlowHandle::of_replies(&replier.request) }
+    }
+
+    /// Sends one reply. Waits while the caller is too far behind with reading, or the connection with writing. Before it
+    /// waits for the caller, it [releases](crate::ServerContext::release) the turn, so that other calls go on.
+    ///
+    /// # Errors
+    ///
+    /// `Cancelled` once the caller waits for no more replies: it has gone, or this reply was too long or could not be
+    /// encoded, which ends the call with an error. `DeadlineExceeded` if the deadline passes during the wait for the
+    /// caller. The handler should then return.
+    ///
+    /// # Cancel safety
+    ///
+    /// If you drop the future, the reply was either sent as a whole or not at all.
+    pub async fn send(&mut self, response: Resp) -> Result<(), Status> {
+        let (session, request) = (self.replier.session(), &self.replier.request);
+        let facts = request.facts();
+        // A handler that never has to wait still gives way to other tasks.
+        consume_budget().await;
+        if let Some(flow) = &self.flow {
+            flow.credit().await.inspect_err(|_| request.cancellation().cancel())?;
+        }
+        if session.room_for_reply(MAX_REPLY_BYTES).await
+            && !session.is_cancelled(facts.id, facts.turn)
+            && let Some(len) = self.replier.update(self.codec, response)
+        {
+            if let Some(flow) = &self.flow {
+                flow.spend(len);
+            }
+            return Ok(());
+        }
+        // A caller that got an error sends no cancellation, and the handler may wait for one.
+        request.cancellation().cancel();
+        Err(Status::cancelled("the caller waits for no more replies"))
+    }
+}
+
+impl_debug! { Updates<Resp>, |updates| method = updates.replier.method() }
+
+pub(crate) fn panic_text(panic: &(dyn Any + Send)) -> &str {
+    let text = panic.downcast_ref::<&str>().copied();
+    text.or_else(|| panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("no message")
+}

@@ -1,0 +1,79 @@
+//! Spans of handlers.
+
+use std::sync::Arc;
+
+use tonic::Status;
+use tracing::{Instrument, field};
+
+use crate::observe::Propagator;
+use crate::server::handler::interceptor::{Interceptor, Next, Reply, ServerCall};
+
+/// An interceptor that runs each handler in a span. Calls that the handler makes are children of this span.
+///
+/// The span has the target `gorums::handler`, the level `DEBUG`, and these fields:
+///
+/// - `otel.name`, `otel.kind`, `rpc.system`, `rpc.service` and `rpc.method`;
+/// - `peer`: the id of the node that called, if it has one;
+/// - `network.peer.address` and `network.peer.port`;
+/// - once the handler has returned, `rpc.grpc.status_code` and `otel.status_code`, which is `ERROR` if it
+///   failed.
+///
+/// ```
+/// # use gorums_core as gorums;
+/// use gorums::{Server, TraceHandlers};
+///
+/// let server = Server::builder().interceptor(TraceHandlers::new());
+/// ```
+#[derive(Clone, Default)]
+pub struct TraceHandlers {
+    propagator: Option<Arc<dyn Propagator>>,
+}
+
+impl TraceHandlers {
+    /// Traces handlers in spans that have no parent in another process.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Makes each span a child of the span of its caller.
+    #[must_use]
+    pub fn propagator(mut self, propagator: impl Propagator) -> Self {
+        self.propagator = Some(Arc::new(propagator));
+        self
+    }
+}
+
+impl Interceptor for TraceHandlers {
+    async fn intercept(&self, call: ServerCall, next: Next) -> Result<Reply, Status> {
+        let method = call.method();
+        let (service, name) = method.rsplit_once('.').unwrap_or(("", method));
+        let address = call.context().peer_addr();
+        let span = tracing::debug_span!(
+            target: "gorums::handler",
+            "handler",
+            otel.name = method,
+            otel.kind = "server",
+            rpc.system = "gorums",
+            rpc.service = service,
+            rpc.method = name,
+            peer = call.context().peer_id().map(crate::NodeId::get),
+            network.peer.address = address.map(|address| field::display(address.ip())),
+            network.peer.port = address.map(|address| address.port()),
+            rpc.grpc.status_code = field::Empty,
+            otel.status_code = field::Empty,
+        );
+        if span.is_disabled() {
+            return next.run(call).await;
+        }
+        if let Some(propagator) = &self.propagator {
+            propagator.extract(call.metadata(), &span);
+        }
+        let result = next.run(call).instrument(span.clone()).await;
+        let code = result.as_ref().err().map_or(tonic::Code::Ok, Status::code);
+        span.record("rpc.grpc.status_code", code as i32);
+        span.record("otel.status_code", if result.is_ok() { "OK" } else { "ERROR" });
+        result
+    }
+}
+
+impl_debug! { TraceHandlers, |handlers| propagates = handlers.propagator.is_some() }

@@ -1,0 +1,4 @@
+//! Measures how long requests wait at a server, and reports it to their callers.
+
+pub(crate) mod load;
+pub(crate) mod reporter;

@@ -1,0 +1,177 @@
+//! Tells the caller on one stream how long its requests wait, and why.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::Context;
+use std::time::Duration;
+
+use tokio::time::{Instant, Sleep, sleep};
+
+use crate::link::stream::serving::{MAX_REPLY_BYTES, Request};
+use crate::overload::admission::meter::{Meter, Outcome, SLOW_ANSWER_SHARE, Sample};
+use crate::server::dispatch::delay::Delay;
+use crate::server::dispatch::session::Session;
+use crate::server::overload::load::Overloads;
+use crate::wire::LoadReport;
+
+/// Reports in a timeout during an overload. At twice the capacity, the wait grows by this share of the timeout between two.
+const REPORTS_PER_TIMEOUT: u32 = 16;
+/// Timers are no finer than this.
+const MIN_INTERVAL: Duration = Duration::from_millis(1);
+/// A caller that sends nothing gets reports less and less often: this many in the time for which it has been idle.
+const REPORTS_PER_IDLE_TIME: u32 = 8;
+
+pub(crate) struct Reporter {
+    overloads: Arc<Overloads>,
+    /// Measures the wait for turns, which is this stream's own.
+    turns: Meter,
+    last_start: Option<Instant>,
+    /// Whether any waiting request has got its turn with time to spare. Until then, turns are not measured: the handlers may hang,
+    /// and a shorter queue would not help.
+    has_queue_moved: bool,
+    /// What the caller knows.
+    sent: LoadReport,
+    sent_delay: Option<Delay>,
+    schedule: Option<Schedule>,
+}
+
+/// When the next report is due.
+struct Schedule {
+    timer: Pin<Box<Sleep>>,
+    /// How many handlers had started at the last report, and since when that number has been the same.
+    started: u64,
+    idle_since: Instant,
+    /// The timer is set for a caller that is idle.
+    is_stretched: bool,
+}
+
+impl Reporter {
+    pub(crate) fn new(overloads: Arc<Overloads>) -> Self {
+        Self {
+            overloads,
+            turns: Meter::default(),
+            last_start: None,
+            has_queue_moved: false,
+            sent: LoadReport::default(),
+            sent_delay: None,
+            schedule: None,
+        }
+    }
+
+    pub(crate) fn overloads(&self) -> &Arc<Overloads> {
+        &self.overloads
+    }
+
+    /// Whether [`poll`](Self::poll) has work although no request waits.
+    #[inline]
+    pub(crate) fn is_active(&self) -> bool {
+        self.overloads.is_any()
+            || self.schedule.is_some()
+            || self.sent.handler_limit > 0
+            || self.sent_delay.is_some()
+    }
+
+    /// Records that a request has got its turn, while so many others are still `waiting`.
+    pub(crate) fn record_turn(&mut self, request: &Request, now: Instant, waiting: usize) {
+        let (arrived, last_start) = (request.received_at, self.last_start.replace(now));
+        let Some(deadline) = request.deadline else { return };
+        self.has_queue_moved =
+            self.has_queue_moved || (now - arrived).div_duration_f64(deadline - arrived) < SLOW_ANSWER_SHARE;
+        if !self.has_queue_moved {
+            return;
+        }
+        // Its handler is likely to take as long as the one before it.
+        let last_took = now - last_start.map_or(now, |start| start.max(arrived));
+        let outcome = if now >= deadline {
+            self.last_start = last_start;
+            Outcome::Missed
+        } else if deadline - now < last_took {
+            Outcome::Late
+        } else {
+            Outcome::InTime
+        };
+        self.turns.record(&Sample { arrived, ended: now, deadline, requests_ahead: None, outcome }, waiting);
+    }
+
+    /// Records that a request has expired or was cancelled before its turn.
+    pub(crate) fn record_loss(&mut self, request: &Request, now: Instant, waiting: usize) {
+        let Some(deadline) = request.deadline else { return };
+        let sample = Sample {
+            arrived: request.received_at,
+            ended: now,
+            deadline,
+            requests_ahead: None,
+            outcome: Outcome::Missed,
+        };
+        self.turns.record(&sample, waiting);
+    }
+
+    /// Sends a report if one is due. So many requests are `waiting`, and so many handlers have `started`.
+    pub(crate) fn poll(
+        &mut self,
+        session: &Session,
+        delay: Option<Delay>,
+        waiting: usize,
+        started: u64,
+        cx: &mut Context<'_>,
+    ) {
+        if !session.supports_reports() {
+            return;
+        }
+        let handler_limit = if session.has_room_for_handler() { 0 } else { session.handler_limit() as u64 };
+        let is_due = match &mut self.schedule {
+            Some(schedule) => {
+                schedule.timer.as_mut().poll(cx).is_ready()
+                    || schedule.is_stretched && schedule.started != started
+            }
+            None => self.overloads.is_any() || self.turns.is_overloaded(),
+        };
+        if !is_due && handler_limit == self.sent.handler_limit && delay == self.sent_delay {
+            return;
+        }
+        let now = Instant::now();
+        let (mut report, mut timeout) = self.overloads.report(now);
+        report.handler_limit = handler_limit;
+        report.delay_cause = delay.map(|delay| delay.to_string()).unwrap_or_default();
+        if let Some(estimate) = self.turns.estimate(waiting, now) {
+            report.turn_wait = LoadReport::micros(estimate.wait_for_admission);
+            report.longest_wait =
+                report.longest_wait.saturating_add(LoadReport::micros(estimate.queue_delay));
+            timeout = timeout.into_iter().chain([estimate.effective_timeout]).min();
+        }
+        // Reports to a caller that does not read must not pile up. The last one is kept until there is room.
+        if session.reply_bytes() >= MAX_REPLY_BYTES {
+            timeout.get_or_insert(Duration::ZERO);
+        } else if report != self.sent {
+            if handler_limit != self.sent.handler_limit {
+                let peer = session.channel().address();
+                tracing::debug!(%peer, is_reached = handler_limit > 0, "reported `max_concurrent_requests`");
+            }
+            session.report(&report);
+            (self.sent, self.sent_delay) = (report, delay);
+        }
+        self.schedule = timeout.map(|timeout| self.next(timeout, started, now, cx));
+    }
+
+    /// The caller has got this report with the headers.
+    pub(crate) fn assume_sent(&mut self, report: LoadReport) {
+        if report != self.sent {
+            self.sent = report;
+            let timer = Box::pin(sleep(Duration::ZERO));
+            self.schedule =
+                Some(Schedule { timer, started: 0, idle_since: Instant::now(), is_stretched: false });
+        }
+    }
+
+    fn next(&self, timeout: Duration, started: u64, now: Instant, cx: &mut Context<'_>) -> Schedule {
+        let last = self.schedule.as_ref().filter(|last| last.started == started);
+        let idle_since = last.map_or(now, |last| last.idle_since);
+        let (usual, idle) =
+            ((timeout / REPORTS_PER_TIMEOUT).max(MIN_INTERVAL), (now - idle_since) / REPORTS_PER_IDLE_TIME);
+        let mut timer = Box::pin(sleep(usual.max(idle)));
+        if timer.as_mut().poll(cx).is_ready() {
+            cx.waker().wake_by_ref();
+        }
+        Schedule { timer, started, idle_since, is_stretched: idle > usual }
+    }
+}

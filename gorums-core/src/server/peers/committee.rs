@@ -1,0 +1,102 @@
+//! Changes whom a running server talks to: a new committee, a ban, a disconnect.
+
+use std::time::Duration;
+
+use crate::configuration::{Committee, Configuration};
+use crate::error::ConfigError;
+use crate::peer::access::PeerId;
+use crate::server::peers::registry::member;
+use crate::server::{ServerHandle, Shared};
+
+impl ServerHandle {
+    /// Replaces the members, with their addresses and keys. [`members`](Self::members), [`peers`](Self::peers),
+    /// [`MembersOnly`](crate::MembersOnly) and [`System::configuration`](crate::System::configuration) follow at once.
+    ///
+    /// - Members that keep their address and key keep their connections, and the order of their calls.
+    /// - Members that leave are [disconnected](Self::disconnect), and refused until a later committee has them again.
+    /// - Members that join are admitted. A [`System`](crate::System) also connects to them.
+    ///
+    /// This server may be among those that leave. Only this process changes, so call this on each member.
+    ///
+    /// # Errors
+    ///
+    /// A [`ConfigError`] if an id or address is invalid, if only one of the committee and the server has keys, if the
+    /// committee gives this server another id or key, or if the server is no member of a system. Nothing changes then.
+    pub fn set_committee(&self, committee: &Committee) -> Result<(), ConfigError> {
+        let Shared { registry, security, pool, changing_committee, .. } = &*self.shared;
+        let _changing = changing_committee.lock();
+        self.shared.check_committee(committee)?;
+        let members = registry.configuration().map(|old| old.of_committee(committee)).transpose()?;
+        let previous = registry.replace_members(None, committee.node_ids()).unwrap_or_default();
+        committee.enforce(previous.into_iter(), &pool.options().access, security.pins());
+        if let Some(members) = members {
+            committee.pin(members.pool().options().security.pins());
+            members.redial_unreachable();
+            members
+                .iter()
+                .filter(|node| !node.is_connected())
+                .for_each(|node| node.channel().request_connection());
+            registry.set_configuration(members);
+        }
+        Ok(())
+    }
+
+    /// The configuration of this server's [`System`](crate::System), with the members of the current
+    /// [committee](Self::set_committee), connected or not. Empty if there is no system, or no longer.
+    pub fn members(&self) -> Configuration {
+        let nobody = || Configuration::from_nodes(self.shared.pool.clone(), Vec::new());
+        self.shared.registry.configuration().unwrap_or_else(nobody)
+    }
+
+    /// Ends all streams of a peer, including those that this server's [`System`](crate::System) has opened to it. The peer
+    /// may connect again.
+    ///
+    /// Its waiting requests are dropped, and its running handlers see [`cancelled`](crate::ServerContext::cancelled). Calls in
+    /// flight end as when a connection breaks.
+    pub fn disconnect(&self, peer: impl Into<PeerId>) {
+        self.shared.pool.options().access.disconnect(peer.into().canonical());
+    }
+
+    /// [Disconnects](Self::disconnect) a peer, and neither admits nor dials it for `duration`. This replaces an earlier ban.
+    ///
+    /// Calls in both directions fail as [`Unavailable`](crate::NodeErrorKind::Unavailable), and say how long the ban lasts. A
+    /// banned member stays in the configuration, so quorums keep their size.
+    pub fn ban(&self, peer: impl Into<PeerId>, duration: Duration) {
+        self.shared.pool.options().access.ban(peer.into().canonical(), duration);
+    }
+
+    /// Ends the [ban](Self::ban) of a peer early.
+    pub fn unban(&self, peer: impl Into<PeerId>) {
+        let peer = peer.into();
+        self.ban(peer, Duration::ZERO);
+        if let PeerId::Node(id) = peer {
+            self.shared.registry.peer_seen(id);
+        }
+    }
+}
+
+impl Shared {
+    /// Fails if this server cannot work with a committee.
+    pub(crate) fn check_committee(&self, committee: &Committee) -> Result<(), ConfigError> {
+        let bad = |reason: &str| Err(ConfigError::bad_committee(reason));
+        if self.registry.own_id().is_none() {
+            return bad("this server has no members; make it a `System`, or give it a `membership`");
+        }
+        if let Some(id) = committee.node_ids().find(|id| member(id.get()).is_none()) {
+            return bad(&format!("it has the id {id}, but the ids of members are from 1 to 1048575"));
+        }
+        committee.check_pins(self.security.pins())?;
+        #[cfg(feature = "tls")]
+        if let Some((own, key)) = self.registry.own_id().zip(self.security.pinned_key()) {
+            let conflict = match (committee.key(own), committee.node_id(key)) {
+                (Some(other), _) if other != key => format!("it expects the key {other} for node {own}"),
+                (_, Some(other)) if other != own => format!("it gives this server's key to node {other}"),
+                _ => return Ok(()),
+            };
+            return bad(&format!(
+                "{conflict}, but this server is node {own} with the key {key}; start it anew to change either"
+            ));
+        }
+        Ok(())
+    }
+}

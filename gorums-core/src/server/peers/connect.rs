@@ -1,0 +1,137 @@
+//! Hooks that decide who may connect.
+
+use std::fmt;
+use std::future::Future;
+use std::net::SocketAddr;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use tokio::time::timeout;
+use tonic::metadata::MetadataMap;
+use tonic::{Code, Status};
+
+use crate::id::NodeId;
+use crate::server::handler::replier::panic_text;
+use crate::server::peers::registry::Claim;
+use crate::transport::PeerCertificates;
+
+/// A client that wants to open a stream, as the hooks of
+/// [`ServerBuilder::on_connect`](crate::ServerBuilder::on_connect) get it.
+///
+/// ```
+/// # use gorums_core as gorums;
+/// use gorums::{ConnectRequest, Server, Status};
+///
+/// async fn only_this_host(client: ConnectRequest) -> Result<(), Status> {
+///     match client.peer_addr() {
+///         Some(address) if address.ip().is_loopback() => Ok(()),
+///         _ => Err(Status::permission_denied("only from this host")),
+///     }
+/// }
+///
+/// let server = Server::builder().on_connect(only_this_host);
+/// ```
+#[derive(Clone, Debug)]
+pub struct ConnectRequest {
+    pub(crate) address: Option<SocketAddr>,
+    pub(crate) metadata: MetadataMap,
+    pub(crate) claim: Claim,
+    pub(crate) certificates: Option<PeerCertificates>,
+    #[cfg(feature = "grpc")]
+    pub(crate) grpc_path: Option<Arc<str>>,
+    /// Programs may rely on this type being unwind safe.
+    #[cfg(feature = "mount")]
+    pub(crate) extensions: Arc<AssertUnwindSafe<http::Extensions>>,
+}
+
+impl ConnectRequest {
+    /// The network address of the client; `None` if the transport has no addresses.
+    pub fn peer_addr(&self) -> Option<SocketAddr> {
+        self.address
+    }
+
+    /// The metadata that the client sent for the connection.
+    pub fn metadata(&self) -> &MetadataMap {
+        &self.metadata
+    }
+
+    /// The node that the client says it is; `None` if its certificate names no node, and it only says that it is one that is
+    /// no member.
+    ///
+    /// With mutual TLS, the certificate of the client names this node too, if it is a member of the system.
+    /// Without mutual TLS, nothing proves the id.
+    pub fn claimed_id(&self) -> Option<NodeId> {
+        match self.claim {
+            Claim::Peer(id) => Some(id),
+            Claim::Plain | Claim::Anonymous => None,
+        }
+    }
+
+    /// The certificates of the client; `None` without mutual TLS.
+    pub fn peer_certificates(&self) -> Option<&PeerCertificates> {
+        self.certificates.as_ref()
+    }
+
+    /// The path of the call, such as `/grpc.health.v1.Health/Check`, if the client calls an ordinary [gRPC
+    /// service](crate::ServerBuilder::add_grpc_service); `None` for a node stream.
+    #[cfg(feature = "grpc")]
+    pub fn grpc_path(&self) -> Option<&str> {
+        self.grpc_path.as_deref()
+    }
+
+    /// What the layers of the host have added to the request for the stream. Empty unless the server is
+    /// [mounted](crate::ServerBuilder::mount).
+    #[cfg(feature = "mount")]
+    pub fn extensions(&self) -> &http::Extensions {
+        &self.extensions
+    }
+}
+
+type Hook = Arc<dyn Fn(ConnectRequest) -> BoxFuture<'static, Result<(), Status>> + Send + Sync>;
+
+/// The hooks of a server, in the order in which they are asked.
+#[derive(Clone, Default)]
+pub(crate) struct Hooks(Vec<Hook>);
+
+impl Hooks {
+    pub(crate) fn add<Fut>(&mut self, hook: impl Fn(ConnectRequest) -> Fut + Send + Sync + 'static)
+    where
+        Fut: Future<Output = Result<(), Status>> + Send + 'static,
+    {
+        self.0.push(Arc::new(move |request| hook(request).boxed()));
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Calls one hook after the other. The first that refuses, panics or takes too long decides.
+    pub(crate) async fn ask(&self, request: ConnectRequest, limit: Duration) -> Result<(), Status> {
+        let asking = AssertUnwindSafe(async {
+            for hook in &self.0 {
+                hook(request.clone()).await?;
+            }
+            Ok::<(), Status>(())
+        });
+        match timeout(limit, asking.catch_unwind()).await {
+            Ok(Ok(Err(status))) if status.code() == Code::Ok => {
+                Err(Status::permission_denied(status.message()))
+            }
+            Ok(Ok(decision)) => decision,
+            Ok(Err(panic)) => {
+                tracing::error!(reason = panic_text(&*panic), "connect hook panicked");
+                Err(Status::internal("the connect hook of the server panicked"))
+            }
+            Err(_) => Err(Status::unavailable(format!("the connect hook of the server took over {limit:?}"))),
+        }
+    }
+}
+
+impl fmt::Debug for Hooks {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Hooks").field(&self.0.len()).finish()
+    }
+}

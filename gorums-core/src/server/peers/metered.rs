@@ -1,0 +1,156 @@
+//! Applies the limits of a peer to its requests. It wraps the dispatcher, so streams without limits do not pay for it.
+
+use std::panic::catch_unwind;
+use std::sync::Arc;
+use std::task::Context;
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use http::HeaderMap;
+use tokio::time::Instant;
+use tonic::Status;
+
+use crate::codec::payload::Payload;
+use crate::id::MessageId;
+use crate::link::stream::serving::{Content, Dispatch, MAX_REPLY_BYTES, Request};
+use crate::peer::access::{Charge, MemoryHolder, Permit, REQUEST_OVERHEAD};
+use crate::server::dispatch::Dispatcher;
+use crate::server::handler::Start;
+use crate::server::handler::memory::Running;
+use crate::wire::Message;
+
+struct Metered {
+    inner: Box<Dispatcher>,
+    permit: Arc<Permit>,
+    waiting: Option<Charge>,
+}
+
+/// Adds the limits of the dispatcher's peer, if there are any.
+pub(crate) fn with_limits(dispatcher: Dispatcher) -> Box<dyn Dispatch> {
+    let inner = Box::new(dispatcher);
+    match inner.session().peer().permit.clone().filter(|permit| permit.is_metered()) {
+        Some(permit) => {
+            Box::new(Metered { inner, waiting: permit.charge_memory(MemoryHolder::ByStream, 0), permit })
+        }
+        None => inner,
+    }
+}
+
+/// Makes the requests of a method count with their decompressed size, if its codec compresses. They are charged when they
+/// are decoded, because they wait for their turn in compressed form.
+pub(crate) fn charging_decompression(start: Start, decompressed_len: Option<fn(&[u8]) -> usize>) -> Start {
+    let Some(decompressed_len) = decompressed_len else { return start };
+    Box::new(move |context, payload, replier, memory, cx| {
+        let charge = match (&context.request().session().peer().permit, &payload) {
+            (Some(permit), Payload::Encoded(bytes)) => {
+                let bytes: &[u8] = bytes;
+                // The dispatcher charges the compressed bytes. If the codec panics, the request counts as too large.
+                permit.try_charge_handler(|| {
+                    catch_unwind(|| decompressed_len(bytes)).unwrap_or(usize::MAX).saturating_sub(bytes.len())
+                })
+            }
+            _ => Ok(None),
+        };
+        let charge = charge.inspect_err(|status| replier.refuse_always(status)).ok()?;
+        let running = start(context, payload, replier, memory, cx)?;
+        Some(if charge.is_some() { Running::new(running.map(|()| drop(charge))) } else { running })
+    })
+}
+
+impl Metered {
+    /// Answers at once, unless the peer does not read. Then the refusal waits for its turn, and uses up the peer's credit.
+    #[cold]
+    fn refuse(&mut self, mut request: Request, status: Status, cx: &mut Context<'_>) {
+        let session = self.inner.session();
+        tracing::debug!(reason = status.message(), "refused a request");
+        if session.reply_bytes() < MAX_REPLY_BYTES {
+            session.reply_status(request.id, request.content.method(), &status);
+            self.inner.record_non_request_bytes(request.size);
+        } else {
+            request.content = Content::Refused(Box::new(status));
+            self.inner.push(request, cx);
+        }
+    }
+
+    fn count_waiting(&mut self) {
+        if let Some(waiting) = &mut self.waiting {
+            waiting.set_bytes(self.inner.waiting_bytes() + REQUEST_OVERHEAD * self.inner.waiting_requests());
+        }
+    }
+}
+
+impl Dispatch for Metered {
+    fn receive(&mut self, message: &Message<'_>, now: Instant, cx: &mut Context<'_>) {
+        match self.permit.admit_request(message.size(), now) {
+            Ok(()) => self.inner.receive(message, now, cx),
+            Err(status) => self.refuse(Request::from_message(message, now), status, cx),
+        }
+        self.count_waiting();
+    }
+
+    fn push(&mut self, request: Request, cx: &mut Context<'_>) {
+        match self.permit.admit_request(request.size, request.received_at) {
+            Ok(()) => self.inner.push(request, cx),
+            Err(status) => self.refuse(request, status, cx),
+        }
+        self.count_waiting();
+    }
+
+    fn start(&mut self, cx: &mut Context<'_>) {
+        // A request that starts is charged to its handler, and must not count twice meanwhile.
+        if let Some(waiting) = self.waiting.as_mut().filter(|_| self.inner.can_start_handler()) {
+            waiting.set_bytes(0);
+        }
+        self.inner.start(cx);
+        self.count_waiting();
+    }
+
+    fn finish(self: Box<Self>) -> BoxFuture<'static, ()> {
+        let Self { inner, waiting, .. } = *self;
+        inner.finish().map(|()| drop(waiting)).boxed()
+    }
+
+    fn begin(&mut self) {
+        self.inner.begin();
+    }
+
+    fn cancel(&mut self, id: MessageId) {
+        self.inner.cancel(id);
+    }
+
+    fn record_non_request_bytes(&mut self, bytes: usize) {
+        self.inner.record_non_request_bytes(bytes);
+    }
+
+    fn can_start_handler(&self) -> bool {
+        self.inner.can_start_handler()
+    }
+
+    fn waiting_bytes(&self) -> usize {
+        self.inner.waiting_bytes()
+    }
+
+    fn newest_waiting_bytes(&self) -> usize {
+        self.inner.newest_waiting_bytes()
+    }
+
+    fn has_too_many_waiting_requests(&self) -> bool {
+        self.inner.has_too_many_waiting_requests()
+    }
+
+    fn is_idle(&self) -> bool {
+        self.inner.is_idle()
+    }
+
+    fn apply_peer_headers(&self, headers: &HeaderMap) {
+        self.inner.apply_peer_headers(headers);
+    }
+
+    fn let_next_stream_start(&mut self) {
+        self.inner.let_next_stream_start();
+    }
+
+    fn close(&self) {
+        self.inner.close();
+    }
+}
