@@ -76,6 +76,8 @@ pub use crate::link::node::{Handle as NodeExt, Node};
 pub use crate::link::queue::{Overflow, QueueCounts};
 pub use crate::method::{CallType, Method, UploadMethod};
 pub use crate::observe::Propagator;
+#[cfg(feature = "metrics")]
+pub use crate::observe::metrics::sample_histograms;
 pub use crate::peer::access::{PeerId, PeerLimits};
 pub use crate::peer::identity::{ClusterId, InvalidClusterId, ServerIdentity};
 pub use crate::quorum::function::{

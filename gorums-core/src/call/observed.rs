@@ -116,7 +116,7 @@ impl CallTelemetry {
         self.span.record("otel.status_code", status);
         #[cfg(feature = "metrics")]
         if let Some(metrics) = &self.metrics {
-            metrics.record_call_end(outcome, self.started.elapsed());
+            metrics.record_call_end(outcome, self.started);
         }
     }
 }

@@ -5,12 +5,37 @@
 
 pub(crate) mod gauges;
 
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use dashmap::DashMap;
 use metrics::{Unit, describe_counter, describe_gauge, describe_histogram};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
+
+/// Histograms record one of so many durations.
+static ONE_IN: AtomicU32 = AtomicU32::new(1);
+
+/// Makes the histograms of gorums record only one in `n` durations, chosen at random. By default, they record all.
+///
+/// Histograms are most of what metrics cost. Their quantiles keep their meaning, but their `_count` and `_sum` are divided by `n`: take
+/// rates from the counters, which stay exact. Like the recorder, this applies to the whole process. 0 counts as 1.
+///
+/// ```
+/// # use gorums_core as gorums;
+/// // At 100,000 calls a second, each histogram still gets 3,000 durations a second.
+/// gorums::sample_histograms(32);
+/// ```
+pub fn sample_histograms(n: u32) {
+    ONE_IN.store(n, Relaxed);
+}
+
+/// Draws whether a duration is recorded in its histogram.
+#[inline]
+pub(crate) fn is_sampled() -> bool {
+    let n = ONE_IN.load(Relaxed);
+    n <= 1 || fastrand::u32(..n) == 0
+}
 
 /// When metrics are published. After a minute, this checks that somebody records them.
 pub(crate) struct Ticks {

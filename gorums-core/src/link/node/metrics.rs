@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use dashmap::DashMap;
 use metrics::{Counter, Histogram, SharedString, counter, histogram};
+use tokio::time::Instant;
 
 use crate::link::calls::pending::PendingTable;
 use crate::link::ids::Ordinal;
@@ -15,7 +15,7 @@ use crate::link::node::state::NodeState;
 use crate::link::node::stats::NodeStats;
 use crate::method::CallType;
 use crate::observe::metrics::gauges::Gauges;
-use crate::observe::metrics::{describe, of_method};
+use crate::observe::metrics::{describe, is_sampled, of_method};
 use crate::observe::{CallOutcome, type_label};
 use crate::sync::Mutex;
 
@@ -181,7 +181,7 @@ impl MethodMetrics {
     }
 
     /// Records the outcome and duration of a call that has ended.
-    pub(crate) fn record_call_end(&self, outcome: CallOutcome, duration: Duration) {
+    pub(crate) fn record_call_end(&self, outcome: CallOutcome, started: Instant) {
         let counter = self.calls_by_outcome[outcome as usize].get_or_init(|| {
             counter!(
                 "gorums_client_calls_total",
@@ -190,15 +190,18 @@ impl MethodMetrics {
             )
         });
         counter.increment(1);
-        self.duration.record(duration);
+        if is_sampled() {
+            self.duration.record(started.elapsed());
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use metrics_util::debugging::{DebugValue, DebuggingRecorder};
 
-    use super::*;
     use crate::id::{Initiator, NodeId};
     use crate::link::channel::Channel;
     use crate::link::pool::{Pool, PoolOptions};

@@ -1,8 +1,7 @@
 //! Counters and gauges of a node.
 
 use std::collections::BTreeMap;
-use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -67,7 +66,7 @@ pub struct NodeStats {
 #[derive(Default)]
 pub(crate) struct Counters {
     /// Missed requests, except those that the queues and the ledger of the node count.
-    missed_requests: StripedCounter,
+    missed_requests: AtomicU64,
     pub(crate) each_stragglers: EachStragglers,
     late_replies: AtomicU64,
     connections_made: AtomicU64,
@@ -85,25 +84,7 @@ pub(crate) struct Counters {
     /// False if `last_error` is certainly not recent, which lets calls skip its lock. Written only under that lock.
     may_have_recent_error: CachePadded<AtomicBool>,
     #[cfg(feature = "metrics")]
-    latency_histogram: OnceLock<metrics::Histogram>,
-}
-
-/// A counter that is spread over several cache lines, to avoid contention: while a node lags, every call increments its
-/// count of missed requests.
-#[derive(Default)]
-struct StripedCounter(OnceLock<Box<[CachePadded<AtomicU64>; 8]>>);
-
-impl StripedCounter {
-    fn increment(&self) {
-        static THREADS: AtomicUsize = AtomicUsize::new(0);
-        thread_local!(static THREAD: usize = THREADS.fetch_add(1, Relaxed));
-        let stripes = self.0.get_or_init(Box::default);
-        stripes[THREAD.with(|thread| thread % stripes.len())].fetch_add(1, Relaxed);
-    }
-
-    fn sum(&self) -> u64 {
-        self.0.get().map_or(0, |stripes| stripes.iter().map(|stripe| stripe.load(Relaxed)).sum())
-    }
+    latency_histogram: std::sync::OnceLock<metrics::Histogram>,
 }
 
 /// Each reply moves the average latency by its difference divided by this number, as in TCP's smoothed round-trip time
@@ -120,11 +101,11 @@ impl Counters {
 
     /// Counts a request that the node has missed.
     pub(crate) fn record_missed(&self) {
-        self.missed_requests.increment();
+        self.missed_requests.fetch_add(1, Relaxed);
     }
 
     pub(crate) fn missed_so_far(&self) -> u64 {
-        self.missed_requests.sum()
+        self.missed_requests.load(Relaxed)
     }
 
     pub(crate) fn record_refusal(&self) {
@@ -158,7 +139,9 @@ impl Counters {
     #[inline]
     pub(crate) fn record_latency(&self, latency: Duration) {
         #[cfg(feature = "metrics")]
-        if let Some(histogram) = self.latency_histogram.get() {
+        if let Some(histogram) = self.latency_histogram.get()
+            && crate::observe::metrics::is_sampled()
+        {
             histogram.record(latency);
         }
         self.update_average_latency(latency);
@@ -232,7 +215,7 @@ impl Counters {
         NodeStats {
             queue,
             pending: pending_calls,
-            missed: missed_in_queues_and_ledger + self.missed_requests.sum(),
+            missed: missed_in_queues_and_ledger + self.missed_so_far(),
             late_replies: self.late_replies.load(Relaxed),
             connections: self.connections_made.load(Relaxed),
             latency: self.latency(),

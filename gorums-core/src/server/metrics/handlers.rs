@@ -7,7 +7,7 @@ use metrics::{Counter, Histogram, SharedString, counter, histogram};
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
-use crate::observe::metrics::{describe, of_method};
+use crate::observe::metrics::{describe, is_sampled, of_method};
 use crate::server::handler::Handler;
 use crate::server::handler::interceptor::{Interceptor, Next, Reply, ServerCall};
 use crate::server::handler::memory::Running;
@@ -66,7 +66,7 @@ impl MeasureHandlers {
         let metrics = self.method(handler.name());
         handler.wrap(|_, start| {
             Box::new(move |context, payload, replier, memory, cx| {
-                let (request, started) = (replier.request().clone(), Instant::now());
+                let (request, started) = (replier.request().clone(), start_time());
                 let Some(running) = start(context, payload, replier, memory, cx) else {
                     metrics.ended(request.code(), started);
                     return None;
@@ -81,15 +81,22 @@ impl MeasureHandlers {
     }
 }
 
+/// The time, if the duration of the handler that starts now is to be recorded.
+fn start_time() -> Option<Instant> {
+    is_sampled().then(Instant::now)
+}
+
 impl HandlerMetrics {
-    fn ended(&self, code: Code, started: Instant) {
+    fn ended(&self, code: Code, started: Option<Instant>) {
         let duration = self.duration.get_or_init(|| {
             histogram!(
                 "gorums_server_handler_duration_seconds",
                 "server" => self.server.clone(), "method" => self.method
             )
         });
-        duration.record(started.elapsed());
+        if let Some(started) = started {
+            duration.record(started.elapsed());
+        }
         let requests = self.requests[code as usize].get_or_init(|| {
             counter!(
                 "gorums_server_requests_total",
@@ -102,7 +109,7 @@ impl HandlerMetrics {
 
 impl Interceptor for MeasureHandlers {
     async fn intercept(&self, call: ServerCall, next: Next) -> Result<Reply, Status> {
-        let (metrics, started) = (self.method(call.method()), Instant::now());
+        let (metrics, started) = (self.method(call.method()), start_time());
         let max_len = call.max_reply_len();
         let result = next.run(call).await;
         let code = match &result {
