@@ -347,6 +347,19 @@ impl MessageRouter {
         self.dispatcher.as_ref().is_some_and(|dispatcher| dispatcher.can_start_handler())
     }
 
+    /// See [`Dispatch::replies_to_come`].
+    pub(crate) fn replies_to_come(&self) -> usize {
+        self.dispatcher.as_ref().map_or(0, |dispatcher| dispatcher.replies_to_come())
+    }
+
+    /// Frees what only past requests have needed.
+    pub(crate) fn trim(&mut self) {
+        self.outbox.trim();
+        if let Some(dispatcher) = &mut self.dispatcher {
+            dispatcher.trim();
+        }
+    }
+
     /// The bytes of received requests that wait for their handlers to start, or were discarded during shutdown.
     pub(crate) fn waiting_request_bytes(&self) -> usize {
         let waiting = self.dispatcher.as_ref().map_or(0, |dispatcher| dispatcher.waiting_bytes());

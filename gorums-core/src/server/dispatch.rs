@@ -1,5 +1,6 @@
 //! Takes the requests of one stream in turn: the next starts when the one before it returned or released.
 
+pub(crate) mod cancellations;
 pub(crate) mod delay;
 pub(crate) mod expiry;
 pub(crate) mod fence;
@@ -8,6 +9,7 @@ mod sweep;
 pub(crate) mod time_slice;
 pub(crate) mod turn_queue;
 pub(crate) mod watches;
+mod worker;
 
 use std::fmt::Write;
 use std::future::poll_fn;
@@ -18,6 +20,7 @@ use std::task::{Context, Poll};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, OptionFuture};
 use http::HeaderMap;
+use tokio::runtime::Handle;
 use tokio::task::yield_now;
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
@@ -38,9 +41,10 @@ use crate::server::dispatch::session::Session;
 use crate::server::dispatch::time_slice::TimeSlice;
 use crate::server::dispatch::turn_queue::TurnQueue;
 use crate::server::dispatch::watches::Watches;
-use crate::server::handler::active::{Active, Facts, Metadata, RequestSlot};
+use crate::server::dispatch::worker::{Job, Memory, Registration, Workers};
+use crate::server::handler::active::{Active, Facts, Metadata};
 use crate::server::handler::context::ServerContext;
-use crate::server::handler::memory::{HandlerMemory, Running};
+use crate::server::handler::memory::Running;
 use crate::server::handler::replier::Replier;
 use crate::server::handler::services::Services;
 use crate::server::handler::{Handler, Methods};
@@ -69,8 +73,8 @@ pub(crate) struct Dispatcher {
     /// The answer to requests that have expired behind it. On a slow node, thousands do so at once.
     expired: Option<Status>,
     /// Memory for the next request and its handler.
-    slot: RequestSlot,
-    memory: HandlerMemory,
+    memory: Memory,
+    workers: Workers,
     /// The turn of the next request.
     next: u64,
     slice: TimeSlice,
@@ -93,6 +97,7 @@ impl Dispatcher {
         let offered = services.offered().clone();
         let (waiting, reporter) = (TurnQueue::default(), Reporter::new(services.overloads().clone()));
         services.overloads().subscribe(session.weak_outbox());
+        let workers = Workers::new(session.peer().permit.as_ref().is_some_and(|permit| permit.is_metered()));
         Self {
             services,
             methods: None,
@@ -107,8 +112,8 @@ impl Dispatcher {
             reporter,
             last: None,
             expired: None,
-            slot: RequestSlot::default(),
-            memory: HandlerMemory::default(),
+            memory: Memory::default(),
+            workers,
             next: 0,
             slice: TimeSlice::default(),
             after: Vec::new(),
@@ -226,7 +231,7 @@ impl Dispatcher {
             return self.session.reply_status(id, method, &gone);
         }
         let facts = Facts { id, turn, method, call_type, deadline, metadata };
-        let request = self.slot.start(&self.session, facts);
+        let request = self.memory.request.start(&self.session, facts);
         let replier = Replier::new(request.clone());
         self.next += 1;
         if self.last.replace(found) != Some(found) {
@@ -237,43 +242,49 @@ impl Dispatcher {
             request.release();
         }
         let context = ServerContext::new(request.clone());
+        let cx = &mut Context::from_waker(self.workers.next_waker().unwrap_or(cx.waker()));
         let running = handling::run_with_current_request(
             &request,
             #[inline(always)]
-            || (handler.start)(context, payload, replier, &mut self.memory, cx),
+            || (handler.start)(context, payload, replier, &mut self.memory.handler, cx),
         );
-        if let Some(running) = running {
-            self.spawn(found, &request, size, received, running);
+        match running {
+            Some(running) => self.hand_to_worker(found, request, size, received, running),
+            None => self.memory.request.end(request),
         }
-        self.slot.end(request);
         self.slice.ran(now);
     }
 
-    /// Lets a handler of the method at `place` go on in a task of its own.
+    /// Lets a handler of the method at `place` go on in the task of a worker.
     #[inline(never)]
-    fn spawn(
+    fn hand_to_worker(
         &mut self,
         place: usize,
-        request: &Arc<Active>,
+        request: Arc<Active>,
         size: usize,
         received: Instant,
-        running: Running,
+        handler: Running,
     ) {
+        let facts = request.facts();
+        self.session.handler_begins();
+        let is_only_attempt = self.session.cancellations().insert(facts.id, facts.turn);
+        // Each call is measured once.
         let load = self.methods.as_ref().and_then(|methods| methods.handler(place).load());
-        let measurement =
-            load.and_then(|load| Measurement::begin(load, self.reporter.overloads(), request, received));
-        let (facts, handler) = (request.facts(), handling::scope(request.clone(), running));
+        let measurement = load
+            .filter(|_| is_only_attempt)
+            .map(|load| Measurement::begin(load, self.reporter.overloads(), received));
         self.last_spawned = facts.deadline.map(|deadline| (facts.turn, deadline));
         if facts.call_type == CallType::StreamingQuorumCall
             && facts.deadline.is_none()
             && !self.session.outbox().supports_cancel()
         {
-            self.watches.add(request);
+            self.watches.add(&request);
         }
         let permit = self.session.peer().permit.as_ref();
         let charge =
             permit.and_then(|permit| permit.charge_memory(MemoryHolder::ByHandler, size + REQUEST_OVERHEAD));
-        self.session.spawn(facts.id, facts.turn, handler.map(|()| drop((measurement, charge))));
+        self.memory =
+            self.workers.run(Job { handler, registration: Registration { request, measurement, charge } });
     }
 }
 
@@ -319,6 +330,7 @@ impl Dispatch for Dispatcher {
 
     fn begin(&mut self) {
         self.slice.begin();
+        self.workers.collect_idle();
         self.session.set_starting(true);
     }
 
@@ -342,7 +354,7 @@ impl Dispatch for Dispatcher {
     fn cancel(&mut self, id: MessageId) {
         let others = self.waiting.len().saturating_sub(1);
         if !self.waiting.cancel(id, |request| self.reporter.record_loss(request, Instant::now(), others)) {
-            self.session.cancel(id);
+            self.session.cancellations().cancel(id);
         }
     }
 
@@ -364,6 +376,22 @@ impl Dispatch for Dispatcher {
 
     fn is_idle(&self) -> bool {
         self.waiting.is_empty() && self.session.running() == 0
+    }
+
+    fn replies_to_come(&self) -> usize {
+        let running = self.session.running();
+        // If one of the handlers blocks its thread, another thread has to write the replies that have waited for it.
+        let has_second_thread =
+            || Handle::try_current().is_ok_and(|runtime| runtime.metrics().num_workers() > 1);
+        if running > 0 && !self.slice.is_spent() && has_second_thread() {
+            running + self.waiting.len()
+        } else {
+            0
+        }
+    }
+
+    fn trim(&mut self) {
+        self.workers.dismiss();
     }
 
     fn start(&mut self, cx: &mut Context<'_>) {

@@ -4,12 +4,14 @@ use std::future::poll_fn;
 use std::mem;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::task::Poll;
 
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+
+use crate::sync::CachePadded;
 
 /// A snapshot of what a server has open.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -39,6 +41,8 @@ pub(crate) enum Counted {
     Connection,
     Stream,
     GrpcCall,
+    /// A task for handlers, which may be idle.
+    Worker,
     Handler,
     Detached,
 }
@@ -47,16 +51,30 @@ pub(crate) enum Counted {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tasks {
     pub(crate) tracker: TaskTracker,
+    shared: Arc<Shared>,
+}
+
+#[derive(Debug, Default)]
+struct Shared {
     aborting: CancellationToken,
     /// The same, to be read without a lock: every task does that whenever it is polled.
-    is_aborted: Arc<AtomicBool>,
-    counts: Arc<[TaskTracker; Counted::Detached as usize + 1]>,
+    is_aborted: AtomicBool,
+    counts: CachePadded<[AtomicUsize; Counted::Detached as usize + 1]>,
+}
+
+/// Counts a task until it is dropped.
+struct CountGuard(Arc<Shared>, Counted);
+
+impl Drop for CountGuard {
+    fn drop(&mut self) {
+        self.0.counts[self.1 as usize].fetch_sub(1, SeqCst);
+    }
 }
 
 impl Tasks {
     /// What the tasks are; the rest is for the server to tell.
     pub(crate) fn stats(&self) -> ServerStats {
-        let count = |what: Counted| self.counts[what as usize].len();
+        let count = |what: Counted| self.shared.counts[what as usize].load(SeqCst);
         ServerStats {
             connections: count(Counted::Connection),
             streams: count(Counted::Stream),
@@ -67,10 +85,18 @@ impl Tasks {
         }
     }
 
+    pub(crate) fn count_up(&self, what: Counted) {
+        self.shared.counts[what as usize].fetch_add(1, SeqCst);
+    }
+
+    pub(crate) fn count_down(&self, what: Counted) {
+        self.shared.counts[what as usize].fetch_sub(1, SeqCst);
+    }
+
     /// Drops what still runs.
     pub(crate) fn abort(&self) {
-        self.is_aborted.store(true, SeqCst);
-        self.aborting.cancel();
+        self.shared.is_aborted.store(true, SeqCst);
+        self.shared.aborting.cancel();
     }
 
     /// Runs a task until it ends or all tasks are dropped. Box large futures: each layer around the task reserves space
@@ -80,8 +106,11 @@ impl Tasks {
         what: Counted,
         task: impl Future<Output = T> + Send + 'static,
     ) -> JoinHandle<Option<T>> {
-        let (aborting, is_aborted) = (self.aborting.clone(), self.is_aborted.clone());
-        let task = async move {
+        self.count_up(what);
+        let guard = CountGuard(self.shared.clone(), what);
+        self.tracker.spawn(async move {
+            let guard = guard;
+            let Shared { aborting, is_aborted, .. } = &*guard.0;
             let (mut task, mut aborted, mut is_first) = (pin!(task), pin!(aborting.cancelled()), true);
             poll_fn(|cx| {
                 // The waker of a task does not change, so the token needs it once.
@@ -92,7 +121,6 @@ impl Tasks {
                 task.as_mut().poll(cx).map(Some)
             })
             .await
-        };
-        self.tracker.spawn(self.counts[what as usize].track_future(task))
+        })
     }
 }

@@ -56,4 +56,5 @@ mod system;
 mod tls;
 mod too_long;
 mod unix;
+mod waiting_handlers;
 mod wire;

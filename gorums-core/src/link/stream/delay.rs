@@ -1,8 +1,11 @@
-//! Whether a batch waits for more requests before it is written. Pure.
+//! Whether a batch waits for more messages before it is written. Pure.
 //!
 //! A write costs as much as some twenty short requests. With many calls in flight, replies are about to wake callers, who then
 //! queue more. So the task that writes lets them run first. It never sleeps for that: on an idle runtime, all rounds together
 //! take microseconds.
+//!
+//! Replies wait in the same way for handlers that are about to finish, but only while each round adds a reply. So they do not wait
+//! for a slow handler.
 
 use std::time::Duration;
 
@@ -33,21 +36,48 @@ pub(super) enum Round {
     Sockets,
 }
 
-/// Since when the next batch has waited, and for how many rounds.
+/// How many more messages a batch may get soon.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Outlook {
+    /// The calls in flight, whose callers may soon make further ones.
+    pub(super) calls: usize,
+    /// The peer's requests that are unanswered while handlers are running.
+    pub(super) replies: usize,
+}
+
+/// The wait of the next batch, if it has begun.
 #[derive(Default)]
-pub(super) struct Delay(Option<(Instant, u8)>);
+pub(super) struct Delay(Option<Wait>);
+
+#[derive(Clone, Copy)]
+struct Wait {
+    since: Instant,
+    rounds: u8,
+    /// The length of the batch before the last round.
+    bytes: usize,
+}
 
 impl Delay {
-    /// What the batch waits for next, with so many `calls` in flight; `None` if it is written now.
-    pub(super) fn next(&mut self, load: Load, calls: usize, now: impl FnOnce() -> Instant) -> Option<Round> {
-        let Some((since, rounds)) = self.0.take() else {
-            self.0 = (calls > FEW_CALLS).then(|| (now(), 1));
+    /// What the batch waits for next; `None` if it is written now.
+    pub(super) fn next(
+        &mut self,
+        load: Load,
+        outlook: Outlook,
+        now: impl FnOnce() -> Instant,
+    ) -> Option<Round> {
+        let Some(Wait { since, rounds, bytes }) = self.0.take() else {
+            let is_busy = outlook.calls.max(outlook.replies) > FEW_CALLS;
+            self.0 = is_busy.then(|| Wait { since: now(), rounds: 1, bytes: load.bytes });
             return self.0.map(|_| Round::Tasks);
         };
-        let may_grow = !load.has_replies && load.bytes < ENOUGH && 4 * load.requests < 3 * calls;
-        self.0 =
-            (may_grow && rounds < MAX_ROUNDS && now() < since + MAX_DELAY).then_some((since, rounds + 1));
-        self.0.map(|_| Round::Sockets)
+        let (round, may_grow) = if load.has_replies {
+            (Round::Tasks, outlook.replies > 0 && load.bytes > bytes)
+        } else {
+            (Round::Sockets, rounds < MAX_ROUNDS && 4 * load.requests < 3 * outlook.calls)
+        };
+        let waits = may_grow && load.bytes < ENOUGH && now() < since + MAX_DELAY;
+        self.0 = waits.then_some(Wait { since, rounds: rounds.saturating_add(1), bytes: load.bytes });
+        waits.then_some(round)
     }
 }
 
@@ -71,7 +101,27 @@ mod tests {
         ] {
             let start = Instant::now();
             let waits = |round: &u64| {
-                delay.next(load, calls, || start + Duration::from_micros(round * micros)).is_some()
+                delay
+                    .next(load, Outlook { calls, replies: 0 }, || {
+                        start + Duration::from_micros(round * micros)
+                    })
+                    .is_some()
+            };
+            assert_eq!((0..100).take_while(waits).count(), rounds);
+        }
+    }
+
+    #[test]
+    fn replies_wait_only_while_each_round_adds_one() {
+        // The replies to come, the bytes and the microseconds that a round adds, and the rounds.
+        for (replies, bytes, micros, rounds) in
+            [(64, 30, 10, 50), (64, 0, 10, 1), (64, 32 << 10, 10, 2), (20, 30, 10, 20), (8, 30, 10, 0)]
+        {
+            let (mut delay, start) = (Delay::default(), Instant::now());
+            let waits = |&round: &usize| {
+                let load = Load { bytes: 30 + round * bytes, requests: 0, has_replies: true };
+                let outlook = Outlook { calls: 0, replies: replies - round };
+                delay.next(load, outlook, || start + Duration::from_micros(round as u64 * micros)).is_some()
             };
             assert_eq!((0..100).take_while(waits).count(), rounds);
         }

@@ -178,7 +178,7 @@ impl<T: Transport> Driver<T> {
     #[cold]
     fn trim_if_due(&mut self, cx: &mut Context<'_>) {
         while self.trim_timer.as_mut().is_some_and(|timer| timer.as_mut().poll(cx).is_ready()) {
-            self.router.outbox().trim();
+            self.router.trim();
             let may_free_more = self.transport.trim() | self.channel().trim();
             self.trim_timer = may_free_more.then(|| Box::pin(sleep(TRIM_DELAY)));
         }

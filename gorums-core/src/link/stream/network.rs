@@ -12,7 +12,7 @@ use crate::link::channel::Channel;
 use crate::link::queue::Outgoing;
 use crate::link::router::MessageRouter;
 use crate::link::stream::batch::{Batch, MAX_EXTRA_TIMEOUT_DIGITS};
-use crate::link::stream::delay::{Delay, Load, Round};
+use crate::link::stream::delay::{Delay, Load, Outlook, Round};
 use crate::link::stream::driver::{End, NextPass, Transport};
 use crate::link::stream::portion::Portions;
 use crate::link::stream::precedence::ReplyPrecedence;
@@ -339,7 +339,8 @@ impl Network {
             if self.outgoing_batch.is_empty() {
                 let calls =
                     if load.requests > 0 { self.channel.pool().pending().calls_in_flight() } else { 0 };
-                match self.write_delay.next(load, calls, Instant::now) {
+                let replies = if load.has_replies { router.replies_to_come() } else { 0 };
+                match self.write_delay.next(load, Outlook { calls, replies }, Instant::now) {
                     Some(Round::Tasks) => return Ok(NextPass::AfterOtherTasks),
                     Some(Round::Sockets) => {
                         // Polling `yield_now` schedules a wake-up for after the runtime has polled its sockets. Waking

@@ -118,6 +118,12 @@ pub(crate) trait Dispatch: Send {
     /// Whether no request is waiting for its turn and no handler is running.
     fn is_idle(&self) -> bool;
 
+    /// How many requests are unanswered, if handlers are running that may answer soon; otherwise 0.
+    fn replies_to_come(&self) -> usize;
+
+    /// Frees the tasks and the memory that only past requests have needed.
+    fn trim(&mut self);
+
     /// Enables the protocol features that the peer has announced in its headers.
     fn apply_peer_headers(&self, headers: &HeaderMap);
 

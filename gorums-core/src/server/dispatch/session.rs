@@ -1,6 +1,5 @@
 //! What the handlers of one stream share: whose turn it is, who is running, and the way back to the caller.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{
     AtomicBool, AtomicU64, AtomicUsize,
@@ -11,9 +10,7 @@ use std::task::Waker;
 
 use bytes::BytesMut;
 use http::HeaderMap;
-use smallvec::SmallVec;
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
@@ -26,6 +23,7 @@ use crate::link::node::Node;
 use crate::link::stream::outbox::Outbox;
 use crate::link::stream::serving::MAX_REPLY_BYTES;
 use crate::peer::access::Permit;
+use crate::server::dispatch::cancellations::Cancellations;
 use crate::server::dispatch::delay::Delay;
 use crate::server::peers::registry::Registry;
 use crate::server::tasks::{Counted, Tasks};
@@ -80,14 +78,10 @@ pub(crate) struct Session {
     supports_short: AtomicBool,
     /// The caller understands reports of the load.
     supports_load: AtomicBool,
-    closed: CancellationToken,
-    /// The same as `closed`, but cheaper to read, because it is read for every request.
     is_closed: AtomicBool,
     /// Requests are being started. The turn is checked again before this ends.
     starting: AtomicBool,
-    /// By request and turn: a call that retries after an error uses the same id again, and the handler of the failed
-    /// attempt may not have ended yet.
-    cancellations: Mutex<BTreeMap<(MessageId, u64), Option<CancellationToken>>>,
+    cancellations: Cancellations,
     /// Wakes the task that starts the remaining requests after the stream has ended.
     finisher: Mutex<Option<Waker>>,
 }
@@ -116,10 +110,9 @@ impl Session {
             waiting: AtomicUsize::new(0),
             long_waits_for_limit: AtomicUsize::new(0),
             last_reached_limit: Mutex::default(),
-            closed: CancellationToken::new(),
             is_closed: AtomicBool::new(false),
             starting: AtomicBool::new(false),
-            cancellations: Mutex::default(),
+            cancellations: Cancellations::default(),
             finisher: Mutex::default(),
         })
     }
@@ -256,20 +249,17 @@ impl Session {
         if self.has_long_wait_for_limit() { *self.last_reached_limit.lock() } else { None }
     }
 
-    /// Lets a handler that did not finish at once go on in a task of its own.
-    pub(crate) fn spawn(
-        self: &Arc<Self>,
-        id: MessageId,
-        turn: u64,
-        handler: impl Future<Output = ()> + Send + 'static,
-    ) {
+    /// Counts a handler that did not finish at once as running.
+    pub(crate) fn handler_begins(&self) {
         self.running.fetch_add(1, AcqRel);
-        self.cancellations.lock().entry((id, turn)).or_default();
-        let guard = RunningGuard { session: self.clone(), id, turn };
-        self.tasks.spawn(Counted::Handler, async move {
-            let _guard = guard;
-            handler.await;
-        });
+        self.tasks.count_up(Counted::Handler);
+    }
+
+    pub(crate) fn handler_ends(&self) {
+        self.tasks.count_down(Counted::Handler);
+        let before = self.running.fetch_sub(1, AcqRel);
+        debug_assert!(before > 0, "no handler was running");
+        self.wake();
     }
 
     /// The tasks of the server.
@@ -277,42 +267,14 @@ impl Session {
         &self.tasks
     }
 
-    /// The token that tells the handler of a request that its caller has gone.
-    pub(crate) fn cancellation(&self, id: MessageId, turn: u64) -> CancellationToken {
-        let mut cancellations = self.cancellations.lock();
-        let token = cancellations.entry((id, turn)).or_default();
-        token.get_or_insert_with(|| self.closed.child_token()).clone()
-    }
-
-    pub(crate) fn forget_cancellation(&self, id: MessageId, turn: u64) {
-        self.cancellations.lock().remove(&(id, turn));
-    }
-
-    /// The caller has given a request up that may be running.
-    pub(crate) fn cancel(&self, id: MessageId) {
-        let tokens: SmallVec<[_; 1]> = {
-            let mut cancellations = self.cancellations.lock();
-            let running = cancellations.range_mut((id, 0)..=(id, u64::MAX));
-            running.map(|(_, token)| token.get_or_insert_with(|| self.closed.child_token()).clone()).collect()
-        };
-        tokens.iter().for_each(CancellationToken::cancel);
-    }
-
-    /// Whether the caller is known to have given up a request that runs.
-    pub(crate) fn is_cancelled(&self, id: MessageId, turn: u64) -> bool {
-        let cancellations = self.cancellations.lock();
-        cancellations.get(&(id, turn)).and_then(Option::as_ref).is_some_and(CancellationToken::is_cancelled)
-    }
-
-    /// Whether a handler of another attempt of the same call is running.
-    pub(crate) fn has_other_attempt(&self, id: MessageId, turn: u64) -> bool {
-        self.cancellations.lock().range((id, 0)..=(id, u64::MAX)).any(|((_, other), _)| *other != turn)
+    pub(crate) fn cancellations(&self) -> &Cancellations {
+        &self.cancellations
     }
 
     /// The stream has ended: handlers are told, and nobody is there to get replies.
     pub(crate) fn close(&self) {
         self.is_closed.store(true, SeqCst);
-        self.closed.cancel();
+        self.cancellations.cancel_all();
         self.wake();
     }
 
@@ -388,47 +350,5 @@ impl Session {
         if self.is_local() || self.supports_end.load(Relaxed) {
             self.reply_status(id, method, &Status::ok(""));
         }
-    }
-}
-
-struct RunningGuard {
-    session: Arc<Session>,
-    id: MessageId,
-    turn: u64,
-}
-
-impl Drop for RunningGuard {
-    fn drop(&mut self) {
-        self.session.forget_cancellation(self.id, self.turn);
-        let before = self.session.running.fetch_sub(1, AcqRel);
-        debug_assert!(before > 0, "no handler was running");
-        self.session.wake();
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::future::{pending, ready};
-
-    use super::*;
-    use crate::id::Initiator;
-
-    /// G8: a call that asks again after an error does so while the guard of the handler that has answered is still there.
-    #[tokio::test]
-    async fn an_attempt_that_ends_leaves_the_next_one_what_cancels_it() {
-        let nodes = Node::detached(1);
-        let channel = nodes.nodes()[0].channel().clone();
-        let session = Session::new(Peer::default(), channel, Arc::default(), Tasks::default(), None);
-        let id = MessageId::new(Initiator::Client, 1);
-        // Its task, and so the end of the first attempt, comes to run when this one waits.
-        session.spawn(id, 0, ready(()));
-        session.spawn(id, 1, pending());
-        while session.running() > 1 {
-            tokio::task::yield_now().await;
-        }
-        session.cancel(id);
-        assert!(session.is_cancelled(id, 1));
-        assert!(session.cancellation(id, 1).is_cancelled());
-        session.tasks().abort();
     }
 }

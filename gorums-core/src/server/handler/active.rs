@@ -94,7 +94,7 @@ impl Active {
     /// Ends a streaming call with an error, and tells its handler to return.
     pub(crate) fn end_stream_with(&self, status: &Status) {
         self.cut_short.store(true, Relaxed);
-        self.session.cancel(self.facts.id);
+        self.session.cancellations().cancel(self.facts.id);
         self.session.reply_status(self.facts.id, self.facts.method, status);
     }
 
@@ -115,7 +115,7 @@ impl Active {
     fn forget_cancellation(&mut self) {
         if std::mem::take(self.asked_for_cancellation.get_mut()) {
             *self.cut_short.get_mut() = false;
-            self.session.forget_cancellation(self.facts.id, self.facts.turn);
+            self.session.cancellations().remove(self.facts.id, self.facts.turn);
         }
     }
 }
@@ -152,7 +152,7 @@ impl CurrentRequest for Active {
 
     fn cancellation(&self) -> CancellationToken {
         self.asked_for_cancellation.store(true, Relaxed);
-        self.session.cancellation(self.facts.id, self.facts.turn)
+        self.session.cancellations().token(self.facts.id, self.facts.turn)
     }
 
     fn on_nested_call_start(&self) {

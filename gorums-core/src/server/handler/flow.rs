@@ -136,7 +136,7 @@ impl FlowHandle {
         let (session, facts) = (request.session(), request.facts());
         let flow = session.outbox().flows().open(facts.id.sequence(), is_upload);
         // An interceptor may have held the request back.
-        if session.is_cancelled(facts.id, facts.turn) {
+        if session.cancellations().is_cancelled(facts.id, facts.turn) {
             flow.cancel();
         }
         Self { request: request.clone(), flow }
@@ -232,7 +232,7 @@ fn interruption(request: &Active) -> Result<(), Status> {
     let (session, facts) = (request.session(), request.facts());
     if facts.deadline.is_some_and(|deadline| Instant::now() >= deadline) {
         Err(deadline_passed())
-    } else if session.is_closed() || session.is_cancelled(facts.id, facts.turn) {
+    } else if session.is_closed() || session.cancellations().is_cancelled(facts.id, facts.turn) {
         Err(cancelled())
     } else {
         Ok(())

@@ -11,6 +11,13 @@ pub(crate) type Running = ReusableBoxFuture<'static, ()>;
 #[derive(Default)]
 pub(crate) struct HandlerMemory(Option<Running>);
 
+impl From<Running> for HandlerMemory {
+    /// Takes the memory of a handler that has finished.
+    fn from(finished: Running) -> Self {
+        Self(Some(finished))
+    }
+}
+
 impl HandlerMemory {
     /// Polls a handler once. One that has not finished takes the memory along.
     #[inline]

@@ -297,7 +297,7 @@ impl<Resp> Updates<Resp> {
             flow.credit().await.inspect_err(|_| request.cancellation().cancel())?;
         }
         if session.room_for_reply(MAX_REPLY_BYTES).await
-            && !session.is_cancelled(facts.id, facts.turn)
+            && !session.cancellations().is_cancelled(facts.id, facts.turn)
             && let Some(len) = self.replier.update(self.codec, response)
         {
             if let Some(flow) = &self.flow {

@@ -11,6 +11,7 @@ use tonic::Code;
 
 use crate::link::stream::outbox::Outbox;
 use crate::overload::admission::meter::{Meter, Outcome, Sample};
+use crate::server::dispatch::cancellations::EndedAttempt;
 use crate::server::handler::active::Active;
 use crate::sync::Mutex;
 use crate::wire::LoadReport;
@@ -88,71 +89,46 @@ impl MethodLoad {
     }
 }
 
-/// A handler that counts as running until this is dropped.
+/// A handler that counts as running until its measurement [ends](Self::end).
 pub(crate) struct Measurement {
     load: Arc<MethodLoad>,
     overloads: Arc<Overloads>,
-    request: Arc<Active>,
     arrived: Instant,
     ahead: usize,
 }
 
 impl Measurement {
-    /// Returns `None` if an earlier attempt of the same call is still running: each call is measured once.
-    pub(crate) fn begin(
-        load: &Arc<MethodLoad>,
-        overloads: &Arc<Overloads>,
-        request: &Arc<Active>,
-        arrived: Instant,
-    ) -> Option<Self> {
-        if request.session().has_other_attempt(request.facts().id, request.facts().turn) {
-            return None;
-        }
+    pub(crate) fn begin(load: &Arc<MethodLoad>, overloads: &Arc<Overloads>, arrived: Instant) -> Self {
         let mut state = load.state.lock();
         let ahead = state.running;
         state.running += 1;
-        Some(Self {
-            load: load.clone(),
-            overloads: overloads.clone(),
-            request: request.clone(),
-            arrived,
-            ahead,
-        })
+        Self { load: load.clone(), overloads: overloads.clone(), arrived, ahead }
     }
 
-    /// `None` if the request has no deadline.
-    fn sample(&self) -> Option<Sample> {
-        let (session, facts, ended) = (self.request.session(), self.request.facts(), Instant::now());
-        let (deadline, is_ok) = (facts.deadline?, self.request.code() == Code::Ok);
+    /// Records how the handler has ended, if its request has a deadline.
+    pub(crate) fn end(self, request: &Active, attempt: EndedAttempt) {
+        let (ended, is_ok) = (Instant::now(), request.code() == Code::Ok);
+        let mut state = self.load.state.lock();
+        let State { running, meter } = &mut *state;
+        debug_assert!(*running > 0, "more handlers have ended than were started");
+        *running -= 1;
+        let Some(deadline) = request.facts().deadline else { return };
+        let was_overloaded = meter.is_overloaded();
         // The reply to an attempt that was cancelled still counts if the call is trying again. Under overload, it is late
         // all the same, so that the queue shrinks until calls need no second attempt.
-        let is_wanted = ended < deadline
-            && (!session.is_cancelled(facts.id, facts.turn)
-                || is_ok
-                    && !self.load.state.lock().meter.is_overloaded()
-                    && session.has_other_attempt(facts.id, facts.turn));
+        let is_wanted =
+            ended < deadline && (!attempt.is_cancelled || is_ok && !was_overloaded && attempt.is_repeated);
         let outcome = match (is_wanted, is_ok) {
             (true, _) => Outcome::InTime,
             (false, true) => Outcome::Late,
             (false, false) => Outcome::Missed,
         };
-        Some(Sample { arrived: self.arrived, ended, deadline, requests_ahead: Some(self.ahead), outcome })
-    }
-}
-
-impl Drop for Measurement {
-    fn drop(&mut self) {
-        let sample = self.sample();
-        let has_begun = {
-            let State { running, meter } = &mut *self.load.state.lock();
-            debug_assert!(*running > 0, "more handlers have ended than were started");
-            *running -= 1;
-            let was_overloaded = meter.is_overloaded();
-            sample.inspect(|sample| meter.record(sample, *running));
-            meter.is_overloaded() && !was_overloaded
-        };
-        if has_begun {
-            self.overloads.add(self.load.clone());
+        let sample =
+            Sample { arrived: self.arrived, ended, deadline, requests_ahead: Some(self.ahead), outcome };
+        meter.record(&sample, *running);
+        if meter.is_overloaded() && !was_overloaded {
+            drop(state);
+            self.overloads.add(self.load);
         }
     }
 }

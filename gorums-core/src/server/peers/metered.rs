@@ -142,6 +142,14 @@ impl Dispatch for Metered {
         self.inner.is_idle()
     }
 
+    fn replies_to_come(&self) -> usize {
+        self.inner.replies_to_come()
+    }
+
+    fn trim(&mut self) {
+        self.inner.trim();
+    }
+
     fn apply_peer_headers(&self, headers: &HeaderMap) {
         self.inner.apply_peer_headers(headers);
     }

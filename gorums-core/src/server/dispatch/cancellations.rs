@@ -1,0 +1,119 @@
+//! Finds the running handlers of a stream by the ids of their requests, so that their callers can cancel them.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+use smallvec::SmallVec;
+use tokio_util::sync::CancellationToken;
+
+use crate::id::MessageId;
+use crate::sync::Mutex;
+
+#[derive(Default)]
+pub(crate) struct Cancellations {
+    /// A call that retries uses the same id again, and the handler of the failed attempt may not have ended yet.
+    attempts: Mutex<BTreeMap<MessageId, SmallVec<[Attempt; 1]>>>,
+    /// The parent of all tokens.
+    stream_ended: CancellationToken,
+}
+
+struct Attempt {
+    turn: u64,
+    /// Made when it is first needed.
+    token: Option<CancellationToken>,
+}
+
+/// What is known of an attempt when its handler ends.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct EndedAttempt {
+    pub(crate) is_cancelled: bool,
+    /// A handler of another attempt of the same call is running.
+    pub(crate) is_repeated: bool,
+}
+
+impl Attempt {
+    fn token(&mut self, parent: &CancellationToken) -> CancellationToken {
+        self.token.get_or_insert_with(|| parent.child_token()).clone()
+    }
+
+    fn is_cancelled(&self) -> bool {
+        self.token.as_ref().is_some_and(CancellationToken::is_cancelled)
+    }
+}
+
+impl Cancellations {
+    /// Makes a request cancellable. Returns whether it is the only running attempt of its call.
+    pub(crate) fn insert(&self, id: MessageId, turn: u64) -> bool {
+        let mut all = self.attempts.lock();
+        let attempts = all.entry(id).or_default();
+        find_or_insert(attempts, turn);
+        attempts.len() == 1
+    }
+
+    /// The token that tells the handler of a request that its caller has gone.
+    pub(crate) fn token(&self, id: MessageId, turn: u64) -> CancellationToken {
+        find_or_insert(self.attempts.lock().entry(id).or_default(), turn).token(&self.stream_ended)
+    }
+
+    pub(crate) fn remove(&self, id: MessageId, turn: u64) -> EndedAttempt {
+        let mut all = self.attempts.lock();
+        let Entry::Occupied(mut entry) = all.entry(id) else { return EndedAttempt::default() };
+        let attempts = entry.get_mut();
+        let ended =
+            attempts.iter().position(|attempt| attempt.turn == turn).map(|at| attempts.swap_remove(at));
+        let is_repeated = !attempts.is_empty();
+        if !is_repeated {
+            entry.remove();
+        }
+        drop(all);
+        EndedAttempt { is_cancelled: ended.is_some_and(|attempt| attempt.is_cancelled()), is_repeated }
+    }
+
+    /// Whether the caller is known to have given up a request that runs.
+    pub(crate) fn is_cancelled(&self, id: MessageId, turn: u64) -> bool {
+        let all = self.attempts.lock();
+        all.get(&id).into_iter().flatten().any(|attempt| attempt.turn == turn && attempt.is_cancelled())
+    }
+
+    /// Cancels all running attempts of a call.
+    pub(crate) fn cancel(&self, id: MessageId) {
+        let tokens: SmallVec<[_; 1]> = {
+            let mut all = self.attempts.lock();
+            all.get_mut(&id).into_iter().flatten().map(|attempt| attempt.token(&self.stream_ended)).collect()
+        };
+        tokens.iter().for_each(CancellationToken::cancel);
+    }
+
+    /// Cancels all requests, also those that ask for their token later.
+    pub(crate) fn cancel_all(&self) {
+        self.stream_ended.cancel();
+    }
+}
+
+fn find_or_insert(attempts: &mut SmallVec<[Attempt; 1]>, turn: u64) -> &mut Attempt {
+    let at = attempts.iter().position(|attempt| attempt.turn == turn).unwrap_or_else(|| {
+        attempts.push(Attempt { turn, token: None });
+        attempts.len() - 1
+    });
+    &mut attempts[at]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::id::Initiator;
+
+    /// G8: a call that asks again after an error does so while the handler that has answered is still registered.
+    #[test]
+    fn an_attempt_that_ends_leaves_the_next_one_what_cancels_it() {
+        let (cancellations, id) = (Cancellations::default(), MessageId::new(Initiator::Client, 1));
+        assert!(cancellations.insert(id, 0));
+        assert!(!cancellations.insert(id, 1));
+        assert!(cancellations.remove(id, 0).is_repeated);
+        cancellations.cancel(id);
+        assert!(cancellations.is_cancelled(id, 1));
+        assert!(cancellations.token(id, 1).is_cancelled());
+        assert!(cancellations.remove(id, 1).is_cancelled);
+        assert!(cancellations.attempts.lock().is_empty());
+    }
+}

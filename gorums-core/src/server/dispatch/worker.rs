@@ -1,0 +1,202 @@
+//! The tasks in which waiting handlers go on. A stream uses them again, together with the memory of their handlers.
+//!
+//! A worker runs one handler at a time, so handlers spread over the cores and block no other handler, as if each had a new task.
+//! The dispatcher polls a new handler with the waker of an idle worker. So the worker first runs when the handler can go on.
+
+use std::future::poll_fn;
+use std::mem;
+use std::sync::Arc;
+use std::task::{Poll, Waker};
+
+use crate::link::calls::handling::run_with_current_request;
+use crate::peer::access::Charge;
+use crate::server::handler::active::{Active, RequestSlot};
+use crate::server::handler::memory::{HandlerMemory, Running};
+use crate::server::overload::load::Measurement;
+use crate::server::tasks::Counted;
+use crate::sync::Mutex;
+
+/// The most idle workers that a stream keeps: as many as the default of `max_concurrent_requests` can need.
+const MAX_IDLE: usize = 1024;
+/// The same for a peer with limits, which the memory of idle workers does not count against.
+const MAX_IDLE_WITH_LIMITS: usize = 16;
+
+/// A handler that did not finish at once.
+pub(super) struct Job {
+    pub(super) handler: Running,
+    pub(super) registration: Registration,
+}
+
+/// Counts a handler as running until this is dropped.
+pub(super) struct Registration {
+    pub(super) request: Arc<Active>,
+    pub(super) measurement: Option<Measurement>,
+    pub(super) charge: Option<Charge>,
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        self.charge = None;
+        let (session, facts) = (self.request.session(), self.request.facts());
+        let attempt = session.cancellations().remove(facts.id, facts.turn);
+        if let Some(measurement) = self.measurement.take() {
+            measurement.end(&self.request, attempt);
+        }
+        session.handler_ends();
+    }
+}
+
+/// Memory for a request and its handler.
+#[derive(Default)]
+pub(super) struct Memory {
+    pub(super) request: RequestSlot,
+    pub(super) handler: HandlerMemory,
+}
+
+/// The workers of one stream. Dropping this ends the idle ones, and the others after their handlers.
+pub(super) struct Workers {
+    /// Idle workers that the dispatcher can use without a lock. The last one is the next.
+    ready: Vec<Idle>,
+    /// Absent until a handler has had to wait.
+    returned: Option<Arc<Returned>>,
+    max_idle: usize,
+}
+
+/// Workers that have become idle since the dispatcher last looked; `None` once it takes no more.
+type Returned = Mutex<Option<Vec<Idle>>>;
+
+/// A worker without a job, and the memory of its last one.
+struct Idle {
+    inbox: Arc<Mutex<Inbox>>,
+    waker: Waker,
+    memory: Memory,
+}
+
+enum Inbox {
+    Empty,
+    /// The worker was woken before its job arrived, and has to be woken again.
+    Woken,
+    Job(Job),
+    Closed,
+}
+
+impl Workers {
+    pub(super) fn new(has_limits: bool) -> Self {
+        let max_idle = if has_limits { MAX_IDLE_WITH_LIMITS } else { MAX_IDLE };
+        Self { ready: Vec::new(), returned: None, max_idle }
+    }
+
+    /// The waker with which the next handler has to be polled; `None` if it would get a new worker, which polls it at once.
+    #[inline]
+    pub(super) fn next_waker(&self) -> Option<&Waker> {
+        self.ready.last().map(|worker| &worker.waker)
+    }
+
+    /// Takes back the workers that have become idle, if no other is ready. Must not be called between
+    /// [`next_waker`](Self::next_waker) and [`run`](Self::run).
+    #[inline]
+    pub(super) fn collect_idle(&mut self) {
+        if let Some(returned) = &self.returned
+            && self.ready.is_empty()
+            && let Some(returned) = &mut *returned.lock()
+        {
+            mem::swap(&mut self.ready, returned);
+        }
+    }
+
+    /// Lets the next worker go on with a handler. Returns memory for the next request.
+    pub(super) fn run(&mut self, job: Job) -> Memory {
+        let memory = if let Some(worker) = self.ready.pop() {
+            worker.deliver(Inbox::Job(job));
+            worker.memory
+        } else {
+            let returned = self.returned.get_or_insert_with(|| Arc::new(Mutex::new(Some(Vec::new()))));
+            let session = job.registration.request.session().clone();
+            session.tasks().spawn(Counted::Worker, work(job, returned.clone(), self.max_idle));
+            Memory::default()
+        };
+        self.collect_idle();
+        memory
+    }
+
+    /// Ends the idle workers now, and the busy ones after their handlers.
+    pub(super) fn dismiss(&mut self) {
+        let returned = self.returned.take().and_then(|returned| returned.lock().take());
+        for worker in mem::take(&mut self.ready).into_iter().chain(returned.into_iter().flatten()) {
+            worker.deliver(Inbox::Closed);
+        }
+    }
+}
+
+impl Drop for Workers {
+    fn drop(&mut self) {
+        self.dismiss();
+    }
+}
+
+impl Idle {
+    fn deliver(&self, content: Inbox) {
+        let ends = matches!(content, Inbox::Closed);
+        let mut inbox = self.inbox.lock();
+        // The task of a closed inbox was aborted. Its job is dropped after the lock is released.
+        let before =
+            if matches!(*inbox, Inbox::Closed) { content } else { mem::replace(&mut *inbox, content) };
+        drop(inbox);
+        if ends || matches!(before, Inbox::Woken) {
+            self.waker.wake_by_ref();
+        }
+    }
+}
+
+/// The task of a worker.
+async fn work(mut job: Job, returned: Arc<Returned>, max_idle: usize) {
+    let inbox = InboxGuard(Arc::new(Mutex::new(Inbox::Empty)));
+    loop {
+        let Job { mut handler, registration } = job;
+        let waker = poll_fn(|cx| {
+            run_with_current_request(&registration.request, || handler.poll(cx)).map(|()| cx.waker().clone())
+        })
+        .await;
+        let request = registration.request.clone();
+        drop(registration);
+        let mut memory = Memory { request: RequestSlot::default(), handler: handler.into() };
+        memory.request.end(request);
+        match returned.lock().as_mut().filter(|idle| idle.len() < max_idle) {
+            Some(idle) => idle.push(Idle { inbox: inbox.0.clone(), waker, memory }),
+            None => return,
+        }
+        let Some(next) = inbox.next_job().await else { return };
+        job = next;
+    }
+}
+
+/// The worker's end of its inbox. If the task is aborted, this drops a job that has not been taken yet.
+struct InboxGuard(Arc<Mutex<Inbox>>);
+
+impl InboxGuard {
+    /// Waits until the task is woken and has a job. `None` if the worker is dismissed.
+    fn next_job(&self) -> impl Future<Output = Option<Job>> {
+        let mut was_woken = false;
+        poll_fn(move |_| {
+            if !mem::replace(&mut was_woken, true) {
+                return Poll::Pending;
+            }
+            let mut inbox = self.0.lock();
+            match mem::replace(&mut *inbox, Inbox::Empty) {
+                Inbox::Job(job) => Poll::Ready(Some(job)),
+                Inbox::Closed => Poll::Ready(None),
+                Inbox::Empty | Inbox::Woken => {
+                    *inbox = Inbox::Woken;
+                    Poll::Pending
+                }
+            }
+        })
+    }
+}
+
+impl Drop for InboxGuard {
+    fn drop(&mut self) {
+        let left = mem::replace(&mut *self.0.lock(), Inbox::Closed);
+        drop(left);
+    }
+}

@@ -1,0 +1,177 @@
+//! Handlers that go on after an await: they use all threads, and hold up neither their stream nor finished replies.
+
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::{Arc, Condvar, Mutex};
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use gorums_core::testing::Network;
+use gorums_core::{Configuration, Methods, Server, ServerContext, ServerHandle, Service, Status};
+use tokio::time::{Instant, sleep};
+
+use crate::common::{ECHO, OnConfiguration, Text, number, within};
+
+/// More calls than those beside which a reply is written at once.
+const MANY: u64 = 40;
+
+/// Runs a function for each request, with its number.
+struct Handler<F>(F);
+
+impl<F, Fut> Service for Handler<F>
+where
+    F: Fn(ServerContext, u64) -> Fut + Send + Sync + 'static,
+    Fut: Future<Output = ()> + Send + 'static,
+{
+    const NAME: &'static str = "test.Test";
+
+    fn register(self, methods: &mut Methods) {
+        methods.two_way(&ECHO, &Arc::new(self), |handler, ctx, request: Text| async move {
+            (handler.0)(ctx, request.number).await;
+            Ok::<_, Status>(request)
+        });
+    }
+}
+
+async fn serve(service: impl Service) -> (Configuration, ServerHandle) {
+    let network = Network::new();
+    let server = Server::builder().add_service(service).with_incoming(network.listen("node:1"));
+    let handle = server.handle();
+    tokio::spawn(server.serve());
+    let builder = Configuration::builder().node(1, "node:1").connector(network);
+    (builder.connect().await.unwrap(), handle)
+}
+
+/// Sends all calls at once, and returns a future for the number in each reply.
+fn send(
+    node: &Configuration,
+    numbers: impl Iterator<Item = u64>,
+) -> Vec<impl Future<Output = Result<u64, gorums_core::QuorumError>>> {
+    let call = |value| node.quorum_call(&ECHO, number(value)).no_timeout().send().all();
+    numbers.map(call).map(|reply| async { reply.await.map(|reply| reply.number) }).collect()
+}
+
+/// A counter for which threads can block.
+#[derive(Default)]
+struct Latch(Mutex<u64>, Condvar);
+
+impl Latch {
+    fn count_up(&self) {
+        *self.0.lock().unwrap() += 1;
+        self.1.notify_all();
+    }
+
+    fn block_until(&self, count: u64) {
+        let limit = Duration::from_secs(60);
+        let waited = self.1.wait_timeout_while(self.0.lock().unwrap(), limit, |now| *now < count).unwrap().1;
+        assert!(!waited.timed_out(), "the count has not reached {count}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn handlers_of_one_client_compute_on_several_threads() {
+    let latch = Arc::<Latch>::default();
+    let (node, _) = serve(Handler(move |ctx: ServerContext, round| {
+        let latch = latch.clone();
+        async move {
+            ctx.release();
+            sleep(Duration::from_millis(1)).await;
+            latch.count_up();
+            latch.block_until(2 * round);
+        }
+    }))
+    .await;
+    // From the second round on, tasks are used again.
+    for round in 1..=5 {
+        assert_eq!(try_join_all(send(&node, [round; 2].into_iter())).await.unwrap(), [round; 2]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn a_handler_that_blocks_after_an_await_holds_up_no_other_reply() {
+    for is_concurrent in [false, true] {
+        let latch = Arc::<Latch>::default();
+        let blocking = latch.clone();
+        let (node, _) = serve(Handler(move |ctx: ServerContext, value| {
+            let latch = blocking.clone();
+            async move {
+                if is_concurrent {
+                    ctx.release();
+                }
+                sleep(Duration::from_millis(u64::from(value == MANY))).await;
+                if value == MANY {
+                    latch.block_until(1);
+                }
+            }
+        }))
+        .await;
+        let mut replies: Vec<_> = send(&node, 0..2 * MANY).into_iter().zip(0..).collect();
+        let waits = |value| value == MANY || value > MANY && !is_concurrent;
+        for (reply, value) in replies.extract_if(.., |(_, value)| !waits(*value)) {
+            assert_eq!(within("a reply beside the blocked handler", reply).await.unwrap(), value);
+        }
+        latch.count_up();
+        for (reply, value) in replies {
+            assert_eq!(reply.await.unwrap(), value);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_finished_reply_does_not_wait_for_a_slow_successor() {
+    let pause = Duration::from_millis(10);
+    let (node, _) = serve(Handler(move |ctx, _| async move {
+        sleep(pause).await;
+        drop(ctx);
+    }))
+    .await;
+    let start = Instant::now();
+    for (reply, handlers) in send(&node, 0..MANY).into_iter().zip(1..) {
+        reply.await.unwrap();
+        assert_eq!(start.elapsed(), pause * handlers);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_tasks_of_handlers_end_when_their_stream_rests() {
+    let (node, _) = serve(Handler(|ctx: ServerContext, _| {
+        ctx.release();
+        sleep(Duration::from_millis(1))
+    }))
+    .await;
+    let alive = || tokio::runtime::Handle::current().metrics().num_alive_tasks();
+    sleep(Duration::from_secs(30)).await;
+    let at_rest = alive();
+    for _ in 0..3 {
+        try_join_all(send(&node, 0..MANY)).await.unwrap();
+    }
+    sleep(Duration::from_secs(30)).await;
+    assert_eq!(alive(), at_rest);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_abort_drops_handlers_whose_tasks_have_served_others() {
+    struct Dropped(Arc<AtomicU64>);
+    impl Drop for Dropped {
+        fn drop(&mut self) {
+            self.0.fetch_add(1, SeqCst);
+        }
+    }
+
+    let dropped = Arc::<AtomicU64>::default();
+    let counter = dropped.clone();
+    let (node, server) = serve(Handler(move |ctx: ServerContext, seconds| {
+        let guard = Dropped(counter.clone());
+        ctx.release();
+        async move {
+            sleep(Duration::from_secs(seconds)).await;
+            drop(guard);
+        }
+    }))
+    .await;
+    try_join_all(send(&node, (0..MANY).map(|_| 1))).await.unwrap();
+    let _hanging = send(&node, (0..MANY).map(|_| 1_000));
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!((server.stats().handlers, dropped.load(SeqCst)), (MANY as usize, MANY));
+    server.abort().await;
+    assert_eq!((server.stats().handlers, dropped.load(SeqCst)), (0, 2 * MANY));
+}
