@@ -1,5 +1,7 @@
 //! The hot paths, each to be done so many times.
 
+mod awaiting;
+
 use std::hint::black_box;
 use std::time::Duration;
 
@@ -37,6 +39,17 @@ pub(crate) const OPERATIONS: &[Operation] = &[
     Operation { name: "quorum call of 3 in memory", times: 300, run: quorum_call },
     Operation { name: "64 quorum calls of 3 in memory at once", times: 20, run: quorum_calls },
     Operation { name: "64 multicasts to 3 in memory at once", times: 20, run: multicasts },
+    Operation { name: "64 quorum calls whose handlers await, in order", times: 10, run: awaiting::ordered },
+    Operation {
+        name: "64 quorum calls whose handlers await, concurrent",
+        times: 10,
+        run: awaiting::concurrent,
+    },
+    Operation {
+        name: "the same with an interceptor, metadata and retries",
+        times: 10,
+        run: awaiting::intercepted,
+    },
 ];
 
 /// Does an operation so often.

@@ -1,15 +1,20 @@
-//! Options that make a benchmark more like a deployment: processes, TLS, metrics, work, distance and spikes.
+//! Options that make a benchmark more like a deployment: handlers, processes, TLS, metrics, work, distance and spikes.
 
 use std::time::Duration;
 
 use clap::Args;
 use serde::{Deserialize, Serialize};
 
+use crate::handler::Handler;
+
 /// The conditions of a measurement. By default there are none.
 #[derive(Args, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag of the command line")]
 pub(crate) struct Conditions {
+    /// What a node does for each request that has one reply
+    #[arg(long, value_enum, value_name = "NAME", default_value = "echo", conflicts_with = "remotes")]
+    pub(crate) handler: Handler,
     /// Run each node in a process of its own
     #[arg(long, conflicts_with = "remotes")]
     pub(crate) processes: bool,
@@ -19,6 +24,9 @@ pub(crate) struct Conditions {
     /// Record the metrics of gorums for Prometheus, and render them each second
     #[arg(long, conflicts_with = "remotes")]
     pub(crate) metrics: bool,
+    /// With `--metrics`, let histograms record only one in so many durations
+    #[arg(long, value_name = "N", requires = "metrics")]
+    pub(crate) sample_histograms: Option<u32>,
     /// Each request with one reply occupies one of a node's four workers for so long, and calls have 5 s; for gorums and tonic
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration, conflicts_with = "remotes")]
     pub(crate) work: Option<Duration>,
@@ -45,6 +53,8 @@ impl Conditions {
             (self.no_lean_frames, "no lean frames"),
         ];
         let mut parts: Vec<String> = flags.iter().filter(|flag| flag.0).map(|flag| flag.1.into()).collect();
+        parts.extend(self.sample_histograms.map(|n| format!("1 in {n} sampled")));
+        parts.extend((self.handler != Handler::Echo).then(|| format!("handler {}", self.handler)));
         parts.extend(self.work.map(|work| format!("{work:?} of work")));
         parts.extend(self.spike.map(|rate| format!("a spike of {rate}/s")));
         if !self.round_trips.is_empty() {

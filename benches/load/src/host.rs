@@ -1,12 +1,13 @@
 //! What the server of one node is given.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
 use crate::certificates::Certificates;
+use crate::handler::{Handler, StateOwner};
 use crate::usage::Counts;
 
 const WORKERS: usize = 4;
@@ -17,8 +18,15 @@ pub(crate) struct HostOptions {
     pub(crate) tls: Option<Certificates>,
     pub(crate) metrics: bool,
     #[serde(default)]
+    pub(crate) sample_histograms: Option<u32>,
+    #[serde(default)]
     pub(crate) no_lean_frames: bool,
     pub(crate) work: Option<Duration>,
+    #[serde(default)]
+    pub(crate) handler: Handler,
+    /// The addresses of all nodes, if they call one another.
+    #[serde(default)]
+    pub(crate) members: Vec<String>,
 }
 
 /// One node.
@@ -27,19 +35,39 @@ pub(crate) struct Host {
     pub(crate) options: HostOptions,
     pub(crate) counts: Arc<Counts>,
     workers: Semaphore,
+    /// Started by the first request, which runs within the runtime.
+    state_owner: OnceLock<StateOwner>,
 }
 
 impl Host {
     pub(crate) fn new(options: HostOptions) -> Arc<Self> {
-        Arc::new(Self { options, counts: Arc::default(), workers: Semaphore::new(WORKERS) })
+        Arc::new(Self {
+            options,
+            counts: Arc::default(),
+            workers: Semaphore::new(WORKERS),
+            state_owner: OnceLock::new(),
+        })
     }
 
-    /// The work of one request, if there is any. It is boxed, so that handlers without work stay small.
-    pub(crate) fn work(&self) -> Option<impl Future<Output = ()>> {
-        let time = self.options.work?;
-        Some(Box::pin(async move {
-            let _worker = self.workers.acquire().await;
-            tokio::time::sleep(time).await;
-        }))
+    /// Whether a client's next request may start while a handler waits.
+    pub(crate) fn is_concurrent(&self) -> bool {
+        self.options.work.is_some() || self.options.handler.is_concurrent()
+    }
+
+    /// Counts a request that has one reply, and does what comes before that reply.
+    pub(crate) async fn handle(&self) {
+        self.counts.request();
+        let HostOptions { handler, work, .. } = self.options;
+        if handler != Handler::Echo {
+            self.state_owner.get_or_init(|| StateOwner::start(handler)).ask().await;
+        }
+        if let Some(time) = work {
+            // Boxed, so that handlers without work stay small.
+            Box::pin(async {
+                let _worker = self.workers.acquire().await;
+                tokio::time::sleep(time).await;
+            })
+            .await;
+        }
     }
 }

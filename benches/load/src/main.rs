@@ -14,6 +14,7 @@ mod certificates;
 mod conditions;
 mod contender;
 mod describe;
+mod handler;
 mod host;
 mod machine;
 mod measurement;

@@ -13,6 +13,7 @@ use tokio::net::TcpListener;
 use self::process::NodeProcess;
 use crate::certificates::Certificates;
 use crate::contender::Contender;
+use crate::handler::Handler;
 use crate::host::{Host, HostOptions};
 use crate::setup::{Environment, Kind, Scenario, Setup};
 use crate::statistics::{ServerUsage, UsageReader};
@@ -44,8 +45,11 @@ impl Servers {
         let options = HostOptions {
             tls,
             metrics: conditions.metrics,
+            sample_histograms: conditions.sample_histograms,
             no_lean_frames: conditions.no_lean_frames,
             work: conditions.work,
+            handler: conditions.handler,
+            members: Vec::new(),
         };
         let local = setup.local_node.then(|| Host::new(options.clone()));
         let mut servers = Self { options, local, ..Self::default() };
@@ -58,9 +62,17 @@ impl Servers {
             return Ok(servers);
         }
         servers.counts.extend(servers.local.iter().map(|local| local.counts.clone()));
+        // Nodes that call one another have to know all addresses when they start.
+        let mut listeners = Vec::new();
+        while conditions.handler == Handler::Forward && listeners.len() < others {
+            listeners.push(listen().await?);
+        }
+        for listener in &listeners {
+            servers.options.members.push(listener.local_addr()?.to_string());
+        }
         for index in 0..others {
             let hangs = setup.scenario == Scenario::BlackHole && index + 1 == others;
-            let mut address = servers.start_node::<C>(setup, hangs).await?;
+            let mut address = servers.start_node::<C>(setup, listeners.pop(), hangs).await?;
             if let Some(round_trip) = conditions.round_trips.get(index) {
                 let link = Proxy::start(address).await?;
                 link.set_link(*round_trip, LINK_RATE);
@@ -72,13 +84,21 @@ impl Servers {
         Ok(servers)
     }
 
-    async fn start_node<C: Contender>(&mut self, setup: &Setup, hangs: bool) -> Result<SocketAddr> {
+    async fn start_node<C: Contender>(
+        &mut self,
+        setup: &Setup,
+        listener: Option<TcpListener>,
+        hangs: bool,
+    ) -> Result<SocketAddr> {
         if setup.conditions.processes && !hangs {
             let (process, address) = NodeProcess::start(setup, &self.options).await?;
             self.processes.push(process);
             return Ok(address);
         }
-        let listener = TcpListener::bind("127.0.0.1:0").await.context("cannot listen")?;
+        let listener = match listener {
+            Some(listener) => listener,
+            None => listen().await?,
+        };
         let address = listener.local_addr()?;
         if hangs {
             tokio::spawn(accept_only(listener));
@@ -102,6 +122,10 @@ impl Servers {
     pub(crate) fn requests(&self) -> Vec<u64> {
         self.counts.iter().map(|counts| counts.requests()).collect()
     }
+}
+
+async fn listen() -> Result<TcpListener> {
+    TcpListener::bind("127.0.0.1:0").await.context("cannot listen")
 }
 
 /// A node that looks alive and never reads.

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::call_type::CallType;
 use crate::conditions::Conditions;
+use crate::handler::Handler;
 
 /// What is done while it is measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -129,8 +130,9 @@ impl Kind {
     /// Whether it can do this at all.
     pub(crate) fn can_do(self, setup: &Setup) -> bool {
         let needs_grpc = setup.conditions.tls || setup.conditions.work.is_some();
+        let needs_gorums = setup.local_node || setup.conditions.handler == Handler::Forward;
         self == Self::Gorums
-            || (self.supports(setup.call) && !setup.local_node && (self == Self::Tonic || !needs_grpc))
+            || (self.supports(setup.call) && !needs_gorums && (self == Self::Tonic || !needs_grpc))
     }
 
     /// Whether it has calls of this type.

@@ -9,6 +9,7 @@ use regex::Regex;
 use super::values::{bytes, positive};
 use crate::call_type::CallType;
 use crate::conditions::Conditions;
+use crate::handler::Handler;
 use crate::plan::Plan;
 use crate::setup::{Environment, FullQueue, Kind, Scenario, Setup, Timing};
 
@@ -127,7 +128,7 @@ impl LoadArgs {
             cells.iter().any(|cell| contenders.iter().any(|kind| kind.can_do(cell))),
             "no contender can do this: only gorums has one-way messages that wait for the transport, streams, local nodes \
              and asynchronous calls, and raw-tcp has one-way messages that are queued; `gorums-bench list` says more. \
-             --tls and --work need gorums or tonic"
+             --tls and --work need gorums or tonic, and --handler forward needs gorums"
         );
         if !self.remotes.is_empty() {
             ensure!(
@@ -212,6 +213,11 @@ impl LoadArgs {
             scenario != Scenario::Idle || self.conditions == Conditions::default(),
             "idle connections are measured without conditions: leave out {}",
             self.conditions.describe()
+        );
+        ensure!(
+            self.conditions.handler != Handler::Forward
+                || !(local_node || self.conditions.processes || self.conditions.tls),
+            "--handler forward needs plain servers of this process: leave out --local-node, --processes and --tls"
         );
         let pipelined = call == CallType::Async;
         let in_flight = self.in_flight.unwrap_or(defaults.in_flight);

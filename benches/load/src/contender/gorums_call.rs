@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow, bail};
 use gorums::{
-    ClientTls, Configuration, Incoming, Replies, Server, ServerContext, ServerTls, Status, Updates,
+    ClientTls, Configuration, Incoming, Replies, Server, ServerContext, ServerTls, Status, System, Updates,
 };
 use tokio::net::TcpListener;
 
@@ -23,6 +23,9 @@ pub(crate) trait Load {
     #[quorumcall]
     async fn ask(&self, ctx: &ServerContext, request: Request) -> Result<Reply, Status>;
 
+    #[quorumcall(concurrent)]
+    async fn store(&self, ctx: &ServerContext, request: Request) -> Result<Reply, Status>;
+
     #[quorumcall(stream)]
     async fn watch(
         &self,
@@ -40,15 +43,27 @@ pub(crate) trait Load {
 
 /// One node.
 #[derive(Clone)]
-pub(crate) struct Peer(pub(crate) Arc<Host>);
+pub(crate) struct Peer {
+    host: Arc<Host>,
+    /// The nodes to which requests are forwarded, if they are.
+    members: Option<Configuration>,
+}
 
 impl Load for Peer {
     async fn echo(&self, ctx: &ServerContext, request: Request) -> Result<Reply, Status> {
-        self.0.counts.request();
-        if let Some(work) = self.0.work() {
+        if self.host.is_concurrent() {
             ctx.release();
-            work.await;
         }
+        if let Some(members) = &self.members {
+            // Boxed, so that the other handlers stay small.
+            return Ok(Box::pin(members.store(request).majority()).await?);
+        }
+        self.host.handle().await;
+        Ok(request.reply())
+    }
+
+    async fn store(&self, _: &ServerContext, request: Request) -> Result<Reply, Status> {
+        self.host.handle().await;
         Ok(request.reply())
     }
 
@@ -66,7 +81,7 @@ impl Load for Peer {
         request: Request,
         mut updates: Updates<Reply>,
     ) -> Result<(), Status> {
-        self.0.counts.request();
+        self.host.counts.request();
         let times = request.updates;
         let reply = request.reply();
         for _ in 0..times {
@@ -76,11 +91,11 @@ impl Load for Peer {
     }
 
     async fn tell(&self, _: &ServerContext, _: Request) {
-        self.0.counts.request();
+        self.host.counts.request();
     }
 
     async fn spread(&self, _: &ServerContext, _: Request) {
-        self.0.counts.request();
+        self.host.counts.request();
     }
 }
 
@@ -89,6 +104,7 @@ pub(crate) struct Gorums(Configuration);
 
 impl Contender for Gorums {
     async fn serve(listener: TcpListener, host: Arc<Host>) -> Result<()> {
+        let address = listener.local_addr()?.to_string();
         let incoming = futures_util::stream::unfold(listener, |listener| async {
             let accepted = listener.accept().await;
             let incoming =
@@ -100,13 +116,19 @@ impl Contender for Gorums {
             server = server.tls(ServerTls::from_pem(&tls.certificate, &tls.key)?.client_ca_pem(&tls.ca)?);
         }
         if host.options.metrics {
-            prometheus::install()?;
+            prometheus::install(host.options.sample_histograms)?;
             server = server.metrics("bench", prometheus::INTERVAL);
         }
-        let server = server
-            .add_service(StatisticsServer::new(Resources(host.counts.clone())))
-            .add_service(LoadServer::new(Peer(host)));
-        Ok(server.serve_with_incoming(incoming).await?)
+        let server = server.add_service(StatisticsServer::new(Resources(host.counts.clone())));
+        let Some(own) = (1_u32..).zip(&host.options.members).find(|(_, member)| **member == address) else {
+            let server = server.add_service(LoadServer::new(Peer { host, members: None }));
+            return Ok(server.serve_with_incoming(incoming).await?);
+        };
+        let member = System::builder().own(own.0).nodes(&host.options.members).server(server);
+        let member = member.with_incoming(incoming)?;
+        let members = Some(member.configuration().clone());
+        let _system = member.add_service(LoadServer::new(Peer { host, members })).serve();
+        std::future::pending().await
     }
 
     async fn connect(connect: &Connect) -> Result<Self> {
@@ -118,11 +140,11 @@ impl Contender for Gorums {
             builder = builder.tls(ClientTls::from_ca_pem(&tls.ca)?.identity_pem(&tls.certificate, &tls.key)?);
         }
         if connect.options.metrics {
-            prometheus::install()?;
+            prometheus::install(connect.options.sample_histograms)?;
             builder = builder.metrics("bench", prometheus::INTERVAL);
         }
         if let Some(host) = &connect.local {
-            builder = builder.local_node(1, LoadServer::new(Peer(host.clone())));
+            builder = builder.local_node(1, LoadServer::new(Peer { host: host.clone(), members: None }));
         }
         builder = builder.nodes(&connect.addresses);
         let configuration = if connect.lazy { builder.connect_lazy() } else { builder.connect().await };

@@ -19,7 +19,6 @@ use super::{Connect, Contender, Job, enough};
 use crate::host::Host;
 use crate::message::answer;
 use crate::setup::FullQueue;
-use crate::usage::Counts;
 
 /// Messages that wait for one node, unless another bound is asked for.
 const QUEUE: usize = 1_024;
@@ -36,7 +35,7 @@ impl Contender for RawTcp {
     async fn serve(listener: TcpListener, host: Arc<Host>) -> Result<()> {
         loop {
             let (stream, _) = listener.accept().await?;
-            tokio::spawn(echo(stream, host.counts.clone()));
+            tokio::spawn(echo(stream, host.clone()));
         }
     }
 
@@ -151,18 +150,27 @@ async fn deliver(mut frames: FrameReader, pending: Pending) -> io::Result<()> {
 }
 
 /// Serves one connection.
-async fn echo(stream: TcpStream, counts: Arc<Counts>) -> io::Result<()> {
+async fn echo(stream: TcpStream, host: Arc<Host>) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let (reader, writer) = stream.into_split();
     let (replies, queued) = mpsc::channel(QUEUE);
     tokio::spawn(write_frames(writer, queued));
     let mut frames = FrameReader::new(reader);
     while let Some(mut frame) = frames.next().await? {
-        counts.request();
         if frame.id == ONE_WAY {
+            host.counts.request();
             continue;
         }
         frame.payload = answer(frame.payload, frame.reply_bytes);
+        if host.is_concurrent() {
+            let (host, replies) = (host.clone(), replies.clone());
+            tokio::spawn(async move {
+                host.handle().await;
+                replies.send(frame).await
+            });
+            continue;
+        }
+        host.handle().await;
         if replies.send(frame).await.is_err() {
             break;
         }

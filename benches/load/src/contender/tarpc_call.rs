@@ -13,7 +13,6 @@ use tokio::net::{TcpListener, TcpStream};
 use super::{Connect, Contender, Job, enough};
 use crate::host::Host;
 use crate::message::{MAX_REPLY, Reply, Request};
-use crate::usage::Counts;
 
 #[tarpc::service]
 trait Node {
@@ -21,11 +20,11 @@ trait Node {
 }
 
 #[derive(Clone)]
-struct Echo(Arc<Counts>);
+struct Echo(Arc<Host>);
 
 impl Node for Echo {
     async fn echo(self, _: context::Context, request: Request) -> Reply {
-        self.0.request();
+        self.0.handle().await;
         request.reply()
     }
 }
@@ -38,7 +37,7 @@ impl Contender for Tarpc {
         loop {
             let (stream, _) = listener.accept().await?;
             let transport = serde_transport::new(framed(stream), Bincode::default());
-            let requests = BaseChannel::with_defaults(transport).execute(Echo(host.counts.clone()).serve());
+            let requests = BaseChannel::with_defaults(transport).execute(Echo(host.clone()).serve());
             tokio::spawn(requests.for_each(async |handler| {
                 tokio::spawn(handler);
             }));

@@ -35,10 +35,7 @@ struct Echo(Arc<Host>);
 #[tonic::async_trait]
 impl Peer for Echo {
     async fn echo(&self, request: tonic::Request<Request>) -> Result<tonic::Response<Reply>, tonic::Status> {
-        self.0.counts.request();
-        if let Some(work) = self.0.work() {
-            work.await;
-        }
+        self.0.handle().await;
         Ok(tonic::Response::new(request.into_inner().reply()))
     }
 }

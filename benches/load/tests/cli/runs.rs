@@ -91,6 +91,25 @@ fn work_and_distance_show_in_the_latency() {
 }
 
 #[test]
+fn every_contender_runs_the_same_handler() {
+    // The contenders that have it, and the microseconds that it takes at least.
+    for (handler, contenders, micros) in [
+        ("ordered", 4, 0.0),
+        ("concurrent", 4, 0.0),
+        ("group-commit", 4, 1_000.0),
+        ("compute", 4, 200.0),
+        ("forward", 1, 0.0),
+    ] {
+        let rows = rows(&["run", "--contenders", "all", "--in-flight", "2", "--handler", handler]);
+        assert_eq!(rows.len(), contenders, "{handler}");
+        for row in rows {
+            assert_measured(&row);
+            assert!(number(&row, &["sample", "latency", "p50"]) > micros, "{row}");
+        }
+    }
+}
+
+#[test]
 fn a_node_that_never_reads() {
     let rows = rows(&["black-hole", "--contenders", "all", "--in-flight", "4"]);
     let scenarios: Vec<_> = rows.iter().map(|row| row["setup"]["scenario"].as_str().unwrap()).collect();

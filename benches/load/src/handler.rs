@@ -1,0 +1,89 @@
+//! What a node does before it answers. All contenders run the same handler.
+
+use std::fmt;
+use std::hint::spin_loop;
+use std::time::{Duration, Instant};
+
+use clap::ValueEnum;
+use serde::{Deserialize, Serialize};
+use tokio::sync::{mpsc, oneshot};
+
+/// How many requests may wait for the task that owns the state.
+const MAILBOX: usize = 4096;
+/// The time of one commit, as of a sync on a fast disk.
+const COMMIT: Duration = Duration::from_millis(1);
+/// The time of a computation, as of checking a few signatures.
+const COMPUTATION: Duration = Duration::from_micros(200);
+
+/// The handlers, by name.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Handler {
+    /// Answers at once, and never awaits
+    #[default]
+    Echo,
+    /// Asks the task that owns the state. In gorums and raw-tcp, a client's next request waits for that
+    Ordered,
+    /// Asks the task that owns the state, beside other requests
+    Concurrent,
+    /// Waits for a commit of 1 ms, which all waiting requests share
+    GroupCommit,
+    /// Asks the task that owns the state, and then computes for 200 µs
+    Compute,
+    /// Makes a majority call to the nodes, which form a `System`; for gorums
+    Forward,
+}
+
+impl Handler {
+    /// Whether a client's next request may start while this handler waits.
+    pub(crate) fn is_concurrent(self) -> bool {
+        !matches!(self, Self::Echo | Self::Ordered)
+    }
+}
+
+impl fmt::Display for Handler {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.to_possible_value().map_or(Ok(()), |value| f.pad(value.get_name()))
+    }
+}
+
+/// The way to the task that owns the state of a node.
+#[derive(Debug)]
+pub(crate) struct StateOwner {
+    handler: Handler,
+    requests: mpsc::Sender<oneshot::Sender<()>>,
+}
+
+impl StateOwner {
+    /// Starts the task, which ends when this is dropped.
+    pub(crate) fn start(handler: Handler) -> Self {
+        let (requests, mut mailbox) = mpsc::channel::<oneshot::Sender<()>>(MAILBOX);
+        tokio::spawn(async move {
+            let mut batch = Vec::new();
+            while mailbox.recv_many(&mut batch, MAILBOX).await > 0 {
+                if handler == Handler::GroupCommit {
+                    tokio::time::sleep(COMMIT).await;
+                }
+                for done in batch.drain(..) {
+                    // Its handler may have been dropped.
+                    let _ = done.send(());
+                }
+            }
+        });
+        Self { handler, requests }
+    }
+
+    /// Does the handler's work for one request.
+    pub(crate) async fn ask(&self) {
+        let (done, answer) = oneshot::channel();
+        // Both fail only when the runtime shuts down.
+        let _ = self.requests.send(done).await;
+        let _ = answer.await;
+        if self.handler == Handler::Compute {
+            let end = Instant::now() + COMPUTATION;
+            while Instant::now() < end {
+                spin_loop();
+            }
+        }
+    }
+}
