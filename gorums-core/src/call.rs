@@ -38,7 +38,6 @@ pub use self::choice::{Decided, Undecided};
 pub use self::correctable::Correctable;
 pub(crate) use self::each::{Admission, Peer, Run};
 pub use self::each::{Clients, Each, EachFuture, Stragglers};
-pub use self::feed::LeftBehind;
 pub use self::future::QuorumFuture;
 pub use self::intercept::{CallInterceptor, NodeRequest};
 pub use self::oneway::{Multicast, Unicast};
@@ -49,6 +48,7 @@ pub use self::stage::Stage;
 pub(crate) use self::stage::WouldDecide;
 pub use self::streaming::StreamingCall;
 pub use self::upload::{QuorumUpload, RequestStream, Upload, UploadItem};
+pub use crate::backlog::LeftBehind;
 
 #[cfg(test)]
 mod tests;

@@ -8,6 +8,7 @@
 #[macro_use]
 mod debug;
 
+mod alarm;
 mod backlog;
 #[cfg(feature = "bench")]
 #[doc(hidden)]

@@ -4,16 +4,15 @@
 
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::{Poll, Waker};
 
 use bytes::Bytes;
-use futures_util::task::AtomicWaker;
 use loom::future::block_on;
 use loom::thread;
 use tokio::time::Instant;
 
 use crate::Configuration;
-use crate::backlog::budget::Detach;
+use crate::backlog::Detach;
 use crate::codec::payload::Payload;
 use crate::error::{Fault, NodeErrorKind};
 use crate::id::MessageId;
@@ -296,7 +295,7 @@ fn who_waits_for_room_hears_of_it() {
         let unsent =
             |id| UnsentRequest { id, place: None, awaits: Awaits::NoLonger, call_needs_node: true, started };
         let (first, second) = (client.start(), client.start());
-        assert_eq!(client.channel().detach(unsent(first), None), Detach::Accepted);
+        assert_eq!(client.channel().detach(unsent(first), Waker::noop()), Detach::Accepted);
         let driver = thread::spawn({
             let client = client.clone();
             move || {
@@ -305,13 +304,9 @@ fn who_waits_for_room_hears_of_it() {
                 crate::link::queue::wake_all(&admitted);
             }
         });
-        let waker = Arc::new(AtomicWaker::new());
-        block_on(poll_fn(|cx| {
-            waker.register(cx.waker());
-            match client.channel().detach(unsent(second), Some(&waker)) {
-                Detach::Blocked => Poll::Pending,
-                outcome => Poll::Ready(assert_eq!(outcome, Detach::Accepted)),
-            }
+        block_on(poll_fn(|cx| match client.channel().detach(unsent(second), cx.waker()) {
+            Detach::Blocked => Poll::Pending,
+            outcome => Poll::Ready(assert_eq!(outcome, Detach::Accepted)),
         }));
         driver.join().unwrap();
     });

@@ -9,8 +9,7 @@
 //! So a node that nearly keeps up never runs out. A node that does run out *lags*: calls go on without it until it has worked
 //! off its backlog. The budget is already spent while the backlog grows, so a slow node is mostly found out before any call waits.
 //!
-//! After a lag, the node is *on probation* until its budget is full again. If it blocks calls before that, it has one
-//! [`CHECK_INTERVAL`] to take work. So a node that is always slow does not make callers wait for a whole budget after each lag.
+//! After a lag, the node is [on probation](Tolerance::on_probation) until its budget is full again.
 //!
 //! Pure: no lock and no clock.
 
@@ -23,7 +22,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use self::pace::Pace;
-pub(crate) use self::patience::{Patience, Trial, UPLOAD_PATIENCE};
+pub(crate) use self::patience::{Patience, UPLOAD_PATIENCE};
 pub(crate) use self::tolerance::Tolerance;
 
 /// How long calls may wait for a slow node, before allowances for distance and load. It covers bursts, and pauses of a
@@ -43,19 +42,8 @@ const LONG_BACKLOG_DIVISOR: usize = 8;
 const REFILL_DIVISOR: u32 = 8;
 /// The shortest time for which a node stays marked as lagging, so that its state does not flap.
 const MIN_LAG_DURATION: Duration = Duration::from_millis(500);
-/// How often blocked calls check the budget. It is also the least time that calls wait before a node lags.
-pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(20);
-
-/// What happens to the unfinished work of a call that has succeeded without the node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Detach {
-    /// The work goes on without its call.
-    Accepted,
-    /// The backlog is full, so the call has to wait.
-    Blocked,
-    /// The node misses the work, because it lags or is gone.
-    Dropped,
-}
+/// The budget is checked in multiples of this time. It is also the least time that calls wait before a node lags.
+pub(crate) const MIN_CHECK_DELAY: Duration = Duration::from_millis(20);
 
 /// The current state of a backlog. Sizes are in any one unit, such as bytes.
 #[derive(Clone, Copy, Debug, Default)]
@@ -64,6 +52,8 @@ pub(crate) struct Load {
     pub(crate) backlog_limit: usize,
     /// Whether a call that does not need this node is waiting for room in this backlog.
     pub(crate) has_blocked_calls: bool,
+    /// Whether the node's [`Patience`] pays for the time beyond the budget, so that the node does not lag.
+    pub(crate) is_paid_by_patience: bool,
 }
 
 impl Load {
@@ -102,8 +92,7 @@ pub(crate) struct WaitBudget {
     last_added_work: usize,
     round_trip: Duration,
     lag: Option<Lag>,
-    /// Set from the start of a lag until the budget is full again. Meanwhile, all of the budget refills slowly. Without this,
-    /// a short backlog would at once restore the allowance for a batch, and end the probation early.
+    /// Set from the start of a lag until the budget is full again.
     is_on_probation: bool,
 }
 
@@ -112,6 +101,12 @@ struct Lag {
     since: Instant,
     /// The work that the node must still consume to catch up. It starts as the size of the backlog when the lag began.
     work_to_catch_up: usize,
+}
+
+impl Lag {
+    fn is_caught_up(&self, load: Load) -> bool {
+        !load.is_backlog_long() || self.work_to_catch_up == 0
+    }
 }
 
 impl WaitBudget {
@@ -129,9 +124,16 @@ impl WaitBudget {
         self.lag.is_some()
     }
 
-    /// Whether the node has lagged, and has not kept up for long enough since to refill its budget.
-    pub(crate) fn is_on_probation(&self) -> bool {
-        self.is_on_probation
+    /// The tolerance that applies now.
+    #[inline]
+    fn tolerance(&self) -> Tolerance {
+        if self.is_on_probation { self.tolerance.on_probation() } else { self.tolerance }
+    }
+
+    /// The number of requests at which a long queue counts as full.
+    #[inline]
+    pub(crate) fn max_requests(&self) -> usize {
+        self.tolerance().max_requests
     }
 
     pub(crate) fn set_round_trip(&mut self, round_trip: Duration) {
@@ -174,8 +176,7 @@ impl WaitBudget {
                 }
             }
             Event::Taken(0) | Event::Other => {}
-            // After a lag, even a slow node takes work at once until its buffers are full. That proves nothing.
-            Event::Taken(_) if self.is_on_probation && !self.load.is_backlog_long() => {}
+            Event::Taken(_) if !self.tolerance().trusts_short_backlog && !self.load.is_backlog_long() => {}
             Event::Taken(work) => self.earn(work),
         }
         self.is_on_probation &= !self.spent.is_zero();
@@ -198,12 +199,11 @@ impl WaitBudget {
         self.spent = self.spent.saturating_sub(earned);
     }
 
-    /// Records a new load without reading the clock. Call it right after an [`update`](Self::update).
-    pub(crate) fn set_load(&mut self, load: Load) {
+    fn set_load(&mut self, load: Load) {
         self.load = load;
         if load.has_blocked_calls {
-            if self.is_on_probation && self.throttled_since.is_none() {
-                self.spent = self.spent.max(self.total_budget().saturating_sub(CHECK_INTERVAL));
+            if self.throttled_since.is_none() {
+                self.spent = self.spent.max(self.total_budget().saturating_sub(self.tolerance().max_wait));
             }
             self.throttled_since = self.throttled_since.or(self.updated_at);
         } else if !load.is_backlog_long() {
@@ -213,15 +213,20 @@ impl WaitBudget {
 
     /// Spends `elapsed` from the budget if the backlog was long, and refills the budget otherwise.
     fn spend_or_refill(&mut self, elapsed: Duration) {
-        self.spent = if self.load.has_blocked_calls {
-            self.spent + without_own_pause(elapsed)
+        self.spent = if self.load.is_paid_by_patience {
+            (self.spent + without_own_pause(elapsed, self.time_left())).min(self.total_budget())
+        } else if self.load.has_blocked_calls {
+            self.spent + without_own_pause(elapsed, self.time_left())
         } else if self.throttled_since.is_some() {
             self.spent + elapsed
         } else if self.load.is_backlog_long() {
             (self.spent + elapsed).min(self.total_budget().saturating_sub(self.min_wait()))
         } else {
-            let limit =
-                if self.is_on_probation { self.total_budget() } else { self.load_independent_budget() };
+            let limit = if self.tolerance().trusts_short_backlog {
+                self.load_independent_budget()
+            } else {
+                self.total_budget()
+            };
             // A larger budget is full again in the same time.
             let share = (elapsed / REFILL_DIVISOR).div_duration_f64(self.load_independent_budget()).min(1.0);
             self.spent.min(limit.saturating_sub(self.min_wait())).saturating_sub(limit.mul_f64(share))
@@ -230,13 +235,11 @@ impl WaitBudget {
 
     /// The part of the budget that is kept until calls are blocked.
     fn min_wait(&self) -> Duration {
-        let Tolerance { min_wait, min_wait_round_trips, .. } = self.tolerance;
-        if self.is_on_probation { CHECK_INTERVAL } else { min_wait + min_wait_round_trips * self.round_trip }
+        self.tolerance().min_wait + self.tolerance().min_wait_round_trips * self.round_trip
     }
 
-    /// Forgets what was spent beyond the budget, because the node's [`Patience`] pays for it.
-    pub(crate) fn forgive_debt(&mut self) {
-        self.spent = self.spent.min(self.total_budget());
+    fn time_left(&self) -> Duration {
+        self.total_budget().saturating_sub(self.spent)
     }
 
     /// The total time for which calls may wait for the node, including the part that is already spent.
@@ -251,14 +254,22 @@ impl WaitBudget {
         BASE_BUDGET + BUDGET_ROUND_TRIPS * self.round_trip
     }
 
-    /// Makes the node lag if calls are blocked and the budget is used up. Returns whether the lag has just begun.
-    pub(crate) fn try_begin_lag(&mut self, now: Instant) -> bool {
-        let begins = self.lag.is_none() && self.load.has_blocked_calls && self.spent >= self.total_budget();
-        if begins {
+    /// When a lag may begin or end, if nothing but time passes after the update at `now`.
+    pub(crate) fn next_check(&self, now: Instant) -> Option<Instant> {
+        match &self.lag {
+            Some(lag) => lag.is_caught_up(self.load).then_some(lag.since + MIN_LAG_DURATION),
+            None if !self.load.has_blocked_calls => None,
+            None if self.time_left().is_zero() => (!self.load.is_paid_by_patience).then_some(now),
+            None => Some(now + check_delay(self.time_left())),
+        }
+    }
+
+    /// Makes the node lag if calls are blocked and the budget is used up.
+    pub(crate) fn try_begin_lag(&mut self, now: Instant) {
+        if self.lag.is_none() && self.next_check(now) == Some(now) {
             self.lag = Some(Lag { since: now, work_to_catch_up: self.load.backlog });
             (self.is_on_probation, self.savings) = (true, Duration::ZERO);
         }
-        begins
     }
 
     /// Ends the lag if the node has worked off its backlog. Returns whether the lag has just ended.
@@ -266,9 +277,7 @@ impl WaitBudget {
     /// The budget stays spent, so a node that is still too slow lags again as soon as a call is blocked.
     pub(crate) fn try_end_lag(&mut self, now: Instant) -> bool {
         let is_short = !self.load.is_backlog_long();
-        let ends = self
-            .lag
-            .take_if(|lag| now >= lag.since + MIN_LAG_DURATION && (is_short || lag.work_to_catch_up == 0));
+        let ends = self.lag.take_if(|lag| now >= lag.since + MIN_LAG_DURATION && lag.is_caught_up(self.load));
         if let Some(lag) = &ends {
             // If the backlog has been short since the last update, that time refills the budget.
             let ended = if is_short { lag.since + MIN_LAG_DURATION } else { now };
@@ -279,10 +288,17 @@ impl WaitBudget {
     }
 }
 
-/// The part of the time since the last check for which a node has blocked calls. They check regularly, so a longer gap means that
-/// this process was paused, which is not the node's fault.
-pub(crate) fn without_own_pause(elapsed: Duration) -> Duration {
-    elapsed.min(2 * CHECK_INTERVAL)
+/// When to check a budget of which `time_left` is being spent: after half of it, so that a pause of this process can be
+/// [noticed](without_own_pause) before it has used up the rest.
+pub(crate) fn check_delay(time_left: Duration) -> Duration {
+    let steps = (time_left / 2).as_millis() / MIN_CHECK_DELAY.as_millis();
+    MIN_CHECK_DELAY * u32::try_from(steps).unwrap_or(u32::MAX).max(1)
+}
+
+/// The part of the time since the last update for which a node has blocked calls. If that update is later than its check was
+/// due, this process was paused, which is not the node's fault.
+fn without_own_pause(elapsed: Duration, time_left: Duration) -> Duration {
+    elapsed.min(check_delay(time_left) + MIN_CHECK_DELAY)
 }
 
 #[cfg(test)]
@@ -313,8 +329,8 @@ mod tests {
         }
 
         fn update(&mut self, event: Event) {
-            let load =
-                Load { backlog: self.backlog, backlog_limit: LIMIT, has_blocked_calls: self.backlog > LIMIT };
+            let (backlog, has_blocked_calls) = (self.backlog, self.backlog > LIMIT);
+            let load = Load { backlog, backlog_limit: LIMIT, has_blocked_calls, is_paid_by_patience: false };
             self.budget.update(event, load, self.now);
         }
 

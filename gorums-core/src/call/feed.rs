@@ -6,7 +6,6 @@
 
 mod slack;
 
-use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -15,11 +14,13 @@ use bytes::BytesMut;
 use futures_util::stream::{Stream, StreamExt};
 use smallvec::SmallVec;
 use sync_wrapper::SyncWrapper;
-use tokio::time::{Instant, Sleep, sleep};
+use tokio::time::Instant;
 use tonic::Status;
 
 use self::slack::Slack;
-use crate::backlog::budget::{CHECK_INTERVAL, UPLOAD_PATIENCE};
+use crate::alarm::Alarm;
+use crate::backlog::LeftBehind;
+use crate::backlog::budget::{MIN_CHECK_DELAY, UPLOAD_PATIENCE};
 use crate::call::flight::Flight;
 use crate::call::stage::WouldDecide;
 use crate::codec::Format;
@@ -59,16 +60,6 @@ pub(super) fn encode_chunks<Req>(
     Chunks { poll_next: SyncWrapper::new(poll_next), count: most.filter(|most| *most == least) }
 }
 
-/// The cause of a node's error if an upload has gone on without that node. The kind of this error is
-/// [`DeadlineExceeded`](NodeErrorKind::DeadlineExceeded), so use [`find_source`](crate::NodeError::find_source) to tell it from a timeout.
-#[derive(Clone, Copy, Debug, thiserror::Error)]
-#[error("the node held up the upload for {waited:?}, so it went on without the node: see `patience`")]
-#[non_exhaustive]
-pub struct LeftBehind {
-    /// How long the quorum had waited since it last got a chunk.
-    pub waited: Duration,
-}
-
 pub(super) struct Feed {
     /// The source of the upload's chunks; `None` once it has ended or failed.
     chunk_source: Option<Chunks>,
@@ -80,8 +71,10 @@ pub(super) struct Feed {
     last_read_at: Instant,
     largest_chunk_cost: usize,
     slack: Slack,
-    /// Since when a quorum has been waiting for slower nodes, and the timer of the next check.
-    quorum_stall: Option<(Instant, Pin<Box<Sleep>>)>,
+    /// Since when a quorum has been waiting for slower nodes.
+    stalled_since: Option<Instant>,
+    /// Ends a stall at the limits of this upload. The backlog of a node wakes the call if that node lags before.
+    alarm: Alarm,
 }
 
 impl Feed {
@@ -93,7 +86,8 @@ impl Feed {
             replied_nodes: SmallVec::new(),
             last_read_at: now,
             largest_chunk_cost: 0,
-            quorum_stall: None,
+            stalled_since: None,
+            alarm: Alarm::default(),
         }
     }
 
@@ -119,42 +113,49 @@ impl Feed {
         let sizes = || backlogs.iter().map(|(_, backlog)| *backlog);
         let Some((least, most)) = sizes().min().zip(sizes().max()) else { return };
         if most < limit || !self.is_quorum_waiting_for_slow_nodes(flight, &backlogs, rule) {
-            if let Some((since, _)) = self.quorum_stall.take() {
-                self.slack.record_stall(since.elapsed());
-            }
             let room = READ_AHEAD.saturating_sub(least).min(limit.saturating_sub(most));
-            return self.read_and_push_chunks(id, flight.targets.nodes(), room, cx);
+            self.read_and_push_chunks(id, flight.targets.nodes(), room, cx);
+            if let Some(since) = self.stalled_since.take() {
+                self.slack.record_stall(since.elapsed());
+                flight.targets.iter().for_each(|node| node.channel().uploads().end_stall(id));
+            }
+            return;
         }
         let now = Instant::now();
-        let (since, timer) = self.quorum_stall.get_or_insert_with(|| (now, Box::pin(sleep(Duration::ZERO))));
-        let waited = now - *since;
+        let waited = now - *self.stalled_since.get_or_insert(now);
         // The user's own patience yields to a forecast, but not to a guess.
         let deadline = flight.deadline().filter(|_| self.patience.is_none() || self.slack.knows_length());
         let time_left = deadline.map_or(Duration::MAX, |deadline| {
             self.slack.time_left(now - flight.started, waited, deadline - flight.started)
         });
-        for (node, _) in backlogs.iter().filter(|(_, backlog)| *backlog >= limit) {
+        let mut pause = time_left;
+        for &(node, backlog) in &backlogs {
+            let (channel, uploads) = (node.channel(), node.channel().uploads());
+            if backlog < limit {
+                uploads.end_stall(id);
+                continue;
+            }
             // A short budget depends on the round trip, which is unknown until the node is connected.
-            let has_budget = self.patience.is_none()
-                && (node.channel().is_up() || !node.channel().pool().options().short_pauses);
-            let is_lagging = has_budget
-                && node.channel().uploads().record_quorum_blocked(id, node.counters().round_trip());
+            let is_connecting = !channel.is_up() && channel.pool().options().short_pauses;
+            let is_lagging = self.patience.is_none()
+                && !is_connecting
+                && uploads.record_stall(id, node.counters().round_trip());
             // The budget alone would not drop a node that keeps taking other uploads.
-            let default_patience = || UPLOAD_PATIENCE + node.channel().uploads().time_for_one_turn_each();
-            if is_lagging || time_left.is_zero() || waited >= self.patience.unwrap_or_else(default_patience) {
+            let patience =
+                self.patience.unwrap_or_else(|| UPLOAD_PATIENCE + uploads.time_for_one_turn_each());
+            if is_lagging || time_left.is_zero() || waited >= patience {
                 tracing::debug!(node = %node.id(), ?waited, is_lagging, "upload goes on without a slow node");
-                node.channel().uploads().forfeit_patience();
-                fail_upload_at_node(
-                    node,
-                    id,
-                    Fault::sent(NodeErrorKind::DeadlineExceeded, Some(Arc::new(LeftBehind { waited }))),
-                );
+                uploads.forfeit_patience();
+                let cause = Arc::new(LeftBehind { waited });
+                fail_upload_at_node(node, id, Fault::sent(NodeErrorKind::DeadlineExceeded, Some(cause)));
+            } else if is_connecting && self.patience.is_none() {
+                pause = pause.min(MIN_CHECK_DELAY);
+            } else {
+                pause = pause.min(patience.saturating_sub(waited));
             }
         }
-        let pause =
-            self.patience.map_or(CHECK_INTERVAL, |patience| patience.saturating_sub(waited)).min(time_left);
-        while !pause.is_zero() && timer.as_mut().poll(cx).is_ready() {
-            timer.set(sleep(pause));
+        if self.alarm.poll_at(now.checked_add(pause), cx).is_ready() {
+            cx.waker().wake_by_ref();
         }
     }
 

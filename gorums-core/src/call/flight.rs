@@ -14,7 +14,7 @@ use smallvec::SmallVec;
 use tokio::time::{Instant, Sleep};
 use tonic::Code;
 
-use crate::call::detach::PendingDetach;
+use crate::call::detach::{PendingDetach, left_behind};
 use crate::call::expiry::Expiry;
 use crate::call::observed::CallTelemetry;
 use crate::error::{Fault, NodeError, NodeErrorKind, QuorumError, QuorumErrorKind};
@@ -300,13 +300,11 @@ impl Flight {
     /// Takes an error for each node that was not asked because it lags, or because the call was refused.
     pub(crate) fn take_errors_of_unasked_nodes(&mut self) -> Vec<(Target, NodeError)> {
         let omitted = std::mem::take(&mut self.unasked_targets).into_iter();
-        let kind = || match &self.phase {
-            Phase::Refused(refusal) => refusal.error_kind.clone(),
-            _ => NodeErrorKind::Lagging,
+        let fault = || match &self.phase {
+            Phase::Refused(refusal) => Fault::unsent(refusal.error_kind.clone(), None),
+            _ => left_behind(Duration::ZERO),
         };
-        omitted
-            .map(|target| (target, Fault::unsent(kind(), None).into_node_error(self.node(target))))
-            .collect()
+        omitted.map(|target| (target, fault().into_node_error(self.node(target)))).collect()
     }
 
     /// The kind of the error if the call fails before its deadline.

@@ -5,9 +5,9 @@ use std::future::{IntoFuture, poll_fn};
 
 use futures_util::future::BoxFuture;
 use tokio::task::coop::consume_budget;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
-use crate::backlog::budget::Detach;
+use crate::backlog::Detach;
 use crate::call::description::Description;
 use crate::call::detach::{PendingDetach, UnsentWork};
 use crate::call::flight::{Kind, Places};
@@ -133,7 +133,7 @@ impl OfferedMessage {
         let mut detaching = None;
         for (node, &place) in targets.iter().zip(&self.queue_places).filter(|(_, place)| place.is_some()) {
             let unsent = UnsentRequest { id, place, awaits: Awaits::Nothing, call_needs_node: true, started };
-            if PendingDetach::detach_or_block(&mut detaching, node, UnsentWork::Request(unsent), None)
+            if PendingDetach::detach_or_block(&mut detaching, node, UnsentWork::Request(unsent), deadline)
                 == Detach::Dropped
             {
                 self.errors.push(node.unsent_error());
@@ -143,14 +143,8 @@ impl OfferedMessage {
         // the messages.
         consume_budget().await;
         let Some(mut detaching) = detaching else { return };
-        let room = poll_fn(|cx| detaching.poll(cx));
-        match deadline {
-            Some(deadline) => timeout_at(deadline, room).await.unwrap_or_default(),
-            None => room.await,
-        }
+        poll_fn(|cx| detaching.poll(cx)).await;
         let late = |node: &Node| Fault::unsent(NodeErrorKind::DeadlineExceeded, None).into_node_error(node);
-        // A queue may drop an expired message before this call's timer fires. Check the deadline, so that such a drop
-        // is reported as a timeout.
         let is_late = deadline.is_some_and(|deadline| Instant::now() >= deadline);
         self.errors.extend(
             detaching
@@ -158,7 +152,6 @@ impl OfferedMessage {
                 .iter()
                 .map(|node| if is_late { late(node) } else { node.unsent_error() }),
         );
-        self.errors.extend(detaching.withdraw_blocked_requests().map(|node| late(&node)));
     }
 }
 

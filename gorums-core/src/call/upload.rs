@@ -214,7 +214,12 @@ impl<Resp> UnstartedUpload<Resp> {
         if let Some((id, chunks)) = call.flight.id().zip(self.chunks.take()) {
             for target in Target::all(call.flight.node_count()) {
                 let node = call.flight.node(target);
-                node.channel().uploads().open(id, call.flight.deadline(), node.counters().round_trip());
+                node.channel().uploads().open(
+                    id,
+                    call.flight.deadline(),
+                    node.id(),
+                    node.counters().round_trip(),
+                );
                 requests.offer(&mut call.flight, target, now);
             }
             call.schedule = Some(Box::new(Schedule::Upload(Feed::new(chunks, patience, now))));

@@ -6,10 +6,10 @@
 //!
 //! The channel of the key 0 is the *main* one: its stream also carries calls back.
 
+mod backlog;
 mod closing;
 mod connectivity;
 mod drops;
-mod lagging;
 mod load;
 mod refusals;
 mod requests;
@@ -95,8 +95,8 @@ impl Channel {
     }
 
     fn from_endpoint(pool: Arc<Pool>, endpoint: Arc<Endpoint>, order_key: u8, is_local: bool) -> Self {
-        let short_pauses = pool.options().short_pauses;
-        let queue = Queue::new(pool.options().queue_limit).with_short_pauses(short_pauses);
+        let (short_pauses, queue_limit) = (pool.options().short_pauses, pool.options().queue_limit);
+        let queue = Queue::new(queue_limit).with_short_pauses(short_pauses);
         let queue = Arc::new(CachePadded(Mutex::new(queue)));
         let ordinal = pool.next_ordinal();
         endpoint.register_channel(order_key, ordinal, queue.clone());
@@ -120,7 +120,7 @@ impl Channel {
             refusal_warned_at: Mutex::default(),
             stream_outboxes: Mutex::default(),
             next_epoch: AtomicU32::new(1),
-            uploads: Uploads::new(short_pauses),
+            uploads: Uploads::new(short_pauses, queue_limit),
             liveness,
             reported_load: ReportedLoad::default(),
             closed_at: OnceLock::new(),
@@ -202,10 +202,10 @@ impl Channel {
     }
 
     /// Frees spare memory, and forgets expired stragglers. Returns whether others may expire later.
-    pub(crate) fn trim(&self) -> bool {
+    pub(crate) fn trim(self: &Arc<Self>) -> bool {
         let now = Instant::now();
-        self.with_queue(Queue::trim);
-        let has_uploads = self.uploads.drop_expired(now);
+        self.change_queue(now, Queue::trim);
+        let has_uploads = self.uploads.drop_expired();
         let mut ledger = self.endpoint.ledger();
         ledger.expire(now);
         has_uploads || ledger.has_deadlines()

@@ -1,10 +1,10 @@
 //! The queue of requests that wait to be written to one node: bounded, in order, and counted.
 //!
-//! Pure: no lock, no clock, no I/O. [`Channel`](crate::link::channel::Channel) keeps it behind a lock.
+//! It has no I/O, and reads the clock only for blocked calls. [`Channel`](crate::link::channel::Channel) keeps it behind a lock.
 
-mod backlog;
 mod buffer;
 mod detach;
+mod list;
 mod request;
 pub(crate) mod spares;
 
@@ -15,15 +15,16 @@ use std::time::Duration;
 use bytes::BytesMut;
 use tokio::time::Instant;
 
-use self::backlog::Backlog;
 pub(crate) use self::buffer::Buffer;
-use self::detach::BlockedCall;
-pub(crate) use self::detach::{UnsentRequest, wake_all};
+pub(crate) use self::detach::UnsentRequest;
+use self::list::RequestList;
 #[cfg(test)]
 pub(crate) use self::request::MIN_ZERO_COPY_LEN;
 pub(crate) use self::request::{Awaits, Body, Holder, LocalRequest, MAX_SCRATCH_PAYLOAD_LEN, Outgoing};
 pub use self::request::{Overflow, QueueCounts};
-use crate::backlog::budget::{Event, Tolerance, WaitBudget};
+use crate::backlog::Backlog;
+use crate::backlog::budget::{Event, Tolerance};
+pub(crate) use crate::backlog::wake_all;
 use crate::error::{NodeErrorKind, Source};
 use crate::id::MessageId;
 use crate::link::ids::Place;
@@ -59,7 +60,6 @@ pub(crate) enum Push {
 #[derive(Debug, Default)]
 #[repr(C)]
 pub(crate) struct Queue {
-    requests: Backlog,
     driver_waker: Option<Waker>,
     /// When the first request entered the empty queue. `None` after a requeue, whose requests are older.
     non_empty_since: Option<Instant>,
@@ -67,18 +67,9 @@ pub(crate) struct Queue {
     /// could not send them.
     driver_awaits_window: bool,
     accept_state: AcceptState,
-    /// The limit on the total [memory size](Outgoing::memory_size), in bytes, of [detached](Holder::Queue) requests, for
-    /// which no call waits.
-    max_detached_bytes: usize,
     counts: QueueCounts,
-    budget: WaitBudget,
+    pub(crate) backlog: Backlog<RequestList>,
     missed_one_way_count: u64,
-    /// The calls that cannot return until their unsent requests fit within the queue's limit, oldest first.
-    blocked_calls: VecDeque<BlockedCall>,
-    /// How many of the blocked calls do not need this node.
-    blocked_calls_not_needing_node: usize,
-    /// Roughly how many entries of `blocked_calls` belong to calls that have stopped waiting.
-    abandoned_blocked_calls: usize,
     /// Requests that have failed in the queue. They are kept until [`detach`](Self::detach) reports the failure to their calls.
     unreported_failures: BTreeSet<(MessageId, Option<Place>)>,
     /// Whether the driver has dequeued requests that it may not have marked as sent yet.
@@ -90,16 +81,18 @@ pub(crate) struct Queue {
 impl Queue {
     /// A queue for up to `max_detached_bytes` bytes of requests that no caller awaits.
     pub(crate) fn new(max_detached_bytes: usize) -> Self {
-        Self { max_detached_bytes, ..Self::default() }
+        let mut queue = Self::default();
+        queue.backlog.work.limit = max_detached_bytes;
+        queue
     }
 
     pub(crate) fn with_short_pauses(mut self, short_pauses: bool) -> Self {
-        self.budget.set_tolerance(Tolerance::REQUESTS.or_short_pauses(short_pauses));
+        self.backlog.budget.set_tolerance(Tolerance::REQUESTS.or_short_pauses(short_pauses));
         self
     }
 
     pub(crate) fn counts(&self) -> QueueCounts {
-        let queued = self.requests.len() as u64;
+        let queued = self.backlog.work.len() as u64;
         let counts = QueueCounts { queued, queued_bytes: self.bytes() as u64, ..self.counts };
         debug_assert_eq!(counts.offered, counts.sent + counts.dropped + counts.failed + counts.queued);
         counts
@@ -119,7 +112,7 @@ impl Queue {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.requests.is_empty()
+        self.backlog.work.is_empty()
     }
 
     /// Whether the queue has room for a request. A request with `Overflow::Wait` always fits, because its waiting call
@@ -132,9 +125,9 @@ impl Queue {
         if matches!(request.awaits, Awaits::Reply | Awaits::Replies) {
             let waits = self.bytes();
             return waits == 0
-                || waits + request.len() <= self.max_detached_bytes.saturating_mul(EAGER_SEND_LIMIT_FACTOR);
+                || waits + request.len() <= self.backlog.work.limit.saturating_mul(EAGER_SEND_LIMIT_FACTOR);
         }
-        self.requests.has_room_to_detach(request.memory_size(), self.max_detached_bytes)
+        self.backlog.work.has_room_to_detach(request.memory_size())
     }
 
     #[inline(always)]
@@ -142,14 +135,10 @@ impl Queue {
         let is_held =
             request.overflow == Overflow::Wait || matches!(request.awaits, Awaits::Reply | Awaits::Replies);
         request.holder = if is_held { Holder::Call } else { Holder::Queue };
-        self.requests.append(request);
+        self.backlog.work.append(request);
         // Skip the budget while the backlog is short, to keep one-way messages cheap.
-        if !is_held && self.backlog_load().is_backlog_long() {
-            self.budget.update(
-                Event::Added { work: request.memory_size(), started: now },
-                self.backlog_load(),
-                now,
-            );
+        if !is_held && self.backlog.load().is_backlog_long() {
+            self.backlog.update(Event::Added { work: request.memory_size(), started: now }, now);
         }
         if self.driver_awaits_window { None } else { self.driver_waker.take() }
     }
@@ -170,7 +159,7 @@ impl Queue {
             self.counts.failed += 1;
             return Push::Refused(kind, source);
         }
-        if self.requests.is_empty() {
+        if self.backlog.work.is_empty() {
             self.non_empty_since = Some(now);
         }
         if !self.fits(request) {
@@ -190,7 +179,7 @@ impl Queue {
     }
 
     fn replace_oldest(&mut self, request: &mut Outgoing, now: Instant) -> Push {
-        let mut dropped = self.requests.drop_oldest_one_way(request.memory_size(), self.max_detached_bytes);
+        let mut dropped = self.backlog.work.drop_oldest_one_way(request.memory_size());
         let mut waker = None;
         if self.fits(request) {
             waker = self.append(request, now);
@@ -216,8 +205,10 @@ impl Queue {
             Holder::Call => !request.is_awaited(),
             Holder::Queue | Holder::Nobody => false,
         };
-        self.unreported_failures
-            .extend(requests.iter().filter(will_ask).map(|request| (request.id, request.place)));
+        for request in requests.iter().filter(will_ask) {
+            self.unreported_failures.insert((request.id, request.place));
+            self.backlog.stop_waiting(request.place);
+        }
     }
 
     /// Counts expired requests as failed, and untracked one-way messages also as missed. Calls and the ledger are not
@@ -235,21 +226,20 @@ impl Queue {
 
     /// Removes the requests whose deadlines have passed.
     pub(crate) fn expire(&mut self, now: Instant) {
-        let expired = self.requests.expire(now);
+        let expired = self.backlog.work.expire_requests(now, false);
         self.record_expired(&expired);
-        self.budget.update(Event::Other, self.backlog_load(), now);
+        self.backlog.update(Event::Other, now);
     }
 
     /// Frees spare memory.
     pub(crate) fn trim(&mut self) {
-        self.requests.trim();
-        self.blocked_calls.shrink_to_fit();
+        self.backlog.work.trim();
         self.withdrawn_from_batch.shrink_to_fit();
     }
 
     /// The total size of the queued requests, in bytes.
     pub(crate) fn bytes(&self) -> usize {
-        self.requests.bytes()
+        self.backlog.work.bytes()
     }
 
     /// Whether a request may have spent over 1% of its remaining time in the queue, so that the timeout encoded in its
@@ -262,7 +252,7 @@ impl Queue {
         }
         let is_stale =
             |deadline: Instant| self.non_empty_since.is_none_or(|since| now - since > (deadline - now) / 100);
-        self.requests.earliest_deadline.is_some_and(is_stale)
+        self.backlog.work.earliest_deadline.is_some_and(is_stale)
     }
 
     /// Takes requests that together have at most `max_bytes` bytes, or the first one alone if it is longer. Those whose
@@ -276,10 +266,10 @@ impl Queue {
     ) -> BytesMut {
         // The driver has finished the previous batch, so forget which of its requests were cancelled.
         self.withdrawn_from_batch.clear();
-        let has_backlog = self.requests.detached_bytes() > 0;
-        let now = (!self.requests.is_empty()).then(now);
-        let late = now.filter(|now| self.requests.may_have_expired_requests(*now));
-        let copied = self.requests.take(max_bytes, taken);
+        let has_backlog = self.backlog.work.detached_bytes() > 0;
+        let now = (!self.backlog.work.is_empty()).then(now);
+        let late = now.filter(|now| self.backlog.work.may_have_expired_requests(*now));
+        let copied = self.backlog.work.take(max_bytes, taken);
         self.counts.sent += taken.len() as u64;
         self.driver_holds_batch = true;
         if let Some(now) = late {
@@ -293,7 +283,7 @@ impl Queue {
             let is_backlog =
                 |request: &&Outgoing| matches!(request.holder, Holder::Queue | Holder::BlockedCall);
             let work = taken.iter().filter(is_backlog).map(Outgoing::memory_size).sum();
-            self.budget.update(Event::Taken(work), self.backlog_load(), now);
+            self.backlog.update(Event::Taken(work), now);
         }
         copied
     }
@@ -301,7 +291,7 @@ impl Queue {
     /// Takes the request at the front.
     #[cfg(test)]
     pub(crate) fn pop(&mut self) -> Option<Outgoing> {
-        let request = self.requests.pop()?;
+        let request = self.backlog.work.pop()?;
         self.counts.sent += 1;
         self.driver_holds_batch = true;
         Some(request)
@@ -330,29 +320,29 @@ impl Queue {
     pub(crate) fn requeue(&mut self, requests: impl Iterator<Item = Outgoing>) {
         self.forget_dequeued_batch();
         self.non_empty_since = None;
-        self.counts.sent -= self.requests.requeue(requests) as u64;
+        self.counts.sent -= self.backlog.work.requeue(requests) as u64;
     }
 
     /// Withdraws a request that was not sent yet. Returns false if it is not in the queue.
     pub(crate) fn withdraw(&mut self, id: MessageId, place: Option<Place>) -> bool {
-        let Some(index) = self.requests.find(id, place) else {
+        let Some(index) = self.backlog.work.find(id, place) else {
             let is_lost = self.take_unreported_failure(id, place);
             if self.driver_holds_batch && !is_lost {
                 self.withdrawn_from_batch.push(id);
             }
             return is_lost;
         };
-        let withdrawn = self.requests.withdraw_at(index);
+        let withdrawn = self.backlog.work.withdraw_at(index);
         self.counts.failed += 1;
         if withdrawn.holder == Holder::BlockedCall {
-            self.record_abandoned_wait();
+            self.backlog.stop_waiting(withdrawn.place);
         }
         true
     }
 
     /// Removes the requests for which `predicate` is true, and counts them as failed.
     fn fail_matching(&mut self, predicate: impl Fn(&Outgoing) -> bool) -> Vec<Outgoing> {
-        let failed = self.requests.remove_matching(predicate);
+        let failed = self.backlog.work.remove_matching(predicate);
         self.record_failed(&failed);
         failed
     }
@@ -362,7 +352,8 @@ impl Queue {
         if !self.is_closed() {
             self.accept_state = AcceptState::Down(source);
         }
-        self.budget.reset();
+        self.backlog.budget.reset();
+        self.backlog.release_optional_waits();
         self.fail_matching(|request| !request.wait_for_ready)
     }
 
@@ -372,7 +363,7 @@ impl Queue {
 
     /// Accepts all requests again, and resets the budget, because there is a new connection or soon will be.
     pub(crate) fn resume_accepting(&mut self) {
-        self.budget.reset();
+        self.backlog.budget.reset();
         if matches!(self.accept_state, AcceptState::Down(_)) {
             self.accept_state = AcceptState::Open;
         }
@@ -383,12 +374,14 @@ impl Queue {
         if !self.is_closed() {
             self.accept_state = AcceptState::Closed(cause);
         }
+        self.backlog.release_optional_waits();
         self.driver_waker.take()
     }
 
     /// Removes and returns all requests, and counts them as failed.
     pub(crate) fn clear(&mut self) -> Vec<Outgoing> {
         self.forget_dequeued_batch();
+        self.backlog.budget.reset();
         self.fail_matching(|_| true)
     }
 

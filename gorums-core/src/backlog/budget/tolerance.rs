@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::CHECK_INTERVAL;
+use super::MIN_CHECK_DELAY;
 
 /// How slow a node may be before calls leave it behind.
 #[derive(Clone, Copy, Debug)]
@@ -18,6 +18,13 @@ pub(crate) struct Tolerance {
     pub(super) min_wait: Duration,
     /// Round trips that are added to `min_wait`.
     pub(super) min_wait_round_trips: u32,
+    /// The most of its budget that the node has left when it begins to block calls.
+    pub(super) max_wait: Duration,
+    /// The number of requests at which a long queue counts as full.
+    pub(super) max_requests: usize,
+    /// Whether a short backlog shows that the node is fast. If so, the work that it takes earns time, and the part of the
+    /// budget that depends on the load is restored at once.
+    pub(super) trusts_short_backlog: bool,
 }
 
 impl Tolerance {
@@ -28,9 +35,9 @@ impl Tolerance {
     pub(crate) const FUNCTIONS: Self = Self {
         min_pace_ratio: 0.48,
         messages_in_budget: 2,
-        sufficient_drain_time: Duration::ZERO,
         min_wait: Duration::from_millis(100),
         min_wait_round_trips: 3,
+        ..Self::SHORT_PAUSES
     };
     /// For uploads. Their pace is harder to estimate, and their [patience](super::Patience) covers pauses.
     pub(crate) const UPLOADS: Self = Self { min_pace_ratio: 0.4, ..Self::SHORT_PAUSES };
@@ -39,9 +46,27 @@ impl Tolerance {
         min_pace_ratio: 0.75,
         messages_in_budget: 1,
         sufficient_drain_time: Duration::ZERO,
-        min_wait: CHECK_INTERVAL,
+        min_wait: MIN_CHECK_DELAY,
         min_wait_round_trips: 0,
+        max_wait: Duration::MAX,
+        max_requests: usize::MAX,
+        trusts_short_backlog: true,
     };
+
+    /// The tolerance for a node that has just lagged. It makes it cheap to try a node that is always slow.
+    #[inline]
+    pub(super) fn on_probation(self) -> Self {
+        Self {
+            min_wait: MIN_CHECK_DELAY,
+            min_wait_round_trips: 0,
+            max_wait: MIN_CHECK_DELAY,
+            // Keeping and expiring a full queue of small requests would cost the callers about 5 % of their pace.
+            max_requests: 16_384,
+            // Even a slow node takes work at once until its buffers are full.
+            trusts_short_backlog: false,
+            ..self
+        }
+    }
 
     /// Applies the setting `short_pauses`.
     pub(crate) fn or_short_pauses(self, short_pauses: bool) -> Self {

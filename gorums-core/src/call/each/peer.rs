@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::backlog::budget::Detach;
+use crate::backlog::budget::{Event, Tolerance};
 use crate::backlog::functions::FunctionId;
+use crate::backlog::{Detach, Waits};
 use crate::call::stage::Rank;
 use crate::error::{Fault, NodeError};
 use crate::id::NodeId;
@@ -38,7 +39,9 @@ impl Peer {
     pub(super) fn rank(&self) -> Rank {
         match self {
             Self::Node(node) => Rank::of(node),
-            Self::Client(_, counters) => Rank::new(!counters.each_stragglers.is_lagging(), counters),
+            Self::Client(_, counters) => {
+                Rank::new(!counters.each_stragglers.lock().budget.is_lagging(), counters)
+            }
         }
     }
 
@@ -67,13 +70,25 @@ impl Peer {
         short_pauses: bool,
         call_started: Instant,
     ) -> Option<StragglerPermit> {
-        let id = self.counters().each_stragglers.add_straggler(
-            max_stragglers,
-            short_pauses,
-            call_started,
-            self.counters().round_trip(),
-        )?;
-        Some(StragglerPermit { peer: self.clone(), id, has_succeeded: false })
+        if max_stragglers == 0 {
+            return None;
+        }
+        let (id, outcome) = self.counters().each_stragglers.change(|backlog, now| {
+            backlog.set_node(self.id(), self.counters().round_trip());
+            backlog.budget.set_tolerance(Tolerance::FUNCTIONS.or_short_pauses(short_pauses));
+            let (id, added) =
+                (backlog.work.next_id(max_stragglers), Event::Added { work: 1, started: call_started });
+            let outcome = backlog.detach(id, Waits::UnlessLagging, Waker::noop(), added, now);
+            backlog.work.without_room.extend((outcome == Detach::Blocked).then_some(id));
+            (id, outcome)
+        });
+        let is_granted = outcome == Detach::Accepted;
+        (outcome != Detach::Dropped).then(|| StragglerPermit {
+            peer: self.clone(),
+            id,
+            is_granted,
+            has_succeeded: false,
+        })
     }
 
     /// Counts a missed call for this node: the call has succeeded, but its function has not succeeded here.
@@ -87,13 +102,24 @@ impl Peer {
 pub(super) struct StragglerPermit {
     peer: Peer,
     id: FunctionId,
+    /// Whether there was room at once.
+    is_granted: bool,
     has_succeeded: bool,
 }
 
 impl StragglerPermit {
     /// Whether the straggler may run on without its call. If the call is blocked, `caller` is woken when there is room.
     pub(super) fn try_detach(&self, caller: &Waker) -> Detach {
-        self.peer.counters().each_stragglers.try_detach(self.id, caller)
+        if self.is_granted {
+            return Detach::Accepted;
+        }
+        self.peer.counters().each_stragglers.change(|backlog, now| {
+            if backlog.work.without_room.contains(&self.id) {
+                backlog.detach(self.id, Waits::UnlessLagging, caller, Event::Other, now)
+            } else {
+                Detach::Accepted
+            }
+        })
     }
 
     /// Releases the permit because its function has ended. A success refills the node's wait budget.
@@ -104,6 +130,9 @@ impl StragglerPermit {
 
 impl Drop for StragglerPermit {
     fn drop(&mut self) {
-        self.peer.counters().each_stragglers.remove(self.id, self.has_succeeded);
+        self.peer.counters().each_stragglers.change(|backlog, now| {
+            backlog.remove(self.id);
+            backlog.update(Event::Taken(usize::from(self.has_succeeded)), now);
+        });
     }
 }

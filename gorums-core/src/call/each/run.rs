@@ -14,8 +14,9 @@ use tokio::task::coop::poll_proceed;
 use tokio::time::{Instant, Sleep, sleep, timeout_at};
 use tracing::Instrument;
 
-use crate::backlog::budget::{CHECK_INTERVAL, Detach};
+use crate::backlog::Detach;
 use crate::call::decision::{NodeResult, Results};
+use crate::call::detach::RoomWait;
 use crate::call::each::Function;
 use crate::call::each::admission::Admission;
 use crate::call::each::peer::{Peer, StragglerPermit};
@@ -51,10 +52,8 @@ pub(crate) struct Run<'a, T: 'static> {
     selection_and_stage_timer: Option<(Selection, Pin<Box<Sleep>>)>,
     started: Instant,
     expiry: Expiry,
-    /// Wakes the call to recheck the nodes' wait budgets, while it waits for permission to leave functions running.
-    budget_check_timer: Option<Pin<Box<Sleep>>>,
-    /// When the call stops waiting for that permission, to leave time to the handler that made it.
-    gives_up_at: Option<Instant>,
+    /// Set once the successful call has had to wait for room for its stragglers.
+    room_wait: Option<RoomWait>,
     /// Node errors that the caller has not seen yet. They are yielded before any other result.
     pub(super) unreported_errors: VecDeque<NodeError>,
     successes: usize,
@@ -130,8 +129,7 @@ impl<'a, T> Run<'a, T> {
             selection_and_stage_timer: None,
             started: Instant::now(),
             expiry: Expiry::default(),
-            budget_check_timer: None,
-            gives_up_at: None,
+            room_wait: None,
             unreported_errors: VecDeque::new(),
             successes: 0,
             failures: 0,
@@ -349,14 +347,8 @@ impl<'a, T> Run<'a, T> {
     /// instead.
     pub(crate) fn poll_room_for_stragglers(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         while self.options.stage.is_none() && self.request_permits_and_check_blocked(cx.waker()) {
-            self.gives_up_at = self.gives_up_at.or_else(handling::limit_for_optional_wait);
-            let pause = self.gives_up_at.map_or(CHECK_INTERVAL, |at| CHECK_INTERVAL.min(at - Instant::now()));
-            if pause.is_zero() {
-                break;
-            }
             if self.poll_next(cx).is_pending() {
-                ready!(self.budget_check_timer.get_or_insert_with(|| Box::pin(sleep(pause))).poll_unpin(cx));
-                self.budget_check_timer = None;
+                return self.room_wait.get_or_insert_with(|| RoomWait::new(None, false)).poll_over(cx);
             }
         }
         Poll::Ready(())

@@ -11,7 +11,7 @@ use super::{Channel, wake};
 use crate::error::{NodeErrorKind, Source};
 use crate::link::ids::Epoch;
 use crate::link::node::state::Connectivity;
-use crate::link::queue::Queue;
+use crate::link::queue::{Queue, wake_all};
 
 /// A delay that stands for "never", but can be added to an `Instant` without overflow.
 pub(crate) const NEVER: Duration = Duration::from_secs(24 * 3600);
@@ -43,6 +43,7 @@ impl Channel {
             self.closed_at.get_or_init(Instant::now);
             queue.close(cause)
         }));
+        wake_all(&self.with_queue(Queue::unblock_calls));
         self.wake_tasks();
     }
 

@@ -6,18 +6,16 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::task::AtomicWaker;
 use tokio::time::Instant;
 
-use super::{Channel, drops, lagging, wake};
-use crate::backlog::budget::Detach;
+use super::{Channel, drops, wake};
 use crate::codec::payload::Payload;
 use crate::error::{Fault, NodeErrorKind, Source};
 use crate::id::MessageId;
 use crate::link::calls::entry::Incoming;
 use crate::link::calls::pending::LateAnswer;
 use crate::link::ids::{Epoch, Place};
-use crate::link::queue::{Awaits, Holder, Outgoing, Push, Queue, UnsentRequest, wake_all};
+use crate::link::queue::{Awaits, Holder, Outgoing, Push, Queue, wake_all};
 use crate::link::stream::outbox::Outbox;
 use crate::wire::signal::Signal;
 
@@ -122,35 +120,6 @@ impl Channel {
             queue.expire(now);
             queue.unblock_calls()
         }));
-    }
-
-    /// Lets a queued request outlive its call. If the queue has no room, `waker` is woken when the call should try again.
-    pub(crate) fn detach(
-        self: &Arc<Self>,
-        unsent: UnsentRequest,
-        waker: Option<&Arc<AtomicWaker>>,
-    ) -> Detach {
-        let now = Instant::now();
-        let (outcome, released) = self.with_queue(|queue| {
-            queue.set_round_trip(self.counters().round_trip());
-            let outcome = queue.detach(unsent, waker, now);
-            (outcome, (outcome == Detach::Blocked).then(|| queue.try_begin_lag(now)).flatten())
-        });
-        if let Some(released) = released {
-            lagging::mark_lagging_until_recovery(self);
-            wake_all(&released);
-        }
-        if outcome == Detach::Dropped {
-            self.fail(unsent.id, Fault::unsent(NodeErrorKind::Lagging, None));
-            // Calls that need the node may have waited behind this one.
-            wake_all(&self.with_queue(Queue::unblock_calls));
-        }
-        outcome
-    }
-
-    /// Removes expired requests from the queue, and wakes the blocked calls whose requests then fit.
-    pub(crate) fn expire_to_unblock_calls(&self) {
-        wake_all(&self.with_queue(|queue| queue.expire_to_unblock_calls(Instant::now())));
     }
 
     /// Delivers a reply or failure from the node. Returns false if no call waits for it.

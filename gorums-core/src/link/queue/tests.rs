@@ -1,11 +1,10 @@
-use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::task::AtomicWaker;
 use proptest::prelude::*;
 
 use super::*;
-use crate::backlog::budget::{CHECK_INTERVAL, Detach};
+use crate::backlog::Detach;
+use crate::backlog::budget::MIN_CHECK_DELAY;
 use crate::id::Initiator;
 use crate::link::queue::spares::SpareBuffers;
 
@@ -46,19 +45,24 @@ fn unsent(id: u64, is_needed: bool) -> UnsentRequest {
     UnsentRequest { id: client(id), place: None, awaits, call_needs_node: is_needed, started: Instant::now() }
 }
 
-fn leave(queue: &mut Queue, id: u64, waker: Option<&Arc<AtomicWaker>>) -> Detach {
-    queue.detach(unsent(id, false), waker, Instant::now())
+fn leave(queue: &mut Queue, id: u64) -> Detach {
+    queue.detach(unsent(id, false), Waker::noop(), Instant::now())
 }
 
-/// Checks the budget as a blocked call does, until the node lags. Returns when that was, and how many calls were woken.
+/// Checks the budget as the timer does, until the node lags. Returns when that was, and how many calls were woken.
 fn wait_until_lagging(queue: &mut Queue, mut now: Instant) -> (Instant, usize) {
     for _ in 0..1_000 {
-        now += CHECK_INTERVAL;
-        if let Some(woken) = queue.try_begin_lag(now) {
-            return (now, woken.len());
+        now += MIN_CHECK_DELAY;
+        let check = queue.backlog.check(now);
+        if check.lag_change == Some(true) {
+            return (now, check.woken.len());
         }
     }
     panic!("the node does not lag");
+}
+
+fn has_caught_up(queue: &mut Queue, now: Instant) -> bool {
+    queue.backlog.check(now).lag_change == Some(false)
 }
 
 #[test]
@@ -72,7 +76,7 @@ fn one_oversized_request_is_taken_when_nothing_waits() {
 fn drop_oldest_spares_what_calls_have_left() {
     let mut queue = room_for(3);
     assert!(push(&mut queue, call(1)));
-    assert_eq!(leave(&mut queue, 1, None), Detach::Accepted);
+    assert_eq!(leave(&mut queue, 1), Detach::Accepted);
     assert!(push(&mut queue, request(2, 1)) && push(&mut queue, request(3, 1)));
     let newest = |id| Outgoing { overflow: Overflow::DropOldest, ..request(id, 1) };
     for (id, oldest) in [(4, 2), (5, 3)] {
@@ -88,7 +92,7 @@ fn drop_oldest_spares_what_calls_have_left() {
 fn drop_oldest_drops_itself_when_nothing_else_may_go() {
     let mut queue = room_for(1);
     assert!(push(&mut queue, call(1)));
-    assert_eq!(leave(&mut queue, 1, None), Detach::Accepted);
+    assert_eq!(leave(&mut queue, 1), Detach::Accepted);
     let mut newest = Outgoing { overflow: Overflow::DropOldest, ..request(2, 1) };
     assert!(
         matches!(queue.push(&mut newest, Instant::now()), Push::Dropped(dropped, _) if dropped[0].id == client(2))
@@ -103,8 +107,7 @@ fn drop_oldest_finds_what_has_waited_for_room() {
     let waits = Outgoing { overflow: Overflow::Wait, awaits: Awaits::Handover, ..request(2, 1) };
     assert!(push(&mut queue, request(1, 1)) && push(&mut queue, waits) && push(&mut queue, request(3, 1)));
     let left = unsent(2, true);
-    let waker = Arc::new(AtomicWaker::new());
-    assert_eq!(queue.detach(left, Some(&waker), Instant::now()), Detach::Blocked);
+    assert_eq!(queue.detach(left, Waker::noop(), Instant::now()), Detach::Blocked);
     let drops = |queue: &mut Queue, id| {
         let mut newest = Outgoing { overflow: Overflow::DropOldest, ..request(id, 1) };
         let Push::Dropped(dropped, _) = queue.push(&mut newest, Instant::now()) else {
@@ -123,21 +126,15 @@ fn drop_oldest_finds_what_has_waited_for_room() {
 fn what_calls_leave_behind_waits_for_room() {
     let mut queue = room_for(1);
     assert!((1..=5).all(|id| push(&mut queue, call(id))));
-    assert_eq!(leave(&mut queue, 1, None), Detach::Accepted);
-    let wakers = [2, 3, 4, 5].map(|id| {
-        let waker = Arc::new(AtomicWaker::new());
-        assert_eq!(leave(&mut queue, id, Some(&waker)), Detach::Blocked);
-        waker
-    });
+    assert_eq!(leave(&mut queue, 1), Detach::Accepted);
+    assert!((2..=5).all(|id| leave(&mut queue, id) == Detach::Blocked));
     assert!(queue.unblock_calls().is_empty());
     // One is given up, and one is sent; the next has its room.
     assert!(queue.withdraw(client(2), None));
     assert_eq!(queue.pop().unwrap().id, client(1));
-    let admitted = queue.unblock_calls();
-    assert_eq!(admitted.len(), 2);
-    assert!(Arc::ptr_eq(&admitted[1], &wakers[1]));
-    assert_eq!(leave(&mut queue, 3, Some(&wakers[1])), Detach::Accepted);
-    assert_eq!(leave(&mut queue, 4, Some(&wakers[2])), Detach::Blocked);
+    assert_eq!(queue.unblock_calls().len(), 2);
+    assert_eq!(leave(&mut queue, 3), Detach::Accepted);
+    assert_eq!(leave(&mut queue, 4), Detach::Blocked);
     assert_eq!(ids(&mut queue), [3, 4, 5]);
     assert_eq!(queue.unblock_calls().len(), 2);
     assert_eq!((queue.counts().failed, queue.missed_one_way_count()), (1, 0));
@@ -149,31 +146,33 @@ fn a_node_that_lags_is_left_behind() {
     let mut queue = room_for(1);
     let now = Instant::now();
     assert!((1..=4).all(|id| push(&mut queue, call(id))));
-    assert_eq!(leave(&mut queue, 1, None), Detach::Accepted);
-    let waker = Arc::new(AtomicWaker::new());
-    assert_eq!(leave(&mut queue, 2, Some(&waker)), Detach::Blocked);
+    assert_eq!(leave(&mut queue, 1), Detach::Accepted);
+    assert_eq!(leave(&mut queue, 2), Detach::Blocked);
     let (since, woken) = wait_until_lagging(&mut queue, now);
-    assert!(woken == 1 && queue.is_lagging() && queue.try_begin_lag(since + CHECK_INTERVAL).is_none());
-    assert_eq!(leave(&mut queue, 2, Some(&waker)), Detach::Dropped);
-    assert_eq!(leave(&mut queue, 3, None), Detach::Dropped);
+    assert!(
+        woken == 1
+            && queue.backlog.budget.is_lagging()
+            && queue.backlog.check(since + MIN_CHECK_DELAY).lag_change.is_none()
+    );
+    assert_eq!(leave(&mut queue, 2), Detach::Dropped);
+    assert_eq!(leave(&mut queue, 3), Detach::Dropped);
     let later = now + Duration::from_secs(60);
-    assert!(!queue.try_end_lag(later));
+    assert!(!has_caught_up(&mut queue, later));
     assert_eq!(queue.pop().unwrap().id, client(1));
-    assert_eq!(queue.unblock_calls().len(), 1, "the one that has gone on");
-    assert!(!queue.try_end_lag(since + CHECK_INTERVAL), "a moment ago");
-    assert!(queue.try_end_lag(later) && !queue.is_lagging());
-    assert_eq!(leave(&mut queue, 4, None), Detach::Accepted);
+    assert!(!has_caught_up(&mut queue, since + MIN_CHECK_DELAY), "a moment ago");
+    assert!(has_caught_up(&mut queue, later) && !queue.backlog.budget.is_lagging());
+    assert_eq!(leave(&mut queue, 4), Detach::Accepted);
     assert_eq!(ids(&mut queue), [4]);
 }
 
 #[test]
 fn a_node_that_has_just_lagged_gets_a_shorter_backlog_of_small_requests() {
-    let (mut queue, waker, mut next_id) = (room_for(20_000), Arc::new(AtomicWaker::new()), 0..);
+    let (mut queue, mut next_id) = (room_for(20_000), 0..);
     let start = Instant::now();
     let mut fill = |queue: &mut Queue| {
         let fits = |id: &u64| {
             push(queue, call(*id))
-                && queue.detach(unsent(*id, false), Some(&waker), start) == Detach::Accepted
+                && queue.detach(unsent(*id, false), Waker::noop(), start) == Detach::Accepted
         };
         next_id.by_ref().take_while(fits).count()
     };
@@ -181,41 +180,41 @@ fn a_node_that_has_just_lagged_gets_a_shorter_backlog_of_small_requests() {
     let (since, _) = wait_until_lagging(&mut queue, start);
     ids(&mut queue);
     queue.unblock_calls();
-    assert!(queue.try_end_lag(since + Duration::from_secs(1)));
+    assert!(has_caught_up(&mut queue, since + Duration::from_secs(1)));
     assert_eq!(fill(&mut queue), 16_384);
 }
 
 /// A node that stops taking requests right after it has made room for some of those that wait.
 #[test]
 fn a_node_that_stops_between_two_calls_is_left_behind() {
-    let (mut queue, now, waker) = (room_for(4), Instant::now(), Arc::new(AtomicWaker::new()));
+    let (mut queue, now) = (room_for(4), Instant::now());
     assert!((1..=10).all(|id| push(&mut queue, call(id))));
-    assert!((1..=4).all(|id| leave(&mut queue, id, None) == Detach::Accepted));
-    assert!((5..=10).all(|id| leave(&mut queue, id, Some(&waker)) == Detach::Blocked));
+    assert!((1..=4).all(|id| leave(&mut queue, id) == Detach::Accepted));
+    assert!((5..=10).all(|id| leave(&mut queue, id) == Detach::Blocked));
     let mut taken = VecDeque::new();
     queue.take(3 * call(1).len(), &mut taken, || now);
     assert_eq!((taken.len(), queue.unblock_calls().len()), (3, 3));
     assert_eq!(wait_until_lagging(&mut queue, now).1, 3);
-    assert!(queue.is_lagging());
+    assert!(queue.backlog.budget.is_lagging());
 }
 
 /// One-way messages fill its queue again as soon as it has taken some.
 #[test]
 fn a_node_catches_up_behind_a_stream_of_one_way_messages() {
-    let (mut queue, now, waker) = (room_for(4), Instant::now(), Arc::new(AtomicWaker::new()));
+    let (mut queue, now) = (room_for(4), Instant::now());
     assert!((1..=5).all(|id| push(&mut queue, call(id))));
-    assert!((1..=4).all(|id| leave(&mut queue, id, None) == Detach::Accepted));
-    assert_eq!(leave(&mut queue, 5, Some(&waker)), Detach::Blocked);
+    assert!((1..=4).all(|id| leave(&mut queue, id) == Detach::Accepted));
+    assert_eq!(leave(&mut queue, 5), Detach::Blocked);
     assert_eq!(wait_until_lagging(&mut queue, now).1, 1);
     let (mut taken, later) = (VecDeque::new(), now + Duration::from_secs(60));
     for id in 6..=9 {
-        assert!(!queue.try_end_lag(later), "{} taken", taken.len());
+        assert!(!has_caught_up(&mut queue, later), "{} taken", taken.len());
         let mut next = VecDeque::new();
         queue.take(call(1).len(), &mut next, || now);
         taken.extend(next);
         assert!(push(&mut queue, request(id, 1)));
     }
-    assert!(taken.len() == 4 && queue.try_end_lag(later));
+    assert!(taken.len() == 4 && has_caught_up(&mut queue, later));
 }
 
 /// The ledger counts the requests of calls, so the queue must not count them again.
@@ -225,7 +224,7 @@ fn an_expired_straggler_is_not_counted_as_missed_by_the_queue() {
     assert!((1..=2).all(|id| push(&mut queue, call(id))));
     let sent = queue.pop().unwrap();
     queue.requeue([sent].into_iter());
-    assert!((1..=2).all(|id| leave(&mut queue, id, None) == Detach::Accepted));
+    assert!((1..=2).all(|id| leave(&mut queue, id) == Detach::Accepted));
     queue.expire(now + Duration::from_secs(60));
     assert_eq!((queue.counts().failed, queue.missed_one_way_count()), (2, 0));
 }
@@ -238,7 +237,7 @@ fn a_message_that_fails_before_it_is_left_behind_is_missed() {
     queue.start_failing_fast(None);
     let left = UnsentRequest { place: Some(Place::after(0)), ..unsent(1, true) };
     assert_eq!(
-        [(); 2].map(|()| queue.detach(left, None, Instant::now())),
+        [(); 2].map(|()| queue.detach(left, Waker::noop(), Instant::now())),
         [Detach::Dropped, Detach::Accepted]
     );
 }
@@ -246,25 +245,28 @@ fn a_message_that_fails_before_it_is_left_behind_is_missed() {
 /// Although the node takes nothing meanwhile.
 #[test]
 fn calls_that_no_longer_wait_for_room_are_forgotten() {
-    let mut queue = room_for(1);
+    let (mut queue, now) = (room_for(1), Instant::now());
     assert!(push(&mut queue, request(1, 1)));
     for id in 2..=10_000 {
-        let waker = Arc::new(AtomicWaker::new());
         assert!(push(&mut queue, call(id)));
-        assert_eq!(leave(&mut queue, id, Some(&waker)), Detach::Blocked);
+        // No time passes, so the node does not begin to lag.
+        let unsent = UnsentRequest { started: now, ..unsent(id, false) };
+        assert_eq!(queue.detach(unsent, Waker::noop(), now), Detach::Blocked);
         assert!(queue.withdraw(client(id), None));
     }
-    assert!(queue.blocked_calls.len() < 200, "{}", queue.blocked_calls.len());
+    assert!(queue.backlog.is_at_rest(Instant::now() + Duration::from_secs(60)), "no call waits");
 }
 
 #[test]
 fn requests_that_come_too_late_make_room_for_calls_that_need_the_node() {
-    let (mut queue, now, waker) = (room_for(1), Instant::now(), Arc::new(AtomicWaker::new()));
+    let (mut queue, now) = (room_for(1), Instant::now());
     assert!(push(&mut queue, request(1, 1)) && push(&mut queue, Outgoing { deadline: None, ..call(2) }));
     let left = unsent(2, true);
-    assert_eq!(queue.detach(left, Some(&waker), now), Detach::Blocked);
-    assert!(queue.expire_to_unblock_calls(now).is_empty());
-    assert_eq!(queue.expire_to_unblock_calls(now + Duration::from_secs(2)).len(), 1);
+    assert_eq!(queue.detach(left, Waker::noop(), now), Detach::Blocked);
+    for (later, woken) in [(Duration::ZERO, 0), (Duration::from_secs(2), 1)] {
+        queue.expire_if_due(now + later);
+        assert_eq!(queue.unblock_calls().len(), woken);
+    }
     assert_eq!(ids(&mut queue), [2]);
 }
 
@@ -280,9 +282,9 @@ fn withdrawn_requests_leave_no_trace() {
         assert!(queue.withdraw(client(id), None) && queue.withdraw(client(id + 1_000_000), None));
     }
     assert!(
-        queue.requests.requests_with_tombstones().len() < 10_200,
+        queue.backlog.work.requests_with_tombstones().len() < 10_200,
         "{}",
-        queue.requests.requests_with_tombstones().len()
+        queue.backlog.work.requests_with_tombstones().len()
     );
     assert_eq!(ids(&mut queue), (1..=10_000).collect::<Vec<_>>());
 }
@@ -373,7 +375,7 @@ enum Step {
     Push { len: usize, overflow: Overflow, wait_for_ready: bool, awaits: Awaits },
     Pop { room: usize, unsent: bool, requeue: bool },
     Withdraw(u64),
-    Leave { id: u64, waits: bool, needed: bool },
+    Leave { id: u64, needed: bool },
     Judge,
     CatchUp,
     Down,
@@ -396,7 +398,7 @@ fn step() -> impl Strategy<Value = Step> {
         3 => (0..60_usize, any::<bool>(), any::<bool>())
             .prop_map(|(room, unsent, requeue)| Step::Pop { room, unsent, requeue }),
         1 => (0..40_u64).prop_map(Step::Withdraw),
-        3 => (0..40_u64, any::<bool>(), any::<bool>()).prop_map(|(id, waits, needed)| Step::Leave { id, waits, needed }),
+        3 => (0..40_u64, any::<bool>()).prop_map(|(id, needed)| Step::Leave { id, needed }),
         1 => Just(Step::Judge),
         1 => Just(Step::CatchUp),
         1 => Just(Step::Down),
@@ -410,7 +412,7 @@ proptest! {
     #[test]
     fn counts_add_up_and_bounds_hold(steps in prop::collection::vec(step(), 0..200)) {
         let limit = 8 * request(1, 20).memory_size();
-        let (mut queue, mut now, waker) = (Queue::new(limit), Instant::now(), Arc::new(AtomicWaker::new()));
+        let (mut queue, mut now) = (Queue::new(limit), Instant::now());
         let (mut next, mut requeued) = (0, false);
         for step in steps {
             match step {
@@ -451,21 +453,22 @@ proptest! {
                 Step::Withdraw(id) => {
                     queue.withdraw(client(id), None);
                 }
-                Step::Leave { id, waits, needed } => {
-                    let mut waiting = queue.requests.requests();
+                Step::Leave { id, needed } => {
+                    let mut waiting = queue.backlog.work.requests();
                     let place = waiting.find(|request| request.id == client(id)).and_then(|request| request.place);
                     drop(waiting);
                     let left = UnsentRequest { place, awaits: Awaits::NoLonger, ..unsent(id, needed) };
-                    let left = queue.detach(left, waits.then_some(&waker), now);
+                    let left = queue.detach(left, Waker::noop(), now);
                     prop_assert!(left != Detach::Dropped || !needed);
                 }
                 Step::Judge => {
-                    now += 5 * CHECK_INTERVAL;
-                    queue.try_begin_lag(now);
+                    now += 5 * MIN_CHECK_DELAY;
+                    queue.backlog.check(now);
                 }
                 Step::CatchUp => {
                     now += Duration::from_secs(1);
-                    queue.try_end_lag(now);
+                    queue.expire_if_due(now);
+                    queue.backlog.check(now);
                 }
                 Step::Down => drop(queue.start_failing_fast(None)),
                 Step::Up => queue.resume_accepting(),
@@ -473,7 +476,7 @@ proptest! {
             }
             let counts = queue.counts();
             prop_assert_eq!(counts.offered, counts.sent + counts.dropped + counts.failed + counts.queued);
-            let backlog = &queue.requests;
+            let backlog = &queue.backlog.work;
             let held = || backlog.requests().filter(|request| request.holder == Holder::Queue);
             let weight: usize = held().map(Outgoing::memory_size).sum();
             prop_assert_eq!(backlog.detached_bytes(), weight);

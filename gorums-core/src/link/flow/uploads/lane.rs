@@ -22,6 +22,8 @@ const MAX_JOINED_CHUNK_LEN: usize = 32 << 10;
 /// One upload to one node.
 #[derive(Default)]
 pub(super) struct Lane {
+    /// Lanes are numbered in the order in which they were opened.
+    pub(super) number: u64,
     pub(super) chunks: VecDeque<Chunk>,
     /// The flow-control credit, in bytes, that is needed to send all of `chunks`.
     pub(super) backlog_bytes: usize,

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
-use std::task::Waker;
 
 use tokio::time::Instant;
 
@@ -17,6 +16,7 @@ pub(super) struct Lanes {
     /// The lanes that have a deadline, and have not expired.
     by_deadline: BTreeSet<(Instant, MessageId)>,
     summary: Summary,
+    opened_count: u64,
 }
 
 /// Follows every change of a lane.
@@ -28,12 +28,11 @@ pub(super) struct Summary {
     pub(super) detached_bytes: usize,
     /// The bytes of one turn of each upload.
     pub(super) next_turn_bytes: usize,
-    /// How many uploads make a call wait that does not need the node.
-    pub(super) blocking: usize,
     /// How many running uploads have unsent chunks.
     pub(super) busy: usize,
     sendable: BTreeSet<MessageId>,
-    awaiting_room: BTreeSet<MessageId>,
+    /// The uploads whose quorums wait for this node.
+    pub(super) stalled: BTreeSet<MessageId>,
 }
 
 impl Lanes {
@@ -50,7 +49,8 @@ impl Lanes {
     }
 
     pub(super) fn open(&mut self, id: MessageId, deadline: Option<Instant>) {
-        self.by_id.insert(id, Lane { deadline, ..Lane::default() });
+        self.opened_count += 1;
+        self.by_id.insert(id, Lane { number: self.opened_count, deadline, ..Lane::default() });
         self.by_deadline.extend(deadline.map(|deadline| (deadline, id)));
     }
 
@@ -83,8 +83,8 @@ impl Lanes {
         }
     }
 
-    pub(super) fn has_deadlines(&self) -> bool {
-        !self.by_deadline.is_empty()
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        self.by_deadline.first().map(|(deadline, _)| *deadline)
     }
 
     /// The next lane after `previous`, in a circle, that can send on `stream`.
@@ -92,23 +92,18 @@ impl Lanes {
         let later = self.summary.sendable.range((previous.map_or(Unbounded, Excluded), Unbounded));
         later.chain(&self.summary.sendable).copied().find(|id| self.by_id[id].uses_stream(stream))
     }
-
-    /// Takes the waker of the first successful call that waits for room.
-    pub(super) fn take_waker_awaiting_room(&mut self) -> Option<Waker> {
-        self.by_id.get_mut(self.summary.awaiting_room.first()?)?.caller_waker.take()
-    }
 }
 
 impl Summary {
     fn add(&mut self, id: MessageId, lane: &Lane) {
         self.sendable.extend((lane.stream.is_some() && lane.can_send()).then_some(id));
-        self.awaiting_room.extend((lane.state == LaneState::BlocksCaller).then_some(id));
+        self.stalled.extend((lane.state == LaneState::BlocksQuorum && !lane.has_expired).then_some(id));
         self.for_each_share(lane, |total, share| *total += share);
     }
 
     fn subtract(&mut self, id: MessageId, lane: &Lane) {
         self.sendable.remove(&id);
-        self.awaiting_room.remove(&id);
+        self.stalled.remove(&id);
         self.for_each_share(lane, |total, share| *total -= share);
     }
 
@@ -128,7 +123,7 @@ impl Summary {
         apply(&mut self.next_turn_bytes, lane.next_turn_bytes());
         match lane.state {
             LaneState::Running => apply(&mut self.busy, usize::from(lane.backlog_bytes > 0)),
-            LaneState::BlocksQuorum | LaneState::BlocksCaller => apply(&mut self.blocking, 1),
+            LaneState::BlocksQuorum | LaneState::BlocksCaller => {}
             LaneState::Detached => apply(&mut self.detached_bytes, lane.backlog_with_overhead()),
         }
     }

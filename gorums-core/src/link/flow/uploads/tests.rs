@@ -1,10 +1,11 @@
 use tokio::time::advance;
 
 use super::*;
-use crate::backlog::budget::CHECK_INTERVAL;
+use crate::backlog::budget::MIN_CHECK_DELAY;
 use crate::id::Initiator;
 use crate::link::flow::handlers::UPLOAD_WINDOW;
 use crate::link::ids::Epoch;
+use crate::link::queue::DEFAULT_LIMIT;
 
 const MS: Duration = Duration::from_millis(1);
 const CHUNK_LEN: usize = 256 << 10;
@@ -12,7 +13,7 @@ const CHUNK_LEN: usize = 256 << 10;
 /// Opens an upload, and pushes one chunk in each millisecond.
 async fn upload(uploads: &Uploads, number: u64, chunks: usize) -> MessageId {
     let id = MessageId::new(Initiator::Client, number);
-    uploads.open(id, None, Duration::ZERO);
+    uploads.open(id, None, NodeId::new(1).unwrap(), Duration::ZERO);
     for left in (0..chunks).rev() {
         let started = Instant::now();
         advance(MS).await;
@@ -25,8 +26,8 @@ async fn upload(uploads: &Uploads, number: u64, chunks: usize) -> MessageId {
 async fn pause_for_hung_node(uploads: &Uploads) -> Duration {
     let id = upload(uploads, 1_000_000, BASE_BACKLOG_LIMIT / CHUNK_LEN).await;
     let blocked = Instant::now();
-    while !uploads.record_quorum_blocked(id, Duration::ZERO) {
-        advance(CHECK_INTERVAL).await;
+    while !uploads.record_stall(id, Duration::ZERO) {
+        advance(MIN_CHECK_DELAY).await;
     }
     uploads.remove(id);
     blocked.elapsed()
@@ -34,7 +35,7 @@ async fn pause_for_hung_node(uploads: &Uploads) -> Duration {
 
 #[tokio::test(start_paused = true)]
 async fn uploads_that_fit_into_the_buffers_do_not_prolong_a_later_pause() {
-    let (uploads, stream) = (Uploads::new(true), Arc::new(Outbox::new(Epoch(1))));
+    let (uploads, stream) = (Uploads::new(true, DEFAULT_LIMIT), Arc::new(Outbox::new(Epoch(1))));
     for number in 1..1_000 {
         let id = upload(&uploads, number, 2).await;
         uploads.add_credit(id, UPLOAD_WINDOW as u64, &stream);
@@ -48,8 +49,8 @@ async fn uploads_that_fit_into_the_buffers_do_not_prolong_a_later_pause() {
 
 #[tokio::test(start_paused = true)]
 async fn a_node_has_its_whole_budget_long_after_a_lag() {
-    let uploads = Uploads::new(true);
+    let uploads = Uploads::new(true, DEFAULT_LIMIT);
     let first = pause_for_hung_node(&uploads).await;
-    advance(60_000 * MS).await;
+    tokio::time::sleep(60_000 * MS).await;
     assert_eq!(pause_for_hung_node(&uploads).await, first);
 }

@@ -12,6 +12,8 @@ use tokio::time::Instant;
 
 use super::buffer::Buffer;
 use super::request::{Body, Holder, Outgoing};
+use crate::backlog::Work;
+use crate::backlog::budget::Load;
 use crate::id::MessageId;
 use crate::link::ids::Place;
 
@@ -24,7 +26,7 @@ const EXPIRY_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Debug, Default)]
 #[repr(C)]
-pub(super) struct Backlog {
+pub(crate) struct RequestList {
     requests: VecDeque<Outgoing>,
     /// The encoded bytes of short requests, back to back in queue order.
     copied_messages: Buffer,
@@ -32,9 +34,14 @@ pub(super) struct Backlog {
     /// The total [memory size](Outgoing::memory_size) of the requests that no call holds. They count against the
     /// queue's limit.
     detached_bytes: usize,
+    /// The limit on `detached_bytes`.
+    pub(super) limit: usize,
+    /// Whether an expired request was kept as a *probe*. A node that lags is asked nothing, so it can only show that it
+    /// has recovered by taking the probe. Until then, its backlog counts as full.
+    has_probe: bool,
     /// How many requests the queue has ever accepted. It gives the next request its place.
     accepted_count: u64,
-    /// A lower bound for the deadlines of all queued requests.
+    /// A lower bound for the deadlines of all queued requests, except the probe.
     pub(super) earliest_deadline: Option<Instant>,
     tombstone_count: usize,
     first_tombstone: Option<Place>,
@@ -44,7 +51,7 @@ pub(super) struct Backlog {
     last_expiry_scan: Option<Instant>,
 }
 
-impl Backlog {
+impl RequestList {
     pub(super) fn len(&self) -> usize {
         self.requests.len() - self.tombstone_count
     }
@@ -85,10 +92,10 @@ impl Backlog {
         self.copied_messages.bytes.len()
     }
 
-    /// Whether a request of `memory_size` bytes can be detached without exceeding `limit`. If no other request is detached,
+    /// Whether a request of `memory_size` bytes can be detached without exceeding the limit. If no other request is detached,
     /// any size fits.
-    pub(super) fn has_room_to_detach(&self, memory_size: usize, limit: usize) -> bool {
-        self.detached_bytes == 0 || self.detached_bytes + memory_size <= limit
+    pub(super) fn has_room_to_detach(&self, memory_size: usize) -> bool {
+        self.detached_bytes == 0 || self.detached_bytes + memory_size <= self.limit
     }
 
     /// Appends a copy of the request. Unless it is local, the original can still be offered to another queue.
@@ -151,15 +158,8 @@ impl Backlog {
         &mut self.requests[index]
     }
 
-    /// Takes the request at this index over from its call, so that it counts against the queue's limit.
-    pub(super) fn detach_at(&mut self, index: usize) {
-        let request = &mut self.requests[index];
-        if mem::replace(&mut request.holder, Holder::Queue) != Holder::Queue {
-            self.detached_bytes += request.memory_size();
-            if request.is_droppable() {
-                self.droppable_search_start = self.droppable_search_start.min(request.place);
-            }
-        }
+    pub(super) fn has_probe(&self) -> bool {
+        self.has_probe
     }
 
     /// Replaces the request at this index by a tombstone, and returns it.
@@ -221,25 +221,35 @@ impl Backlog {
 
     /// Whether the deadline of some queued request may have passed.
     pub(super) fn may_have_expired_requests(&self, now: Instant) -> bool {
-        self.earliest_deadline.is_some_and(|earliest_deadline| now >= earliest_deadline)
+        self.has_probe || self.earliest_deadline.is_some_and(|earliest_deadline| now >= earliest_deadline)
     }
 
-    /// Takes out the requests whose deadlines have passed, unless that was done a moment ago.
-    pub(super) fn expire(&mut self, now: Instant) -> Vec<Outgoing> {
+    /// Takes out the requests whose deadlines have passed, unless that was done a moment ago. If `keeps_probe`
+    /// is set, one of them stays.
+    pub(super) fn expire_requests(&mut self, now: Instant, keeps_probe: bool) -> Vec<Outgoing> {
         let was_searched = self.last_expiry_scan.is_some_and(|searched| now < searched + EXPIRY_INTERVAL);
-        if was_searched || !self.may_have_expired_requests(now) {
+        if was_searched && !self.has_probe || !self.may_have_expired_requests(now) {
             return Vec::new();
         }
-        let expired = self.remove_matching(|request| request.is_past_deadline(now));
-        self.earliest_deadline = self.requests.iter().filter_map(|request| request.deadline).min();
-        self.last_expiry_scan = Some(now);
+        let is_probe = |request: &&Outgoing| {
+            keeps_probe && request.holder == Holder::Queue && request.is_past_deadline(now)
+        };
+        let probe = self.requests.iter().find(is_probe).and_then(|request| request.place);
+        let expired = self.remove_matching(|request| request.is_past_deadline(now) && request.place != probe);
+        self.earliest_deadline = self
+            .requests
+            .iter()
+            .filter_map(|request| request.deadline)
+            .filter(|deadline| now < *deadline)
+            .min();
+        (self.last_expiry_scan, self.has_probe) = (Some(now), probe.is_some());
         expired
     }
 
     /// Drops one-way messages, oldest first, until a request of `memory_size` bytes fits or none are left.
-    pub(super) fn drop_oldest_one_way(&mut self, memory_size: usize, limit: usize) -> Vec<Outgoing> {
+    pub(super) fn drop_oldest_one_way(&mut self, memory_size: usize) -> Vec<Outgoing> {
         let mut dropped = Vec::new();
-        while !self.has_room_to_detach(memory_size, limit) {
+        while !self.has_room_to_detach(memory_size) {
             let from = self.first_index_at_or_after(self.droppable_search_start);
             let Some(index) = self.requests.range(from..).position(Outgoing::is_droppable) else {
                 self.droppable_search_start = Some(Place::after(self.accepted_count));
@@ -260,8 +270,11 @@ impl Backlog {
         }
         if self.bytes <= max_bytes && taken.is_empty() {
             mem::swap(&mut self.requests, taken);
-            (self.bytes, self.detached_bytes, self.earliest_deadline) = (0, 0, None);
+            (self.bytes, self.detached_bytes, self.earliest_deadline, self.has_probe) = (0, 0, None, false);
             return self.copied_messages.take();
+        }
+        if mem::take(&mut self.has_probe) {
+            self.earliest_deadline = self.requests.iter().filter_map(|request| request.deadline).min();
         }
         let (mut bytes, mut copied) = (0, 0);
         while let Some(request) = self.requests.front()
@@ -304,5 +317,42 @@ impl Backlog {
         self.requests.extend(waiting);
         self.copied_messages.bytes.unsplit(copied);
         requeued
+    }
+}
+
+impl Work for RequestList {
+    type Key = Option<Place>;
+    const NAME: &'static str = "requests";
+
+    #[inline]
+    fn load(&self) -> Load {
+        let backlog =
+            if self.has_probe && self.detached_bytes > 0 { self.limit } else { self.detached_bytes };
+        Load { backlog, backlog_limit: self.limit, ..Load::default() }
+    }
+
+    #[inline]
+    fn try_detach(&mut self, place: Option<Place>, max_requests: usize) -> bool {
+        let index = self.first_index_at_or_after(place);
+        let is_blocked =
+            |request: &&Outgoing| request.place == place && request.holder == Holder::BlockedCall;
+        let Some(size) = self.requests.get(index).filter(is_blocked).map(Outgoing::memory_size) else {
+            return true;
+        };
+        // The budget is spent only on a long backlog, so a short one must not block calls.
+        if !self.has_room_to_detach(size) || index >= max_requests && self.load().is_backlog_long() {
+            return false;
+        }
+        let request = &mut self.requests[index];
+        request.holder = Holder::Queue;
+        self.detached_bytes += size;
+        if request.is_droppable() {
+            self.droppable_search_start = self.droppable_search_start.min(place);
+        }
+        true
+    }
+
+    fn next_expiry(&self) -> Option<Instant> {
+        self.earliest_deadline
     }
 }

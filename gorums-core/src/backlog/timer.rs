@@ -1,0 +1,214 @@
+//! The one timer of a backlog. It begins and ends lags, reports them, and has expired work removed.
+//!
+//! It is a task, because no call can be relied on: the user may stop polling any of them. The task exists only while calls are
+//! blocked, the node lags, or a long backlog can expire.
+
+use std::future::poll_fn;
+use std::mem;
+use std::sync::{Arc, Weak};
+use std::task::{Poll, Waker, ready};
+use std::time::Duration;
+
+use tokio::runtime::{self, Handle};
+use tokio::task;
+use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::budget::{MIN_CHECK_DELAY, check_delay};
+use super::{Backlog, Work, wake_all};
+use crate::alarm::Alarm;
+use crate::id::NodeId;
+use crate::sync::{Mutex, MutexGuard};
+
+/// A backlog is at rest once nothing was added for this long. Until then, expired work stays, because removing it would hide that
+/// the node is too slow.
+const REST_DELAY: Duration = Duration::from_secs(10);
+
+#[derive(Debug)]
+pub(super) struct Timer {
+    task: AbortOnDropHandle<()>,
+    runtime: runtime::Id,
+    due: Option<Instant>,
+    waker: Option<Waker>,
+}
+
+impl Timer {
+    pub(super) fn is_on_other_runtime(&self) -> bool {
+        Handle::try_current().is_ok_and(|runtime| runtime.id() != self.runtime)
+    }
+}
+
+/// What the timer has to do after a check, with no lock held.
+#[derive(Default)]
+pub(crate) struct Check {
+    /// Whether the node lags, if that has changed since the last report.
+    pub(crate) lag_change: Option<bool>,
+    pub(crate) woken: Vec<Waker>,
+    /// The node's address, and how many requests it has ever missed, if the owner of the backlog knows them.
+    pub(crate) address_and_missed: Option<(Arc<str>, u64)>,
+    node: Option<NodeId>,
+    next_check: Option<Instant>,
+}
+
+/// Locks the backlog of an owner, and calls [`Backlog::check_for_timer`] with the timer's waker.
+type CheckOwner<O> = fn(&Arc<O>, &Waker) -> Check;
+
+impl<W: Work> Backlog<W> {
+    /// Starts the timer if the backlog needs one. Does nothing outside of a runtime.
+    #[inline]
+    pub(crate) fn start_timer<O: Send + Sync + 'static>(
+        &mut self,
+        owner: &Arc<O>,
+        check: CheckOwner<O>,
+        now: Instant,
+    ) {
+        if (self.needs_settling || self.work.load().is_backlog_long())
+            && self.timer.as_ref().is_none_or(|timer| timer.task.is_finished())
+            && (self.is_eventful() || self.next_check(now).is_some())
+            && let Ok(runtime) = Handle::try_current()
+        {
+            let task = AbortOnDropHandle::new(runtime.spawn(run(Arc::downgrade(owner), check, W::NAME)));
+            self.timer = Some(Timer { task, runtime: runtime.id(), due: None, waker: None });
+            self.needs_settling = true;
+        }
+    }
+
+    /// Runs [`check`](Self::check) for the timer's task, unless another task has replaced it.
+    pub(crate) fn check_for_timer(&mut self, waker: &Waker, now: Instant) -> Check {
+        let is_current = |timer: &Timer| Some(timer.task.as_ref().id()) == task::try_id();
+        let Some(timer) = self.timer.as_mut().filter(|timer| is_current(timer)) else {
+            return Check::default();
+        };
+        timer.waker = None;
+        let check = self.check(now);
+        if let Some(timer) = &mut self.timer {
+            (timer.due, timer.waker) = (check.next_check, Some(waker.clone()));
+        }
+        check
+    }
+
+    /// Accounts for the time that has passed. If the node lags, sends away the calls that do not need it.
+    pub(crate) fn check(&mut self, now: Instant) -> Check {
+        let mut woken = self.admit_blocked_calls(now);
+        self.budget.try_begin_lag(now);
+        let is_lagging = self.budget.is_lagging();
+        if is_lagging {
+            self.release_optional_waits();
+            if !self.has_patience() {
+                self.work.release_stalled_calls(&mut woken);
+            }
+        }
+        let lag_change =
+            (mem::replace(&mut self.is_lag_reported, is_lagging) != is_lagging).then_some(is_lagging);
+        woken.extend(self.admit_blocked_calls(now));
+        Check {
+            lag_change,
+            woken,
+            address_and_missed: None,
+            node: self.node,
+            next_check: self.next_check(now),
+        }
+    }
+
+    /// Whether no call waits, and no work has been added for a while.
+    pub(crate) fn is_at_rest(&self, now: Instant) -> bool {
+        self.blocked_calls.is_empty() && self.last_added_at.is_none_or(|added| now >= added + REST_DELAY)
+    }
+
+    /// Stops the timer if it has nothing left to do, and wakes it if it is set too late.
+    pub(super) fn adjust_timer(&mut self, now: Instant) {
+        let (due, is_eventful) = (self.next_check(now), self.is_eventful());
+        self.timer.take_if(|_| due.is_none() && !is_eventful);
+        if let (Some(timer), Some(due)) = (&mut self.timer, due)
+            && timer.due.is_none_or(|set| due < set)
+        {
+            self.woken.extend(timer.waker.take());
+        }
+        self.needs_settling = is_eventful || due.is_some();
+    }
+
+    /// Whether the node's next step may give the timer something to do.
+    fn is_eventful(&self) -> bool {
+        self.budget.is_lagging() || !self.blocked_calls.is_empty()
+    }
+
+    /// When the timer has to check the backlog, if nothing else happens.
+    fn next_check(&self, now: Instant) -> Option<Instant> {
+        let (load, is_lagging) = (self.load(), self.budget.is_lagging());
+        let must_release = is_lagging && load.has_blocked_calls && !self.is_paid_by_patience(load);
+        if must_release || is_lagging != self.is_lag_reported {
+            return Some(now);
+        }
+        let patience = self.patience.as_ref().filter(|_| load.has_blocked_calls && self.has_patience());
+        let expiry_delay = if self.blocked_calls.is_empty() {
+            load.is_backlog_long().then_some(REST_DELAY)
+        } else {
+            self.has_only_needed_waits().then_some(MIN_CHECK_DELAY)
+        };
+        let expiry = self.work.next_expiry().zip(expiry_delay).map(|(expiry, delay)| expiry.max(now + delay));
+        let patience = patience.map(|patience| now + check_delay(patience.time_left()));
+        [self.budget.next_check(now), patience, expiry].into_iter().flatten().min()
+    }
+}
+
+/// The task of a timer. Its backlog aborts it.
+async fn run<O>(owner: Weak<O>, check: CheckOwner<O>, work: &'static str) {
+    let (mut alarm, mut missed_before) = (Alarm::default(), 0);
+    poll_fn(|cx| {
+        while let Some(owner) = owner.upgrade() {
+            let Check { lag_change, woken, address_and_missed, node, next_check } = check(&owner, cx.waker());
+            let (address, missed) = address_and_missed.unzip();
+            let (node, address) = (node.map(NodeId::get), address.map(tracing::field::display));
+            if lag_change == Some(true) {
+                missed_before = missed.unwrap_or(0);
+                tracing::warn!(
+                    node,
+                    address,
+                    work,
+                    "node does not keep up: calls that do not need it no longer wait for it"
+                );
+            } else if lag_change == Some(false) {
+                let missed = missed.map(|missed| missed - missed_before);
+                tracing::info!(node, address, work, missed, "node keeps up again, but has missed requests");
+            }
+            wake_all(&woken);
+            ready!(alarm.poll_at(next_check, cx));
+        }
+        Poll::Ready(())
+    })
+    .await;
+}
+
+/// A backlog with a lock of its own. That of requests shares the lock of its queue instead.
+pub(crate) struct SharedBacklog<W: Work>(Arc<Mutex<Backlog<W>>>);
+
+impl<W: Work + Default> Default for SharedBacklog<W> {
+    fn default() -> Self {
+        Self(Arc::default())
+    }
+}
+
+impl<W: Work<Key: Send> + Send + 'static> SharedBacklog<W> {
+    /// Runs `change`, which gets the current time, and then wakes the calls and the timer that it affects.
+    pub(crate) fn change<T>(&self, change: impl FnOnce(&mut Backlog<W>, Instant) -> T) -> T {
+        let (mut backlog, now) = (self.0.lock(), Instant::now());
+        backlog.work.expire(now);
+        let output = change(&mut backlog, now);
+        let woken = backlog.settle(|| now);
+        backlog.start_timer(&self.0, Self::check, now);
+        drop(backlog);
+        wake_all(&woken);
+        output
+    }
+
+    /// Gives access for anything that does not change the load.
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Backlog<W>> {
+        self.0.lock()
+    }
+
+    fn check(backlog: &Arc<Mutex<Backlog<W>>>, timer: &Waker) -> Check {
+        let (mut backlog, now) = (backlog.lock(), Instant::now());
+        backlog.work.expire(now);
+        backlog.check_for_timer(timer, now)
+    }
+}

@@ -1,0 +1,54 @@
+//! Connects the [backlog](crate::backlog) of a channel's queue with its timer, and with the state of the node.
+
+use std::sync::Arc;
+use std::task::Waker;
+
+use tokio::time::Instant;
+
+use super::Channel;
+use crate::backlog::timer::Check;
+use crate::backlog::{Detach, wake_all};
+use crate::link::node::state::Connectivity;
+use crate::link::queue::{Queue, UnsentRequest};
+
+impl Channel {
+    /// Lets a queued request outlive its call. If the queue has no room, `caller` is woken when the call should try again.
+    pub(crate) fn detach(self: &Arc<Self>, unsent: UnsentRequest, caller: &Waker) -> Detach {
+        let now = Instant::now();
+        self.change_queue(now, |queue| {
+            queue.backlog.set_node(self.id(), self.counters().round_trip());
+            queue.detach(unsent, caller, now)
+        })
+    }
+
+    /// Runs `change`, and then wakes the calls and the timer that it affects.
+    #[inline]
+    pub(super) fn change_queue<T>(self: &Arc<Self>, now: Instant, change: impl FnOnce(&mut Queue) -> T) -> T {
+        let mut queue = self.queue.lock();
+        let (output, woken) = (change(&mut queue), queue.backlog.settle(|| now));
+        queue.backlog.start_timer(self, Self::check_queue, now);
+        drop(queue);
+        wake_all(&woken);
+        output
+    }
+
+    fn check_queue(self: &Arc<Self>, timer: &Waker) -> Check {
+        let now = Instant::now();
+        let (mut check, is_at_rest) = self.with_queue(|queue| {
+            queue.backlog.set_node(self.id(), self.counters().round_trip());
+            queue.expire_if_due(now);
+            (queue.backlog.check_for_timer(timer, now), queue.backlog.is_at_rest(now))
+        });
+        if is_at_rest {
+            self.trim();
+        }
+        // A reconnect also ends a lag, but it has set the state already, and is logged elsewhere.
+        check.lag_change = check.lag_change.filter(|is_lagging| *is_lagging || self.is_lagging());
+        if let Some(is_lagging) = check.lag_change {
+            let state = if is_lagging { Connectivity::Lagging } else { Connectivity::Up };
+            self.set_connectivity_if(Connectivity::is_up, state);
+            check.address_and_missed = Some((self.address().clone(), self.endpoint.stats(0).missed));
+        }
+        check
+    }
+}

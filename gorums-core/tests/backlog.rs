@@ -1,0 +1,161 @@
+//! A backlog costs nothing while calls wait for room in it, and next to nothing once the work beside a hung node has ended.
+//!
+//! The witnesses are the allocator, Tokio and the polls of each call. There is only one test, because threads share the heap.
+#![allow(clippy::unwrap_used, missing_docs, unreachable_pub)]
+
+extern crate gorums_core as gorums;
+
+use std::alloc::System;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{FutureExt, StreamExt, stream};
+use gorums::testing::Cluster;
+use gorums::{Configuration, LeftBehind, NodeState, Requests, Server, ServerContext, Status};
+use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
+use tokio::runtime::Handle;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+#[global_allocator]
+static HEAP: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
+
+const MIB: usize = 1 << 20;
+const MS: Duration = Duration::from_millis(1);
+const MINUTE: Duration = Duration::from_secs(60);
+/// How often keepalive may wake a client and two servers in a minute.
+const KEEPALIVE_WAKEUPS: u64 = 100;
+
+#[gorums_macros::service(package = "backlog")]
+trait Store {
+    #[quorumcall]
+    async fn write(&self, ctx: &ServerContext, value: Bytes) -> Result<(), Status>;
+    #[quorumcall(upload)]
+    async fn put(&self, ctx: &ServerContext, chunks: Requests<Bytes>) -> Result<(), Status>;
+    #[multicast]
+    async fn stall(&self, ctx: &ServerContext, seconds: u64);
+}
+
+struct Replica;
+
+impl Store for Replica {
+    async fn write(&self, _: &ServerContext, _: Bytes) -> Result<(), Status> {
+        Ok(())
+    }
+
+    async fn put(&self, _: &ServerContext, mut chunks: Requests<Bytes>) -> Result<(), Status> {
+        while chunks.message().await?.is_some() {}
+        Ok(())
+    }
+
+    async fn stall(&self, _: &ServerContext, seconds: u64) {
+        sleep(Duration::from_secs(seconds)).await;
+    }
+}
+
+/// Two nodes, of which the second hangs for ten minutes.
+async fn with_hung_node() -> (Cluster, Configuration) {
+    let mut cluster =
+        Cluster::in_memory(2, |_| Server::builder().add_service(StoreServer::new(Replica))).await;
+    let nodes = cluster.configuration();
+    nodes.write(Bytes::new()).all().await.unwrap();
+    nodes.only([2]).stall(600).no_timeout().await.unwrap();
+    (cluster, nodes)
+}
+
+fn block() -> Bytes {
+    vec![0; MIB / 4].into()
+}
+
+fn live_bytes() -> usize {
+    let stats = HEAP.stats();
+    stats.bytes_allocated - stats.bytes_deallocated
+}
+
+fn wakeups() -> u64 {
+    Handle::current().metrics().worker_park_count(0)
+}
+
+async fn count_polls(call: impl Future) -> usize {
+    let (mut call, mut polls) = (pin!(call), 0);
+    poll_fn(|cx| {
+        polls += 1;
+        call.as_mut().poll(cx).map(|_| polls)
+    })
+    .await
+}
+
+#[tokio::test(start_paused = true)]
+async fn backlogs_rest() {
+    a_stalled_upload_is_not_polled().await;
+    a_node_that_lags_keeps_no_queue_and_still_recovers().await;
+    blocked_calls_are_polled_only_when_their_wait_ends().await;
+    a_call_that_nobody_polls_holds_up_no_other().await;
+}
+
+async fn a_node_that_lags_keeps_no_queue_and_still_recovers() {
+    let (cluster, nodes) = with_hung_node().await;
+    let node = nodes.node(2).unwrap();
+    // Use up the credit with requests that never expire. Otherwise, the server would drop them and take more.
+    while node.stats().queue.queued == 0 {
+        nodes.write(block()).no_timeout().first().await.unwrap();
+        sleep(MS).await;
+    }
+    let idle = live_bytes();
+    while node.state() != NodeState::Lagging {
+        nodes.write(block()).first().await.unwrap();
+    }
+    let (_, mut stragglers) = nodes.write(block()).first().with_stragglers().await.unwrap();
+    assert!(stragglers.next().await.unwrap().result.unwrap_err().find_source::<LeftBehind>().is_some());
+    drop(stragglers);
+    sleep(MINUTE).await;
+    // The queue had 16 MiB.
+    let kept = live_bytes().saturating_sub(idle);
+    assert!(kept < 2 * MIB, "{} KiB are kept", kept >> 10);
+    let before = wakeups();
+    sleep(MINUTE).await;
+    assert!(wakeups() - before <= KEEPALIVE_WAKEUPS, "{} wake-ups in a minute", wakeups() - before);
+    assert_eq!(node.state(), NodeState::Lagging);
+    sleep(10 * MINUTE).await;
+    assert_eq!(node.state(), NodeState::Connected);
+    cluster.finish().await;
+}
+
+/// The node nearly keeps up, so the last call waits for seconds.
+async fn blocked_calls_are_polled_only_when_their_wait_ends() {
+    let clients = gorums::Clients::new([(1, 10 * MS), (2, 12 * MS)]).unwrap();
+    let (start, mut calls) = (Instant::now(), JoinSet::new());
+    for number in 1..=2_000 {
+        let work = move |time: Duration| sleep(number * time).map(Ok::<_, Status>);
+        calls.spawn(count_polls(clients.each(work).no_timeout().max_stragglers(16).first()));
+    }
+    let most_polls = calls.join_all().await.into_iter().max().unwrap();
+    assert!(start.elapsed() > 23_000 * MS, "the calls have not waited: {:?}", start.elapsed());
+    assert!(most_polls <= 8, "a call was polled {most_polls} times");
+}
+
+async fn a_stalled_upload_is_not_polled() {
+    let (_cluster, nodes) = with_hung_node().await;
+    let start = Instant::now();
+    let upload = tokio::spawn(nodes.put(stream::repeat(block()).take(64)).timeout(MINUTE).first());
+    sleep(MS).await;
+    let before = wakeups();
+    upload.await.unwrap().unwrap();
+    assert!(start.elapsed() >= 2_000 * MS, "the upload has not waited: {:?}", start.elapsed());
+    // The budget and the patience are checked 13 times, and Tokio parks up to four times for a timer. Polling would take 100.
+    assert!(wakeups() - before <= 60, "{} wake-ups in a stall", wakeups() - before);
+}
+
+async fn a_call_that_nobody_polls_holds_up_no_other() {
+    let clients = gorums::Clients::new([(1, false), (2, true)]).unwrap();
+    let work = async |hangs| if hangs { std::future::pending().await } else { Ok::<_, Status>(()) };
+    let call = || clients.each(work).no_timeout().max_stragglers(1).first();
+    call().await.unwrap();
+    let mut forgotten = call();
+    assert!((&mut forgotten).now_or_never().is_none());
+    let start = Instant::now();
+    call().await.unwrap();
+    assert!(start.elapsed() <= 170 * MS, "{:?}", start.elapsed());
+}
