@@ -12,6 +12,8 @@ mod distance;
 mod limit;
 mod operations;
 mod overload;
+#[path = "../common/seeds.rs"]
+mod seeds;
 mod shapes;
 mod slow_minority;
 mod slow_node;

@@ -2,7 +2,6 @@
 //!
 //! Scenarios are drawn from seeds. `GORUMS_SEEDS=100..300` tries others.
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -19,6 +18,7 @@ use gorums_core::{
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use crate::seeds::seeds;
 use crate::world::{self, Log, MS, Outcome, SECOND, World};
 
 static WRITE: Method<Bytes, ()> = Method::prost("load.Disk.Write", CallType::QuorumCall);
@@ -240,16 +240,13 @@ impl Scenario {
     }
 }
 
-fn seeds() -> Range<u64> {
-    let Ok(seeds) = std::env::var("GORUMS_SEEDS") else { return 0..12 };
-    let (first, end) = seeds.split_once("..").expect("a range such as 0..100");
-    first.parse().unwrap()..end.parse().unwrap()
-}
+/// How many scenarios a test draws by default.
+const SCENARIOS: u64 = 12;
 
 #[tokio::test(start_paused = true)]
 async fn callers_keep_the_pace_of_the_majority_and_a_node_that_nearly_has_it_misses_nothing() {
     let mut faults = Vec::new();
-    for seed in seeds() {
+    for seed in seeds(SCENARIOS) {
         faults.extend(
             Scenario::draw(seed)
                 .with_more_uploads(seed)
@@ -265,7 +262,7 @@ async fn callers_keep_the_pace_of_the_majority_and_a_node_that_nearly_has_it_mis
 async fn by_default_a_node_with_half_the_pace_misses_nothing_and_a_much_slower_one_costs_little() {
     let mut faults = Vec::new();
     // With seed 14, the node needs longer for one large request than the callers need for a quarter of its queue.
-    for seed in seeds().chain([14]) {
+    for seed in seeds(SCENARIOS).chain([14]) {
         let speeds = [0.001, 0.5, 0.1, 0.5, 0.24, 0.6, 0.33, 0.4, 0.45];
         let drawn = Scenario::draw(seed).with_more_uploads(seed);
         let scenario = Scenario { short_pauses: false, speed: speeds[seed as usize % speeds.len()], ..drawn };

@@ -1,5 +1,8 @@
 //! Draws values of every shape and attribute of serde, nested in each other. The tests of `gorums-openraft` use them, too.
 
+#[path = "../../common/seeds.rs"]
+mod seeds;
+
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ffi::CString;
 use std::marker::PhantomData;
@@ -8,6 +11,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 use fastrand::Rng;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Value, json};
+
+pub(crate) use self::seeds::seeds;
 
 macro_rules! types {
     ($($item:item)*) => { $(#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)] $item)* };
@@ -93,11 +98,6 @@ impl Sample {
         [Some(&self.sent), Some(&self.intended), Some(&self.with_one_null), self.via_json.as_ref()]
             .contains(&Some(arrived))
     }
-}
-
-/// The seeds of a test. `GORUMS_SEEDS` sets another number of them.
-pub(crate) fn seeds(default: u64) -> std::ops::Range<u64> {
-    0..std::env::var("GORUMS_SEEDS").map_or(default, |count| count.parse().unwrap())
 }
 
 /// Fails with the shortest violations, which are the easiest to read.
