@@ -25,4 +25,13 @@ jobs:
         run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
       - name: Install the tools that need root
         run: sudo .ci/install protoc=protobuf-compiler nginx=nginx-light haproxy ip=iproute2 iptables strace
+      - uses: actions/cache@v4
+        with:
+          # The sources of dependencies, and the tools that take minutes to build.
+          path: |
+            ~/.cargo/registry
+            ~/.cache/gorums
+            target/tools
+          key: ${{ runner.os }}-${{ env.RUSTUP_TOOLCHAIN }}-${{ hashFiles('Cargo.lock', '.ci/semver', '.ci/tool') }}
+          restore-keys: ${{ runner.os }}-${{ env.RUSTUP_TOOLCHAIN }}-
       - run: .ci/run
