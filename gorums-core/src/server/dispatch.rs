@@ -380,7 +380,7 @@ impl Dispatch for Dispatcher {
 
     fn replies_to_come(&self) -> usize {
         let running = self.session.running();
-        // If one of the handlers blocks its thread, another thread has to write the replies that have waited for it.
+        // If a handler blocks the thread of its worker, another thread has to write the replies that have waited for it.
         let has_second_thread =
             || Handle::try_current().is_ok_and(|runtime| runtime.metrics().num_workers() > 1);
         if running > 0 && !self.slice.is_spent() && has_second_thread() {

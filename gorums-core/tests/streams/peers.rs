@@ -287,6 +287,43 @@ async fn a_caller_that_cannot_cancel_loses_its_oldest_watches_at_the_limit() {
     }
 }
 
+/// Later requests get the memory of the watches.
+#[tokio::test(start_paused = true)]
+async fn errors_are_answered_after_watches_were_ended_without_noticing() {
+    use gorums_core::{CallType, Method, Methods, Service, Status};
+
+    static WATCH: Method<(), ()> = Method::prost("test.Deaf.Watch", CallType::StreamingQuorumCall);
+    static FAIL: Method<(), ()> = Method::prost("test.Deaf.Fail", CallType::Rpc);
+
+    struct Deaf;
+
+    impl Service for Deaf {
+        const NAME: &'static str = "test.Deaf";
+
+        fn register(self, methods: &mut Methods) {
+            let service = std::sync::Arc::new(());
+            methods.streaming(&WATCH, &service, async |_, context, (), _updates| {
+                context.release();
+                sleep(7 * SECOND).await;
+                Ok(())
+            });
+            methods.two_way(&FAIL, &service, async |_, _, ()| {
+                tokio::task::yield_now().await;
+                Err(Status::not_found("nothing"))
+            });
+        }
+    }
+
+    let (network, _) = serve(Server::builder().max_concurrent_requests(4).add_service(Deaf));
+    let mut peer = Peer::open(&network, wire::FEATURES, "").await.unwrap();
+    (1..=4).for_each(|id| peer.send(id, WATCH.name(), ""));
+    sleep(6 * SECOND).await;
+    (10..20).for_each(|id| peer.send(id, FAIL.name(), ""));
+    sleep(2 * SECOND).await;
+    let answered = peer.receive().await.into_iter().map(|answer| answer.message_seq_no);
+    assert_eq!(answered.filter(|id| *id >= 10).collect::<Vec<_>>(), Vec::from_iter(10..20));
+}
+
 #[tokio::test(start_paused = true)]
 async fn expired_requests_of_a_caller_that_does_not_read_cost_nothing_until_it_does() {
     let (mut peer, _) = Peer::client("").await;

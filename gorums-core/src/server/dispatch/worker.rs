@@ -152,7 +152,8 @@ impl Idle {
 async fn work(mut job: Job, returned: Arc<Returned>, max_idle: usize) {
     let inbox = InboxGuard(Arc::new(Mutex::new(Inbox::Empty)));
     loop {
-        let Job { mut handler, registration } = job;
+        // In this order, an abort drops the handler while it still counts as running.
+        let Job { registration, mut handler } = job;
         let waker = poll_fn(|cx| {
             run_with_current_request(&registration.request, || handler.poll(cx)).map(|()| cx.waker().clone())
         })

@@ -114,7 +114,6 @@ impl Active {
 
     fn forget_cancellation(&mut self) {
         if std::mem::take(self.asked_for_cancellation.get_mut()) {
-            *self.cut_short.get_mut() = false;
             self.session.cancellations().remove(self.facts.id, self.facts.turn);
         }
     }
@@ -187,6 +186,7 @@ impl RequestSlot {
         {
             active.facts = facts;
             *active.code.get_mut() = 0;
+            *active.cut_short.get_mut() = false;
             return last;
         }
         Arc::new(Active {
