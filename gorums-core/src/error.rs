@@ -15,6 +15,7 @@ mod forward;
 mod node;
 mod quorum;
 mod reason;
+mod service;
 mod system;
 
 use std::error::Error;
@@ -31,6 +32,7 @@ pub(crate) use self::node::{Fault, Source, StreamStatus};
 pub use self::node::{NodeError, NodeErrorKind};
 pub use self::quorum::{QuorumError, QuorumErrorKind};
 pub use self::reason::Reason;
+pub use self::service::{HandlerResult, ServiceError};
 pub use self::system::SystemError;
 use crate::one_line::OneLine;
 

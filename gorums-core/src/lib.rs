@@ -65,7 +65,8 @@ pub use crate::configuration::{
     NodeTarget, QuorumConfiguration, QuorumTarget, id, last_error, latency,
 };
 pub use crate::error::{
-    ConfigError, ErrorClass, NodeError, NodeErrorKind, QuorumError, QuorumErrorKind, ServerError, SystemError,
+    ConfigError, ErrorClass, NodeError, NodeErrorKind, QuorumError, QuorumErrorKind, ServerError,
+    ServiceError, SystemError,
 };
 pub use crate::id::{AsNodeId, Initiator, InvalidNodeId, MessageId, NodeId};
 pub use crate::link::calls::entry::MailboxOverflow;

@@ -22,7 +22,7 @@ pub(crate) use self::load::LoadReport;
 pub(crate) use self::message::Message;
 pub use self::messages::{Cut, FrameError, Messages};
 pub use self::status::RpcStatus;
-pub(crate) use self::status::{Any, MAX_STATUS_METADATA, metadata_size, shorten};
+pub(crate) use self::status::{Any, MAX_STATUS, MAX_STATUS_METADATA, metadata_size, shorten};
 pub(crate) use self::timeout::TIMEOUT;
 #[cfg(feature = "grpc")]
 pub(crate) use self::timeout::parse as parse_timeout;

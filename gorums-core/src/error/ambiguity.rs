@@ -15,6 +15,7 @@ use crate::wire::{AMBIGUOUS, Any, ErrorInfo, MAY_HAVE_RUN, RpcStatus};
 
 const NEVER_STARTED: &str = "NEVER_STARTED";
 const NEVER_SENT: &str = "NEVER_SENT";
+const NO_EFFECT: &str = "NO_EFFECT";
 
 /// Whether a request may have taken effect that was answered with this status.
 pub(super) fn may_have_run(status: &Status) -> bool {
@@ -80,11 +81,22 @@ fn with_reason(code: Code, text: String, reason: &str) -> Status {
 
 /// A status with one detail, of the type with this URL.
 pub(crate) fn with_detail(code: Code, text: String, type_url: &str, detail: &impl Message) -> Status {
-    let whole = RpcStatus {
-        code: code as i32,
-        message: Bytes::copy_from_slice(text.as_bytes()),
-        details: vec![Any::pack(type_url, detail.encode_to_vec())],
-    };
+    with_details(code, text, vec![Any::pack(type_url, detail.encode_to_vec())])
+}
+
+/// A status with an encoded detail of the user. A second detail says whether the request may have taken effect, if the code
+/// suggests the opposite.
+pub(super) fn with_verdict(code: Code, text: String, detail: Bytes, may_have_run: bool) -> Status {
+    let mut details = vec![detail];
+    if may_have_run != is_told_by(code) {
+        let reason = if may_have_run { MAY_HAVE_RUN } else { NO_EFFECT };
+        details.push(Any::pack(ErrorInfo::TYPE, ErrorInfo::new(reason).encode_to_vec()));
+    }
+    with_details(code, text, details)
+}
+
+fn with_details(code: Code, text: String, details: Vec<Bytes>) -> Status {
+    let whole = RpcStatus { code: code as i32, message: Bytes::copy_from_slice(text.as_bytes()), details };
     Status::with_details(code, text, whole.encode_to_vec().into())
 }
 

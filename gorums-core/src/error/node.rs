@@ -327,7 +327,7 @@ impl NodeError {
     ///
     /// If the node answered with a status, the request had no effect, with two exceptions: the code leaves this open
     /// (`UNKNOWN`, `INTERNAL`, `DEADLINE_EXCEEDED`, `CANCELLED`, `DATA_LOSS`), or the handler passed on an ambiguous
-    /// error, such as that of a tonic call whose connection broke.
+    /// error, such as that of a tonic call whose connection broke. A [`ServiceError`](crate::ServiceError) decides for itself.
     ///
     /// All attempts count: if an earlier one was lost with its connection, the error is ambiguous, whatever the
     /// node answered to the last one.

@@ -167,7 +167,7 @@ fn doubt() -> Bytes {
 }
 
 /// The longest text and the longest details of a status.
-const MAX_STATUS: usize = 64 << 10;
+pub(crate) const MAX_STATUS: usize = 64 << 10;
 
 /// The largest metadata of a status. Receivers of earlier releases end the stream at twice as much.
 pub(crate) const MAX_STATUS_METADATA: usize = 8 << 10;

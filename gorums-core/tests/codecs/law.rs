@@ -1,5 +1,6 @@
 //! Whatever a user hands in arrives equal, or is refused with its cause: for every codec, call type and route.
 
+mod errors;
 mod messages;
 mod metadata;
 pub(crate) mod routes;

@@ -1,0 +1,179 @@
+//! The user's own errors. Each travels as a detail of an ordinary status, so rules, retries and older nodes need not know it.
+
+use std::fmt::Display;
+
+use bytes::Bytes;
+use prost::Message;
+use tonic::{Code, Status};
+
+use crate::codec::custom::Codec;
+use crate::error::{NodeError, QuorumError, ambiguity};
+use crate::id::NodeId;
+use crate::wire::{Any, MAX_STATUS, RpcStatus};
+
+/// An error type of your own that a handler can return, and that its caller gets back typed.
+///
+/// It counts as the failure of its node, like any [`Status`]. It travels as a detail of a status, whose text is its `Display`.
+/// Callers read it with [`NodeError::service_error`] and [`QuorumError::service_errors`]. Callers that do not know the type see
+/// an ordinary status.
+///
+/// ```
+/// # use gorums_core as gorums;
+/// use gorums::{Code, ServiceError};
+///
+/// #[derive(prost::Message, thiserror::Error)]
+/// #[error("promised to follow ballot {promised}")]
+/// struct Refusal {
+///     #[prost(uint64, tag = "1")]
+///     promised: u64,
+/// }
+///
+/// impl ServiceError for Refusal {
+///     type Codec = gorums::Prost;
+///     const NAME: &str = "paxos.Refusal";
+///
+///     fn code(&self) -> Code {
+///         Code::FailedPrecondition
+///     }
+///     fn is_ambiguous(&self) -> bool {
+///         false
+///     }
+/// }
+///
+/// let status = Refusal { promised: 7 }.to_status();
+/// assert_eq!(status.message(), "promised to follow ballot 7");
+/// assert_eq!(Refusal::from_status(&status).unwrap().promised, 7);
+/// ```
+pub trait ServiceError: Display + Sized {
+    /// Encodes the error. It need not be the codec of the service.
+    type Codec: Codec<Self>;
+
+    /// The name of the type on the wire, such as `paxos.Refusal`. For a protobuf message, use its full name, so that other
+    /// languages recognize it.
+    const NAME: &'static str;
+
+    /// The code of the status, which decides the [class](crate::ErrorClass::of) of the error. The default is `UNKNOWN`, which is
+    /// never retried. `OK` is sent as `UNKNOWN`.
+    fn code(&self) -> Code {
+        Code::Unknown
+    }
+
+    /// Whether the request may have taken effect. The default is `true`, whatever the code is.
+    ///
+    /// The caller's error can be ambiguous although this is `false`: if an earlier attempt was lost, or if an upload has sent chunks.
+    fn is_ambiguous(&self) -> bool {
+        true
+    }
+
+    /// For a variant that only holds the error of a nested call: that error as a status. The status is sent in place of this
+    /// error, with its own code and ambiguity. The default is `None`.
+    ///
+    /// With a `From` for that variant, handlers can use `?` on their calls.
+    fn nested(&self) -> Option<Status> {
+        None
+    }
+
+    /// The status that carries this error. Use it where a `Status` has to be returned: in the handler of a service from a
+    /// `.proto` file, in an interceptor, or in a mock.
+    ///
+    /// If the error cannot be encoded, or takes more than 64 KiB, the status is `INTERNAL` and says why.
+    fn to_status(&self) -> Status {
+        self.nested().unwrap_or_else(|| match detail(self) {
+            Ok(detail) => {
+                let code = if self.code() == Code::Ok { Code::Unknown } else { self.code() };
+                ambiguity::with_verdict(code, self.to_string(), detail, self.is_ambiguous())
+            }
+            Err(reason) => {
+                Status::internal(format!("could not encode the error {} ({reason}): {self}", Self::NAME))
+            }
+        })
+    }
+
+    /// The error that a status carries. `None` if it has none with this [name](Self::NAME), or if that cannot be decoded.
+    fn from_status(status: &Status) -> Option<Self> {
+        let details = RpcStatus::decode(status.details()).ok()?.details;
+        let mut details = details.into_iter().filter_map(|detail| Any::decode(detail).ok());
+        let is_own =
+            |any: &Any| any.type_url.strip_suffix(Self::NAME).is_some_and(|host| host.ends_with('/'));
+        Self::Codec::decode_shared(details.find(is_own)?.value).ok()
+    }
+}
+
+/// The longest encoded detail. The rest of the room in a status is for the detail that states its ambiguity.
+const MAX_DETAIL: usize = MAX_STATUS - 128;
+
+/// The error as an encoded `Any`, or the reason why it cannot be sent.
+fn detail<E: ServiceError>(error: &E) -> Result<Bytes, String> {
+    let encoded = E::Codec::encode(error).map_err(|reason| reason.to_string())?;
+    let detail = Any::pack(&format!("type.googleapis.com/{}", E::NAME), encoded);
+    match detail.len() {
+        ..=MAX_DETAIL => Ok(detail),
+        len => Err(format!("it has {len} bytes, and the limit is {MAX_DETAIL}")),
+    }
+}
+
+impl NodeError {
+    /// The [`ServiceError`] with which the node has answered. `None` if the call failed in another way.
+    pub fn service_error<E: ServiceError>(&self) -> Option<E> {
+        E::from_status(self.status()?)
+    }
+}
+
+impl QuorumError {
+    /// The [`ServiceError`]s with which nodes have answered, by ascending node id.
+    ///
+    /// A call fails as soon as its quorum is out of reach, so errors that would have arrived later are not among them.
+    pub fn service_errors<E: ServiceError>(&self) -> impl Iterator<Item = (NodeId, E)> {
+        self.nodes().iter().filter_map(|error| Some((error.node(), error.service_error()?)))
+    }
+}
+
+/// What a handler with the reply `T` can return.
+#[diagnostic::on_unimplemented(
+    message = "a handler cannot return `{Self}`",
+    label = "not a `Result<{T}, E>` with an error that gorums can send",
+    note = "use `gorums::Status` as the error, or implement `gorums::ServiceError` for your error type"
+)]
+pub trait HandlerResult<T> {
+    /// The result as it is sent.
+    fn into_sent(self) -> Result<T, Status>;
+
+    /// The inverse of [`into_sent`](Self::into_sent), for a mock that is called through its trait.
+    ///
+    /// # Panics
+    ///
+    /// If the error type cannot hold the status.
+    fn from_mock(result: Result<T, Status>) -> Self;
+}
+
+#[diagnostic::do_not_recommend]
+impl<T> HandlerResult<T> for Result<T, Status> {
+    #[inline]
+    fn into_sent(self) -> Self {
+        self
+    }
+
+    fn from_mock(result: Self) -> Self {
+        result
+    }
+}
+
+#[diagnostic::do_not_recommend]
+impl<T, E: ServiceError> HandlerResult<T> for Result<T, E> {
+    #[inline]
+    fn into_sent(self) -> Result<T, Status> {
+        self.map_err(|error| error.to_status())
+    }
+
+    fn from_mock(result: Result<T, Status>) -> Self {
+        result.map_err(|status| {
+            E::from_status(&status).unwrap_or_else(|| {
+                panic!(
+                    "a mock that is called through its trait can only fail with a {}, not with {status}; to send any \
+                     status, add the mock itself to a server",
+                    E::NAME
+                )
+            })
+        })
+    }
+}

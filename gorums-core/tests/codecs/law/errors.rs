@@ -1,0 +1,124 @@
+//! Error types of the user, with every code, ambiguity and size.
+
+use std::fmt;
+use std::marker::PhantomData;
+
+use fastrand::Rng;
+use gorums::wire::RpcStatus;
+use gorums::{CallType, Cbor, Code, Codec, MetadataMap, Postcard, ServiceError, Zstd};
+use prost::Message;
+use prost_types::Any;
+use serde::{Deserialize, Serialize};
+
+use super::routes::{ROUTES, Route, TEXTS, TWO_WAY, World};
+use super::shapes::{Sample, Shape, assert_none, seeds};
+
+/// The documented limit of an encoded error, and the room that its name and its ambiguity may take of it.
+const MAX_ERROR: usize = 64 << 10;
+const OVERHEAD: usize = 256;
+
+/// The codes that leave it open whether a request has taken effect.
+const OPEN_CODES: [Code; 5] =
+    [Code::Unknown, Code::Internal, Code::DeadlineExceeded, Code::Cancelled, Code::DataLoss];
+
+#[derive(Serialize, Deserialize)]
+struct Drawn<C> {
+    code: i32,
+    is_ambiguous: bool,
+    shape: Shape,
+    /// Also the text of the error.
+    padding: String,
+    #[serde(skip)]
+    codec: PhantomData<C>,
+}
+
+impl<C> Drawn<C> {
+    fn new(seed: u64) -> Self {
+        let rng = &mut Rng::with_seed(seed);
+        let len = if rng.u8(..6) == 0 {
+            MAX_ERROR - 2 * OVERHEAD + rng.usize(..3 * OVERHEAD)
+        } else {
+            rng.usize(..9)
+        };
+        let (shape, padding) = (Sample::draw(seed).intended, "x".repeat(len));
+        Self { code: rng.i32(0..=16), is_ambiguous: rng.bool(), shape, padding, codec: PhantomData }
+    }
+}
+
+impl<C> fmt::Display for Drawn<C> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.padding)
+    }
+}
+
+impl<C: Codec<Self>> ServiceError for Drawn<C> {
+    type Codec = C;
+    const NAME: &str = "law.Drawn";
+
+    fn code(&self) -> Code {
+        self.code.into()
+    }
+
+    fn is_ambiguous(&self) -> bool {
+        self.is_ambiguous
+    }
+}
+
+async fn violations<C: Codec<Drawn<C>>>() -> Vec<String> {
+    let (mut violations, none) = (Vec::new(), MetadataMap::new());
+    for route in ROUTES {
+        let world = World::start(&TEXTS, route, &none).await;
+        for (seed, kind) in seeds(100).zip(TWO_WAY.into_iter().cycle()) {
+            let sent = Drawn::<C>::new(seed);
+            world.fail_with(sent.to_status());
+            let error = world.call(kind, String::new(), &none).await.unwrap_err();
+            let (status, encoded) = (error.status().unwrap(), C::encode(&sent).ok());
+            let is_right = if status.message().starts_with("could not encode the error law.Drawn") {
+                let may_refuse = encoded.is_none_or(|encoded| encoded.len() > MAX_ERROR - OVERHEAD);
+                may_refuse && status.code() == Code::Internal && error.is_ambiguous()
+            } else {
+                // The tests of messages judge what a codec makes of a value.
+                let read = encoded.and_then(|encoded| C::decode(&encoded).ok());
+                let values = |drawn: Drawn<C>| (drawn.code, drawn.is_ambiguous, drawn.shape, drawn.padding);
+                // An upload may have had an effect by its chunks. A handler that passes an error on is in doubt if its code is.
+                let adds_doubt = matches!(kind, CallType::Upload | CallType::QuorumUpload)
+                    || route == Route::Nested && OPEN_CODES.contains(&status.code());
+                // Only the wire cuts a text.
+                let max_text = if route == Route::OwnNode { usize::MAX } else { MAX_ERROR };
+                error.service_error().map(values) == read.map(values)
+                    && status.code() == if sent.code == 0 { Code::Unknown } else { sent.code() }
+                    && sent.padding.starts_with(status.message())
+                    && status.message().len() == sent.padding.len().min(max_text)
+                    && error.is_ambiguous() == (sent.is_ambiguous || adds_doubt)
+            };
+            if !is_right {
+                violations
+                    .push(format!("seed {seed}, {route:?}, {kind:?}: arrives as {:.200}", error.to_string()));
+            }
+        }
+    }
+    violations
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_error_arrives_typed_with_its_code_and_its_ambiguity_or_is_refused() {
+    assert_none(violations::<Cbor>().await);
+    assert_none(violations::<Postcard>().await);
+    assert_none(violations::<Zstd<Cbor>>().await);
+}
+
+#[test]
+fn other_languages_find_an_error_as_the_first_detail() {
+    for sent in seeds(300).map(Drawn::<Cbor>::new) {
+        let on_wire = RpcStatus::from_status(&sent.to_status());
+        let details: Vec<_> =
+            on_wire.details.into_iter().map(|detail| Any::decode(detail).unwrap()).collect();
+        match details.first() {
+            Some(first) => {
+                assert_eq!(first.type_url, "type.googleapis.com/law.Drawn");
+                assert_eq!(first.value, Cbor::encode(&sent).unwrap());
+            }
+            None => assert!(on_wire.message.starts_with(b"could not encode")),
+        }
+    }
+}
