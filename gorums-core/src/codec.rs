@@ -1,10 +1,12 @@
 //! How messages of one type are encoded, and how they are passed on within a process.
 
+pub(crate) mod arguments;
 #[cfg(feature = "cbor")]
 pub(crate) mod cbor;
 #[cfg(any(feature = "cbor", feature = "postcard"))]
 mod checked;
 pub(crate) mod custom;
+mod fields;
 #[cfg(any(feature = "cbor", feature = "postcard"))]
 mod limited;
 pub(crate) mod payload;

@@ -7,6 +7,7 @@ pub use crate::call::{
 };
 #[cfg(feature = "postcard")]
 pub use crate::codec::Postcard;
+pub use crate::codec::arguments::{custom_arguments, prost_arguments};
 #[cfg(feature = "cbor")]
 pub use crate::codec::cbor::Cbor;
 pub use crate::codec::custom::{Prost, custom};
@@ -14,6 +15,7 @@ pub use crate::codec::custom::{Prost, custom};
 pub use crate::codec::postcard;
 pub use crate::codec::prost;
 pub use crate::configuration::{NodeTarget, QuorumTarget};
+pub use crate::error::HandlerResult;
 pub use crate::method::{CallType, Method, UploadMethod};
 pub use crate::server::handler::context::ServerContext;
 pub use crate::server::handler::flow::Requests;
@@ -22,4 +24,4 @@ pub use crate::server::handler::{Methods, Service};
 #[cfg(feature = "testing")]
 pub use crate::testing::mock::show::Show;
 #[cfg(feature = "testing")]
-pub use crate::testing::{MockMethod, MockNodes, MockOneWay, MockStream};
+pub use crate::testing::{MockMethod, MockNodes, MockOneWay, MockStream, TestContext};

@@ -5,6 +5,7 @@
 //! - [`Cluster`]: servers with a faulty link in front of each, or members of a system with a faulty link
 //!   between any two of them.
 //! - [`MockNodes`]: fake nodes for unit tests. The test decides what they answer, and in which order.
+//! - [`TestContext`]: a context with which a unit test calls a handler directly.
 //! - [`Proxy`]: a TCP proxy in front of a node. It can hold back traffic, like a network that loses packets,
 //!   delay it, stop reading, or reset connections.
 //! - [`Network`]: an in-memory network with the same faults, for tests with a paused clock.
@@ -15,6 +16,7 @@
 #[allow(missing_docs, reason = "the variants mirror documented ones")]
 pub mod catalog;
 mod cluster;
+mod context;
 mod fault;
 pub(crate) mod mock;
 mod network;
@@ -24,6 +26,7 @@ pub mod sim;
 mod turmoil;
 
 pub use self::cluster::Cluster;
+pub use self::context::TestContext;
 pub use self::fault::{Direction, Faults, Traffic};
 pub use self::mock::{Held, HeldStream, MockMethod, MockNodes, MockOneWay, MockStream};
 pub use self::network::{Listener, Network};

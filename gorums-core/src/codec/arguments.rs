@@ -1,0 +1,90 @@
+//! Several arguments of a method travel as one request: their tuple.
+
+use std::marker::PhantomData;
+
+use bytes::Bytes;
+use prost::Message;
+
+use crate::codec::custom::{Codec, CodecError, custom};
+use crate::codec::fields::{FieldList, Fields};
+use crate::codec::payload::{Payload, Typed};
+use crate::codec::{Encoding, Format, MessageError};
+
+/// The format of a tuple of arguments in protobuf.
+pub const fn prost_arguments<T: FieldList<Labels>, Labels>() -> Format<T> {
+    Format {
+        encoding: Encoding::Measured { len: T::total_len, encode: |tuple, buf| tuple.write_all(buf) },
+        open: |payload| {
+            payload.open(|bytes| match Fields::<T, Labels>::decode(bytes) {
+                Ok(fields) => Ok(fields.into_tuple()),
+                Err(error) => Err(MessageError(error.to_string())),
+            })
+        },
+        copy: T::clone,
+        keep: |message, codec| Payload::Value(Box::new(Typed { message, codec })),
+        decompressed_len: None,
+    }
+}
+
+/// The format of a tuple of arguments that the codec `C` encodes.
+pub const fn custom_arguments<C: ArgumentCodec<T, Form>, T: Clone + Send + Sync + 'static, Form>() -> Format<T>
+{
+    custom::<C::OfTuple, T>()
+}
+
+/// A codec that can encode the tuple `T`: as it is, or, if it only takes protobuf messages, as their [`Fields`]. `Form` only keeps
+/// the two implementations apart, and the compiler infers it.
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` is not a codec for the arguments `{T}`",
+    note = "derive the traits that the codec needs on each argument, or implement `gorums::Codec<{T}>` for `{Self}`"
+)]
+pub trait ArgumentCodec<T, Form> {
+    type OfTuple: Codec<T>;
+}
+
+/// The form of arguments that a codec encodes as a tuple.
+#[derive(Debug)]
+pub struct AsTuple;
+
+/// Gives a tuple to the codec `C` as a protobuf message.
+#[derive(Debug)]
+pub struct AsFields<C, Labels>(PhantomData<(C, Labels)>);
+
+#[diagnostic::do_not_recommend]
+impl<C: Codec<T>, T> ArgumentCodec<T, AsTuple> for C {
+    type OfTuple = C;
+}
+
+#[diagnostic::do_not_recommend]
+impl<C, T, Labels> ArgumentCodec<T, AsFields<C, Labels>> for C
+where
+    C: for<'a> Codec<Fields<'a, T, Labels>>,
+    T: FieldList<Labels>,
+{
+    type OfTuple = AsFields<C, Labels>;
+}
+
+impl<C, T, Labels> Codec<T> for AsFields<C, Labels>
+where
+    C: for<'a> Codec<Fields<'a, T, Labels>>,
+    T: FieldList<Labels>,
+{
+    const DECOMPRESSED_LEN: Option<fn(&[u8]) -> usize> =
+        <C as Codec<Fields<'static, T, Labels>>>::DECOMPRESSED_LEN;
+
+    fn encode(tuple: &T) -> Result<Vec<u8>, CodecError> {
+        C::encode(&Fields::of(tuple))
+    }
+
+    fn decode(bytes: &[u8]) -> Result<T, CodecError> {
+        C::decode(bytes).map(Fields::into_tuple)
+    }
+
+    fn encoded_len(tuple: &T) -> Result<usize, CodecError> {
+        C::encoded_len(&Fields::of(tuple))
+    }
+
+    fn decode_shared(bytes: Bytes) -> Result<T, CodecError> {
+        C::decode_shared(bytes).map(Fields::into_tuple)
+    }
+}

@@ -1,0 +1,145 @@
+//! A context with which a unit test calls a handler directly.
+
+use std::ops::Deref;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+use tonic::metadata::MetadataMap;
+
+use crate::configuration::Configuration;
+use crate::id::{AsNodeId, Initiator, MessageId};
+use crate::link::calls::handling::CurrentRequest;
+use crate::method::CallType;
+use crate::server::dispatch::session::{Peer, Session};
+use crate::server::handler::active::{Facts, Metadata, RequestSlot};
+use crate::server::handler::context::ServerContext;
+use crate::server::tasks::Tasks;
+use crate::testing::Network;
+
+/// A [`ServerContext`] without a server, for a unit test that calls a handler directly. Pass `&context` to the handler.
+///
+/// By default, the request has no metadata and no deadline, and its sender is an anonymous client. It has no peers and no
+/// clients. Calls that the handler makes do not inherit the deadline or the cancellation.
+///
+/// ```
+/// # use gorums_core as gorums;
+/// use gorums::testing::TestContext;
+/// use gorums::{ServerContext, Status};
+///
+/// async fn vote(ctx: &ServerContext) -> Result<u32, Status> {
+///     let voter = ctx.peer_id().ok_or_else(|| Status::permission_denied("only members vote"))?;
+///     ctx.release();
+///     Ok(voter.get())
+/// }
+///
+/// # #[tokio::main(flavor = "current_thread")] async fn main() {
+/// assert!(vote(&TestContext::new()).await.is_err());
+/// let context = TestContext::new().with_peer(2);
+/// assert_eq!(vote(&context).await.unwrap(), 2);
+/// assert!(context.is_released());
+/// # }
+/// ```
+pub struct TestContext {
+    context: ServerContext,
+    settings: Settings,
+    /// Keeps the channel of the context open.
+    _sender: Configuration,
+}
+
+#[derive(Default)]
+struct Settings {
+    peer: Option<u32>,
+    deadline: Option<Instant>,
+    metadata: MetadataMap,
+    connection_metadata: MetadataMap,
+}
+
+impl TestContext {
+    /// A context with the defaults.
+    ///
+    /// # Panics
+    ///
+    /// If there is no Tokio runtime.
+    pub fn new() -> Self {
+        Self::with_settings(Settings::default())
+    }
+
+    /// Makes the node with this id the [sender](ServerContext::peer_id). Calls back to it fail as unavailable.
+    ///
+    /// # Panics
+    ///
+    /// If the id is 0.
+    #[must_use]
+    pub fn with_peer(self, id: impl AsNodeId) -> Self {
+        Self::with_settings(Settings { peer: Some(id.number()), ..self.settings })
+    }
+
+    /// Sets the [deadline](ServerContext::deadline) to this time from now.
+    #[must_use]
+    pub fn with_timeout(self, timeout: Duration) -> Self {
+        Self::with_settings(Settings { deadline: Instant::now().checked_add(timeout), ..self.settings })
+    }
+
+    /// Sets the [metadata](ServerContext::metadata) of the request.
+    #[must_use]
+    pub fn with_metadata(self, metadata: MetadataMap) -> Self {
+        Self::with_settings(Settings { metadata, ..self.settings })
+    }
+
+    /// Sets the [metadata](ServerContext::connection_metadata) of the connection.
+    #[must_use]
+    pub fn with_connection_metadata(self, connection_metadata: MetadataMap) -> Self {
+        Self::with_settings(Settings { connection_metadata, ..self.settings })
+    }
+
+    /// Cancels the request, so that [`cancelled`](ServerContext::cancelled) resolves.
+    pub fn cancel(&self) {
+        self.context.request().cancellation().cancel();
+    }
+
+    /// Whether the handler has called [`release`](ServerContext::release).
+    pub fn is_released(&self) -> bool {
+        !self.context.request().holds_turn()
+    }
+
+    fn with_settings(settings: Settings) -> Self {
+        // Nothing listens on this network.
+        let sender = Configuration::builder().connector(Network::new());
+        let sender = sender.node(settings.peer.unwrap_or(1), "sender:1").connect_lazy();
+        let sender = sender.unwrap_or_else(|error| panic!("no context for tests: {error}"));
+        let node = &sender.nodes()[0];
+        let peer = Peer {
+            metadata: settings.connection_metadata.clone(),
+            node: settings.peer.map(|_| node.clone()),
+            ..Peer::default()
+        };
+        let session = Session::new(peer, node.channel().clone(), Arc::default(), Tasks::default(), None);
+        let facts = Facts {
+            id: MessageId::new(Initiator::Client, 1),
+            turn: session.turn(),
+            method: "test.Test.Test",
+            call_type: CallType::Rpc,
+            deadline: settings.deadline,
+            metadata: Metadata::Local(Arc::new(settings.metadata.clone())),
+        };
+        let context = ServerContext::new(RequestSlot::default().start(&session, facts));
+        Self { context, settings, _sender: sender }
+    }
+}
+
+impl Default for TestContext {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl Deref for TestContext {
+    type Target = ServerContext;
+
+    fn deref(&self) -> &ServerContext {
+        &self.context
+    }
+}
+
+impl_debug! { TestContext, |test| context = test.context }
