@@ -55,10 +55,18 @@ impl Services {
             place: place(&descriptor.parent_file(), descriptor.path(), &full_name),
             methods: Vec::new(),
         };
-        if context.settings.grpc_services.iter().any(|path| path_matches(path, &full_name)) {
+        let is_mixed = context.settings.mixed_services.iter().any(|path| path_matches(path, &full_name));
+        if context.settings.is_grpc_only(&full_name) {
+            if is_mixed && adoption::has_marked_method(&descriptor) {
+                self.warnings.push(Mistake::of_service(
+                    &service,
+                    "both `grpc_service` and `mixed_service` match it, so it gets no code of gorums"
+                        .to_owned(),
+                    "change one of the two paths",
+                ));
+            }
             return;
         }
-        let is_mixed = context.settings.mixed_services.iter().any(|path| path_matches(path, &full_name));
         if is_mixed && !adoption::has_marked_method(&descriptor) {
             return;
         }

@@ -4,6 +4,7 @@
 //! services and messages can share a module. It holds no behaviour: that is the runtime's.
 
 mod client;
+mod handler;
 mod methods;
 mod mock;
 mod server;
@@ -13,7 +14,7 @@ use std::collections::BTreeMap;
 use proc_macro2::{Ident, TokenStream};
 use quote::quote;
 
-use crate::model::{Service, Target};
+use crate::model::{Declaration, Service, Target};
 
 /// Which sides of a service are generated.
 #[derive(Debug, Clone, Copy)]
@@ -41,10 +42,20 @@ pub type Codecs = BTreeMap<String, TokenStream>;
 
 /// Like [`service`], but the methods in `codecs` do not use the codec of the service.
 pub fn service_with_codecs(service: &Service, options: Options, codecs: &Codecs) -> TokenStream {
-    let server = options.server.then(|| server::items(service));
-    let methods = methods::items(service, codecs);
-    let clients = options.client.then(|| client::items(service));
-    let mock = service.mock.as_ref().map(|condition| mock::items(service, options, condition));
+    declared_service(service, options, codecs, &Declaration::default())
+}
+
+/// Like [`service_with_codecs`], with the type parameters, supertraits and signatures of a trait.
+pub fn declared_service(
+    service: &Service,
+    options: Options,
+    codecs: &Codecs,
+    declaration: &Declaration,
+) -> TokenStream {
+    let server = options.server.then(|| server::items(service, declaration));
+    let methods = methods::items(service, declaration, codecs);
+    let clients = options.client.then(|| client::items(service, declaration));
+    let mock = service.mock.as_ref().map(|condition| mock::items(service, declaration, options, condition));
     quote!(#server #methods #clients #mock)
 }
 

@@ -1,8 +1,12 @@
 //! The one model of a service: both front ends build it, the emitter reads it.
 
+mod declaration;
+
 use heck::ToShoutySnakeCase;
 use proc_macro2::{Ident, TokenStream};
 use quote::format_ident;
+
+pub use self::declaration::{Declaration, Generics, Signature};
 
 /// A service, as a front end understood it.
 #[derive(Debug, Clone)]
@@ -89,6 +93,8 @@ pub enum CallType {
     Upload,
     /// Every node of a configuration, a stream of requests, one reply each.
     QuorumUpload,
+    /// One node, any number of replies.
+    StreamingRpc,
 }
 
 /// What calls are made on.
@@ -186,6 +192,7 @@ impl CallType {
             Self::StreamingQuorumCall => "streaming quorum call",
             Self::Upload => "upload",
             Self::QuorumUpload => "quorum upload",
+            Self::StreamingRpc => "streaming rpc",
         }
     }
 
@@ -198,7 +205,7 @@ impl CallType {
     /// What its calls are meant for.
     pub fn target(self) -> Target {
         match self {
-            Self::Rpc | Self::Unicast | Self::Upload => Target::Node,
+            Self::Rpc | Self::Unicast | Self::Upload | Self::StreamingRpc => Target::Node,
             Self::Multicast | Self::QuorumCall | Self::StreamingQuorumCall | Self::QuorumUpload => {
                 Target::Configuration
             }
@@ -208,6 +215,11 @@ impl CallType {
     /// Whether the method takes a stream of requests.
     pub fn is_upload(self) -> bool {
         matches!(self, Self::Upload | Self::QuorumUpload)
+    }
+
+    /// Whether the method replies with a stream.
+    pub fn is_streaming(self) -> bool {
+        matches!(self, Self::StreamingQuorumCall | Self::StreamingRpc)
     }
 
     /// Whether nothing comes back.

@@ -29,6 +29,13 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
+    /// Whether `grpc_service` leaves this service out. Its path `.` yields to any other path of `mixed_service`.
+    pub(crate) fn is_grpc_only(&self, service: &str) -> bool {
+        let is_named = |paths: &[String]| paths.iter().any(|path| path != "." && path_matches(path, service));
+        let is_default = self.grpc_services.iter().any(|path| path == ".");
+        is_named(&self.grpc_services) || is_default && !is_named(&self.mixed_services)
+    }
+
     /// The codecs that the user has chosen for methods of this service.
     pub(crate) fn codecs_of(&self, service: &Service) -> Result<Codecs, Error> {
         let mut codecs = Codecs::new();

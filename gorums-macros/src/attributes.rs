@@ -146,7 +146,8 @@ impl CallAttribute {
             }
             call_type = if call_type == CallType::Rpc { CallType::Upload } else { CallType::QuorumUpload };
         } else if arguments.stream.is_some() {
-            call_type = CallType::StreamingQuorumCall;
+            let is_rpc = call_type == CallType::Rpc;
+            call_type = if is_rpc { CallType::StreamingRpc } else { CallType::StreamingQuorumCall };
         }
         Some(Self { key, call_type, arguments })
     }
@@ -169,11 +170,12 @@ impl Arguments {
         let list = Punctuated::<Argument, Token![,]>::parse_terminated.parse2(tokens);
         for Argument { key, value } in errors.keep(list).unwrap_or_default() {
             let result = match (key.to_string().as_str(), value) {
-                ("stream", Value::None) if call_type == CallType::QuorumCall => {
+                ("stream", Value::None) if !call_type.is_one_way() => {
                     set_once(&mut arguments.stream, &key, || Ok(()))
                 }
                 ("stream", Value::None) => {
-                    let help = "only a quorum call has a stream of replies: `#[quorumcall(stream)]`";
+                    let help =
+                        "a one-way call has no replies: use `#[rpc(stream)]` or `#[quorumcall(stream)]`";
                     Err(syn::Error::new_spanned(&key, help))
                 }
                 ("upload", Value::None) if call_type.is_one_way() => {

@@ -8,6 +8,7 @@ mod attributes;
 mod builtin;
 mod conditions;
 mod errors;
+mod generics;
 mod parse;
 mod signature;
 mod type_check;
@@ -18,6 +19,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 use gorums_gen::emit::{self, Options};
+use gorums_gen::model::{Declaration, Service};
 use gorums_gen::validate;
 use proc_macro2::TokenStream;
 use quote::quote;
@@ -37,16 +39,16 @@ fn expand(arguments: TokenStream, item: TokenStream, testing: bool) -> syn::Resu
     if let Some(services) = conditions::split(&arguments, &item)? {
         return Ok(services);
     }
-    let Parsed { mut service, codecs, type_checks, builtin } = parse::service(arguments, item)?;
+    let Parsed { mut service, declaration, codecs, type_checks, builtin } = parse::service(arguments, item)?;
     let no_mock = if testing { None } else { service.mock.take().as_ref().map(needs_testing) };
     let options = Options::default();
-    let types = message_names(&service);
+    let types = message_names(&service, &declaration);
     let mistakes = validate::package(std::slice::from_ref(&service), &types, options);
     let mut errors = Errors::default();
     for mistake in mistakes {
         errors.push(syn::Error::new(mistake.span, mistake.message()));
     }
-    let mut code = emit::service_with_codecs(&service, options, &codecs);
+    let mut code = emit::declared_service(&service, options, &codecs, &declaration);
     code.extend(type_checks);
     let mut code = builtin.apply(&service, errors.or(code)?)?;
     code.extend(no_mock);
@@ -61,9 +63,10 @@ fn needs_testing(condition: &TokenStream) -> TokenStream {
 }
 
 /// The messages that are named without a path: they share the module with the generated items.
-fn message_names(service: &gorums_gen::model::Service) -> BTreeMap<String, String> {
+fn message_names(service: &Service, declaration: &Declaration) -> BTreeMap<String, String> {
     let types = service.methods.iter().flat_map(|method| [&method.request, &method.response]);
-    let names = types.map(ToString::to_string);
+    let arguments = declaration.signatures.values().flat_map(|signature| &signature.arguments);
+    let names = types.chain(arguments.map(|(_, ty)| ty)).map(ToString::to_string);
     let described = names.map(|name| (name.clone(), format!("the message type `{name}`")));
     described.collect()
 }

@@ -1,10 +1,10 @@
 //! Reads a trait into the model.
 
 use gorums_gen::emit::Codecs;
-use gorums_gen::model::{Method, Service};
+use gorums_gen::model::{self, Declaration, Generics, Method, Service};
 use heck::ToUpperCamelCase;
 use proc_macro2::TokenStream;
-use quote::ToTokens;
+use quote::{ToTokens, quote};
 use syn::ext::IdentExt;
 use syn::{ItemTrait, TraitItem, TraitItemFn};
 
@@ -12,12 +12,14 @@ use crate::arguments::{Arguments, is_proto_name};
 use crate::attributes;
 use crate::builtin::Builtin;
 use crate::errors::Errors;
-use crate::signature::Signature;
+use crate::generics;
+use crate::signature::{Output, Signature};
 use crate::type_check;
 
 /// A service, and code that checks the types that the user wrote.
 pub(crate) struct Parsed {
     pub(crate) service: Service,
+    pub(crate) declaration: Declaration,
     pub(crate) codecs: Codecs,
     pub(crate) type_checks: TokenStream,
     pub(crate) builtin: Builtin,
@@ -32,6 +34,7 @@ pub(crate) fn service(arguments: TokenStream, item: TokenStream) -> syn::Result<
     };
     let builtin = Builtin::take(&mut item);
     plain_trait(&item, &mut errors);
+    let mut declaration = generics::declaration(&item, &mut errors);
     let common = attributes::of_service(&item.attrs, &mut errors);
     let mut methods = Vec::new();
     let mut codecs = Vec::new();
@@ -40,6 +43,9 @@ pub(crate) fn service(arguments: TokenStream, item: TokenStream) -> syn::Result<
         match item {
             TraitItem::Fn(function) => {
                 if let Some((method, signature, codec)) = method(function, &arguments, &mut errors) {
+                    let declared =
+                        declared(function, &method, &signature, codec.as_ref(), &declaration.generics);
+                    declaration.signatures.insert(method.proto_name.clone(), declared);
                     methods.push(method);
                     codecs.push(codec);
                     signatures.push(signature);
@@ -49,7 +55,7 @@ pub(crate) fn service(arguments: TokenStream, item: TokenStream) -> syn::Result<
         }
     }
     let name = wire_name(&item.ident, &mut errors);
-    let type_checks = type_check::all(&arguments.runtime, &signatures);
+    let type_checks = type_check::all(&arguments.runtime, &declaration.generics, &signatures);
     let service = Service {
         proto_name: name.clone(),
         package: arguments.package,
@@ -65,7 +71,7 @@ pub(crate) fn service(arguments: TokenStream, item: TokenStream) -> syn::Result<
     };
     let codecs = service.methods.iter().zip(codecs);
     let codecs = codecs.filter_map(|(method, codec)| Some((service.wire_name(method), codec?))).collect();
-    errors.or(Parsed { service, codecs, type_checks, builtin })
+    errors.or(Parsed { service, declaration, codecs, type_checks, builtin })
 }
 
 /// Rejects what a trait may have and a service may not.
@@ -76,16 +82,6 @@ fn plain_trait(item: &ItemTrait, errors: &mut Errors) {
     if let Some(token) = &item.auto_token {
         errors.at(token, "a service is no auto trait; remove this");
     }
-    if !item.generics.params.is_empty() {
-        errors.at(&item.generics, "a service is not generic; name the types of its messages");
-    }
-    if let Some(clause) = &item.generics.where_clause {
-        errors.at(clause, "a service is not generic; remove this");
-    }
-    if !item.supertraits.is_empty() {
-        let help = "a service has no supertraits, and is `Send + Sync + 'static` anyway; remove them";
-        errors.at(&item.supertraits, help);
-    }
 }
 
 /// Also returns the type of the method's codec, unless that is the built-in codec of the service.
@@ -95,12 +91,9 @@ fn method(
     errors: &mut Errors,
 ) -> Option<(Method, Signature, Option<TokenStream>)> {
     let attributes = attributes::of_method(&function.attrs, errors);
-    if let Some(body) = &function.default {
-        errors.at(body, "a method of a service has no body; the implementation has it");
-    }
     let codec = attributes.codec.as_ref().unwrap_or(&service.codec);
     let is_custom = codec.builtin() != Some(service.codec.builtin().unwrap_or_default());
-    let signature = Signature::parse(&function.sig, attributes.call_type, codec, errors)?;
+    let signature = Signature::parse(function, attributes.call_type, codec, errors)?;
     let ident = function.sig.ident.clone();
     let written_name = ident.to_string();
     let proto_name = attributes.name.unwrap_or_else(|| {
@@ -122,11 +115,35 @@ fn method(
         concurrent: attributes.concurrent,
         docs: attributes.common.docs,
         deprecated: attributes.common.deprecated,
-        request: signature.request.to_token_stream(),
+        request: signature.request.clone(),
         response: signature.response.to_token_stream(),
         ident,
     };
     Some((method, signature, is_custom.then(|| codec.to_type(&service.runtime))))
+}
+
+/// The signature of a method in the model.
+fn declared(
+    function: &TraitItemFn,
+    method: &Method,
+    signature: &Signature,
+    codec: Option<&TokenStream>,
+    generics: &Generics,
+) -> model::Signature {
+    let Method { request, response, .. } = method;
+    let mut declared = model::Signature::plain(method);
+    declared.has_context = signature.context.is_some();
+    declared.arguments =
+        signature.arguments.iter().map(|(name, ty)| (name.clone(), ty.to_token_stream())).collect();
+    if let Output::Own(output) = &signature.output {
+        declared.output = Some(output.to_token_stream());
+    }
+    declared.default = function
+        .default
+        .as_ref()
+        .map(|block| (function.sig.inputs.to_token_stream(), block.to_token_stream()));
+    declared.generics = generics::needed_by(&quote!(#request, #response, #codec), generics);
+    declared
 }
 
 /// The name of the service on the wire.

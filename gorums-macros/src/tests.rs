@@ -126,7 +126,7 @@ fn an_empty_trait_is_a_service() {
 fn mistakes_of_all_kinds_are_told_at_once() {
     let item = quote! {
         #[serde]
-        trait T<X> {
+        trait T<'x> {
             const A: u8;
             async fn latency(&self, ctx: &ServerContext, req: M) -> Result<M, Status>;
             fn b(ctx: &ServerContext);
@@ -137,12 +137,11 @@ fn mistakes_of_all_kinds_are_told_at_once() {
         [
             "a package consists of names separated by dots, such as \"acme.storage.v1\"",
             "unknown argument `color`; use `package`, `crate`, `codec` or `mock`",
-            "a service is not generic; name the types of its messages",
+            "a service has no lifetimes, because messages own their data; remove this",
             "unknown attribute; a service can have docs, lint levels, `#[cfg]` and `#[deprecated]`",
             "a service has only methods; move this out of the trait",
             "a method of a service must be `async`; write `async fn`",
             "a method must take `&self`, because calls run concurrently",
-            "the request is missing; add a parameter such as `request: ReadRequest`",
             "an rpc replies; return a `Result<ReadResponse, Status>`",
         ]
     );

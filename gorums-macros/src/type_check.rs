@@ -5,42 +5,49 @@
 
 use std::collections::HashSet;
 
-use gorums_gen::model::CallType;
+use gorums_gen::model::Generics;
 use proc_macro2::{Span, TokenStream};
 use quote::{quote, quote_spanned};
 use syn::Type;
 use syn::spanned::Spanned;
 
-use crate::signature::Signature;
+use crate::signature::{Output, Signature};
 
 /// One check for each type that occurs.
-pub(crate) fn all(runtime: &TokenStream, signatures: &[Signature]) -> TokenStream {
+pub(crate) fn all(runtime: &TokenStream, generics: &Generics, signatures: &[Signature]) -> TokenStream {
     let mut seen = HashSet::new();
     let checks = signatures.iter().flat_map(|signature| of_signature(runtime, signature));
     let checks: Vec<_> = checks.filter(|check| seen.insert(check.to_string())).collect();
     if checks.is_empty() {
         return TokenStream::new();
     }
+    let mut checks = quote!(#(#checks)*);
+    if let Some(list) = generics.list() {
+        let where_clause = generics.where_clause();
+        checks = quote!(fn _check #list() #where_clause { #checks });
+    }
     quote! {
         #[allow(clippy::all, clippy::pedantic)]
         const _: () = {
-            #(#checks)*
+            #checks
         };
     }
 }
 
 fn of_signature(runtime: &TokenStream, signature: &Signature) -> Vec<TokenStream> {
-    let Signature { call_type, context, request, response, requests, updates, output } = signature;
-    let mut checks = vec![is(context, &quote!(&#runtime::codegen::ServerContext))];
+    let Signature { call_type, context, request, response, requests, updates, output, .. } = signature;
+    let mut checks = Vec::new();
+    if let Some(context) = context {
+        checks.push(is(context, &quote!(&#runtime::codegen::ServerContext)));
+    }
     if let Some(requests) = requests {
         checks.push(is(requests, &quote!(#runtime::codegen::Requests<#request>)));
     }
     if let Some(updates) = updates {
         checks.push(is(updates, &quote!(#runtime::codegen::Updates<#response>)));
     }
-    let streaming = *call_type == CallType::StreamingQuorumCall;
-    let reply = if streaming { quote!(()) } else { quote!(#response) };
-    if let (false, Some(output)) = (call_type.is_one_way(), output) {
+    let reply = if call_type.is_streaming() { quote!(()) } else { quote!(#response) };
+    if let Output::Plain(output) = output {
         let expected = quote!(::core::result::Result<#reply, #runtime::codegen::Status>);
         checks.push(is(output, &expected));
     }

@@ -22,6 +22,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         "forms/explicit.proto",
         "forms/mixed.proto",
         "forms/proto2.proto",
+        "forms/tail.proto",
         "forms/uploads.proto",
     ];
     compile(Path::new("proto"), &own.map(PathBuf::from), &out.join("own"), |builder| {

@@ -62,6 +62,8 @@ impl Builder {
     ///
     /// gorums generates only the methods that have an option of `gorums.proto`. The
     /// [`grpc_generator`](Self::grpc_generator) gets the whole service, so existing servers and clients keep working.
+    ///
+    /// It makes an exception to `grpc_service(".")`. Where both match a service in another way, `grpc_service` counts, with a warning.
     pub fn mixed_service(mut self, path: impl Into<String>) -> Self {
         self.settings.mixed_services.push(path.into());
         self

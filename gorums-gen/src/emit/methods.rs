@@ -4,9 +4,9 @@ use proc_macro2::{Ident, Span, TokenStream};
 use quote::{quote, quote_spanned};
 
 use super::{Codecs, allow_lints, docs};
-use crate::model::{Codec, Method, Service};
+use crate::model::{CallType, Codec, Declaration, Method, Service};
 
-pub(super) fn items(service: &Service, codecs: &Codecs) -> TokenStream {
+pub(super) fn items(service: &Service, declaration: &Declaration, codecs: &Codecs) -> TokenStream {
     let Service { visibility, deprecated, .. } = service;
     let docs = docs(&[format!(
         " The methods of `{}`: their names on the wire and call types.",
@@ -14,33 +14,65 @@ pub(super) fn items(service: &Service, codecs: &Codecs) -> TokenStream {
     )]);
     let allow = allow_lints(service);
     let ident = service.methods_ident();
-    let constants = service.methods.iter().map(|method| constant(service, method, codecs));
+    let constant = |method| constant(service, declaration, method, codecs);
+    let (fields, implementations) = if let Some(marker) = declaration.generics.marker() {
+        let names = declaration.generics.names();
+        let implementations = service.methods.iter().map(|method| {
+            let own = declaration.signature(method).generics;
+            let (generics, where_clause) = (own.list(), own.where_clause());
+            let (owner, constant) = (owner(service, declaration, method), constant(method));
+            quote!(#allow impl #generics #owner #where_clause { #constant })
+        });
+        (Some(quote!(<#(#names = ()),*>(#marker))), implementations.collect())
+    } else {
+        let constants = service.methods.iter().map(constant);
+        (None, quote!(#allow impl #ident { #(#constants)* }))
+    };
     quote! {
         #docs
         #deprecated
         #allow
         #[derive(Debug, Clone, Copy)]
-        #visibility struct #ident;
+        #visibility struct #ident #fields;
 
-        #allow
-        impl #ident {
-            #(#constants)*
-        }
+        #implementations
     }
 }
 
-fn constant(service: &Service, method: &Method, codecs: &Codecs) -> TokenStream {
+/// The path of a method's constant: `StorageMethods::READ`.
+pub(super) fn path(service: &Service, declaration: &Declaration, method: &Method) -> TokenStream {
+    let (owner, constant) = (owner(service, declaration, method), method.const_ident());
+    quote!(#owner::#constant)
+}
+
+/// The type that has a method's constant. The type parameters that the method does not need are `()`.
+fn owner(service: &Service, declaration: &Declaration, method: &Method) -> TokenStream {
+    let (ident, names) = (service.methods_ident(), declaration.generics.names());
+    if names.is_empty() {
+        return quote!(#ident);
+    }
+    let own = declaration.signature(method).generics;
+    let types = names.iter().map(|name| if own.names().contains(name) { quote!(#name) } else { quote!(()) });
+    quote!(#ident::<#(#types),*>)
+}
+
+fn constant(service: &Service, declaration: &Declaration, method: &Method, codecs: &Codecs) -> TokenStream {
     let Service { runtime, .. } = service;
     let Method { request, response, deprecated, .. } = method;
     let wire_name = service.wire_name(method);
     let docs = docs(&[format!(" `{wire_name}`, {}.", method.call_type.with_article())]);
     let ident = method.const_ident();
     let reply = if method.call_type.is_one_way() { quote!(()) } else { quote!(#response) };
-    let call_type = Ident::new(&format!("{:?}", method.call_type), Span::call_site());
+    // The runtime has one kind of stream, whatever the number of nodes.
+    let call_type =
+        if method.call_type.is_streaming() { CallType::StreamingQuorumCall } else { method.call_type };
+    let call_type = Ident::new(&format!("{call_type:?}"), Span::call_site());
     let custom = codecs.get(&wire_name);
     // A one-way method sends no reply, so its codec need not support `()`.
     let reply_codec = custom.filter(|_| !method.call_type.is_one_way());
-    let codecs = [codec(service, custom, request), codec(service, reply_codec, &reply)];
+    let has_several = declaration.signature(method).arguments.len() > 1;
+    let request_codec = if has_several { arguments_codec } else { codec };
+    let codecs = [request_codec(service, custom, request), codec(service, reply_codec, &reply)];
     let is_upload = method.call_type.is_upload();
     let facts = if is_upload { quote!(UploadMethod) } else { quote!(Method) };
     // A stream can be read only once, so an upload is never sent again.
@@ -67,10 +99,27 @@ fn codec(service: &Service, custom: Option<&TokenStream>, message: &TokenStream)
         Codec::Prost => quote!(prost),
         Codec::Postcard => quote!(postcard),
     };
-    let place = message.clone().into_iter().next().map_or_else(Span::call_site, |first| first.span());
-    let place = place.resolved_at(Span::mixed_site());
+    let place = place(message);
     if let Some(custom) = custom {
         return quote_spanned!(place=> #runtime::codegen::custom::<#custom, #message>());
     }
     quote_spanned!(place=> #runtime::codegen::#codec::<#message>())
+}
+
+/// The codec of the tuple of several arguments.
+fn arguments_codec(service: &Service, custom: Option<&TokenStream>, tuple: &TokenStream) -> TokenStream {
+    let (runtime, place) = (&service.runtime, place(tuple));
+    match (custom, service.codec) {
+        (Some(custom), _) => {
+            quote_spanned!(place=> #runtime::codegen::custom_arguments::<#custom, #tuple, _>())
+        }
+        (None, Codec::Prost) => quote_spanned!(place=> #runtime::codegen::prost_arguments::<#tuple, _>()),
+        (None, Codec::Postcard) => codec(service, None, tuple),
+    }
+}
+
+/// Where the user has written a type.
+fn place(ty: &TokenStream) -> Span {
+    let first = ty.clone().into_iter().next();
+    first.map_or_else(Span::call_site, |first| first.span()).resolved_at(Span::mixed_site())
 }

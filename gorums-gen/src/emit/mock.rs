@@ -3,20 +3,32 @@
 use proc_macro2::TokenStream;
 use quote::quote;
 
-use super::{Options, allow_lints, docs, server};
-use crate::model::{CallType, Method, Service};
+use super::{Options, allow_lints, docs, handler, methods, server};
+use crate::model::{CallType, Declaration, Method, Service};
 
 /// All of it is compiled only if this condition holds.
-pub(super) fn items(service: &Service, options: Options, condition: &TokenStream) -> TokenStream {
-    let structure = structure(service, condition);
-    let ident = service.mock_ident();
+pub(super) fn items(
+    service: &Service,
+    declaration: &Declaration,
+    options: Options,
+    condition: &TokenStream,
+) -> TokenStream {
+    let structure = structure(service, declaration, condition);
+    let (generics, mock) = (declaration.generics.list(), mock_type(service, declaration));
     let register = |Method { ident, .. }: &Method| quote!(self.#ident.register(methods););
-    let registration = server::registration(service, &quote!(), &quote!(#ident), register);
-    let implementation = options.server.then(|| implementation(service, condition));
+    let registration = server::registration(service, &quote!(#generics), &mock, register);
+    let implementation = options.server.then(|| implementation(service, declaration, condition));
     quote!(#structure #[cfg(#condition)] #registration #implementation)
 }
 
-fn structure(service: &Service, condition: &TokenStream) -> TokenStream {
+/// The type of the mock, followed by its `where` clause.
+fn mock_type(service: &Service, declaration: &Declaration) -> TokenStream {
+    let ident = service.mock_ident();
+    let (generics, where_clause) = (declaration.generics.list(), declaration.generics.where_clause());
+    quote!(#ident #generics #where_clause)
+}
+
+fn structure(service: &Service, declaration: &Declaration, condition: &TokenStream) -> TokenStream {
     let Service { visibility, deprecated, runtime, .. } = service;
     let ident = service.mock_ident();
     let docs = docs(&[
@@ -29,27 +41,47 @@ fn structure(service: &Service, condition: &TokenStream) -> TokenStream {
     ]);
     let allow = allow_lints(service);
     let fields = service.methods.iter().map(|method| field(service, method));
-    let methods = service.methods_ident();
+    let (generics, mock) = (declaration.generics.list(), mock_type(service, declaration));
+    let marker_field = declaration.generics.marker().map(|marker| quote!(__types: #marker,));
+    let marker = marker_field.as_ref().map(|_| quote!(__types: ::core::marker::PhantomData,));
+    // A derived `Clone` would ask it of every type parameter.
+    let derived = if generics.is_none() { quote!(Clone, Debug) } else { quote!(Debug) };
+    let clone = generics.as_ref().map(|_| {
+        let names = service.methods.iter().map(|method| &method.ident);
+        quote! {
+            #[cfg(#condition)]
+            #allow
+            impl #generics ::core::clone::Clone for #mock {
+                fn clone(&self) -> Self {
+                    Self { #(#names: ::core::clone::Clone::clone(&self.#names),)* #marker }
+                }
+            }
+        }
+    });
     let new = service.methods.iter().map(|method| {
-        let (ident, fake, constant) = (&method.ident, fake(method.call_type), method.const_ident());
+        let (ident, fake) = (&method.ident, fake(method.call_type));
+        let constant = methods::path(service, declaration, method);
         let request = recorded(method);
         let new = if method.call_type.is_upload() { quote!(of_upload) } else { quote!(with_printer) };
         let printer = quote!(#runtime::codegen::Show::<#request>::NEW.printer());
-        quote!(#ident: #runtime::codegen::#fake::#new(&#methods::#constant, #printer))
+        quote!(#ident: #runtime::codegen::#fake::#new(&#constant, #printer))
     });
     quote! {
         #[cfg(#condition)]
         #docs
         #deprecated
         #allow
-        #[derive(Clone, Debug)]
-        #visibility struct #ident {
+        #[derive(#derived)]
+        #visibility struct #mock {
             #(#fields,)*
+            #marker_field
         }
+
+        #clone
 
         #[cfg(#condition)]
         #allow
-        impl #ident {
+        impl #generics #mock {
             /// Starts `size` fake nodes with the ids 1, 2, .. All methods return `UNIMPLEMENTED` until the test sets an answer.
             ///
             /// # Panics
@@ -62,9 +94,9 @@ fn structure(service: &Service, condition: &TokenStream) -> TokenStream {
 
         #[cfg(#condition)]
         #allow
-        impl ::core::default::Default for #ident {
+        impl #generics ::core::default::Default for #mock {
             fn default() -> Self {
-                Self { #(#new,)* }
+                Self { #(#new,)* #marker }
             }
         }
     }
@@ -98,25 +130,42 @@ fn fake(call_type: CallType) -> TokenStream {
             quote!(MockMethod)
         }
         CallType::Unicast | CallType::Multicast => quote!(MockOneWay),
-        CallType::StreamingQuorumCall => quote!(MockStream),
+        CallType::StreamingQuorumCall | CallType::StreamingRpc => quote!(MockStream),
     }
 }
 
 /// The mock as what a server implements, for code that takes that.
-fn implementation(service: &Service, condition: &TokenStream) -> TokenStream {
+fn implementation(service: &Service, declaration: &Declaration, condition: &TokenStream) -> TokenStream {
     let (ident, mock) = (&service.ident, service.mock_ident());
     let allow = allow_lints(service);
-    let methods = service.methods.iter().map(|method| {
-        let (ident, signature) = (&method.ident, server::signature(service, method));
-        let updates = (method.call_type == CallType::StreamingQuorumCall).then(|| quote!(, updates));
-        let handle = if method.call_type.is_upload() { quote!(handle_upload) } else { quote!(handle) };
-        quote!(#signature { self.#ident.#handle(ctx, request #updates) })
-    });
+    let Declaration { generics, supertraits, .. } = declaration;
+    // With `for<..>`, a mock that lacks a supertrait is no error: it only does not implement the service's trait.
+    let mut generics = generics.clone();
+    generics.predicates.extend(supertraits.iter().map(|bound| quote!(for<'__mock> Self: #bound)));
+    let (list, where_clause) = (generics.list(), generics.where_clause());
+    let methods = service.methods.iter().map(|method| forward(service, declaration, method));
     quote! {
         #[cfg(#condition)]
         #allow
-        impl #ident for #mock {
+        impl #list #ident #list for #mock #list #where_clause {
             #(#methods)*
         }
+    }
+}
+
+/// A method of the trait that asks the field of the same name.
+fn forward(service: &Service, declaration: &Declaration, method: &Method) -> TokenStream {
+    let (runtime, ident, signature) = (&service.runtime, &method.ident, declaration.signature(method));
+    let (head, request) = (handler::head(service, method, &signature), signature.request());
+    let (context, updates) = (handler::context(), handler::updates());
+    let context =
+        if signature.has_context { quote!(#context) } else { quote!(&#runtime::codegen::TestContext::new()) };
+    let updates = method.call_type.is_streaming().then(|| quote!(, #updates));
+    let handle = if method.call_type.is_upload() { quote!(handle_upload) } else { quote!(handle) };
+    let call = quote!(self.#ident.#handle(#context, #request #updates));
+    match handler::conversion(service, method, &signature) {
+        Some(conversion) => quote!(#head { async move { #conversion::from_mock(#call.await) } }),
+        None if signature.has_context => quote!(#head { #call }),
+        None => quote!(#head { async move { #call.await } }),
     }
 }

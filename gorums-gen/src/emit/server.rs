@@ -3,115 +3,105 @@
 use proc_macro2::TokenStream;
 use quote::quote;
 
-use super::{allow_lints, docs, docs_or};
-use crate::model::{CallType, Method, Service};
+use super::{allow_lints, docs, docs_or, handler, methods};
+use crate::model::{CallType, Declaration, Method, Service};
 
-pub(super) fn items(service: &Service) -> TokenStream {
-    let service_trait = service_trait(service);
-    let adapter = server(service);
-    let (ident, served) = (&service.ident, service.server_ident());
-    let register = |method: &Method| register(service, method);
-    let registration = registration(service, &quote!(<T: #ident>), &quote!(#served<T>), register);
+pub(super) fn items(service: &Service, declaration: &Declaration) -> TokenStream {
+    let service_trait = service_trait(service, declaration);
+    let adapter = server(service, declaration);
+    let (bounded, served) = server_type(service, declaration);
+    let where_clause = declaration.generics.where_clause();
+    let register = |method: &Method| register(service, declaration, method);
+    let registration = registration(service, &bounded, &quote!(#served #where_clause), register);
     quote!(#service_trait #adapter #registration)
 }
 
-fn service_trait(service: &Service) -> TokenStream {
+fn service_trait(service: &Service, declaration: &Declaration) -> TokenStream {
     let Service { ident, visibility, deprecated, .. } = service;
+    let Declaration { generics, supertraits, .. } = declaration;
     let docs = docs_or(
         &service.docs,
         &format!(" The service `{}`. Implement this trait to offer it.", service.full_name()),
     );
     let allow = allow_lints(service);
-    let methods = service.methods.iter().map(|method| handler(service, method));
+    let parameters = generics.parameters.iter().map(|(name, default)| match default {
+        Some(default) => quote!(#name = #default),
+        None => quote!(#name),
+    });
+    let parameters = generics.list().map(|_| quote!(<#(#parameters),*>));
+    let where_clause = generics.where_clause();
+    let methods = service
+        .methods
+        .iter()
+        .map(|method| handler::declaration(service, method, &declaration.signature(method)));
     quote! {
         #docs
         #deprecated
         #allow
-        #visibility trait #ident: ::core::marker::Send + ::core::marker::Sync + 'static {
+        #visibility trait #ident #parameters:
+            ::core::marker::Send + ::core::marker::Sync + 'static #(+ #supertraits)* #where_clause
+        {
             #(#methods)*
         }
     }
 }
 
-/// A method of the trait. An implementation writes it as an `async fn`.
-fn handler(service: &Service, method: &Method) -> TokenStream {
-    let deprecated = &method.deprecated;
-    let docs = docs_or(
-        &method.docs,
-        &format!(" Handles `{}`, {}.", service.wire_name(method), method.call_type.with_article()),
-    );
-    let signature = signature(service, method);
-    quote!(#docs #deprecated #signature;)
+/// The type parameter for the implementation. A generic service may have a `T` of its own.
+fn implementation(declaration: &Declaration) -> TokenStream {
+    if declaration.generics.parameters.is_empty() { quote!(T) } else { quote!(__Service) }
 }
 
-/// The signature of a method of the trait.
-pub(super) fn signature(service: &Service, method: &Method) -> TokenStream {
-    let Service { runtime, .. } = service;
-    let Method { ident, request, response, .. } = method;
-    let request = if method.call_type.is_upload() {
-        quote!(#runtime::codegen::Requests<#request>)
-    } else {
-        request.clone()
-    };
-    let streaming = method.call_type == CallType::StreamingQuorumCall;
-    let updates = streaming.then(|| quote!(, updates: #runtime::codegen::Updates<#response>));
-    let output = match method.call_type {
-        CallType::Unicast | CallType::Multicast => quote!(()),
-        CallType::StreamingQuorumCall => {
-            quote!(::core::result::Result<(), #runtime::codegen::Status>)
-        }
-        CallType::Rpc | CallType::QuorumCall | CallType::Upload | CallType::QuorumUpload => {
-            quote!(::core::result::Result<#response, #runtime::codegen::Status>)
-        }
-    };
-    quote! {
-        fn #ident(
-            &self,
-            ctx: &#runtime::codegen::ServerContext,
-            request: #request
-            #updates
-        ) -> impl ::core::future::Future<Output = #output> + ::core::marker::Send
-    }
+/// The parameters of an `impl` that serves, and the server's type: `<T: Storage>` and `StorageServer<T>`.
+fn server_type(service: &Service, declaration: &Declaration) -> (TokenStream, TokenStream) {
+    let (ident, server, inner) = (&service.ident, service.server_ident(), implementation(declaration));
+    let (names, list) = (declaration.generics.names(), declaration.generics.list());
+    (quote!(<#inner: #ident #list #(, #names)*>), quote!(#server<#inner #(, #names)*>))
 }
 
-fn server(service: &Service) -> TokenStream {
+fn server(service: &Service, declaration: &Declaration) -> TokenStream {
     let Service { ident, visibility, deprecated, .. } = service;
     let docs = docs(&[format!(" Serves a [`{ident}`]: pass it to `Server::builder().add_service(..)`.")]);
     let allow = allow_lints(service);
-    let server = service.server_ident();
-    let name = server.to_string();
+    let name = service.server_ident().to_string();
+    let (inner, names) = (implementation(declaration), declaration.generics.names());
+    let unbounded = quote!(<#inner #(, #names)*>);
+    let (bounded, server) = server_type(service, declaration);
+    let where_clause = declaration.generics.where_clause();
+    let field = declaration.generics.marker().map(|marker| quote!(types: #marker,));
+    let marker = field.as_ref().map(|_| quote!(, types: ::core::marker::PhantomData));
     quote! {
         #docs
         #deprecated
         #allow
-        #visibility struct #server<T> {
-            inner: ::std::sync::Arc<T>,
+        #visibility struct #server {
+            inner: ::std::sync::Arc<#inner>,
+            #field
         }
 
         #allow
-        impl<T: #ident> #server<T> {
+        impl #bounded #server #where_clause {
             /// Serves this implementation.
             #[must_use]
-            pub fn new(service: T) -> Self {
+            pub fn new(service: #inner) -> Self {
                 Self::from_arc(::std::sync::Arc::new(service))
             }
 
             /// Serves an implementation that others hold as well.
             #[must_use]
-            pub fn from_arc(inner: ::std::sync::Arc<T>) -> Self {
-                Self { inner }
+            pub fn from_arc(inner: ::std::sync::Arc<#inner>) -> Self {
+                Self { inner #marker }
             }
         }
 
         #allow
-        impl<T> ::core::clone::Clone for #server<T> {
+        impl #unbounded ::core::clone::Clone for #server {
             fn clone(&self) -> Self {
-                Self { inner: ::std::sync::Arc::clone(&self.inner) }
+                Self { inner: ::std::sync::Arc::clone(&self.inner) #marker }
             }
         }
 
         #allow
-        impl<T> ::core::fmt::Debug for #server<T> {
+        impl #unbounded ::core::fmt::Debug for #server {
             fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
                 f.debug_struct(#name).finish_non_exhaustive()
             }
@@ -119,7 +109,8 @@ fn server(service: &Service) -> TokenStream {
     }
 }
 
-/// What hands the methods of the type `served` to the runtime, each with the code that `register` gives.
+/// What hands the methods of the type `served` to the runtime, each with the code that `register` gives. `served` may end in a
+/// `where` clause.
 pub(super) fn registration(
     service: &Service,
     generics: &TokenStream,
@@ -144,23 +135,19 @@ pub(super) fn registration(
 }
 
 /// Calls the method by its path, as `inner.clone(..)` would find another one in front of it.
-fn register(service: &Service, method: &Method) -> TokenStream {
-    let Method { ident, .. } = method;
-    let methods = service.methods_ident();
-    let constant = method.const_ident();
-    let (function, updates) = match method.call_type {
-        CallType::Unicast | CallType::Multicast => (quote!(one_way), None),
-        CallType::StreamingQuorumCall => (quote!(streaming), Some(quote!(, updates))),
-        CallType::Rpc | CallType::QuorumCall => (quote!(two_way), None),
-        CallType::Upload | CallType::QuorumUpload => (quote!(upload), None),
+fn register(service: &Service, declaration: &Declaration, method: &Method) -> TokenStream {
+    let constant = methods::path(service, declaration, method);
+    let function = match method.call_type {
+        CallType::Unicast | CallType::Multicast => quote!(one_way),
+        CallType::StreamingQuorumCall | CallType::StreamingRpc => quote!(streaming),
+        CallType::Rpc | CallType::QuorumCall => quote!(two_way),
+        CallType::Upload | CallType::QuorumUpload => quote!(upload),
     };
-    quote! {
-        methods.#function(
-            &#methods::#constant,
-            &self.inner,
-            |inner, ctx, request #updates| async move {
-                T::#ident(&inner, &ctx, request #updates).await
-            },
-        );
+    let (ident, list, mut inner) = (&service.ident, declaration.generics.list(), implementation(declaration));
+    // A supertrait may have a method of the same name.
+    if list.is_some() || !declaration.supertraits.is_empty() {
+        inner = quote!(<#inner as #ident #list>);
     }
+    let closure = handler::closure(service, method, &declaration.signature(method), &inner);
+    quote!(methods.#function(&#constant, &self.inner, #closure,);)
 }

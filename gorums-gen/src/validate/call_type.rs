@@ -29,6 +29,7 @@ pub fn call_type(
     }
     let call_type = match chosen.first().copied().unwrap_or(CallType::Rpc) {
         CallType::QuorumCall if server_streaming => CallType::StreamingQuorumCall,
+        CallType::Rpc if server_streaming && !chosen.is_empty() => CallType::StreamingRpc,
         other if server_streaming => {
             let help = if chosen.is_empty() {
                 "add `option (gorums.quorumcall) = true;`, remove `stream`, or name the service by `grpc_service` if \

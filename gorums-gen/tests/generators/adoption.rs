@@ -99,3 +99,30 @@ fn options_of_newer_go_change_nothing() {
         });
     assert_eq!(plain, newer);
 }
+
+#[test]
+fn the_option_async_of_older_go_changes_nothing() {
+    let [plain, older] = ["", "option (gorums.async) = true;"].map(|option| {
+        let project = Project::with_methods(&format!(
+            "rpc A(M) returns (M) {{ option (gorums.quorumcall) = true; {option} }}"
+        ));
+        project.compile(configure()).unwrap();
+        project.output("test.rs")
+    });
+    assert_eq!(plain, older);
+}
+
+#[test]
+fn a_mixed_service_is_an_exception_to_leaving_all_to_grpc() {
+    let (project, all) = (Project::with_items(LEASES), "grant revoke renew follow fetch put scan");
+    assert_eq!(methods(&project, configure().grpc_service(".").mixed_service("Lease")), ["grant", all]);
+    assert_eq!(methods(&project, configure().grpc_service("Lease").mixed_service(".")), ["put", all]);
+}
+
+#[test]
+fn a_stream_with_the_option_rpc_belongs_to_gorums() {
+    let project = Project::with_methods("rpc Tail(M) returns (stream M) { option (gorums.rpc) = true; }");
+    assert_eq!(methods(&project, configure()), ["tail", ""]);
+    let code = project.output("test.rs");
+    assert!(code.contains("trait SNodeClient") && !code.contains("trait SClient"), "{code}");
+}

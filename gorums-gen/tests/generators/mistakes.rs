@@ -271,7 +271,7 @@ fn a_service_named_like_the_type_parameter() {
 fn all_mistakes_at_once() {
     let project = Project::with_methods(
         "rpc Take(stream M) returns (stream M) { option (gorums.quorumcall) = true; }
-         rpc B(M) returns (stream M) { option (gorums.rpc) = true; }
+         rpc B(M) returns (stream M) { option (gorums.multicast) = true; }
          rpc b(M) returns (M) { option (gorums.unicast) = true; option (gorums.rpc) = true; }",
     );
     assert_eq!(project.mistakes().len(), 5);

@@ -179,7 +179,7 @@ fn parameters_that_are_wrong() {
 fn mistakes_are_in_the_answer() {
     let source = "syntax = \"proto3\"; import \"gorums.proto\"; message M {}
         service S {
-          rpc A(stream M) returns (stream M) { option (gorums.rpc) = true; }
+          rpc A(stream M) returns (stream M) { option (gorums.unicast) = true; }
           rpc Latency(M) returns (M);
         }";
     let error = Request::new(&[("test.proto", source)], &["test.proto"], "").error();
@@ -383,4 +383,24 @@ fn streams_that_are_left_to_grpc_are_a_warning_unless_the_service_is_mixed() {
     };
     assert!(warnings("")[0].contains("left to ordinary gRPC: `B`; set `mixed_service` to `S`"));
     assert_eq!(warnings("mixed_service=S,codec=S.A=Own"), [""; 0]);
+}
+
+#[test]
+fn a_service_that_is_both_mixed_and_left_to_grpc_is_a_warning() {
+    let source = "syntax = \"proto3\"; import \"gorums.proto\"; message M {}
+service S { rpc A(M) returns (M) { option (gorums.rpc) = true; } }";
+    let warnings = |parameter| {
+        plugin::run(&Request::new(&[("test.proto", source)], &["test.proto"], parameter).encode_to_vec())
+            .warnings
+    };
+    for both in ["grpc_service=S,mixed_service=S", "grpc_service=.,mixed_service=."] {
+        assert_eq!(
+            warnings(both),
+            [
+                "test.proto:2:1: S: both `grpc_service` and `mixed_service` match it, so it gets no code of gorums; \
+              change one of the two paths"
+            ]
+        );
+    }
+    assert_eq!(warnings("grpc_service=.,mixed_service=S"), [""; 0]);
 }

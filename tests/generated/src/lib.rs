@@ -14,6 +14,17 @@ impl gorums::Versioned for own::acme::storage::v1::Entry {
     }
 }
 
+impl std::fmt::Display for own::tail::Compacted {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "the log starts at {}", self.first)
+    }
+}
+
+impl gorums::ServiceError for own::tail::Compacted {
+    type Codec = gorums::Prost;
+    const NAME: &str = "tail.Compacted";
+}
+
 /// Files of editions 2023 and 2024.
 pub mod editions {
     include!(concat!(env!("OUT_DIR"), "/editions/all.rs"));

@@ -1,7 +1,7 @@
 #[gorums::service]
 trait Storage {
-    #[rpc(stream)]
-    async fn a(&self, ctx: &ServerContext, req: M) -> Result<M, Status>;
+    #[unicast(stream)]
+    async fn a(&self, ctx: &ServerContext, req: M);
 
     #[quorumcall(idempotent, idempotent, eager, name)]
     async fn b(&self, ctx: &ServerContext, req: M) -> Result<M, Status>;

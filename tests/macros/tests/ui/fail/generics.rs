@@ -1,4 +1,4 @@
-//! A service and its methods name all their types.
+//! Only a service has parameters, and these are types.
 
 #[gorums::service]
 trait Types<A, const N: usize> {}
@@ -9,6 +9,9 @@ where
     Self: 'a,
 {
 }
+
+#[gorums::service]
+trait Bounds<V: From<Self>> {}
 
 #[gorums::service]
 trait Methods {

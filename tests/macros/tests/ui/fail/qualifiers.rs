@@ -5,10 +5,6 @@ trait Storage {
     async unsafe extern "C" fn b<X>(&self, ctx: &ServerContext, req: X) -> Result<M, Status>
     where
         X: Clone;
-
-    async fn c(&self, ctx: &ServerContext, req: M) -> Result<M, Status> {
-        Ok(req)
-    }
 }
 
 fn main() {}

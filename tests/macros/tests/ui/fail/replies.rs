@@ -6,9 +6,9 @@ trait Storage {
 
     async fn bare(&self, ctx: &ServerContext, req: M) -> M;
 
-    async fn other_error(&self, ctx: &ServerContext, req: M) -> Result<M, String>;
+    async fn other_error(&self, ctx: &ServerContext, req: M) -> Result<M, Box<dyn Error>>;
 
-    async fn one_type(&self, ctx: &ServerContext, req: M) -> Result<M>;
+    async fn alias(&self, ctx: &ServerContext, req: M) -> Answer<M>;
 
     async fn borrowed(&self, ctx: &ServerContext, req: M) -> Result<&M, Status>;
 

@@ -15,6 +15,11 @@ trait Storage {
     #[quorumcall(stream)]
     async fn nothing(&self, ctx: &ServerContext, req: M, out: Updates<M>);
 
+    #[rpc(stream)]
+    async fn early_updates(&self, out: Updates<M>, req: M) -> Result<(), Status>;
+
+    async fn no_attribute(&self, out: Updates<M>) -> Result<(), Status>;
+
     #[quorumcall]
     async fn no_stream(&self, ctx: &ServerContext, req: M, out: Updates<M>) -> Result<(), Status>;
 }

@@ -1,0 +1,95 @@
+//! A method of the service's trait: its declaration, and the calls between it and the runtime.
+
+use proc_macro2::{Ident, Span, TokenStream};
+use quote::quote;
+
+use super::docs_or;
+use crate::model::{Method, Service, Signature};
+
+/// The method in the trait. An implementation writes it as an `async fn`.
+pub(super) fn declaration(service: &Service, method: &Method, signature: &Signature) -> TokenStream {
+    let Method { ident, deprecated, .. } = method;
+    let docs = docs_or(
+        &method.docs,
+        &format!(" Handles `{}`, {}.", service.wire_name(method), method.call_type.with_article()),
+    );
+    if let Some((parameters, block)) = &signature.default {
+        let future = future(service, method, signature);
+        return quote!(#docs #deprecated fn #ident(#parameters) -> #future { async move #block });
+    }
+    let head = head(service, method, signature);
+    quote!(#docs #deprecated #head;)
+}
+
+/// The method without a body. Its parameters are [`context`], the arguments, and [`updates`].
+pub(super) fn head(service: &Service, method: &Method, signature: &Signature) -> TokenStream {
+    let Service { runtime, .. } = service;
+    let Method { ident, response, .. } = method;
+    let (context, updates) = (context(), updates());
+    let context = signature.has_context.then(|| quote!(, #context: &#runtime::codegen::ServerContext));
+    let arguments = signature.arguments.iter().map(|(name, ty)| {
+        if method.call_type.is_upload() {
+            quote!(#name: #runtime::codegen::Requests<#ty>)
+        } else {
+            quote!(#name: #ty)
+        }
+    });
+    let updates =
+        method.call_type.is_streaming().then(|| quote!(, #updates: #runtime::codegen::Updates<#response>));
+    let future = future(service, method, signature);
+    quote!(fn #ident(&self #context #(, #arguments)* #updates) -> #future)
+}
+
+/// The closure with which the runtime calls the method of `implementation`.
+pub(super) fn closure(
+    service: &Service,
+    method: &Method,
+    signature: &Signature,
+    implementation: &TokenStream,
+) -> TokenStream {
+    let ident = &method.ident;
+    let (context, request) = (context(), signature.request());
+    let inner = Ident::new("inner", Span::mixed_site());
+    let updates = method.call_type.is_streaming().then(updates).map(|updates| quote!(, #updates));
+    let passed = signature.has_context.then(|| quote!(, &#context));
+    // The request keeps its turn for as long as its context lives.
+    let turn = Ident::new("_turn", Span::mixed_site());
+    let kept = (!signature.has_context).then(|| quote!(let #turn = #context;));
+    let arguments = signature.arguments.iter().map(|(name, _)| name);
+    let mut call = quote!(#implementation::#ident(&#inner #passed #(, #arguments)* #updates).await);
+    if let Some(conversion) = conversion(service, method, signature) {
+        call = quote!(#conversion::into_sent(#call));
+    }
+    quote!(|#inner, #context, #request #updates| async move { #kept #call })
+}
+
+/// What converts between the method's own return type and a result with a status, if it has such a type.
+pub(super) fn conversion(service: &Service, method: &Method, signature: &Signature) -> Option<TokenStream> {
+    let (runtime, output, reply) = (&service.runtime, signature.output.as_ref()?, reply(method));
+    Some(quote!(<#output as #runtime::codegen::HandlerResult<#reply>>))
+}
+
+/// The name of the context. Its span keeps it apart from an argument with the same name.
+pub(super) fn context() -> Ident {
+    Ident::new("ctx", Span::mixed_site())
+}
+
+/// The name of the sender of replies, with the same kind of span.
+pub(super) fn updates() -> Ident {
+    Ident::new("updates", Span::mixed_site())
+}
+
+fn future(service: &Service, method: &Method, signature: &Signature) -> TokenStream {
+    let (runtime, reply) = (&service.runtime, reply(method));
+    let output = match &signature.output {
+        Some(output) => output.clone(),
+        None if method.call_type.is_one_way() => quote!(()),
+        None => quote!(::core::result::Result<#reply, #runtime::codegen::Status>),
+    };
+    quote!(impl ::core::future::Future<Output = #output> + ::core::marker::Send)
+}
+
+/// What a handler returns in `Ok`.
+fn reply(method: &Method) -> TokenStream {
+    if method.call_type.is_streaming() { quote!(()) } else { method.response.clone() }
+}

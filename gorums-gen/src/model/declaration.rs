@@ -1,0 +1,96 @@
+//! The part of the model that only a trait can fill: type parameters, supertraits, and the signatures of methods.
+
+use std::collections::BTreeMap;
+
+use proc_macro2::{Ident, Span, TokenStream};
+use quote::quote;
+
+use super::Method;
+
+/// What a trait says beyond its [`Service`](super::Service). The default is that of a service from a `.proto` file.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Declaration {
+    /// The type parameters of the trait.
+    pub generics: Generics,
+    /// The bounds on implementations, besides `Send + Sync + 'static`.
+    pub supertraits: Vec<TokenStream>,
+    /// By [`Method::proto_name`]. A method without an entry has the [plain](Signature::plain) signature.
+    pub signatures: BTreeMap<String, Signature>,
+}
+
+/// Type parameters and their bounds.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Generics {
+    /// The parameters, each with its default type.
+    pub parameters: Vec<(Ident, Option<TokenStream>)>,
+    /// All bounds, as the predicates of a `where` clause.
+    pub predicates: Vec<TokenStream>,
+}
+
+/// How a method is written in Rust.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Signature {
+    /// Whether the handler takes a `&ServerContext`.
+    pub has_context: bool,
+    /// The names and types of the arguments. Unless there is exactly one, [`Method::request`] is their tuple.
+    pub arguments: Vec<(Ident, TokenStream)>,
+    /// The return type, if it is an alias or has an error of the user.
+    pub output: Option<TokenStream>,
+    /// The default implementation: its parameters as they were written, with `&self`, and its block.
+    pub default: Option<(TokenStream, TokenStream)>,
+    /// The type parameters of the trait that a call of this method needs.
+    pub generics: Generics,
+}
+
+impl Declaration {
+    pub(crate) fn signature(&self, method: &Method) -> Signature {
+        self.signatures.get(&method.proto_name).cloned().unwrap_or_else(|| Signature::plain(method))
+    }
+}
+
+impl Generics {
+    /// The names of the parameters.
+    pub fn names(&self) -> Vec<&Ident> {
+        self.parameters.iter().map(|(name, _)| name).collect()
+    }
+
+    /// `<K, V>`, or nothing.
+    pub fn list(&self) -> Option<TokenStream> {
+        let names = self.names();
+        (!names.is_empty()).then(|| quote!(<#(#names),*>))
+    }
+
+    /// `where K: Key, V: Value`, or nothing.
+    pub fn where_clause(&self) -> Option<TokenStream> {
+        let predicates = &self.predicates;
+        (!predicates.is_empty()).then(|| quote!(where #(#predicates),*))
+    }
+
+    /// The type of a field that lets a struct have the parameters without holding their values; nothing if there are none.
+    pub(crate) fn marker(&self) -> Option<TokenStream> {
+        let names = self.names();
+        (!names.is_empty()).then(|| quote!(::core::marker::PhantomData<fn() -> (#(#names,)*)>))
+    }
+}
+
+impl Signature {
+    /// The signature with a context, one request, and `Status` as the error.
+    pub fn plain(method: &Method) -> Self {
+        Self {
+            has_context: true,
+            arguments: vec![(Ident::new("request", Span::call_site()), method.request.clone())],
+            output: None,
+            default: None,
+            generics: Generics::default(),
+        }
+    }
+
+    /// The expression that makes the request from the arguments.
+    pub(crate) fn request(&self) -> TokenStream {
+        let names = self.arguments.iter().map(|(name, _)| name);
+        if self.arguments.len() == 1 { quote!(#(#names)*) } else { quote!((#(#names),*)) }
+    }
+}

@@ -1,0 +1,94 @@
+//! The type parameters and supertraits of a service.
+
+use gorums_gen::model::{Declaration, Generics};
+use proc_macro2::{Ident, TokenStream, TokenTree};
+use quote::{ToTokens, quote};
+use syn::{GenericParam, ItemTrait, Type, WherePredicate};
+
+use crate::errors::Errors;
+
+/// The declaration of a trait, without signatures yet.
+pub(crate) fn declaration(item: &ItemTrait, errors: &mut Errors) -> Declaration {
+    let mut declaration = Declaration::default();
+    let Declaration { generics, supertraits, .. } = &mut declaration;
+    supertraits.extend(item.supertraits.iter().map(ToTokens::to_token_stream));
+    for parameter in &item.generics.params {
+        match parameter {
+            GenericParam::Type(syn::TypeParam { attrs, ident, bounds, default, .. }) => {
+                if let Some(attribute) = attrs.first() {
+                    errors.at(attribute, "a type parameter of a service has no attributes; remove this");
+                }
+                generics.parameters.push((ident.clone(), default.as_ref().map(ToTokens::to_token_stream)));
+                generics.predicates.extend((!bounds.is_empty()).then(|| quote!(#ident: #bounds)));
+            }
+            GenericParam::Lifetime(_) => {
+                errors.at(
+                    parameter,
+                    "a service has no lifetimes, because messages own their data; remove this",
+                );
+            }
+            GenericParam::Const(_) => {
+                let help =
+                    "a service has only type parameters; make the type that needs this constant a parameter";
+                errors.at(parameter, help);
+            }
+        }
+    }
+    for predicate in item.generics.where_clause.iter().flat_map(|clause| &clause.predicates) {
+        match predicate {
+            WherePredicate::Type(bound) if bound.lifetimes.is_none() && is_self(&bound.bounded_ty) => {
+                supertraits.extend(bound.bounds.iter().map(ToTokens::to_token_stream));
+            }
+            other => generics.predicates.push(other.to_token_stream()),
+        }
+    }
+    for predicate in generics.predicates.iter().filter(|predicate| mentions(predicate, "Self")) {
+        errors.at(predicate, "callers share the bounds of a service, and have no `Self`; name the type");
+    }
+    declaration
+}
+
+/// The parameters that these types need, with their bounds: those that the types mention, and those in the bounds of these.
+pub(crate) fn needed_by(types: &TokenStream, all: &Generics) -> Generics {
+    let mentioned = |tokens: &TokenStream| -> Vec<&Ident> {
+        all.names().into_iter().filter(|name| mentions(tokens, &name.to_string())).collect()
+    };
+    let mut needed = mentioned(types);
+    // Each round adds a parameter, or nothing is left to add.
+    for _ in &all.parameters {
+        for predicate in &all.predicates {
+            if mentioned(&bounded_type(predicate)).iter().any(|name| needed.contains(name)) {
+                needed.extend(mentioned(predicate));
+            }
+        }
+    }
+    let mut generics = all.clone();
+    generics.parameters.retain(|(name, _)| needed.contains(&name));
+    generics.predicates.retain(|predicate| mentioned(predicate).iter().all(|name| needed.contains(name)));
+    generics
+}
+
+fn bounded_type(predicate: &TokenStream) -> TokenStream {
+    match syn::parse2(predicate.clone()) {
+        Ok(WherePredicate::Type(predicate)) => predicate.bounded_ty.into_token_stream(),
+        _ => TokenStream::new(),
+    }
+}
+
+/// Whether a path in the tokens starts with this name.
+fn mentions(tokens: &TokenStream, name: &str) -> bool {
+    let mut follows_colon = false;
+    tokens.clone().into_iter().any(|token| {
+        let is_found = match &token {
+            TokenTree::Group(group) => mentions(&group.stream(), name),
+            TokenTree::Ident(ident) => ident == name && !follows_colon,
+            TokenTree::Punct(_) | TokenTree::Literal(_) => false,
+        };
+        follows_colon = matches!(&token, TokenTree::Punct(mark) if mark.as_char() == ':');
+        is_found
+    })
+}
+
+fn is_self(ty: &Type) -> bool {
+    matches!(ty, Type::Path(path) if path.qself.is_none() && path.path.is_ident("Self"))
+}

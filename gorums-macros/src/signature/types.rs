@@ -1,0 +1,98 @@
+//! The types in a signature: which of them can be messages, and how they are taken apart.
+
+use gorums_gen::model::Codec;
+use proc_macro2::{TokenStream, TokenTree};
+use quote::ToTokens;
+use syn::{GenericArgument, PathArguments, PathSegment, Type};
+
+use crate::arguments::CodecChoice;
+use crate::errors::Errors;
+
+/// Messages are owned, and have a name, or are made of what has, unless prost encodes them.
+pub(super) fn check_message(ty: &Type, what: &str, codec: &CodecChoice, errors: &mut Errors) -> Option<Type> {
+    let (allows_tuples, ty) = (codec.builtin() != Some(Codec::Prost), ungrouped(ty));
+    match ty {
+        Type::Reference(_) => {
+            errors.at(ty, format!("a {what} must own its data; remove the `&`"));
+        }
+        Type::Path(_) | Type::Tuple(_) | Type::Array(_)
+            if allows_tuples || matches!(ty, Type::Path(_)) || is_unit(ty) =>
+        {
+            match unnamed(ty.to_token_stream()) {
+                None => return Some(ty.clone()),
+                Some(Unnamed::SelfType) => errors.at(ty, format!("a {what} has no `Self`; name the type")),
+                Some(Unnamed::Lifetime) => {
+                    let help = "must own its data; use a type without lifetimes";
+                    errors.at(ty, format!("a {what} {help}"));
+                }
+                Some(Unnamed::Opaque) => {
+                    errors.at(ty, format!("a {what} is a message; name its type in full"));
+                }
+            }
+        }
+        _ => errors.at(ty, format!("a {what} is a message; name its type")),
+    }
+    None
+}
+
+/// What the type of a message cannot have in it.
+pub(super) enum Unnamed {
+    SelfType,
+    Lifetime,
+    /// `impl`, `_` or `dyn`.
+    Opaque,
+}
+
+pub(super) fn unnamed(tokens: TokenStream) -> Option<Unnamed> {
+    let mut tokens = tokens.into_iter().peekable();
+    while let Some(token) = tokens.next() {
+        let found = match &token {
+            TokenTree::Group(group) => unnamed(group.stream()),
+            TokenTree::Ident(ident) if ident == "Self" => Some(Unnamed::SelfType),
+            TokenTree::Ident(ident) if ident == "impl" || ident == "dyn" || ident == "_" => {
+                Some(Unnamed::Opaque)
+            }
+            TokenTree::Punct(punct) if punct.as_char() == '&' => Some(Unnamed::Lifetime),
+            TokenTree::Punct(punct) if punct.as_char() == '\'' => {
+                let name = tokens.peek().map(ToString::to_string);
+                (name.as_deref() != Some("static")).then_some(Unnamed::Lifetime)
+            }
+            _ => None,
+        };
+        if found.is_some() {
+            return found;
+        }
+    }
+    None
+}
+
+/// The type itself: that of a `$name:ty` in a `macro_rules!` comes in an invisible group.
+pub(super) fn ungrouped(ty: &Type) -> &Type {
+    if let Type::Group(group) = ty { ungrouped(&group.elem) } else { ty }
+}
+
+pub(super) fn is_unit(ty: &Type) -> bool {
+    matches!(ungrouped(ty), Type::Tuple(tuple) if tuple.elems.is_empty())
+}
+
+pub(super) fn last_segment(ty: &Type) -> Option<&PathSegment> {
+    match ungrouped(ty) {
+        Type::Path(path) if path.qself.is_none() => path.path.segments.last(),
+        _ => None,
+    }
+}
+
+/// Whether the path of the type ends in this name.
+pub(super) fn is_named(ty: &Type, name: &str) -> bool {
+    last_segment(ty).is_some_and(|segment| segment.ident == name)
+}
+
+/// The types in `<..>`; none if there is anything else in it.
+pub(super) fn type_arguments(segment: &PathSegment) -> Vec<Type> {
+    let PathArguments::AngleBracketed(arguments) = &segment.arguments else { return Vec::new() };
+    let types = arguments.args.iter().map(|argument| match argument {
+        GenericArgument::Type(ty) => Some(ty.clone()),
+        _ => None,
+    });
+    types.collect::<Option<_>>().unwrap_or_default()
+}

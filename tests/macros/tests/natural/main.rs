@@ -1,0 +1,14 @@
+//! Traits as they are usually written: with several arguments, errors of their own, type parameters and default bodies.
+#![allow(clippy::unwrap_used, clippy::unused_async, missing_docs, reason = "only tests use this")]
+
+mod arguments;
+mod errors;
+mod traits;
+
+use gorums::testing::Cluster;
+use gorums::{Server, Service};
+
+/// Three nodes, each with the service that `service` makes.
+async fn cluster<S: Service>(service: impl Fn() -> S + Send + Sync + 'static) -> Cluster {
+    Cluster::in_memory(3, move |_| Server::builder().add_service(service())).await
+}
