@@ -22,6 +22,7 @@ mod pages {
     pages! {
         introduction: "introduction.md"
         quick_start: "quick-start.md"
+        traits: "traits.md"
         proto: "proto.md"
         serde: "serde.md"
         concepts: "concepts.md"

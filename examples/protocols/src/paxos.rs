@@ -5,7 +5,7 @@
 use std::sync::{Arc, Mutex};
 
 use gorums::quorum::{QuorumRule, Successes, majority};
-use gorums::{Configuration, QuorumError, ServerContext, Status};
+use gorums::{Code, Configuration, QuorumError, ServiceError};
 
 use crate::lock;
 
@@ -39,16 +39,38 @@ pub struct Promise {
     pub accepted: Option<Proposal>,
 }
 
+/// An acceptor has promised to follow a later ballot.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message, thiserror::Error)]
+#[error("promised to follow {promised:?}")]
+pub struct Refusal {
+    /// That ballot.
+    #[prost(message, required, tag = "1")]
+    pub promised: Ballot,
+}
+
+impl ServiceError for Refusal {
+    type Codec = gorums::Prost;
+    const NAME: &str = "protocols.paxos.Refusal";
+
+    fn code(&self) -> Code {
+        Code::FailedPrecondition
+    }
+
+    fn is_ambiguous(&self) -> bool {
+        false
+    }
+}
+
 /// An acceptor. It refuses with an error, so that a proposer learns as early as can be that a majority will not follow it.
 #[gorums::service(package = "protocols.paxos", mock)]
 pub trait Acceptor {
     /// Phase 1: asks for a promise.
     #[quorumcall(idempotent)]
-    async fn prepare(&self, ctx: &ServerContext, ballot: Ballot) -> Result<Promise, Status>;
+    async fn prepare(&self, ballot: Ballot) -> Result<Promise, Refusal>;
 
     /// Phase 2: asks to accept a proposal.
     #[quorumcall(idempotent)]
-    async fn accept(&self, ctx: &ServerContext, proposal: Proposal) -> Result<(), Status>;
+    async fn accept(&self, ballot: Ballot, value: u64) -> Result<(), Refusal>;
 }
 
 /// What an acceptor must not forget.
@@ -65,24 +87,24 @@ pub struct Node {
 }
 
 impl Acceptor for Node {
-    async fn prepare(&self, _: &ServerContext, ballot: Ballot) -> Result<Promise, Status> {
+    async fn prepare(&self, ballot: Ballot) -> Result<Promise, Refusal> {
         let mut memory = lock(&self.memory);
         follow(&mut memory, ballot)?;
         Ok(Promise { accepted: memory.accepted })
     }
 
-    async fn accept(&self, _: &ServerContext, proposal: Proposal) -> Result<(), Status> {
+    async fn accept(&self, ballot: Ballot, value: u64) -> Result<(), Refusal> {
         let mut memory = lock(&self.memory);
-        follow(&mut memory, proposal.ballot)?;
-        memory.accepted = Some(proposal);
+        follow(&mut memory, ballot)?;
+        memory.accepted = Some(Proposal { ballot, value });
         Ok(())
     }
 }
 
 /// Takes part in a ballot, unless it was promised not to.
-fn follow(memory: &mut Memory, ballot: Ballot) -> Result<(), Status> {
+fn follow(memory: &mut Memory, ballot: Ballot) -> Result<(), Refusal> {
     if ballot < memory.promised {
-        return Err(Status::failed_precondition(format!("promised to follow {:?}", memory.promised)));
+        return Err(Refusal { promised: memory.promised });
     }
     memory.promised = ballot;
     Ok(())
@@ -110,10 +132,18 @@ impl Proposer {
     /// differs from that of the others. What was proposed may be chosen later all the same.
     pub async fn propose(&mut self, own: u64) -> Result<u64, QuorumError> {
         self.ballot.round += 1;
+        self.attempt(own).await.inspect_err(|error| {
+            // The next ballot has to beat those that the acceptors have promised to follow.
+            let rounds = error.service_errors::<Refusal>().map(|(_, refusal)| refusal.promised.round);
+            self.ballot.round = rounds.fold(self.ballot.round, u64::max);
+        })
+    }
+
+    async fn attempt(&self, own: u64) -> Result<u64, QuorumError> {
         let ballot = self.ballot;
         let promised = self.nodes.prepare(ballot).decide(majority().map(latest)).await?;
         let value = promised.map_or(own, |proposal| proposal.value);
-        self.nodes.accept(Proposal { ballot, value }).essential(true).majority().await?;
+        self.nodes.accept(ballot, value).essential(true).majority().await?;
         Ok(value)
     }
 }

@@ -37,7 +37,7 @@ async fn an_own_value_is_proposed_if_nothing_was_accepted() {
     for node in &nodes {
         node.accept.received(1).await;
         assert_eq!(node.prepare.requests(), [ballot(1, 1)]);
-        assert_eq!(node.accept.requests(), [Proposal { ballot: ballot(1, 1), value: 7 }]);
+        assert_eq!(node.accept.requests(), [(ballot(1, 1), 7)]);
     }
 }
 
@@ -61,7 +61,7 @@ async fn the_value_of_the_latest_ballot_of_a_majority_is_proposed_again() {
         let (chosen, ()) = tokio::join!(proposer.propose(7), release);
         assert_eq!(chosen.unwrap(), value, "{order:?}");
         nodes[0].accept.received(1).await;
-        assert_eq!(nodes[0].accept.requests()[0].value, value);
+        assert_eq!(nodes[0].accept.requests()[0].1, value);
     }
 }
 
@@ -69,7 +69,7 @@ async fn the_value_of_the_latest_ballot_of_a_majority_is_proposed_again() {
 #[tokio::test(start_paused = true)]
 async fn a_majority_that_follows_another_ends_the_attempt() {
     let (nodes, mut proposer) = acceptors();
-    let refusal = || Status::failed_precondition("promised to follow a later ballot");
+    let refusal = || Refusal { promised: ballot(5, 2) }.to_status();
     nodes[0].prepare.fails(refusal());
     nodes[1].prepare.replies(NOTHING);
     nodes[2].prepare.replies(NOTHING);
@@ -81,6 +81,10 @@ async fn a_majority_that_follows_another_ends_the_attempt() {
     assert_eq!(error.kind(), QuorumErrorKind::Incomplete);
     assert_eq!(nodes[2].accept.calls(), asked);
     assert_eq!(nodes[2].prepare.requests(), [ballot(1, 1), ballot(2, 1)], "each attempt is a new ballot");
+
+    nodes[1].prepare.replies(NOTHING);
+    proposer.propose(8).await.unwrap();
+    assert_eq!(nodes[2].prepare.requests()[2], ballot(6, 1), "it beats the ballot of the refusals");
 }
 
 #[tokio::test(start_paused = true)]
@@ -89,7 +93,7 @@ async fn an_attempt_that_is_overtaken_between_its_phases_fails() {
     for node in &nodes {
         node.prepare.replies(NOTHING);
     }
-    nodes[0].accept.fails(Status::failed_precondition("promised to follow a later ballot"));
+    nodes[0].accept.fails(Refusal { promised: ballot(5, 2) }.to_status());
     nodes.stop(2).await;
     // One acceptor has promised and then followed another, one is gone: there is no majority.
     let error = proposer.propose(7).await.unwrap_err();
