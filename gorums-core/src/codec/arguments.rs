@@ -27,19 +27,24 @@ pub const fn prost_arguments<T: FieldList<Labels>, Labels>() -> Format<T> {
 }
 
 /// The format of a tuple of arguments that the codec `C` encodes.
-pub const fn custom_arguments<C: ArgumentCodec<T, Form>, T: Clone + Send + Sync + 'static, Form>() -> Format<T>
+pub const fn custom_arguments<C, T, Form>() -> Format<T>
+where
+    T: Arguments<C, Form> + Clone + Send + Sync + 'static,
 {
-    custom::<C::OfTuple, T>()
+    custom::<T::Codec, T>()
 }
 
-/// A codec that can encode the tuple `T`: as it is, or, if it only takes protobuf messages, as their [`Fields`]. `Form` only keeps
+/// A tuple that the codec `C` can encode: as it is, or, if `C` only takes protobuf messages, as its [`Fields`]. `Form` only keeps
 /// the two implementations apart, and the compiler infers it.
+///
+/// This is a trait of the tuple and not of the codec, so that the compiler's error points at the arguments.
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` is not a codec for the arguments `{T}`",
-    note = "derive the traits that the codec needs on each argument, or implement `gorums::Codec<{T}>` for `{Self}`"
+    message = "`{C}` cannot encode the arguments `{Self}`",
+    label = "not supported by this codec",
+    note = "derive the traits that the codec needs on each argument, such as `Serialize` and `Deserialize`"
 )]
-pub trait ArgumentCodec<T, Form> {
-    type OfTuple: Codec<T>;
+pub trait Arguments<C, Form>: Sized {
+    type Codec: Codec<Self>;
 }
 
 /// The form of arguments that a codec encodes as a tuple.
@@ -51,17 +56,17 @@ pub struct AsTuple;
 pub struct AsFields<C, Labels>(PhantomData<(C, Labels)>);
 
 #[diagnostic::do_not_recommend]
-impl<C: Codec<T>, T> ArgumentCodec<T, AsTuple> for C {
-    type OfTuple = C;
+impl<C: Codec<T>, T> Arguments<C, AsTuple> for T {
+    type Codec = C;
 }
 
 #[diagnostic::do_not_recommend]
-impl<C, T, Labels> ArgumentCodec<T, AsFields<C, Labels>> for C
+impl<C, T, Labels> Arguments<C, AsFields<C, Labels>> for T
 where
     C: for<'a> Codec<Fields<'a, T, Labels>>,
     T: FieldList<Labels>,
 {
-    type OfTuple = AsFields<C, Labels>;
+    type Codec = AsFields<C, Labels>;
 }
 
 impl<C, T, Labels> Codec<T> for AsFields<C, Labels>
