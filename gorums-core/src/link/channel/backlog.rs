@@ -32,6 +32,13 @@ impl Channel {
         output
     }
 
+    /// Runs a `change` that can only make room, and so needs no new timer. Then wakes the calls that it lets in.
+    pub(super) fn make_room<T>(&self, change: impl FnOnce(&mut Queue) -> T) -> T {
+        let (output, admitted) = self.with_queue(|queue| (change(queue), queue.unblock_calls()));
+        wake_all(&admitted);
+        output
+    }
+
     fn check_queue(self: &Arc<Self>, timer: &Waker) -> Check {
         let now = Instant::now();
         let (mut check, is_at_rest) = self.with_queue(|queue| {

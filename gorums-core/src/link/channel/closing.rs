@@ -11,7 +11,7 @@ use super::{Channel, wake};
 use crate::error::{NodeErrorKind, Source};
 use crate::link::ids::Epoch;
 use crate::link::node::state::Connectivity;
-use crate::link::queue::{Queue, wake_all};
+use crate::link::queue::Queue;
 
 /// A delay that stands for "never", but can be added to an `Instant` without overflow.
 pub(crate) const NEVER: Duration = Duration::from_secs(24 * 3600);
@@ -39,11 +39,10 @@ impl Channel {
     }
 
     pub(crate) fn close_because(&self, cause: Option<Source>) {
-        wake(self.with_queue(|queue| {
+        wake(self.make_room(|queue| {
             self.closed_at.get_or_init(Instant::now);
             queue.close(cause)
         }));
-        wake_all(&self.with_queue(Queue::unblock_calls));
         self.wake_tasks();
     }
 

@@ -1,7 +1,6 @@
 //! Logs the messages that a full queue drops: the first drop at once, and further ones in periodic summaries.
 
-use std::mem;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -9,7 +8,7 @@ use tokio::time::timeout;
 
 use crate::link::channel::Channel;
 use crate::link::node::state::Connectivity;
-use crate::sync::{Mutex, watch};
+use crate::sync::watch;
 
 /// Drops are logged at most this often.
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
@@ -18,7 +17,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(30);
 #[derive(Debug, Default)]
 pub(crate) struct DropLog {
     /// How many dropped messages have been reported in the log.
-    logged_drops: Mutex<u64>,
+    logged_drops: AtomicU64,
     /// Whether a task is running that will log further drops at the end of the current interval.
     is_log_task_running: AtomicBool,
 }
@@ -37,11 +36,8 @@ pub(crate) fn on_message_dropped(channel: &Arc<Channel>) {
 
 /// Logs how many messages were dropped since the last log line. Returns false if there were none.
 fn log_new_drops(channel: &Channel) -> bool {
-    let (new, total) = {
-        let mut logged_drops = channel.drop_log.logged_drops.lock();
-        let total = channel.with_queue(|queue| queue.dropped_count());
-        (total - mem::replace(&mut *logged_drops, total), total)
-    };
+    let total = channel.with_queue(|queue| queue.dropped_count());
+    let new = total.saturating_sub(channel.drop_log.logged_drops.fetch_max(total, SeqCst));
     if new > 0 {
         let (node, address) = (channel.id(), channel.address());
         tracing::warn!(%node, %address, dropped = new, total, "queue full, dropped");

@@ -15,7 +15,7 @@ use crate::id::MessageId;
 use crate::link::calls::entry::Incoming;
 use crate::link::calls::pending::LateAnswer;
 use crate::link::ids::{Epoch, Place};
-use crate::link::queue::{Awaits, Holder, Outgoing, Push, Queue, wake_all};
+use crate::link::queue::{Awaits, Holder, Outgoing, Push};
 use crate::link::stream::outbox::Outbox;
 use crate::wire::signal::Signal;
 
@@ -98,9 +98,7 @@ impl Channel {
     /// dequeued may then still be sent.
     pub(crate) fn withdraw(&self, id: MessageId, place: Option<Place>) -> bool {
         self.uploads.remove(id);
-        let (is_withdrawn, admitted) =
-            self.with_queue(|queue| (queue.withdraw(id, place), queue.unblock_calls()));
-        wake_all(&admitted);
+        let is_withdrawn = self.make_room(|queue| queue.withdraw(id, place));
         if is_withdrawn {
             self.record_straggler_missed(id, &"it was withdrawn");
         }
@@ -116,10 +114,7 @@ impl Channel {
 
     /// Removes the queued requests whose deadlines have passed.
     pub(crate) fn remove_expired_requests(&self, now: Instant) {
-        wake_all(&self.with_queue(|queue| {
-            queue.expire(now);
-            queue.unblock_calls()
-        }));
+        self.make_room(|queue| queue.expire(now));
     }
 
     /// Delivers a reply or failure from the node. Returns false if no call waits for it.
@@ -212,8 +207,7 @@ impl Channel {
                 self.fail(request.id, Fault::unsent(kind.clone(), source.cloned()));
             }
         }
-        let admitted = self.with_queue(Queue::unblock_calls);
-        wake_all(&admitted);
+        self.make_room(|_| {});
     }
 
     /// Counts a request as missed. Only for requests that are not in the ledger, which counts its own.
