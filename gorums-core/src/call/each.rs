@@ -1,6 +1,7 @@
 //! A quorum over any async function: it runs once for each node, and a rule decides on its results.
 
 mod admission;
+mod attempt;
 mod clients;
 mod future;
 mod peer;
@@ -11,6 +12,7 @@ use std::iter::successors;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use smallvec::SmallVec;
 use tonic::Status;
 
 pub(crate) use self::admission::Admission;
@@ -26,6 +28,9 @@ use crate::quorum::function::{FunctionRule, QuorumFunction};
 use crate::quorum::newest::Versioned;
 use crate::quorum::tally::Quorum;
 use crate::quorum::{FirstReply, NewestReply, QuorumRule};
+
+/// The nodes of a call. Usual numbers of them need no allocation.
+type Peers = SmallVec<[Peer; 5]>;
 
 /// The user's function, which takes the index of a node and returns the future to run for that node.
 type Function<'a, T, E> = Box<dyn FnMut(usize) -> BoxFuture<'static, Result<T, E>> + Send + 'a>;
@@ -44,7 +49,7 @@ type Function<'a, T, E> = Box<dyn FnMut(usize) -> BoxFuture<'static, Result<T, E
 /// [ambiguous](NodeError::is_ambiguous), because an earlier step of the function may have taken effect.
 #[must_use = "a call does nothing until a terminal such as `majority()` is awaited"]
 pub struct Each<'a, T, E> {
-    peers: Vec<Peer>,
+    peers: Peers,
     function: Function<'a, T, E>,
     classify_error: Option<fn(&E) -> ErrorClass>,
     options: Options,
@@ -53,7 +58,7 @@ pub struct Each<'a, T, E> {
 }
 
 impl<'a, T, E> Each<'a, T, E> {
-    pub(crate) fn new(peers: Vec<Peer>, timeout: Option<Duration>, function: Function<'a, T, E>) -> Self {
+    pub(crate) fn new(peers: Peers, timeout: Option<Duration>, function: Function<'a, T, E>) -> Self {
         let options =
             Options { timeout, retry: None, stage: None, max_stragglers: 1024, short_pauses: false };
         Self { peers, function, classify_error: None, options, admission: None }

@@ -4,9 +4,10 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use tokio::time::{Instant, Sleep, sleep_until};
+use tokio::time::Instant;
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
+use crate::alarm::Alarm;
 use crate::error::QuorumErrorKind;
 use crate::link::calls::handling::{self, NestedCallGuard};
 use crate::link::pool::Pool;
@@ -14,8 +15,8 @@ use crate::link::pool::Pool;
 #[derive(Default)]
 pub(super) struct Expiry {
     pub(super) deadline: Option<Instant>,
-    /// The timer for the deadline. It is created only when the pool's shared clock cannot wake the call in time.
-    deadline_timer: Option<Pin<Box<Sleep>>>,
+    /// The timer for the deadline. It is set only when the pool's shared clock cannot wake the call in time.
+    pub(super) alarm: Alarm,
     /// The handler that made the call; `None` if there is none, or it no longer waits for the call.
     calling_handler: Option<Box<CallingHandler>>,
 }
@@ -39,7 +40,7 @@ impl Expiry {
         let caller_gone = inherited.cancellation.map(|caller| Box::pin(caller.cancelled_owned()));
         Self {
             deadline: deadline.into_iter().chain(inherited.deadline).min(),
-            deadline_timer: None,
+            alarm: Alarm::default(),
             calling_handler: Some(Box::new(CallingHandler {
                 caller_gone,
                 nested_call_guard: inherited.nested_call_guard,
@@ -75,14 +76,8 @@ impl Expiry {
     #[inline]
     pub(super) fn poll(&mut self, pool: Option<&Arc<Pool>>, cx: &mut Context<'_>) -> Poll<QuorumErrorKind> {
         if let Some(deadline) = self.deadline
-            && (self.deadline_timer.is_some()
-                || !pool.is_some_and(|pool| pool.try_schedule_wake_before(deadline)))
-            && self
-                .deadline_timer
-                .get_or_insert_with(|| Box::pin(sleep_until(deadline)))
-                .as_mut()
-                .poll(cx)
-                .is_ready()
+            && (self.alarm.is_set() || !pool.is_some_and(|pool| pool.try_schedule_wake_before(deadline)))
+            && self.alarm.poll_at(Some(deadline), cx).is_ready()
         {
             return Poll::Ready(QuorumErrorKind::DeadlineExceeded);
         }

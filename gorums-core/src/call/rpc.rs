@@ -106,7 +106,7 @@ impl<Req, Resp> Rpc<Req, Resp> {
             let others = others.filter(|node| **node != first).cloned();
             let all = iter::once(first.clone()).chain(others).collect();
             description.targets = Targets::Many(Arc::new(nodes.with_nodes(all, None)));
-            description.stage = Some(Box::new(Stage::failover()));
+            description.stage = Some(Box::new(Stage::failover(description.method.is_idempotent())));
         })
     }
 }

@@ -1,19 +1,21 @@
-//! What a call sends after its start: requests of later [stages](crate::call::stage), [retries](crate::call::retry), or the
-//! chunks of an [upload](crate::call::feed). It runs while the caller waits for replies.
+//! What a call sends after its start: the [attempts] of later stages and retries, or the chunks of an
+//! [upload](crate::call::feed). It runs while the caller waits for replies.
+
+mod attempts;
 
 use std::task::Context;
 
+pub(super) use self::attempts::Attempts;
 use crate::call::feed::Feed;
 use crate::call::flight::Flight;
-use crate::call::retry::Retries;
-use crate::call::stage::{Stages, WouldDecide};
+use crate::call::stage::WouldDecide;
 use crate::error::{Fault, NodeError};
 use crate::link::calls::entry::ReplyPoll;
 use crate::link::ids::Target;
 
+#[allow(clippy::large_enum_variant, reason = "a call keeps its schedule in a box")]
 pub(super) enum Schedule {
-    Staged(Stages),
-    Retried(Retries),
+    Attempts(Attempts),
     Upload(Feed),
 }
 
@@ -30,8 +32,8 @@ impl Schedule {
         loop {
             let look = flight.poll_reply(cx.waker());
             match (&look, &mut *self) {
-                (ReplyPoll::Reply(reply), Self::Retried(retries)) => {
-                    if retries.retry_if_failed(flight, reply) {
+                (ReplyPoll::Reply(reply), Self::Attempts(attempts)) => {
+                    if attempts.retry_if_failed(flight, reply) {
                         continue;
                     }
                 }
@@ -40,12 +42,11 @@ impl Schedule {
                 // call.
                 (ReplyPoll::Wait, schedule) if flight.id().is_some() && !flight.is_past_deadline() => {
                     match schedule {
-                        Self::Staged(stages) => stages.poll(flight, cx),
-                        Self::Retried(retries) => retries.poll(flight, cx),
+                        Self::Attempts(attempts) => attempts.poll(flight, cx),
                         Self::Upload(feed) => feed.poll(flight, rule, cx),
                     }
                 }
-                (ReplyPoll::Reply(_) | ReplyPoll::Wait | ReplyPoll::Done, _) => {}
+                (ReplyPoll::Wait | ReplyPoll::Done, _) => {}
             }
             return look;
         }
@@ -54,29 +55,27 @@ impl Schedule {
     /// Schedules a retry for an error that the interceptors have returned, if the policy allows it. Returns whether it did.
     #[cold]
     pub(super) fn try_retry(&mut self, flight: &Flight, target: Target, error: &NodeError) -> bool {
-        let Self::Retried(retries) = self else { return false };
-        !error.was_left_out() && retries.try_retry(flight, target, error)
+        let Self::Attempts(attempts) = self else { return false };
+        !error.was_left_out() && attempts.try_retry(flight, target, error)
     }
 
     /// Lets a staged call ask other nodes instead of the `failed` ones.
     #[cold]
     pub(super) fn replace_failed(&mut self, flight: &Flight, failed: &[NodeError], rule: WouldDecide<'_>) {
-        if let Self::Staged(stages) = self {
-            flight.targets.with_ids(|ids| stages.selection.select_minimal_quorum(ids, failed, rule));
+        if let Self::Attempts(attempts) = self {
+            flight.targets.with_ids(|ids| attempts.scheduler.replace_failed(ids, failed, rule));
         }
     }
 
     /// Whether the call tries another node after this error.
     pub(super) fn should_fail_over(&self, error: &NodeError) -> bool {
-        matches!(self, Self::Staged(stages) if stages.should_fail_over(error))
+        matches!(self, Self::Attempts(attempts) if attempts.should_fail_over(error))
     }
 
     /// The last failure of a node that is waiting for a retry.
     pub(super) fn last_fault(&self, target: Target) -> Option<&Fault> {
-        match self {
-            Self::Staged(_) | Self::Upload(_) => None,
-            Self::Retried(retries) => retries.last_fault(target),
-        }
+        let Self::Attempts(attempts) = self else { return None };
+        attempts.scheduler.last_error(target.index()).map(NodeError::fault)
     }
 }
 

@@ -6,25 +6,16 @@
 
 mod selection;
 
-use std::future::Future;
 use std::ops::RangeInclusive;
-use std::pin::Pin;
-use std::task::Context;
 use std::time::Duration;
-
-use smallvec::SmallVec;
-use tokio::time::{Instant, Sleep, sleep};
 
 use self::selection::Order;
 pub(crate) use self::selection::WouldDecide;
 pub(super) use self::selection::{NO_RULE, Selection};
-use crate::call::flight::Flight;
-use crate::call::prepared::PreparedRequests;
-use crate::error::{ErrorClass, NodeError, NodeErrorKind};
+use crate::call::scheduler::Hedge;
+use crate::error::NodeErrorKind;
 use crate::id::NodeId;
-use crate::link::ids::Target;
 use crate::link::node::Node;
-use crate::link::node::members::Targets;
 use crate::link::node::state::NodeState;
 use crate::link::node::stats::Counters;
 use crate::quorum::tally::Quorum;
@@ -71,7 +62,9 @@ enum Delay {
     /// A multiple of the first stage's highest latency, with a lower and an upper bound.
     Latency(u32, Duration, Duration),
     /// After the delay, only the next node is asked, not all others.
-    Failover,
+    Failover {
+        is_idempotent: bool,
+    },
 }
 
 impl Stage {
@@ -97,9 +90,10 @@ impl Stage {
         Self { delay: Delay::Latency(multiple, least, most), size: None, in_order: false }
     }
 
-    /// Asks one node after the other, in their order, until one answers.
-    pub(super) fn failover() -> Self {
-        Self { delay: Delay::Failover, size: Some(1), in_order: true }
+    /// Asks one node after the other, in their order, until one answers. If the request is not idempotent, no other node gets
+    /// it while one may still handle it.
+    pub(super) fn failover(is_idempotent: bool) -> Self {
+        Self { delay: Delay::Failover { is_idempotent }, size: Some(1), in_order: true }
     }
 
     /// Asks this number of nodes in the first stage. The default is the size of the quorum, which is also the
@@ -119,17 +113,17 @@ impl Stage {
         Self { in_order: true, ..self }
     }
 
-    /// Chooses the nodes to ask first. Returns that selection, and the delay before the other nodes are asked.
+    /// Chooses the nodes to ask first. Returns that selection, and when the other nodes are asked.
     pub(super) fn select_first_stage(
         self,
         ids: &[NodeId],
         ranks: &[Rank],
         has_request: impl Fn(usize) -> bool,
         (quorum, rule): (Option<Quorum>, WouldDecide<'_>),
-    ) -> (Selection, Duration) {
+    ) -> (Selection, Hedge) {
         let mut order: Order = (0..ids.len()).filter(|target| has_request(*target)).collect();
         match (self.delay, self.in_order) {
-            (Delay::Failover, _) => {}
+            (Delay::Failover { .. }, _) => {}
             (_, true) => order.sort_by_key(|target| ranks[*target].is_unusable),
             (_, false) => order.sort_by_key(|target| ranks[*target]),
         }
@@ -143,7 +137,12 @@ impl Stage {
         if delay.is_zero() {
             selection.raise_wanted_node_count(usize::MAX);
         }
-        (selection, delay)
+        let hedge = match self.delay {
+            Delay::After(_) | Delay::Latency(..) => Hedge::AllAfter(delay),
+            Delay::Failover { is_idempotent: true } => Hedge::OneByOne,
+            Delay::Failover { is_idempotent: false } => Hedge::Never,
+        };
+        (selection, hedge)
     }
 
     /// Returns how many of the `node_count` nodes are in the first stage. `quorum` is `None` if the rule is not a simple
@@ -161,7 +160,7 @@ impl Stage {
     ) -> Duration {
         match self.delay {
             Delay::After(delay) => delay,
-            Delay::Failover => Duration::MAX,
+            Delay::Failover { .. } => Duration::MAX,
             Delay::Latency(multiple, least, most) => match first_stage_latencies.flatten().max() {
                 Some(slowest) => slowest.saturating_mul(multiple).max(least).min(most),
                 None => Duration::ZERO,
@@ -197,95 +196,6 @@ pub(crate) fn indices_by_rank(nodes: &[Node]) -> Order {
     let mut order: Order = (0..nodes.len()).collect();
     order.sort_by_cached_key(|index| Rank::of(&nodes[*index]));
     order
-}
-
-/// The state of a staged quorum call or failover: which nodes were asked, and when the next ones are due.
-pub(super) struct Stages {
-    pub(super) selection: Selection,
-    requests: PreparedRequests,
-    second_stage_delay: Duration,
-    /// When this timer fires, all other nodes are asked. In a failover, only the next node is asked, and the timer restarts.
-    next_stage_timer: Pin<Box<Sleep>>,
-    is_failover: bool,
-}
-
-impl Stages {
-    pub(super) fn new(
-        stage: Stage,
-        targets: &Targets,
-        requests: PreparedRequests,
-        quorum: Option<Quorum>,
-        rule: WouldDecide<'_>,
-    ) -> Self {
-        let ranks: SmallVec<[_; 8]> = targets.iter().map(Rank::of).collect();
-        let has_request = |index| requests.has_request_for(Target::at(index));
-        let (selection, first_delay) =
-            targets.with_ids(|ids| stage.select_first_stage(ids, &ranks, has_request, (quorum, rule)));
-        let (timer, is_failover) = (Box::pin(sleep(Duration::MAX)), stage.delay == Delay::Failover);
-        Self { selection, requests, second_stage_delay: first_delay, next_stage_timer: timer, is_failover }
-    }
-
-    /// The targets that are not in the first stage.
-    pub(super) fn later_stage_targets(&self) -> impl Iterator<Item = Target> {
-        self.selection.first_and_later_stages().1.iter().copied().map(Target::at)
-    }
-
-    /// Queues the requests of the first stage, and starts the timer for the next. Nodes whose request was skipped or
-    /// could not be encoded fail at once.
-    pub(super) fn start(&mut self, flight: &mut Flight) {
-        let now = flight.started;
-        let skipped =
-            Target::all(flight.node_count()).filter(|target| !self.requests.has_request_for(*target));
-        for target in skipped.chain(self.selection.take_nodes_to_ask((0, 0)).iter().copied().map(Target::at))
-        {
-            self.requests.offer(flight, target, now);
-        }
-        let delay = if self.is_failover {
-            self.failover_delay(flight, now)
-        } else {
-            flight
-                .deadline()
-                .map_or(self.second_stage_delay, |deadline| self.second_stage_delay.min((deadline - now) / 2))
-        };
-        self.next_stage_timer.set(sleep(delay));
-    }
-
-    /// Asks the nodes whose stage has begun, and sets a timer for the next stage.
-    pub(super) fn poll(&mut self, flight: &mut Flight, cx: &mut Context<'_>) {
-        while self.selection.unasked_count() > 0 {
-            if self.next_stage_timer.as_mut().poll(cx).is_ready() {
-                self.selection.raise_wanted_node_count(if self.is_failover { 1 } else { usize::MAX });
-            }
-            let (due, now) =
-                (self.selection.take_nodes_to_ask(flight.success_and_failure_counts()), Instant::now());
-            if due.is_empty() {
-                return;
-            }
-            for &index in due {
-                self.requests.offer_held_request(flight, Target::at(index), now);
-            }
-            if self.is_failover {
-                self.next_stage_timer.set(sleep(self.failover_delay(flight, now)));
-            }
-        }
-    }
-
-    /// How long a failover waits for a node before it also asks the next one: the node's share of the remaining time.
-    /// If a request is not idempotent, no other node gets it while this node may still handle it.
-    fn failover_delay(&self, flight: &Flight, now: Instant) -> Duration {
-        match flight.deadline().filter(|_| self.requests.template.idempotent) {
-            Some(deadline) => (deadline - now) / (self.selection.unasked_count() as u32 + 1),
-            None => Duration::MAX,
-        }
-    }
-
-    /// Whether the call is a failover that tries another node after this error.
-    pub(super) fn should_fail_over(&self, error: &NodeError) -> bool {
-        // A permanent error would be the same at other nodes, unless this node lacks the method, as in a rolling upgrade.
-        let is_answer = error.status().is_some_and(|status| ErrorClass::of(status) == ErrorClass::Permanent)
-            && !error.fault().is_unhandled();
-        self.is_failover && !is_answer && (self.requests.template.idempotent || !error.is_ambiguous())
-    }
 }
 
 #[cfg(test)]

@@ -12,9 +12,9 @@ use crate::call::flight::{Counts, Flight, INLINE_PLACES, Kind, Phase, Places};
 use crate::call::intercept::{Override, ReplyChain};
 use crate::call::observed::{CallTelemetry, inject_trace_context};
 use crate::call::request::{Timing, offer};
-use crate::call::retry::Retries;
-use crate::call::schedule::Schedule;
-use crate::call::stage::{Stages, WouldDecide};
+use crate::call::schedule::{Attempts, Schedule};
+use crate::call::scheduler::Scheduler;
+use crate::call::stage::{Rank, WouldDecide};
 use crate::call::typed::Call;
 use crate::error::Fault;
 use crate::id::MessageId;
@@ -65,13 +65,20 @@ impl<Req, Resp> Description<Req, Resp> {
         rule: WouldDecide<'_>,
     ) -> Option<Call<Resp>> {
         if let Some(stage) = self.stage.take() {
-            let mut stages =
-                Stages::new(*stage, &self.targets, self.prepare_requests(overrides), quorum, rule);
+            let requests = self.prepare_requests(overrides);
+            let ranks: SmallVec<[_; 8]> = self.targets.iter().map(Rank::of).collect();
+            let has_request = |index| requests.has_request_for(Target::at(index));
+            let (selection, hedge) = self
+                .targets
+                .with_ids(|ids| stage.select_first_stage(ids, &ranks, has_request, (quorum, rule)));
             let mut call = self.register(Kind::Unary, Mode::Each, Instant::now(), |entry| {
-                entry.hold_for_later_stage(stages.later_stage_targets());
+                entry.hold_for_later_stage(
+                    selection.first_and_later_stages().1.iter().copied().map(Target::at),
+                );
             });
-            stages.start(&mut call.flight);
-            call.schedule = Some(Box::new(Schedule::Staged(stages)));
+            let scheduler = Scheduler::staged(selection, hedge, call.flight.started, call.flight.deadline());
+            let attempts = Attempts::staged(scheduler, requests, &mut call.flight);
+            call.schedule = Some(Box::new(Schedule::Attempts(attempts)));
             return Some(call);
         }
         let retry = *self
@@ -79,9 +86,11 @@ impl<Req, Resp> Description<Req, Resp> {
             .retry
             .as_deref()
             .filter(|retry| retry.has_retries_or_attempt_timeout() && self.node_count() > 0)?;
-        let retries = Retries::new(retry, &self.targets, self.prepare_requests(overrides));
+        let scheduler = Scheduler::retried(retry, self.targets.get(0).channel().pool().options().jitter_seed);
+        let requests = self.prepare_requests(overrides);
         let mut call = self.start(Kind::Unary, Mode::Each, overrides);
-        call.schedule = Some(Box::new(Schedule::Retried(retries)));
+        call.schedule =
+            Some(Box::new(Schedule::Attempts(Attempts::retried(scheduler, requests, &call.flight))));
         Some(call)
     }
 

@@ -120,6 +120,30 @@ async fn a_client_recovers_although_one_of_its_stragglers_never_ends() {
     assert_eq!(clients.missed(3), Some(1_100));
 }
 
+/// One straggler takes over the timer of its call, and the other sets its own.
+#[tokio::test(start_paused = true)]
+async fn stragglers_that_always_have_work_end_at_the_deadline() {
+    async fn work(millis: u32, _alive: Arc<()>) -> Result<u32, Status> {
+        sleep(millis * MS).await;
+        if millis == 1 {
+            return Ok(millis);
+        }
+        loop {
+            tokio::task::coop::consume_budget().await;
+        }
+    }
+    let (clients, alive) = (clients([1, 3, 3]), Arc::new(()));
+    clients.each(|millis| work(millis, alive.clone())).timeout(50 * MS).first().await.unwrap();
+    for (millis, running) in [(45, 2), (10, 0)] {
+        // The runtime is never idle, so the paused clock does not move by itself.
+        for _ in 0..millis {
+            tokio::time::advance(MS).await;
+        }
+        assert_eq!(Arc::strong_count(&alive) - 1, running);
+    }
+    assert_eq!((clients.missed(2), clients.missed(3)), (Some(1), Some(1)));
+}
+
 #[tokio::test(start_paused = true)]
 async fn stages_learn_which_clients_are_fast() {
     let clients = clients([NEVER, 2, 1]);

@@ -3,14 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
-use crate::essential;
-use crate::link::channel::quorum_queue_delay;
+use crate::link::channel::{Channel, quorum_queue_delay};
 use crate::link::node::members::Members;
 use crate::overload::admission::{CallEnding, Candidate, Ticket};
 use crate::quorum::tally::Quorum;
+
+/// Tells admission control which overloaded method the user's function calls.
+pub(super) type NestedMethodRecorder = Arc<dyn Fn(&'static str) + Send + Sync>;
 
 /// The admission control state of one `each` call on a configuration.
 pub(crate) struct Admission {
@@ -20,8 +21,8 @@ pub(crate) struct Admission {
     pub(super) is_essential: bool,
     /// The admission ticket and the deadline of the call. Taken when the call succeeds or fails.
     ticket_and_deadline: Option<(Ticket, Instant)>,
-    /// Tells admission control which overloaded method the user's function calls. Set once the call is admitted.
-    nested_method_recorder: Option<Arc<dyn Fn(&'static str) + Send + Sync>>,
+    /// Set once the call is admitted.
+    pub(super) nested_method_recorder: Option<NestedMethodRecorder>,
 }
 
 impl Admission {
@@ -51,11 +52,13 @@ impl Admission {
         };
         let needed = quorum.map_or(1, |quorum| quorum.needed(nodes.len()));
         let channels = nodes.iter().map(|node| &**node.channel());
-        let reported_wait = quorum_queue_delay(
-            channels,
-            roster.overloaded_nested_method(&pool.admission_gates, self.function_type_name),
-            needed,
-        );
+        // Looking up the method takes a lock, and it matters only if a node reports a wait.
+        let nested_method = channels
+            .clone()
+            .any(Channel::reports_queue_delay)
+            .then(|| roster.overloaded_nested_method(&pool.admission_gates, self.function_type_name));
+        let reported_wait =
+            nested_method.map_or(Duration::ZERO, |method| quorum_queue_delay(channels, method, needed));
         let (method, is_essential) = (self.function_type_name, self.is_essential);
         let call = Candidate { method, now, deadline, reported_queue_delay: reported_wait, is_essential };
         let ticket = roster.admit(&pool.admission_gates, &call);
@@ -70,20 +73,6 @@ impl Admission {
         None
     }
 
-    /// Starts the user's function for one node. Its nested calls are marked as essential, so admission control does not
-    /// refuse them.
-    pub(super) fn run_as_essential<T: 'static>(
-        &self,
-        start_function: impl FnOnce() -> BoxFuture<'static, T>,
-    ) -> BoxFuture<'static, T> {
-        let Some(nested_method_recorder) = self.nested_method_recorder.clone() else {
-            return start_function();
-        };
-        let record = move |method| nested_method_recorder(method);
-        let running = essential::within(&record, start_function);
-        Box::pin(essential::scope(record, running))
-    }
-
     /// Returns whether admission control allows a retry at this node. Under overload, the retry is charged to the retry
     /// budget.
     pub(super) fn try_take_retry_token(&self, target: usize) -> bool {
@@ -93,9 +82,8 @@ impl Admission {
 
     /// Tells admission control that the call has succeeded or failed. Only the first report counts.
     pub(super) fn record_call_end(&mut self, has_succeeded: bool) {
-        let (Some((ticket, deadline)), now) = (self.ticket_and_deadline.take(), Instant::now()) else {
-            return;
-        };
+        let Some((ticket, deadline)) = self.ticket_and_deadline.take() else { return };
+        let now = Instant::now();
         let ending = if has_succeeded {
             CallEnding::Answered(now)
         } else if now >= deadline {

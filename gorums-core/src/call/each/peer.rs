@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 use std::task::Waker;
-use std::time::Duration;
 
 use tokio::time::Instant;
 
@@ -54,10 +53,10 @@ impl Peer {
 
     /// Updates the latency or last error of a user's own client. Does nothing for a `Node`, whose calls update its
     /// counters themselves.
-    pub(super) fn record_client_result(&self, fault: Option<&Fault>, latency: Duration) {
+    pub(super) fn record_client_result(&self, fault: Option<&Fault>, started: Instant) {
         match (self, fault) {
             (Self::Node(_), _) => {}
-            (Self::Client(_, counters), None) => counters.record_latency(latency),
+            (Self::Client(_, counters), None) => counters.record_latency(started.elapsed()),
             (Self::Client(_, counters), Some(fault)) => counters.record_failure(fault.kind.clone()),
         }
     }
@@ -100,7 +99,7 @@ impl Peer {
 
 /// Permission for one function to keep running after its call, or a pending request for that permission. Dropping it frees the slot.
 pub(super) struct StragglerPermit {
-    peer: Peer,
+    pub(super) peer: Peer,
     id: FunctionId,
     /// Whether there was room at once.
     is_granted: bool,

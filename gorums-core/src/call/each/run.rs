@@ -1,31 +1,31 @@
-//! Runs the function of a call for its nodes: in stages, again after failures, and on after the call has succeeded.
+//! Runs the function of a call for its nodes, whenever the [scheduler](crate::call::scheduler) says so, and collects the results.
+
+mod stragglers;
 
 use std::collections::VecDeque;
 use std::mem;
-use std::pin::Pin;
-use std::task::{Context, Poll, Waker, ready};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt, StreamExt};
-use tokio::runtime::Handle;
+use smallvec::SmallVec;
 use tokio::task::coop::poll_proceed;
-use tokio::time::{Instant, Sleep, sleep, timeout_at};
-use tracing::Instrument;
+use tokio::time::Instant;
 
-use crate::backlog::Detach;
 use crate::call::decision::{NodeResult, Results};
 use crate::call::detach::RoomWait;
-use crate::call::each::Function;
 use crate::call::each::admission::Admission;
+use crate::call::each::attempt::Attempt;
 use crate::call::each::peer::{Peer, StragglerPermit};
+use crate::call::each::{Function, Peers};
 use crate::call::expiry::Expiry;
-use crate::call::stage::{Selection, Stage, WouldDecide};
+use crate::call::scheduler::{CallState, Scheduler};
+use crate::call::stage::{Stage, WouldDecide};
 use crate::error::{Fault, NodeError, NodeErrorKind, QuorumError, QuorumErrorKind};
 use crate::id::NodeId;
-use crate::link::calls::handling;
 use crate::link::calls::options::Retry;
+use crate::link::channel::Channel;
 use crate::quorum::function::NodeReply;
 use crate::quorum::tally::Quorum;
 
@@ -42,14 +42,11 @@ pub(super) struct Options {
 pub(crate) struct Run<'a, T: 'static> {
     function: Function<'a, T, Fault>,
     options: Options,
-    pub(super) node_ids: Vec<NodeId>,
+    pub(super) node_ids: SmallVec<[NodeId; 5]>,
     nodes: Vec<NodeRun>,
     running_attempts: FuturesUnordered<Attempt<T>>,
-    /// The pauses before retries. Each yields the index of the node to ask again.
-    retry_delays: FuturesUnordered<BoxFuture<'static, usize>>,
-    /// For a staged call with nodes left to ask: which nodes come next, and the timer after which all of them are
-    /// asked.
-    selection_and_stage_timer: Option<(Selection, Pin<Box<Sleep>>)>,
+    /// Set if the call has stages or retries.
+    scheduler: Option<Box<Scheduler>>,
     started: Instant,
     expiry: Expiry,
     /// Set once the successful call has had to wait for room for its stragglers.
@@ -62,71 +59,58 @@ pub(crate) struct Run<'a, T: 'static> {
     failure_kind: QuorumErrorKind,
     has_succeeded: bool,
     admission: Option<Admission>,
-    /// Set if the call was refused as overloaded: the pause before its error.
-    refusal_delay: Option<Pin<Box<Sleep>>>,
-    jitter_rng: fastrand::Rng,
+    /// Set if the call was refused as overloaded: when it reports that.
+    refused_until: Option<Instant>,
 }
 
 /// The state of the function for one node.
 struct NodeRun {
     peer: Peer,
     state: State,
-    attempt_count: u32,
     straggler_permit: Option<StragglerPermit>,
     #[cfg(feature = "testing")]
     requests: crate::call::blame::FunctionRequests,
 }
 
 enum State {
-    Unasked,
+    /// The node waits for its first attempt, or for a retry.
+    Waiting,
     /// An attempt has been running since this time.
     Running(Instant),
-    /// The last attempt failed with this error, and the retry is not due yet.
-    Paused(NodeError),
     Succeeded,
     Failed,
 }
 
-struct Attempt<T> {
-    node_index: usize,
-    future: BoxFuture<'static, Result<T, Fault>>,
-}
-
-impl<T> Future for Attempt<T> {
-    type Output = (usize, Result<T, Fault>);
-
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        self.future.poll_unpin(cx).map(|result| (self.node_index, result))
+impl NodeRun {
+    fn error(&self, fault: Fault) -> NodeError {
+        let error = self.peer.node_error(fault);
+        #[cfg(feature = "testing")]
+        let error = self.requests.attach_to(error);
+        error
     }
 }
 
 impl<'a, T> Run<'a, T> {
     pub(super) fn new(
-        peers: Vec<Peer>,
+        peers: Peers,
         function: Function<'a, T, Fault>,
         options: Options,
         admission: Option<Admission>,
     ) -> Self {
-        let seed = match peers.first() {
-            Some(Peer::Node(node)) => node.channel().pool().options().jitter_seed,
-            _ => None,
-        };
         let target = |peer| NodeRun {
             peer,
-            state: State::Unasked,
-            attempt_count: 0,
+            state: State::Waiting,
             straggler_permit: None,
             #[cfg(feature = "testing")]
             requests: crate::call::blame::FunctionRequests::default(),
         };
         Self {
             function,
-            options: Options { retry: options.retry.filter(|_| options.stage.is_none()), ..options },
+            options,
             node_ids: peers.iter().map(Peer::id).collect(),
             nodes: peers.into_iter().map(target).collect(),
             running_attempts: FuturesUnordered::new(),
-            retry_delays: FuturesUnordered::new(),
-            selection_and_stage_timer: None,
+            scheduler: None,
             started: Instant::now(),
             expiry: Expiry::default(),
             room_wait: None,
@@ -136,8 +120,7 @@ impl<'a, T> Run<'a, T> {
             failure_kind: QuorumErrorKind::Incomplete,
             has_succeeded: false,
             admission,
-            refusal_delay: None,
-            jitter_rng: seed.map_or_else(fastrand::Rng::new, fastrand::Rng::with_seed),
+            refused_until: None,
         }
     }
 
@@ -147,30 +130,32 @@ impl<'a, T> Run<'a, T> {
         self.expiry =
             Expiry::new(self.options.timeout.and_then(|timeout| self.started.checked_add(timeout)), true);
         let (now, deadline) = (self.started, self.deadline());
-        if let Some(pause) = self
-            .admission
-            .as_mut()
-            .and_then(|admission| admission.admit_or_refusal_delay(quorum, now, deadline))
+        let admission = self.admission.as_mut();
+        if let Some(pause) =
+            admission.and_then(|admission| admission.admit_or_refusal_delay(quorum, now, deadline))
         {
-            self.refusal_delay = Some(Box::pin(sleep(pause)));
-            return;
+            self.refused_until = Some(now + pause);
+        } else if let Some(stage) = self.options.stage {
+            let ranks: Vec<_> = self.nodes.iter().map(|target| target.peer.rank()).collect();
+            let (selection, hedge) =
+                stage.select_first_stage(&self.node_ids, &ranks, |_| true, (quorum, rule));
+            self.scheduler = Some(Box::new(Scheduler::staged(selection, hedge, now, deadline)));
+        } else {
+            let seed = || self.first_channel()?.pool().options().jitter_seed;
+            self.scheduler = self.options.retry.map(|retry| Box::new(Scheduler::retried(retry, seed())));
+            (0..self.nodes.len()).for_each(|target| self.start_attempt(target, now));
         }
-        let left = deadline.map(|deadline| deadline - now);
-        let Some(stage) = self.options.stage else {
-            return (0..self.nodes.len()).for_each(|target| self.start_attempt(target));
-        };
-        let ranks: Vec<_> = self.nodes.iter().map(|target| target.peer.rank()).collect();
-        let (selection, delay) = stage.select_first_stage(&self.node_ids, &ranks, |_| true, (quorum, rule));
-        self.selection_and_stage_timer =
-            Some((selection, Box::pin(sleep(left.map_or(delay, |left| delay.min(left / 2))))));
     }
 
     /// The order key of the calls that the functions make on their nodes.
     pub(crate) fn order_key(&self) -> u8 {
-        match self.nodes.first() {
-            Some(NodeRun { peer: Peer::Node(node), .. }) => node.channel().order_key(),
-            _ => 0,
-        }
+        self.first_channel().map_or(0, Channel::order_key)
+    }
+
+    /// `None` if the call is not on a configuration.
+    fn first_channel(&self) -> Option<&Channel> {
+        let Peer::Node(node) = &self.nodes.first()?.peer else { return None };
+        Some(node.channel())
     }
 
     pub(crate) fn deadline(&self) -> Option<Instant> {
@@ -178,41 +163,33 @@ impl<'a, T> Run<'a, T> {
     }
 
     /// Calls the user's function for one node, and adds its future to the running attempts.
-    fn start_attempt(&mut self, target: usize) {
-        let (now, NodeRun { peer, state, attempt_count: attempts, .. }) =
-            (Instant::now(), &mut self.nodes[target]);
-        (*state, *attempts) = (State::Running(now), attempts.saturating_add(1));
-        let limit = self.options.retry.and_then(|retry| retry.attempt_deadline(now));
-        let mut start = || handling::detach_from_handler(|| (self.function)(target));
-        let running = match &self.admission {
-            Some(admission) => admission.run_as_essential(start),
-            None => start(),
-        };
-        let peer = peer.clone();
+    fn start_attempt(&mut self, target: usize, now: Instant) {
+        self.nodes[target].state = State::Running(now);
+        let deadline = self.scheduler.as_ref().and_then(|scheduler| scheduler.attempt_deadline(now));
+        let recorder = self.admission.as_ref().and_then(|admission| admission.nested_method_recorder.clone());
+        let attempt = Attempt::start(target, || (self.function)(target), recorder, deadline);
         #[cfg(feature = "testing")]
-        let running = Box::pin(self.nodes[target].requests.collect(running));
-        let running = Box::pin(async move {
-            let result = run_until_deadline(limit, running).await;
-            peer.record_client_result(result.as_ref().err(), now.elapsed());
-            result
-        });
-        self.running_attempts.push(Attempt { node_index: target, future: running });
+        let attempt = attempt.collecting(&self.nodes[target].requests);
+        self.running_attempts.push(attempt);
     }
 
-    /// Begins the retries and stages that are due.
+    /// Begins the retries and stages that are due. No other step is ever due, because attempts watch their own timeouts.
     fn start_due_attempts(&mut self, cx: &mut Context<'_>) {
-        while let Poll::Ready(Some(target)) = self.retry_delays.poll_next_unpin(cx) {
-            self.start_attempt(target);
+        let call =
+            CallState { successes_and_failures: (self.successes, self.failures), deadline: self.deadline() };
+        while let Some(scheduler) = &mut self.scheduler {
+            let now = Instant::now();
+            if call.deadline.is_some_and(|deadline| now >= deadline) {
+                return;
+            }
+            let steps = scheduler.poll_steps(call, cx);
+            if steps.is_empty() {
+                return;
+            }
+            for (target, _) in steps {
+                self.start_attempt(target, now);
+            }
         }
-        let Some((mut selection, mut delay)) = self.selection_and_stage_timer.take() else { return };
-        if delay.poll_unpin(cx).is_ready() {
-            selection.raise_wanted_node_count(usize::MAX);
-        }
-        selection
-            .take_nodes_to_ask((self.successes, self.failures))
-            .iter()
-            .for_each(|target| self.start_attempt(*target));
-        self.selection_and_stage_timer = (selection.unasked_count() > 0).then_some((selection, delay));
     }
 
     /// Polls for the next node whose result is final, after any retries. Returns `None` when all nodes have been
@@ -225,15 +202,13 @@ impl<'a, T> Run<'a, T> {
             if self.successes + self.failures == self.nodes.len() {
                 return Poll::Ready(None);
             }
-            if self.deadline().is_none_or(|deadline| Instant::now() < deadline) {
-                self.start_due_attempts(cx);
-            }
+            self.start_due_attempts(cx);
             if let Poll::Ready(Some((target, result))) = self.running_attempts.poll_next_unpin(cx) {
                 if let Some(result) = self.record_attempt_result(target, result) {
                     return Poll::Ready(Some(NodeReply { node: self.node_ids[target], result }));
                 }
-            } else if let Some(pause) = &mut self.refusal_delay {
-                ready!(pause.poll_unpin(cx));
+            } else if self.refused_until.is_some() {
+                ready!(self.expiry.alarm.poll_at(self.refused_until, cx));
                 self.fail_unfinished_nodes(&NodeErrorKind::Overloaded);
             } else {
                 self.failure_kind = ready!(self.expiry.poll(None, cx));
@@ -248,34 +223,23 @@ impl<'a, T> Run<'a, T> {
         target: usize,
         result: Result<T, Fault>,
     ) -> Option<Result<T, NodeError>> {
-        let NodeRun {
-            peer,
-            state,
-            attempt_count: attempts,
-            straggler_permit: permit,
-            #[cfg(feature = "testing")]
-            requests,
-        } = &mut self.nodes[target];
-        let result = result.map_err(|fault| peer.node_error(fault));
-        #[cfg(feature = "testing")]
-        let result = result.map_err(|error| requests.attach_to(error));
-        permit.take().into_iter().for_each(|permit| permit.finish(result.is_ok()));
-        match (&result, self.options.retry) {
-            (Ok(_), _) => (*state, self.successes) = (State::Succeeded, self.successes + 1),
-            (Err(error), Some(retry))
-                if retry.wants_retry(error, *attempts)
-                    && self
-                        .admission
-                        .as_ref()
-                        .is_none_or(|admission| admission.try_take_retry_token(target)) =>
-            {
-                *state = State::Paused(error.clone());
-                self.retry_delays.push(Box::pin(
-                    sleep(retry.retry_delay(*attempts, self.jitter_rng.f64())).map(move |()| target),
-                ));
-                return None;
-            }
-            (Err(_), _) => (*state, self.failures) = (State::Failed, self.failures + 1),
+        let node = &mut self.nodes[target];
+        if let State::Running(since) = node.state {
+            node.peer.record_client_result(result.as_ref().err(), since);
+        }
+        let result = result.map_err(|fault| node.error(fault));
+        node.straggler_permit.take().into_iter().for_each(|permit| permit.finish(result.is_ok()));
+        let has_token =
+            || self.admission.as_ref().is_none_or(|admission| admission.try_take_retry_token(target));
+        if let (Err(error), Some(scheduler)) = (&result, &mut self.scheduler)
+            && scheduler.try_retry(target, error, has_token).is_some()
+        {
+            node.state = State::Waiting;
+            return None;
+        }
+        match result {
+            Ok(_) => (node.state, self.successes) = (State::Succeeded, self.successes + 1),
+            Err(_) => (node.state, self.failures) = (State::Failed, self.failures + 1),
         }
         Some(result)
     }
@@ -283,38 +247,31 @@ impl<'a, T> Run<'a, T> {
     /// Drops the running functions, and fails each node without a result with an error of this kind.
     fn fail_unfinished_nodes(&mut self, kind: &NodeErrorKind) {
         self.running_attempts.clear();
-        self.retry_delays.clear();
         self.expiry.unlink_from_handler();
-        for NodeRun {
-            peer,
-            state,
-            straggler_permit: permit,
-            #[cfg(feature = "testing")]
-            requests,
-            ..
-        } in &mut self.nodes
-        {
-            *permit = None;
-            let error = match state {
+        let scheduler = self.scheduler.take();
+        for (target, node) in self.nodes.iter_mut().enumerate() {
+            node.straggler_permit = None;
+            let fault = match node.state {
                 State::Succeeded | State::Failed => continue,
-                State::Unasked if self.refusal_delay.is_some() => {
-                    peer.node_error(Fault::unsent(NodeErrorKind::Overloaded, None))
+                State::Waiting if self.refused_until.is_some() => {
+                    Fault::unsent(NodeErrorKind::Overloaded, None)
                 }
-                State::Unasked => peer.node_error(Fault::unsent(NodeErrorKind::Cancelled, None)),
-                State::Paused(error) => error.clone(),
+                State::Waiting => match scheduler.as_ref().and_then(|scheduler| scheduler.last_error(target))
+                {
+                    Some(error) => error.fault().clone(),
+                    None => Fault::unsent(NodeErrorKind::Cancelled, None),
+                },
                 State::Running(since) => {
                     if self.options.stage.is_some() {
                         // Raise the node's latency estimate, or later calls would keep choosing a hung node for their
                         // first stage.
-                        peer.counters().record_latency_lower_bound(since.elapsed());
+                        node.peer.counters().record_latency_lower_bound(since.elapsed());
                     }
-                    peer.node_error(Fault::sent(kind.clone(), None))
+                    Fault::sent(kind.clone(), None)
                 }
             };
-            #[cfg(feature = "testing")]
-            let error = requests.attach_to(error);
-            self.unreported_errors.push_back(error);
-            (*state, self.failures) = (State::Failed, self.failures + 1);
+            self.unreported_errors.push_back(node.error(fault));
+            (node.state, self.failures) = (State::Failed, self.failures + 1);
         }
     }
 
@@ -341,37 +298,6 @@ impl<'a, T> Run<'a, T> {
         self.admission.iter_mut().for_each(|admission| admission.record_call_end(true));
         self.expiry.unlink_from_handler();
     }
-
-    /// Ready when the call may return: each unfinished function was granted a permit to continue in the background, or
-    /// its node lags. Keeps polling the functions meanwhile. A staged call is ready at once, because it cancels them
-    /// instead.
-    pub(crate) fn poll_room_for_stragglers(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        while self.options.stage.is_none() && self.request_permits_and_check_blocked(cx.waker()) {
-            if self.poll_next(cx).is_pending() {
-                return self.room_wait.get_or_insert_with(|| RoomWait::new(None, false)).poll_over(cx);
-            }
-        }
-        Poll::Ready(())
-    }
-
-    /// Requests a permit for each running function. Returns whether the call has to wait for any of the permits.
-    fn request_permits_and_check_blocked(&mut self, caller: &Waker) -> bool {
-        let mut is_blocked = false;
-        for node in self.nodes.iter_mut().filter(|node| matches!(node.state, State::Running(_))) {
-            if node.straggler_permit.is_none() {
-                node.straggler_permit = node.peer.request_straggler_permit(
-                    self.options.max_stragglers,
-                    self.options.short_pauses,
-                    self.started,
-                );
-            }
-            is_blocked |= node
-                .straggler_permit
-                .as_ref()
-                .is_some_and(|permit| permit.try_detach(caller) == Detach::Blocked);
-        }
-        is_blocked
-    }
 }
 
 impl<T> Results<T> for Run<'_, T> {
@@ -380,8 +306,8 @@ impl<T> Results<T> for Run<'_, T> {
     }
 
     fn replace_failed(&mut self, failed: &[NodeError], rule: WouldDecide<'_>) {
-        if let Some((selection, _)) = &mut self.selection_and_stage_timer {
-            selection.select_minimal_quorum(&self.node_ids, failed, rule);
+        if let Some(scheduler) = &mut self.scheduler {
+            scheduler.replace_failed(&self.node_ids, failed, rule);
         }
     }
 
@@ -393,49 +319,4 @@ impl<T> Results<T> for Run<'_, T> {
         self.record_success();
         self.successes + self.failures < self.nodes.len() || !self.unreported_errors.is_empty()
     }
-}
-
-impl<T> Drop for Run<'_, T> {
-    /// If the call has succeeded, spawns a task for each unfinished function whose permit was granted, and counts a
-    /// miss for every other node that has not succeeded. A staged call cancels its functions instead.
-    fn drop(&mut self) {
-        if self.options.stage.is_some() {
-            return self.fail_unfinished_nodes(&NodeErrorKind::Cancelled);
-        }
-        if !self.has_succeeded {
-            return;
-        }
-        self.request_permits_and_check_blocked(Waker::noop());
-        let deadline = self.deadline();
-        for Attempt { node_index: target, future: running } in mem::take(&mut self.running_attempts) {
-            let NodeRun { peer, straggler_permit: permit, .. } = &mut self.nodes[target];
-            let permit = permit.take().filter(|permit| permit.try_detach(Waker::noop()) == Detach::Accepted);
-            let Some((permit, runtime)) = permit.zip(Handle::try_current().ok()) else {
-                peer.record_missed("it has no room for more stragglers");
-                continue;
-            };
-            let (peer, running) = (peer.clone(), run_until_deadline(deadline, running));
-            let straggler = async move {
-                let has_succeeded = running.await.is_ok();
-                permit.finish(has_succeeded);
-                if !has_succeeded {
-                    peer.record_missed("its straggler failed");
-                }
-            };
-            runtime.spawn(straggler.in_current_span());
-        }
-        let failed = self.nodes.iter().filter(|node| matches!(node.state, State::Failed | State::Paused(_)));
-        failed.for_each(|node| node.peer.record_missed("its function failed"));
-    }
-}
-
-/// Runs a function, and fails it at the deadline.
-async fn run_until_deadline<T>(
-    deadline: Option<Instant>,
-    running: BoxFuture<'static, Result<T, Fault>>,
-) -> Result<T, Fault> {
-    let Some(deadline) = deadline else { return running.await };
-    timeout_at(deadline, running)
-        .await
-        .unwrap_or_else(|_| Err(Fault::sent(NodeErrorKind::DeadlineExceeded, None)))
 }

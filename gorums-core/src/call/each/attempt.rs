@@ -1,0 +1,94 @@
+//! One run of the user's function for one node, in the task of its call or as a straggler.
+
+use std::future::{pending, poll_fn};
+use std::mem;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use tokio::task::coop::unconstrained;
+use tokio::time::{Instant, timeout_at};
+
+use crate::alarm::Alarm;
+use crate::call::each::admission::NestedMethodRecorder;
+use crate::call::each::peer::StragglerPermit;
+use crate::error::{Fault, NodeErrorKind};
+use crate::essential;
+use crate::link::calls::handling;
+
+pub(super) struct Attempt<T> {
+    pub(super) node_index: usize,
+    future: BoxFuture<'static, Result<T, Fault>>,
+    /// Set if the call was admitted as a whole, so that the calls of its function are essential.
+    recorder: Option<NestedMethodRecorder>,
+}
+
+impl<T: 'static> Attempt<T> {
+    /// Calls the user's function. The attempt watches its own `deadline`, because it may outlive its call.
+    pub(super) fn start(
+        node_index: usize,
+        function: impl FnOnce() -> BoxFuture<'static, Result<T, Fault>>,
+        recorder: Option<NestedMethodRecorder>,
+        deadline: Option<Instant>,
+    ) -> Self {
+        let mut future = as_essential(recorder.as_ref(), || handling::detach_from_handler(function));
+        if let Some(deadline) = deadline {
+            let timed_out = |_| Err(Fault::sent(NodeErrorKind::DeadlineExceeded, None));
+            future =
+                Box::pin(timeout_at(deadline, future).map(move |result| result.unwrap_or_else(timed_out)));
+        }
+        Self { node_index, future, recorder }
+    }
+
+    /// Collects the requests that the attempt makes, so that a test cluster can trace its error to a panic.
+    #[cfg(feature = "testing")]
+    pub(super) fn collecting(self, requests: &crate::call::blame::FunctionRequests) -> Self {
+        Self { future: Box::pin(requests.collect(self.future)), ..self }
+    }
+
+    /// Moves the attempt out of the set of its call. What is left behind never ends.
+    pub(super) fn take(&mut self) -> Self {
+        let future = mem::replace(&mut self.future, Box::pin(pending()));
+        Self { node_index: self.node_index, future, recorder: self.recorder.take() }
+    }
+
+    /// Runs an attempt that began at `started` to its end, or until the `deadline` of its call, for which it uses `alarm`.
+    pub(super) async fn run_as_straggler(
+        self,
+        permit: StragglerPermit,
+        started: Instant,
+        deadline: Option<Instant>,
+        mut alarm: Alarm,
+    ) {
+        let has_succeeded = tokio::select! {
+            biased;
+            (_, result) = self => {
+                permit.peer.record_client_result(result.as_ref().err(), started);
+                result.is_ok()
+            }
+            // A function that always uses up the cooperative budget of its task must not starve the timer.
+            () = unconstrained(poll_fn(|cx| alarm.poll_at(deadline, cx))) => false,
+        };
+        if !has_succeeded {
+            permit.peer.record_missed("its straggler failed");
+        }
+        permit.finish(has_succeeded);
+    }
+}
+
+impl<T> Future for Attempt<T> {
+    type Output = (usize, Result<T, Fault>);
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        let Self { node_index, future, recorder } = &mut *self;
+        as_essential(recorder.as_ref(), || future.poll_unpin(cx)).map(|result| (*node_index, result))
+    }
+}
+
+fn as_essential<T>(recorder: Option<&NestedMethodRecorder>, run: impl FnOnce() -> T) -> T {
+    match recorder {
+        Some(record) => essential::within(&&**record, run),
+        None => run(),
+    }
+}
