@@ -68,6 +68,7 @@ pub(crate) struct Dispatcher {
     watches: Watches,
     expired_requests: ExpiredRequests,
     reporter: Reporter,
+    overload_subscription: u64,
     /// The method of the last request that was started.
     last: Option<usize>,
     /// The answer to requests that have expired behind it. On a slow node, thousands do so at once.
@@ -88,6 +89,7 @@ pub(crate) struct Dispatcher {
 
 impl Drop for Dispatcher {
     fn drop(&mut self) {
+        self.services.overloads().unsubscribe(self.overload_subscription);
         self.passed.cancel();
     }
 }
@@ -96,8 +98,8 @@ impl Dispatcher {
     pub(crate) fn new(services: Services, session: Arc<Session>) -> Self {
         let offered = services.offered().clone();
         let (waiting, reporter) = (TurnQueue::default(), Reporter::new(services.overloads().clone()));
-        services.overloads().subscribe(session.weak_outbox());
         let workers = Workers::new(session.peer().permit.as_ref().is_some_and(|permit| permit.is_metered()));
+        let overload_subscription = services.overloads().subscribe(session.weak_outbox());
         Self {
             services,
             methods: None,
@@ -110,6 +112,7 @@ impl Dispatcher {
             watches: Watches::default(),
             expired_requests: ExpiredRequests::default(),
             reporter,
+            overload_subscription,
             last: None,
             expired: None,
             memory: Memory::default(),

@@ -2,6 +2,7 @@
 //!
 //! Handlers that finish at once have waited for nothing, and are not measured.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -22,7 +23,7 @@ pub(crate) struct Overloads {
     methods: Mutex<Vec<Arc<MethodLoad>>>,
     /// Whether `methods` has any. Each pass of each stream reads this.
     is_any: AtomicBool,
-    streams: Mutex<Vec<Weak<Outbox>>>,
+    streams: Mutex<BTreeMap<u64, Weak<Outbox>>>,
 }
 
 /// The running handlers of one method.
@@ -43,13 +44,16 @@ impl Overloads {
         self.is_any.load(Relaxed)
     }
 
-    /// Wakes the driver of this stream whenever an overload begins.
-    pub(crate) fn subscribe(&self, stream: Weak<Outbox>) {
+    /// Wakes the driver of this stream whenever an overload begins. Returns the key with which to unsubscribe.
+    pub(crate) fn subscribe(&self, stream: Weak<Outbox>) -> u64 {
         let mut streams = self.streams.lock();
-        if streams.len() == streams.capacity() {
-            streams.retain(|stream| stream.strong_count() > 0);
-        }
-        streams.push(stream);
+        let key = streams.last_key_value().map_or(0, |(last, _)| last + 1);
+        streams.insert(key, stream);
+        key
+    }
+
+    pub(crate) fn unsubscribe(&self, key: u64) {
+        self.streams.lock().remove(&key);
     }
 
     /// The waits of the overloaded methods, and the shortest timeout of their callers.
@@ -79,7 +83,7 @@ impl Overloads {
             self.is_any.store(true, Relaxed);
         }
         let streams = self.streams.lock().clone();
-        streams.iter().filter_map(Weak::upgrade).for_each(|stream| stream.wake_driver());
+        streams.values().filter_map(Weak::upgrade).for_each(|stream| stream.wake_driver());
     }
 }
 
