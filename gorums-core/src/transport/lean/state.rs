@@ -54,6 +54,8 @@ pub(super) struct State {
     http2: Http2,
     /// Boxed, because the map allocates room for eleven values, and most connections have one stream.
     streams: BTreeMap<u32, Box<Stream>>,
+    /// Whether a stream may be waiting for the next write, to send data or credit. If not, writes need not look at the streams.
+    has_waiting_stream: bool,
     /// The id of the last stream that was opened. Streams with higher ids have data, but are yet to be accepted.
     opened: u32,
     /// The highest id in the headers that the client has sent. The data of a stream follows its headers.
@@ -112,6 +114,7 @@ impl State {
             is_broken: false,
             http2: Http2 { announces: offers, ..Http2::default() },
             streams: BTreeMap::new(),
+            has_waiting_stream: false,
             opened: 0,
             begun: 0,
             round_trip: None,
@@ -223,11 +226,11 @@ impl State {
             }
         }
         // The peer may not know yet that a stream has ended.
-        if let Some(stream) = self.streams.get_mut(&id)
-            && let Some(waker) = add(stream)?
-        {
+        let Some(stream) = self.streams.get_mut(&id) else { return Ok(()) };
+        if let Some(waker) = add(stream)? {
             self.woken.push(waker);
         }
+        self.has_waiting_stream |= stream.owes_credit();
         Ok(())
     }
 
@@ -262,9 +265,12 @@ impl State {
                 self.output = BytesMut::new();
             }
             self.woken.extend(self.http2.writer.take());
-            for (&id, stream) in &mut self.streams {
-                stream.grant(id, &mut self.output, self.written, self.round_trip);
-                self.woken.extend(stream.writer.take());
+            if mem::take(&mut self.has_waiting_stream) {
+                for (&id, stream) in &mut self.streams {
+                    stream.grant(id, &mut self.output, self.written, self.round_trip);
+                    self.has_waiting_stream |= stream.owes_credit();
+                    self.woken.extend(stream.writer.take());
+                }
             }
         }
         Pin::new(&mut self.io).poll_flush(cx)
@@ -299,6 +305,8 @@ impl State {
         stream.released += bytes;
         if stream.grant(id, &mut self.output, self.written, self.round_trip) {
             self.write();
+        } else {
+            self.has_waiting_stream |= stream.owes_credit();
         }
     }
 
@@ -317,6 +325,7 @@ impl State {
         if is_open && has_turn && stream.credit > above {
             Poll::Ready((stream.credit, self.frame.bytes))
         } else {
+            self.has_waiting_stream = true;
             park(&mut stream.writer, cx)
         }
     }
@@ -465,9 +474,14 @@ impl Stream {
         self.writer.take()
     }
 
-    /// Tells the peer what was released, once that is half of what it may still send, or a third of a first window. True if it did.
+    /// Whether the released bytes are half of what the peer may still send, or a third of a first window.
+    fn owes_credit(&self) -> bool {
+        self.released > (self.window / 2).min(WINDOW / 3)
+    }
+
+    /// Sends the credit that it owes, unless its last credit is still unwritten. True if it did.
     fn grant(&mut self, id: u32, output: &mut BytesMut, written: u64, round_trip: Option<Duration>) -> bool {
-        let is_due = self.released > (self.window / 2).min(WINDOW / 3) && self.granted_at <= written;
+        let is_due = self.owes_credit() && self.granted_at <= written;
         if is_due {
             let credit = self.size.credit(
                 mem::take(&mut self.released),
