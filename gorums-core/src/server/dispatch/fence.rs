@@ -10,7 +10,7 @@
 mod departed;
 mod expired;
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -28,12 +28,16 @@ use crate::wire;
 /// A client does not need a longer name.
 const MAX_NAME: usize = 64;
 
-/// The clients that have named themselves, and of which there is a stream.
+/// The clients that have named themselves.
 #[derive(Default)]
-pub(crate) struct Fences {
-    clients: Mutex<HashMap<String, Streams>>,
-    /// Used only under the lock of `clients`, so that a client is always in one of the two.
-    departed: Mutex<Departed>,
+pub(crate) struct Fences(Mutex<Clients>);
+
+/// A client is in only one of the two.
+#[derive(Default)]
+struct Clients {
+    /// Not a hash map, which would keep its memory when the clients have gone.
+    connected: BTreeMap<String, Streams>,
+    departed: Departed,
 }
 
 /// The streams of one client. At most two of them matter: no other stream between them was served, or ever will be.
@@ -84,58 +88,48 @@ pub(crate) struct Fence {
     client: Option<String>,
     own: Arc<Marks>,
     /// The stream before this one, while it may drain.
-    draining: Mutex<Option<Arc<Marks>>>,
+    draining: Option<Arc<Marks>>,
     /// The expired requests of the stream that was being served when this one was opened.
     previous_expired: Option<ExpiredIds>,
 }
 
 impl Fences {
-    /// How many clients there are.
+    /// How many clients have a stream.
     pub(crate) fn len(&self) -> usize {
-        self.clients.lock().len()
+        self.0.lock().connected.len()
     }
 
     /// Makes a stream the newest of the client that its headers name; `None` if that has opened a newer one.
     pub(crate) fn enter(self: &Arc<Self>, headers: &HeaderMap) -> Option<Fence> {
-        let own = Arc::<Marks>::default();
-        let Some((client, dial)) = named(headers) else {
-            return Some(Fence {
-                fences: self.clone(),
-                client: None,
-                own,
-                draining: Mutex::default(),
-                previous_expired: None,
-            });
-        };
-        let (drains, mut older, previous_expired) = {
-            let mut clients = self.clients.lock();
-            let newest = clients.get(&client).map(|streams| streams.dial);
-            if newest.map_or_else(|| self.departed.lock().had_newer(&client, dial), |newest| newest > dial) {
-                tracing::debug!(dial, "refused a stream, because its client has opened a newer one");
-                return None;
-            }
-            let streams = clients.entry(client.clone()).or_default();
-            (
-                is_draining(headers, std::mem::replace(&mut streams.dial, dial)),
-                streams.newest.replace(own.clone()),
-                streams.served.as_ref().map(|served| served.expired.clone()),
-            )
-        };
-        if let Some(older) = older.take_if(|_| !drains) {
-            older.superseded.cancel();
-        }
-        Some(Fence {
+        let mut fence = Fence {
             fences: self.clone(),
-            client: Some(client),
-            own,
-            draining: Mutex::new(older),
-            previous_expired,
-        })
+            client: None,
+            own: Arc::default(),
+            draining: None,
+            previous_expired: None,
+        };
+        let Some((client, dial)) = named(headers) else { return Some(fence) };
+        let mut clients = self.0.lock();
+        let newest = clients.connected.get(&client).map(|streams| streams.dial);
+        if newest.map_or_else(|| clients.departed.had_newer(&client, dial), |newest| newest > dial) {
+            tracing::debug!(dial, "refused a stream, because its client has opened a newer one");
+            return None;
+        }
+        let streams = clients.connected.entry(client.clone()).or_default();
+        let drains = is_draining(headers, std::mem::replace(&mut streams.dial, dial));
+        fence.client = Some(client);
+        fence.draining = streams.newest.replace(fence.own.clone());
+        fence.previous_expired = streams.served.as_ref().map(|served| served.expired.clone());
+        drop(clients);
+        if !drains {
+            fence.end_draining();
+        }
+        Some(fence)
     }
 
     /// Who has opened the newest stream with this name.
     pub(crate) fn caller(&self, name: &str) -> Option<Caller> {
-        self.clients.lock().get(name)?.newest.as_ref()?.caller.get().cloned()
+        self.0.lock().connected.get(name)?.newest.as_ref()?.caller.get().cloned()
     }
 }
 
@@ -173,10 +167,10 @@ impl Fence {
 
     /// Takes the place of the stream before this one, if that has retired and has the same claim.
     pub(crate) fn take_over(&self, claim: Claim) -> Option<Handover> {
-        let older = self.draining.lock().clone()?;
+        let older = self.draining.as_ref()?;
         older.caller.get().filter(|caller| caller.claim == claim)?;
-        let mut clients = self.fences.clients.lock();
-        let streams = clients.get_mut(self.client.as_ref()?)?;
+        let mut clients = self.fences.0.lock();
+        let streams = clients.connected.get_mut(self.client.as_ref()?)?;
         let handover = older.handover.lock().take()?;
         // The older stream counts as served until this one has started: see `try_start`.
         streams.followed_by = Some(self.own.clone());
@@ -190,19 +184,20 @@ impl Fence {
 
     /// Resolves to true when this stream may be served, and to false when there is a newer one, so that it never may.
     /// An older stream that drains is ended after `patience`.
-    pub(crate) async fn wait(&self, patience: Duration) -> bool {
-        if self.draining.lock().is_some() {
-            if let Ok(may_start) = timeout(patience, self.turn()).await {
-                return may_start;
-            }
-            self.end_draining();
+    pub(crate) async fn wait(&mut self, patience: Duration) -> bool {
+        if self.draining.is_some()
+            && let Ok(may_start) = timeout(patience, self.turn()).await
+        {
+            // Once this stream has started, the older one may drain for as long as it needs.
+            self.draining.take_if(|_| may_start);
+            return may_start;
         }
+        self.end_draining();
         self.turn().await
     }
 
-    fn end_draining(&self) {
-        let older = self.draining.lock().take();
-        older.inspect(|older| older.superseded.cancel());
+    fn end_draining(&mut self) {
+        self.draining.take().inspect(|older| older.superseded.cancel());
     }
 
     async fn turn(&self) -> bool {
@@ -222,10 +217,10 @@ impl Fence {
     /// Makes this stream the one that is served, if it may be.
     fn try_start(&self) -> Turn {
         let Some(client) = &self.client else { return Turn::Now };
-        let mut clients = self.fences.clients.lock();
+        let mut clients = self.fences.0.lock();
         let is_own = |marks: &Arc<Marks>| Arc::ptr_eq(marks, &self.own);
         let Some(streams) =
-            clients.get_mut(client).filter(|streams| streams.newest.as_ref().is_some_and(is_own))
+            clients.connected.get_mut(client).filter(|streams| streams.newest.as_ref().is_some_and(is_own))
         else {
             return Turn::Never;
         };
@@ -235,7 +230,6 @@ impl Fence {
             }
             _ => {
                 streams.served = Some(self.own.clone());
-                self.draining.lock().take();
                 Turn::Now
             }
         }
@@ -253,15 +247,16 @@ impl Drop for Fence {
         self.end_draining();
         drop(self.withdraw());
         if let Some(client) = &self.client {
-            let mut clients = self.fences.clients.lock();
-            if let Some(streams) = clients.get_mut(client) {
+            let mut clients = self.fences.0.lock();
+            if let Some(streams) = clients.connected.get_mut(client) {
                 // Must not remove the entries of other streams (I3).
                 for place in [&mut streams.newest, &mut streams.served, &mut streams.followed_by] {
                     place.take_if(|marks| Arc::ptr_eq(marks, &self.own));
                 }
                 if streams.newest.is_none() && streams.served.is_none() {
-                    self.fences.departed.lock().remember(client, streams.dial, Instant::now());
-                    clients.remove(client);
+                    let dial = streams.dial;
+                    clients.connected.remove(client);
+                    clients.departed.remember(client, dial, Instant::now());
                 }
             }
         }
