@@ -13,7 +13,8 @@ use std::sync::OnceLock;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::Waker;
 
-use tokio::time::Instant;
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout_at};
 
 use self::free::FreeSlots;
 use self::pages::Pages;
@@ -49,6 +50,8 @@ pub(crate) struct PendingTable {
     pages: Pages,
     free_slots: CachePadded<Mutex<FreeSlots>>,
     one_way_id_counter: CachePadded<AtomicU64>,
+    /// Notified when a call changes whose slot [is watched](Slot::is_watched).
+    watched_call_changed: Notify,
 }
 
 type Segment = Box<[CachePadded<Mutex<Slot>>]>;
@@ -58,6 +61,8 @@ type Segment = Box<[CachePadded<Mutex<Slot>>]>;
 struct Slot {
     generation: u64,
     is_occupied: bool,
+    /// Whether a stream that drains waits for the next change of this call.
+    is_watched: bool,
     /// The state of the slot's current call. The next call in this slot reuses its allocations.
     entry: Entry,
     /// When the previous call in this slot started. It is kept to measure the latency of that call's late replies.
@@ -101,6 +106,7 @@ impl PendingTable {
             pages: Pages::default(),
             free_slots: CachePadded::default(),
             one_way_id_counter: CachePadded(AtomicU64::new(1)),
+            watched_call_changed: Notify::new(),
         }
     }
 
@@ -155,7 +161,7 @@ impl PendingTable {
         let kept = slot.entry.clear();
         slot.is_occupied = false;
         slot.generation += 1;
-        drop(slot);
+        self.unlock_changed(slot);
         // Dropping these values may run user code, so no lock may be held.
         drop(kept);
         let shrunk_to = self.free_slots.lock().give_back(Self::slot_index(id));
@@ -228,7 +234,7 @@ impl PendingTable {
         if !effect.was_applied {
             return Err(LateAnswer { request_sent_at: None, one_way: slot.entry.is_one_way().into() });
         }
-        drop(slot);
+        self.unlock_changed(slot);
         wake(effect);
         Ok(())
     }
@@ -284,6 +290,27 @@ impl PendingTable {
         self.occupied_slots().any(|slot| !slot.entry.is_past_deadline(now) && predicate(&slot.entry))
     }
 
+    /// Waits until each call that is in flight now has ended, is past its deadline, or no longer passes `is_awaited`.
+    pub(crate) async fn wait_for_calls(&self, is_awaited: impl Fn(&Entry) -> bool) {
+        let watch = |index| {
+            let mut slot =
+                self.lock_slot(index).filter(|slot| slot.is_occupied && is_awaited(&slot.entry))?;
+            slot.is_watched = true;
+            let deadline = slot.entry.deadline();
+            (!slot.entry.is_past_deadline(Instant::now()))
+                .then(|| (self.watched_call_changed.notified(), deadline))
+        };
+        let used = self.free_slots.lock().used_slots();
+        for index in used {
+            while let Some((changed, deadline)) = watch(index) {
+                match deadline {
+                    Some(deadline) => _ = timeout_at(deadline, changed).await,
+                    None => changed.await,
+                }
+            }
+        }
+    }
+
     /// Calls `select` for each call in flight, and wakes the wakers that it returns.
     pub(crate) fn wake_selected_callers(&self, select: impl Fn(&mut Entry) -> Option<Waker>) {
         for mut slot in self.occupied_slots() {
@@ -306,7 +333,19 @@ impl PendingTable {
 
     /// Runs `change` on the entry of a call, under its lock. Returns `None` if the call has ended.
     pub(crate) fn with_entry<T>(&self, id: MessageId, change: impl FnOnce(&mut Entry) -> T) -> Option<T> {
-        self.lock_call_slot(id).map(|mut slot| change(&mut slot.entry))
+        let mut slot = self.lock_call_slot(id)?;
+        let result = change(&mut slot.entry);
+        self.unlock_changed(slot);
+        Some(result)
+    }
+
+    #[inline(always)]
+    fn unlock_changed(&self, mut slot: MappedMutexGuard<'_, Slot>) {
+        if slot.is_watched {
+            slot.is_watched = false;
+            drop(slot);
+            self.watched_call_changed.notify_waiters();
+        }
     }
 
     #[inline(always)]
@@ -319,7 +358,7 @@ impl PendingTable {
         let Some(mut slot) = self.lock_call_slot(id) else { return false };
         let Some(target) = slot.target_of(ordinal) else { return false };
         let effect = change(&mut slot.entry, target);
-        drop(slot);
+        self.unlock_changed(slot);
         let taken = effect.was_applied;
         wake(effect);
         taken
@@ -381,6 +420,7 @@ impl Slot {
         Self {
             generation: 1,
             is_occupied: false,
+            is_watched: false,
             entry: Entry::vacant(),
             previous_call_start: None,
             one_way_history_bits: 0,
@@ -513,6 +553,36 @@ mod tests {
         );
         end(&table, ended).unwrap();
         assert_eq!(table.unanswered_calls_by_channel(), HashMap::from([(Ordinal(0), 2), (Ordinal(1), 1)]));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_wait_for_calls_ends_with_the_last_reply_end_or_deadline() {
+        use std::time::Duration;
+        const STEP: Duration = Duration::from_millis(777);
+        let table = PendingTable::new(Initiator::Client);
+        for way in ["reply", "failure", "end", "deadline"] {
+            let (start, [first, last]) = (Instant::now(), [(); 2].map(|()| register(&table)));
+            assert!([first, last].iter().all(|id| table.mark_sent(*id, Ordinal(0), Epoch(1))));
+            table.with_entry(last, |entry| entry.set_deadline((way == "deadline").then(|| start + 2 * STEP)));
+            let answers = async {
+                tokio::time::sleep(STEP).await;
+                assert!(reply(&table, first, 0));
+                tokio::time::sleep(STEP).await;
+                match way {
+                    "reply" => assert!(reply(&table, last, 0)),
+                    "failure" => assert!(table.time_out_attempt(last, Ordinal(0))),
+                    "end" => assert!(end(&table, last).is_some()),
+                    _ => {}
+                }
+            };
+            let waits = async {
+                let waiting =
+                    table.wait_for_calls(|entry| entry.awaits_reply_on_stream(Ordinal(0), Epoch(1)));
+                let _ = timeout_at(start + 3 * STEP, waiting).await;
+                start.elapsed()
+            };
+            assert_eq!(tokio::join!(answers, waits).1, 2 * STEP, "{way}");
+        }
     }
 
     /// I1: however many threads race, a call at a node ends exactly once.

@@ -9,7 +9,6 @@ use std::future::pending;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
-use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -23,10 +22,6 @@ use crate::link::stream::serving::Handling;
 use crate::peer::access::Permit;
 use crate::peer::identity::NodeName;
 use crate::transport::TransportError;
-
-/// The first pause between checks for unanswered calls on a draining stream. The pause doubles up to the maximum below.
-const MIN_DRAIN_CHECK_INTERVAL: Duration = Duration::from_millis(2);
-const MAX_DRAIN_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) struct DialledStream {
     pub(super) driver: Driver<Network>,
@@ -125,19 +120,12 @@ impl DialledStream {
         end
     }
 
-    /// Runs the stream until no call that passes `call_filter` waits for a reply on it.
+    /// Runs a retired stream until no call that passes `call_filter` waits for a reply on it.
     async fn run_until_calls_answered(&mut self, call_filter: fn(&Entry) -> bool) -> Result<(), End> {
         let (channel, epoch) = (self.driver.channel().clone(), self.driver.epoch());
-        let answered = async {
-            let mut pause = MIN_DRAIN_CHECK_INTERVAL;
-            while channel.pool().pending().any_unexpired_call(|entry| {
-                call_filter(entry) && entry.awaits_reply_on_stream(channel.ordinal(), epoch)
-            }) {
-                sleep(pause).await;
-                pause = (2 * pause).min(MAX_DRAIN_CHECK_INTERVAL);
-            }
-        };
-        self.run(answered).await
+        let is_awaited =
+            |entry: &Entry| call_filter(entry) && entry.awaits_reply_on_stream(channel.ordinal(), epoch);
+        self.run(channel.pool().pending().wait_for_calls(is_awaited)).await
     }
 
     async fn run<T>(&mut self, until: impl Future<Output = T>) -> Result<T, End> {
