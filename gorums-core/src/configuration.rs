@@ -12,6 +12,7 @@ mod report;
 mod scope;
 mod watch;
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
@@ -63,11 +64,11 @@ pub struct Configuration {
 impl Node {
     /// Nodes with ids from 1 to `size`, without the tasks that drive them.
     pub(crate) fn detached(size: u32) -> Configuration {
-        let directory =
-            Directory::new(Pool::for_tests(), crate::link::dial::claims::IdSource::Position, None);
+        use crate::link::dial::{DialSettings, claims::IdSource};
+        let directory = Directory::new(Pool::for_tests(), IdSource::Position, DialSettings::default());
         let nodes = (1..=size).filter_map(NodeId::new).map(|id| {
             let address = format!("node{id}:1").into();
-            directory.add(crate::link::channel::Channel::new(directory.pool.clone(), id, address), None)
+            directory.add(crate::link::channel::Channel::new(directory.pool.clone(), id, address), None, None)
         });
         let nodes = nodes.collect();
         Configuration::from_directory(directory, nodes)
@@ -194,7 +195,8 @@ impl Configuration {
     /// New calls fail. Calls in flight have time to finish, for up to the [drain
     /// timeout](ConfigurationBuilder::drain_timeout). Then the rest fail as
     /// [`NodeErrorKind::Closed`](crate::NodeErrorKind::Closed). The future resolves when every task has ended.
-    /// Dropping the last configuration and node does the same in the background.
+    /// Dropping the last configuration and node does the same in the background. The connector, and the services of the own
+    /// node and for calls back, are dropped with the last task, even if you keep the configuration.
     ///
     /// This does not close the peers and clients of a server: they are closed with the server.
     ///
@@ -210,8 +212,8 @@ impl Configuration {
     ///
     /// Closing continues if you drop the future.
     pub async fn close(&self) {
-        if let Some(directory) = self.members().directory() {
-            directory.close().await;
+        if let Some(pool) = self.begin_close() {
+            pool.close().await;
         }
     }
 
@@ -223,16 +225,23 @@ impl Configuration {
     ///
     /// Closing continues if you drop the future.
     pub async fn abort(&self) {
-        if let Some(directory) = self.members().directory() {
-            self.pool().abort().await;
-            directory.close().await;
+        if let Some(pool) = self.begin_close() {
+            pool.abort().await;
         }
+    }
+
+    /// Returns the pool that now closes; `None` for the peers and clients of a server.
+    pub(crate) fn begin_close(&self) -> Option<&Arc<Pool>> {
+        self.members().directory()?.begin_close();
+        Some(self.pool())
     }
 }
 
 impl PartialEq for Configuration {
     fn eq(&self, other: &Self) -> bool {
-        self.len() == other.len() && self.iter().all(|node| other.nodes().contains(node))
+        let set =
+            |nodes: &Self| nodes.iter().map(|node| Arc::as_ptr(node.main_channel())).collect::<BTreeSet<_>>();
+        self.nodes() == other.nodes() || self.len() == other.len() && set(self) == set(other)
     }
 }
 

@@ -101,7 +101,7 @@ pub use crate::server::handler::trace::TraceHandlers;
 pub use crate::server::handler::{Methods, Service};
 #[cfg(feature = "metrics")]
 pub use crate::server::metrics::MeasureHandlers;
-pub use crate::server::peers::connect::ConnectRequest;
+pub use crate::server::peers::refusal::hooks::ConnectRequest;
 pub use crate::server::{
     BoundServer, Incoming, MembersOnly, Server, ServerBuilder, ServerHandle, ServerStats, TcpIncoming,
 };

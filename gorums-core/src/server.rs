@@ -23,9 +23,9 @@ use self::dispatch::fence::Fences;
 #[cfg(feature = "grpc")]
 use self::grpc::GrpcServices;
 use self::handler::services::Services;
-use self::peers::connect::Hooks;
-pub use self::peers::identity::MembersOnly;
-use self::peers::refusals::Refusals;
+pub use self::peers::members_only::MembersOnly;
+use self::peers::refusal::hooks::Hooks;
+use self::peers::refusal::log::Refusals;
 use self::peers::registry::Registry;
 pub use self::tasks::ServerStats;
 use self::tasks::Tasks;
@@ -40,7 +40,7 @@ pub(crate) struct ServerOptions {
     pub(crate) handshake_timeout: Duration,
     pub(crate) idle_timeout: Duration,
     pub(crate) drain_timeout: Duration,
-    /// See [`Shared::max_streams`].
+    /// See [`Serving::max_streams`].
     max_streams: Option<u32>,
     pub(crate) max_connections: usize,
     trusts_claimed_ids: bool,
@@ -48,9 +48,30 @@ pub(crate) struct ServerOptions {
     allows_anonymous_clients: bool,
 }
 
-/// What the connections of a server share.
-pub(crate) struct Shared {
+/// What the tasks of a server share. Handles do not keep it, so the services and hooks of the user are dropped with the last
+/// task, even if one of them holds a handle.
+pub(crate) struct Serving {
+    pub(crate) shared: Arc<Shared>,
     pub(crate) services: Services,
+    hooks: Hooks,
+    #[cfg(feature = "grpc")]
+    grpc: GrpcServices,
+    cluster_id: tokio::sync::watch::Receiver<Option<ClusterId>>,
+    /// The name under which metrics are published, and how often.
+    #[cfg(feature = "metrics")]
+    metrics: Option<(String, Duration)>,
+}
+
+impl std::ops::Deref for Serving {
+    type Target = Shared;
+
+    fn deref(&self) -> &Shared {
+        &self.shared
+    }
+}
+
+/// What the tasks of a server share with its handles.
+pub(crate) struct Shared {
     /// Once it is [closing](Pool::closing), there are no new connections, streams or requests.
     pub(crate) pool: Arc<Pool>,
     pub(crate) options: ServerOptions,
@@ -58,23 +79,16 @@ pub(crate) struct Shared {
     pub(crate) registry: Arc<Registry>,
     pub(crate) fences: Arc<Fences>,
     pub(crate) security: ServerSecurity,
-    pub(crate) hooks: Hooks,
-    pub(crate) cluster_id: tokio::sync::watch::Receiver<Option<ClusterId>>,
-    #[cfg(feature = "grpc")]
-    pub(crate) grpc: GrpcServices,
     pub(crate) refusals: Refusals,
     /// Held while the committee is replaced, so that two changes do not mix.
     changing_committee: Mutex<()>,
-    /// The name under which metrics are published, and how often.
-    #[cfg(feature = "metrics")]
-    pub(crate) metrics: Option<(String, Duration)>,
 }
 
 /// The streams of a connection by default: one for each order key, or as many as gRPC clients expect.
 const NODE_STREAMS: u32 = 16;
 const GRPC_STREAMS: u32 = 1024;
 
-impl Shared {
+impl Serving {
     /// How many streams a connection may have.
     pub(crate) fn max_streams(&self) -> u32 {
         self.options.max_streams.unwrap_or(if self.has_grpc_services() { GRPC_STREAMS } else { NODE_STREAMS })

@@ -1,6 +1,6 @@
 //! New configurations from old ones. Nodes are shared, never dialled again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::configuration::{Configuration, ConfigurationExt, NodeSpec, builder};
@@ -18,11 +18,6 @@ impl Configuration {
         self.with_nodes(self.iter().filter(|node| keep(node)).cloned().collect())
     }
 
-    /// Whether the node is a member, at this or another address.
-    fn has(&self, node: &Node) -> bool {
-        Arc::ptr_eq(self.pool(), node.channel().pool()) && self.contains(node.id())
-    }
-
     /// The nodes of this configuration, followed by those of `other` that it does not have.
     ///
     /// Nodes are compared by id. If a node has different addresses in the two, the result has the address from
@@ -37,8 +32,7 @@ impl Configuration {
         if !Arc::ptr_eq(self.pool(), other.pool()) {
             return Err(ConfigError::SeparatePools);
         }
-        let added = other.iter().filter(|node| !self.has(node));
-        let nodes: Vec<_> = self.iter().chain(added).cloned().collect();
+        let nodes: Vec<_> = self.iter().chain(&other.difference(self)).cloned().collect();
         // Clients have the addresses that their connections come from.
         if !self.pool().is_inbound() {
             // Another node may have taken over the first address of the local one.
@@ -51,7 +45,7 @@ impl Configuration {
     /// The nodes of this configuration whose ids are not in `other`.
     #[must_use]
     pub fn difference(&self, other: &Self) -> Self {
-        self.retain(|node| !other.has(node))
+        self.without(other.node_ids().filter(|_| Arc::ptr_eq(self.pool(), other.pool())))
     }
 
     /// All nodes except those with these ids. Ids that no node has are ignored.
@@ -65,7 +59,7 @@ impl Configuration {
     /// ```
     #[must_use]
     pub fn without<I: AsNodeId>(&self, ids: impl IntoIterator<Item = I>) -> Self {
-        let left_out: Vec<u32> = ids.into_iter().map(|id| id.number()).collect();
+        let left_out: BTreeSet<u32> = ids.into_iter().map(|id| id.number()).collect();
         self.retain(|node| !left_out.contains(&node.id().get()))
     }
 
@@ -74,7 +68,7 @@ impl Configuration {
     /// For a replica set, use [`select`](ConfigurationExt::select), which fails on unknown ids.
     #[must_use]
     pub fn only<I: AsNodeId>(&self, ids: impl IntoIterator<Item = I>) -> Self {
-        let kept: Vec<u32> = ids.into_iter().map(|id| id.number()).collect();
+        let kept: BTreeSet<u32> = ids.into_iter().map(|id| id.number()).collect();
         self.retain(|node| kept.contains(&node.id().get()))
     }
 
@@ -144,7 +138,8 @@ impl Configuration {
         let Some(directory) = self.members().directory() else { return self.with_nodes(Vec::new()) };
         // From the top, so that no member has the same id, and takes such a node for its own.
         let ids = (1..=u32::MAX).rev().filter_map(NodeId::new);
-        let open = |(id, address): (_, &str)| directory.open(id, address.into(), IdSource::Seed, None);
+        let settings = directory.lock_for_adding().clone();
+        let open = |(id, address): (_, &str)| directory.add_remote(&settings, id, address, IdSource::Seed);
         self.with_nodes(ids.zip(addresses).map(open).collect())
     }
 
@@ -199,7 +194,8 @@ impl ConfigurationExt {
     ) -> Result<Configuration, ConfigError> {
         let mut ids: Vec<u32> = ids.into_iter().map(|id| id.number()).collect();
         let selected = self.to_configuration().only(ids.iter().copied());
-        ids.retain(|id| !selected.contains(*id));
+        let found: BTreeSet<u32> = selected.node_ids().map(NodeId::get).collect();
+        ids.retain(|id| !found.contains(id));
         if ids.is_empty() { Ok(selected) } else { Err(ConfigError::UnknownNodes(ids)) }
     }
 }

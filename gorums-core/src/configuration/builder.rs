@@ -6,13 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use smallvec::SmallVec;
 use tonic::metadata::MetadataMap;
 
 use crate::configuration::{Committee, Configuration};
 use crate::error::{ConfigError, Fault, NodeError, NodeErrorKind};
 use crate::id::{AsNodeId, Initiator, NodeId};
 use crate::link::calls::options::CallOptions;
+use crate::link::channel::Channel;
+use crate::link::dial::DialSettings;
 use crate::link::dial::claims::IdSource;
 use crate::link::dial::redial::Backoff;
 use crate::link::node::directory::Directory;
@@ -94,7 +95,7 @@ pub struct ConfigurationBuilder {
     pub(crate) options: PoolOptions,
     committee: Option<Committee>,
     cluster: Option<ClusterId>,
-    callbacks: Option<Arc<dyn Callbacks>>,
+    settings: DialSettings,
 }
 
 impl ConfigurationBuilder {
@@ -104,7 +105,7 @@ impl ConfigurationBuilder {
             options: PoolOptions::default(),
             committee: None,
             cluster: None,
-            callbacks: None,
+            settings: DialSettings::default(),
         }
     }
 
@@ -167,7 +168,7 @@ impl ConfigurationBuilder {
 
     /// Offers services to the nodes.
     pub(crate) fn offers(mut self, callbacks: impl Callbacks + 'static) -> Self {
-        self.callbacks = Some(Arc::new(callbacks));
+        self.settings.callbacks = Some(Arc::new(callbacks));
         self
     }
 
@@ -308,7 +309,7 @@ impl ConfigurationBuilder {
     /// Connects through `connector` instead of over TCP. The connector then decides what an address is, and whether
     /// the operating system detects dead hosts.
     pub fn connector(mut self, connector: impl Connector) -> Self {
-        self.options.connector = Some(Arc::new(connector));
+        self.settings.connector = Some(Arc::new(connector));
         self
     }
 
@@ -360,7 +361,7 @@ impl ConfigurationBuilder {
         let directory = Directory::new(
             pool,
             if has_positions { IdSource::Position } else { IdSource::Given },
-            self.callbacks,
+            self.settings,
         );
         if let Some(cluster) = self.cluster {
             directory.claims.set_cluster(cluster);
@@ -433,12 +434,7 @@ pub(crate) fn add_nodes(
     specs: Vec<NodeSpec>,
 ) -> Result<Vec<Node>, ConfigError> {
     let directory = directory.ok_or(ConfigError::Inbound)?;
-    let _adding = directory.lock_for_adding();
-    let existing = directory.nodes();
-    let mut in_use = HashMap::<_, SmallVec<[_; 1]>>::with_capacity(existing.len());
-    for node in existing {
-        in_use.entry(node.id()).or_default().push(node);
-    }
+    let settings = directory.lock_for_adding();
     let places: HashMap<_, _> = nodes.iter().map(Node::id).zip(0_usize..).collect();
     let mut members: Vec<_> = nodes.iter().cloned().map(Member::Known).collect();
     let mut given = HashMap::with_capacity(specs.len());
@@ -448,13 +444,13 @@ pub(crate) fn add_nodes(
         let id = NodeId::new(spec.id).ok_or_else(|| ConfigError::ZeroId { address: address.clone() })?;
         if spec.is_lenient {
             unchecked.insert(id);
-        } else if spec.handles.is_none() && directory.pool.options().connector.is_none() {
+        } else if spec.handles.is_none() && directory.uses_tcp {
             check_address(&address)?;
         }
         // The node in this process is called here, at whatever address others reach it.
-        let is_it = |node: &&Node| node.channel().is_local() || node.address() == address;
-        let member = match in_use.get(&id).into_iter().flatten().find(is_it) {
-            Some(node) => Member::Known(node.clone()),
+        let is_it = |node: &Node| node.channel().is_local() || node.address() == address;
+        let member = match directory.nodes_with_id(id).into_iter().find(is_it) {
+            Some(node) => Member::Known(node),
             None => Member::New(id, spec),
         };
         if let Some(first) = given.insert(id, address.clone()) {
@@ -476,8 +472,11 @@ pub(crate) fn add_nodes(
     }))?;
     let open = |member| match member {
         Member::Known(node) => node,
+        Member::New(id, NodeSpec { address, handles: Some(handles), .. }) => {
+            directory.add(Channel::local(directory.pool.clone(), id, address.into()), Some(handles), None)
+        }
         Member::New(id, spec) => {
-            directory.open(id, spec.address.into(), spec.naming.unwrap_or(directory.naming), spec.handles)
+            directory.add_remote(&settings, id, &spec.address, spec.naming.unwrap_or(directory.naming))
         }
     };
     Ok(members.into_iter().map(open).collect())

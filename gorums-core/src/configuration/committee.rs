@@ -3,8 +3,6 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use tonic::Status;
-
 use crate::configuration::{Configuration, ConfigurationExt, NodeSpec, builder};
 use crate::error::ConfigError;
 use crate::id::{AsNodeId, NodeId};
@@ -206,8 +204,7 @@ impl Committee {
             }
             format!("node {id} has left the committee")
         };
-        let left =
-            previous.filter(|id| !self.contains(id)).map(|id| (id, Status::permission_denied(refusal(id))));
+        let left = previous.filter(|id| !self.contains(id)).map(|id| (id, refusal(id)));
         access.change_committee(left.collect(), &self.ids);
         self.pin(pins);
     }
@@ -236,7 +233,7 @@ impl ConfigurationExt {
             })?;
         let new = old.of_committee(committee)?;
         committee.enforce(directory.nodes().iter().map(Node::id), &options.access, options.security.pins());
-        new.redial_unreachable();
+        new.iter().for_each(Node::redial_if_unreachable);
         Ok(new)
     }
 }
@@ -247,12 +244,5 @@ impl Configuration {
         tokio::runtime::Handle::try_current().map_err(|_| ConfigError::NoRuntime)?;
         committee.check_pins(self.pool().options().security.pins())?;
         Ok(self.with_nodes(builder::add_nodes(self.members().directory(), &[], committee.specs().collect())?))
-    }
-
-    /// Ends the back-off of unreachable nodes, which may have been refused under the previous committee.
-    pub(crate) fn redial_unreachable(&self) {
-        self.iter()
-            .filter(|node| node.connect_error().is_some())
-            .for_each(|node| node.channel().request_redial());
     }
 }

@@ -22,37 +22,40 @@ use self::open::{DialledNode, Opener};
 use self::stream::DialledStream;
 use crate::error::NodeErrorKind;
 use crate::link::channel::{Channel, NEVER};
-use crate::link::dial::claims::Claims;
+use crate::link::dial::claims::Listing;
 use crate::link::dial::redial::{Redial, RedialState};
 use crate::link::queue::Queue;
 use crate::link::stream::driver::End;
 use crate::link::stream::serving::Callbacks;
 use crate::peer::identity::Token;
 use crate::sync::watch;
-use crate::transport::TransportError;
+use crate::transport::{Connector, TransportError};
 
 /// The pause before a dial while calls ask for the node. With its jitter, it is just under a second, so a restarted node is back
 /// before a rolling restart stops the next one.
 const PAUSE_ON_DEMAND: Duration = Duration::from_millis(850);
 const JITTER_ON_DEMAND: Duration = Duration::from_millis(100);
 
-/// Returns a factory for the tasks that serve the channels to the node of `main`. Each task runs until its channel is
-/// closed and drained.
+/// What the user has given to a configuration for the nodes that it dials.
+#[derive(Clone, Default)]
+pub(crate) struct DialSettings {
+    /// Opens connections; `None` to use TCP.
+    pub(crate) connector: Option<Arc<dyn Connector>>,
+    /// The services of this process that the nodes may call back.
+    pub(crate) callbacks: Option<Arc<dyn Callbacks>>,
+}
+
+/// Returns a factory for the tasks that serve the channels to a node. Each task runs until its channel is closed and
+/// drained.
 pub(crate) fn channel_task_factory(
-    main: &Arc<Channel>,
-    claims: Arc<Claims>,
-    callbacks: Option<Arc<dyn Callbacks>>,
+    listing: Arc<Listing>,
+    settings: DialSettings,
 ) -> impl Fn(Arc<Channel>) -> BoxFuture<'static, ()> + use<> {
     let main_connection = watch::Sender::new(MainConnection::Dialling);
-    let node = Arc::new(DialledNode {
-        main_channel: main.clone(),
-        main_channel_token: Token::random(),
-        main_connection,
-        server_claims: claims,
-        callbacks,
-    });
+    let node =
+        Arc::new(DialledNode { listing, main_channel_token: Token::random(), main_connection, settings });
     move |channel| {
-        let hold = (!channel.is_main()).then(|| node.main_channel.keep_open());
+        let hold = (!channel.is_main()).then(|| node.listing.main_channel.keep_open());
         let mut dialler = Dialler::new(channel, node.clone());
         Box::pin(async move {
             dialler.run().await;

@@ -25,6 +25,7 @@ use crate::error::{Fault, NodeError, NodeErrorKind};
 use crate::id::NodeId;
 use crate::link::calls::options::CallOptions;
 use crate::link::channel::Channel;
+use crate::link::dial::claims::Listing;
 use crate::link::node::directory::Directory;
 use crate::link::node::state::{Connectivity, NodeState};
 use crate::link::node::stats::{Counters, NodeStats};
@@ -66,7 +67,7 @@ impl Handle {
     /// dialled, and for servers that do not say it: Go nodes, and those before 0.1.2.
     pub fn identity(&self) -> Option<ServerIdentity> {
         let node = self.base_node.as_deref().unwrap_or(self);
-        node.owned_channels.as_ref()?.directory.claims.last_seen_server(&node.channel)
+        node.owned_channels.as_ref()?.listing.as_ref()?.last_seen_server()
     }
 
     /// The node's main channel, even if this handle has another order key.
@@ -93,22 +94,24 @@ impl Node {
         directory: Arc<Directory>,
         channel: Arc<Channel>,
         task_factory: Option<ChannelTaskFactory>,
+        listing: Option<Arc<Listing>>,
     ) -> Self {
-        let task_factory = task_factory.map(|task_factory| (task_factory, runtime::Handle::current()));
-        let channels = Box::new(NodeChannels { directory, task_factory, by_order_key: Mutex::default() });
+        let tasks =
+            task_factory.as_ref().map(|factory| (Arc::downgrade(factory), runtime::Handle::current()));
+        let channels = Box::new(NodeChannels {
+            directory,
+            listing,
+            task_factory: tasks,
+            by_order_key: Mutex::default(),
+        });
         channels.spawn_channel_task(&channel);
-        Self {
-            handle: Arc::new(Handle {
-                channel,
-                owned_channels: Some(channels),
-                base_node: None,
-                call_options: None,
-            }),
-        }
-    }
-
-    pub(crate) fn downgrade(&self) -> Weak<Handle> {
-        Arc::downgrade(&self.handle)
+        drop(task_factory);
+        Self::from_handle(Arc::new(Handle {
+            channel,
+            owned_channels: Some(channels),
+            base_node: None,
+            call_options: None,
+        }))
     }
 
     /// Creates a handle that does not own its channel. The channel closes with its stream, and not with the last
@@ -119,7 +122,7 @@ impl Node {
         }
     }
 
-    pub(crate) fn from_handle(handle: Arc<Handle>) -> Self {
+    fn from_handle(handle: Arc<Handle>) -> Self {
         Self { handle }
     }
 
@@ -161,14 +164,8 @@ impl Node {
         channel: Arc<Channel>,
         call_options: Option<Arc<CallOptions>>,
     ) -> Self {
-        Self {
-            handle: Arc::new(Handle {
-                channel,
-                owned_channels: None,
-                base_node: Some(self.base_node().clone()),
-                call_options,
-            }),
-        }
+        let base_node = Some(self.base_node().clone());
+        Self::from_handle(Arc::new(Handle { channel, owned_channels: None, base_node, call_options }))
     }
 
     /// The options of calls on this handle that do not set their own.
@@ -192,6 +189,13 @@ impl Node {
         let channel = self.channel();
         let kind = if channel.is_closed() { NodeErrorKind::Closed } else { NodeErrorKind::Unavailable };
         Fault::unsent(kind, channel.disconnect_cause()).into_node_error(self)
+    }
+
+    /// Ends the back-off of a node whose last dial has failed, because the next one may now be accepted.
+    pub(crate) fn redial_if_unreachable(&self) {
+        if self.connect_error().is_some() {
+            self.channel().request_redial();
+        }
     }
 
     pub(crate) fn counters(&self) -> &Counters {
@@ -310,6 +314,7 @@ impl fmt::Display for Node {
 impl Drop for Handle {
     fn drop(&mut self) {
         if let Some(channels) = &self.owned_channels {
+            channels.directory.remove(&self.channel);
             let by_order_key = std::mem::take(&mut *channels.by_order_key.lock());
             by_order_key.values().chain([&self.channel]).for_each(|channel| channel.close());
         }
@@ -317,14 +322,17 @@ impl Drop for Handle {
 }
 
 /// Makes the task that serves a channel.
-pub(crate) type ChannelTaskFactory = Arc<dyn Fn(Arc<Channel>) -> BoxFuture<'static, ()> + Send + Sync>;
+pub(crate) type ChannelTaskFactory = Arc<MakeChannelTask>;
+type MakeChannelTask = dyn Fn(Arc<Channel>) -> BoxFuture<'static, ()> + Send + Sync;
 
 /// Opens the channels of a node on demand, and starts their tasks.
 struct NodeChannels {
     directory: Arc<Directory>,
+    /// The node's record of servers; `None` unless it is dialled.
+    listing: Option<Arc<Listing>>,
     /// The factory for channel tasks, and the runtime on which all of them run, even if an order key is first used on
-    /// another runtime.
-    task_factory: Option<(ChannelTaskFactory, runtime::Handle)>,
+    /// another runtime. The tasks own the factory, so a closed node keeps no service or connector of the user.
+    task_factory: Option<(Weak<MakeChannelTask>, runtime::Handle)>,
     /// The channels for order keys other than 0.
     by_order_key: Mutex<BTreeMap<u8, Arc<Channel>>>,
 }
@@ -333,9 +341,6 @@ impl NodeChannels {
     fn get_or_open_channel(&self, main_channel: &Channel, order_key: u8) -> Arc<Channel> {
         let open = || {
             let channel = main_channel.new_for_order_key(order_key);
-            if main_channel.pool().closing().is_cancelled() {
-                channel.close();
-            }
             self.spawn_channel_task(&channel);
             channel
         };
@@ -344,11 +349,14 @@ impl NodeChannels {
 
     fn spawn_channel_task(&self, channel: &Arc<Channel>) {
         let Some((serve, runtime)) = &self.task_factory else { return };
-        let (task, guard) = (serve(channel.clone()), CloseChannelOnDrop(channel.clone()));
-        let _runtime = runtime.enter();
+        let guard = CloseChannelOnDrop(channel.clone());
+        let Some(serve) = serve.upgrade().filter(|_| !channel.pool().closing().is_cancelled()) else {
+            return;
+        };
+        let (task, _runtime) = (serve(channel.clone()), runtime.enter());
         self.directory.pool.spawn(async move {
             task.await;
-            drop(guard);
+            drop((serve, guard));
         });
     }
 }

@@ -21,7 +21,7 @@ use crate::observe::Propagator;
 use crate::overload::admission::Gates;
 use crate::peer::access::Access;
 use crate::sync::Mutex;
-use crate::transport::{ClientSecurity, Connector, TransportOptions};
+use crate::transport::{ClientSecurity, TransportOptions};
 
 /// The settings that all nodes of a pool share, including the defaults for calls.
 #[derive(Clone)]
@@ -39,8 +39,6 @@ pub(crate) struct PoolOptions {
     /// How long a closed channel may take to write its queued requests.
     pub(crate) drain_timeout: Duration,
     pub(crate) transport: TransportOptions,
-    /// The user's connector for opening connections; `None` to use TCP.
-    pub(crate) connector: Option<Arc<dyn Connector>>,
     pub(crate) security: ClientSecurity,
     pub(crate) access: Arc<Access>,
     /// Extra HTTP headers that are sent when a stream is opened.
@@ -66,7 +64,6 @@ impl Default for PoolOptions {
             connect_timeout: Duration::from_secs(2),
             drain_timeout: Duration::from_secs(1),
             transport: TransportOptions::default(),
-            connector: None,
             security: ClientSecurity::default(),
             access: Arc::default(),
             headers: http::HeaderMap::new(),

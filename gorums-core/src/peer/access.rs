@@ -10,12 +10,14 @@ mod peer;
 mod rates;
 mod throttle;
 
+use std::convert::Infallible;
 use std::future::pending;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::Instant;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
 use self::accounts::{Accounts, StreamId};
@@ -29,6 +31,9 @@ use crate::transport::Revocation;
 /// The estimated bytes of a request's task and context. They are charged when the request arrives, so that starting its
 /// handler cannot exceed the memory limit.
 pub(crate) const REQUEST_OVERHEAD: usize = 1 << 10;
+
+/// The least time between two passes that remove the accounts of departed peers, so that each pass removes many.
+const PRUNE_PAUSE: Duration = Duration::from_secs(10);
 
 /// Tells the accepted connections of a peer apart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,11 +66,17 @@ pub(crate) struct Access {
     /// The server's limits on its peers; `None` for a configuration without a server.
     limits: Option<Limits>,
     accounts: Mutex<Accounts>,
+    /// Notified when an account without streams is kept, for its ban or its rates.
+    departure: Notify,
 }
 
 impl Access {
     pub(crate) fn of_server(limits: Limits) -> Arc<Self> {
-        Arc::new(Self { limits: Some(limits), accounts: Mutex::new(Accounts::new(limits)) })
+        Arc::new(Self {
+            limits: Some(limits),
+            accounts: Mutex::new(Accounts::new(limits)),
+            departure: Notify::new(),
+        })
     }
 
     pub(crate) fn has_server(&self) -> bool {
@@ -104,11 +115,25 @@ impl Access {
 
     pub(crate) fn ban(&self, peer: PeerId, duration: Duration) {
         self.update(|accounts| accounts.ban(peer, duration, Instant::now()));
+        self.departure.notify_one();
     }
 
-    /// Disconnects the nodes that have `left` the committee, and refuses each from now on with its status. Former
+    /// Removes the accounts of departed peers when their bans and rates have run out, for as long as it is polled.
+    pub(crate) async fn forget_departed_peers(&self) -> Infallible {
+        let mut next_expiry = None;
+        loop {
+            match next_expiry {
+                Some(expiry) => _ = timeout(expiry, self.departure.notified()).await,
+                None => self.departure.notified().await,
+            }
+            sleep(PRUNE_PAUSE).await;
+            next_expiry = self.accounts.lock().prune(Instant::now());
+        }
+    }
+
+    /// Disconnects the nodes that have `left` the committee, and refuses each from now on with its reason. Former
     /// members that have rejoined are accepted again.
-    pub(crate) fn change_committee(&self, left: Vec<(NodeId, Status)>, members: &[NodeId]) {
+    pub(crate) fn change_committee(&self, left: Vec<(NodeId, String)>, members: &[NodeId]) {
         self.update(|accounts| accounts.change_committee(left, members));
     }
 
@@ -217,7 +242,9 @@ impl Permit {
 impl Drop for Permit {
     fn drop(&mut self) {
         for stream in self.aliases.iter().chain([&self.stream]) {
-            self.access.accounts.lock().close_stream(*stream, Instant::now());
+            if self.access.accounts.lock().close_stream(*stream, Instant::now()) {
+                self.access.departure.notify_one();
+            }
         }
     }
 }

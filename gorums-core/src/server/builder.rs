@@ -21,11 +21,11 @@ use crate::server::grpc::GrpcServices;
 use crate::server::handler::interceptor::Interceptor;
 use crate::server::handler::services::Services;
 use crate::server::handler::{Methods, Service};
-use crate::server::peers::connect::{ConnectRequest, Hooks};
-use crate::server::peers::refusals::Refusals;
+use crate::server::peers::refusal::hooks::{ConnectRequest, Hooks};
+use crate::server::peers::refusal::log::Refusals;
 use crate::server::peers::registry::{Membership, Registry, member};
 use crate::server::tasks::Tasks;
-use crate::server::{ServerOptions, Shared};
+use crate::server::{ServerOptions, Serving, Shared};
 use crate::sync::Mutex;
 use crate::transport::{ServerSecurity, TransportOptions};
 
@@ -445,9 +445,10 @@ impl ServerBuilder {
         S: Stream<Item = io::Result<I>>,
         I: Into<Incoming>,
     {
-        let (shared, methods) = self.into_bound();
-        shared.services.offer(methods.offered_by(&shared.registry));
-        BoundServer::new(shared, incoming)
+        let (server, methods) = self.into_bound();
+        let bound = BoundServer::new(server, incoming);
+        bound.offer(methods);
+        bound
     }
 
     /// Serves on an address until the process ends or the future is dropped. Dropping the future ends the
@@ -498,8 +499,8 @@ impl ServerBuilder {
         self.with_incoming(incoming).serve().await
     }
 
-    /// Returns what the connections share, and the methods, which are offered later.
-    pub(crate) fn into_bound(mut self) -> (Arc<Shared>, Methods) {
+    /// Returns what the tasks share, and the methods, which are offered later.
+    pub(crate) fn into_bound(mut self) -> (Arc<Serving>, Methods) {
         let methods = std::mem::take(&mut self.methods);
         let options = PoolOptions {
             drain_timeout: self.options.drain_timeout,
@@ -517,21 +518,14 @@ impl ServerBuilder {
             self = self.add_health(&services, pool.closing());
         }
         let shared = Shared {
-            services,
             registry: Registry::new(pool.clone(), self.membership),
             pool,
             options: self.options,
             tasks: Tasks::default(),
             fences: Arc::default(),
             security: self.security,
-            hooks: self.hooks,
-            cluster_id: self.cluster_id.clone(),
-            #[cfg(feature = "grpc")]
-            grpc: self.grpc,
             refusals: Refusals::default(),
             changing_committee: Mutex::default(),
-            #[cfg(feature = "metrics")]
-            metrics: self.metrics,
         };
         if let Some(id) = self.node_id {
             shared.registry.set_node_id(id);
@@ -539,6 +533,16 @@ impl ServerBuilder {
         if let Some(id) = *self.cluster_id.borrow() {
             shared.registry.set_cluster_id(id);
         }
-        (Arc::new(shared), methods)
+        let server = Serving {
+            shared: Arc::new(shared),
+            services,
+            hooks: self.hooks,
+            #[cfg(feature = "grpc")]
+            grpc: self.grpc,
+            cluster_id: self.cluster_id,
+            #[cfg(feature = "metrics")]
+            metrics: self.metrics,
+        };
+        (Arc::new(server), methods)
     }
 }

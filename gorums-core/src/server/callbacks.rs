@@ -89,13 +89,6 @@ impl Callbacks for Offered {
     fn handling(&self, channel: Arc<Channel>) -> Arc<dyn Handling> {
         Arc::new(Requests { offered: self.clone(), channel, tasks: Tasks::default(), last: Mutex::default() })
     }
-
-    /// The services of a system end with the system.
-    fn remove_services(&self) {
-        if self.registry.is_none() {
-            self.services.withdraw();
-        }
-    }
 }
 
 /// The requests that come over one channel.

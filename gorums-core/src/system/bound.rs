@@ -11,7 +11,6 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::configuration::Configuration;
 use crate::error::SystemError;
 use crate::id::NodeId;
-use crate::server::handler::services::Services;
 use crate::server::handler::{Methods, Service};
 use crate::server::{BoundServer, Incoming, ServerHandle};
 use crate::system::System;
@@ -27,7 +26,6 @@ pub(crate) struct Parts {
     pub(crate) local_addr: Option<SocketAddr>,
     pub(crate) configuration: Current,
     pub(crate) server: ServerHandle,
-    pub(crate) services: Services,
     pub(crate) on_stop: Vec<OnStop>,
 }
 
@@ -45,8 +43,7 @@ impl Parts {
 
 impl Drop for Parts {
     fn drop(&mut self) {
-        self.configuration.get().pool().closing().cancel();
-        self.services.withdraw();
+        self.configuration.get().begin_close();
     }
 }
 
@@ -133,7 +130,7 @@ impl BoundSystem {
     /// If it is called outside of a Tokio runtime.
     pub fn serve(self) -> System {
         let Self { parts, bound, methods } = self;
-        parts.services.offer(methods.offered_by(parts.server.registry()));
+        bound.offer(methods);
         let serving = tokio::spawn(bound.serve());
         for node in &parts.server.members() {
             node.channel().request_connection();

@@ -183,7 +183,7 @@ impl SystemBuilder {
     pub fn mount(self) -> Result<(BoundSystem, crate::MountedServer), SystemError> {
         self.server.check_mount()?;
         let bound = self.with_incoming(futures_util::stream::pending::<io::Result<Incoming>>())?;
-        let mounted = crate::MountedServer::new(bound.server().clone(), None);
+        let mounted = crate::MountedServer::new(&bound.bound, None);
         Ok((bound, mounted))
     }
 
@@ -248,22 +248,20 @@ impl SystemBuilder {
             committee.pin(configuration.options.security.pins());
         }
         configuration.options.access = shared.pool.options().access.clone();
-        let services = shared.services.clone();
         let builder = members.into_iter().fold(configuration, |builder, member| {
             if member.id() == id.get() {
-                builder.member(id, address.clone(), &services, &shared.registry)
+                builder.member(id, address.clone(), &shared.services, &shared.registry)
             } else {
                 builder.add(member.named(IdSource::Given))
             }
         });
         let configuration = builder.connect_lazy()?;
-        shared.registry.dialled_by(&configuration);
         let configuration = Current::new(configuration, id);
         shared.registry.manage(&configuration.newest);
         let bound = BoundServer::new(shared, incoming.map(|io| io.map(Into::into)).boxed());
         let server = bound.handle();
         let on_stop = Vec::new();
-        let parts = Parts { id, address, local_addr, configuration, server, services, on_stop };
+        let parts = Parts { id, address, local_addr, configuration, server, on_stop };
         Ok(BoundSystem { parts, bound, methods })
     }
 }

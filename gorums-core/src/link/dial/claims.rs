@@ -2,11 +2,14 @@
 //!
 //! A stream carries no request before its node holds a [`Claim`] on the server that accepted it.
 
+mod index;
+
 use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use tokio::time::Instant;
 
+use self::index::ServerIndex;
 use crate::link::channel::Channel;
 use crate::link::ids::Ordinal;
 use crate::link::node::endpoint::Endpoint;
@@ -50,12 +53,11 @@ struct ClaimTable {
     cluster: Option<ClusterId>,
     /// The record of each node, keyed by the ordinal of the node's main channel.
     nodes: BTreeMap<Ordinal, NodeRecord>,
-    /// The records of dropped nodes are removed when there are more records than this.
-    prune_threshold: usize,
+    index: ServerIndex,
 }
 
 struct NodeRecord {
-    endpoint: Weak<Endpoint>,
+    endpoint: Arc<Endpoint>,
     id_source: IdSource,
     /// The server that accepted the last stream, even if the stream was not used.
     last_seen_server: Option<ServerIdentity>,
@@ -70,27 +72,24 @@ struct ServerUse {
     last_released_at: Instant,
 }
 
+/// The record of one node in the table. The node's handles and tasks share it, and the last of them removes it.
+pub(crate) struct Listing {
+    claims: Arc<Claims>,
+    pub(super) main_channel: Arc<Channel>,
+}
+
 /// Reserves a server for one node, so that a call cannot count that server twice through two addresses.
 pub(crate) struct Claim {
-    claims: Arc<Claims>,
-    main_channel_ordinal: Ordinal,
+    listing: Arc<Listing>,
     server: ServerIdentity,
 }
 
 impl Claims {
-    pub(crate) fn add_node(&self, channel: &Channel, id_source: IdSource) {
-        let record = NodeRecord {
-            endpoint: Arc::downgrade(channel.endpoint()),
-            id_source,
-            last_seen_server: None,
-            server_uses: Vec::new(),
-        };
-        let ClaimTable { nodes, prune_threshold: prune_above, .. } = &mut *self.state.lock();
-        if nodes.len() > *prune_above {
-            nodes.retain(|_, node| node.endpoint.strong_count() > 0);
-            *prune_above = 2 * nodes.len();
-        }
-        nodes.insert(channel.ordinal(), record);
+    pub(crate) fn list(self: &Arc<Self>, main_channel: Arc<Channel>, id_source: IdSource) -> Arc<Listing> {
+        let endpoint = main_channel.endpoint().clone();
+        let record = NodeRecord { endpoint, id_source, last_seen_server: None, server_uses: Vec::new() };
+        self.state.lock().nodes.insert(main_channel.ordinal(), record);
+        Arc::new(Listing { claims: self.clone(), main_channel })
     }
 
     pub(crate) fn cluster(&self) -> Option<ClusterId> {
@@ -113,61 +112,80 @@ impl Claims {
             self.recheck_signal.send_replace(());
         }
     }
+}
 
-    /// Returns the node id and cluster that the next stream on this channel expects of its server.
-    pub(crate) fn expected_server_name(&self, channel: &Channel) -> NodeName {
-        let state = self.state.lock();
-        let is_named = state
-            .nodes
-            .get(&channel.ordinal())
-            .is_some_and(|node| matches!(node.id_source, IdSource::Given | IdSource::Member));
-        NodeName { node: is_named.then(|| channel.id()), cluster: state.cluster }
+impl Listing {
+    /// Returns the node id and cluster that the node's next stream expects of its server.
+    pub(super) fn expected_server_name(&self) -> NodeName {
+        let state = self.claims.state.lock();
+        let is_named =
+            matches!(state.record(&self.main_channel).id_source, IdSource::Given | IdSource::Member);
+        NodeName { node: is_named.then(|| self.main_channel.id()), cluster: state.cluster }
     }
 
-    /// The server that accepted the last stream of a node.
-    pub(crate) fn last_seen_server(&self, channel: &Channel) -> Option<ServerIdentity> {
-        self.state.lock().nodes.get(&channel.ordinal())?.last_seen_server
+    /// The server that accepted the node's last stream.
+    pub(crate) fn last_seen_server(&self) -> Option<ServerIdentity> {
+        self.claims.state.lock().record(&self.main_channel).last_seen_server
     }
 
     /// Checks the server that has accepted a stream, and reserves it for this node. With `is_id_certified`, the server's
     /// certificate names only this node, so the claims of other nodes cannot block it. Returns `None` for a server that
     /// sends no identity.
-    pub(crate) fn claim(
+    pub(super) fn claim(
         self: &Arc<Self>,
-        channel: &Channel,
         server: Option<ServerIdentity>,
         is_id_certified: bool,
     ) -> Result<Option<Claim>, WrongServer> {
-        let (mut state, ordinal) = (self.state.lock(), channel.ordinal());
-        state.nodes.entry(ordinal).and_modify(|node| node.last_seen_server = server);
+        let (mut state, channel) = (self.claims.state.lock(), &self.main_channel);
+        state.update(channel, |node| node.last_seen_server = server);
         let Some(server) = server else { return Ok(None) };
         let mut verdict = state.check_node_and_cluster_id(channel, server);
         if !is_id_certified {
             verdict = verdict.and_then(|()| state.check_conflicting_nodes(channel, server));
         }
         if verdict.is_ok() {
-            state.nodes.entry(ordinal).and_modify(|node| node.add_claim(server));
+            state.update(channel, |node| node.add_claim(server));
         }
         let concerns_others = state.find_node_in_other_cluster(server).is_some()
             || state.is_view_member(channel)
                 && state.find_other_node_with_server(channel, server, IdSource::is_user_listed).is_some();
         drop(state);
         if concerns_others {
-            self.recheck_signal.send_replace(());
+            self.claims.recheck_signal.send_replace(());
         }
-        verdict.map(|()| Some(Claim { claims: self.clone(), main_channel_ordinal: ordinal, server }))
+        verdict.map(|()| Some(Claim { listing: self.clone(), server }))
+    }
+}
+
+impl Drop for Listing {
+    fn drop(&mut self) {
+        let (ClaimTable { nodes, index, .. }, ordinal) =
+            (&mut *self.claims.state.lock(), self.main_channel.ordinal());
+        nodes.remove(&ordinal).inspect(|node| index.remove(ordinal, node.servers()));
     }
 }
 
 impl ClaimTable {
-    /// The live nodes that do not come from a membership view. Members of views are checked by their ids instead.
-    fn non_member_nodes(&self) -> impl Iterator<Item = (Arc<Endpoint>, &NodeRecord)> {
-        let listed = self.nodes.values().filter(|node| node.id_source != IdSource::Member);
-        listed.filter_map(|node| Some((node.endpoint.upgrade()?, node)))
+    /// The record of a node, which exists for as long as its [`Listing`] does.
+    fn record(&self, channel: &Channel) -> &NodeRecord {
+        &self.nodes[&channel.ordinal()]
+    }
+
+    /// Changes the record of a node, and keeps the index in step.
+    fn update(&mut self, channel: &Channel, change: impl FnOnce(&mut NodeRecord)) {
+        let Some(node) = self.nodes.get_mut(&channel.ordinal()) else { return };
+        self.index.remove(channel.ordinal(), node.servers());
+        change(node);
+        self.index.insert(channel.ordinal(), node.servers());
+    }
+
+    /// The nodes that may conflict with a node that leads to `server`.
+    fn possible_rivals(&self, server: ServerIdentity) -> impl Iterator<Item = &NodeRecord> {
+        self.index.possible_rivals(server).into_iter().map(|ordinal| &self.nodes[&ordinal])
     }
 
     fn is_view_member(&self, channel: &Channel) -> bool {
-        self.nodes.get(&channel.ordinal()).is_some_and(|node| node.id_source == IdSource::Member)
+        self.record(channel).id_source == IdSource::Member
     }
 
     /// Finds a node with a different id and address that last connected to `server`, among those that pass
@@ -177,25 +195,20 @@ impl ClaimTable {
         channel: &Channel,
         server: ServerIdentity,
         id_source_filter: fn(IdSource) -> bool,
-    ) -> Option<Arc<Endpoint>> {
-        let is_same =
-            |node: &&NodeRecord| node.last_seen_server.is_some_and(|seen| seen.instance == server.instance);
-        let nodes = self.nodes.values().filter(|node| id_source_filter(node.id_source)).filter(is_same);
-        let own = channel.endpoint();
-        nodes
-            .filter_map(|node| node.endpoint.upgrade())
-            .find(|other| other.id != own.id && other.address != own.address)
+    ) -> Option<&NodeRecord> {
+        self.possible_rivals(server).find(|node| {
+            id_source_filter(node.id_source)
+                && node.last_seen_server.is_some_and(|seen| seen.instance == server.instance)
+                && node.is_distinct_from(channel)
+        })
     }
 
     /// Finds a node whose server is in a different cluster than `server`. Returns `None` if the pool already knows its
     /// cluster.
-    fn find_node_in_other_cluster(&self, server: ServerIdentity) -> Option<(Arc<Endpoint>, ServerIdentity)> {
+    fn find_node_in_other_cluster(&self, server: ServerIdentity) -> Option<(&Endpoint, ServerIdentity)> {
         let cluster = server.cluster_id().filter(|_| self.cluster.is_none())?;
-        let mut seen = self
-            .non_member_nodes()
-            .filter(|(_, node)| node.id_source != IdSource::Seed)
-            .filter_map(|(endpoint, node)| Some((endpoint, node.last_seen_server?)));
-        seen.find(|(endpoint, other)| {
+        let listed = self.possible_rivals(server).filter(|node| node.id_source.is_user_listed());
+        listed.filter_map(|node| Some((&*node.endpoint, node.last_seen_server?))).find(|(endpoint, other)| {
             differ(other.cluster_id(), Some(cluster)) && endpoint.state() != NodeState::Closed
         })
     }
@@ -211,24 +224,23 @@ impl ClaimTable {
         NodeName { node: is_member.then(|| channel.id()), cluster: self.cluster }.check(server)?;
         // If a node from the user's list and a member of a view lead to the same server, refuse the listed node, even
         // if it connected first.
-        if self.nodes.get(&channel.ordinal()).is_some_and(|node| node.id_source.is_user_listed())
+        if self.record(channel).id_source.is_user_listed()
             && let Some(member) =
                 self.find_other_node_with_server(channel, server, |id_source| id_source == IdSource::Member)
         {
-            return Err(conflict_error(server, &member, server));
+            return Err(conflict_error(server, &member.endpoint, server));
         }
         let Some((endpoint, other)) = self.find_node_in_other_cluster(server).filter(|_| !is_member) else {
             return Ok(());
         };
-        let agrees = |node: &NodeRecord| {
+        let agrees = |node: &&NodeRecord| {
             node.last_seen_server.is_some_and(|seen| seen.cluster_id() == server.cluster_id())
         };
-        if 2 * self.non_member_nodes().filter(|(_, node)| agrees(node)).count()
-            > self.non_member_nodes().count()
-        {
+        let voters = self.nodes.values().filter(|node| node.id_source != IdSource::Member);
+        if 2 * voters.clone().filter(agrees).count() > voters.count() {
             return Ok(());
         }
-        Err(conflict_error(server, &endpoint, other))
+        Err(conflict_error(server, endpoint, other))
     }
 
     /// Fails if a call could count this server twice through two nodes, or together with a server of another cluster.
@@ -236,11 +248,9 @@ impl ClaimTable {
         if self.is_view_member(channel) {
             return Ok(());
         }
-        let own = channel.endpoint();
-        // Nodes with the same id or address are never in one configuration.
-        let others =
-            self.non_member_nodes().filter(|(other, _)| other.id != own.id && other.address != own.address);
-        for (endpoint, node) in others {
+        // Members of views are checked by their ids instead.
+        let others = self.possible_rivals(server).filter(|node| node.id_source != IdSource::Member);
+        for node in others.filter(|node| node.is_distinct_from(channel)) {
             for used in &node.server_uses {
                 let has_same_name = server.node_id().is_some() && used.server.name == server.name;
                 let is_same =
@@ -255,11 +265,15 @@ impl ClaimTable {
                     // if a running call may already have the server's reply.
                     (is_rival || has_same_name)
                         && channel.pool().pending().any_unexpired_call(|entry| {
-                            entry.may_count_server_twice(own, &endpoint, used.last_released_at)
+                            entry.may_count_server_twice(
+                                channel.endpoint(),
+                                &node.endpoint,
+                                used.last_released_at,
+                            )
                         })
                 };
                 if conflicts {
-                    return Err(conflict_error(server, &endpoint, used.server));
+                    return Err(conflict_error(server, &node.endpoint, used.server));
                 }
             }
         }
@@ -284,6 +298,15 @@ fn conflict_error(
 }
 
 impl NodeRecord {
+    fn servers(&self) -> impl Iterator<Item = ServerIdentity> {
+        self.server_uses.iter().map(|used| used.server).chain(self.last_seen_server)
+    }
+
+    /// Whether both nodes can be in one configuration. Those with the same id or address never are.
+    fn is_distinct_from(&self, other: &Channel) -> bool {
+        self.endpoint.id != other.id() && self.endpoint.address != *other.address()
+    }
+
     fn add_claim(&mut self, server: ServerIdentity) {
         if let Some(used) = self.server_uses.iter_mut().find(|used| used.server == server) {
             used.claim_count += 1;
@@ -301,20 +324,15 @@ impl NodeRecord {
 impl Claim {
     /// Resolves when the stream that was opened with `expected_name` has to end. Returns an error if its server has
     /// turned out to be wrong, and `Ok` if a new stream is needed to check the server's cluster.
-    pub(crate) async fn wait_until_outdated(
-        &self,
-        channel: &Channel,
-        expected_name: NodeName,
-    ) -> Result<(), WrongServer> {
-        let mut recheck_signal = self.claims.recheck_signal.subscribe();
+    pub(super) async fn wait_until_outdated(&self, expected_name: NodeName) -> Result<(), WrongServer> {
+        let Listing { claims, main_channel } = &*self.listing;
+        let mut recheck_signal = claims.recheck_signal.subscribe();
         loop {
-            self.claims.state.lock().check_node_and_cluster_id(channel, self.server)?;
-            if self.server.cluster_id().is_none()
-                && self.claims.expected_server_name(channel).cluster != expected_name.cluster
-            {
+            claims.state.lock().check_node_and_cluster_id(main_channel, self.server)?;
+            if self.server.cluster_id().is_none() && claims.cluster() != expected_name.cluster {
                 return Ok(());
             }
-            // `changed` cannot fail, because `self.claims` keeps the sender alive.
+            // `changed` cannot fail, because `claims` keeps the sender alive.
             let _ = recheck_signal.changed().await;
         }
     }
@@ -322,14 +340,10 @@ impl Claim {
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        let mut state = self.claims.state.lock();
-        let uses = state
-            .nodes
-            .get_mut(&self.main_channel_ordinal)
-            .into_iter()
-            .flat_map(|node| &mut node.server_uses);
-        for used in uses.filter(|used| used.server == self.server) {
-            (used.claim_count, used.last_released_at) = (used.claim_count - 1, Instant::now());
-        }
+        self.listing.claims.state.lock().update(&self.listing.main_channel, |node| {
+            for used in node.server_uses.iter_mut().filter(|used| used.server == self.server) {
+                (used.claim_count, used.last_released_at) = (used.claim_count - 1, Instant::now());
+            }
+        });
     }
 }

@@ -6,14 +6,15 @@ use http::HeaderMap;
 use tokio::time::timeout;
 
 use crate::link::channel::Channel;
+use crate::link::dial::DialSettings;
 use crate::link::dial::accept::accepted;
-use crate::link::dial::claims::Claims;
+use crate::link::dial::claims::Listing;
 use crate::link::dial::connection::{Connection, MainConnection, SharedConnectionState};
 use crate::link::dial::stream::{DialledStream, Role};
 use crate::link::router::MessageRouter;
 use crate::link::stream::driver::Driver;
 use crate::link::stream::network::Network;
-use crate::link::stream::serving::{Callbacks, Handling};
+use crate::link::stream::serving::Handling;
 use crate::peer::access::Permit;
 use crate::peer::identity::{NodeName, ServerIdentity, Token, set_header};
 use crate::sync::watch;
@@ -24,12 +25,11 @@ use crate::wire;
 
 /// The state that all channels to one dialled node share.
 pub(super) struct DialledNode {
-    pub(super) main_channel: Arc<Channel>,
+    pub(super) listing: Arc<Listing>,
     /// The random token by which the server recognizes the streams of the main channel.
     pub(super) main_channel_token: Token,
     pub(super) main_connection: watch::Sender<MainConnection>,
-    pub(super) server_claims: Arc<Claims>,
-    pub(super) callbacks: Option<Arc<dyn Callbacks>>,
+    pub(super) settings: DialSettings,
 }
 
 pub(super) struct Opener {
@@ -52,7 +52,7 @@ pub(super) struct Opener {
 
 impl Opener {
     pub(super) fn new(channel: Arc<Channel>, node: Arc<DialledNode>) -> Self {
-        let callbacks = node.callbacks.as_ref().filter(|_| channel.is_main());
+        let callbacks = node.settings.callbacks.as_ref().filter(|_| channel.is_main());
         Self {
             channel_token: if channel.is_main() { node.main_channel_token } else { Token::random() },
             open_attempts: 0,
@@ -88,7 +88,7 @@ impl Opener {
         let (options, address) = (channel.pool().options(), channel.address());
         options.access.check_peer_allowed(channel.id().into()).map_err(TransportError::Revoked)?;
         let connecting = async {
-            let (io, found) = match &options.connector {
+            let (io, found) = match &self.node.settings.connector {
                 Some(connector) => connector.connect_verified(address.clone()).await?,
                 None => (self.tcp_dialler.connect(address, &options.transport).await?, None),
             };
@@ -110,18 +110,16 @@ impl Opener {
             connected.map_err(|_| self.tcp_dialler.timed_out(limit))??;
         channel.counters().record_connection();
         let mut connection = Connection::new(connection, certificates);
-        let asked = self.node.server_claims.expected_server_name(channel);
+        let asked = self.node.listing.expected_server_name();
         let mut duplex = self.send_open_request(&mut streams, asked)?;
         let headers = accepted(&mut duplex, Some(&mut connection), limit).await;
         let headers = headers.map_err(|error| connection.prefer_connection_error(error))?;
         let shared = connection.shared.clone();
         let permit = self.acquire_permit(&shared)?;
         let is_proven = shared.certificates.as_ref().is_some_and(|shown| shown.node_ids() == [channel.id()]);
-        let (node, holder) = (self.node.clone(), shared.clone());
+        let (listing, holder) = (self.node.listing.clone(), shared.clone());
         let check = move |headers: &HeaderMap| {
-            if let Some(claim) =
-                node.server_claims.claim(&node.main_channel, ServerIdentity::read(headers), is_proven)?
-            {
+            if let Some(claim) = listing.claim(ServerIdentity::read(headers), is_proven)? {
                 let _ = holder.server_claim.set(claim);
             }
             Ok(())
@@ -136,7 +134,7 @@ impl Opener {
     }
 
     async fn open_secondary_stream(&mut self) -> Result<Box<DialledStream>, TransportError> {
-        self.node.main_channel.request_connection();
+        self.node.listing.main_channel.request_connection();
         // Wait for the main channel's connection. This needs no timeout, because the main channel's dial has one.
         let (mut streams, shared) = loop {
             match &*self.main_connection.borrow_and_update() {
@@ -152,10 +150,7 @@ impl Opener {
         };
         let role = Role::Secondary { _token: shared.secondary_streams.token() };
         let limit = self.channel.pool().options().connect_timeout;
-        let mut duplex = self.send_open_request(
-            &mut streams,
-            self.node.server_claims.expected_server_name(&self.node.main_channel),
-        )?;
+        let mut duplex = self.send_open_request(&mut streams, self.node.listing.expected_server_name())?;
         timeout(limit, streams.ready()).await.map_err(|_| TransportError::NoMoreStreams(limit))??;
         let headers = accepted(&mut duplex, None, limit).await?;
         Ok(self.start_driver(duplex, headers, self.acquire_permit(&shared)?, shared, role))
@@ -186,7 +181,7 @@ impl Opener {
         set_header(&mut headers, wire::DRAINING, self.draining_stream_number);
         set_header(&mut headers, wire::ORDER_KEY, (!channel.is_main()).then(|| channel.order_key()));
         set_header(&mut headers, wire::MAIN_STREAM, (!channel.is_main()).then_some(node.main_channel_token));
-        if let Some(callbacks) = node.callbacks.as_ref().filter(|_| channel.is_main()) {
+        if let Some(callbacks) = node.settings.callbacks.as_ref().filter(|_| channel.is_main()) {
             headers.insert(wire::NODE_ID, callbacks.claim());
         }
         #[cfg(feature = "testing")]

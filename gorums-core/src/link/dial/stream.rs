@@ -42,11 +42,11 @@ pub(super) enum Role {
 impl DialledStream {
     /// Runs the stream until it has to retire, or has ended.
     pub(super) async fn serve(&mut self) -> Result<(), End> {
-        let (shared, channel) = (self.connection_state.clone(), self.driver.channel().clone());
+        let shared = self.connection_state.clone();
         let asked = if let Role::Main(_, asked) = self.role { Some(asked) } else { None };
         let outdated = async {
             match asked {
-                Some(asked) => shared.server_claim.wait().await.wait_until_outdated(&channel, asked).await,
+                Some(asked) => shared.server_claim.wait().await.wait_until_outdated(asked).await,
                 None => pending().await,
             }
         };

@@ -1,14 +1,15 @@
 //! The nodes that related configurations have added, so that they share one connection to each.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use crate::id::NodeId;
 use crate::link::channel::Channel;
-use crate::link::dial;
-use crate::link::dial::claims::{Claims, IdSource};
+use crate::link::dial::claims::{Claims, IdSource, Listing};
+use crate::link::dial::{self, DialSettings};
+use crate::link::ids::Ordinal;
 use crate::link::node::{ChannelTaskFactory, Handle, Node};
 use crate::link::pool::Pool;
-use crate::link::stream::serving::Callbacks;
 use crate::peer::identity::ClusterId;
 use crate::sync::{Mutex, MutexGuard};
 
@@ -17,54 +18,48 @@ pub(crate) struct Directory {
     pub(crate) claims: Arc<Claims>,
     /// Where the ids of nodes that are added later come from, which decides how they are checked.
     pub(crate) naming: IdSource,
-    /// The services of this process that the dialled nodes may call back.
-    callbacks: Option<Arc<dyn Callbacks>>,
-    /// Held while nodes are added, so that no two have the same id and address.
-    add_lock: Mutex<()>,
-    /// All nodes, oldest first. A node whose address has changed appears twice while its old address is in use.
-    nodes: Mutex<Vec<Weak<Handle>>>,
+    /// Whether nodes are dialled over TCP, so that their addresses need a host and a port.
+    pub(crate) uses_tcp: bool,
+    /// Locked while nodes are added, so that no two have the same id and address. Empty once the directory is closed.
+    settings: Mutex<DialSettings>,
+    /// All nodes that are in use. A node whose address has changed appears twice while its old address is in use.
+    nodes: Mutex<BTreeMap<(NodeId, Ordinal), Weak<Handle>>>,
 }
 
 impl Directory {
-    pub(crate) fn new(pool: Arc<Pool>, naming: IdSource, callbacks: Option<Arc<dyn Callbacks>>) -> Arc<Self> {
-        let claims = Arc::default();
-        Arc::new(Self {
-            pool,
-            claims,
-            naming,
-            callbacks,
-            add_lock: Mutex::default(),
-            nodes: Mutex::default(),
-        })
+    pub(crate) fn new(pool: Arc<Pool>, naming: IdSource, settings: DialSettings) -> Arc<Self> {
+        let (uses_tcp, settings) = (settings.connector.is_none(), Mutex::new(settings));
+        Arc::new(Self { pool, claims: Arc::default(), naming, uses_tcp, settings, nodes: Mutex::default() })
     }
 
     /// Locks out other additions. Hold the guard from the check for existing nodes until the new ones are added.
-    pub(crate) fn lock_for_adding(&self) -> MutexGuard<'_, ()> {
-        self.add_lock.lock()
+    pub(crate) fn lock_for_adding(&self) -> MutexGuard<'_, DialSettings> {
+        self.settings.lock()
     }
 
-    /// The nodes that are still in use somewhere, the oldest first.
+    /// The nodes that are still in use somewhere.
     pub(crate) fn nodes(&self) -> Vec<Node> {
-        let mut nodes = self.nodes.lock();
-        nodes.retain(|node| node.strong_count() > 0);
-        nodes.iter().filter_map(Weak::upgrade).map(Node::from_handle).collect()
+        self.nodes.lock().values().filter_map(Weak::upgrade).map(Node::from_handle).collect()
     }
 
-    /// Adds a node. It is dialled, unless `local_task_factory` serves it in this process.
-    pub(crate) fn open(
+    /// Those of the nodes that have this id, the oldest first.
+    pub(crate) fn nodes_with_id(&self, id: NodeId) -> Vec<Node> {
+        let (nodes, range) = (self.nodes.lock(), (id, Ordinal(0))..=(id, Ordinal(u32::MAX)));
+        nodes.range(range).filter_map(|(_, node)| node.upgrade()).map(Node::from_handle).collect()
+    }
+
+    /// Adds a node that is dialled.
+    pub(crate) fn add_remote(
         self: &Arc<Self>,
+        settings: &DialSettings,
         id: NodeId,
-        address: Arc<str>,
+        address: &str,
         id_source: IdSource,
-        local_task_factory: Option<ChannelTaskFactory>,
     ) -> Node {
-        let new = if local_task_factory.is_some() { Channel::local } else { Channel::new };
-        let channel = new(self.pool.clone(), id, address);
-        let serve = local_task_factory.unwrap_or_else(|| {
-            self.claims.add_node(&channel, id_source);
-            Arc::new(dial::channel_task_factory(&channel, self.claims.clone(), self.callbacks.clone()))
-        });
-        self.add(channel, Some(serve))
+        let channel = Channel::new(self.pool.clone(), id, address.into());
+        let listing = self.claims.list(channel.clone(), id_source);
+        let task_factory = Arc::new(dial::channel_task_factory(listing.clone(), settings.clone()));
+        self.add(channel, Some(task_factory), Some(listing))
     }
 
     /// Adds the node of a channel. Without `task_factory`, no task writes its requests.
@@ -72,14 +67,20 @@ impl Directory {
         self: &Arc<Self>,
         channel: Arc<Channel>,
         task_factory: Option<ChannelTaskFactory>,
+        listing: Option<Arc<Listing>>,
     ) -> Node {
         #[cfg(feature = "metrics")]
         if let Some(metrics) = self.pool.metrics() {
             metrics.add_node(channel.ordinal(), channel.endpoint());
         }
-        let node = Node::owning_channel(self.clone(), channel, task_factory);
-        self.nodes.lock().push(node.downgrade());
+        let node = Node::owning_channel(self.clone(), channel, task_factory, listing);
+        self.nodes.lock().insert((node.id(), node.channel().ordinal()), Arc::downgrade(&node.handle));
         node
+    }
+
+    /// Forgets the node of a main channel, whose last handle is gone.
+    pub(super) fn remove(&self, channel: &Channel) {
+        self.nodes.lock().remove(&(channel.id(), channel.ordinal()));
     }
 
     /// Sets the cluster id that servers must have. If it has changed, redials all nodes that have a connection error,
@@ -87,19 +88,14 @@ impl Directory {
     pub(crate) fn set_cluster(&self, id: ClusterId) {
         if self.claims.cluster() != Some(id) {
             self.claims.set_cluster(id);
-            let nodes = self.nodes();
-            nodes
-                .iter()
-                .filter(|node| node.connect_error().is_some())
-                .for_each(|node| node.channel().request_redial());
+            self.nodes().iter().for_each(Node::redial_if_unreachable);
         }
     }
 
-    /// [Closes](Pool::close) the pool, and removes the services that nodes could call back.
-    pub(crate) async fn close(&self) {
-        self.pool.close().await;
-        if let Some(callbacks) = &self.callbacks {
-            callbacks.remove_services();
-        }
+    /// Begins to close the pool. From now on, only its tasks keep the user's connector and services, which may hold a handle.
+    pub(crate) fn begin_close(&self) {
+        self.pool.closing().cancel();
+        // Dropping them runs user code, so that waits until the lock is released.
+        let _settings = std::mem::take(&mut *self.settings.lock());
     }
 }

@@ -146,9 +146,6 @@ pub(crate) trait Callbacks: Send + Sync {
 
     /// Creates the state for handling the calls that a node makes back to this process over `channel`.
     fn handling(&self, channel: Arc<Channel>) -> Arc<dyn Handling>;
-
-    /// Withdraws the services that nodes could call back. Called once the pool has closed.
-    fn remove_services(&self);
 }
 
 /// Handles the requests that come over a dialled or local channel, in order across its streams.

@@ -28,8 +28,8 @@ pub(super) struct StreamId {
 pub(super) struct Accounts {
     limits: Limits,
     peers: BTreeMap<PeerId, Box<Account>>,
-    /// The nodes that have left the committee, each with the error with which its streams are refused.
-    former_members: BTreeMap<NodeId, Status>,
+    /// The nodes that have left the committee, each with the reason for which its streams are refused.
+    former_members: BTreeMap<NodeId, String>,
     holders: Holders,
     pub(super) counts: Counts,
     streams_opened: u64,
@@ -82,7 +82,7 @@ impl Accounts {
         if let PeerId::Node(id) = peer
             && let Some(refusal) = self.former_members.get(&id)
         {
-            return Err(refusal.clone());
+            return Err(Status::permission_denied(refusal));
         }
         self.check_ban(peer, now)
     }
@@ -101,7 +101,7 @@ impl Accounts {
         now: Instant,
     ) -> Result<(StreamId, Revocation), Status> {
         self.check_peer_allowed(peer, now)?;
-        self.prune_unused_accounts(now);
+        self.prune_if_doubled(now);
         if let Some((limit, connection)) = self.limits.per_peer.connections.zip(connection)
             && let Some(Account { connections, .. }) = self.peers.get(&peer).map(Box::as_ref)
             && connections.len() >= limit
@@ -144,7 +144,8 @@ impl Accounts {
         }
     }
 
-    pub(super) fn close_stream(&mut self, id: StreamId, now: Instant) {
+    /// Returns whether the account is kept although it has no streams any more.
+    pub(super) fn close_stream(&mut self, id: StreamId, now: Instant) -> bool {
         self.stop_counting_connection(id);
         let stream = self.change(id.peer, |account| account.streams.remove(&id.number));
         debug_assert!(
@@ -154,6 +155,7 @@ impl Accounts {
         if self.peers[&id.peer].is_unused(now) {
             self.peers.remove(&id.peer);
         }
+        self.peers.get(&id.peer).is_some_and(|account| account.is_departed())
     }
 
     /// Revokes all streams of a peer. Their memory counts as free at once, so that no other peer is evicted for it.
@@ -172,7 +174,7 @@ impl Accounts {
 
     /// Bans a peer, and revokes its streams. The ban replaces any earlier one, so a duration of zero lifts a ban.
     pub(super) fn ban(&mut self, peer: PeerId, duration: Duration, now: Instant) {
-        self.prune_unused_accounts(now);
+        self.prune_if_doubled(now);
         self.peers.entry(peer).or_default().ban_start_and_duration = Some((now, duration));
         self.counts.bans += u64::from(!duration.is_zero());
         if let Err(reason) = self.check_peer_allowed(peer, now) {
@@ -180,12 +182,12 @@ impl Accounts {
         }
     }
 
-    pub(super) fn change_committee(&mut self, removed_members: Vec<(NodeId, Status)>, members: &[NodeId]) {
+    pub(super) fn change_committee(&mut self, removed_members: Vec<(NodeId, String)>, members: &[NodeId]) {
         for id in members {
             self.former_members.remove(id);
         }
         for (id, reason) in removed_members {
-            self.revoke(id.into(), &reason);
+            self.revoke(id.into(), &Status::permission_denied(&reason));
             self.former_members.entry(id).or_insert(reason);
         }
     }
@@ -291,10 +293,18 @@ impl Accounts {
         result
     }
 
-    fn prune_unused_accounts(&mut self, now: Instant) {
+    /// Removes the unused accounts. Returns the time after which the account of a departed peer may next become unused.
+    pub(super) fn prune(&mut self, now: Instant) -> Option<Duration> {
+        self.peers.retain(|_, account| !account.is_unused(now));
+        self.prune_threshold = 2 * self.peers.len();
+        let departed = self.peers.values().filter(|account| account.is_departed());
+        departed.map(|account| account.remaining_ban(now).unwrap_or_default()).min()
+    }
+
+    /// Bounds the accounts of a flood of peers between two timed passes.
+    fn prune_if_doubled(&mut self, now: Instant) {
         if self.peers.len() > self.prune_threshold {
-            self.peers.retain(|_, account| !account.is_unused(now));
-            self.prune_threshold = 2 * self.peers.len();
+            self.prune(now);
         }
     }
 }
@@ -316,11 +326,12 @@ impl Account {
         Some(length.saturating_sub(now - start)).filter(|left| !left.is_zero())
     }
 
+    fn is_departed(&self) -> bool {
+        self.streams.is_empty() && self.memory_bytes == 0
+    }
+
     /// Whether the account can be removed: it has no streams, memory or ban, and its rates are at rest.
     fn is_unused(&self, now: Instant) -> bool {
-        self.streams.is_empty()
-            && self.memory_bytes == 0
-            && self.remaining_ban(now).is_none()
-            && self.rates.is_at_rest(now)
+        self.is_departed() && self.remaining_ban(now).is_none() && self.rates.is_at_rest(now)
     }
 }

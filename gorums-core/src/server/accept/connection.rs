@@ -17,12 +17,14 @@ use tokio_util::task::TaskTracker;
 use crate::parts::{Part, Parts};
 use crate::peer::access::ConnectionId;
 use crate::server::accept::handshake::{self, Accepted, Refused};
-use crate::server::accept::opening::{self, Opening, Origin, Refusal};
+use crate::server::accept::opening;
 use crate::server::accept::stream::NodeStream;
 #[cfg(feature = "grpc")]
 use crate::server::grpc;
+use crate::server::peers::origin::Origin;
+use crate::server::peers::refusal;
 use crate::server::tasks::Counted;
-use crate::server::{Incoming, Shared};
+use crate::server::{Incoming, Serving};
 use crate::transport::{Duplex, LeanStream, Opened, ServerConnection, TransportError};
 
 /// The parts of the task of a connection, in order.
@@ -34,7 +36,7 @@ const UNUSED: usize = 2;
 const HANG_UP_DELAY: Duration = Duration::from_millis(500);
 
 /// Serves a connection until it ends.
-pub(crate) async fn serve(server: Arc<Shared>, incoming: Incoming, id: ConnectionId) {
+pub(crate) async fn serve(server: Arc<Serving>, incoming: Incoming, id: ConnectionId) {
     let Incoming { io, address, verified } = incoming;
     // Boxed, so that what it takes is free again when it is done.
     let accepting = Box::pin(handshake::accept(&server, io));
@@ -63,7 +65,7 @@ pub(crate) async fn serve(server: Arc<Shared>, incoming: Incoming, id: Connectio
 }
 
 async fn run(
-    server: &Arc<Shared>,
+    server: &Arc<Serving>,
     mut connection: Box<ServerConnection>,
     origin: Origin,
 ) -> Result<(), TransportError> {
@@ -117,7 +119,7 @@ async fn unused(streams: &TaskTracker, limit: Duration) {
 }
 
 fn accept_stream(
-    server: &Arc<Shared>,
+    server: &Arc<Serving>,
     (request, mut respond, lean): Opened,
     origin: &Origin,
     streams: &TaskTracker,
@@ -150,26 +152,27 @@ fn accept_stream(
 
 /// Answers the request for a node stream. `None` if the stream was refused or is gone.
 async fn open(
-    server: Arc<Shared>,
+    server: Arc<Serving>,
     headers: HeaderMap,
     (body, mut respond, lean): (RecvStream, SendResponse<Bytes>, LeanStream),
     origin: Origin,
 ) -> Option<Box<NodeStream>> {
     let admitted = tokio::select! {
         biased;
-        admitted = opening::admit(&server, headers, &origin) => admitted,
+        admitted = refusal::admit(&server, &headers, &origin, None) => admitted,
         _ = poll_fn(|cx| respond.poll_reset(cx)) => return None,
     };
-    match admitted {
-        Ok(Opening { admitted, peer, response }) => {
-            let sink = respond.send_response(response, false).ok()?;
-            return Some(admitted.start(&server, peer, Duplex::accepted(sink, body, lean, origin.hop)));
-        }
-        // Fails if the client has reset the stream.
-        Err(Refusal::Status(status)) => {
-            drop(respond.send_response(opening::refused(&status, &origin.hop), true));
-        }
-        Err(Refusal::Outdated) => respond.send_reset(Reason::REFUSED_STREAM),
-    }
-    None
+    // Sending fails if the client has reset the stream.
+    let refuse = |status: &_| drop(respond.send_response(opening::refused(status, &origin.hop), true));
+    let client = admitted.inspect_err(refuse).ok()?;
+    let Some(fence) = server.fences.enter(&headers) else {
+        respond.send_reset(Reason::REFUSED_STREAM);
+        return None;
+    };
+    let accept = |response| {
+        respond
+            .send_response(response, false)
+            .map(|sink| Duplex::accepted(sink, body, lean, origin.hop.clone()))
+    };
+    NodeStream::open(&server, client, fence, headers, &origin, accept).ok()
 }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures_util::{Stream, StreamExt, stream};
+use futures_util::{Stream, StreamExt};
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpStream, ToSocketAddrs, lookup_host};
 use tokio::runtime::Handle;
@@ -26,14 +26,14 @@ use crate::id::NodeId;
 use crate::link::channel::Channel;
 use crate::peer::access::ConnectionId;
 use crate::peer::identity::ClusterId;
-use crate::server::Shared;
 use crate::server::accept::connection;
 use crate::server::callbacks::{LOCAL, Offered};
+use crate::server::handler::Methods;
 #[cfg(feature = "metrics")]
 use crate::server::metrics::ServerMetrics;
-use crate::server::peers::registry::Registry;
+use crate::server::peers::registry::Group;
 use crate::server::tasks::{Counted, ServerStats};
-use crate::sync::watch;
+use crate::server::{Serving, Shared};
 use crate::transport::{BoxedIo, Io, PeerCertificates, send_promptly};
 
 /// Pause after a failure to accept that may be temporary, such as too many open files.
@@ -178,7 +178,7 @@ impl Stream for TcpIncoming {
 /// # Ok(()) }
 /// ```
 pub struct BoundServer<S = TcpIncoming> {
-    shared: Arc<Shared>,
+    pub(super) server: Arc<Serving>,
     incoming: S,
 }
 
@@ -190,13 +190,18 @@ impl BoundServer {
 }
 
 impl<S> BoundServer<S> {
-    pub(crate) fn new(shared: Arc<Shared>, incoming: S) -> Self {
-        Self { shared, incoming }
+    pub(crate) fn new(server: Arc<Serving>, incoming: S) -> Self {
+        Self { server, incoming }
+    }
+
+    /// Lets the requests start that wait for the services.
+    pub(crate) fn offer(&self, methods: Methods) {
+        self.server.services.offer(methods.offered_by(&self.server.registry));
     }
 
     /// Returns a handle that can shut the server down, and find its peers and clients.
     pub fn handle(&self) -> ServerHandle {
-        ServerHandle { shared: self.shared.clone() }
+        ServerHandle { shared: self.server.shared.clone() }
     }
 }
 
@@ -222,72 +227,73 @@ where
     ///
     /// The same as for [`serve`](Self::serve).
     pub async fn serve_with_shutdown(self, signal: impl Future<Output = ()>) -> Result<(), ServerError> {
-        let Self { shared, incoming } = self;
-        let _aborted = AbortOnDrop(shared.clone());
+        let Self { server, incoming } = self;
+        let _aborted = AbortOnDrop(&server);
         // Sets the gauges to 0 when it is dropped, here or with the future.
         #[cfg(feature = "metrics")]
-        let metrics = shared.metrics.as_ref().map(|(name, every)| ServerMetrics::new(name, *every));
+        let metrics = server.metrics.as_ref().map(|(name, every)| ServerMetrics::new(name, *every));
         let publish = async {
             #[cfg(feature = "metrics")]
             if let Some(metrics) = &metrics {
-                return metrics.publish(&ServerHandle { shared: shared.clone() }).await;
+                return metrics.publish(&ServerHandle { shared: server.shared.clone() }).await;
             }
             pending::<Infallible>().await
         };
-        serve_itself(&shared);
+        serve_itself(&server);
         tokio::select! {
             biased;
-            () = shared.pool.closing().cancelled() => {}
+            () = server.pool.closing().cancelled() => {}
             () = signal => {}
-            never = follow_cluster_id(&shared) => match never {},
-            () = accept(&shared, incoming) => {}
+            never = follow_cluster_id(&server) => match never {},
+            never = server.pool.options().access.forget_departed_peers() => match never {},
+            () = accept(&server, incoming) => {}
             never = publish => match never {},
         }
-        shut_down(&shared).await;
+        shut_down(&server).await;
         Ok(())
     }
 }
 
-async fn follow_cluster_id(shared: &Shared) -> Infallible {
-    let mut ids = shared.cluster_id.clone();
+async fn follow_cluster_id(server: &Serving) -> Infallible {
+    let mut ids = server.cluster_id.clone();
     while ids.changed().await.is_ok() {
         let id = *ids.borrow_and_update();
-        id.inspect(|id| shared.registry.set_cluster_id(*id));
+        id.inspect(|id| server.registry.set_cluster_id(*id));
     }
     pending().await
 }
 
 /// Makes a server that is a member of a system one of its own peers.
-fn serve_itself(shared: &Shared) {
-    if let Some(id) = shared.registry.own_id() {
-        let channel = Channel::local(shared.pool.clone(), id, LOCAL.into());
-        let (services, registry) = (shared.services.clone(), Some(shared.registry.clone()));
-        shared.pool.spawn(Offered { services, registry }.serve_locally(channel.clone()));
-        shared.registry.add_local(channel);
+fn serve_itself(server: &Serving) {
+    if let Some(id) = server.registry.own_id() {
+        let channel = Channel::local(server.pool.clone(), id, LOCAL.into());
+        let (services, registry) = (server.services.clone(), Some(server.registry.clone()));
+        server.pool.spawn(Offered { services, registry }.serve_locally(channel.clone()));
+        server.registry.add_local(channel);
     }
 }
 
 /// Accepts connections until there are no more, and then waits until they have ended. Dropping the future
 /// closes the listener.
-async fn accept<S, I>(shared: &Arc<Shared>, incoming: S)
+async fn accept<S, I>(server: &Arc<Serving>, incoming: S)
 where
     S: Stream<Item = io::Result<I>>,
     I: Into<Incoming>,
 {
     let mut incoming = pin!(incoming);
-    let slots = Arc::new(Semaphore::new(shared.options.max_connections.min(Semaphore::MAX_PERMITS)));
+    let slots = Arc::new(Semaphore::new(server.options.max_connections.min(Semaphore::MAX_PERMITS)));
     let mut accepted = 0;
     // The semaphore is never closed.
     while let Ok(slot) = slots.clone().acquire_owned().await {
         match incoming.next().await {
             Some(Ok(io)) => {
                 accepted += 1;
-                let (server, incoming, id) = (shared.clone(), io.into(), ConnectionId::Own(accepted));
+                let (shared, incoming, id) = (server.clone(), io.into(), ConnectionId::Own(accepted));
                 let serving = async move {
-                    connection::serve(server, incoming, id).await;
+                    connection::serve(shared, incoming, id).await;
                     drop(slot);
                 };
-                shared.tasks.spawn(Counted::Connection, Box::pin(serving));
+                server.tasks.spawn(Counted::Connection, Box::pin(serving));
             }
             Some(Err(error)) => {
                 tracing::warn!(%error, "could not accept a connection");
@@ -296,8 +302,8 @@ where
             None => break,
         }
     }
-    shared.tasks.tracker.close();
-    shared.tasks.tracker.wait().await;
+    server.tasks.tracker.close();
+    server.tasks.tracker.wait().await;
 }
 
 impl_debug! { BoundServer<S> }
@@ -324,10 +330,6 @@ pub struct ServerHandle {
 }
 
 impl ServerHandle {
-    pub(crate) fn registry(&self) -> &Arc<Registry> {
-        &self.shared.registry
-    }
-
     /// Sets the [cluster id](crate::ServerBuilder::cluster_id) of a server that learns it while it runs. The streams of
     /// clients that expect another cluster end.
     pub fn set_cluster_id(&self, id: ClusterId) {
@@ -364,23 +366,23 @@ impl ServerHandle {
     /// The returned configuration does not change when peers connect or leave. Call this again to get the
     /// current peers.
     pub fn peers(&self) -> Configuration {
-        self.shared.registry.peers().borrow().clone()
+        self.shared.registry.connected(Group::Peers)
     }
 
     /// The clients that offer services, ordered by the ids that the server has given them.
     pub fn clients(&self) -> Configuration {
-        self.shared.registry.clients().borrow().clone()
+        self.shared.registry.connected(Group::Clients)
     }
 
     /// A stream that yields the current peers, and then the new set after each change. A slow reader gets the
     /// newest set, and may miss some in between.
     pub fn peer_changes(&self) -> impl Stream<Item = Configuration> + Send + Unpin + use<> {
-        changes(self.shared.registry.peers())
+        self.shared.registry.changes(Group::Peers)
     }
 
     /// A stream that yields the current clients, and then the new set after each change.
     pub fn client_changes(&self) -> impl Stream<Item = Configuration> + Send + Unpin + use<> {
-        changes(self.shared.registry.clients())
+        self.shared.registry.changes(Group::Clients)
     }
 
     /// Waits until `enough` returns true for the peers, as in `|peers| peers.len() == 3`, and returns them.
@@ -390,7 +392,7 @@ impl ServerHandle {
     ///
     /// You can drop the future and call this again.
     pub async fn wait_for_peers(&self, enough: impl FnMut(&Configuration) -> bool) -> Option<Configuration> {
-        self.wait_for(self.shared.registry.peers(), enough).await
+        self.wait_for(Group::Peers, enough).await
     }
 
     /// Waits until `enough` returns true for the clients, and returns them. `None` if the server is shut down
@@ -403,25 +405,21 @@ impl ServerHandle {
         &self,
         enough: impl FnMut(&Configuration) -> bool,
     ) -> Option<Configuration> {
-        self.wait_for(self.shared.registry.clients(), enough).await
+        self.wait_for(Group::Clients, enough).await
     }
 
     async fn wait_for(
         &self,
-        published: &watch::Sender<Configuration>,
+        group: Group,
         mut enough: impl FnMut(&Configuration) -> bool,
     ) -> Option<Configuration> {
-        // Not `wait_for` of the watch, which would call `enough` with a lock held.
-        let mut changes = changes(published);
-        let found = async {
-            while let Some(configuration) = changes.next().await {
-                if enough(&configuration) {
-                    return Some(configuration);
-                }
+        let mut changes = self.shared.registry.changes(group);
+        loop {
+            let nodes = self.shared.pool.closing().run_until_cancelled(changes.next()).await??;
+            if enough(&nodes) {
+                return Some(nodes);
             }
-            None
-        };
-        self.shared.pool.closing().run_until_cancelled(found).await?
+        }
     }
 
     /// Counts the connections, streams, running handlers and so on at this moment.
@@ -442,38 +440,27 @@ impl ServerHandle {
     ///
     /// The shutdown continues if you drop the future.
     pub async fn abort(&self) {
-        self.shared.pool.closing().cancel();
-        self.shared.tasks.abort();
-        self.shared.pool.abort_token().cancel();
+        abort_tasks(&self.shared);
         shut_down(&self.shared).await;
     }
-}
-
-fn changes(
-    published: &watch::Sender<Configuration>,
-) -> impl Stream<Item = Configuration> + Send + Unpin + use<> {
-    let next = async |mut published: watch::Receiver<Configuration>| {
-        published.changed().await.ok()?;
-        let configuration = published.borrow_and_update().clone();
-        Some((configuration, published))
-    };
-    let mut published = published.subscribe();
-    published.mark_changed();
-    Box::pin(stream::unfold(published, next))
 }
 
 impl_debug! { ServerHandle }
 
 /// Ends everything at once when serving is dropped instead of being shut down.
-struct AbortOnDrop(Arc<Shared>);
+struct AbortOnDrop<'a>(&'a Shared);
 
-impl Drop for AbortOnDrop {
+impl Drop for AbortOnDrop<'_> {
     fn drop(&mut self) {
-        self.0.pool.closing().cancel();
-        self.0.tasks.abort();
-        self.0.pool.abort_token().cancel();
+        abort_tasks(self.0);
         self.0.registry.clear();
     }
+}
+
+fn abort_tasks(shared: &Shared) {
+    shared.pool.closing().cancel();
+    shared.tasks.abort();
+    shared.pool.abort_token().cancel();
 }
 
 async fn shut_down(shared: &Shared) {

@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
@@ -21,10 +21,13 @@ use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
 use crate::error::ServerError;
 use crate::id::NodeId;
 use crate::peer::access::ConnectionId;
-use crate::server::accept::opening::{self, Opening, Origin, Refusal};
+use crate::server::accept::opening;
+use crate::server::accept::stream::NodeStream;
 use crate::server::grpc::GrpcPeer;
+use crate::server::peers::origin::Origin;
+use crate::server::peers::refusal;
 use crate::server::tasks::Counted;
-use crate::server::{Incoming, ServerBuilder, ServerHandle, Shared};
+use crate::server::{BoundServer, Incoming, ServerBuilder, ServerHandle, Serving};
 use crate::transport::{Duplex, PeerCertificates, tls};
 use crate::wire;
 
@@ -60,6 +63,7 @@ use crate::wire;
 #[derive(Clone)]
 pub struct MountedServer {
     handle: ServerHandle,
+    server: Weak<Serving>,
     /// Absent if a `System` decides when the server stops.
     _stop: Option<Arc<DropGuard>>,
 }
@@ -68,8 +72,8 @@ impl MountedServer {
     /// The path of all requests for this service, for `axum::Router::route_service`.
     pub const PATH: &'static str = wire::NODE_STREAM;
 
-    pub(crate) fn new(handle: ServerHandle, stop: Option<DropGuard>) -> Self {
-        Self { handle, _stop: stop.map(Arc::new) }
+    pub(crate) fn new<S>(bound: &BoundServer<S>, stop: Option<DropGuard>) -> Self {
+        Self { handle: bound.handle(), server: Arc::downgrade(&bound.server), _stop: stop.map(Arc::new) }
     }
 
     /// Returns a handle that can shut the server down, and find its peers and clients.
@@ -98,7 +102,7 @@ where
     fn call(&mut self, request: Request<B>) -> Self::Future {
         let (server, request) = (self.clone(), request.map(Body::new));
         Box::pin(async move {
-            let opened = open(server.handle.shared.clone(), request).await;
+            let opened = open(server.server.upgrade(), request).await;
             Ok(opened.unwrap_or_else(|refusal| refusal.map(|()| Body::empty())))
         })
     }
@@ -107,22 +111,27 @@ where
 impl_debug! { MountedServer }
 
 /// Starts a node stream, or returns the response that refuses it.
-async fn open(server: Arc<Shared>, request: Request<Body>) -> Result<Response<Body>, Response<()>> {
+async fn open(server: Option<Arc<Serving>>, request: Request<Body>) -> Result<Response<Body>, Response<()>> {
+    const SHUTS_DOWN: &str = "the node shuts down";
     let (mut head, body) = request.into_parts();
     let origin = origin(std::mem::take(&mut head.extensions));
     opening::misdirected(&head, &origin.hop).map_or(Ok(()), Err)?;
-    let admitting = server.pool.closing().run_until_cancelled(opening::admit(&server, head.headers, &origin));
-    let admitted =
-        admitting.await.unwrap_or(Err(Refusal::Status(Status::unavailable("the node shuts down"))));
-    let Opening { admitted, peer, response } = admitted.map_err(|refusal| {
-        let status = match refusal {
-            Refusal::Status(status) => status,
-            Refusal::Outdated => Status::unavailable("the client has opened a newer stream"),
-        };
-        opening::refused(&status, &origin.hop)
-    })?;
-    let (duplex, body) = Duplex::mounted(body);
-    let (stream, shared) = (admitted.start(&server, peer, duplex), server.clone());
+    let unavailable = |reason| opening::refused(&Status::unavailable(reason), &origin.hop);
+    let server = server.ok_or_else(|| unavailable(SHUTS_DOWN))?;
+    let admitting =
+        server.pool.closing().run_until_cancelled(refusal::admit(&server, &head.headers, &origin, None));
+    let admitted = admitting.await.ok_or_else(|| unavailable(SHUTS_DOWN))?;
+    let client = admitted.map_err(|status| opening::refused(&status, &origin.hop))?;
+    let fence = server
+        .fences
+        .enter(&head.headers)
+        .ok_or_else(|| unavailable("the client has opened a newer stream"))?;
+    let ((duplex, body), mut response) = (Duplex::mounted(body), Response::default());
+    let Ok(stream) = NodeStream::open(&server, client, fence, head.headers, &origin, |accepted| {
+        response = accepted;
+        Ok::<_, Infallible>(duplex)
+    });
+    let shared = server.shared.clone();
     server.tasks.spawn(Counted::Stream, Box::pin(async move { stream.run(&shared).await }));
     Ok(response.map(|()| Body::new(body)))
 }
@@ -188,7 +197,7 @@ impl ServerBuilder {
         let runtime = self.check_mount()?;
         let bound = self.with_incoming(stream::pending::<io::Result<Incoming>>());
         let stop = CancellationToken::new();
-        let mounted = MountedServer::new(bound.handle(), Some(stop.clone().drop_guard()));
+        let mounted = MountedServer::new(&bound, Some(stop.clone().drop_guard()));
         runtime.spawn(bound.serve_with_shutdown(stop.cancelled_owned()));
         Ok(mounted)
     }

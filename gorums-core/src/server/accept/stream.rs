@@ -5,8 +5,10 @@ use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
 
+use http::{HeaderMap, Response};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use tonic::metadata::MetadataMap;
 
 use crate::link::channel::{Channel, KeepOpenGuard};
 use crate::link::router::MessageRouter;
@@ -14,96 +16,17 @@ use crate::link::stream::driver::{Driver, End};
 use crate::link::stream::network::Network;
 use crate::peer::access::Permit;
 use crate::peer::identity::NodeName;
-use crate::server::Shared;
-use crate::server::accept::opening::Origin;
+use crate::server::accept::opening;
 use crate::server::dispatch::Dispatcher;
 use crate::server::dispatch::fence::{Fence, Handover};
 use crate::server::dispatch::session::{Peer, Session};
 use crate::server::peers::metered::with_limits;
+use crate::server::peers::origin::Origin;
+use crate::server::peers::refusal::Admitted;
 use crate::server::peers::registry::{Caller, Claim, Registration};
+use crate::server::{Serving, Shared};
 use crate::transport::{Duplex, TransportError};
-use crate::wire::{self, FrameError, LoadReport};
-
-/// A stream that has its place among those of the server.
-pub(crate) struct Admitted {
-    fence: Fence,
-    registration: Registration,
-    caller: Caller,
-    /// Cancelled when the requests of the stream that this one follows have had their turns.
-    after: Option<CancellationToken>,
-    hold: Option<KeepOpenGuard>,
-    /// The report that goes with the headers of the response.
-    load: LoadReport,
-    permit: Arc<Permit>,
-    closer: Option<CancellationToken>,
-}
-
-impl Admitted {
-    /// `main` is given for the stream of an order key other than 0.
-    pub(crate) fn new(
-        server: &Shared,
-        fence: Fence,
-        claim: Claim,
-        main: Option<Caller>,
-        permit: Arc<Permit>,
-        origin: &Origin,
-    ) -> Self {
-        let (registration, after) = if let Some(Handover { registration, passed }) = fence.take_over(claim) {
-            (registration, Some(passed))
-        } else {
-            let address = origin.address.map_or_else(|| "unknown".into(), |address| address.to_string());
-            let channel = |id| Channel::new(server.pool.clone(), id, address.into());
-            // Only the main stream carries calls back.
-            let claim = if main.is_some() { Claim::Plain } else { claim };
-            (server.registry.enter(claim, fence.has_name(), channel), None)
-        };
-        let hold = main.as_ref().and_then(|main| main.node.as_ref()).map(|node| node.channel().keep_open());
-        let caller = main.unwrap_or_else(|| Caller { claim, node: registration.node().cloned() });
-        fence.set_caller(caller.clone());
-        let (load, _) = server.services.overloads().report(Instant::now());
-        Self { fence, registration, caller, after, hold, load, permit, closer: origin.closer().cloned() }
-    }
-
-    pub(crate) fn caller(&self) -> &Caller {
-        &self.caller
-    }
-
-    pub(crate) fn load(&self) -> &LoadReport {
-        &self.load
-    }
-
-    /// The stream is boxed, because each future that it is passed through would have room for a copy.
-    pub(crate) fn start(self, server: &Shared, peer: Peer, duplex: Duplex) -> Box<NodeStream> {
-        let Self { fence, registration, caller, after, hold, load, permit, closer } = self;
-        let channel = registration.channel().clone();
-        let (outbox, registry) = (channel.open_stream(), Some(server.registry.clone()));
-        let session = Session::new(peer, channel.clone(), outbox.clone(), server.tasks.clone(), registry);
-        let dispatcher = Dispatcher::new(server.services.clone(), session.clone())
-            .after(after)
-            .reported(load)
-            .with_expired_requests(fence.expired_requests());
-        let (passed, headers) = (dispatcher.passed(), session.peer().metadata.as_ref());
-        #[cfg(feature = "testing")]
-        channel.tag.set_from(headers.get(crate::wire::STREAM));
-        let mut router = MessageRouter::new(channel, outbox, Some(with_limits(dispatcher)));
-        #[cfg(feature = "testing")]
-        let duplex = duplex.traced(headers.get(wire::STREAM), crate::id::Initiator::Server);
-        let mut network = Network::new(duplex, &router, &permit);
-        network.apply_peer_headers(&mut router, headers);
-        Box::new(NodeStream {
-            driver: Driver::new(network, router),
-            registration: Some(registration),
-            fence,
-            passed,
-            expected: NodeName::read(headers),
-            compression: wire::compression(headers).cloned(),
-            claim: caller.claim,
-            hold,
-            permit,
-            closer,
-        })
-    }
-}
+use crate::wire::{self, FrameError};
 
 pub(crate) struct NodeStream {
     driver: Driver<Network>,
@@ -123,6 +46,74 @@ pub(crate) struct NodeStream {
 }
 
 impl NodeStream {
+    /// Gives a stream its place among those of the server, and accepts it with `respond`.
+    ///
+    /// The stream is boxed, because each future that it is passed through would have room for a copy.
+    pub(crate) fn open<E>(
+        server: &Serving,
+        Admitted { claim, certificates, permit, main }: Admitted,
+        fence: Fence,
+        headers: HeaderMap,
+        origin: &Origin,
+        respond: impl FnOnce(Response<()>) -> Result<Duplex, E>,
+    ) -> Result<Box<Self>, E> {
+        let (registration, after) = if let Some(Handover { registration, passed }) = fence.take_over(claim) {
+            (registration, Some(passed))
+        } else {
+            let address = origin.address.map_or_else(|| "unknown".into(), |address| address.to_string());
+            let channel = |id| Channel::new(server.pool.clone(), id, address.into());
+            // Only the main stream carries calls back.
+            let claim = if main.is_some() { Claim::Plain } else { claim };
+            (server.registry.enter(claim, fence.has_name(), channel), None)
+        };
+        let hold = main.as_ref().and_then(|main| main.node.as_ref()).map(|node| node.channel().keep_open());
+        let caller = main.unwrap_or_else(|| Caller { claim, node: registration.node().cloned() });
+        // Before the response, after which the client may open further streams.
+        fence.set_caller(caller.clone());
+        if origin.hop.is_rust_node() {
+            let _ = origin.first.set(caller.clone());
+        }
+        let (load, _) = server.services.overloads().report(Instant::now());
+        let duplex = respond(opening::accepted(&headers, &origin.hop, server.registry.identity(), &load))?;
+
+        let peer = Peer {
+            address: origin.address,
+            metadata: MetadataMap::from_headers(headers),
+            certificates,
+            permit: Some(permit.clone()),
+            node: caller.node,
+            #[cfg(feature = "mount")]
+            extensions: origin.extensions.clone(),
+        };
+        let channel = registration.channel().clone();
+        let (outbox, registry) = (channel.open_stream(), Some(server.registry.clone()));
+        let session = Session::new(peer, channel.clone(), outbox.clone(), server.tasks.clone(), registry);
+        let dispatcher = Dispatcher::new(server.services.clone(), session.clone())
+            .after(after)
+            .reported(load)
+            .with_expired_requests(fence.expired_requests());
+        let (passed, headers) = (dispatcher.passed(), session.peer().metadata.as_ref());
+        #[cfg(feature = "testing")]
+        channel.tag.set_from(headers.get(wire::STREAM));
+        let mut router = MessageRouter::new(channel, outbox, Some(with_limits(dispatcher)));
+        #[cfg(feature = "testing")]
+        let duplex = duplex.traced(headers.get(wire::STREAM), crate::id::Initiator::Server);
+        let mut network = Network::new(duplex, &router, &permit);
+        network.apply_peer_headers(&mut router, headers);
+        Ok(Box::new(Self {
+            driver: Driver::new(network, router),
+            registration: Some(registration),
+            fence,
+            passed,
+            expected: NodeName::read(headers),
+            compression: wire::compression(headers).cloned(),
+            claim,
+            hold,
+            permit,
+            closer: origin.closer().cloned(),
+        }))
+    }
+
     pub(crate) async fn run(mut self: Box<Self>, server: &Shared) {
         let Err(mut end) = self.serve(server).await;
         if let End::Lost(error @ TransportError::Frame(FrameError::Compressed)) = &mut end

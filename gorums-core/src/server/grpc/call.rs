@@ -8,19 +8,16 @@ use futures_util::FutureExt;
 use h2::RecvStream;
 use h2::server::SendResponse;
 use http::request::Parts;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 use tonic::Status;
-use tonic::metadata::MetadataMap;
 
 use super::body::RequestBody;
 use super::reply::{Gone, Reply};
 use super::{GrpcPeer, Route};
-use crate::server::Shared;
-use crate::server::accept::opening::Origin;
+use crate::server::Serving;
 use crate::server::handler::replier::panic_text;
-use crate::server::peers::authenticate::{Authenticated, authenticate};
-use crate::server::peers::connect::ConnectRequest;
-use crate::server::peers::registry::Claim;
+use crate::server::peers::origin::Origin;
+use crate::server::peers::refusal::{self, Admitted};
 use crate::wire;
 
 /// Runs a call until the response has been handed over or the client has gone.
@@ -29,7 +26,7 @@ use crate::wire;
 ///
 /// Dropping it resets the stream, and ends the body of the request.
 pub(in crate::server) async fn run(
-    server: Arc<Shared>,
+    server: Arc<Serving>,
     route: Route,
     head: Parts,
     body: RecvStream,
@@ -49,22 +46,16 @@ pub(in crate::server) async fn run(
 }
 
 async fn serve(
-    server: &Shared,
+    server: &Serving,
     route: &Route,
     (mut head, body): (Parts, RecvStream),
     origin: Origin,
     reply: &mut Reply,
 ) -> Result<(), Gone> {
-    let Authenticated { certificates, permit, .. } = match reply
-        .unless_gone(admit(server, &head, &origin))
-        .await?
-    {
-        Ok(client) => client,
-        Err(status) => {
-            server.refusals.log(origin.address, format_args!("{:?}: {}", status.code(), status.message()));
-            reply.fail(&status);
-            return Ok(());
-        }
+    let admitting = refusal::admit(server, &head.headers, &origin, Some(head.uri.path()));
+    let admitted = reply.unless_gone(admitting).await?;
+    let Ok(Admitted { certificates, permit, .. }) = admitted.inspect_err(|status| reply.fail(status)) else {
+        return Ok(());
     };
     head.extensions.insert(GrpcPeer { address: origin.address, certificates });
     let (body, _guard) = RequestBody::new(body);
@@ -82,27 +73,6 @@ async fn serve(
     reply.fail(&Status::cancelled(reason.message()));
     origin.hang_up();
     Ok(())
-}
-
-/// Checks the identity and the limits of the client, and asks the connect hooks.
-async fn admit(server: &Shared, head: &Parts, origin: &Origin) -> Result<Authenticated, Status> {
-    let client = authenticate(server, Claim::of(&head.headers), origin)?;
-    if client.permit.is_metered() {
-        client.permit.admit_request(0, Instant::now())?;
-    }
-    if server.hooks.is_empty() {
-        return Ok(client);
-    }
-    let request = ConnectRequest {
-        address: origin.address,
-        metadata: MetadataMap::from_headers(head.headers.clone()),
-        claim: client.claim,
-        certificates: client.certificates.clone(),
-        grpc_path: Some(head.uri.path().into()),
-        #[cfg(feature = "mount")]
-        extensions: Arc::default(),
-    };
-    server.hooks.ask(request, server.options.handshake_timeout).await.map(|()| client)
 }
 
 /// How long the client waits.

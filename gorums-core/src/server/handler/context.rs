@@ -16,9 +16,8 @@ use crate::link::node::Node;
 use crate::peer::access::PeerId;
 use crate::server::dispatch::session::Session;
 use crate::server::handler::active::Active;
-use crate::server::peers::registry::Registry;
+use crate::server::peers::registry::Group;
 use crate::server::tasks::Counted;
-use crate::sync::watch;
 use crate::transport::PeerCertificates;
 
 /// What a handler knows about its request: who sent it, its deadline, and its metadata.
@@ -147,17 +146,17 @@ impl ServerContext {
 
     /// The members of this system that are connected to this process, and this process itself, ordered by id.
     pub fn peers(&self) -> Configuration {
-        self.connected(Registry::peers)
+        self.connected(Group::Peers)
     }
 
     /// The clients of this process that offer services, ordered by id.
     pub fn clients(&self) -> Configuration {
-        self.connected(Registry::clients)
+        self.connected(Group::Clients)
     }
 
-    fn connected(&self, whom: fn(&Registry) -> &watch::Sender<Configuration>) -> Configuration {
+    fn connected(&self, group: Group) -> Configuration {
         match self.session().registry() {
-            Some(registry) => whom(registry).borrow().clone(),
+            Some(registry) => registry.connected(group),
             None => Configuration::from_nodes(self.session().channel().pool().clone(), Vec::new()),
         }
     }

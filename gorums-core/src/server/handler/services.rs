@@ -1,23 +1,21 @@
 //! The services that a process offers: given at once, or after its streams have been opened.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use tokio_util::sync::CancellationToken;
 
 use crate::server::handler::Methods;
 use crate::server::overload::load::Overloads;
-use crate::sync::Mutex;
 
 /// Where the dispatchers of a process find its methods.
 ///
-/// A service may hold the configuration through which it can be called, and so itself: taking the services
-/// [away](Self::withdraw) at the end frees both.
+/// A service may hold the configuration or the handle of its own server. So no handle may keep these once it is closed.
 ///
 /// By default, they are to be [offered](Self::offer) later, and requests wait for them.
 #[derive(Clone, Default)]
 pub(crate) struct Services {
-    /// None before they are offered, and after they were withdrawn.
-    methods: Arc<Mutex<Arc<Methods>>>,
+    /// Empty before they are offered.
+    methods: Arc<OnceLock<Arc<Methods>>>,
     offered: CancellationToken,
     overloads: Arc<Overloads>,
 }
@@ -31,7 +29,7 @@ impl Services {
     }
 
     pub(crate) fn offer(&self, methods: Methods) {
-        *self.methods.lock() = methods.finish();
+        self.methods.get_or_init(|| methods.finish());
         self.offered.cancel();
     }
 
@@ -45,12 +43,6 @@ impl Services {
     }
 
     pub(crate) fn methods(&self) -> Arc<Methods> {
-        self.methods.lock().clone()
-    }
-
-    /// Drops the services, as soon as no handler uses them any more.
-    pub(crate) fn withdraw(&self) {
-        let methods = std::mem::take(&mut *self.methods.lock());
-        drop(methods);
+        self.methods.get().cloned().unwrap_or_default()
     }
 }

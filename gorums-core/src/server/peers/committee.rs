@@ -31,11 +31,10 @@ impl ServerHandle {
         committee.enforce(previous.into_iter(), &pool.options().access, security.pins());
         if let Some(members) = members {
             committee.pin(members.pool().options().security.pins());
-            members.redial_unreachable();
-            members
-                .iter()
-                .filter(|node| !node.is_connected())
-                .for_each(|node| node.channel().request_connection());
+            for node in members.iter().filter(|node| !node.is_connected()) {
+                node.redial_if_unreachable();
+                node.channel().request_connection();
+            }
             registry.set_configuration(members);
         }
         Ok(())
@@ -70,7 +69,7 @@ impl ServerHandle {
         let peer = peer.into();
         self.ban(peer, Duration::ZERO);
         if let PeerId::Node(id) = peer {
-            self.shared.registry.peer_seen(id);
+            self.shared.registry.redial(id);
         }
     }
 }

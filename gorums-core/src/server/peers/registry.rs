@@ -1,8 +1,11 @@
-//! Who is connected to a server and can be called back: the peers that it knows, and clients that offer services.
+//! The members of a server, and who is connected to it and can be called back: those members, and clients that offer services.
+//!
+//! The builder, membership views and committees all write this one set of members. Only a committee also shuts out those that leave.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock, Weak};
 
+use futures_util::{Stream, stream};
 use http::HeaderMap;
 
 use crate::configuration::Configuration;
@@ -61,16 +64,22 @@ impl Claim {
     }
 }
 
+/// The two kinds of connected nodes that a server can call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Group {
+    /// The members, and this process.
+    Peers,
+    /// The clients that offer services.
+    Clients,
+}
+
 pub(crate) struct Registry {
     pool: Arc<Pool>,
     own: Option<NodeId>,
     state: Mutex<State>,
-    /// Each holds what `state` says, and changes with it.
-    peers: watch::Sender<Configuration>,
-    clients: watch::Sender<Configuration>,
-    /// Where this process dials the members, if it does.
-    dialled: OnceLock<Weak<Directory>>,
-    /// The configuration of the current committee, which the system owns.
+    /// For each [`Group`], signals that it has changed.
+    changed: [watch::Sender<()>; 2],
+    /// The configuration with which this process dials the members, if it is a system. The system owns it.
     configuration: OnceLock<Weak<Mutex<Configuration>>>,
     identity: watch::Sender<ServerIdentity>,
 }
@@ -80,10 +89,11 @@ struct State {
     /// The members, and the [epoch](crate::membership::View::epoch) of their view; 0 if they were given to the server.
     known: BTreeSet<NodeId>,
     epoch: u64,
-    /// The streams of each node that says it is a peer: it may become one. The newest stream is the last one; others may have
-    /// another process at their end.
-    peers: BTreeMap<NodeId, Vec<Node>>,
-    clients: BTreeMap<NodeId, Vec<Node>>,
+    /// The streams of each client, and of each node that says it is a member: it may become one. The newest stream is the last
+    /// one; others may have another process at their end.
+    streams: BTreeMap<NodeId, Vec<Node>>,
+    /// The configuration of each [`Group`]. It is built only when somebody asks for it, so that connecting costs no scan.
+    snapshots: [Option<Configuration>; 2],
     numbered: u32,
 }
 
@@ -95,23 +105,12 @@ pub(crate) struct Registration {
 }
 
 impl Registry {
-    pub(crate) fn new(pool: Arc<Pool>, membership: Membership) -> Arc<Self> {
-        let nobody = Configuration::from_nodes(pool.clone(), Vec::new());
-        let (peers, clients) = (watch::Sender::new(nobody.clone()), watch::Sender::new(nobody));
-        let Membership { own, known } = membership;
+    pub(crate) fn new(pool: Arc<Pool>, Membership { own, known }: Membership) -> Arc<Self> {
         let state = Mutex::new(State { known, ..State::default() });
         let identity =
             ServerIdentity { instance: Token::random(), name: NodeName { node: own, cluster: None } };
-        Arc::new(Self {
-            pool,
-            own,
-            state,
-            peers,
-            clients,
-            dialled: OnceLock::new(),
-            configuration: OnceLock::new(),
-            identity: watch::Sender::new(identity),
-        })
+        let (changed, configuration) = Default::default();
+        Arc::new(Self { pool, own, state, changed, configuration, identity: watch::Sender::new(identity) })
     }
 
     /// Who this server says it is.
@@ -126,9 +125,7 @@ impl Registry {
     /// Sets the cluster of this server, and of the members that it dials.
     pub(crate) fn set_cluster_id(&self, id: ClusterId) {
         self.identity.send_if_modified(|identity| identity.name.cluster.replace(id) != Some(id));
-        if let Some(dialled) = self.dialled.get().and_then(Weak::upgrade) {
-            dialled.set_cluster(id);
-        }
+        self.dialled().inspect(|dialled| dialled.set_cluster(id));
     }
 
     /// Fails if a client means another server. A client outside the cluster may use ids that no member has as mere labels.
@@ -163,17 +160,16 @@ impl Registry {
 
     /// Whether a node that can be called is a member, a client or this process. Others only say that they are members.
     pub(crate) fn knows(&self, id: NodeId) -> bool {
-        id.get() >= FIRST_CLIENT || self.own == Some(id) || self.is_member(id)
+        id.get() >= FIRST_CLIENT || self.group_of(&self.state.lock(), id).is_some()
     }
 
     /// These are the members from now on, unless a newer view was followed before. Those that leave stay connected.
     pub(crate) fn follow(&self, epoch: u64, members: impl Iterator<Item = NodeId>) {
-        if self.replace_members(Some(epoch), members).is_none() {
-            return;
+        if self.replace_members(Some(epoch), members).is_some() {
+            // The others are to have this process among their peers, too.
+            let dialled = self.dialled().map(|dialled| dialled.nodes()).unwrap_or_default();
+            dialled.iter().for_each(|node| node.channel().request_connection());
         }
-        // The others are to have this process among their peers, too.
-        let dialled = self.dialled.get().and_then(Weak::upgrade);
-        dialled.iter().flat_map(|pool| pool.nodes()).for_each(|node| node.channel().request_connection());
     }
 
     /// Replaces the members, for both views and committees, and returns the previous ones. Only a view has an `epoch`.
@@ -189,13 +185,16 @@ impl Registry {
         }
         state.epoch = epoch.unwrap_or(state.epoch);
         let previous = std::mem::replace(&mut state.known, members);
-        self.publish_peers(&state);
+        self.invalidate(&mut state, Group::Peers);
         Some(previous)
     }
 
-    /// Lets new committees replace the configuration of a system.
+    /// Sets the configuration with which a system dials the members. New committees replace it.
     pub(crate) fn manage(&self, configuration: &Arc<Mutex<Configuration>>) {
         self.configuration.get_or_init(|| Arc::downgrade(configuration));
+        if let Some(cluster) = self.identity().cluster_id().or_else(|| self.configuration()?.cluster_id()) {
+            self.set_cluster_id(cluster);
+        }
     }
 
     pub(crate) fn configuration(&self) -> Option<Configuration> {
@@ -209,44 +208,59 @@ impl Registry {
         }
     }
 
-    /// The connected peers and this process, by id.
-    pub(crate) fn peers(&self) -> &watch::Sender<Configuration> {
-        &self.peers
+    fn dialled(&self) -> Option<Arc<Directory>> {
+        self.configuration()?.members().directory().cloned()
     }
 
-    /// The clients that can be called back, by id.
-    pub(crate) fn clients(&self) -> &watch::Sender<Configuration> {
-        &self.clients
+    /// Ends the back-off for a member that can be dialled again, for example because it has connected to this server.
+    pub(crate) fn redial(&self, id: NodeId) {
+        let dialled = self.dialled().map(|dialled| dialled.nodes_with_id(id)).unwrap_or_default();
+        dialled.iter().for_each(|node| node.channel().request_redial());
     }
 
-    /// Sets the configuration that dials the members. When a member connects to this server, it is dialled at once.
-    pub(crate) fn dialled_by(&self, members: &Configuration) {
-        let Some(directory) = members.members().directory() else { return };
-        self.dialled.get_or_init(|| Arc::downgrade(directory));
-        if let Some(cluster) = self.identity().cluster_id().or(directory.claims.cluster()) {
-            self.set_cluster_id(cluster);
+    /// The connected nodes of a group, ordered by id.
+    pub(crate) fn connected(&self, group: Group) -> Configuration {
+        let mut state = self.state.lock();
+        if let Some(snapshot) = &state.snapshots[group as usize] {
+            return snapshot.clone();
         }
+        let first_client = NodeId::new(FIRST_CLIENT).unwrap_or(NodeId::MAX);
+        let streams = match group {
+            Group::Peers => state.streams.range(..first_client),
+            Group::Clients => state.streams.range(first_client..),
+        };
+        let known = streams.filter(|(id, _)| self.group_of(&state, **id).is_some());
+        let nodes = known.filter_map(|(_, streams)| streams.last().cloned()).collect();
+        state.snapshots[group as usize].insert(Configuration::from_nodes(self.pool.clone(), nodes)).clone()
     }
 
-    /// A member has connected, so it can be dialled.
-    pub(crate) fn peer_seen(&self, id: NodeId) {
-        let Some(pool) = self.dialled.get().and_then(Weak::upgrade) else { return };
-        pool.nodes().iter().filter(|node| node.id() == id).for_each(|node| node.channel().request_redial());
+    /// Yields the connected nodes of a group at once, and after each change. Ends when the server and its handles are gone.
+    pub(crate) fn changes(
+        self: &Arc<Self>,
+        group: Group,
+    ) -> impl Stream<Item = Configuration> + Send + Unpin + use<> {
+        let mut changed = self.changed[group as usize].subscribe();
+        changed.mark_changed();
+        let watched = (changed, Arc::downgrade(self), self.pool.clone());
+        Box::pin(stream::unfold(watched, move |(mut changed, registry, pool)| async move {
+            changed.changed().await.ok()?;
+            let nobody = || Configuration::from_nodes(pool.clone(), Vec::new());
+            let nodes = registry.upgrade().map_or_else(nobody, |registry| registry.connected(group));
+            Some((nodes, (changed, registry, pool)))
+        }))
     }
 
     /// Adds this process to its own peers.
     pub(crate) fn add_local(&self, channel: Arc<Channel>) {
-        let mut state = self.state.lock();
-        state.peers.insert(channel.id(), vec![Node::borrowing_channel(channel)]);
-        self.publish_peers(&state);
+        self.add_stream(&mut self.state.lock(), Node::borrowing_channel(channel));
     }
 
     /// The server is shut down: nobody can be called any more.
     pub(crate) fn clear(&self) {
         let mut state = self.state.lock();
-        (state.peers, state.clients) = (BTreeMap::new(), BTreeMap::new());
-        self.publish_peers(&state);
-        self.publish(state.clients.values(), &self.clients);
+        state.streams.clear();
+        self.invalidate(&mut state, Group::Peers);
+        self.invalidate(&mut state, Group::Clients);
     }
 
     /// Gives a new stream its place. `channel` makes the channel of a node with the id that it gets. If the client has a
@@ -257,82 +271,63 @@ impl Registry {
         has_name: bool,
         channel: impl FnOnce(NodeId) -> Arc<Channel>,
     ) -> Registration {
-        let mut state = self.state.lock();
-        let (channel, node) = match claim {
-            Claim::Peer(id) if id.get() < FIRST_CLIENT && self.own.is_some_and(|own| own != id) => {
-                let is_known = state.known.contains(&id);
-                if is_known {
-                    self.peer_seen(id);
-                }
-                let channel = channel(id);
-                let node = Node::borrowing_channel(channel.clone());
-                let streams = state.peers.entry(id).or_default();
-                if is_known && !has_name {
-                    for older in &*streams {
-                        older.channel().close();
-                    }
-                }
-                streams.push(node.clone());
-                if is_known {
-                    self.publish_peers(&state);
-                }
-                (channel, Some(node))
-            }
-            Claim::Anonymous => {
-                let channel = channel(state.next_client());
-                let node = Node::borrowing_channel(channel.clone());
-                state.clients.insert(node.id(), vec![node.clone()]);
-                self.publish(state.clients.values(), &self.clients);
-                (channel, Some(node))
-            }
-            Claim::Peer(_) | Claim::Plain => (channel(state.next_client()), None),
+        let peer = match claim {
+            Claim::Peer(id) => member(id.get()).filter(|id| self.own.is_some_and(|own| own != *id)),
+            Claim::Plain | Claim::Anonymous => None,
         };
+        let member = peer.filter(|id| self.is_member(*id)).inspect(|id| self.redial(*id));
+        let mut state = self.state.lock();
+        let older = member.filter(|_| !has_name).and_then(|id| state.streams.get(&id));
+        older.into_iter().flatten().for_each(|older| older.channel().close());
+        let channel = channel(peer.unwrap_or_else(|| state.next_client()));
+        let node =
+            (peer.is_some() || claim == Claim::Anonymous).then(|| Node::borrowing_channel(channel.clone()));
+        if let Some(node) = &node {
+            self.add_stream(&mut state, node.clone());
+        }
         Registration { registry: self.clone(), channel, node }
     }
 
-    fn leave(&self, channel: &Arc<Channel>) {
+    fn add_stream(&self, state: &mut State, node: Node) {
+        if let Some(group) = self.group_of(state, node.id()) {
+            self.invalidate(state, group);
+        }
+        state.streams.entry(node.id()).or_default().push(node);
+    }
+
+    fn remove_stream(&self, node: &Node) {
         let mut state = self.state.lock();
-        let State { peers, clients, .. } = &mut *state;
-        let leaves = |nodes: &mut BTreeMap<NodeId, Vec<Node>>| {
-            let Some(streams) = nodes.get_mut(&channel.id()) else { return false };
-            let before = streams.len();
-            streams.retain(|node| !Arc::ptr_eq(node.channel(), channel));
-            let has_left = streams.len() < before;
-            if streams.is_empty() {
-                nodes.remove(&channel.id());
-            }
-            has_left
+        let Some(streams) = state.streams.get_mut(&node.id()).filter(|streams| streams.contains(node)) else {
+            return;
         };
-        if leaves(peers) {
-            if state.known.contains(&channel.id()) {
-                self.publish_peers(&state);
-            }
-        } else if leaves(clients) {
-            self.publish(state.clients.values(), &self.clients);
+        streams.retain(|other| other != node);
+        if streams.is_empty() {
+            state.streams.remove(&node.id());
+        }
+        if let Some(group) = self.group_of(&state, node.id()) {
+            self.invalidate(&mut state, group);
         }
     }
 
-    /// Publishes this process, and the members among those that say they are peers.
-    fn publish_peers(&self, state: &State) {
-        let known = state.peers.iter().filter(|(id, _)| state.known.contains(id) || self.own == Some(**id));
-        self.publish(known.map(|(_, streams)| streams), &self.peers);
+    /// `None` for a node that only says that it is a member.
+    fn group_of(&self, state: &State, id: NodeId) -> Option<Group> {
+        if id.get() >= FIRST_CLIENT {
+            return Some(Group::Clients);
+        }
+        (self.own == Some(id) || state.known.contains(&id)).then_some(Group::Peers)
     }
 
-    /// To be called with the state locked, so that changes are published in their order.
-    fn publish<'a>(
-        &self,
-        nodes: impl Iterator<Item = &'a Vec<Node>>,
-        published: &watch::Sender<Configuration>,
-    ) {
-        let nodes = nodes.filter_map(|streams| streams.last()).cloned().collect();
-        published.send_replace(Configuration::from_nodes(self.pool.clone(), nodes));
+    fn invalidate(&self, state: &mut State, group: Group) {
+        state.snapshots[group as usize] = None;
+        self.changed[group as usize].send_replace(());
     }
 }
 
 impl State {
+    /// The ids start again after the highest one, so that none is that of a member.
     fn next_client(&mut self) -> NodeId {
-        let id = NodeId::new(FIRST_CLIENT.wrapping_add(self.numbered)).unwrap_or(NodeId::MAX);
-        self.numbered = self.numbered.wrapping_add(1);
+        let id = NodeId::new(FIRST_CLIENT + self.numbered).unwrap_or(NodeId::MAX);
+        self.numbered = (self.numbered + 1) % (u32::MAX - FIRST_CLIENT);
         id
     }
 }
@@ -340,7 +335,7 @@ impl State {
 impl Registration {
     /// Takes the node out of the registry.
     pub(crate) fn leave(&self) {
-        self.registry.leave(&self.channel);
+        self.node.iter().for_each(|node| self.registry.remove_stream(node));
     }
 
     pub(crate) fn channel(&self) -> &Arc<Channel> {
@@ -381,8 +376,8 @@ mod tests {
         Claim::Peer(NodeId::new(id).unwrap())
     }
 
-    fn ids(published: &watch::Sender<Configuration>) -> Vec<u32> {
-        published.borrow().node_ids().map(NodeId::get).collect()
+    fn ids(registry: &Registry, group: Group) -> Vec<u32> {
+        registry.connected(group).node_ids().map(NodeId::get).collect()
     }
 
     #[test]
@@ -406,17 +401,17 @@ mod tests {
     #[test]
     fn only_known_peers_are_believed() {
         let registry = registry();
-        assert_eq!(ids(registry.peers()), [1]);
+        assert_eq!(ids(&registry, Group::Peers), [1]);
         let three = registry.enter(peer(3), false, channel(&registry));
         let two = registry.enter(peer(2), false, channel(&registry));
-        assert_eq!(ids(registry.peers()), [1, 2, 3]);
+        assert_eq!(ids(&registry, Group::Peers), [1, 2, 3]);
         let unknown = registry.enter(peer(4), false, channel(&registry));
         let ourselves = registry.enter(peer(1), false, channel(&registry));
         assert!(!registry.knows(NodeId::new(4).unwrap()) && ourselves.node().is_none());
-        assert_eq!(ids(registry.peers()), [1, 2, 3]);
-        assert!(ids(registry.clients()).is_empty());
+        assert_eq!(ids(&registry, Group::Peers), [1, 2, 3]);
+        assert!(ids(&registry, Group::Clients).is_empty());
         drop((two, three, unknown, ourselves));
-        assert_eq!(ids(registry.peers()), [1]);
+        assert_eq!(ids(&registry, Group::Peers), [1]);
     }
 
     #[test]
@@ -429,7 +424,7 @@ mod tests {
             (3, vec![1, 3, 5], vec![1, 3]),
         ] {
             registry.follow(epoch, members.into_iter().filter_map(NodeId::new));
-            assert_eq!(ids(registry.peers()), expected);
+            assert_eq!(ids(&registry, Group::Peers), expected);
         }
     }
 
@@ -441,15 +436,15 @@ mod tests {
         let new = registry.enter(peer(2), false, channel(&registry));
         assert!(old.channel().is_closed() && !new.channel().is_closed());
         drop(old);
-        assert_eq!(ids(registry.peers()), [1, 2]);
-        let published = registry.peers().borrow().nodes()[1].clone();
+        assert_eq!(ids(&registry, Group::Peers), [1, 2]);
+        let published = registry.connected(Group::Peers).nodes()[1].clone();
         assert!(Arc::ptr_eq(published.channel(), new.channel()));
         drop(new);
-        assert_eq!(ids(registry.peers()), [1]);
+        assert_eq!(ids(&registry, Group::Peers), [1]);
         let [first, second] = [(); 2].map(|()| registry.enter(peer(2), true, channel(&registry)));
         assert!(!first.channel().is_closed(), "two processes with the same id would end each other for ever");
         drop(second);
-        assert_eq!(ids(registry.peers()), [1, 2], "the first one is still there");
+        assert_eq!(ids(&registry, Group::Peers), [1, 2], "the first one is still there");
     }
 
     #[test]
@@ -459,11 +454,17 @@ mod tests {
         let first = registry.enter(Claim::Anonymous, false, channel(&registry));
         let second = registry.enter(Claim::Anonymous, false, channel(&registry));
         assert!(plain.node().is_none());
-        assert_eq!(ids(registry.clients()), [FIRST_CLIENT + 1, FIRST_CLIENT + 2]);
+        assert_eq!(ids(&registry, Group::Clients), [FIRST_CLIENT + 1, FIRST_CLIENT + 2]);
         drop(first);
-        assert_eq!(ids(registry.clients()), [FIRST_CLIENT + 2]);
+        assert_eq!(ids(&registry, Group::Clients), [FIRST_CLIENT + 2]);
         let third = registry.enter(Claim::Anonymous, false, channel(&registry));
-        assert_eq!(ids(registry.clients()), [FIRST_CLIENT + 2, FIRST_CLIENT + 3]);
+        assert_eq!(ids(&registry, Group::Clients), [FIRST_CLIENT + 2, FIRST_CLIENT + 3]);
         drop((second, third));
+    }
+
+    #[test]
+    fn no_client_ever_gets_the_id_of_a_member() {
+        let mut state = State { numbered: u32::MAX - FIRST_CLIENT - 1, ..State::default() };
+        assert!((0..5).all(|_| state.next_client().get() >= FIRST_CLIENT));
     }
 }

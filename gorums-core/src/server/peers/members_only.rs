@@ -1,12 +1,10 @@
-//! Whether a client is the node that it says it is, and services for members of the system only.
+//! Services for members of the system only.
 
 use tonic::Status;
 
-use crate::id::NodeId;
 use crate::link::node::Node;
 use crate::server::handler::context::ServerContext;
 use crate::server::handler::{Methods, Service};
-use crate::server::peers::registry::Claim;
 use crate::transport::PeerCertificates;
 
 /// A service that only the members of the system can call, for example for calls between replicas.
@@ -78,63 +76,4 @@ fn check_member(context: &ServerContext) -> Result<(), Status> {
                  with their node id"
             .to_owned(),
     })
-}
-
-/// Refuses a client that claims to be a node that its certificate does not name. Without mutual TLS, there is no
-/// certificate, and every claim is believed. With mutual TLS, a claim to be a member needs a certificate that names
-/// this member. If a certificate names nodes, the client can only claim to be one of them. Returns what to believe: a
-/// certificate that names no node does not help a client that may become a member later.
-pub(crate) fn check(
-    claim: Claim,
-    certificates: Option<&PeerCertificates>,
-    is_member: impl Fn(NodeId) -> bool,
-) -> Result<Claim, Status> {
-    let (Claim::Peer(id), Some(certificates)) = (claim, certificates) else { return Ok(claim) };
-    if certificates.node_ids().contains(&id) {
-        return Ok(claim);
-    }
-    if !is_member(id) && !certificates.is_of_node() {
-        return Ok(Claim::Plain);
-    }
-    Err(Status::permission_denied(format!(
-        "the client claims to be node {id}, but its certificate does not have the name gorums://node/{id}, only: \
-         {certificates}"
-    )))
-}
-
-#[cfg(all(test, feature = "tls"))]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn who_is_believed() {
-        let node = |id| NodeId::new(id).unwrap();
-        let shown = |uri: &str| {
-            let uris = if uri.is_empty() { vec![] } else { vec![uri.to_owned()] };
-            PeerCertificates::new(vec![], vec!["host".into()], uris)
-        };
-        let members = |id: NodeId| id.get() <= 3;
-        for (claim, uri, ok) in [
-            (Claim::Peer(node(2)), "gorums://node/2", true),
-            (Claim::Peer(node(2)), "gorums://node/3", false),
-            (Claim::Peer(node(2)), "gorums://node/02", false),
-            (Claim::Peer(node(2)), "spiffe://node/2", false),
-            (Claim::Peer(node(2)), "", false),
-            // Who is no member is not believed anyway, but must not lie.
-            (Claim::Peer(node(9)), "", true),
-            (Claim::Peer(node(9)), "gorums://node/9", true),
-            (Claim::Peer(node(9)), "gorums://node/2", false),
-            (Claim::Anonymous, "gorums://node/2", true),
-            (Claim::Plain, "", true),
-        ] {
-            assert_eq!(check(claim, Some(&shown(uri)), members).is_ok(), ok, "{claim:?} {uri}");
-            assert!(check(claim, None, members).is_ok(), "without certificates, as before");
-        }
-        let unnamed = check(Claim::Peer(node(9)), Some(&shown("")), members);
-        assert_eq!(unnamed.ok(), Some(Claim::Plain), "it may be a member later");
-        let found = shown("").identified(Some(node(2)));
-        assert!(check(Claim::Peer(node(2)), Some(&found), members).is_ok());
-        let found = shown("gorums://node/2").identified(None);
-        assert!(check(Claim::Peer(node(2)), Some(&found), members).is_err(), "the function decides");
-    }
 }

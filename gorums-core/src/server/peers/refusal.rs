@@ -1,0 +1,128 @@
+//! Where a peer is refused. Each node stream and each gRPC call passes through [`admit`], which has all checks in their order.
+//!
+//! A peer that was admitted holds a [`Permit`]. A later ban, a new committee or a lack of memory revokes that.
+
+pub(crate) mod hooks;
+pub(crate) mod log;
+mod proof;
+
+use std::sync::Arc;
+
+use http::HeaderMap;
+use tokio::time::{Instant, timeout};
+use tonic::Status;
+use tonic::metadata::MetadataMap;
+
+use self::hooks::ConnectRequest;
+use self::proof::Proof;
+use crate::peer::access::{PeerId, Permit};
+use crate::peer::identity::NodeName;
+use crate::server::peers::origin::Origin;
+use crate::server::peers::registry::{Caller, Claim};
+use crate::server::{Serving, Shared};
+use crate::transport::PeerCertificates;
+use crate::wire;
+
+/// The longest reason that is logged, in bytes. Hooks may quote what a client has sent.
+const MAX_LOGGED_REASON: usize = 1 << 10;
+
+/// A client that was not refused.
+pub(crate) struct Admitted {
+    /// Its claim, as far as that is believed.
+    pub(crate) claim: Claim,
+    pub(crate) certificates: Option<PeerCertificates>,
+    pub(crate) permit: Arc<Permit>,
+    /// Who has opened the main stream, if this stream is for another order key.
+    pub(crate) main: Option<Caller>,
+}
+
+/// Admits a node stream, or with a `grpc_path`, a call of a gRPC service. Logs a refusal.
+///
+/// # Cancel safety
+///
+/// The server keeps nothing of a client whose future is dropped.
+pub(crate) async fn admit(
+    server: &Serving,
+    headers: &HeaderMap,
+    origin: &Origin,
+    grpc_path: Option<&str>,
+) -> Result<Admitted, Status> {
+    let checks = async {
+        let is_stream = grpc_path.is_none();
+        // 1. The stream of an order key needs its main stream. A client may lack that because it was shut out. Then it
+        //    should learn so, and lose its connection.
+        let explain = |error| authenticate(server, Claim::Plain, origin).err().unwrap_or(error);
+        let main =
+            if is_stream { main_stream(server, headers, origin).await.map_err(explain)? } else { None };
+        // 2. Its key or certificate, then its ban, the committee, and its limit of connections.
+        let claim = main.as_ref().map_or_else(|| Claim::of(headers), |main| main.claim);
+        let client = authenticate(server, claim, origin)?;
+        // 3. A gRPC call counts as a request. Those on a stream are counted one by one, in `metered.rs`.
+        if !is_stream && client.permit.is_metered() {
+            client.permit.admit_request(0, Instant::now())?;
+        }
+        // 4. The hooks of the user.
+        if !server.hooks.is_empty() {
+            let request = ConnectRequest {
+                address: origin.address,
+                metadata: MetadataMap::from_headers(headers.clone()),
+                claim: client.claim,
+                certificates: client.certificates.clone(),
+                #[cfg(feature = "grpc")]
+                grpc_path: grpc_path.map(Arc::from),
+                #[cfg(feature = "mount")]
+                extensions: Arc::new(std::panic::AssertUnwindSafe(origin.extensions.clone())),
+            };
+            tokio::select! {
+                biased;
+                reason = client.permit.revoked() => return Err(reason),
+                verdict = server.hooks.ask(request, server.options.handshake_timeout) => verdict?,
+            }
+        }
+        // 5. The client has to mean this server. This comes last, so that only admitted clients learn who it is.
+        let expected = if is_stream { NodeName::read(headers) } else { NodeName::default() };
+        server
+            .registry
+            .check(expected, client.claim)
+            .map_err(|wrong| Status::failed_precondition(wrong.0))?;
+        Ok(Admitted { main: main.filter(|main| main.claim == client.claim), ..client })
+    };
+    checks.await.inspect_err(|status: &Status| {
+        let reason = wire::shorten(status.message(), MAX_LOGGED_REASON);
+        server.refusals.log(origin.address, format_args!("{:?}: {reason}", status.code()));
+    })
+}
+
+async fn main_stream(
+    server: &Shared,
+    headers: &HeaderMap,
+    origin: &Origin,
+) -> Result<Option<Caller>, Status> {
+    let main = match headers.get(wire::MAIN_STREAM) {
+        Some(name) => name.to_str().ok().and_then(|name| server.fences.caller(name)),
+        None if headers.contains_key(wire::ORDER_KEY) && origin.hop.is_rust_node() && !origin.is_pinned => {
+            timeout(server.options.handshake_timeout, origin.first.wait()).await.ok().cloned()
+        }
+        None => return Ok(None),
+    };
+    let lacks =
+        "this server does not have the client's main stream; does one address lead to several servers?";
+    main.map(Some).ok_or_else(|| Status::failed_precondition(lacks))
+}
+
+/// Finds out which peer a client is, and gets a permit from that peer's [account](crate::peer::access).
+fn authenticate(server: &Shared, claim: Claim, origin: &Origin) -> Result<Admitted, Status> {
+    let Proof { claim, certificates, pin } = Proof::of(server, claim, origin)?;
+    let named = certificates.as_ref().map(PeerCertificates::node_ids).unwrap_or_default();
+    // A node must not escape its ban or its limits by making no claim, or by claiming an id that is no member's.
+    let (node, aliases) = match claim {
+        Claim::Peer(id) if server.registry.is_member(id) => (Some(id), &[][..]),
+        Claim::Peer(id) => (Some(id), named),
+        Claim::Plain | Claim::Anonymous => {
+            (named.iter().find(|id| server.registry.is_member(**id)).or(named.first()).copied(), named)
+        }
+    };
+    let peer = node.map_or_else(|| PeerId::of_client(origin.address), PeerId::Node);
+    let permit = server.pool.options().access.admit_stream(peer, aliases, origin.connection, pin);
+    Ok(Admitted { claim, certificates, permit: permit.inspect_err(|_| origin.hang_up())?, main: None })
+}
