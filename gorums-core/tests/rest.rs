@@ -1,9 +1,15 @@
 //! Once its work has ended, the runtime rests: it frees the memory of that work, and only keepalive wakes it. Waiting costs nothing either.
+//! After a shutdown, it drops what the user gave to it.
 //!
-//! The witnesses are the allocator and Tokio, not the counters of gorums. There is only one test, because threads share the heap.
+//! The witnesses are the allocator, Tokio and weak references, not the counters of gorums. There is only one test, because threads share the heap.
 #![allow(clippy::unwrap_used, missing_docs, unreachable_pub)]
 
 extern crate gorums_core as gorums;
+
+#[path = "rest/peers.rs"]
+mod peers;
+#[path = "rest/shutdown.rs"]
+mod shutdown;
 
 use std::alloc::System;
 use std::sync::Arc;
@@ -112,7 +118,7 @@ impl Faults {
         work(&nodes, self).await;
         sleep(60 * SECOND).await;
         self.check_heap(name, idle, KEPT_BYTES);
-        self.check_wakeups(name).await;
+        self.check_wakeups(name, KEEPALIVE_WAKEUPS).await;
         cluster.finish().await;
         assert_eq!(services.strong_count(), 0, "{name}: a service outlives its server");
     }
@@ -123,11 +129,10 @@ impl Faults {
         self.0.extend((kept > bound).then(|| format!("{name}: {} KiB are kept", kept >> 10)));
     }
 
-    async fn check_wakeups(&mut self, name: &str) {
+    async fn check_wakeups(&mut self, name: &str, bound: u64) {
         let wakeups = wakeups_in_a_minute().await;
         eprintln!("{name}: {wakeups} wake-ups");
-        self.0
-            .extend((wakeups > KEEPALIVE_WAKEUPS).then(|| format!("{name}: {wakeups} wake-ups in a minute")));
+        self.0.extend((wakeups > bound).then(|| format!("{name}: {wakeups} wake-ups in a minute")));
     }
 }
 
@@ -178,7 +183,7 @@ async fn the_runtime_rests_after_every_kind_of_work() {
         .after("waiting senders", async |nodes, faults| {
             nodes.stall(100).await.unwrap();
             let senders: JoinSet<_> = (0..40).map(|_| nodes.note(zeros(MIB)).no_timeout().queued()).collect();
-            faults.check_wakeups("while senders wait").await;
+            faults.check_wakeups("while senders wait", KEEPALIVE_WAKEUPS).await;
             assert!(senders.join_all().await.iter().all(Result::is_ok));
         })
         .await;
@@ -191,5 +196,7 @@ async fn the_runtime_rests_after_every_kind_of_work() {
             nodes.put(stream::repeat(zeros(MIB)).take(7)).first().await.unwrap();
         })
         .await;
+    peers::come_and_go(&mut faults).await;
+    shutdown::in_every_way(&mut faults).await;
     assert!(faults.0.is_empty(), "{:#?}", faults.0);
 }

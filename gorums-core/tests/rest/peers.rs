@@ -1,0 +1,124 @@
+//! A process keeps next to nothing of the peers that have come and gone.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+use gorums::testing::Network;
+use gorums::{
+    CallOptions, Committee, Configuration, ConfigurationBuilder, Incoming, PeerLimits, Server, ServerBuilder,
+    Service, System,
+};
+use tokio::time::sleep;
+
+use crate::{Faults, Replica, SECOND, StoreClient, StoreServer, live_bytes};
+
+/// How many peers come and go.
+const PEERS: u32 = 150;
+/// What may be kept of them all. A server remembers why each former member is refused, and Tokio's queues do not shrink.
+const KEPT_BYTES: usize = 32 << 10;
+/// No connection is left, so only the test's own timer runs. Tokio's timer wheel wakes up to once for each of its levels.
+const IDLE_WAKEUPS: u64 = 6;
+
+pub async fn come_and_go(faults: &mut Faults) {
+    let limits = PeerLimits::new().requests_per_second(100).bytes_per_second(1 << 20);
+    let limited = Server::builder().peer_limits(limits).max_peer_memory(1 << 30);
+    after(faults, "clients", Server::builder(), async |world, ids| world.visit(ids, World::client).await)
+        .await;
+    after(faults, "clients with limits", limited, async |world, ids| world.visit(ids, World::client).await)
+        .await;
+    after(faults, "clients with calls back", Server::builder(), async |world, ids| {
+        world.visit(ids, |world| world.client().serve_callbacks(replica())).await;
+    })
+    .await;
+    after(faults, "order keys", Server::builder().max_streams(256), async |world, keys| {
+        let nodes = world.client().connect().await.unwrap();
+        for key in keys {
+            nodes.with_options(CallOptions::new().order_key(key as u8)).read(0).all().await.unwrap();
+        }
+    })
+    .await;
+    after(faults, "bans and refusals", Server::builder(), async |world, ids| {
+        let server = world.system.server();
+        (0..10 * ids.end).for_each(|number| server.ban(ip(number), 20 * SECOND));
+        // A ban that lasts must neither keep the others in memory, nor wake the server.
+        server.ban(ip(u32::MAX), 3_600 * SECOND);
+        for _ in ids {
+            world.client().connect().await.unwrap_err();
+        }
+    })
+    .await;
+    after(faults, "members that left", Server::builder(), async |world, ids| {
+        world.system.set_committee(&committee(ids.chain([1]))).unwrap();
+        sleep(SECOND).await;
+        world.system.set_committee(&committee([1])).unwrap();
+    })
+    .await;
+}
+
+/// Runs `work` with a few peers, so that all that is needed only once exists. Then judges the time after many more.
+async fn after(
+    faults: &mut Faults,
+    name: &str,
+    server: ServerBuilder,
+    work: impl AsyncFn(&mut World, Range<u32>),
+) {
+    let mut world = World::new(server);
+    work(&mut world, 2..4).await;
+    sleep(60 * SECOND).await;
+    let idle = live_bytes();
+    work(&mut world, 4..4 + PEERS).await;
+    sleep(60 * SECOND).await;
+    faults.check_heap(name, idle, KEPT_BYTES);
+    faults.check_wakeups(name, IDLE_WAKEUPS).await;
+    world.system.stop().await.unwrap();
+}
+
+/// One member, each of whose clients has an IP address of its own.
+struct World {
+    network: Network,
+    system: System,
+}
+
+impl World {
+    fn new(server: ServerBuilder) -> Self {
+        let network = Network::new();
+        let incoming = network.listen("node1:1").zip(stream::iter(0..)).map(|(incoming, number)| {
+            incoming.map(|incoming| Incoming::new(incoming.into_io(), Some(SocketAddr::new(ip(number), 1))))
+        });
+        let configuration = Configuration::builder().connector(network.clone());
+        let builder =
+            System::builder().own(1).committee(&committee([1])).server(server).configuration(configuration);
+        Self { network, system: builder.with_incoming(incoming).unwrap().add_service(replica()).serve() }
+    }
+
+    fn client(&self) -> ConfigurationBuilder {
+        Configuration::builder().connector(self.network.clone()).nodes(["node1:1"])
+    }
+
+    /// Clients connect and make a call. They leave when all have done so.
+    async fn visit(&self, ids: Range<u32>, client: impl Fn(&Self) -> ConfigurationBuilder) {
+        let mut clients = Vec::new();
+        for _ in ids {
+            let nodes = client(self).connect_lazy().unwrap();
+            nodes.read(0).all().await.unwrap();
+            clients.push(nodes);
+        }
+        // A list of the clients that somebody has asked for must not keep them in memory.
+        drop(self.system.clients());
+    }
+}
+
+fn replica() -> impl Service {
+    StoreServer::new(Replica { write_time: Duration::ZERO, _witness: Arc::default() })
+}
+
+fn ip(number: u32) -> IpAddr {
+    Ipv4Addr::from_bits(number).into()
+}
+
+fn committee(ids: impl IntoIterator<Item = u32>) -> Committee {
+    Committee::without_keys(ids.into_iter().map(|id| (id, format!("node{id}:1")))).unwrap()
+}

@@ -1,0 +1,201 @@
+//! However a server, a configuration or a system ends, it drops what the user gave to it.
+//!
+//! Each scene keeps the handles that remain, because a service may hold one of them, and would then never be dropped.
+
+use std::convert::Infallible;
+use std::future::ready;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use gorums::membership::{Member, Members, Memory, View};
+use gorums::testing::Network;
+use gorums::{
+    BoundSystem, CallOptions, Configuration, ConfigurationBuilder, Connector, Health, Next, Server,
+    ServerBuilder, ServerCall, ServerHandle, Service, System,
+};
+use tokio::time::sleep;
+
+use crate::{Faults, Replica, SECOND, StoreClient, StoreServer};
+
+const ADDRESS: &str = "node1:1";
+
+pub async fn in_every_way(faults: &mut Faults) {
+    servers(faults).await;
+    mounted_servers(faults).await;
+    configurations(faults).await;
+    systems(faults).await;
+}
+
+async fn servers(faults: &mut Faults) {
+    for way in ["shutdown", "abort", "dropped future", "never served"] {
+        let mut gifts = Gifts::default();
+        let seeds = gifts.plain_client().connect_lazy().unwrap();
+        let server = gifts.server().health(&Health::new()).add_service(gifts.member(&seeds));
+        let bound = server.with_incoming(gifts.network.listen(ADDRESS));
+        let handle = bound.handle();
+        let serving = (way != "never served").then(|| tokio::spawn(bound.serve()));
+        if let Some(serving) = serving {
+            gifts.keep_busy(&seeds).await;
+            match way {
+                "shutdown" => handle.shutdown().await,
+                "abort" => handle.abort().await,
+                _ => serving.abort(),
+            }
+        }
+        gifts.check(faults, "server", way).await;
+        drop((handle, seeds));
+    }
+}
+
+async fn mounted_servers(faults: &mut Faults) {
+    for way in ["shutdown", "dropped"] {
+        let mut gifts = Gifts::default();
+        let mounted = gifts.server().mount().unwrap();
+        let handle = mounted.handle();
+        let kept = (way == "shutdown").then_some(mounted);
+        if kept.is_some() {
+            handle.shutdown().await;
+        }
+        gifts.check(faults, "mounted server", way).await;
+        drop((handle, kept));
+    }
+}
+
+async fn configurations(faults: &mut Faults) {
+    for way in ["close", "abort", "dropped close", "last handle"] {
+        let mut gifts = Gifts::default();
+        let server = serve(Server::builder().add_service(replica(Arc::default())), &gifts.network);
+        let builder = gifts.client().node(1, ADDRESS).local_node(2, replica(gifts.witness("local service")));
+        let nodes = builder
+            .serve_callbacks(replica(gifts.witness("service for calls back")))
+            .connect()
+            .await
+            .unwrap();
+        gifts.keep_busy(&nodes).await;
+        gifts.keep_busy(&server.clients()).await;
+        match way {
+            "close" => nodes.close().await,
+            "abort" => nodes.abort().await,
+            "dropped close" => assert!(nodes.close().now_or_never().is_none()),
+            _ => {}
+        }
+        let kept = (way != "last handle").then_some(nodes);
+        gifts.check(faults, "configuration", way).await;
+        drop(kept);
+        server.abort().await;
+    }
+}
+
+async fn systems(faults: &mut Faults) {
+    for way in ["stop", "dropped", "stop before serving", "dropped before serving"] {
+        let mut gifts = Gifts::default();
+        let (bound, other) = (gifts.system(1), gifts.system(2).serve());
+        let (handle, nodes) = (bound.server().clone(), bound.configuration().clone());
+        match way {
+            "stop before serving" => bound.stop().await.unwrap(),
+            "dropped before serving" => drop(bound),
+            _ => {
+                let system = bound.serve();
+                gifts.keep_busy(&nodes).await;
+                gifts.keep_busy(&system.peers()).await;
+                if way == "stop" {
+                    system.stop().await.unwrap();
+                }
+            }
+        }
+        drop(other);
+        gifts.check(faults, "system", way).await;
+        drop((handle, nodes));
+    }
+}
+
+/// Makes the things that a user gives to gorums, and watches whether they are dropped.
+#[derive(Default)]
+struct Gifts {
+    network: Network,
+    witnesses: Vec<(&'static str, Weak<()>)>,
+}
+
+impl Gifts {
+    fn witness(&mut self, name: &'static str) -> Arc<()> {
+        let witness = Arc::new(());
+        self.witnesses.push((name, Arc::downgrade(&witness)));
+        witness
+    }
+
+    async fn check(&self, faults: &mut Faults, what: &str, way: &str) {
+        sleep(60 * SECOND).await;
+        let kept = self.witnesses.iter().filter(|(_, witness)| witness.strong_count() > 0);
+        faults.0.extend(kept.map(|(name, _)| format!("{what}, {way}: the {name} is kept")));
+    }
+
+    fn server(&mut self) -> ServerBuilder {
+        let (interceptor, hook) = (self.witness("interceptor"), self.witness("hook"));
+        Server::builder()
+            .add_service(replica(self.witness("service")))
+            .interceptor(move |call: ServerCall, next: Next| holding(&interceptor, next.run(call)))
+            .on_connect(move |_| holding(&hook, ready(Ok(()))))
+    }
+
+    fn member(&mut self, seeds: &Configuration) -> Member {
+        let (transfer, view) = (self.witness("member"), View::first([(1, ADDRESS)]));
+        let member = Member::open(1, Members::new(seeds.clone()), Memory::default(), view).unwrap();
+        member.transfer(move |_| holding(&transfer, ready(Ok::<_, Infallible>(()))))
+    }
+
+    fn client(&mut self) -> ConfigurationBuilder {
+        let (network, connector) = (self.network.clone(), self.witness("connector"));
+        Configuration::builder().connector(move |address| holding(&connector, network.connect(address)))
+    }
+
+    /// A client of node 1 that has nothing to drop.
+    fn plain_client(&self) -> ConfigurationBuilder {
+        Configuration::builder().connector(self.network.clone()).node(1, ADDRESS)
+    }
+
+    fn system(&mut self, own: u32) -> BoundSystem {
+        let builder = System::builder().own(own).nodes([ADDRESS, "node2:1"]);
+        let builder = builder.server(self.server()).configuration(self.client());
+        let on_stop = self.witness("future for `on_stop`");
+        let bound = builder.with_incoming(self.network.listen(format!("node{own}:1"))).unwrap();
+        bound.on_stop(async move { holding(&on_stop, ready(Ok::<_, Infallible>(()))).await })
+    }
+
+    /// Leaves a handler that runs, and a request that waits behind it, for two order keys.
+    async fn keep_busy(&mut self, nodes: &Configuration) {
+        for key in [0, 1] {
+            let nodes = nodes.with_options(CallOptions::new().order_key(key));
+            nodes.stall(3_600).send().unwrap();
+            nodes.note(Bytes::from_owner(Request { _witness: self.witness("request") })).send().unwrap();
+        }
+        sleep(SECOND).await;
+    }
+}
+
+struct Request {
+    _witness: Arc<()>,
+}
+
+impl AsRef<[u8]> for Request {
+    fn as_ref(&self) -> &[u8] {
+        b"request"
+    }
+}
+
+/// Makes a closure own a witness.
+fn holding<T>(_: &Arc<()>, value: T) -> T {
+    value
+}
+
+fn replica(witness: Arc<()>) -> impl Service {
+    StoreServer::new(Replica { write_time: Duration::ZERO, _witness: witness })
+}
+
+fn serve(server: ServerBuilder, network: &Network) -> ServerHandle {
+    let bound = server.with_incoming(network.listen(ADDRESS));
+    let handle = bound.handle();
+    tokio::spawn(bound.serve());
+    handle
+}
