@@ -1,11 +1,6 @@
-//! Counts the instructions of an operation.
-//!
-//! A process under Valgrind does the operation some number of times, and another one three times as often: the difference is
-//! that of the operations, without all that a process does before and after.
+//! Counts the instructions of this program, by running it again under Valgrind.
 
 use std::process::{Command, Output};
-
-use crate::operations::Operation;
 
 /// What tells this program to do an operation.
 pub(crate) const COMMAND: &str = "operation";
@@ -24,15 +19,8 @@ pub(crate) fn tools() -> Result<Vec<String>, String> {
     Ok(vec![version("rustc")?, valgrind, std::env::consts::ARCH.to_owned()])
 }
 
-/// The instructions that an operation takes.
-pub(crate) fn instructions(operation: &Operation) -> Result<u64, String> {
-    let times = operation.times;
-    let (some, more) = (total(operation.name, times)?, total(operation.name, 3 * times)?);
-    Ok(more.saturating_sub(some).div_ceil(2 * times))
-}
-
-/// The instructions of a process that does an operation so often.
-fn total(operation: &str, times: u64) -> Result<u64, String> {
+/// Runs a process that does an operation so often. Returns its instructions, and what it has printed.
+pub(crate) fn run(operation: &str, times: u64) -> Result<(u64, String), String> {
     let program = std::env::current_exe().map_err(|error| format!("cannot find this program: {error}"))?;
     let mut valgrind = Command::new("valgrind");
     valgrind
@@ -44,7 +32,9 @@ fn total(operation: &str, times: u64) -> Result<u64, String> {
     let text = String::from_utf8_lossy(&output.stderr);
     let line = text.lines().find_map(|line| line.split_once('I')?.1.trim().strip_prefix("refs:"));
     let count = line.and_then(|count| count.trim().replace(',', "").parse().ok());
-    count.ok_or_else(|| format!("valgrind does not say how many instructions there were:\n{text}"))
+    let count =
+        count.ok_or_else(|| format!("valgrind does not say how many instructions there were:\n{text}"))?;
+    Ok((count, String::from_utf8_lossy(&output.stdout).into_owned()))
 }
 
 fn output(command: &mut Command) -> Result<Output, String> {

@@ -14,7 +14,7 @@ mod operations;
 use std::process::ExitCode;
 
 use baseline::{Baseline, Verdict};
-use operations::OPERATIONS;
+use operations::{OPERATIONS, Operation};
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -40,7 +40,7 @@ fn compare() -> Result<ExitCode, String> {
     let tools = count::tools()?;
     let mut counted = Vec::new();
     for operation in OPERATIONS {
-        counted.push((operation.name.to_owned(), count::instructions(operation)?));
+        counted.push((operation.name.to_owned(), instructions(operation)?));
     }
     let new = Baseline { tools, counted };
     if std::env::var_os("BLESS").is_some() {
@@ -69,4 +69,12 @@ fn compare() -> Result<ExitCode, String> {
     }
     println!("\nIf this is meant to be: BLESS=1 cargo run --release -p instructions");
     Ok(ExitCode::FAILURE)
+}
+
+/// The instructions that an operation takes. One process does it some number of times, and another one three times as often.
+/// The difference leaves out all that a process does before and after.
+fn instructions(operation: &Operation) -> Result<u64, String> {
+    let Operation { name, times, .. } = *operation;
+    let ((some, _), (more, _)) = (count::run(name, times)?, count::run(name, 3 * times)?);
+    Ok(more.saturating_sub(some).div_ceil(2 * times))
 }

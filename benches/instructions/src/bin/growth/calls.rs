@@ -1,0 +1,86 @@
+//! Many calls of one client.
+
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use gorums::testing::Network;
+use gorums::{CallOptions, Configuration};
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use crate::Scene;
+use crate::world::{CHUNKS, PAUSE, WorkClient, client, cluster, serve, server};
+
+pub(crate) const SCENES: &[Scene] = &[
+    Scene { name: "calls in flight", usual: 1_000, run: |calls| Box::pin(in_flight(calls)) },
+    Scene { name: "calls that time out", usual: 1_000, run: |calls| Box::pin(time_out(calls)) },
+    Scene { name: "calls that are cancelled", usual: 1_000, run: |calls| Box::pin(cancelled(calls)) },
+    Scene { name: "waiting senders", usual: 500, run: |senders| Box::pin(waiting_senders(senders)) },
+    Scene { name: "uploads", usual: 250, run: |calls| Box::pin(uploads(calls)) },
+    Scene { name: "streaming calls", usual: 250, run: |calls| Box::pin(streaming(calls)) },
+    Scene { name: "order keys", usual: 15, run: |keys| Box::pin(order_keys(keys)) },
+];
+
+async fn in_flight(calls: u32) {
+    let (_, nodes) = cluster(3).await;
+    let calls: JoinSet<_> = (0..calls).map(|_| nodes.pause(7).majority()).collect();
+    assert!(calls.join_all().await.iter().all(Result::is_ok));
+}
+
+async fn time_out(calls: u32) {
+    let (_, nodes) = cluster(1).await;
+    let calls: JoinSet<_> = (0..calls).map(|_| nodes.hold(7).all()).collect();
+    assert!(calls.join_all().await.iter().all(Result::is_err));
+}
+
+async fn cancelled(calls: u32) {
+    let (_, nodes) = cluster(1).await;
+    let mut calls: Vec<_> = (0..calls).map(|_| nodes.hold(7).send()).collect();
+    sleep(PAUSE).await;
+    // The newest first, so that all of them still wait for their turn.
+    while calls.pop().is_some() {}
+    nodes.echo(7).all().await.expect("a free turn");
+}
+
+async fn waiting_senders(senders: u32) {
+    let (_, nodes) = cluster(1).await;
+    let message = || nodes.hang(Bytes::from_static(&[7; 1_000]));
+    // Fills the server's window, and then the queue.
+    for _ in 0..3 {
+        while nodes.hang(Bytes::from_static(&[7; 100_000])).send().is_ok() {}
+        while message().send().is_ok() {}
+        sleep(PAUSE).await;
+    }
+    let mut senders: JoinSet<_> = (0..senders).map(|_| message().queued()).collect();
+    sleep(20 * PAUSE).await;
+    assert!(senders.try_join_next().is_none(), "all senders wait");
+}
+
+async fn uploads(calls: u32) {
+    let (_, nodes) = cluster(1).await;
+    let chunk = async |_| {
+        sleep(PAUSE).await;
+        Bytes::from_static(&[7; 1_000])
+    };
+    let calls: JoinSet<_> =
+        (0..calls).map(|_| nodes.put(stream::iter(0..CHUNKS).then(chunk)).all()).collect();
+    assert!(calls.join_all().await.iter().all(Result::is_ok));
+}
+
+async fn streaming(calls: u32) {
+    let (_, nodes) = cluster(1).await;
+    let calls: JoinSet<_> = (0..calls).map(|_| nodes.watch(7).send().successes().count()).collect();
+    assert!(calls.join_all().await.iter().all(|updates| *updates == CHUNKS));
+}
+
+async fn order_keys(keys: u32) {
+    let network = Network::new();
+    // The default allows no more than the usual number.
+    serve(&network, 1, server().max_streams(256));
+    let nodes = client(&network, 1).connect().await.expect("a live server");
+    let with_key = |key| nodes.with_options(CallOptions::new().order_key(key));
+    let ordered: Vec<Configuration> = (1..=keys as u8).map(with_key).collect();
+    for _ in 0..10 {
+        let calls: JoinSet<_> = ordered.iter().map(|nodes| nodes.echo(7).all()).collect();
+        assert!(calls.join_all().await.iter().all(Result::is_ok));
+    }
+}

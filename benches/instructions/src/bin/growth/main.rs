@@ -1,0 +1,108 @@
+//! Checks that sixteen times as many of anything cost at most 24 times the instructions and the peak heap.
+//!
+//! `cargo run --release -p instructions --bin growth [TEXT..]` prints a table, and fails if a ratio is higher. With arguments, it
+//! runs only the rows whose names contain one of them. It is a program of its own, because its allocator would add to the
+//! instructions of the hot paths.
+#![allow(clippy::print_stdout, clippy::cast_precision_loss)]
+
+mod calls;
+#[path = "../../count.rs"]
+mod count;
+mod nodes;
+mod peers;
+mod world;
+
+use std::process::ExitCode;
+
+use futures_util::future::LocalBoxFuture;
+use peak_alloc::PeakAlloc;
+
+#[global_allocator]
+static HEAP: PeakAlloc = PeakAlloc;
+
+const FACTOR: u64 = 16;
+/// Half as much again as linear growth, which leaves room for the logarithm of ordered maps.
+const MAX_RATIO: f64 = 24.0;
+/// A smaller rise of the peak heap counts as this many bytes, because one buffer that doubles would dominate its ratio.
+const HEAP_RESOLUTION: u64 = 64 << 10;
+
+/// One row of the table: work with some number of things. With none, it only sets up.
+struct Scene {
+    name: &'static str,
+    /// The number that is multiplied by [`FACTOR`].
+    usual: u64,
+    run: fn(u32) -> LocalBoxFuture<'static, ()>,
+}
+
+fn scenes() -> impl Iterator<Item = &'static Scene> {
+    [calls::SCENES, peers::SCENES, nodes::SCENES].into_iter().flatten()
+}
+
+fn main() -> ExitCode {
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
+    if let [count::COMMAND, name, number] = arguments[..] {
+        let scene = scenes().find(|scene| scene.name == name).expect("a scene");
+        world::run((scene.run)(number.parse().expect("a number")));
+        println!("{}", HEAP.peak_usage());
+        return ExitCode::SUCCESS;
+    }
+    print_table(&arguments).map_or_else(
+        |reason| {
+            eprintln!("error: {reason}");
+            ExitCode::FAILURE
+        },
+        |()| ExitCode::SUCCESS,
+    )
+}
+
+fn print_table(filters: &[&str]) -> Result<(), String> {
+    let matches = |filter: &str| scenes().any(|scene| scene.name.contains(filter));
+    if let Some(unknown) = filters.iter().find(|filter| !matches(filter)) {
+        let names: Vec<_> = scenes().map(|scene| scene.name).collect();
+        return Err(format!("no row has {unknown:?} in its name; the rows are:\n  {}", names.join("\n  ")));
+    }
+    eprintln!("{}", count::tools()?.join(", "));
+    println!("| what | N | instructions, {FACTOR} N to N | peak heap, {FACTOR} N to N |\n|---|--:|--:|--:|");
+    let is_chosen =
+        |scene: &&Scene| filters.is_empty() || filters.iter().any(|text| scene.name.contains(text));
+    let mut too_steep = Vec::new();
+    for scene in scenes().filter(is_chosen) {
+        let [fixed, usual, many] =
+            [0, scene.usual, FACTOR * scene.usual].map(|number| Cost::of(scene, number));
+        let fixed = fixed?;
+        let (usual, many) = (usual?.above(fixed), many?.above(fixed));
+        let instructions = many.instructions as f64 / usual.instructions as f64;
+        let heap = many.peak_heap as f64 / usual.peak_heap as f64;
+        println!("| {} | {} | {instructions:.1} | {heap:.1} |", scene.name, scene.usual);
+        if instructions.max(heap) > MAX_RATIO {
+            too_steep.push(scene.name);
+        }
+    }
+    if too_steep.is_empty() {
+        return Ok(());
+    }
+    Err(format!("a ratio is over {MAX_RATIO} for:\n  {}", too_steep.join("\n  ")))
+}
+
+#[derive(Clone, Copy)]
+struct Cost {
+    instructions: u64,
+    peak_heap: u64,
+}
+
+impl Cost {
+    fn of(scene: &Scene, number: u64) -> Result<Self, String> {
+        let (instructions, printed) = count::run(scene.name, number)?;
+        let peak_heap =
+            printed.trim().parse().map_err(|_| format!("{} has printed {printed:?}", scene.name))?;
+        Ok(Self { instructions, peak_heap })
+    }
+
+    fn above(self, fixed: Self) -> Self {
+        Self {
+            instructions: self.instructions.saturating_sub(fixed.instructions).max(1),
+            peak_heap: self.peak_heap.saturating_sub(fixed.peak_heap).max(HEAP_RESOLUTION),
+        }
+    }
+}

@@ -1,0 +1,72 @@
+//! Many nodes of one configuration, and many members of one system.
+
+use gorums::testing::Network;
+use gorums::{ClusterId, Committee, Configuration, NodeId, System};
+
+use crate::Scene;
+use crate::world::{WorkClient, WorkServer, Worker, address, client, listen, serve, server};
+
+pub(crate) const SCENES: &[Scene] = &[
+    Scene { name: "nodes", usual: 100, run: |number| Box::pin(nodes(number + 1)) },
+    Scene { name: "nodes in set operations", usual: 250, run: |number| Box::pin(set_operations(number + 1)) },
+    Scene { name: "members", usual: 100, run: |number| Box::pin(members(number + 1)) },
+    Scene { name: "committees in a row", usual: 100, run: |number| Box::pin(committees(number)) },
+];
+
+/// Connects to servers that know their ids and their cluster, and calls them.
+async fn nodes(number: u32) {
+    let (network, cluster) = (Network::new(), ClusterId::random());
+    for id in (1..=number).filter_map(NodeId::new) {
+        serve(&network, id.get(), server().node_id(id).cluster_id(cluster));
+    }
+    let nodes = client(&network, number).connect().await.expect("live servers");
+    nodes.echo(7).majority().await.expect("live servers");
+    assert!(nodes.stats().nodes.iter().all(|node| node.last_error.is_none()));
+}
+
+async fn set_operations(number: u32) {
+    let nodes = client(&Network::new(), number).connect_lazy().expect("addresses");
+    let odd = || (1..=number).step_by(2);
+    let (some, others) = (nodes.select(odd()).expect("known ids"), nodes.without(odd()));
+    assert_eq!(nodes.difference(&others), some);
+    assert_eq!(some.union(&others).expect("one pool"), nodes);
+    nodes.close().await;
+}
+
+/// The first member has all the others as its peers. They know only the first, because the law is about one node.
+async fn members(number: u32) {
+    let network = Network::new();
+    let mut first = member(&network, 1, 1..=number);
+    let mut others = Vec::new();
+    for id in 2..=number {
+        let other = member(&network, id, [1, id]);
+        other.configuration().echo(7).all().await.expect("live members");
+        others.push(other);
+    }
+    first.configuration().echo(7).wait_for_ready(true).all().await.expect("live members");
+    assert!(first.peers().len() >= others.len());
+    first.set_committee(&committee([1])).expect("a committee");
+}
+
+/// Each committee replaces one member of the one before.
+async fn committees(number: u32) {
+    let mut first = member(&Network::new(), 1, 1..=3);
+    for newest in 4..4 + number {
+        first.set_committee(&committee([1, newest - 1, newest])).expect("a committee");
+        first.configuration().echo(7).first().await.expect("the own node");
+    }
+}
+
+fn committee(ids: impl IntoIterator<Item = u32>) -> Committee {
+    Committee::without_keys(ids.into_iter().map(|id| (id, address(id)))).expect("distinct members")
+}
+
+fn member(network: &Network, own: u32, members: impl IntoIterator<Item = u32>) -> System {
+    let configuration = Configuration::builder().connector(network.clone());
+    let builder = System::builder().own(own).committee(&committee(members)).configuration(configuration);
+    builder
+        .with_incoming(listen(network, own))
+        .expect("a member")
+        .add_service(WorkServer::new(Worker))
+        .serve()
+}

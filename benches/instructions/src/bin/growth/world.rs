@@ -1,0 +1,134 @@
+//! What the scenes share: a service, and its servers and clients on a network in memory.
+
+use std::future::pending;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt, stream};
+use gorums::testing::Network;
+use gorums::{
+    Configuration, ConfigurationBuilder, Incoming, Requests, Server, ServerBuilder, ServerContext,
+    ServerHandle, Status, Updates,
+};
+use tokio::runtime::Builder;
+use tokio::time::sleep;
+
+/// How long a handler takes that waits for something.
+pub(crate) const PAUSE: Duration = Duration::from_millis(10);
+/// The messages of each streaming call and upload.
+pub(crate) const CHUNKS: usize = 4;
+
+/// Handlers of each kind.
+#[gorums::service(package = "growth")]
+pub(crate) trait Work {
+    /// Replies at once.
+    #[quorumcall]
+    async fn echo(&self, ctx: &ServerContext, value: u64) -> Result<u64, Status>;
+
+    /// Replies after a pause.
+    #[quorumcall(concurrent)]
+    async fn pause(&self, ctx: &ServerContext, value: u64) -> Result<u64, Status>;
+
+    /// Holds its turn until its caller has gone.
+    #[quorumcall]
+    async fn hold(&self, ctx: &ServerContext, value: u64) -> Result<u64, Status>;
+
+    /// Sends some replies, with pauses.
+    #[quorumcall(stream, concurrent)]
+    async fn watch(&self, ctx: &ServerContext, value: u64, updates: Updates<u64>) -> Result<(), Status>;
+
+    /// Reads all chunks.
+    #[quorumcall(upload, concurrent)]
+    async fn put(&self, ctx: &ServerContext, chunks: Requests<Bytes>) -> Result<(), Status>;
+
+    /// Never returns.
+    #[multicast]
+    async fn hang(&self, ctx: &ServerContext, data: Bytes);
+}
+
+pub(crate) struct Worker;
+
+impl Work for Worker {
+    async fn echo(&self, _: &ServerContext, value: u64) -> Result<u64, Status> {
+        Ok(value)
+    }
+
+    async fn pause(&self, _: &ServerContext, value: u64) -> Result<u64, Status> {
+        sleep(PAUSE).await;
+        Ok(value)
+    }
+
+    async fn hold(&self, ctx: &ServerContext, _: u64) -> Result<u64, Status> {
+        ctx.cancelled().await;
+        Err(Status::cancelled("the caller has gone"))
+    }
+
+    async fn watch(&self, _: &ServerContext, value: u64, mut updates: Updates<u64>) -> Result<(), Status> {
+        for _ in 0..CHUNKS {
+            sleep(PAUSE).await;
+            updates.send(value).await?;
+        }
+        Ok(())
+    }
+
+    async fn put(&self, _: &ServerContext, mut chunks: Requests<Bytes>) -> Result<(), Status> {
+        while chunks.message().await?.is_some() {}
+        Ok(())
+    }
+
+    async fn hang(&self, _: &ServerContext, _: Bytes) {
+        pending::<()>().await;
+    }
+}
+
+/// Runs a scene with a paused clock, and lets what it has dropped wind down.
+pub(crate) fn run(scene: impl Future<Output = ()>) {
+    let runtime = Builder::new_current_thread().enable_all().start_paused(true).build().expect("a runtime");
+    runtime.block_on(async {
+        scene.await;
+        sleep(Duration::from_secs(2)).await;
+    });
+}
+
+pub(crate) fn address(node: u32) -> String {
+    format!("node{node}:1")
+}
+
+/// The IP address of the client that a server accepts after `earlier` others.
+pub(crate) fn client_ip(earlier: u32) -> Ipv4Addr {
+    Ipv4Addr::from_bits(Ipv4Addr::new(10, 0, 0, 0).to_bits() + earlier)
+}
+
+/// The connections to a node. Each comes from an IP address of its own.
+pub(crate) fn listen(network: &Network, node: u32) -> impl Stream<Item = io::Result<Incoming>> + use<> {
+    network.listen(address(node)).zip(stream::iter(0..)).map(|(incoming, earlier)| {
+        Ok(Incoming::new(incoming?.into_io(), Some(SocketAddr::from((client_ip(earlier), 1)))))
+    })
+}
+
+pub(crate) fn server() -> ServerBuilder {
+    Server::builder().add_service(WorkServer::new(Worker))
+}
+
+pub(crate) fn serve(network: &Network, node: u32, server: ServerBuilder) -> ServerHandle {
+    let bound = server.with_incoming(listen(network, node));
+    let handle = bound.handle();
+    tokio::spawn(bound.serve());
+    handle
+}
+
+/// A client of the nodes from 1 to `nodes`.
+pub(crate) fn client(network: &Network, nodes: u32) -> ConfigurationBuilder {
+    Configuration::builder()
+        .connector(network.clone())
+        .node_map((1..=nodes).map(|node| (node, address(node))))
+}
+
+/// Starts so many servers, and connects to them.
+pub(crate) async fn cluster(nodes: u32) -> (Vec<ServerHandle>, Configuration) {
+    let network = Network::new();
+    let servers = (1..=nodes).map(|node| serve(&network, node, server())).collect();
+    (servers, client(&network, nodes).connect().await.expect("live servers"))
+}
