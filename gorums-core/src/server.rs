@@ -41,11 +41,11 @@ pub(crate) struct ServerOptions {
     pub(crate) idle_timeout: Duration,
     pub(crate) drain_timeout: Duration,
     /// See [`Serving::max_streams`].
-    max_streams: Option<u32>,
+    pub(crate) max_streams: Option<u32>,
     pub(crate) max_connections: usize,
-    trusts_claimed_ids: bool,
+    pub(crate) trusts_claimed_ids: bool,
     #[cfg(feature = "tls")]
-    allows_anonymous_clients: bool,
+    pub(crate) allows_anonymous_clients: bool,
 }
 
 /// What the tasks of a server share. Handles do not keep it, so the services and hooks of the user are dropped with the last

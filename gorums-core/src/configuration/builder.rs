@@ -34,7 +34,7 @@ pub(crate) struct NodeSpec {
     /// Whether the address may be malformed, or that of another node. Only nodes with pinned keys may have this set.
     is_lenient: bool,
     /// For a node in this process.
-    handles: Option<ChannelTaskFactory>,
+    pub(crate) handles: Option<ChannelTaskFactory>,
 }
 
 impl fmt::Debug for NodeSpec {
@@ -91,11 +91,11 @@ impl NodeSpec {
 /// ```
 #[must_use]
 pub struct ConfigurationBuilder {
-    nodes: Vec<NodeSpec>,
+    pub(crate) nodes: Vec<NodeSpec>,
     pub(crate) options: PoolOptions,
-    committee: Option<Committee>,
-    cluster: Option<ClusterId>,
-    settings: DialSettings,
+    pub(crate) committee: Option<Committee>,
+    pub(crate) cluster: Option<ClusterId>,
+    pub(crate) settings: DialSettings,
 }
 
 impl ConfigurationBuilder {

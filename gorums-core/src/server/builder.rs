@@ -53,18 +53,18 @@ use crate::transport::{ServerSecurity, TransportOptions};
 #[derive(Debug)]
 pub struct ServerBuilder {
     pub(crate) methods: Methods,
-    transport: TransportOptions,
-    options: ServerOptions,
-    limits: Limits,
-    membership: Membership,
-    node_id: Option<NodeId>,
-    cluster_id: watch::Receiver<Option<ClusterId>>,
+    pub(crate) transport: TransportOptions,
+    pub(crate) options: ServerOptions,
+    pub(crate) limits: Limits,
+    pub(crate) membership: Membership,
+    pub(crate) node_id: Option<NodeId>,
+    pub(crate) cluster_id: watch::Receiver<Option<ClusterId>>,
     pub(crate) security: ServerSecurity,
-    hooks: Hooks,
+    pub(crate) hooks: Hooks,
     #[cfg(feature = "metrics")]
-    metrics: Option<(String, Duration)>,
+    pub(crate) metrics: Option<(String, Duration)>,
     #[cfg(feature = "grpc")]
-    pub(super) grpc: GrpcServices,
+    pub(crate) grpc: GrpcServices,
 }
 
 impl ServerBuilder {

@@ -69,7 +69,7 @@ pub(crate) struct GrpcServices {
 }
 
 impl GrpcServices {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         #[cfg(feature = "health")]
         if self.health.is_some() {
             return false;

@@ -127,14 +127,14 @@ pub trait Service: Sized {
 /// If two services have the same method, the service that was added last handles it.
 #[derive(Default)]
 pub struct Methods {
-    table: Vec<Handler>,
-    places: HashMap<&'static str, usize>,
-    interceptors: Vec<Box<dyn AnyInterceptor>>,
+    pub(crate) table: Vec<Handler>,
+    pub(crate) places: HashMap<&'static str, usize>,
+    pub(crate) interceptors: Vec<Box<dyn AnyInterceptor>>,
     /// How many handlers of a method may run at once.
-    limits: HashMap<String, usize>,
-    drops_abandoned_handlers: bool,
+    pub(crate) limits: HashMap<String, usize>,
+    pub(crate) drops_abandoned_handlers: bool,
     /// Called when a server offers the methods.
-    on_offer: Vec<OnOffer>,
+    pub(crate) on_offer: Vec<OnOffer>,
 }
 
 type OnOffer = Box<dyn FnOnce(&Arc<Registry>) + Send + Sync>;

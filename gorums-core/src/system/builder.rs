@@ -37,14 +37,14 @@ use crate::transport::tls::{ClientTls, PinnedKeys, PrivateKey, ServerTls};
 /// ```
 #[must_use]
 pub struct SystemBuilder {
-    own: Option<u32>,
-    members: Vec<NodeSpec>,
-    committee: Option<Committee>,
+    pub(crate) own: Option<u32>,
+    pub(crate) members: Vec<NodeSpec>,
+    pub(crate) committee: Option<Committee>,
     #[cfg(feature = "tls")]
-    key: Option<PrivateKey>,
-    listen: Option<String>,
-    server: ServerBuilder,
-    configuration: ConfigurationBuilder,
+    pub(crate) key: Option<PrivateKey>,
+    pub(crate) listen: Option<String>,
+    pub(crate) server: ServerBuilder,
+    pub(crate) configuration: ConfigurationBuilder,
 }
 
 impl SystemBuilder {

@@ -74,9 +74,9 @@ impl fmt::Display for PeerId {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[must_use]
 pub struct PeerLimits {
-    pub(super) requests: Option<u64>,
-    pub(super) bytes: Option<u64>,
-    pub(super) connections: Option<usize>,
+    pub(crate) requests: Option<u64>,
+    pub(crate) bytes: Option<u64>,
+    pub(crate) connections: Option<usize>,
 }
 
 impl PeerLimits {
