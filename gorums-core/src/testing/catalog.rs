@@ -1,7 +1,7 @@
-//! The kinds of calls and the options that gorums' own simulation has to draw. Not for users.
+//! The kinds of calls, their options and the settings of builders that gorums' own simulation has to draw. Not for users.
 //!
-//! Tests cannot match the public types exhaustively, so these enums mirror them. A new call type or option does not compile
-//! until it is added here, and then the simulation does not compile until it draws it.
+//! Tests cannot match the public types exhaustively, so these enums mirror them. A new call type, option or setting does not
+//! compile until it is added here, and then the simulation does not compile until it draws it.
 
 use crate::link::calls::options::CallOptions;
 use crate::method::CallType;
@@ -20,6 +20,10 @@ macro_rules! listed {
         }
     };
 }
+
+mod settings;
+
+pub use self::settings::{ConfigurationSetting, ServerSetting, SystemSetting};
 
 listed! {
     /// Each [`CallType`], and `each`.

@@ -8,15 +8,16 @@ use gorums::quorum::{self, QuorumRule};
 use gorums::testing::catalog::CallOption;
 use gorums::testing::sim;
 use gorums::{
-    CallOptions, Configuration, MailboxOverflow, MetadataMap, Node, NodeError, NodeReply, Quorum,
-    QuorumError, Replies, ReplySet, Retry, Stage,
+    CallOptions, Configuration, MailboxOverflow, MetadataMap, Node, NodeError, NodeReply, NodeTarget, Quorum,
+    QuorumError, QuorumTarget, Replies, ReplySet, Retry, Stage,
 };
 use tokio::time::{sleep, timeout};
 
+use crate::messages::{Done, LogMethods, Work, padding};
 use crate::plan::call::{Call, Caller, Interceptor, Retries, Shape, Source, Then, Timeout, Wait};
 use crate::plan::rule::{Rule, Terminal, ids};
 use crate::record::{CallResult, Called, Scene, Told};
-use crate::service::{CALL_NUMBER, Done, LogClient, LogNodeClient, Work, padding};
+use crate::service::{CALL_NUMBER, METADATA_PADDING};
 use crate::{MS, oracle};
 
 /// Ends a quorum call, a quorum upload or `each` with a terminal. They share these methods, but no trait.
@@ -134,27 +135,29 @@ impl Calling {
         sim::note(format_args!("is done with call {}", self.number));
         let now = self.scene.record().now();
         self.update(|called| called.ended = Some(now));
+        self.scene.record().read_missed(self.call().client, &self.nodes);
         oracle::check_counters(&self.scene, &self.nodes, self.call().client);
     }
 
     async fn make(&self) {
-        let (call, work, options) = (self.call(), self.work(), self.options());
+        let (call, work, options, log) = (self.call(), self.work(), self.options(), self.methods());
         let quorum_call = |work| {
-            let described = if call.is_idempotent { self.nodes.set(work) } else { self.nodes.add(work) };
+            let described: gorums::QuorumCall<Work, Done> =
+                QuorumTarget::quorum_call(&self.nodes, self.quorum_method(), work);
             described.options(options.clone())
         };
         match call.shape {
             Shape::Rpc { node, fails_over } => {
                 let node = self.node(node);
-                let rpc =
-                    if call.is_idempotent { node.set_one(work) } else { node.add_one(work) }.options(options);
+                let method = if call.is_idempotent { &log.set_one } else { &log.add_one };
+                let rpc = NodeTarget::rpc(node, method, work).options(options);
                 let result = if fails_over { rpc.failover(&self.nodes) } else { rpc }.await;
                 self.answered(
                     result.map(|done| vec![(if fails_over { done.node } else { node.id().get() }, done)]),
                 );
             }
             Shape::Unicast { node, wait } => {
-                let unicast = self.node(node).hint(work).options(options);
+                let unicast = NodeTarget::unicast(self.node(node), &log.hint, work).options(options);
                 let result = match wait {
                     Wait::UntilSent => unicast.await,
                     Wait::UntilQueued => unicast.queued().await,
@@ -163,7 +166,7 @@ impl Calling {
                 self.answered(result.map(unlisted));
             }
             Shape::Multicast { wait, needed } => {
-                let multicast = self.nodes.spread(work).options(options);
+                let multicast = QuorumTarget::multicast(&self.nodes, &log.spread, work).options(options);
                 let result = match wait {
                     Wait::UntilSent => multicast.threshold(needed).await,
                     Wait::UntilQueued => multicast.queued().await,
@@ -193,13 +196,14 @@ impl Calling {
             }
             Shape::Stream { node, read, read_pause, .. } => {
                 let streaming = match node {
-                    Some(node) => self.node(node).scan(work),
-                    None => self.nodes.scan(work),
+                    Some(node) => NodeTarget::streaming_call(self.node(node), &log.scan, work),
+                    None => QuorumTarget::streaming_call(&self.nodes, &log.scan, work),
                 };
                 self.read_stream(streaming.options(options).send(), read, read_pause).await;
             }
             Shape::Upload { node, source } => {
-                let result = self.node(node).put_one(self.chunks(source)).options(options).await;
+                let upload = NodeTarget::upload(self.node(node), &log.put_one, self.chunks(source));
+                let result = upload.options(options).await;
                 self.answered(result.map(|done| vec![(node, done)]));
             }
             Shape::QuorumUpload { terminal, source } => {
@@ -210,7 +214,9 @@ impl Calling {
     }
 
     async fn upload(&self, source: Source, options: CallOptions, terminal: Terminal) {
-        let mut upload = self.nodes.put(self.chunks(source)).options(options);
+        let upload: gorums::QuorumUpload<Done> =
+            QuorumTarget::quorum_upload(&self.nodes, &self.methods().put, self.chunks(source));
+        let mut upload = upload.options(options);
         if let Some(patience) = source.patience {
             upload = upload.patience(patience);
         }
@@ -221,12 +227,13 @@ impl Calling {
         let step = |node: Node| {
             let this = self.clone();
             async move {
-                let rpc =
-                    if this.call().is_idempotent { node.set(this.work()) } else { node.add(this.work()) };
+                let rpc = NodeTarget::rpc(&node, this.quorum_method(), this.work());
                 let result = rpc.options(this.options_without_retry()).await;
                 match &result {
                     Ok(done) => this.replied(node.id().get(), done),
-                    Err(error) => this.update(|called| called.step_errors.push(error.clone())),
+                    Err(error) => {
+                        this.update(|called| called.step_errors.push((sim::elapsed(), error.clone())));
+                    }
                 }
                 result
             }
@@ -289,7 +296,7 @@ impl Calling {
 
     fn chunks(&self, source: Source) -> impl Stream<Item = Result<Work, std::io::Error>> + Send + use<> {
         let (call, size) = (self.number as u64, self.call().size);
-        let too_long = self.scene.plan.swarm.limits.message + 1;
+        let too_long = self.scene.plan.swarm.limits.server_message + 1;
         let chunk = move |part: usize| async move {
             let is_after_gap = part == source.too_long_from.unwrap_or(source.chunks / 2);
             let pause = source.pause + if is_after_gap { source.gap } else { Duration::ZERO };
@@ -331,8 +338,9 @@ impl Calling {
             Timeout::Never => CallOptions::new().no_timeout(),
         };
         // The handler of an upload has to know its call before the first chunk.
-        if planned.has_metadata || self.call().source().is_some() {
+        if planned.has_metadata || planned.metadata_size > 0 || self.call().source().is_some() {
             let mut metadata = MetadataMap::new();
+            metadata.insert(METADATA_PADDING, "x".repeat(planned.metadata_size).parse().unwrap());
             metadata.insert(CALL_NUMBER, (self.number as u64).into());
             options = options.metadata(metadata);
         }
@@ -401,6 +409,9 @@ impl Calling {
                 format_args!("call {} has a reply to {}", self.number, done.call),
             );
         }
+        if done.padding != padding(self.call().handler.reply_size) {
+            self.scene.violation(oracle::NOT_EQUAL, format_args!("a reply to call {}", self.number));
+        }
         self.update(|called| drop(called.nodes.insert(node, Told::Replied)));
     }
 
@@ -419,6 +430,14 @@ impl Calling {
 
     fn call(&self) -> &Call {
         &self.scene.plan.calls[self.number]
+    }
+
+    fn methods(&self) -> &'static LogMethods {
+        self.scene.plan.swarm.codec.methods()
+    }
+
+    fn quorum_method(&self) -> &'static gorums::Method<Work, Done> {
+        if self.call().is_idempotent { &self.methods().set } else { &self.methods().add }
     }
 
     fn node(&self, id: u32) -> &Node {

@@ -1,29 +1,31 @@
 //! A client runs its program, checks that calls go on after the faults, and looks for what is left at the end.
 
 use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::poll_immediate;
-use gorums::testing::catalog::CallKind;
+use futures_util::StreamExt;
+use futures_util::future::{join, poll_immediate};
+use gorums::testing::catalog::{CallKind, ConfigurationSetting, ServerSetting};
 use gorums::testing::sim::{self, Host};
-use gorums::{Configuration, NodeState};
+use gorums::{Configuration, NodeError, NodeErrorKind, NodeState, QuorumError};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::caller::Calling;
-use crate::oracle::STUCK;
-use crate::plan::{BUSY, Feature, Route};
-use crate::record::Scene;
-use crate::service::{Pong, ProbeClient, ProbeNodeClient, ProbeServer};
-use crate::{MS, SECOND, hosts};
+use crate::nested::{Pong, ProbeClient, ProbeNodeClient, ProbeServer};
+use crate::oracle::{LIMIT_IGNORED, STUCK, is_exhausted};
+use crate::plan::{BUSY, Feature, Route, limits};
+use crate::record::{Miss, Probe, Scene, parse_stream_name};
+use crate::{MS, SECOND, builders};
 
 /// The order key of the probes. No call of a plan has it.
 const PROBE_KEY: u8 = 7;
 /// All handlers of a plan together need less time than this, so whatever still waits then is stuck.
 pub const PATIENCE: Duration = Duration::from_secs(900);
-/// The drain timeout of a configuration, and some time for its tasks to end.
-const CLOSING: Duration = Duration::from_millis(1_200);
+/// The time after the drain timeout in which the tasks of a configuration end.
+const CLOSING: Duration = Duration::from_millis(200);
 /// A node that never answers a successful call is counted as missing it 2 s after the deadline, which is at most 5 s away.
 const COUNTING: Duration = Duration::from_secs(8);
 
@@ -34,27 +36,44 @@ struct Client {
 }
 
 pub async fn run(host: &Host, scene: &Arc<Scene>, index: usize) -> sim::Result {
-    let mut builder = hosts::configuration(host, &scene.plan);
+    let mut builder = builders::configuration(host, &scene.plan);
     if scene.plan.swarm.has(Feature::CallsBack) {
         builder = builder.serve_callbacks(ProbeServer::new(Pong));
     }
+    limits::count(&ConfigurationSetting::of(&builder));
     let client = Client { scene: scene.clone(), index, nodes: builder.connect_lazy()? };
-    let probing = async {
-        if scene.plan.is_calm { client.probe_independence().await } else { client.probe_progress().await }
+    let is_at_rest = tokio::select! {
+        biased;
+        never = client.watch_missed() => match never {},
+        is_at_rest = client.work() => is_at_rest,
     };
-    let (ended, missed_probes) =
-        futures_util::future::join(timeout(PATIENCE, client.run_program()), probing).await;
-    if ended.is_err() {
-        client.violation(STUCK, "its calls have not ended");
-        return Ok(());
-    }
-    if client.all_nodes_answer().await {
-        client.check_nothing_is_left(missed_probes).await;
+    if is_at_rest {
+        client.check_nothing_is_left().await;
     }
     Ok(())
 }
 
 impl Client {
+    /// Runs the program and the probes, and waits until all that they have caused is over. False if something is stuck.
+    async fn work(&self) -> bool {
+        let probing = async {
+            if self.scene.plan.is_calm {
+                self.probe_independence().await;
+            } else {
+                self.probe_progress().await;
+            }
+        };
+        if join(timeout(PATIENCE, self.run_program()), probing).await.0.is_err() {
+            self.violation(STUCK, "its calls have not ended");
+            return false;
+        }
+        if !self.all_nodes_answer().await {
+            return false;
+        }
+        self.probe_stream_limit().await;
+        self.handlers_end().await
+    }
+
     async fn run_program(&self) {
         let mut background = JoinSet::new();
         for step in &self.scene.plan.programs[self.index] {
@@ -82,30 +101,50 @@ impl Client {
         }
     }
 
+    /// Reads `missed` often, so that the oracle knows when it rises.
+    async fn watch_missed(&self) -> Infallible {
+        loop {
+            sleep(250 * MS).await;
+            self.scene.record().read_missed(self.index, &self.nodes);
+        }
+    }
+
+    /// Makes a call that breaks `rule` if it fails, unless the oracle finds a limit that it can have met.
+    async fn probe<T>(
+        &self,
+        rule: &'static str,
+        call: impl Future<Output = Result<T, QuorumError>>,
+    ) -> Option<T> {
+        let started = sim::elapsed();
+        let result = call.await;
+        self.record_probe(rule, started, result.as_ref().err().map_or(&[][..], QuorumError::nodes));
+        result.ok()
+    }
+
+    fn record_probe(&self, rule: &'static str, started: Duration, errors: &[NodeError]) {
+        let probe =
+            Probe { client: self.index, rule, time: started..=sim::elapsed(), errors: errors.to_vec() };
+        self.scene.record().probes.push(probe);
+    }
+
     /// G2: whatever the calls of the plan do, calls with another order key are answered at once.
-    async fn probe_independence(&self) -> u64 {
+    async fn probe_independence(&self) {
         while sim::elapsed() < BUSY {
-            if let Err(error) = self.nodes.ping(()).order_key(PROBE_KEY).timeout(SECOND).all().await {
-                self.violation("G2 other order keys go on", &format!("{error:#}"));
-                break;
-            }
+            let ping = self.nodes.ping(()).order_key(PROBE_KEY).timeout(SECOND);
+            self.probe("G2 other order keys go on", ping.all()).await;
             sleep(200 * MS).await;
         }
-        0
     }
 
     /// G2 and G7: while a minority is cut off, it is noticed and the others make progress. Afterwards it is reached again.
-    /// Returns how many successful probes the minority has missed.
-    async fn probe_progress(&self) -> u64 {
-        let (plan, limits) = (&self.scene.plan, self.scene.plan.swarm.limits);
+    async fn probe_progress(&self) {
+        let (plan, limits) = (&self.scene.plan, &self.scene.plan.swarm.limits);
         sleep_until(BUSY + MS).await;
-        let probe =
+        let ping =
             || self.nodes.ping(()).order_key(PROBE_KEY).wait_for_ready(true).timeout(limits.recovery());
-        let progress = probe().majority().await;
-        if let Err(error) = &progress {
-            self.violation("G2 a healthy quorum makes progress", &format!("{error:#}"));
-        }
-        sleep_until(BUSY + limits.detection() + 200 * MS).await;
+        let progress =
+            self.probe("G2 a healthy quorum makes progress", ping().majority().with_stragglers()).await;
+        sleep_until(BUSY + limits.client_detection() + 200 * MS).await;
         // A server without lean frames may be one that allows few pings. There TCP's keepalive notices the loss, which the simulation lacks.
         let direct =
             plan.minority.iter().filter(|node| plan.route(**node) == Route::Direct { lean_frames: true });
@@ -114,30 +153,77 @@ impl Client {
                 self.violation("G7 dead nodes are noticed", &format!("{node} is {:?}", node.state()));
             }
         }
-        sleep_until(plan.healed()).await;
-        if let Err(error) = probe().all().await {
-            self.violation("G7 nodes are reached again", &format!("{error:#}"));
+        if let Some((_, stragglers)) = progress {
+            for error in
+                stragglers.collect::<Vec<_>>().await.into_iter().filter_map(|reply| reply.result.err())
+            {
+                // The reply to a request that was sent may still come in time to confirm it.
+                let time = sim::elapsed()..=sim::elapsed() + COUNTING;
+                let miss = Miss { call: None, is_certain: !error.is_ambiguous(), time };
+                let mut record = self.scene.record();
+                record.missed.entry((self.index, error.node().get())).or_default().of_probe = Some(miss);
+            }
         }
-        progress.is_ok().into()
+        sleep_until(plan.healed()).await;
+        self.probe("G7 nodes are reached again", ping().all()).await;
     }
 
-    /// Whether each node gets through the requests of each order key.
+    /// Whether each node gets through the requests of each order key. A probe that a limit refuses is repeated.
     async fn all_nodes_answer(&self) -> bool {
         let own = self.scene.plan.calls.iter().filter(|call| call.client == self.index);
+        let until = sim::elapsed() + PATIENCE;
         for key in own.map(|call| call.options.order_key).collect::<BTreeSet<_>>() {
             for node in &self.nodes {
-                let probe = ProbeNodeClient::ping(node, ()).order_key(key).wait_for_ready(true);
-                if let Err(error) = probe.timeout(PATIENCE).await {
-                    self.violation(STUCK, &format!("with order key {key}, {error:#}"));
-                    return false;
-                }
+                let stream = loop {
+                    let ping = ProbeNodeClient::ping(node, ()).order_key(key).wait_for_ready(true);
+                    let (started, result) = (sim::elapsed(), ping.timeout(PATIENCE).await);
+                    self.record_probe(STUCK, started, result.clone().err().as_slice());
+                    match result {
+                        Ok(stream) => break parse_stream_name(&stream),
+                        Err(error) if is_exhausted(&error) && sim::elapsed() < until => sleep(SECOND).await,
+                        Err(error) => {
+                            self.violation(STUCK, &format!("with order key {key}, {error:#}"));
+                            return false;
+                        }
+                    }
+                };
+                self.scene.record().last_streams.insert((self.index, key, node.id().get()), stream);
             }
         }
         true
     }
 
-    /// G4, G6 and I7.
-    async fn check_nothing_is_left(&self, missed_probes: u64) {
+    /// An order key beyond `max_streams` is refused. It does not wait in silence, and the other keys go on.
+    async fn probe_stream_limit(&self) {
+        let plan = &self.scene.plan;
+        let is_limited = plan.is_steady() && plan.swarm.limits.servers_have(ServerSetting::MaxStreams);
+        let Some(node) = plan.nodes().find(|node| is_limited && !plan.route(*node).hides_addresses()) else {
+            return;
+        };
+        let ping = async |key| {
+            let ping = ProbeNodeClient::ping(self.nodes.node(node).unwrap(), ()).order_key(key);
+            let started = sim::elapsed();
+            let error = ping.wait_for_ready(false).timeout(PATIENCE).await.err();
+            self.record_probe(STUCK, started, &[]);
+            error.filter(|error| !is_exhausted(error))
+        };
+        for key in PROBE_KEY..PROBE_KEY + builders::STREAMS {
+            let Some(error) = ping(key).await else { continue };
+            sim::reached("an order key was refused");
+            let on_main_stream = ping(0).await;
+            if !matches!(error.kind(), NodeErrorKind::Unavailable) || on_main_stream.is_some() {
+                self.violation(
+                    STUCK,
+                    &format!("beyond `max_streams`: {error:#}, and then {on_main_stream:?}"),
+                );
+            }
+            return;
+        }
+        self.violation(LIMIT_IGNORED, "it has more streams than `max_streams`");
+    }
+
+    /// Whether the handlers of its calls end. Then it waits until their misses are counted.
+    async fn handlers_end(&self) -> bool {
         let plan = &self.scene.plan;
         let is_busy = || {
             let is_own = |call: usize| plan.calls[call].client == self.index;
@@ -148,18 +234,25 @@ impl Client {
             sleep(SECOND).await;
         }
         if is_busy() {
-            return self.violation(STUCK, "handlers of its calls have not ended");
+            self.violation(STUCK, "handlers of its calls have not ended");
+            return false;
         }
         sleep(COUNTING).await;
+        true
+    }
+
+    /// G4, G6 and I7.
+    async fn check_nothing_is_left(&self) {
+        let plan = &self.scene.plan;
+        self.scene.record().read_missed(self.index, &self.nodes);
         for node in &self.nodes {
             let (id, stats) = (node.id().get(), node.stats());
             if stats.pending > 0 || stats.queue.queued > 0 || stats.queue.queued_bytes > 0 {
                 self.violation("G4 nothing is left", &format!("node {id} has {stats:?}"));
             }
-            let probes = if plan.minority.contains(&id) { missed_probes } else { 0 };
-            self.scene.record().missed.insert((self.index, id), stats.missed.saturating_sub(probes));
+            self.scene.record().missed.entry((self.index, id)).or_default().is_final = true;
             sim::count("a node was connected to again", (stats.connections > 1).into());
-            sim::count("a node missed a write", (stats.missed > probes).into());
+            sim::count("a node missed a write", (stats.missed > 1).into());
             sim::count("a reply came late", (stats.late_replies > 0).into());
             sim::count("a one-way message was dropped", (stats.queue.dropped > 0).into());
             sim::count("a mounted node was called", (plan.route(id) == Route::Mounted).into());
@@ -167,7 +260,7 @@ impl Client {
         }
         let start = Instant::now();
         self.nodes.close().await;
-        if start.elapsed() > CLOSING {
+        if start.elapsed() > plan.swarm.limits.drain_timeout + CLOSING {
             self.violation("I7 closing is bounded", &format!("it took {:?}", start.elapsed()));
         }
         sleep(SECOND).await;

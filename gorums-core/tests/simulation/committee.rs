@@ -6,14 +6,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use gorums::testing::catalog::{ConfigurationSetting, ServerSetting, SystemSetting};
 use gorums::testing::sim::{self, Host, Nemesis, Sim, Simulation};
 use gorums::{
-    Backoff, Committee, Configuration, NodeId, PeerId, PeerLimits, PrivateKey, Server, ServerContext, Status,
-    System,
+    Backoff, ClientTls, Code, Committee, Configuration, NodeError, NodeId, PeerId, PeerLimits, PinnedKeys,
+    PrivateKey, Server, ServerContext, ServerTls, Status, System,
 };
 use tokio::time::{Instant, sleep};
 
 use crate::draw::{chance, millis, number, one_of, subset};
+use crate::plan::limits::{self, Drawn};
 use crate::verdict::Reach;
 use crate::{MIB, MS, SECOND};
 
@@ -29,8 +31,17 @@ const LIMIT: Duration = Duration::from_secs(6);
 const SILENCE: Duration = Duration::from_millis(200);
 /// The route of calls back. Lower routes are order keys.
 const BACK: u8 = 2;
-/// Each of these has to be the reason of some errors in a sweep.
-const REFUSALS: [&str; 4] = ["is banned", "no key is pinned", "expected the key", "is over its limit"];
+/// The limit of each peer, in the runs that have limits.
+const REQUESTS_PER_SECOND: u64 = 20;
+const RARE_STATES: [&str; 7] = [
+    "vote",
+    "steady vote",
+    "a banned node was refused",
+    "a former member was refused",
+    "a node with a new key was not called",
+    "a vote was over the limit",
+    "an outsider was admitted",
+];
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 struct Vote {
@@ -55,6 +66,7 @@ trait Votes {
 
 /// The state that the hosts of a run share.
 #[derive(Default)]
+#[allow(clippy::struct_excessive_bools, reason = "they are drawn one by one")]
 struct Run {
     members: Vec<u32>,
     keys: BTreeMap<u32, PrivateKey>,
@@ -62,6 +74,11 @@ struct Run {
     misplaced: Option<u32>,
     has_faults: bool,
     has_limits: bool,
+    admits_outsiders: bool,
+    /// How many votes were sent, by sender and receiver.
+    sent: BTreeMap<(u32, u32), u64>,
+    /// The nodes that have ever been banned, by who has banned whom.
+    bans: BTreeSet<(u32, u32)>,
     is_healed: bool,
     votes: u64,
     handled: BTreeSet<u64>,
@@ -85,13 +102,15 @@ struct Voter {
 }
 
 #[test]
+#[ignore = "takes seconds; run it with --include-ignored"]
 fn only_current_members_that_are_not_banned_are_handled() {
     let report = simulation().seeds(2).run(script);
-    let states = [&["vote", "steady vote"][..], &REFUSALS].concat();
+    let states = [RARE_STATES.map(String::from).into(), limits::states(Drawn::InCommittee)].concat();
     Reach { from_seeds: 60, states: &states, at_least: 10, rules: &[] }.check(&report);
 }
 
 #[test]
+#[ignore = "takes seconds; run it with --include-ignored"]
 fn the_same_seed_draws_the_same_committees() {
     simulation().seeds(1).check_repeats().run(script);
 }
@@ -106,7 +125,14 @@ fn draw_key() -> PrivateKey {
 
 async fn script(sim: Sim) {
     let (keys, has_faults) = (NODES.map(|id| (id, draw_key())).into(), chance(0.5));
-    let run = Run { members: NODES.into(), keys, has_faults, has_limits: chance(0.3), ..Run::default() };
+    let run = Run {
+        members: NODES.into(),
+        keys,
+        has_faults,
+        has_limits: chance(0.3),
+        admits_outsiders: chance(0.5),
+        ..Run::default()
+    };
     let run = Arc::new(Mutex::new(run));
     let hosts = NODES.map(|id| {
         let run = run.clone();
@@ -136,11 +162,47 @@ async fn script(sim: Sim) {
         assert!(sim::elapsed() < LIMIT, "only {:?} have reached all members", run.lock().unwrap().recovered);
         sleep(50 * MS).await;
     }
+    let (committee, is_admitted) =
+        run.lock().map(|run| (run.committee(&STEADY), run.admits_outsiders)).unwrap();
+    sim.client("outsider", async move |host| greet_as_outsider(&host, &committee, is_admitted).await);
+    sim.join_clients().await;
     let run = run.lock().unwrap();
     assert_eq!(run.handled.intersection(&run.refused).next(), None, "a refused vote was handled");
 }
 
+/// A client without a key is answered exactly if the servers allow that.
+async fn greet_as_outsider(host: &Host, committee: &Committee, is_admitted: bool) -> sim::Result {
+    let builder = Configuration::builder().committee(committee).connector(host.clone());
+    limits::count(&ConfigurationSetting::of(&builder));
+    let result = builder.connect_lazy()?.greet(()).first().await;
+    assert_eq!(result.is_ok(), is_admitted, "{result:?}");
+    sim::count("an outsider was admitted", is_admitted.into());
+    Ok(())
+}
+
 impl Run {
+    /// Whether a vote was refused by the rate, and its sender has sent enough for that.
+    fn is_over_limit(&self, sender: u32, error: &NodeError) -> bool {
+        self.has_limits
+            && error.status().is_some_and(|status| status.code() == Code::ResourceExhausted)
+            && self.sent[&(sender, error.node().get())] > REQUESTS_PER_SECOND
+    }
+
+    /// Counts why a vote has failed, if the committee of its sender, a ban or a limit explains that.
+    fn count_refusal(&self, sender: u32, committee: &Committee, error: &NodeError) {
+        let target = error.node().get();
+        let is_denied = error.stream_status().is_some_and(|status| status.code() == Code::PermissionDenied);
+        sim::reached(match () {
+            () if self.is_over_limit(sender, error) => "a vote was over the limit",
+            () if is_denied && !self.members.contains(&sender) => "a former member was refused",
+            () if is_denied && self.bans.contains(&(target, sender)) => "a banned node was refused",
+            () if committee.key(target) != Some(&self.keys[&target].public_key()) => {
+                "a node with a new key was not called"
+            }
+            () => "another failure",
+        });
+    }
+
     fn committee(&self, ids: &[u32]) -> Committee {
         let misplaced = self.misplaced.filter(|_| !self.is_healed);
         let address = |id| format!("node{}:9000", if misplaced == Some(id) { 1 } else { id });
@@ -155,14 +217,32 @@ async fn serve(host: &Host, run: Arc<Mutex<Run>>) -> sim::Result {
         run.lock().map(|run| (run.committee(&NODES), run.keys[&own].clone(), run.has_limits)).unwrap();
     let mut server = Server::builder().keepalive(SILENCE, SILENCE);
     if has_limits {
-        let limits = PeerLimits::new().requests_per_second(20).bytes_per_second(4_000).connections(2);
+        let limits =
+            PeerLimits::new().requests_per_second(REQUESTS_PER_SECOND).bytes_per_second(4_000).connections(2);
         server = server.peer_limits(limits).max_peer_memory(2 * MIB);
+    }
+    if run.lock().unwrap().admits_outsiders {
+        server = server.allow_anonymous_clients();
+    }
+    // With pinned keys, this must change nothing.
+    if chance(0.3) {
+        server = server.trust_claimed_ids();
     }
     let dialler =
         Configuration::builder().keepalive(SILENCE, SILENCE).connect_timeout(SILENCE).timeout(SECOND);
-    let dialler = dialler.backoff(Backoff { initial: 10 * MS, max: SILENCE });
-    let bound = host.system_with(|builder| {
-        builder.committee(&committee).key(key).server(server).configuration(dialler)
+    let mut dialler = dialler.backoff(Backoff { initial: 10 * MS, max: SILENCE });
+    let bound = host.system_with(|mut builder| {
+        if chance(0.5) {
+            builder = builder.key(key);
+        } else {
+            let keys = PinnedKeys::default();
+            server = server.tls(ServerTls::pinned(&key, &keys));
+            dialler = dialler.tls(ClientTls::pinned(&key, &keys));
+        }
+        limits::count(&ServerSetting::of(&server));
+        let builder = builder.committee(&committee).server(server).configuration(dialler);
+        limits::count(&SystemSetting::of(&builder));
+        builder
     })?;
     let voter =
         Voter { run, policy: Arc::new(Mutex::new(Policy { committee, banned_until: BTreeMap::new() })) };
@@ -216,6 +296,7 @@ impl Voter {
             system.server().unban(peer);
         } else {
             system.server().ban(peer, duration);
+            self.run.lock().unwrap().bans.insert((system.id().get(), peer.get()));
         }
         self.policy.lock().unwrap().banned_until.insert(peer.get(), Instant::now() + duration);
     }
@@ -228,26 +309,27 @@ impl Voter {
         for _ in 0..number(1..=4) {
             let mut run = self.run.lock().unwrap();
             run.votes += 1;
+            *run.sent.entry((sender, target)).or_default() += 1;
             let vote = Vote {
                 sender,
                 number: run.votes,
                 sequence: *sequences.entry((target, route)).or_insert(run.votes),
             };
-            let is_steady =
-                !run.has_faults && !run.has_limits && STEADY.contains(&sender) && STEADY.contains(&target);
-            let (node, run) = (node.with_order_key(route), self.run.clone());
+            let is_steady = !run.has_faults && STEADY.contains(&sender) && STEADY.contains(&target);
+            let (node, Self { run, policy }) = (node.with_order_key(route), self.clone());
             // The tasks of a host start in the order in which they were spawned.
             tokio::spawn(async move {
                 let result = if chance(0.5) { node.ask(vote).await } else { node.tell(vote).await };
                 let Err(error) = result else {
                     return sim::reached(if is_steady { "steady vote" } else { "vote" });
                 };
-                assert!(!is_steady, "a change has disturbed two members that stay: {error:#}");
+                let (policy, mut run) = (policy.lock().unwrap(), run.lock().unwrap());
+                let is_excused = !is_steady || run.is_over_limit(sender, &error);
+                assert!(is_excused, "a change has disturbed two members that stay: {error:#}");
                 if !error.is_ambiguous() {
-                    run.lock().unwrap().refused.insert(vote.number);
+                    run.refused.insert(vote.number);
                 }
-                let (said, reasons) = (format!("{error:#}"), REFUSALS.into_iter());
-                reasons.filter(|reason| said.contains(reason)).for_each(sim::reached);
+                run.count_refusal(sender, &policy.committee, &error);
             });
         }
     }

@@ -5,19 +5,19 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use gorums::testing::catalog::{ConfigurationSetting, ServerSetting, SystemSetting};
 use gorums::testing::sim::{self, Host, Sim};
-use gorums::{
-    CallType, Configuration, ConfigurationBuilder, Connector, Method, QuorumTarget, Server, ServerHandle,
-};
+use gorums::{CallType, Connector, Method, QuorumTarget, ServerHandle, System};
 use tokio::io::AsyncWriteExt;
 use tokio::time::{sleep, timeout};
 
-use crate::SECOND;
-use crate::draw::{millis, number};
+use crate::draw::{chance, millis, number};
 use crate::http2::Http2;
-use crate::plan::{BUSY, Feature, Plan, Route};
+use crate::nested::{Members, Pong, ProbeServer, RelayServer};
+use crate::plan::{BUSY, Feature, Route, limits};
 use crate::record::Scene;
-use crate::service::{LogServer, Pong, ProbeServer, Replica};
+use crate::service::Replica;
+use crate::{SECOND, builders};
 
 /// The hosts that make up one node.
 #[derive(Clone)]
@@ -31,11 +31,17 @@ pub struct NodeHosts {
 
 impl NodeHosts {
     pub fn start(sim: &Sim, scene: &Arc<Scene>, id: u32) -> Self {
-        let http2 = Http2 { keepalive: scene.plan.swarm.limits.keepalive, go_away: Arc::default() };
+        let http2 = Http2 { keepalive: scene.plan.swarm.limits.server_keepalive, go_away: Arc::default() };
         let server = Rc::<RefCell<_>>::default();
         let node = {
             let (scene, http2, server) = (scene.clone(), http2.clone(), server.clone());
-            sim.node(id, async move |host| serve(&host, &scene, http2.clone(), &server).await)
+            sim.node(id, async move |host| {
+                if scene.plan.swarm.has(Feature::Members) {
+                    Box::pin(serve_as_member(&host, &scene, http2.clone(), &server)).await
+                } else {
+                    Box::pin(serve(&host, &scene, http2.clone(), &server)).await
+                }
+            })
         };
         let proxy = (scene.plan.route(id) == Route::Proxied).then(|| {
             let (http2, address) = (http2.clone(), node.address());
@@ -55,71 +61,74 @@ async fn serve(
     http2: Http2,
     handle: &RefCell<Option<ServerHandle>>,
 ) -> sim::Result {
-    let (node, limits) = (host.id().get(), scene.plan.swarm.limits);
-    let peers = configuration(host, &scene.plan).connect_lazy()?;
-    let replica = Replica { node, scene: scene.clone(), peers, lock: tokio::sync::Mutex::default() };
-    let mut server = Server::builder().node_id(host.id()).add_service(LogServer::new(replica));
-    server = server.add_service(ProbeServer::new(Pong));
-    if !limits.are_default {
-        server = server.max_message_size(limits.message).max_concurrent_requests(limits.handlers);
-        server = server.drop_abandoned_handlers(scene.plan.swarm.has(Feature::DroppedHandlers));
-        if scene.plan.swarm.has(Feature::LimitedHandlers) {
-            for method in ["AddOne", "SetOne", "Add", "Set", "Hint", "Spread"] {
-                server = server.max_concurrent_handlers(format!("simulation.Log.{method}"), number(1..=3));
-            }
-        }
-    }
-    let route = scene.plan.route(node);
-    if route == Route::Mounted {
+    let (node, plan) = (host.id().get(), &scene.plan);
+    let peers = if chance(0.5) {
+        let others = plan.addresses().filter(|(id, _)| *id != node);
+        builders::options(host, plan).node_map(others).local_node(node, ProbeServer::new(Pong))
+    } else {
+        builders::configuration(host, plan)
+    };
+    limits::count(&ConfigurationSetting::of(&peers));
+    let replica = Replica::new(node, scene, peers.connect_lazy()?);
+    let server = builders::server(host, scene).add_service(replica).add_service(ProbeServer::new(Pong));
+    limits::count(&ServerSetting::of(&server));
+    if plan.route(node) == Route::Mounted {
         let mounted = server.mount()?;
         handle.replace(Some(mounted.handle()));
         return http2.host(host, mounted).await;
     }
-    if !limits.are_default {
-        server = server
-            .keepalive(limits.keepalive.0, limits.keepalive.1)
-            .handshake_timeout(SECOND)
-            .idle_timeout(SECOND);
-    }
-    let server =
-        server.lean_frames(route != Route::Direct { lean_frames: false }).with_incoming(host.listen());
+    let server = server.with_incoming(host.listen());
     handle.replace(Some(server.handle()));
     Ok(server.serve().await?)
 }
 
-fn address(plan: &Plan, node: u32) -> String {
-    format!("{}{node}:9000", if plan.route(node) == Route::Proxied { "proxy" } else { "node" })
-}
-
-/// A configuration of all nodes with the options of the plan.
-pub fn configuration(host: &Host, plan: &Plan) -> ConfigurationBuilder {
-    let nodes = plan.nodes().map(|node| (node, address(plan, node)));
-    let (builder, limits) =
-        (Configuration::builder().node_map(nodes).connector(host.clone()), plan.swarm.limits);
-    if limits.are_default {
-        return builder;
+async fn serve_as_member(
+    host: &Host,
+    scene: &Arc<Scene>,
+    http2: Http2,
+    handle: &RefCell<Option<ServerHandle>>,
+) -> sim::Result {
+    let (node, plan) = (host.id().get(), &scene.plan);
+    let server = builders::server(host, scene).add_service(ProbeServer::new(Pong));
+    limits::count(&ServerSetting::of(&server));
+    let mut member = System::builder().own(node).node_map(plan.addresses());
+    member = member.server(server).configuration(builders::options(host, plan));
+    if plan.route(node) == Route::Proxied {
+        // Only `bind` reads this, which the simulation cannot call. So this shows no more than that nobody dials it.
+        member = member.listen(host.address());
     }
-    let builder = builder.keepalive(limits.keepalive.0, limits.keepalive.1).backoff(limits.backoff);
-    builder
-        .connect_timeout(limits.connect_timeout)
-        .queue_limit(limits.queue)
-        .short_pauses(plan.swarm.has(Feature::ShortPauses))
+    limits::count(&SystemSetting::of(&member));
+    let (bound, mounted) = if plan.route(node) == Route::Mounted {
+        member.mount().map(|(bound, mounted)| (bound, Some(mounted)))?
+    } else {
+        (member.with_incoming(host.listen())?, None)
+    };
+    handle.replace(Some(bound.server().clone()));
+    let members = bound.configuration().clone();
+    let bound = bound.add_service(Replica::new(node, scene, members.clone()));
+    let _system = bound.add_service(RelayServer::new(Members(members))).serve();
+    match mounted {
+        Some(mounted) => http2.host(host, mounted).await,
+        None => std::future::pending().await,
+    }
 }
 
 /// G9: sends the nodes input that is invalid at each layer. The oracle then judges the calls of the other clients as usual.
 pub async fn send_bad_input(host: &Host, scene: &Scene) -> sim::Result {
-    /// Its requests are no `Work`, whose first field is a number.
+    /// Its requests are no `Work` in any codec.
     static WRONG_TYPE: Method<Bytes, ()> = Method::prost("simulation.Log.Add", CallType::QuorumCall);
     static UNKNOWN: Method<Bytes, ()> = Method::prost("simulation.Log.Unknown", CallType::QuorumCall);
-    let nodes = configuration(host, &scene.plan).connect_lazy()?;
+    let nodes = builders::configuration(host, &scene.plan).connect_lazy()?;
     while sim::elapsed() < BUSY {
         sleep(millis(100..=800)).await;
         let noise: Bytes = (0..number(1..=300)).map(|_| number(0..=255) as u8).collect();
-        let node = address(&scene.plan, number(1..=scene.plan.routes.len()) as u32);
+        let node = scene.plan.address(number(1..=scene.plan.routes.len()) as u32);
         match number(0..=3) {
             0 => drop(timeout(SECOND, send_raw(host, &node, noise)).await),
             1 => drop(timeout(SECOND, send_on_stream(host, &node, noise)).await),
             layer => {
+                // Postcard has no types, and would read a few kinds of noise as a `Work`. These bytes overflow its numbers.
+                let noise: Bytes = [&[0xff; 200][..], &noise].concat().into();
                 let method = if layer == 2 { &WRONG_TYPE } else { &UNKNOWN };
                 if QuorumTarget::quorum_call(&nodes, method, noise).timeout(SECOND).first().await.is_ok() {
                     scene.violation("G9 bad input is refused", format_args!("{} succeeded", method.name()));

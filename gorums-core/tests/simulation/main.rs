@@ -1,11 +1,13 @@
 //! Random programs under random faults, judged by the guarantees of `docs/guarantees.md`. Everything is drawn from a seed.
 //!
+//! `cargo test` runs a few seeds of `mixed`, and `--include-ignored` adds the other simulations.
 //! `GORUMS_SEEDS=2000` runs more seeds, and a failure prints the command that repeats it. With `GORUMS_SURVEY=1`, a sweep
 //! prints all violations and goes on.
 #![allow(missing_docs, unreachable_pub, clippy::unwrap_used)]
 
 extern crate gorums_core as gorums;
 
+mod builders;
 mod caller;
 mod client;
 mod committee;
@@ -13,7 +15,9 @@ mod draw;
 mod hosts;
 mod http2;
 mod membership;
+mod messages;
 mod mixed;
+mod nested;
 mod oracle;
 mod pace;
 mod plan;

@@ -56,6 +56,7 @@ struct Shared {
 }
 
 #[test]
+#[ignore = "takes seconds; run it with --include-ignored"]
 fn registers_stay_linearizable_while_their_members_change() {
     let report = simulation().seeds(4).run(script);
     let states =
@@ -64,6 +65,7 @@ fn registers_stay_linearizable_while_their_members_change() {
 }
 
 #[test]
+#[ignore = "takes seconds; run it with --include-ignored"]
 fn the_same_seed_changes_the_same_members() {
     simulation().seeds(1).check_repeats().run(script);
 }

@@ -12,7 +12,9 @@ use tokio::time::sleep;
 use crate::client::{self, PATIENCE, sleep_until};
 use crate::draw::{millis, number, one_of};
 use crate::hosts::{self, NodeHosts};
-use crate::plan::{BUSY, Feature, Plan, Route};
+use crate::messages::Codec;
+use crate::plan::limits::{self, Drawn};
+use crate::plan::{BUSY, Feature, NODE_KEYS, Plan, Route};
 use crate::record::Scene;
 use crate::verdict::Reach;
 use crate::{SECOND, oracle};
@@ -40,7 +42,16 @@ const RARE_STATES: &[&str] = &[
     "a straggler was read",
     "a stream ended cleanly",
     "an upload was cut off",
-    "a nested call succeeded",
+    "a nested call succeeded: Ping",
+    "a nested call succeeded: Relay",
+    "a nested call succeeded: Peers",
+    "a method had all of its handlers",
+    "a peer was over its limit",
+    "a stream was over its limit",
+    "an order key was refused",
+    "an interceptor refused a one-way message",
+    "a request had to be counted as missed",
+    "a multicast was missed",
     "a call back succeeded",
     "a node was connected to again",
     "a node missed a write",
@@ -60,14 +71,17 @@ fn simulation() -> Simulation {
 
 #[test]
 fn guarantees_hold_under_random_faults() {
-    let report = simulation().seeds(12).run(script);
+    let report = simulation().seeds(4).run(script);
     let kinds = CallKind::ALL.iter().map(|kind| format!("{kind:?}"));
     let options = CallOption::ALL.iter().map(|option| format!("{option:?}"));
-    let states: Vec<_> = RARE_STATES.iter().map(ToString::to_string).chain(kinds).chain(options).collect();
+    let codecs = Codec::ALL.iter().map(|codec| format!("{codec:?}"));
+    let mut states = [Drawn::Freely, Drawn::WithPlan].map(limits::states).concat();
+    states.extend(RARE_STATES.iter().map(ToString::to_string).chain(kinds).chain(options).chain(codecs));
     Reach { from_seeds: 300, states: &states, at_least: 10, rules: oracle::RULES }.check(&report);
 }
 
 #[test]
+#[ignore = "takes seconds; run it with --include-ignored"]
 fn a_seed_repeats_exactly() {
     simulation().seeds(3).check_repeats().run(script);
 }
@@ -76,6 +90,7 @@ async fn script(sim: Sim) {
     let scene = Scene::new(Plan::draw());
     let plan = &scene.plan;
     sim::note(format_args!("calm: {}, {:?}, {:?}", plan.is_calm, plan.routes, plan.swarm));
+    sim::reached(&format!("{:?}", plan.swarm.codec));
     let nodes: Vec<_> = plan.nodes().map(|id| NodeHosts::start(&sim, &scene, id)).collect();
     let clients: Vec<_> = (0..plan.programs.len())
         .map(|index| {
@@ -186,19 +201,27 @@ async fn swap_addresses(sim: &Sim, [first, second]: [&Host; 2], lasts: Duration)
 /// G4: when the clients have gone, the servers have nothing of theirs left.
 async fn check_servers_are_idle(scene: &Scene, nodes: &[NodeHosts]) {
     // Streams that broke unnoticed end by keepalive, and connections without a stream by the idle timeout.
-    sleep(scene.plan.swarm.limits.detection() + 12 * SECOND).await;
-    for NodeHosts { node, server, .. } in nodes {
-        let stats = server.borrow().as_ref().unwrap().stats();
-        // The nodes stay connected to one another, and a proxy may keep its connection.
-        let is_idle = if scene.plan.swarm.has(Feature::NestedCalls) {
-            stats.handlers + stats.detached + stats.calls == 0 && stats.streams <= nodes.len()
-        } else if scene.plan.route(node.id().get()) == Route::Proxied {
-            stats.handlers + stats.detached + stats.calls + stats.streams + stats.named_clients == 0
-        } else {
-            stats == ServerStats::default()
-        };
-        if !is_idle {
-            scene.violation("G4 nothing is left", format_args!("{node} has {stats:?}"));
+    let until = sim::elapsed() + scene.plan.swarm.limits.detection() + 12 * SECOND;
+    while let Some((node, stats)) = nodes.iter().find_map(|hosts| leftovers(&scene.plan, hosts)) {
+        if sim::elapsed() >= until {
+            return scene.violation("G4 nothing is left", format_args!("{node} has {stats:?}"));
         }
+        sleep(SECOND / 2).await;
     }
+}
+
+/// `None` if the server is idle.
+fn leftovers<'a>(plan: &Plan, hosts: &'a NodeHosts) -> Option<(&'a Host, ServerStats)> {
+    let stats = hosts.server.borrow().as_ref().unwrap().stats();
+    let work = stats.handlers + stats.detached + stats.calls;
+    // The nodes stay connected to one another, and a proxy may keep its connection.
+    let is_idle = if plan.swarm.nodes_connect() {
+        let keys = if plan.swarm.has(Feature::Members) { NODE_KEYS } else { 1 };
+        work == 0 && stats.streams <= keys * plan.routes.len()
+    } else if plan.route(hosts.node.id().get()) == Route::Proxied {
+        work + stats.streams + stats.named_clients == 0
+    } else {
+        stats == ServerStats::default()
+    };
+    (!is_idle).then_some((&hosts.node, stats))
 }

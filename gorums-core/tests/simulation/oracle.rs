@@ -2,6 +2,8 @@
 
 mod effects;
 mod ends;
+mod errors;
+mod limits;
 mod missed;
 mod order;
 
@@ -10,6 +12,8 @@ use std::fmt::Display;
 use gorums::testing::sim;
 use gorums::{Code, Configuration, NodeError, NodeErrorKind};
 
+use self::limits::Load;
+pub use self::limits::is_exhausted;
 use crate::plan::Plan;
 use crate::plan::call::Call;
 use crate::record::{Called, Moment, Record, Run, Scene, Told};
@@ -18,16 +22,22 @@ use crate::verdict::Verdict;
 
 pub const STUCK: &str = "G3 nothing is stuck";
 pub const INCOMPLETE_STREAM: &str = "G5 a stream that ends cleanly is complete";
-pub const UPLOAD_NOT_COUNTED: &str = "G5 a missed upload is counted";
-pub const WRITE_NOT_COUNTED: &str = "G5 a missed write is counted";
+pub const NOT_COUNTED: &str = "G5 a missed request is counted";
+pub const COUNTED_WRONGLY: &str = "G5 only a missed request is counted";
+pub const UNEXPLAINED: &str = "G9 an error has a cause";
+pub const LIMIT_IGNORED: &str = "G6 a limit limits";
+pub const NOT_EQUAL: &str = "G11 values arrive equal";
 pub const BLOCKED_CALL_BACK: &str = "G2 replies do not wait behind requests";
 pub const UPLOAD_DENIES_EFFECT: &str = "G5 an upload with an effect is ambiguous";
 /// The rules that can be listed as known faults.
 pub const RULES: &[&str] = &[
     STUCK,
     INCOMPLETE_STREAM,
-    UPLOAD_NOT_COUNTED,
-    WRITE_NOT_COUNTED,
+    NOT_COUNTED,
+    COUNTED_WRONGLY,
+    UNEXPLAINED,
+    LIMIT_IGNORED,
+    NOT_EQUAL,
     BLOCKED_CALL_BACK,
     UPLOAD_DENIES_EFFECT,
 ];
@@ -50,13 +60,21 @@ pub fn judge(plan: &Plan, record: &mut Record) {
         Some(Case { plan, number, call: &plan.calls[number], called, started: called.started?, runs })
     };
     let cases: Vec<_> = record.calls.iter().enumerate().filter_map(case).collect();
+    let load = Load::new(plan, &cases, &record.probes);
+    for probe in &record.probes {
+        load.judge_probe(probe, &mut verdict);
+    }
+    for failure in &record.nested_failures {
+        load.judge_nested(failure, &mut verdict);
+    }
     for case in &cases {
         case.called.nodes.values().for_each(count_fate);
         ends::judge(case, &record.runs, &mut verdict);
         effects::judge(case, &mut verdict);
+        errors::judge(case, &cases, &load, &mut verdict);
     }
     order::judge(plan, &record.runs, &mut verdict);
-    missed::judge(&cases, &record.missed, &mut verdict);
+    missed::judge(&cases, record, &mut verdict);
     record.verdict = verdict;
 }
 
@@ -97,7 +115,8 @@ pub fn check_counters(scene: &Scene, nodes: &Configuration, client: usize) {
         if nobody_waits {
             // Each order key has a queue, which takes one request even if that is larger than the limit.
             let keys = own().map(|(_, call)| usize::from(call.options.order_key) + 1).max().unwrap_or(0);
-            let largest = own().map(|(_, call)| call.size + crate::KIB).max().unwrap_or(0);
+            let largest =
+                own().map(|(_, call)| call.size + call.options.metadata_size + crate::KIB).max().unwrap_or(0);
             if queue.queued_bytes as usize > keys * (plan.swarm.limits.queue + largest) {
                 scene.violation("G6 queues are bounded", format_args!("{node} has {queue:?}"));
             }
@@ -107,9 +126,7 @@ pub fn check_counters(scene: &Scene, nodes: &Configuration, client: usize) {
 
 /// Whether a handler has refused as it was told to.
 fn is_refusal(error: &NodeError) -> bool {
-    error
-        .status()
-        .is_some_and(|status| REFUSALS.contains(&status.code()) && status.message().starts_with("told"))
+    error.status().is_some_and(|status| REFUSALS.contains(&status.code()))
 }
 
 fn count_fate(told: &Told) {
@@ -117,6 +134,8 @@ fn count_fate(told: &Told) {
     sim::reached(match error.kind() {
         NodeErrorKind::Status(_) if is_refusal(error) => "a handler said no",
         NodeErrorKind::Status(status) if status.code() == Code::OutOfRange => "a message was too long",
+        NodeErrorKind::Status(_) if is_exhausted(error) => "a peer was over its limit",
+        _ if is_exhausted(error) => "a stream was over its limit",
         NodeErrorKind::Unavailable => "a node was unavailable",
         NodeErrorKind::ConnectionLost => "a connection was lost",
         NodeErrorKind::DeadlineExceeded => "a deadline passed",

@@ -16,7 +16,7 @@ use gorums::{Configuration, QuorumError, Requests, Server, ServerContext, Status
 use tokio::time::sleep;
 
 use crate::draw::{chance, millis, number, one_of};
-use crate::service::padding;
+use crate::messages::padding;
 use crate::verdict::{Reach, Verdict};
 use crate::{KIB, MIB, MS, SECOND};
 
@@ -115,6 +115,7 @@ impl Load {
 }
 
 #[test]
+#[ignore = "takes seconds; run it with --include-ignored"]
 fn a_slow_minority_does_not_set_the_pace() {
     let report = Simulation::new().seeds(2).run(script);
     let states = ["a slow disk", "a slow link", "a hung node", "a node was left behind"];

@@ -1,21 +1,30 @@
 //! What a seed consists of: features, nodes, options, and the programs of the clients.
 
 pub mod call;
+pub mod limits;
 pub mod rule;
 
 use std::time::Duration;
 
-use gorums::Backoff;
-use gorums::testing::catalog::{CallKind, CallOption};
+use gorums::testing::catalog::{CallKind, CallOption, ServerSetting};
 
 use self::call::Call;
+use self::limits::Limits;
 use crate::draw::{chance, millis, number, one_of, subset};
-use crate::{KIB, MIB, MS, SECOND};
+use crate::messages::Codec;
+use crate::{KIB, MS, SECOND};
 
 /// Calls start, and faults happen, until then.
 pub const BUSY: Duration = Duration::from_secs(4);
-/// The default of `max_concurrent_requests`.
-const DEFAULT_HANDLER_LIMIT: usize = 1_024;
+/// The most bytes that a message has besides its padding and the padding of its metadata.
+pub const ENVELOPE: usize = 400;
+/// What a server counts for a request besides its bytes, and for a stream.
+pub const REQUEST_MEMORY: usize = KIB;
+const STREAM_MEMORY: usize = 32 * KIB;
+/// Members call one another with the order keys 0 to 2.
+pub const NODE_KEYS: usize = 3;
+/// `bytes_per_second` lets all requests of a plan through in so many seconds, so that no seed runs for long.
+const THROTTLED_SECONDS: usize = 20;
 
 /// Something that a program does, or that happens to it. Each seed has a random subset, so that rare pairs meet often.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -46,9 +55,8 @@ pub enum Feature {
     SlowDisk,
     SlowLink,
     BadInput,
-    ShortPauses,
-    DroppedHandlers,
-    LimitedHandlers,
+    /// The nodes are the members of a `System`.
+    Members,
 }
 
 impl Feature {
@@ -79,9 +87,7 @@ impl Feature {
         Self::SlowDisk,
         Self::SlowLink,
         Self::BadInput,
-        Self::ShortPauses,
-        Self::DroppedHandlers,
-        Self::LimitedHandlers,
+        Self::Members,
     ];
 }
 
@@ -92,6 +98,7 @@ pub struct Swarm {
     pub features: Vec<Feature>,
     pub kinds: Vec<CallKind>,
     pub options: Vec<CallOption>,
+    pub codec: Codec,
     pub limits: Limits,
 }
 
@@ -104,56 +111,9 @@ impl Swarm {
     pub fn uses(&self, feature: Feature, probability: f64) -> bool {
         self.has(feature) && chance(probability)
     }
-}
 
-/// The options of servers and configurations. Half of the seeds keep the defaults; the others reach the limits with few bytes.
-#[derive(Clone, Copy, Debug)]
-pub struct Limits {
-    pub are_default: bool,
-    pub keepalive: (Duration, Duration),
-    pub backoff: Backoff,
-    pub connect_timeout: Duration,
-    pub queue: usize,
-    /// Of the servers. Clients keep the default.
-    pub message: usize,
-    pub handlers: usize,
-}
-
-impl Limits {
-    fn draw(features: &[Feature]) -> Self {
-        if chance(0.5) {
-            return Self {
-                are_default: true,
-                keepalive: (10 * SECOND, 3 * SECOND),
-                backoff: Backoff::default(),
-                connect_timeout: 2 * SECOND,
-                queue: 16 * MIB,
-                message: 4 * MIB,
-                handlers: DEFAULT_HANDLER_LIMIT,
-            };
-        }
-        Self {
-            are_default: false,
-            keepalive: (millis(300..=1_000), millis(300..=500)),
-            backoff: Backoff { initial: millis(5..=100), max: millis(100..=800) },
-            connect_timeout: millis(300..=600),
-            queue: one_of(&[500, 2_000, 256 * KIB, MIB]),
-            // Only a limit below the client's lets a message that is too long reach the server.
-            message: if features.contains(&Feature::TooLongMessages) { 64 * KIB } else { 4 * MIB },
-            handlers: one_of(&[1, 4, 16]),
-        }
-    }
-
-    /// How long it takes at most until a dead node is noticed.
-    pub fn detection(&self) -> Duration {
-        self.keepalive.0 + self.keepalive.1
-    }
-
-    /// How long it takes at most, after the last fault, until a node is connected again and has answered.
-    pub fn recovery(&self) -> Duration {
-        // The dead connection is noticed, a dial that was under way fails, and the next one follows the longest pause. Then
-        // come some round trips.
-        self.detection() + self.connect_timeout + self.backoff.max + 1_500 * MS
+    pub fn nodes_connect(&self) -> bool {
+        self.has(Feature::Members) || self.has(Feature::NestedCalls)
     }
 }
 
@@ -163,6 +123,13 @@ pub enum Route {
     Direct { lean_frames: bool },
     Mounted,
     Proxied,
+}
+
+impl Route {
+    /// Whether the node takes all clients for one peer.
+    pub fn hides_addresses(self) -> bool {
+        !matches!(self, Self::Direct { .. })
+    }
 }
 
 #[derive(Debug)]
@@ -178,6 +145,9 @@ pub struct Plan {
     pub programs: Vec<Vec<Step>>,
     /// The nodes that are cut off from [`BUSY`] until [`healed`](Self::healed).
     pub minority: Vec<u32>,
+    /// Its calls are enough to reach `max_peer_memory`, or `bytes_per_second`.
+    can_fill_memory: bool,
+    can_be_throttled: bool,
 }
 
 /// Calls that start at the same moment, in this order.
@@ -193,25 +163,78 @@ impl Plan {
     pub fn draw() -> Self {
         let mut kinds = subset(CallKind::ALL);
         kinds.push(one_of(CallKind::ALL));
-        let features = subset(Feature::ALL);
+        let mut features = subset(Feature::ALL);
+        // The connections between members take long to simulate, and do little unless handlers use them.
+        if !features.contains(&Feature::NestedCalls) && chance(0.75) {
+            features.retain(|feature| *feature != Feature::Members);
+        }
         let (nodes, limits) = (one_of(&[3, 3, 4, 5]), Limits::draw(&features));
-        let swarm = Swarm { nodes, features, kinds, options: subset(CallOption::ALL), limits };
+        let codec = if chance(0.5) { Codec::Prost } else { one_of(&Codec::ALL[1..]) };
+        let swarm = Swarm { nodes, features, kinds, options: subset(CallOption::ALL), codec, limits };
         let is_calm = chance(0.3);
         let route = |_| match () {
             () if swarm.uses(Feature::Mounted, 0.5) => Route::Mounted,
             () if swarm.uses(Feature::Proxy, 0.5) => Route::Proxied,
-            () => Route::Direct { lean_frames: limits.are_default || chance(0.6) },
+            () => Route::Direct {
+                lean_frames: !swarm.limits.servers_have(ServerSetting::LeanFrames) || chance(0.3),
+            },
         };
         let routes = (0..nodes).map(route).collect();
         let first = number(1..=nodes as usize) as u32;
         let broken = if is_calm { 0 } else { (nodes - 1) / 2 };
         let minority = (first..first + broken).map(|node| node % nodes + 1).collect();
-        let mut plan = Self { swarm, is_calm, routes, calls: Vec::new(), programs: Vec::new(), minority };
+        let mut plan = Self {
+            swarm,
+            is_calm,
+            routes,
+            calls: Vec::new(),
+            programs: Vec::new(),
+            minority,
+            can_fill_memory: false,
+            can_be_throttled: false,
+        };
         for client in 0..number(1..=3) {
             let program = plan.draw_program(client);
             plan.programs.push(program);
         }
+        plan.weigh_calls();
         plan
+    }
+
+    /// Finds out which limits the calls can reach, and raises a rate at which they would take too long.
+    fn weigh_calls(&mut self) {
+        let total = |weight: fn(&Call, &Swarm) -> usize| -> usize {
+            let attempts = |call: &Call| call.options.retry.map_or(1, |retries| retries.attempts as usize);
+            self.calls.iter().map(|call| attempts(call) * weight(call, &self.swarm)).sum()
+        };
+        let bytes = total(Call::request_bytes) + self.nested_requests() * ENVELOPE;
+        let memory = total(Call::memory) + self.stream_memory();
+        let limits = &mut self.swarm.limits;
+        limits.bytes_per_second = limits.bytes_per_second.map(|rate| rate.max(bytes / THROTTLED_SECONDS));
+        self.can_be_throttled = limits.bytes_per_second.is_some_and(|rate| bytes > rate);
+        self.can_fill_memory = limits.memory.is_some_and(|limit| memory > limit / 2);
+    }
+
+    /// No stream breaks.
+    pub fn is_steady(&self) -> bool {
+        self.is_calm && !self.can_fill_memory
+    }
+
+    /// No stream breaks, and bytes take only their way.
+    pub fn is_prompt(&self) -> bool {
+        self.is_steady() && !self.can_be_throttled
+    }
+
+    /// The most memory that a node counts for its streams: those of clients, of bad input, and of nodes in both directions.
+    pub fn stream_memory(&self) -> usize {
+        let of_nodes = if self.swarm.nodes_connect() { 2 * self.routes.len() } else { 0 };
+        (self.programs.len() + 1 + of_nodes) * usize::from(crate::builders::STREAMS) * STREAM_MEMORY
+    }
+
+    /// The most requests that the handlers of all nodes send to one node, if each runs once.
+    fn nested_requests(&self) -> usize {
+        let nodes = self.routes.len();
+        self.calls.iter().filter(|call| call.handler.nested.is_some()).count() * nodes * (1 + nodes)
     }
 
     fn draw_program(&mut self, client: usize) -> Vec<Step> {
@@ -243,6 +266,14 @@ impl Plan {
 
     pub fn route(&self, node: u32) -> Route {
         self.routes[node as usize - 1]
+    }
+
+    pub fn address(&self, node: u32) -> String {
+        format!("{}{node}:9000", if self.route(node) == Route::Proxied { "proxy" } else { "node" })
+    }
+
+    pub fn addresses(&self) -> impl Iterator<Item = (u32, String)> {
+        self.nodes().map(|node| (node, self.address(node)))
     }
 
     /// From then on, nothing is broken.

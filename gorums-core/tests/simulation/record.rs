@@ -1,13 +1,15 @@
 //! What happened in a run. It is kept outside of the hosts, so it survives their crashes.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use gorums::testing::sim;
-use gorums::{NodeError, QuorumError};
+use gorums::{Configuration, NodeError, QuorumError};
 
 use crate::plan::Plan;
+use crate::plan::call::Nested;
 use crate::verdict::Verdict;
 
 /// A plan, and the record of its run. All hosts share one.
@@ -38,8 +40,12 @@ pub struct Record {
     pub calls: Vec<Called>,
     /// In the order in which the handlers started.
     pub runs: Vec<Run>,
-    /// `NodeStats::missed` at the end, by client and node, less the calls that the plan does not have.
-    pub missed: BTreeMap<(usize, u32), u64>,
+    pub probes: Vec<Probe>,
+    pub nested_failures: Vec<NestedFailure>,
+    /// By client and node.
+    pub missed: BTreeMap<(usize, u32), MissedCounter>,
+    /// The stream that is in use at the end, by client, order key and node.
+    pub last_streams: BTreeMap<(usize, u8, u32), StreamName>,
     /// The nodes whose disks are slow now, with the time that each piece of work takes longer.
     pub slow_disks: BTreeMap<u32, Duration>,
     pub verdict: Verdict,
@@ -52,9 +58,67 @@ impl Record {
         Moment { order: self.moments, time: sim::elapsed() }
     }
 
+    /// Reads `missed` of each node of a client.
+    pub fn read_missed(&mut self, client: usize, nodes: &Configuration) {
+        for node in nodes {
+            let counter = self.missed.entry((client, node.id().get())).or_default();
+            let (count, now) = (node.stats().missed as usize, sim::elapsed());
+            assert!(count >= counter.rises.len(), "`missed` of {node} has fallen to {count}");
+            counter.rises.resize(count, counter.read_at..=now);
+            counter.read_at = now;
+        }
+    }
+
     pub fn runs_of(&self, call: usize) -> impl Iterator<Item = &Run> + Clone {
         self.calls[call].runs.iter().map(|run| &self.runs[*run])
     }
+}
+
+/// The name of a client's channel, and the number of the stream among that channel's streams, from 1.
+pub type StreamName = (String, u64);
+
+pub fn parse_stream_name(name: &str) -> StreamName {
+    let (channel, dial) = name.split_once('.').unwrap();
+    (channel.to_owned(), dial.parse().unwrap())
+}
+
+/// A call that is not in the plan, and checks that the nodes answer.
+pub struct Probe {
+    pub client: usize,
+    /// The rule that it breaks if it fails.
+    pub rule: &'static str,
+    pub time: RangeInclusive<Duration>,
+    /// Empty if it has succeeded.
+    pub errors: Vec<NodeError>,
+}
+
+/// A call of a handler that has failed although nothing was broken.
+#[derive(Debug)]
+pub struct NestedFailure {
+    pub call: Nested,
+    pub time: RangeInclusive<Duration>,
+    pub errors: Vec<NodeError>,
+}
+
+/// What a client has seen of `NodeStats::missed` for one node.
+#[derive(Default)]
+pub struct MissedCounter {
+    /// For each rise by one, the times of the readings before and after it.
+    pub rises: Vec<RangeInclusive<Duration>>,
+    read_at: Duration,
+    /// Nothing is left that could still be counted.
+    pub is_final: bool,
+    pub of_probe: Option<Miss>,
+}
+
+/// A request that may be counted as missed.
+#[derive(Clone, Debug)]
+pub struct Miss {
+    /// `None` for a probe.
+    pub call: Option<usize>,
+    /// It has to be counted.
+    pub is_certain: bool,
+    pub time: RangeInclusive<Duration>,
 }
 
 /// A time that also orders what happens within one millisecond.
@@ -74,8 +138,8 @@ pub struct Called {
     pub was_dropped: bool,
     /// What the caller was told of each node.
     pub nodes: BTreeMap<u32, Told>,
-    /// The errors of the steps of `each`, with their nodes.
-    pub step_errors: Vec<NodeError>,
+    /// The errors of the steps of `each`, with their times.
+    pub step_errors: Vec<(Duration, NodeError)>,
     /// How many updates of a stream it has read from each node.
     pub updates: BTreeMap<u32, usize>,
     /// When gorums took each chunk of an upload from its source.
@@ -104,8 +168,7 @@ pub enum Told {
 pub struct Run {
     pub call: usize,
     pub node: u32,
-    /// The name of the client's channel, and the number of the stream among that channel's streams.
-    pub stream: (String, u64),
+    pub stream: StreamName,
     pub started: Moment,
     /// The deadline that the handler was given.
     pub deadline: Option<Duration>,

@@ -1,109 +1,68 @@
 //! A service whose handlers do what the plan says, and record it.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::poll_immediate;
-use gorums::testing::catalog::CallKind;
+use gorums::testing::catalog::{CallKind, ConfigurationSetting};
 use gorums::testing::sim;
-use gorums::{Code, Configuration, Requests, ServerContext, Status, Updates, Versioned};
-use tokio::time::{Instant, sleep};
+use gorums::{Code, Configuration, MetadataMap, Methods, Requests, ServerContext, Service, Status, Updates};
+use tokio::time::sleep;
 
+use crate::MIB;
+use crate::builders::{DEFAULT_OPTION, TENANT, TRACE};
+use crate::messages::{Done, Work, padding};
+use crate::nested::{self, PROMPT};
+use crate::oracle::{LIMIT_IGNORED, NOT_EQUAL};
 use crate::plan::call::{Call, Caller, Outcome, Shape};
-use crate::record::{Run, Scene};
-use crate::{MIB, SECOND};
+use crate::record::{Run, Scene, parse_stream_name};
 
 /// The key of the metadata that has the number of a call.
 pub const CALL_NUMBER: &str = "call";
+/// The key of the metadata that only takes room.
+pub const METADATA_PADDING: &str = "padding";
 /// The codes with which handlers refuse. Nothing else in the system uses them for a two-way call.
 pub const REFUSALS: [Code; 2] = [Code::FailedPrecondition, Code::Aborted];
 /// A streaming handler is at most 16 MiB ahead of its reader, plus one message.
 const MAX_UNREAD: usize = 21 * MIB;
-/// Where nothing is broken, a call back or a chunk takes a round trip. This is far more.
-const PROMPT: Duration = Duration::from_secs(2);
 
-#[derive(Clone, PartialEq, prost::Message)]
-pub struct Work {
-    #[prost(uint64, tag = "1")]
-    pub call: u64,
-    /// The place of a chunk in its upload.
-    #[prost(uint64, tag = "2")]
-    pub part: u64,
-    #[prost(bytes = "bytes", tag = "3")]
-    pub padding: Bytes,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-pub struct Done {
-    #[prost(uint64, tag = "1")]
-    pub call: u64,
-    #[prost(uint32, tag = "2")]
-    pub node: u32,
-    /// The place of an update in its stream.
-    #[prost(uint64, tag = "3")]
-    pub part: u64,
-    #[prost(bytes = "bytes", tag = "4")]
-    pub padding: Bytes,
-}
-
-impl Versioned for Done {
-    type Version = u32;
-
-    fn version(&self) -> u32 {
-        self.node
-    }
-}
-
-pub fn padding(size: usize) -> Bytes {
-    static ZEROS: std::sync::LazyLock<Bytes> = std::sync::LazyLock::new(|| vec![0; 5 * MIB].into());
-    ZEROS.slice(..size)
-}
-
-#[gorums_macros::service(package = "simulation")]
-pub trait Log {
-    #[rpc]
-    async fn add_one(&self, ctx: &ServerContext, work: Work) -> Result<Done, Status>;
-    #[rpc(idempotent)]
-    async fn set_one(&self, ctx: &ServerContext, work: Work) -> Result<Done, Status>;
-    #[quorumcall]
-    async fn add(&self, ctx: &ServerContext, work: Work) -> Result<Done, Status>;
-    #[quorumcall(idempotent)]
-    async fn set(&self, ctx: &ServerContext, work: Work) -> Result<Done, Status>;
-    #[unicast]
-    async fn hint(&self, ctx: &ServerContext, work: Work);
-    #[multicast]
-    async fn spread(&self, ctx: &ServerContext, work: Work);
-    #[quorumcall(stream)]
-    async fn scan(&self, ctx: &ServerContext, work: Work, updates: Updates<Done>) -> Result<(), Status>;
-    #[rpc(upload)]
-    async fn put_one(&self, ctx: &ServerContext, chunks: Requests<Work>) -> Result<Done, Status>;
-    #[quorumcall(upload)]
-    async fn put(&self, ctx: &ServerContext, chunks: Requests<Work>) -> Result<Done, Status>;
-}
-
-/// Nodes and clients answer this at once.
-#[gorums_macros::service(package = "simulation")]
-pub trait Probe {
-    #[quorumcall(idempotent)]
-    async fn ping(&self, ctx: &ServerContext, request: ()) -> Result<(), Status>;
-}
-
-pub struct Pong;
-
-impl Probe for Pong {
-    async fn ping(&self, _: &ServerContext, (): ()) -> Result<(), Status> {
-        Ok(())
-    }
+/// The number of the call that a request belongs to.
+pub fn number_of(metadata: &MetadataMap, work: &Work) -> usize {
+    metadata.get(CALL_NUMBER).map_or(work.call as usize, |number| number.to_str().unwrap().parse().unwrap())
 }
 
 pub struct Replica {
-    pub node: u32,
-    pub scene: Arc<Scene>,
-    pub peers: Configuration,
-    pub lock: tokio::sync::Mutex<()>,
+    node: u32,
+    scene: Arc<Scene>,
+    peers: Configuration,
+    lock: tokio::sync::Mutex<()>,
+    /// How many handlers run, by method.
+    running: Mutex<BTreeMap<&'static str, usize>>,
+}
+
+impl Service for Replica {
+    const NAME: &'static str = "simulation.Log";
+
+    fn register(self, methods: &mut Methods) {
+        let (log, this) = (self.scene.plan.swarm.codec.methods(), Arc::new(self));
+        for method in [&log.add_one, &log.set_one, &log.add, &log.set] {
+            methods.two_way(method, &this, async |this, ctx, work| this.answer(&ctx, &work).await);
+        }
+        for method in [&log.hint, &log.spread] {
+            methods.one_way(method, &this, async |this, ctx, work| drop(this.answer(&ctx, &work).await));
+        }
+        for method in [&log.put_one, &log.put] {
+            methods.upload(method, &this, async |this, ctx, chunks| this.receive(&ctx, chunks).await);
+        }
+        methods.streaming(&log.scan, &this, async |this, ctx, work, updates| {
+            let handling = this.start(&ctx, &work);
+            handling.check_padding(&work);
+            handling.run(handling.send_updates(updates)).await
+        });
+    }
 }
 
 /// A handler at work. Dropping it records its end.
@@ -116,16 +75,18 @@ struct Handling<'a> {
 }
 
 impl Replica {
+    pub fn new(node: u32, scene: &Arc<Scene>, peers: Configuration) -> Self {
+        Self {
+            node,
+            scene: scene.clone(),
+            peers,
+            lock: tokio::sync::Mutex::default(),
+            running: Mutex::default(),
+        }
+    }
+
     fn start<'a>(&'a self, ctx: &'a ServerContext, work: &Work) -> Handling<'a> {
-        let text = |value: &gorums::MetadataValue<_>| {
-            tonic::metadata::AsciiMetadataValue::to_str(value).unwrap().to_owned()
-        };
-        let number = ctx
-            .metadata()
-            .get(CALL_NUMBER)
-            .map_or(work.call as usize, |number| text(number).parse().unwrap());
-        let stream = text(ctx.connection_metadata().get(gorums::wire::STREAM).unwrap());
-        let (channel, dial) = stream.split_once('.').unwrap();
+        let number = number_of(ctx.metadata(), work);
         sim::note(format_args!("handles call {number}"));
         let mut record = self.scene.record();
         let (started, run) = (record.now(), record.runs.len());
@@ -133,7 +94,7 @@ impl Replica {
         record.runs.push(Run {
             call: number,
             node: self.node,
-            stream: (channel.to_owned(), dial.parse().unwrap()),
+            stream: parse_stream_name(&nested::stream_name(ctx)),
             started,
             deadline: ctx.remaining().map(|remaining| started.time + remaining),
             passed_turn: None,
@@ -142,11 +103,16 @@ impl Replica {
             has_effect: false,
             completed: None,
         });
-        Handling { replica: self, ctx, number, call: &self.scene.plan.calls[number], run }
+        drop(record);
+        let handling = Handling { replica: self, ctx, number, call: &self.scene.plan.calls[number], run };
+        handling.take_place();
+        handling.check_metadata();
+        handling
     }
 
     async fn answer(&self, ctx: &ServerContext, work: &Work) -> Result<Done, Status> {
         let handling = self.start(ctx, work);
+        handling.check_padding(work);
         let work = async {
             handling.update(|run| run.has_effect = true);
             handling.pause().await?;
@@ -216,20 +182,55 @@ impl Handling<'_> {
     }
 
     async fn call_others(&self) {
-        if self.call.handler.calls_peers
-            && self.replica.peers.ping(()).timeout(SECOND / 4).majority().await.is_ok()
-        {
-            sim::reached("a nested call succeeded");
+        let scene = &self.replica.scene;
+        let report = |(rule, how): nested::Violation| self.violation(rule, &how);
+        if let Some(call) = self.call.handler.nested {
+            nested::call_nodes(scene, self.ctx, &self.replica.peers, call).await.unwrap_or_else(report);
         }
-        if let Some(caller) = self.ctx.caller().filter(|_| self.call.handler.calls_back) {
-            let start = Instant::now();
-            match ProbeNodeClient::ping(caller, ()).timeout(PROMPT).await {
-                Ok(()) => sim::reached("a call back succeeded"),
-                Err(error) if self.replica.scene.plan.is_calm && start.elapsed() >= PROMPT => {
-                    self.violation(crate::oracle::BLOCKED_CALL_BACK, &format!("its call back: {error}"));
-                }
-                Err(_) => {}
-            }
+        if self.call.handler.calls_back {
+            nested::call_back(&scene.plan, self.ctx).await.unwrap_or_else(report);
+        }
+    }
+
+    fn take_place(&self) {
+        let mut running = self.replica.running.lock().unwrap();
+        let count = *running.entry(self.ctx.method()).and_modify(|count| *count += 1).or_insert(1);
+        let Some(limit) = self.replica.scene.plan.swarm.limits.handlers_per_method else { return };
+        sim::count("a method had all of its handlers", (count == limit).into());
+        if count > limit {
+            self.violation(LIMIT_IGNORED, &format!("it is handler {count} of {limit}"));
+        }
+    }
+
+    /// The metadata of the call and of its configuration has arrived, and is within the limit.
+    fn check_metadata(&self) {
+        let (limits, metadata) = (&self.replica.scene.plan.swarm.limits, self.ctx.metadata());
+        let size = metadata.get(METADATA_PADDING).map_or(0, gorums::MetadataValue::len);
+        let is_equal = size == self.call.options.metadata_size
+            && limits.clients_have(ConfigurationSetting::Metadata)
+                == self.ctx.connection_metadata().contains_key(TENANT)
+            && limits.clients_have(ConfigurationSetting::CallOptions)
+                == metadata.contains_key(DEFAULT_OPTION)
+            && limits.clients_have(ConfigurationSetting::Propagator) == metadata.contains_key(TRACE);
+        if !is_equal {
+            self.violation(NOT_EQUAL, &format!("its metadata is {metadata:?}"));
+        }
+        if size > limits.metadata {
+            self.violation(LIMIT_IGNORED, &format!("its metadata has {size} bytes"));
+        }
+    }
+
+    /// A request or a chunk has arrived as it was sent, and is within the limit.
+    fn check_padding(&self, work: &Work) {
+        let swarm = &self.replica.scene.plan.swarm;
+        let too_long_from = self.call.source().and_then(|source| source.too_long_from);
+        let is_too_long = too_long_from.is_some_and(|from| work.part as usize >= from);
+        let size = if is_too_long { swarm.limits.server_message + 1 } else { self.call.size };
+        if work.padding != padding(size) {
+            self.violation(NOT_EQUAL, &format!("part {} has other bytes", work.part));
+        }
+        if swarm.codec.wire_len(size) > swarm.limits.message() {
+            self.violation(LIMIT_IGNORED, &format!("part {} has {size} bytes", work.part));
         }
     }
 
@@ -269,6 +270,7 @@ impl Handling<'_> {
             if (chunk.call as usize, chunk.part as usize) != (self.number, part) {
                 self.violation("G1 order of chunks", &format!("chunk {} came as number {part}", chunk.part));
             }
+            self.check_padding(&chunk);
             self.update(|run| run.has_effect = true);
             self.pause().await?;
         }
@@ -283,7 +285,7 @@ impl Handling<'_> {
         // A large upload to several nodes goes at the pace of the slowest.
         let waits_for_others = self.call.kind == CallKind::QuorumUpload && self.call.size > 100;
         let is_judged =
-            self.replica.scene.plan.is_calm && self.call.caller == Caller::Waits && !waits_for_others;
+            self.replica.scene.plan.is_prompt() && self.call.caller == Caller::Waits && !waits_for_others;
         if is_judged && waited.is_some_and(|waited| waited > PROMPT) {
             self.violation(crate::oracle::STUCK, &format!("chunk {part} took {waited:?}"));
         }
@@ -311,7 +313,9 @@ impl Handling<'_> {
 
     fn check_unread(&self, sent: usize) {
         let read = self.replica.scene.record().calls[self.number].updates.get(&self.replica.node).copied();
-        let unread = sent.saturating_sub(read.unwrap_or(0)) * self.call.handler.reply_size;
+        // Replies are decompressed only when they are read.
+        let size = self.replica.scene.plan.swarm.codec.wire_len(self.call.handler.reply_size);
+        let unread = sent.saturating_sub(read.unwrap_or(0)) * size;
         if unread > MAX_UNREAD && self.call.options.mailbox.is_none() {
             self.violation("G6 unread replies are bounded", &format!("{unread} bytes are unread"));
         }
@@ -341,46 +345,8 @@ impl Handling<'_> {
 impl Drop for Handling<'_> {
     fn drop(&mut self) {
         self.pass_turn();
+        self.replica.running.lock().unwrap().entry(self.ctx.method()).and_modify(|count| *count -= 1);
         let now = self.replica.scene.record().now();
         self.update(|run| run.ended = Some(now));
-    }
-}
-
-impl Log for Replica {
-    async fn add_one(&self, ctx: &ServerContext, work: Work) -> Result<Done, Status> {
-        self.answer(ctx, &work).await
-    }
-
-    async fn set_one(&self, ctx: &ServerContext, work: Work) -> Result<Done, Status> {
-        self.answer(ctx, &work).await
-    }
-
-    async fn add(&self, ctx: &ServerContext, work: Work) -> Result<Done, Status> {
-        self.answer(ctx, &work).await
-    }
-
-    async fn set(&self, ctx: &ServerContext, work: Work) -> Result<Done, Status> {
-        self.answer(ctx, &work).await
-    }
-
-    async fn hint(&self, ctx: &ServerContext, work: Work) {
-        let _ = self.answer(ctx, &work).await;
-    }
-
-    async fn spread(&self, ctx: &ServerContext, work: Work) {
-        let _ = self.answer(ctx, &work).await;
-    }
-
-    async fn scan(&self, ctx: &ServerContext, work: Work, updates: Updates<Done>) -> Result<(), Status> {
-        let handling = self.start(ctx, &work);
-        handling.run(handling.send_updates(updates)).await
-    }
-
-    async fn put_one(&self, ctx: &ServerContext, chunks: Requests<Work>) -> Result<Done, Status> {
-        self.receive(ctx, chunks).await
-    }
-
-    async fn put(&self, ctx: &ServerContext, chunks: Requests<Work>) -> Result<Done, Status> {
-        self.receive(ctx, chunks).await
     }
 }

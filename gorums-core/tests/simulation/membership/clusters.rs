@@ -81,6 +81,7 @@ fn address(place: u32) -> String {
 }
 
 #[test]
+#[ignore = "takes seconds; run it with --include-ignored"]
 fn nothing_crosses_between_clusters_that_swap_addresses() {
     let states = ["quorum", "no quorum", "change", "mixed list", "both have ids", "replies without a view"];
     // Servers come and go at many addresses each, so they share the script's runtime and a network of their own.
@@ -264,7 +265,9 @@ impl World {
             .filter(|host| host.saved().epoch() > 0 && !host.places.is_disjoint(&list.into()));
         let is_mixed = listed.map(|host| host.cluster).collect::<BTreeSet<_>>().len() == 2;
         let result = self.members(list).refresh().await;
-        let is_refused = result.as_ref().is_err_and(|error| error.to_string().contains("mixes clusters"));
+        let is_refused = result
+            .as_ref()
+            .is_err_and(|error| matches!(error.reason(), Some(gorums::quorum::Reason::Other(_))));
         expect(is_refused == is_mixed, &format!("exactly the mixed lists are refused: {result:?}"));
         if is_mixed {
             sim::reached("mixed list");

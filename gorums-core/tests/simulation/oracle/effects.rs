@@ -25,7 +25,7 @@ pub fn judge(case: &Case<'_>, verdict: &mut Verdict) {
         }
     }
     // With one attempt, the error of a step is all that there is to say about its node.
-    for error in case.called.step_errors.iter().filter(|_| case.call.options.retry.is_none()) {
+    for (_, error) in case.called.step_errors.iter().filter(|_| case.call.options.retry.is_none()) {
         is_as_told(case, error.node().get(), error, verdict);
     }
     let effects = case.runs.iter().filter(|run| run.has_effect).count();

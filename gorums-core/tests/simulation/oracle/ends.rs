@@ -7,7 +7,8 @@ use gorums::testing::catalog::CallKind;
 use gorums::testing::sim;
 use gorums::{LeftBehind, NodeError, NodeErrorKind, QuorumError, QuorumErrorKind};
 
-use super::Case;
+use super::{Case, STUCK};
+use crate::nested::PROMPT;
 use crate::plan::Feature;
 use crate::plan::call::{Caller, Shape};
 use crate::plan::rule::Rule;
@@ -15,7 +16,7 @@ use crate::record::{CallResult, Moment, Run, Told};
 use crate::verdict::Verdict;
 
 /// Timers count whole milliseconds.
-const SLACK: Duration = Duration::from_millis(2);
+pub const SLACK: Duration = Duration::from_millis(2);
 /// Where nothing is broken, a cancellation takes a few milliseconds, even behind a proxy.
 const CANCELLATION: Duration = Duration::from_millis(500);
 
@@ -33,14 +34,38 @@ pub fn judge(case: &Case<'_>, all_runs: &[Run], verdict: &mut Verdict) {
     for run in &case.runs {
         deadline_travels(case, run, verdict);
     }
-    if case.plan.is_calm {
+    if case.plan.is_prompt() {
         cancellation_travels(case, ended, verdict);
-        let is_broken = |error: &&NodeError| {
-            matches!(error.kind(), NodeErrorKind::ConnectionLost | NodeErrorKind::Unavailable)
-        };
-        if let Some(error) = case.errors().find(is_broken) {
-            case.violates(verdict, "G9 streams break only by faults", format_args!("failed with {error:#}"));
+        case.plan.nodes().for_each(|node| waits_only_for_handlers(case, node, ended, all_runs, verdict));
+    }
+}
+
+/// Whatever the limits are, a request does not wait for long while its node runs no handler.
+fn waits_only_for_handlers(
+    case: &Case<'_>,
+    node: u32,
+    ended: Moment,
+    all_runs: &[Run],
+    verdict: &mut Verdict,
+) {
+    let is_expired = matches!(case.called.nodes.get(&node), Some(Told::Failed(error)) if is_late(error));
+    let until = case.runs_at(node).next().map(|run| run.started).or(is_expired.then_some(ended));
+    let is_offered_at_once = case.call.is_ordered() && case.call.caller == Caller::Waits;
+    // A slow reader learns late that its request has expired.
+    let Some(until) = until.filter(|_| is_offered_at_once).map(|until| {
+        case.call.timeout().map_or(until.time, |timeout| until.time.min(case.started.time + timeout))
+    }) else {
+        return;
+    };
+    let mut busy_until = case.started.time;
+    for run in all_runs.iter().filter(|run| run.node == node) {
+        if busy_until.saturating_add(PROMPT) >= until || run.started.time > busy_until + PROMPT {
+            break;
         }
+        busy_until = busy_until.max(run.ended.map_or(Duration::MAX, |ended| ended.time));
+    }
+    if busy_until.saturating_add(PROMPT) < until {
+        case.violates(verdict, STUCK, format_args!("waited while node {node} was idle after {busy_until:?}"));
     }
 }
 
@@ -53,7 +78,7 @@ fn is_left_behind(error: &NodeError) -> bool {
 }
 
 /// Whether its requests may have less time than the whole call.
-fn has_attempts(case: &Case<'_>) -> bool {
+pub fn has_attempts(case: &Case<'_>) -> bool {
     matches!(case.call.shape, Shape::Rpc { fails_over: true, .. })
         || case.call.options.retry.is_some_and(|retries| retries.attempt_timeout.is_some())
 }

@@ -1,53 +1,157 @@
-//! A node that lacks a successful write has been counted as missing it, so that its users know to repair it.
+//! G5: a node is counted as missing each successful write that it lacks, and no other, so that its users know to repair it.
+//!
+//! `missed` is one number for each node, so the oracle finds the request behind each rise. What the node has done tells whether
+//! a request must be counted, may be, or must not, and during which time. Each request that must be counted needs a rise of its
+//! own in that time, and each rise needs a request of its own.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+use std::ops::RangeInclusive;
+use std::time::Duration;
 
 use gorums::testing::catalog::CallKind;
+use gorums::testing::sim;
 
-use super::{Case, UPLOAD_NOT_COUNTED, WRITE_NOT_COUNTED};
-use crate::plan::call::{Outcome, Shape};
-use crate::record::CallResult;
+use super::ends::{SLACK, has_attempts};
+use super::{COUNTED_WRONGLY, Case, NOT_COUNTED};
+use crate::plan::ENVELOPE;
+use crate::plan::call::{Shape, Then};
+use crate::record::{CallResult, Miss, Record, Told};
 use crate::verdict::Verdict;
+use crate::{MS, SECOND};
 
-pub fn judge(cases: &[Case<'_>], missed: &BTreeMap<(usize, u32), u64>, verdict: &mut Verdict) {
-    for (&(client, node), &missed) in missed {
+/// A node that has not replied this long after the deadline has missed the request.
+const GRACE: Duration = Duration::from_secs(2);
+/// Where nothing is broken or throttled, an answer reaches its caller in this time.
+const WAY_BACK: Duration = Duration::from_millis(500);
+
+pub fn judge(cases: &[Case<'_>], record: &Record, verdict: &mut Verdict) {
+    for (&(client, node), counter) in record.missed.iter().filter(|(_, counter)| counter.is_final) {
         let own = cases.iter().filter(|case| case.call.client == client && case.call.may_reach(node));
-        let lacking = own.clone().filter(|case| is_successful_write(case) && lacks(case, node));
-        let (uploads, others): (Vec<_>, Vec<_>) = lacking.partition(|case| case.call.source().is_some());
-        let numbers = |cases: &[&Case<'_>]| cases.iter().map(|case| case.number).collect::<Vec<_>>();
-        let how = || {
-            let (uploads, others) = (numbers(&uploads), numbers(&others));
-            format!(
-                "client{client} counts {missed} for node {node}, which lacks uploads {uploads:?} and calls {others:?}"
-            )
-        };
-        if others.len() as u64 > missed {
-            verdict.add(WRITE_NOT_COUNTED, how());
-        } else if (others.len() + uploads.len()) as u64 > missed {
-            verdict.add(UPLOAD_NOT_COUNTED, how());
-        } else if missed > own.count() as u64 + u64::from(!cases[0].plan.is_calm) {
-            // One probe may be missed, too.
-            verdict.add("G6 a call is missed at most once", how());
+        let mut misses: Vec<_> = own.filter_map(|case| miss(case, node, record)).collect();
+        misses.extend(counter.of_probe.clone());
+        misses.sort_by_key(|miss| *miss.time.start());
+        let certain: Vec<_> = misses.iter().filter(|miss| miss.is_certain).cloned().collect();
+        sim::count("a request had to be counted as missed", certain.len() as u64);
+        sim::count("a request could be counted as missed", (misses.len() - certain.len()) as u64);
+        let whose =
+            format!("`missed` of node {node} at client{client}, which ends at {}", counter.rises.len());
+        if let Some(miss) = pair(&certain, &counter.rises).0 {
+            verdict.add(NOT_COUNTED, format_args!("{whose}, has not risen for {miss:?}"));
+        }
+        if let Some(rise) = pair(&misses, &counter.rises).1 {
+            verdict.add(COUNTED_WRONGLY, format_args!("{whose}, has risen for no request during {rise:?}"));
         }
     }
 }
 
-fn is_successful_write(case: &Case<'_>) -> bool {
-    let writes = matches!(case.call.kind, CallKind::QuorumCall | CallKind::QuorumUpload | CallKind::Each);
-    // A one-way message can be lost with its connection.
-    let writes = writes || case.call.is_one_way() && case.plan.is_calm;
-    // A correctable call is cancelled when it is dropped.
-    let stays = !matches!(case.call.shape, Shape::Correctable { .. });
-    writes
-        && stays
-        && !case.call.is_staged()
-        && matches!(case.called.result, Some((_, CallResult::Succeeded)))
+/// Pairs as many misses and rises as possible, both sorted by their starts. Returns the first of each that is left over.
+///
+/// Each rise takes the miss whose time runs out first, which is optimal (Glover, 1967).
+fn pair<'a>(
+    misses: &'a [Miss],
+    rises: &'a [RangeInclusive<Duration>],
+) -> (Option<&'a Miss>, Option<&'a RangeInclusive<Duration>>) {
+    let (mut coming, mut open) = (misses.iter().enumerate().peekable(), BinaryHeap::new());
+    let (mut lone_miss, mut lone_rise) = (None, None);
+    for rise in rises {
+        while let Some((index, miss)) = coming.next_if(|(_, miss)| miss.time.start() <= rise.end()) {
+            open.push(Reverse((miss.time.end(), index)));
+        }
+        loop {
+            match open.pop() {
+                Some(Reverse((end, index))) if end < rise.start() => lone_miss = lone_miss.or(Some(index)),
+                Some(_) => break,
+                None => break lone_rise = lone_rise.or(Some(rise)),
+            }
+        }
+    }
+    let lone_miss = lone_miss.or(open.peek().map(|Reverse((_, index))| *index));
+    (lone_miss.map(|index| &misses[index]).or(coming.next().map(|(_, miss)| miss)), lone_rise)
 }
 
-fn lacks(case: &Case<'_>, node: u32) -> bool {
-    // A rule for each set succeeds even if nothing was written anywhere.
-    let was_written =
-        case.call.handler.outcome == Outcome::Succeeds && case.runs.iter().any(|run| run.completed.is_some());
-    // A one-way message is delivered once its handler starts. If that handler gives up, it has no way to say so.
-    was_written && !case.runs_at(node).any(|run| run.completed.is_some() || case.call.is_one_way())
+/// `None` if the request of this call to this node must not be counted.
+fn miss(case: &Case<'_>, node: u32, record: &Record) -> Option<Miss> {
+    let has_succeeded = matches!(case.called.result, Some((_, CallResult::Succeeded)));
+    let (is_certain, until) = if case.call.is_one_way() {
+        // A one-way message is delivered once its handler starts. If that handler gives up, it has no way to say so.
+        if case.runs_at(node).next().is_some() {
+            return None;
+        }
+        let is_certain = has_succeeded && has_kept_stream(case, node, record);
+        sim::count("a multicast was missed", (is_certain && case.call.kind == CallKind::Multicast).into());
+        (is_certain, Duration::MAX)
+    } else {
+        let is_write =
+            matches!(case.call.kind, CallKind::QuorumCall | CallKind::QuorumUpload | CallKind::Each);
+        // A caller that drops its call may do so after the quorum, while the call waits for stragglers or for room.
+        let can_have_succeeded = has_succeeded || case.called.result.is_none();
+        if !is_write || case.call.is_staged() || !can_have_succeeded {
+            return None;
+        }
+        let is_detached = matches!(case.call.shape, Shape::Replies { then: Then::Detach, .. });
+        let has_succeeded = has_succeeded || is_detached && !case.called.was_dropped && ended_in_time(case);
+        // A correctable call is cancelled when it is dropped.
+        let stays = !matches!(case.call.shape, Shape::Correctable { .. });
+        (lacks_two_way(case, node)? && has_succeeded && stays, counted_by(case, node))
+    };
+    Some(Miss { call: Some(case.number), is_certain, time: case.started.time..=until })
+}
+
+fn ended_in_time(case: &Case<'_>) -> bool {
+    case.called.ended.is_some_and(|ended| ended.time + SLACK < deadline(case))
+}
+
+/// `None` if the node has certainly confirmed the request, and false if its reply may have come too late, or not at all.
+fn lacks_two_way(case: &Case<'_>, node: u32) -> Option<bool> {
+    if matches!(case.called.nodes.get(&node), Some(Told::Replied)) {
+        return None;
+    }
+    let Some(completed) = case.runs_at(node).find_map(|run| run.completed) else { return Some(true) };
+    let swarm = &case.plan.swarm;
+    let is_confirmed = case.plan.is_prompt()
+        && completed.time + WAY_BACK < deadline(case)
+        && case.call.handler.reply_size + ENVELOPE < swarm.limits.message()
+        && !has_attempts(case)
+        && !case.called.nodes.contains_key(&node)
+        && !case.called.was_dropped;
+    (!is_confirmed).then_some(false)
+}
+
+/// Whether the message went to a stream that has never broken. Otherwise, it can be lost with its connection.
+fn has_kept_stream(case: &Case<'_>, node: u32, record: &Record) -> bool {
+    let Some(last) = record.last_streams.get(&(case.call.client, case.call.options.order_key, node)) else {
+        return false;
+    };
+    let mut earlier = record.runs.iter().take_while(|run| run.started < case.started);
+    last.1 == 1 || earlier.any(|run| run.stream == *last)
+}
+
+/// When a miss is counted at the latest.
+fn counted_by(case: &Case<'_>, node: u32) -> Duration {
+    let has_answered =
+        matches!(case.called.nodes.get(&node), Some(Told::Failed(error)) if error.status().is_some());
+    let ended = case.called.ended.map_or(Duration::MAX, |ended| ended.time);
+    let waits_until = if has_answered { ended } else { deadline(case).saturating_add(GRACE).max(ended) };
+    // A queue notices late that a request in it has expired.
+    waits_until.saturating_add(if has_answered { MS } else { SECOND })
+}
+
+fn deadline(case: &Case<'_>) -> Duration {
+    case.call.timeout().map_or(Duration::MAX, |timeout| case.started.time + timeout)
+}
+
+#[test]
+fn a_rise_for_one_request_does_not_hide_another() {
+    let miss = |call, from: u32, until: u32| Miss {
+        call: Some(call),
+        is_certain: true,
+        time: from * SECOND..=until * SECOND,
+    };
+    let misses = [miss(0, 0, 9), miss(1, 1, 2)];
+    let at = |seconds: [u32; 2]| seconds.map(|second| second * SECOND..=second * SECOND);
+    assert!(matches!(pair(&misses, &at([1, 5])), (None, None)));
+    let late = at([4, 5]);
+    let (lone_miss, lone_rise) = pair(&misses, &late);
+    assert_eq!((lone_miss.unwrap().call, lone_rise), (Some(1), Some(&late[1])));
 }

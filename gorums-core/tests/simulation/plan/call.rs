@@ -5,8 +5,9 @@ use std::time::Duration;
 use gorums::testing::catalog::{CallKind, CallOption};
 use gorums::{MailboxOverflow, Overflow};
 
+use super::limits::DEFAULT_HANDLER_LIMIT;
 use super::rule::{Rule, Terminal};
-use super::{Feature, Swarm};
+use super::{ENVELOPE, Feature, REQUEST_MEMORY, Swarm};
 use crate::draw::{chance, millis, number, one_of};
 use crate::{KIB, MIB, SECOND};
 
@@ -24,6 +25,7 @@ pub struct Call {
     pub options: Options,
     pub caller: Caller,
     pub handler: Handler,
+    default_timeout: Duration,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -115,6 +117,8 @@ pub struct Options {
     pub timeout: Timeout,
     /// The number of the call travels in its metadata, so that its request can be empty.
     pub has_metadata: bool,
+    /// The bytes of padding in its metadata.
+    pub metadata_size: usize,
     pub waits_for_ready: bool,
     pub is_essential: bool,
     pub overflow: Option<Overflow>,
@@ -158,9 +162,20 @@ pub struct Handler {
     pub outcome: Outcome,
     /// It stops when its call is cancelled. A streaming handler then returns `Ok`, as the guide's does.
     pub heeds_cancellation: bool,
-    pub calls_peers: bool,
+    pub nested: Option<Nested>,
     pub calls_back: bool,
     pub reply_size: usize,
+}
+
+/// The quorum call that a handler makes.
+#[derive(Clone, Copy, Debug)]
+pub enum Nested {
+    /// To all nodes, which answer at once.
+    Ping,
+    /// To all members, whose handlers call all members again.
+    Relay,
+    /// To the members, over the connections that they have opened.
+    Peers,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -186,13 +201,24 @@ impl Call {
         };
         let shape = Shape::draw(swarm, kind, size, handler.reply_size);
         let mut options = Options::draw(swarm, shape);
-        // Two such uploads can each hold the lock that the other needs at another node. Only a deadline ends that.
-        if handler.locks && kind == CallKind::QuorumUpload && options.timeout == Timeout::Never {
+        // Two such uploads can each hold the lock or the place that the other needs at another node. Only a deadline ends that.
+        let is_exclusive = handler.locks || swarm.limits.handlers_per_method.is_some();
+        if is_exclusive && kind == CallKind::QuorumUpload && options.timeout == Timeout::Never {
             options.timeout = Timeout::Default;
         }
         // `each` repeats its function whether or not that is safe.
         let is_idempotent = chance(0.5) || kind == CallKind::Each && options.retry.is_some();
-        Self { client, kind, shape, is_idempotent, size, options, caller, handler }
+        Self {
+            client,
+            kind,
+            shape,
+            is_idempotent,
+            size,
+            options,
+            caller,
+            handler,
+            default_timeout: swarm.limits.timeout,
+        }
     }
 
     /// Equal calls that together exceed the window of a stream, the queue, or the limit of handlers.
@@ -207,14 +233,14 @@ impl Call {
         }
         // Otherwise the burst would keep its nodes busy for minutes.
         call.handler.pause = call.handler.pause.min(SECOND / 20);
-        (call.handler.calls_peers, call.handler.flush, call.options.retry) = (false, Duration::ZERO, None);
-        let count = if swarm.limits.are_default && chance(0.05) || !swarm.limits.are_default && chance(0.4) {
+        (call.handler.nested, call.handler.flush, call.options.retry) = (None, Duration::ZERO, None);
+        let count = if chance(if swarm.limits.handlers == DEFAULT_HANDLER_LIMIT { 0.03 } else { 0.4 }) {
             call.size = call.size.min(100);
             (call.handler.releases, call.handler.locks, call.handler.calls_back) = (true, false, false);
             swarm.limits.handlers + number(1..=30)
         } else {
             // Requests that wait for their turn are what fills a window.
-            (call.size, call.handler.releases) = (MIB.min(swarm.limits.message - KIB), false);
+            (call.size, call.handler.releases) = (MIB.min(swarm.limits.message() - KIB), false);
             one_of(&[6, 6, 6, 18]) * if call.size < MIB { 12 } else { 1 }
         };
         vec![call; count]
@@ -223,7 +249,7 @@ impl Call {
     /// The time that the call has, if it has a deadline.
     pub fn timeout(&self) -> Option<Duration> {
         match self.options.timeout {
-            Timeout::Default => Some(5 * SECOND),
+            Timeout::Default => Some(self.default_timeout),
             Timeout::After(timeout) => Some(timeout),
             Timeout::Never => None,
         }
@@ -238,6 +264,29 @@ impl Call {
             Shape::Upload { source, .. } | Shape::QuorumUpload { source, .. } => Some(source),
             _ => None,
         }
+    }
+
+    /// The most padding in one of its requests or chunks.
+    pub fn longest_request(&self, swarm: &Swarm) -> usize {
+        let has_too_long = self.source().is_some_and(|source| source.too_long_from.is_some());
+        if has_too_long { self.size.max(swarm.limits.server_message + 1) } else { self.size }
+    }
+
+    /// The most bytes that one attempt sends to one node, before compression.
+    pub fn request_bytes(&self, swarm: &Swarm) -> usize {
+        let chunks = self.source().map_or(1, |source| source.chunks);
+        let too_long_from = self.source().and_then(|source| source.too_long_from);
+        let too_long = too_long_from.map_or(0, |from| chunks.saturating_sub(from));
+        (chunks - too_long) * self.size
+            + too_long * self.longest_request(swarm)
+            + (chunks + 1) * ENVELOPE
+            + self.options.metadata_size
+    }
+
+    /// The most memory that a node holds for one attempt.
+    pub fn memory(&self, swarm: &Swarm) -> usize {
+        let replies = if let Shape::Stream { updates, .. } = self.shape { updates } else { 1 };
+        self.request_bytes(swarm) + replies * (self.handler.reply_size + ENVELOPE) + REQUEST_MEMORY
     }
 
     /// Whether gorums may send its request again although it may have taken effect.
@@ -291,7 +340,7 @@ impl Call {
 
 fn draw_size(swarm: &Swarm) -> usize {
     match () {
-        () if swarm.uses(Feature::TooLongMessages, 0.03) => swarm.limits.message + 1,
+        () if swarm.uses(Feature::TooLongMessages, 0.03) => swarm.limits.server_message + 1,
         () if swarm.uses(Feature::LargeMessages, 0.15) => one_of(&[16 * KIB, 60 * KIB, 300 * KIB, MIB]),
         () => one_of(&[0, 10, 100]),
     }
@@ -365,7 +414,12 @@ impl Options {
                         [10..=100, 100..=500, 500..=3_000].map(|ms| Timeout::After(millis(ms)));
                     options.timeout = one_of(&[short, medium, long, Timeout::Default, Timeout::Never]);
                 }
-                CallOption::Metadata => options.has_metadata = chance(0.5),
+                CallOption::Metadata => {
+                    options.has_metadata = chance(0.5);
+                    if swarm.uses(Feature::TooLongMessages, 0.1) {
+                        options.metadata_size = one_of(&[KIB, swarm.limits.metadata + 1]);
+                    }
+                }
                 CallOption::WaitForReady => options.waits_for_ready = chance(0.6),
                 CallOption::Essential => options.is_essential = chance(0.3),
                 CallOption::Overflow if matches!(shape, Shape::Unicast { .. } | Shape::Multicast { .. }) => {
@@ -398,6 +452,11 @@ impl Handler {
             () => Outcome::Succeeds,
         };
         let longest_pause = one_of(&[20, 20, 120, 400]);
+        let nested = if swarm.has(Feature::Members) {
+            one_of(&[Nested::Ping, Nested::Relay, Nested::Peers])
+        } else {
+            Nested::Ping
+        };
         Self {
             releases: swarm.uses(Feature::Release, 0.5),
             locks: swarm.uses(Feature::Lock, 0.9),
@@ -405,7 +464,7 @@ impl Handler {
             flush: if swarm.uses(Feature::Sleep, 0.5) { millis(1..=300) } else { Duration::ZERO },
             outcome,
             heeds_cancellation: swarm.uses(Feature::ReturnOnCancellation, 0.9),
-            calls_peers: swarm.uses(Feature::NestedCalls, 0.15),
+            nested: swarm.uses(Feature::NestedCalls, 0.15).then_some(nested),
             calls_back: swarm.uses(Feature::CallsBack, 0.25),
             reply_size: draw_size(swarm),
         }

@@ -1,0 +1,164 @@
+//! Gives the builders of `mixed` the settings of a plan.
+
+use std::sync::Arc;
+
+use gorums::testing::catalog::{ConfigurationSetting, ServerSetting};
+use gorums::testing::sim::{self, Host};
+use gorums::{
+    CallOptions, Configuration, ConfigurationBuilder, Health, MetadataMap, Next, PeerLimits, Propagator,
+    Reply, Server, ServerBuilder, ServerCall, Status,
+};
+use tokio::time::sleep;
+use tracing::Span;
+
+use crate::SECOND;
+use crate::draw::{chance, millis, number};
+use crate::messages::Work;
+use crate::plan::call::Outcome;
+use crate::plan::{BUSY, Feature, Plan, Route};
+use crate::record::Scene;
+use crate::service::{REFUSALS, number_of};
+
+/// The keys of the metadata that the settings add: to a connection, as a default of calls, and by the propagator.
+pub const TENANT: &str = "tenant";
+pub const DEFAULT_OPTION: &str = "by-default";
+pub const TRACE: &str = "trace";
+/// A client uses the order keys 0 to 2, and one for its probes.
+pub const STREAMS: u8 = 4;
+
+/// A configuration of all nodes.
+pub fn configuration(host: &Host, plan: &Plan) -> ConfigurationBuilder {
+    options(host, plan).node_map(plan.addresses())
+}
+
+/// A configuration without nodes.
+pub fn options(host: &Host, plan: &Plan) -> ConfigurationBuilder {
+    let limits = &plan.swarm.limits;
+    let set = |builder: ConfigurationBuilder, setting: &ConfigurationSetting| match setting {
+        ConfigurationSetting::ClusterId => builder.cluster_id(limits.cluster),
+        ConfigurationSetting::Timeout => builder.timeout(limits.timeout),
+        ConfigurationSetting::QueueLimit => builder.queue_limit(limits.queue),
+        ConfigurationSetting::ShortPauses => builder.short_pauses(true),
+        ConfigurationSetting::AdmissionControl => builder.admission_control(false),
+        ConfigurationSetting::Backoff => builder.backoff(limits.backoff),
+        ConfigurationSetting::ConnectTimeout => builder.connect_timeout(limits.connect_timeout),
+        ConfigurationSetting::DrainTimeout => builder.drain_timeout(limits.drain_timeout),
+        ConfigurationSetting::Keepalive => {
+            builder.keepalive(limits.client_keepalive.0, limits.client_keepalive.1)
+        }
+        ConfigurationSetting::MaxMessageSize => builder.max_message_size(limits.client_message),
+        ConfigurationSetting::Metadata => builder.metadata(marked(TENANT)),
+        ConfigurationSetting::JitterSeed => builder.jitter_seed(number(0..=1_000) as u64),
+        ConfigurationSetting::CallOptions => {
+            builder.call_options(CallOptions::new().wait_for_ready(true).metadata(marked(DEFAULT_OPTION)))
+        }
+        ConfigurationSetting::Propagator => builder.propagator(Marker),
+        ConfigurationSetting::Metrics => builder.metrics(host.name(), 5 * SECOND),
+        other => unimplemented!("{other:?} is drawn freely, so give it a value here"),
+    };
+    limits.of_clients.iter().fold(Configuration::builder().connector(host.clone()), set)
+}
+
+/// A server without services.
+pub fn server(host: &Host, scene: &Arc<Scene>) -> ServerBuilder {
+    let plan = &scene.plan;
+    let (limits, route) = (&plan.swarm.limits, plan.route(host.id().get()));
+    let set = |builder: ServerBuilder, setting: &ServerSetting| match setting {
+        ServerSetting::Interceptor => {
+            let scene = scene.clone();
+            builder.interceptor(move |call, next| intercept(scene.clone(), call, next))
+        }
+        ServerSetting::MaxConcurrentHandlers => {
+            let methods = plan.swarm.codec.methods().names().into_iter().chain(["simulation.Relay.Relay"]);
+            let limit = limits.handlers_per_method.unwrap();
+            methods.fold(builder, |builder, method| builder.max_concurrent_handlers(method, limit))
+        }
+        ServerSetting::DropAbandonedHandlers => builder.drop_abandoned_handlers(true),
+        ServerSetting::Keepalive => builder.keepalive(limits.server_keepalive.0, limits.server_keepalive.1),
+        ServerSetting::MaxMessageSize => builder.max_message_size(limits.server_message),
+        ServerSetting::MaxMetadataSize => builder.max_metadata_size(limits.metadata),
+        ServerSetting::MaxConcurrentRequests => builder.max_concurrent_requests(limits.handlers),
+        ServerSetting::LeanFrames => builder.lean_frames(route != Route::Direct { lean_frames: false }),
+        ServerSetting::HandshakeTimeout => builder.handshake_timeout(SECOND),
+        ServerSetting::IdleTimeout => builder.idle_timeout(SECOND),
+        ServerSetting::DrainTimeout => builder.drain_timeout(millis(0..=500)),
+        // These two are just enough, so that one place that is not given back shuts a client out.
+        ServerSetting::MaxStreams => builder.max_streams(STREAMS.into()),
+        ServerSetting::MaxConnections => builder.max_connections(connections(plan)),
+        ServerSetting::RequestsPerSecond | ServerSetting::BytesPerSecond | ServerSetting::PeerConnections => {
+            builder.peer_limits(peer_limits(plan, route))
+        }
+        ServerSetting::MaxPeerMemory => builder.max_peer_memory(limits.memory.unwrap()),
+        ServerSetting::Membership => builder.membership(host.id(), plan.nodes()).unwrap(),
+        ServerSetting::ClusterId => builder.cluster_id(limits.cluster),
+        ServerSetting::OnConnect => {
+            let is_calm = plan.is_calm;
+            builder.on_connect(move |_| decide_slowly(is_calm))
+        }
+        ServerSetting::Metrics => builder.metrics(host.name(), 5 * SECOND),
+        // The host of a mounted server has such services itself.
+        ServerSetting::GrpcServices if route == Route::Mounted => builder,
+        ServerSetting::GrpcServices => builder.health(&Health::new()),
+        other => unimplemented!("{other:?} is drawn freely, so give it a value here"),
+    };
+    limits.of_servers.iter().fold(Server::builder().node_id(host.id()), set)
+}
+
+/// How many connections a node has at most, unless a fault leaves dead ones behind.
+fn connections(plan: &Plan) -> usize {
+    let of_nodes = if plan.swarm.nodes_connect() { plan.routes.len() } else { 0 };
+    // One for calls, and one for raw bytes.
+    let of_bad_input = if plan.swarm.has(Feature::BadInput) { 2 } else { 0 };
+    plan.programs.len() + of_nodes + of_bad_input
+}
+
+fn peer_limits(plan: &Plan, route: Route) -> PeerLimits {
+    let (limits, mut peer) = (&plan.swarm.limits, PeerLimits::new());
+    if let Some(requests) = limits.requests_per_second {
+        peer = peer.requests_per_second(requests as u64);
+    }
+    if let Some(bytes) = limits.bytes_per_second {
+        peer = peer.bytes_per_second(bytes as u64);
+    }
+    if limits.servers_have(ServerSetting::PeerConnections) {
+        peer = peer.connections(if route.hides_addresses() { connections(plan) } else { number(1..=2) });
+    }
+    peer
+}
+
+/// Refuses the one-way messages that are to be refused, which their handlers cannot do.
+async fn intercept(scene: Arc<Scene>, call: ServerCall, next: Next) -> Result<Reply, Status> {
+    if call.call_type().is_one_way() {
+        let number = number_of(call.metadata(), &call.message::<Work>()?);
+        if scene.plan.calls[number].handler.outcome == Outcome::Refuses {
+            sim::reached("an interceptor refused a one-way message");
+            return Err(Status::new(REFUSALS[0], "told to refuse"));
+        }
+    }
+    next.run(call).await
+}
+
+/// A connect hook that takes its time, and whose own source of truth fails while things break.
+async fn decide_slowly(is_calm: bool) -> Result<(), Status> {
+    sleep(millis(0..=30)).await;
+    if !is_calm && sim::elapsed() < BUSY && chance(0.15) {
+        return Err(Status::unavailable("told to fail"));
+    }
+    Ok(())
+}
+
+fn marked(key: &'static str) -> MetadataMap {
+    let mut metadata = MetadataMap::new();
+    metadata.insert(key, 1.into());
+    metadata
+}
+
+struct Marker;
+
+impl Propagator for Marker {
+    fn inject(&self, _: &Span, metadata: &mut MetadataMap) {
+        metadata.insert(TRACE, 1.into());
+    }
+
+    fn extract(&self, _: &MetadataMap, _: &Span) {}
+}

@@ -1,0 +1,144 @@
+//! The messages of the service `Log`, and its methods in each codec. A seed picks the codec, so no macro can declare them.
+
+use std::sync::LazyLock;
+
+use bytes::Bytes;
+use gorums::codegen;
+use gorums::{CallType, Cbor, Method, Prost, UploadMethod, Versioned, Zstd};
+use serde::{Deserialize, Serialize};
+
+use crate::MIB;
+
+#[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
+pub struct Work {
+    #[prost(uint64, tag = "1")]
+    pub call: u64,
+    /// The place of a chunk in its upload.
+    #[prost(uint64, tag = "2")]
+    pub part: u64,
+    #[prost(bytes = "bytes", tag = "3")]
+    #[serde(with = "byte_string")]
+    pub padding: Bytes,
+}
+
+#[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
+pub struct Done {
+    #[prost(uint64, tag = "1")]
+    pub call: u64,
+    #[prost(uint32, tag = "2")]
+    pub node: u32,
+    /// The place of an update in its stream.
+    #[prost(uint64, tag = "3")]
+    pub part: u64,
+    #[prost(bytes = "bytes", tag = "4")]
+    #[serde(with = "byte_string")]
+    pub padding: Bytes,
+}
+
+impl Versioned for Done {
+    type Version = u32;
+
+    fn version(&self) -> u32 {
+        self.node
+    }
+}
+
+/// Bytes that repeat with a prime period, so that a piece which is lost or out of place changes them.
+pub fn padding(size: usize) -> Bytes {
+    const PERIOD: u8 = 251;
+    static PATTERN: LazyLock<Bytes> =
+        LazyLock::new(|| (0..PERIOD).collect::<Vec<_>>().repeat(5 * MIB / usize::from(PERIOD)).into());
+    PATTERN.slice(..size)
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Codec {
+    Prost,
+    Postcard,
+    Cbor,
+    Zstd,
+}
+
+pub struct LogMethods {
+    pub add_one: Method<Work, Done>,
+    pub set_one: Method<Work, Done>,
+    pub add: Method<Work, Done>,
+    pub set: Method<Work, Done>,
+    pub hint: Method<Work, ()>,
+    pub spread: Method<Work, ()>,
+    pub scan: Method<Work, Done>,
+    pub put_one: UploadMethod<Work, Done>,
+    pub put: UploadMethod<Work, Done>,
+}
+
+/// The methods, each made by this constructor with these further arguments.
+macro_rules! methods {
+    ($new:ident $(::<$codec:ty>)? ($($format:expr),*)) => {{
+        static METHODS: LogMethods = LogMethods {
+            add_one: Method::$new$(::<$codec>)?("simulation.Log.AddOne", CallType::Rpc, $($format),*),
+            set_one: Method::$new$(::<$codec>)?("simulation.Log.SetOne", CallType::Rpc, $($format),*).idempotent(),
+            add: Method::$new$(::<$codec>)?("simulation.Log.Add", CallType::QuorumCall, $($format),*),
+            set: Method::$new$(::<$codec>)?("simulation.Log.Set", CallType::QuorumCall, $($format),*).idempotent(),
+            hint: Method::$new$(::<$codec>)?("simulation.Log.Hint", CallType::Unicast, $($format),*),
+            spread: Method::$new$(::<$codec>)?("simulation.Log.Spread", CallType::Multicast, $($format),*),
+            scan: Method::$new$(::<$codec>)?("simulation.Log.Scan", CallType::StreamingQuorumCall, $($format),*),
+            put_one: UploadMethod::$new$(::<$codec>)?("simulation.Log.PutOne", CallType::Upload, $($format),*),
+            put: UploadMethod::$new$(::<$codec>)?("simulation.Log.Put", CallType::QuorumUpload, $($format),*),
+        };
+        &METHODS
+    }};
+}
+
+impl Codec {
+    pub const ALL: [Self; 4] = [Self::Prost, Self::Postcard, Self::Cbor, Self::Zstd];
+
+    pub fn methods(self) -> &'static LogMethods {
+        match self {
+            Self::Prost => methods!(with_codecs(codegen::prost(), codegen::prost())),
+            Self::Postcard => methods!(with_codecs(codegen::postcard(), codegen::postcard())),
+            Self::Cbor => methods!(with_codec::<Cbor>()),
+            Self::Zstd => methods!(with_codec::<Zstd<Prost>>()),
+        }
+    }
+
+    /// About how many bytes a message with so much padding has on the wire, without its envelope.
+    pub fn wire_len(self, padding: usize) -> usize {
+        if self == Self::Zstd { padding.min(crate::KIB) } else { padding }
+    }
+}
+
+impl LogMethods {
+    pub fn names(&self) -> Vec<&'static str> {
+        let two_way = [&self.add_one, &self.set_one, &self.add, &self.set, &self.scan].map(Method::name);
+        [&two_way[..], &[self.hint.name(), self.spread.name(), self.put_one.name(), self.put.name()]].concat()
+    }
+}
+
+/// Encodes bytes in one piece. Serde would otherwise visit each of them.
+mod byte_string {
+    use bytes::Bytes;
+    use serde::de::Visitor;
+    use serde::{Deserializer, Serializer};
+
+    pub fn serialize<S: Serializer>(bytes: &Bytes, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(bytes)
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Error> {
+        deserializer.deserialize_byte_buf(Copier)
+    }
+
+    struct Copier;
+
+    impl Visitor<'_> for Copier {
+        type Value = Bytes;
+
+        fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            f.write_str("bytes")
+        }
+
+        fn visit_bytes<E>(self, bytes: &[u8]) -> Result<Bytes, E> {
+            Ok(Bytes::copy_from_slice(bytes))
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! The calls that handlers make, and the services that answer them.
+
+use std::time::Duration;
+
+use gorums::testing::sim;
+use gorums::{Configuration, ServerContext, Status};
+use tokio::time::Instant;
+
+use crate::SECOND;
+use crate::oracle::{BLOCKED_CALL_BACK, STUCK};
+use crate::plan::Plan;
+use crate::plan::call::Nested;
+use crate::record::{NestedFailure, Scene};
+
+/// Where nothing is broken, a call back or a chunk takes a round trip. This is far more.
+pub const PROMPT: Duration = Duration::from_secs(2);
+/// The time in which all relays of a plan get through one place, a round trip each. It is below the default timeout, because
+/// a nested call also ends with the call of its handler, which would hide a deadlock.
+const PATIENT: Duration = Duration::from_secs(4);
+
+/// A rule that is broken, and how.
+pub type Violation = (&'static str, String);
+
+/// Nodes and clients answer this at once, with the name of the stream on which it came.
+#[gorums_macros::service(package = "simulation")]
+pub trait Probe {
+    #[quorumcall(idempotent)]
+    async fn ping(&self, ctx: &ServerContext, request: ()) -> Result<String, Status>;
+}
+
+pub struct Pong;
+
+impl Probe for Pong {
+    async fn ping(&self, ctx: &ServerContext, (): ()) -> Result<String, Status> {
+        Ok(stream_name(ctx))
+    }
+}
+
+/// The name that a client has given its stream; empty for a call back, and within a process.
+pub fn stream_name(ctx: &ServerContext) -> String {
+    let name = ctx.connection_metadata().get(gorums::wire::STREAM);
+    name.map(|name| name.to_str().unwrap().to_owned()).unwrap_or_default()
+}
+
+/// Members call this on one another, and each handler calls all members in turn.
+#[gorums_macros::service(package = "simulation")]
+pub trait Relay {
+    #[quorumcall]
+    async fn relay(&self, ctx: &ServerContext, request: ()) -> Result<(), Status>;
+}
+
+pub struct Members(pub Configuration);
+
+impl Relay for Members {
+    /// The pattern of the guide: release the turn, and give the nested call an order key of its own.
+    async fn relay(&self, ctx: &ServerContext, (): ()) -> Result<(), Status> {
+        ctx.release();
+        self.0.ping(()).order_key(2).majority().await?;
+        Ok(())
+    }
+}
+
+/// Makes a quorum call in a handler. Where nothing is broken, it does not run out of time, and the oracle judges its errors.
+pub async fn call_nodes(
+    scene: &Scene,
+    ctx: &ServerContext,
+    nodes: &Configuration,
+    nested: Nested,
+) -> Result<(), Violation> {
+    let (start, is_judged) = (sim::elapsed(), scene.plan.is_prompt());
+    let timeout = match nested {
+        _ if !is_judged => SECOND / 4,
+        Nested::Relay => PATIENT,
+        Nested::Ping | Nested::Peers => PROMPT,
+    };
+    let result = match nested {
+        Nested::Ping => nodes.ping(()).timeout(timeout).majority().await.map(drop),
+        Nested::Relay => nodes.relay(()).order_key(1).timeout(timeout).majority().await,
+        Nested::Peers => ctx.peers().ping(()).timeout(timeout).majority().await.map(drop),
+    };
+    let Err(error) = result else {
+        sim::reached(&format!("a nested call succeeded: {nested:?}"));
+        return Ok(());
+    };
+    if is_judged {
+        if sim::elapsed() >= start + timeout {
+            return Err((STUCK, format!("its nested call: {error:#}")));
+        }
+        let (time, errors) = (start..=sim::elapsed(), error.nodes().to_vec());
+        scene.record().nested_failures.push(NestedFailure { call: nested, time, errors });
+    }
+    Ok(())
+}
+
+pub async fn call_back(plan: &Plan, ctx: &ServerContext) -> Result<(), Violation> {
+    let (Some(caller), start) = (ctx.caller(), Instant::now()) else { return Ok(()) };
+    match ProbeNodeClient::ping(caller, ()).timeout(PROMPT).await {
+        Ok(_) => sim::reached("a call back succeeded"),
+        Err(error) if plan.is_prompt() && start.elapsed() >= PROMPT => {
+            return Err((BLOCKED_CALL_BACK, format!("its call back: {error}")));
+        }
+        Err(_) => {}
+    }
+    Ok(())
+}

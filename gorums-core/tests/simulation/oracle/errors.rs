@@ -1,0 +1,156 @@
+//! Each error has a cause in the plan: a fault, a handler, or a limit that this very request can have met.
+
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use gorums::testing::catalog::{CallKind, ConfigurationSetting};
+use gorums::{Code, LeftBehind, MailboxOverflow, NodeError, NodeErrorKind};
+
+use super::ends::{SLACK, has_attempts};
+use super::limits::{Load, exceeds};
+use super::{Case, UNEXPLAINED, is_refusal};
+use crate::messages::Codec;
+use crate::plan::ENVELOPE;
+use crate::plan::call::{Interceptor, Outcome, Shape};
+use crate::verdict::Verdict;
+use crate::{KIB, MIB};
+
+/// The default limit of `Zstd` for an uncompressed message.
+const ZSTD_LIMIT: usize = 4 * MIB;
+/// What a queue counts for a request besides its message, at most.
+const QUEUE_OVERHEAD: usize = KIB;
+/// The requests of two-way calls that `send()` has started may take so many times the `queue_limit`.
+const QUEUES_FOR_SEND: usize = 16;
+
+pub fn judge(case: &Case<'_>, cases: &[Case<'_>], load: &Load<'_>, verdict: &mut Verdict) {
+    let ended = case.called.ended.map_or(Duration::MAX, |ended| ended.time);
+    // The functions of `each` go on after their caller.
+    let ended = case.called.step_errors.iter().map(|(at, _)| *at).fold(ended, Duration::max);
+    let causes = Causes { case, cases, load, time: case.started.time..=ended };
+    let of_steps = case.called.step_errors.iter().map(|(_, error)| error);
+    if let Some(error) = case.errors().chain(of_steps).find(|error| !causes.explain(error)) {
+        case.violates(verdict, UNEXPLAINED, format_args!("failed with {error:#}"));
+    }
+}
+
+struct Causes<'a> {
+    case: &'a Case<'a>,
+    cases: &'a [Case<'a>],
+    load: &'a Load<'a>,
+    time: RangeInclusive<Duration>,
+}
+
+impl Causes<'_> {
+    fn explain(&self, error: &NodeError) -> bool {
+        let Case { call, plan, .. } = self.case;
+        match error.kind() {
+            NodeErrorKind::Status(status) => self.explain_status(error, status.code()),
+            NodeErrorKind::Function(_) => error.find_source().is_some_and(|step| self.explain(step)),
+            NodeErrorKind::Unavailable | NodeErrorKind::ConnectionLost => self.can_be_cut_off(error),
+            NodeErrorKind::DeadlineExceeded if error.find_source::<LeftBehind>().is_some() => {
+                call.kind == CallKind::QuorumUpload
+            }
+            NodeErrorKind::DeadlineExceeded => self.can_be_late(),
+            // `ends` checks that the other nodes have decided the call.
+            NodeErrorKind::Cancelled => true,
+            NodeErrorKind::QueueFull => match call.shape {
+                Shape::Unicast { .. } | Shape::Multicast { .. } => self.can_fill_queue(error, 1),
+                Shape::Replies { .. } | Shape::Correctable { .. } | Shape::Stream { .. } => {
+                    self.can_fill_queue(error, QUEUES_FOR_SEND)
+                }
+                _ => false,
+            },
+            NodeErrorKind::Lagging => self.can_fill_queue(error, 1),
+            NodeErrorKind::Overloaded => self.can_be_overloaded(),
+            NodeErrorKind::Overrun => matches!(call.options.mailbox, Some((_, MailboxOverflow::Fail))),
+            NodeErrorKind::Encode => self.is_too_long_to_compress(call.longest_request(&plan.swarm)),
+            NodeErrorKind::Decode => {
+                self.is_longer(call.handler.reply_size, plan.swarm.limits.client_message)
+            }
+            NodeErrorKind::Skipped => matches!(
+                call.shape,
+                Shape::Quorum { interceptor: Some(Interceptor::Skip(node)), .. } if error.node() == node
+            ),
+            _ => false,
+        }
+    }
+
+    fn explain_status(&self, error: &NodeError, code: Code) -> bool {
+        let Case { call, plan, .. } = self.case;
+        let (limits, reply) = (&plan.swarm.limits, call.handler.reply_size);
+        let is_too_long = self.is_longer(call.longest_request(&plan.swarm), limits.message());
+        match code {
+            // `effects` checks that a handler has said so.
+            _ if is_refusal(error) => true,
+            Code::ResourceExhausted => self.load.explains_refusal(Some(call.client), error, &self.time),
+            Code::OutOfRange => is_too_long || call.options.metadata_size + ENVELOPE > limits.metadata,
+            Code::DataLoss => is_too_long && call.source().is_some(),
+            Code::Internal => {
+                call.handler.outcome == Outcome::Panics
+                    || self.is_longer(reply, limits.server_message)
+                    || self.is_too_long_to_compress(reply)
+            }
+            Code::DeadlineExceeded => self.can_be_late(),
+            Code::Cancelled => {
+                // A chunk that cannot be sent ends an upload as a source does that breaks.
+                let longest = call.longest_request(&plan.swarm);
+                let is_refused_by_caller =
+                    self.is_longer(longest, limits.client_message) || self.is_too_long_to_compress(longest);
+                self.can_be_late()
+                    || self.can_be_cut_off(error)
+                    || call.source().is_some_and(|source| source.breaks || is_refused_by_caller)
+            }
+            _ => false,
+        }
+    }
+
+    fn can_be_cut_off(&self, error: &NodeError) -> bool {
+        !self.case.plan.is_calm || self.load.explains_disconnect(error.node().get(), &self.time)
+    }
+
+    fn can_be_late(&self) -> bool {
+        let took = self.time.end().saturating_sub(*self.time.start());
+        has_attempts(self.case)
+            || self.case.call.timeout().is_some_and(|timeout| took.saturating_add(SLACK) >= timeout)
+    }
+
+    fn is_longer(&self, padding: usize, limit: usize) -> bool {
+        let envelope = ENVELOPE + self.case.call.options.metadata_size;
+        self.case.plan.swarm.codec.wire_len(padding) + envelope > limit
+    }
+
+    fn is_too_long_to_compress(&self, padding: usize) -> bool {
+        self.case.plan.swarm.codec == Codec::Zstd && padding + ENVELOPE > ZSTD_LIMIT
+    }
+
+    /// The calls that have started before this one has ended.
+    fn earlier(&self) -> impl Iterator<Item = &Case<'_>> {
+        self.cases.iter().filter(|other| other.started.time <= *self.time.end())
+    }
+
+    /// Whether the client has given the queue of this node and order key more than so many times its limit.
+    fn can_fill_queue(&self, error: &NodeError, times: usize) -> bool {
+        let Case { call, plan, .. } = self.case;
+        let shares_queue = |other: &&Case<'_>| {
+            (other.call.client, other.call.options.order_key) == (call.client, call.options.order_key)
+                && other.call.may_reach(error.node().get())
+        };
+        let bytes = |other: &Case<'_>| other.call.request_bytes(&plan.swarm) + QUEUE_OVERHEAD;
+        exceeds(self.earlier().filter(shares_queue).map(bytes), times * plan.swarm.limits.queue)
+    }
+
+    /// An overload begins only after requests have missed their deadlines.
+    fn can_be_overloaded(&self) -> bool {
+        let Case { call, plan, .. } = self.case;
+        let can_have_expired = |other: &Case<'_>| {
+            has_attempts(other)
+                || other
+                    .call
+                    .timeout()
+                    .is_some_and(|timeout| other.started.time + timeout <= *self.time.end())
+        };
+        !plan.swarm.limits.clients_have(ConfigurationSetting::AdmissionControl)
+            && !call.options.is_essential
+            && self.earlier().any(can_have_expired)
+    }
+}

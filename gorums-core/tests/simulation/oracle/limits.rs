@@ -1,0 +1,194 @@
+//! Which limits a request can have met, judged by the load that the plan has put on its node until then.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use gorums::testing::catalog::ConfigurationSetting;
+use gorums::{Code, NodeError, NodeErrorKind, Status};
+
+use super::{Case, UNEXPLAINED};
+use crate::SECOND;
+use crate::plan::call::Nested;
+use crate::plan::{ENVELOPE, Feature, NODE_KEYS, Plan, REQUEST_MEMORY, Route};
+use crate::record::{NestedFailure, Probe, Told};
+use crate::verdict::Verdict;
+
+/// How often a broken stream makes gorums send an idempotent request, at most, within the window of a rate.
+const RESENDS: usize = 4;
+/// The most calls that the sender of bad input makes.
+const BAD_CALLS: usize = 40;
+
+/// The requests of a run, by node.
+pub struct Load<'a> {
+    plan: &'a Plan,
+    demands: BTreeMap<u32, Vec<Demand>>,
+}
+
+/// What one call can have asked of one node.
+struct Demand {
+    /// `None` for a caller that is no client of the plan.
+    client: Option<usize>,
+    started: Duration,
+    /// Its last request has arrived by then.
+    arrived: Duration,
+    /// From then on, the node holds no memory for it.
+    freed: Duration,
+    requests: usize,
+    memory: usize,
+}
+
+impl<'a> Load<'a> {
+    pub fn new(plan: &'a Plan, cases: &[Case<'_>], probes: &[Probe]) -> Self {
+        let resends = if plan.is_steady() { 1 } else { RESENDS };
+        let small = |client, started, requests| Demand {
+            client,
+            started,
+            arrived: Duration::MAX,
+            freed: Duration::MAX,
+            requests,
+            memory: requests * (REQUEST_MEMORY + ENVELOPE),
+        };
+        let of_node = |node| {
+            let calls = cases.iter().filter(|case| case.call.may_reach(node));
+            let mut demands: Vec<_> = calls.map(|case| Demand::of(case, node, resends)).collect();
+            demands.extend(probes.iter().map(|probe| Demand {
+                arrived: if plan.is_steady() { *probe.time.end() + SECOND } else { Duration::MAX },
+                ..small(Some(probe.client), *probe.time.start(), resends)
+            }));
+            for case in cases {
+                let requests = match case.call.handler.nested {
+                    None => continue,
+                    Some(Nested::Ping | Nested::Peers) => 1,
+                    Some(Nested::Relay) => 1 + plan.routes.len(),
+                };
+                demands.extend(case.runs.iter().map(|run| small(None, run.started.time, requests * resends)));
+            }
+            if plan.swarm.has(Feature::BadInput) {
+                demands.push(small(None, Duration::ZERO, BAD_CALLS));
+            }
+            // Without lean frames, a stream opens with a request that tells whether the node has accepted it.
+            if plan.route(node) != (Route::Direct { lean_frames: true }) {
+                let openings =
+                    streams(plan).map(|(client, count)| small(client, Duration::ZERO, count * resends));
+                demands.extend(openings);
+            }
+            (node, demands)
+        };
+        Self { plan, demands: plan.nodes().map(of_node).collect() }
+    }
+
+    /// Whether `error` is a refusal by a limit on peers, which a request of this caller can have met during this time.
+    pub fn explains_refusal(
+        &self,
+        client: Option<usize>,
+        error: &NodeError,
+        time: &RangeInclusive<Duration>,
+    ) -> bool {
+        let node = error.node().get();
+        is_exhausted(error) && (self.can_exceed_rate(client, node, time) || self.can_fill_memory(node, time))
+    }
+
+    /// Whether the node can have disconnected a peer for its memory, so lately that the peer has not recovered.
+    pub fn explains_disconnect(&self, node: u32, time: &RangeInclusive<Duration>) -> bool {
+        let limits = &self.plan.swarm.limits;
+        let since = time.start().saturating_sub(limits.connect_timeout + limits.backoff.max);
+        self.can_fill_memory(node, &(since..=*time.end()))
+    }
+
+    /// A token bucket refuses only if more requests have come in some period than that period and one second allow.
+    fn can_exceed_rate(&self, client: Option<usize>, node: u32, time: &RangeInclusive<Duration>) -> bool {
+        let Some(rate) = self.plan.swarm.limits.requests_per_second else { return false };
+        let is_one_peer = self.plan.route(node).hides_addresses();
+        let of_peer = self.demands[&node].iter().filter(|demand| is_one_peer || demand.client == client);
+        let earlier = of_peer.filter(|demand| demand.started <= *time.end());
+        (1..=time.start().as_secs() + 1).any(|seconds| {
+            let since = time.start().saturating_sub(Duration::from_secs(seconds));
+            let recent = earlier.clone().filter(|demand| demand.arrived >= since);
+            exceeds(recent.map(|demand| demand.requests), rate * seconds as usize)
+        })
+    }
+
+    /// A peer may hold what is still free, so nothing is refused until all together hold half of the limit.
+    fn can_fill_memory(&self, node: u32, time: &RangeInclusive<Duration>) -> bool {
+        let Some(limit) = self.plan.swarm.limits.memory else { return false };
+        let is_held = |demand: &&Demand| demand.started <= *time.end() && demand.freed >= *time.start();
+        let held = self.demands[&node].iter().filter(is_held).map(|demand| demand.memory);
+        exceeds(held.chain([self.plan.stream_memory()]), limit / 2)
+    }
+
+    /// A probe fails only by a limit that it can have met.
+    pub fn judge_probe(&self, probe: &Probe, verdict: &mut Verdict) {
+        let is_explained = |error: &NodeError| {
+            self.explains_refusal(Some(probe.client), error, &probe.time)
+                || self.explains_disconnect(error.node().get(), &probe.time)
+        };
+        if !probe.errors.is_empty() && !probe.errors.iter().any(is_explained) {
+            verdict.add(
+                probe.rule,
+                format_args!("client{} at {:?}: {:?}", probe.client, probe.time, probe.errors),
+            );
+        }
+    }
+
+    /// A nested call fails only with the call of its handler, or by a limit that it can have met.
+    pub fn judge_nested(&self, failure: &NestedFailure, verdict: &mut Verdict) {
+        let NestedFailure { call, time, errors } = failure;
+        let is_relay_refused = matches!(call, Nested::Relay)
+            && self.plan.nodes().any(|node| self.can_exceed_rate(None, node, time));
+        let is_explained = |error: &NodeError| match (error.kind(), error.status().map(Status::code)) {
+            (NodeErrorKind::DeadlineExceeded | NodeErrorKind::Cancelled, _)
+            | (_, Some(Code::DeadlineExceeded | Code::Cancelled)) => true,
+            (NodeErrorKind::Overloaded, _) => {
+                !self.plan.swarm.limits.clients_have(ConfigurationSetting::AdmissionControl)
+            }
+            // A relay passes on the code of its failed quorum, or the second of these if its nodes disagree.
+            (_, Some(Code::ResourceExhausted | Code::Unavailable)) if is_relay_refused => true,
+            _ => self.explains_refusal(None, error, time),
+        };
+        if !errors.iter().all(is_explained) {
+            verdict.add(UNEXPLAINED, format_args!("{failure:?}"));
+        }
+    }
+}
+
+/// How many streams each client opens to a node, and all nodes together.
+fn streams(plan: &Plan) -> impl Iterator<Item = (Option<usize>, usize)> {
+    let of_client = |client| {
+        let calls = plan.calls.iter().filter(|call| call.client == client);
+        let keys: BTreeSet<_> = calls.map(|call| call.options.order_key).chain([0]).collect();
+        // The probes have another key.
+        (Some(client), keys.len() + 1)
+    };
+    let of_nodes = if plan.swarm.nodes_connect() { NODE_KEYS * plan.routes.len() } else { 0 };
+    (0..plan.programs.len()).map(of_client).chain([(None, of_nodes)])
+}
+
+impl Demand {
+    fn of(case: &Case<'_>, node: u32, resends: usize) -> Self {
+        let (call, ended) = (case.call, case.called.ended.map_or(Duration::MAX, |ended| ended.time));
+        let attempts = call.options.retry.map_or(1, |retries| retries.attempts as usize);
+        let requests = attempts * if call.may_repeat() { resends } else { 1 };
+        let is_answered =
+            matches!(case.called.nodes.get(&node), Some(Told::Failed(error)) if is_exhausted(error));
+        let (arrived, freed) = match case.runs_at(node).next().filter(|_| requests == 1) {
+            Some(run) => (run.started.time, run.ended.map_or(Duration::MAX, |at| at.time.max(ended))),
+            None if is_answered && requests == 1 => (ended, ended),
+            None => (Duration::MAX, Duration::MAX),
+        };
+        // The reply still has to leave, which a fault can delay for any time.
+        let freed = if case.plan.is_calm { freed.saturating_add(SECOND) } else { Duration::MAX };
+        let (client, started) = (Some(call.client), case.started.time);
+        Self { client, started, arrived, freed, requests, memory: requests * call.memory(&case.plan.swarm) }
+    }
+}
+
+/// Whether a node has refused a request, or ended its stream, for a limit.
+pub fn is_exhausted(error: &NodeError) -> bool {
+    error.status().or(error.stream_status()).is_some_and(|status| status.code() == Code::ResourceExhausted)
+}
+
+/// Whether the sum is above `limit`. It stops as soon as that is certain.
+pub fn exceeds(mut amounts: impl Iterator<Item = usize>, limit: usize) -> bool {
+    amounts.try_fold(limit, usize::checked_sub).is_none()
+}

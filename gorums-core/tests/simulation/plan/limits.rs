@@ -1,0 +1,248 @@
+//! The settings of the builders: which simulation draws each, and the values that a seed of `mixed` gives them.
+
+use std::fmt::Debug;
+use std::time::Duration;
+
+use gorums::testing::catalog::{ConfigurationSetting, ServerSetting, SystemSetting};
+use gorums::testing::sim;
+use gorums::{Backoff, ClusterId};
+
+use super::Feature;
+use crate::draw::{chance, millis, number, one_of};
+use crate::{KIB, MIB, MS, SECOND};
+
+/// The default of `max_concurrent_requests`.
+pub const DEFAULT_HANDLER_LIMIT: usize = 1_024;
+const DEFAULT_KEEPALIVE: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(3));
+/// A connection that a fault has left without a stream ends within the default timeouts for handshakes and idleness.
+const LINGERING: Duration = Duration::from_secs(6);
+
+/// Where a setting is drawn.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Drawn {
+    /// In `mixed`, whatever else the seed has.
+    Freely,
+    /// In `mixed`, always or with a [`Feature`].
+    WithPlan,
+    /// In `committee`, which has TLS.
+    InCommittee,
+}
+
+pub trait Setting: Copy + Debug + 'static {
+    const BUILDER: &str;
+    const EACH: &[Self];
+
+    fn drawn(self) -> Drawn;
+
+    /// The state that a sweep reaches when a builder has this setting.
+    fn state(self) -> String {
+        format!("{}: {self:?}", Self::BUILDER)
+    }
+
+    fn all_drawn(drawn: Drawn) -> impl Iterator<Item = Self> {
+        Self::EACH.iter().copied().filter(move |setting| setting.drawn() == drawn)
+    }
+}
+
+impl Setting for ConfigurationSetting {
+    const BUILDER: &str = "configuration";
+    const EACH: &[Self] = Self::ALL;
+
+    fn drawn(self) -> Drawn {
+        match self {
+            Self::ClusterId
+            | Self::Timeout
+            | Self::QueueLimit
+            | Self::ShortPauses
+            | Self::AdmissionControl
+            | Self::Backoff
+            | Self::ConnectTimeout
+            | Self::DrainTimeout
+            | Self::Keepalive
+            | Self::MaxMessageSize
+            | Self::Metadata
+            | Self::JitterSeed
+            | Self::CallOptions
+            | Self::Propagator
+            | Self::Metrics => Drawn::Freely,
+            Self::Nodes | Self::LocalNode | Self::Callbacks | Self::Connector => Drawn::WithPlan,
+            Self::Committee | Self::Tls => Drawn::InCommittee,
+        }
+    }
+}
+
+impl Setting for ServerSetting {
+    const BUILDER: &str = "server";
+    const EACH: &[Self] = Self::ALL;
+
+    fn drawn(self) -> Drawn {
+        match self {
+            Self::Interceptor
+            | Self::MaxConcurrentHandlers
+            | Self::DropAbandonedHandlers
+            | Self::Keepalive
+            | Self::MaxMessageSize
+            | Self::MaxMetadataSize
+            | Self::MaxConcurrentRequests
+            | Self::LeanFrames
+            | Self::HandshakeTimeout
+            | Self::IdleTimeout
+            | Self::DrainTimeout
+            | Self::MaxStreams
+            | Self::MaxConnections
+            | Self::RequestsPerSecond
+            | Self::BytesPerSecond
+            | Self::PeerConnections
+            | Self::MaxPeerMemory
+            | Self::Membership
+            | Self::ClusterId
+            | Self::OnConnect
+            | Self::Metrics
+            | Self::GrpcServices => Drawn::Freely,
+            Self::Services | Self::NodeId => Drawn::WithPlan,
+            Self::Tls | Self::TrustClaimedIds | Self::AllowAnonymousClients => Drawn::InCommittee,
+        }
+    }
+}
+
+impl Setting for SystemSetting {
+    const BUILDER: &str = "system";
+    const EACH: &[Self] = Self::ALL;
+
+    fn drawn(self) -> Drawn {
+        match self {
+            Self::Own | Self::Members | Self::Listen | Self::Server | Self::Configuration => Drawn::WithPlan,
+            Self::Committee | Self::Key => Drawn::InCommittee,
+        }
+    }
+}
+
+/// The states that show that a sweep has drawn these settings.
+pub fn states(drawn: Drawn) -> Vec<String> {
+    (ConfigurationSetting::all_drawn(drawn).map(Setting::state))
+        .chain(ServerSetting::all_drawn(drawn).map(Setting::state))
+        .chain(SystemSetting::all_drawn(drawn).map(Setting::state))
+        .collect()
+}
+
+/// Counts the settings that gorums finds in a builder.
+pub fn count(settings: &[impl Setting]) {
+    for setting in settings {
+        sim::reached(&setting.state());
+    }
+}
+
+/// The settings of a seed, and the values in force. A setting that is not drawn has its documented default here.
+#[derive(Clone, Debug)]
+pub struct Limits {
+    pub of_clients: Vec<ConfigurationSetting>,
+    pub of_servers: Vec<ServerSetting>,
+    pub cluster: ClusterId,
+    pub timeout: Duration,
+    pub client_keepalive: (Duration, Duration),
+    pub server_keepalive: (Duration, Duration),
+    pub backoff: Backoff,
+    pub connect_timeout: Duration,
+    pub drain_timeout: Duration,
+    pub queue: usize,
+    pub client_message: usize,
+    pub server_message: usize,
+    pub metadata: usize,
+    /// For each stream.
+    pub handlers: usize,
+    pub handlers_per_method: Option<usize>,
+    pub requests_per_second: Option<usize>,
+    pub bytes_per_second: Option<usize>,
+    pub memory: Option<usize>,
+}
+
+impl Limits {
+    /// A third of the seeds keep all defaults. The others change half of the settings, so that few bytes reach the limits.
+    pub fn draw(features: &[Feature]) -> Self {
+        let share = one_of(&[0.0, 0.5, 0.5]);
+        let of_clients: Vec<_> =
+            ConfigurationSetting::all_drawn(Drawn::Freely).filter(|_| chance(share)).collect();
+        let of_servers: Vec<_> = ServerSetting::all_drawn(Drawn::Freely).filter(|_| chance(share)).collect();
+        let client = |setting| of_clients.contains(&setting);
+        let server = |setting| of_servers.contains(&setting);
+        let keepalive =
+            |is_drawn| either(is_drawn, (millis(300..=1_000), millis(300..=500)), DEFAULT_KEEPALIVE);
+        let backoff = Backoff { initial: millis(5..=100), max: millis(100..=800) };
+        // The two ends differ, so that each gets to refuse a message that the other has let pass.
+        let (client_message, server_message) =
+            either(features.contains(&Feature::TooLongMessages), (48 * KIB, 64 * KIB), (8 * MIB, 2 * MIB));
+        Self {
+            cluster: ClusterId::random(),
+            timeout: either(client(ConfigurationSetting::Timeout), millis(500..=4_000), 5 * SECOND),
+            client_keepalive: keepalive(client(ConfigurationSetting::Keepalive)),
+            server_keepalive: keepalive(server(ServerSetting::Keepalive)),
+            backoff: either(client(ConfigurationSetting::Backoff), backoff, Backoff::default()),
+            connect_timeout: either(
+                client(ConfigurationSetting::ConnectTimeout),
+                millis(300..=600),
+                2 * SECOND,
+            ),
+            drain_timeout: either(client(ConfigurationSetting::DrainTimeout), millis(0..=500), SECOND),
+            queue: either(
+                client(ConfigurationSetting::QueueLimit),
+                one_of(&[500, 2_000, 256 * KIB, MIB]),
+                16 * MIB,
+            ),
+            client_message: either(client(ConfigurationSetting::MaxMessageSize), client_message, 4 * MIB),
+            server_message: either(server(ServerSetting::MaxMessageSize), server_message, 4 * MIB),
+            metadata: either(server(ServerSetting::MaxMetadataSize), 2 * KIB, 16 * KIB),
+            handlers: either(
+                server(ServerSetting::MaxConcurrentRequests),
+                one_of(&[1, 4, 16]),
+                DEFAULT_HANDLER_LIMIT,
+            ),
+            handlers_per_method: server(ServerSetting::MaxConcurrentHandlers).then(|| number(1..=3)),
+            requests_per_second: server(ServerSetting::RequestsPerSecond).then(|| one_of(&[10, 30, 300])),
+            bytes_per_second: server(ServerSetting::BytesPerSecond)
+                .then(|| one_of(&[16 * KIB, MIB, 32 * MIB])),
+            memory: server(ServerSetting::MaxPeerMemory).then(|| one_of(&[3 * MIB, 8 * MIB, 64 * MIB])),
+            of_clients,
+            of_servers,
+        }
+    }
+
+    pub fn clients_have(&self, setting: ConfigurationSetting) -> bool {
+        self.of_clients.contains(&setting)
+    }
+
+    pub fn servers_have(&self, setting: ServerSetting) -> bool {
+        self.of_servers.contains(&setting)
+    }
+
+    /// The longest message that both ends accept.
+    pub fn message(&self) -> usize {
+        self.client_message.min(self.server_message)
+    }
+
+    /// How long it takes at most until a client notices a dead node.
+    pub fn client_detection(&self) -> Duration {
+        self.client_keepalive.0 + self.client_keepalive.1
+    }
+
+    /// How long it takes at most until both ends have noticed a dead connection.
+    pub fn detection(&self) -> Duration {
+        self.client_detection().max(self.server_keepalive.0 + self.server_keepalive.1)
+    }
+
+    /// How long it takes at most, after the last fault, until a node is connected again and has answered.
+    pub fn recovery(&self) -> Duration {
+        let counts_connections = self.servers_have(ServerSetting::MaxConnections)
+            || self.servers_have(ServerSetting::PeerConnections);
+        // The dead connection is noticed and gives up its place, a dial that was under way fails, and the next one follows the
+        // longest pause. Then come some round trips.
+        self.detection()
+            + either(counts_connections, LINGERING, Duration::ZERO)
+            + self.connect_timeout
+            + self.backoff.max
+            + 1_500 * MS
+    }
+}
+
+fn either<T>(is_drawn: bool, drawn: T, default: T) -> T {
+    if is_drawn { drawn } else { default }
+}
