@@ -166,7 +166,8 @@ impl Calling {
                 self.answered(result.map(unlisted));
             }
             Shape::Multicast { wait, needed } => {
-                let multicast = QuorumTarget::multicast(&self.nodes, &log.spread, work).options(options);
+                let nodes = self.nodes.threshold(needed);
+                let multicast = QuorumTarget::multicast(&nodes, &log.spread, work).options(options);
                 let result = match wait {
                     Wait::UntilSent => multicast.threshold(needed).await,
                     Wait::UntilQueued => multicast.queued().await,

@@ -26,8 +26,10 @@ const PROBE_KEY: u8 = 7;
 pub const PATIENCE: Duration = Duration::from_secs(900);
 /// The time after the drain timeout in which the tasks of a configuration end.
 const CLOSING: Duration = Duration::from_millis(200);
-/// A node that never answers a successful call is counted as missing it 2 s after the deadline, which is at most 5 s away.
-const COUNTING: Duration = Duration::from_secs(8);
+/// A node that never answers a successful call is counted as missing it 2 s after the deadline, or a little later.
+const COUNTING_AFTER_DEADLINE: Duration = Duration::from_secs(3);
+/// The deadline of a call of a plan is at most 5 s away.
+const COUNTING: Duration = Duration::from_secs(5).saturating_add(COUNTING_AFTER_DEADLINE);
 
 struct Client {
     scene: Arc<Scene>,
@@ -63,18 +65,21 @@ impl Client {
                 self.probe_progress().await;
             }
         };
-        if join(timeout(PATIENCE, self.run_program()), probing).await.0.is_err() {
+        let (Ok(ended), ()) = join(timeout(PATIENCE, self.run_program()), probing).await else {
             self.violation(STUCK, "its calls have not ended");
             return false;
-        }
+        };
         if !self.all_nodes_answer().await {
             return false;
         }
         self.probe_stream_limit().await;
-        self.handlers_end().await
+        let have_ended = self.handlers_end().await;
+        sleep_until((ended + COUNTING).max(sim::elapsed() + COUNTING_AFTER_DEADLINE)).await;
+        have_ended
     }
 
-    async fn run_program(&self) {
+    /// Returns the time at which its last call has ended.
+    async fn run_program(&self) -> Duration {
         let mut background = JoinSet::new();
         for step in &self.scene.plan.programs[self.index] {
             sleep(step.pause).await;
@@ -99,12 +104,13 @@ impl Client {
         if !self.scene.plan.swarm.kinds.iter().any(outlives_caller) && self.nodes.pending() > probes {
             self.violation("G4 entries end with their calls", &format!("{} are left", self.nodes.pending()));
         }
+        sim::elapsed()
     }
 
     /// Reads `missed` often, so that the oracle knows when it rises.
     async fn watch_missed(&self) -> Infallible {
         loop {
-            sleep(250 * MS).await;
+            sleep(if sim::elapsed() < BUSY + COUNTING { 250 * MS } else { SECOND }).await;
             self.scene.record().read_missed(self.index, &self.nodes);
         }
     }
@@ -222,7 +228,7 @@ impl Client {
         self.violation(LIMIT_IGNORED, "it has more streams than `max_streams`");
     }
 
-    /// Whether the handlers of its calls end. Then it waits until their misses are counted.
+    /// Whether the handlers of its calls end.
     async fn handlers_end(&self) -> bool {
         let plan = &self.scene.plan;
         let is_busy = || {
@@ -237,7 +243,6 @@ impl Client {
             self.violation(STUCK, "handlers of its calls have not ended");
             return false;
         }
-        sleep(COUNTING).await;
         true
     }
 

@@ -9,8 +9,8 @@ use std::time::Duration;
 use gorums::testing::catalog::{ConfigurationSetting, ServerSetting, SystemSetting};
 use gorums::testing::sim::{self, Host, Nemesis, Sim, Simulation};
 use gorums::{
-    Backoff, ClientTls, Code, Committee, Configuration, NodeError, NodeId, PeerId, PeerLimits, PinnedKeys,
-    PrivateKey, Server, ServerContext, ServerTls, Status, System,
+    Backoff, CallOptions, ClientTls, Code, Committee, Configuration, NodeError, NodeId, PeerId, PeerLimits,
+    PinnedKeys, PrivateKey, Server, ServerContext, ServerTls, Status, System,
 };
 use tokio::time::{Instant, sleep};
 
@@ -317,9 +317,15 @@ impl Voter {
             };
             let is_steady = !run.has_faults && STEADY.contains(&sender) && STEADY.contains(&target);
             let (node, Self { run, policy }) = (node.with_order_key(route), self.clone());
+            // `bytes_per_second` may delay a steady vote, but must not fail it.
+            let options = CallOptions::new().timeout(if is_steady { LIMIT } else { SECOND });
             // The tasks of a host start in the order in which they were spawned.
             tokio::spawn(async move {
-                let result = if chance(0.5) { node.ask(vote).await } else { node.tell(vote).await };
+                let result = if chance(0.5) {
+                    node.ask(vote).options(options).await
+                } else {
+                    node.tell(vote).options(options).await
+                };
                 let Err(error) = result else {
                     return sim::reached(if is_steady { "steady vote" } else { "vote" });
                 };

@@ -16,6 +16,8 @@ use crate::{KIB, MS, SECOND};
 
 /// Calls start, and faults happen, until then.
 pub const BUSY: Duration = Duration::from_secs(4);
+/// The most steps of a program, so that CI has time for 300 seeds.
+const MAX_STEPS: usize = 20;
 /// The most bytes that a message has besides its padding and the padding of its metadata.
 pub const ENVELOPE: usize = 400;
 /// What a server counts for a request besides its bytes, and for a stream.
@@ -241,7 +243,7 @@ impl Plan {
         let (mut steps, mut at) = (Vec::new(), Duration::ZERO);
         let longest_pause = one_of(&[40, 200, 500]);
         let mut bursts = if self.swarm.has(Feature::Bursts) { 2 } else { 0 };
-        while at < BUSY && steps.len() < 24 {
+        while at < BUSY && steps.len() < MAX_STEPS {
             let (mut first, mut pause) = (self.calls.len(), millis(0..=longest_pause));
             at += pause + 20 * MS;
             if bursts > 0 && chance(0.15) {
