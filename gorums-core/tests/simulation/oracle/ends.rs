@@ -73,7 +73,7 @@ fn is_late(error: &NodeError) -> bool {
     matches!(error.kind(), NodeErrorKind::DeadlineExceeded)
 }
 
-fn is_left_behind(error: &NodeError) -> bool {
+pub fn is_left_behind(error: &NodeError) -> bool {
     error.find_source::<LeftBehind>().is_some()
 }
 

@@ -4,9 +4,9 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use gorums::testing::catalog::{CallKind, ConfigurationSetting};
-use gorums::{Code, LeftBehind, MailboxOverflow, NodeError, NodeErrorKind};
+use gorums::{Code, MailboxOverflow, NodeError, NodeErrorKind};
 
-use super::ends::{SLACK, has_attempts};
+use super::ends::{SLACK, has_attempts, is_left_behind};
 use super::limits::{Load, exceeds};
 use super::{Case, UNEXPLAINED, is_refusal};
 use crate::messages::Codec;
@@ -47,9 +47,7 @@ impl Causes<'_> {
             NodeErrorKind::Status(status) => self.explain_status(error, status.code()),
             NodeErrorKind::Function(_) => error.find_source().is_some_and(|step| self.explain(step)),
             NodeErrorKind::Unavailable | NodeErrorKind::ConnectionLost => self.can_be_cut_off(error),
-            NodeErrorKind::DeadlineExceeded if error.find_source::<LeftBehind>().is_some() => {
-                call.kind == CallKind::QuorumUpload
-            }
+            NodeErrorKind::DeadlineExceeded if is_left_behind(error) => call.kind == CallKind::QuorumUpload,
             NodeErrorKind::DeadlineExceeded => self.can_be_late(),
             // `ends` checks that the other nodes have decided the call.
             NodeErrorKind::Cancelled => true,
@@ -60,7 +58,7 @@ impl Causes<'_> {
                 }
                 _ => false,
             },
-            NodeErrorKind::Lagging => self.can_fill_queue(error, 1),
+            NodeErrorKind::Lagging => is_left_behind(error) && self.can_fill_queue(error, 1),
             NodeErrorKind::Overloaded => self.can_be_overloaded(),
             NodeErrorKind::Overrun => matches!(call.options.mailbox, Some((_, MailboxOverflow::Fail))),
             NodeErrorKind::Encode => self.is_too_long_to_compress(call.longest_request(&plan.swarm)),
