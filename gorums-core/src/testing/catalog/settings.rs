@@ -1,6 +1,7 @@
 //! The settings of the three builders. Each pattern here names all fields, so that a new field breaks it.
 
 use crate::configuration::ConfigurationBuilder;
+use crate::link::dial::DialSettings;
 use crate::link::pool::PoolOptions;
 use crate::peer::access::{Limits, PeerLimits};
 use crate::server::handler::Methods;
@@ -31,7 +32,8 @@ listed! {
 impl ConfigurationSetting {
     /// The settings that differ from their defaults.
     pub fn of(builder: &ConfigurationBuilder) -> Vec<Self> {
-        let ConfigurationBuilder { nodes, options, committee, cluster, callbacks } = builder;
+        let ConfigurationBuilder { nodes, options, committee, cluster, settings } = builder;
+        let DialSettings { connector, callbacks } = settings;
         let PoolOptions {
             timeout,
             queue_limit,
@@ -41,7 +43,6 @@ impl ConfigurationSetting {
             connect_timeout,
             drain_timeout,
             transport,
-            connector,
             security,
             // A system copies this from its server.
             access: _,
