@@ -100,7 +100,8 @@ pub(crate) struct Backlog<W: Work> {
     /// The tasks to wake once the lock is released.
     woken: Vec<Waker>,
     last_added_at: Option<Instant>,
-    timer: Option<Timer>,
+    /// One for each runtime that uses the backlog, because any of them may stop running.
+    timers: Vec<Timer>,
     is_lag_reported: bool,
     node: Option<NodeId>,
 }
@@ -154,8 +155,6 @@ impl<W: Work> Backlog<W> {
         self.update(event, now);
         self.budget.try_begin_lag(now);
         self.needs_settling = true;
-        // The runtime of this call is running, which is not certain of any other.
-        self.timer.take_if(|timer| timer.is_on_other_runtime());
     }
 
     /// Takes a call out of the line, because its work is gone, and wakes it.
@@ -259,7 +258,7 @@ impl<W: Work + Default> Default for Backlog<W> {
             optional_waits: 0,
             woken: Vec::new(),
             last_added_at: None,
-            timer: None,
+            timers: Vec::new(),
             is_lag_reported: false,
             node: None,
         }

@@ -93,6 +93,8 @@ async fn backlogs_rest() {
     a_node_that_lags_keeps_no_queue_and_still_recovers().await;
     blocked_calls_are_polled_only_when_their_wait_ends().await;
     a_call_that_nobody_polls_holds_up_no_other().await;
+    a_call_on_an_idle_runtime_holds_up_no_other().await;
+    a_call_with_a_small_limit_holds_up_no_other().await;
 }
 
 async fn a_node_that_lags_keeps_no_queue_and_still_recovers() {
@@ -158,4 +160,43 @@ async fn a_call_that_nobody_polls_holds_up_no_other() {
     let start = Instant::now();
     call().await.unwrap();
     assert!(start.elapsed() <= 170 * MS, "{:?}", start.elapsed());
+}
+
+async fn a_call_on_an_idle_runtime_holds_up_no_other() {
+    let clients = gorums::Clients::new([(1, false), (2, true)]).unwrap();
+    let work = async |hangs| if hangs { std::future::pending().await } else { Ok::<_, Status>(()) };
+    let call = || clients.each(work).no_timeout().max_stragglers(1).first();
+    call().await.unwrap();
+    let mut blocked = call();
+    assert!((&mut blocked).now_or_never().is_none());
+    let other =
+        tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+    {
+        let _entered = other.enter();
+        assert!(call().now_or_never().is_none());
+    }
+    // The call is polled only when it is woken.
+    let waited = tokio::time::timeout(MINUTE, tokio::spawn(blocked)).await;
+    other.shutdown_background();
+    waited.unwrap().unwrap().unwrap();
+}
+
+async fn a_call_with_a_small_limit_holds_up_no_other() {
+    let clients = gorums::Clients::new([(1, 0), (2, 1)]).unwrap();
+    let call = |millis: u32, limit| {
+        let work = move |slowness: u32| async move {
+            if slowness > 0 {
+                sleep(millis * MS).await;
+            }
+            Ok::<_, Status>(())
+        };
+        clients.each(work).no_timeout().max_stragglers(limit).first()
+    };
+    for millis in [5, 1_000, 1_000, 1_000] {
+        call(millis, 4).await.unwrap();
+    }
+    let start = Instant::now();
+    let (first, _later) = (tokio::spawn(call(1_000, 4)), tokio::spawn(call(1_000, 1)));
+    first.await.unwrap().unwrap();
+    assert_eq!(start.elapsed(), 5 * MS);
 }

@@ -32,10 +32,13 @@ impl Functions {
 }
 
 impl Backlog<Functions> {
-    /// Removes a function that has ended or was dropped.
+    /// Removes a function that has ended or was dropped. Its place goes to the first call in line, whatever limit that call has.
     pub(crate) fn remove(&mut self, id: FunctionId) {
         if self.work.without_room.remove(&id) {
             self.stop_waiting(id);
+        } else if let Some((&next, _)) = self.blocked_calls.first_key_value() {
+            self.work.without_room.remove(&next);
+            self.stop_waiting(next);
         } else {
             self.work.detached -= 1;
         }

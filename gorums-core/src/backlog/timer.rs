@@ -32,12 +32,6 @@ pub(super) struct Timer {
     waker: Option<Waker>,
 }
 
-impl Timer {
-    pub(super) fn is_on_other_runtime(&self) -> bool {
-        Handle::try_current().is_ok_and(|runtime| runtime.id() != self.runtime)
-    }
-}
-
 /// What the timer has to do after a check, with no lock held.
 #[derive(Default)]
 pub(crate) struct Check {
@@ -54,7 +48,7 @@ pub(crate) struct Check {
 type CheckOwner<O> = fn(&Arc<O>, &Waker) -> Check;
 
 impl<W: Work> Backlog<W> {
-    /// Starts the timer if the backlog needs one. Does nothing outside of a runtime.
+    /// Starts the timer if the backlog needs one, and has none on this runtime. Does nothing outside of a runtime.
     #[inline]
     pub(crate) fn start_timer<O: Send + Sync + 'static>(
         &mut self,
@@ -63,28 +57,30 @@ impl<W: Work> Backlog<W> {
         now: Instant,
     ) {
         if (self.needs_settling || self.work.load().is_backlog_long())
-            && self.timer.as_ref().is_none_or(|timer| timer.task.is_finished())
-            && (self.is_eventful() || self.next_check(now).is_some())
             && let Ok(runtime) = Handle::try_current()
+            && self.timers.iter().all(|timer| timer.runtime != runtime.id() || timer.task.is_finished())
+            && (self.is_eventful() || self.next_check(now).is_some())
         {
             let task = AbortOnDropHandle::new(runtime.spawn(run(Arc::downgrade(owner), check, W::NAME)));
-            self.timer = Some(Timer { task, runtime: runtime.id(), due: None, waker: None });
+            self.timers.retain(|timer| !timer.task.is_finished());
+            self.timers.push(Timer { task, runtime: runtime.id(), due: None, waker: None });
             self.needs_settling = true;
         }
     }
 
-    /// Runs [`check`](Self::check) for the timer's task, unless another task has replaced it.
+    /// Runs [`check`](Self::check) for the timer's task, unless that was stopped.
     pub(crate) fn check_for_timer(&mut self, waker: &Waker, now: Instant) -> Check {
-        let is_current = |timer: &Timer| Some(timer.task.as_ref().id()) == task::try_id();
-        let Some(timer) = self.timer.as_mut().filter(|timer| is_current(timer)) else {
-            return Check::default();
-        };
+        let Some(timer) = self.timer_of_this_task() else { return Check::default() };
         timer.waker = None;
         let check = self.check(now);
-        if let Some(timer) = &mut self.timer {
+        if let Some(timer) = self.timer_of_this_task() {
             (timer.due, timer.waker) = (check.next_check, Some(waker.clone()));
         }
         check
+    }
+
+    fn timer_of_this_task(&mut self) -> Option<&mut Timer> {
+        self.timers.iter_mut().find(|timer| Some(timer.task.as_ref().id()) == task::try_id())
     }
 
     /// Accounts for the time that has passed. If the node lags, sends away the calls that do not need it.
@@ -118,11 +114,13 @@ impl<W: Work> Backlog<W> {
     /// Stops the timer if it has nothing left to do, and wakes it if it is set too late.
     pub(super) fn adjust_timer(&mut self, now: Instant) {
         let (due, is_eventful) = (self.next_check(now), self.is_eventful());
-        self.timer.take_if(|_| due.is_none() && !is_eventful);
-        if let (Some(timer), Some(due)) = (&mut self.timer, due)
-            && timer.due.is_none_or(|set| due < set)
-        {
-            self.woken.extend(timer.waker.take());
+        match due {
+            Some(due) => {
+                let late = self.timers.iter_mut().filter(|timer| timer.due.is_none_or(|set| due < set));
+                self.woken.extend(late.filter_map(|timer| timer.waker.take()));
+            }
+            None if !is_eventful => self.timers.clear(),
+            None => {}
         }
         self.needs_settling = is_eventful || due.is_some();
     }
@@ -153,22 +151,25 @@ impl<W: Work> Backlog<W> {
 
 /// The task of a timer. Its backlog aborts it.
 async fn run<O>(owner: Weak<O>, check: CheckOwner<O>, work: &'static str) {
-    let (mut alarm, mut missed_before) = (Alarm::default(), 0);
+    let (mut alarm, mut missed_before) = (Alarm::default(), None);
     poll_fn(|cx| {
         while let Some(owner) = owner.upgrade() {
             let Check { lag_change, woken, address_and_missed, node, next_check } = check(&owner, cx.waker());
             let (address, missed) = address_and_missed.unzip();
             let (node, address) = (node.map(NodeId::get), address.map(tracing::field::display));
             if lag_change == Some(true) {
-                missed_before = missed.unwrap_or(0);
+                missed_before = missed;
                 tracing::warn!(
                     node,
                     address,
                     work,
                     "node does not keep up: calls that do not need it no longer wait for it"
                 );
+            } else if lag_change == Some(false) && missed.is_none() {
+                // Such a backlog also empties when its work is dropped, so the node may still hang.
+                tracing::info!(node, work, "calls wait for the node again");
             } else if lag_change == Some(false) {
-                let missed = missed.map(|missed| missed - missed_before);
+                let missed = missed.zip(missed_before.take()).map(|(now, before)| now - before);
                 tracing::info!(node, address, work, missed, "node keeps up again, but has missed requests");
             }
             wake_all(&woken);

@@ -39,7 +39,11 @@ impl Peer {
         match self {
             Self::Node(node) => Rank::of(node),
             Self::Client(_, counters) => {
-                Rank::new(!counters.each_stragglers.lock().budget.is_lagging(), counters)
+                let keeps_up = {
+                    let budget = &mut counters.each_stragglers.lock().budget;
+                    !budget.is_lagging() || budget.try_end_lag(Instant::now())
+                };
+                Rank::new(keeps_up, counters)
             }
         }
     }

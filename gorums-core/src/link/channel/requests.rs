@@ -28,6 +28,8 @@ impl Channel {
             Push::Queued(waker) => wake(waker),
             Push::Dropped(dropped, waker) => {
                 wake(waker);
+                // A dropped message may have been longer than the one that took its place.
+                self.make_room(|_| ());
                 self.complete_dropped_one_way(&dropped);
                 drops::on_message_dropped(self);
             }

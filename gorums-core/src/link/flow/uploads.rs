@@ -160,6 +160,10 @@ impl Uploads {
             let sent = before - lane.backlog_bytes;
             begun = (sent > 0 && !mem::replace(&mut lane.has_sent_chunks, true)).then_some(id);
             lane.unconfirmed_bytes += sent;
+            // Nobody may be polling the call, which would otherwise end the stall.
+            if lane.state == LaneState::BlocksQuorum && lane.chunks.is_empty() {
+                lane.state = LaneState::Running;
+            }
             (lane.take_progress(), lane.has_last_chunk && lane.chunks.is_empty(), lane.caller_waker.take())
         };
         self.0.change(|backlog, now| {
