@@ -350,9 +350,9 @@ impl NodeChannels {
     fn spawn_channel_task(&self, channel: &Arc<Channel>) {
         let Some((serve, runtime)) = &self.task_factory else { return };
         let guard = CloseChannelOnDrop(channel.clone());
-        let Some(serve) = serve.upgrade().filter(|_| !channel.pool().closing().is_cancelled()) else {
-            return;
-        };
+        // In this order, the user's connector and services are not dropped here, under a lock.
+        let is_open = !channel.pool().closing().is_cancelled();
+        let Some(serve) = is_open.then(|| serve.upgrade()).flatten() else { return };
         let (task, _runtime) = (serve(channel.clone()), runtime.enter());
         self.directory.pool.spawn(async move {
             task.await;

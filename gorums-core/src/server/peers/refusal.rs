@@ -75,7 +75,12 @@ pub(crate) async fn admit(
             };
             tokio::select! {
                 biased;
-                reason = client.permit.revoked() => return Err(reason),
+                reason = client.permit.revoked() => {
+                    if !is_stream {
+                        origin.hang_up();
+                    }
+                    return Err(reason);
+                }
                 verdict = server.hooks.ask(request, server.options.handshake_timeout) => verdict?,
             }
         }
