@@ -60,9 +60,11 @@ impl Latch {
         self.1.notify_all();
     }
 
+    /// Blocks the current task and its thread. Tokio is told, or else the timers and deferred tasks of this thread might never run.
     fn block_until(&self, count: u64) {
         let limit = Duration::from_secs(60);
-        let waited = self.1.wait_timeout_while(self.0.lock().unwrap(), limit, |now| *now < count).unwrap().1;
+        let wait = || self.1.wait_timeout_while(self.0.lock().unwrap(), limit, |now| *now < count).unwrap().1;
+        let waited = tokio::task::block_in_place(wait);
         assert!(!waited.timed_out(), "the count has not reached {count}");
     }
 }
