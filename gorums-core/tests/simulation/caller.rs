@@ -239,7 +239,7 @@ impl Calling {
                 result
             }
         };
-        let mut each = self.nodes.each(step);
+        let mut each = self.nodes.each(step).essential(self.call().options.is_essential);
         each = match self.call().options.timeout {
             Timeout::Default => each,
             Timeout::After(timeout) => each.timeout(timeout),
