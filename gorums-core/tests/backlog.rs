@@ -109,7 +109,7 @@ async fn a_node_that_lags_keeps_no_queue_and_still_recovers() {
     while node.state() != NodeState::Lagging {
         nodes.write(block()).first().await.unwrap();
     }
-    let (_, mut stragglers) = nodes.write(block()).first().with_stragglers().await.unwrap();
+    let ((), mut stragglers) = nodes.write(block()).first().with_stragglers().await.unwrap();
     assert!(stragglers.next().await.unwrap().result.unwrap_err().find_source::<LeftBehind>().is_some());
     drop(stragglers);
     sleep(MINUTE).await;

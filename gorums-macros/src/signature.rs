@@ -72,10 +72,11 @@ impl Signature {
             None => (reply, None),
         };
         let arguments = arguments?;
-        let types = arguments.iter().map(|(_, ty)| ty);
-        let request = match arguments.as_slice() {
-            [(_, only)] => only.to_token_stream(),
-            _ => quote_spanned!(syntax.paren_token.span.join()=> (#(#types),*)),
+        let request = if let [(_, only)] = arguments.as_slice() {
+            only.to_token_stream()
+        } else {
+            let elements = arguments.iter().map(|(_, ty)| ty);
+            quote_spanned!(syntax.paren_token.span.join()=> (#(#elements),*))
         };
         let requests = inputs.first().filter(|_| call_type.is_upload()).map(|input| (*input.ty).clone());
         Some(Self { call_type, context, arguments, request, response, requests, updates, output })

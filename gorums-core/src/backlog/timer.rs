@@ -41,7 +41,7 @@ pub(crate) struct Check {
     /// The node's address, and how many requests it has ever missed, if the owner of the backlog knows them.
     pub(crate) address_and_missed: Option<(Arc<str>, u64)>,
     node: Option<NodeId>,
-    next_check: Option<Instant>,
+    next_at: Option<Instant>,
 }
 
 /// Locks the backlog of an owner, and calls [`Backlog::check_for_timer`] with the timer's waker.
@@ -74,7 +74,7 @@ impl<W: Work> Backlog<W> {
         timer.waker = None;
         let check = self.check(now);
         if let Some(timer) = self.timer_of_this_task() {
-            (timer.due, timer.waker) = (check.next_check, Some(waker.clone()));
+            (timer.due, timer.waker) = (check.next_at, Some(waker.clone()));
         }
         check
     }
@@ -97,13 +97,7 @@ impl<W: Work> Backlog<W> {
         let lag_change =
             (mem::replace(&mut self.is_lag_reported, is_lagging) != is_lagging).then_some(is_lagging);
         woken.extend(self.admit_blocked_calls(now));
-        Check {
-            lag_change,
-            woken,
-            address_and_missed: None,
-            node: self.node,
-            next_check: self.next_check(now),
-        }
+        Check { lag_change, woken, address_and_missed: None, node: self.node, next_at: self.next_check(now) }
     }
 
     /// Whether no call waits, and no work has been added for a while.
@@ -154,7 +148,7 @@ async fn run<O>(owner: Weak<O>, check: CheckOwner<O>, work: &'static str) {
     let (mut alarm, mut missed_before) = (Alarm::default(), None);
     poll_fn(|cx| {
         while let Some(owner) = owner.upgrade() {
-            let Check { lag_change, woken, address_and_missed, node, next_check } = check(&owner, cx.waker());
+            let Check { lag_change, woken, address_and_missed, node, next_at } = check(&owner, cx.waker());
             let (address, missed) = address_and_missed.unzip();
             let (node, address) = (node.map(NodeId::get), address.map(tracing::field::display));
             if lag_change == Some(true) {
@@ -173,7 +167,7 @@ async fn run<O>(owner: Weak<O>, check: CheckOwner<O>, work: &'static str) {
                 tracing::info!(node, address, work, missed, "node keeps up again, but has missed requests");
             }
             wake_all(&woken);
-            ready!(alarm.poll_at(next_check, cx));
+            ready!(alarm.poll_at(next_at, cx));
         }
         Poll::Ready(())
     })

@@ -146,14 +146,14 @@ type One<T> = T;
 /// at no cost in an optimized build.
 macro_rules! by_type {
     ($value:ident.$cast:ident::<$shape:ident>() => $call:expr) => {{
-        by_type!(@each $value $cast $shape $call, encode_packed encoded_len_packed:
-            bool [bool], u32 [uint32], u64 [uint64], i32 [int32], i64 [int64], f32 [float], f64 [double]);
-        by_type!(@each $value $cast $shape $call, encode_repeated encoded_len_repeated:
-            String [string], Vec<u8> [bytes], Bytes [bytes]);
         #[allow(unused_imports, reason = "each call uses one of them")]
         use prost::encoding::message::{
             encode, encode_repeated, encoded_len, encoded_len_repeated, merge, merge_repeated,
         };
+        by_type!(@each $value $cast $shape $call, encode_packed encoded_len_packed:
+            bool [bool], u32 [uint32], u64 [uint64], i32 [int32], i64 [int64], f32 [float], f64 [double]);
+        by_type!(@each $value $cast $shape $call, encode_repeated encoded_len_repeated:
+            String [string], Vec<u8> [bytes], Bytes [bytes]);
         $call
     }};
     (@each $value:ident $cast:ident $shape:ident $call:expr, $encode_all:ident $len_all:ident:

@@ -54,7 +54,7 @@ pub fn options(host: &Host, plan: &Plan) -> ConfigurationBuilder {
         }
         ConfigurationSetting::Propagator => builder.propagator(Marker),
         ConfigurationSetting::Metrics => builder.metrics(host.name(), 5 * SECOND),
-        other => unimplemented!("{other:?} is drawn freely, so give it a value here"),
+        other => panic!("{other:?} is drawn freely, so give it a value here"),
     };
     limits.of_clients.iter().fold(Configuration::builder().connector(host.clone()), set)
 }
@@ -99,7 +99,7 @@ pub fn server(host: &Host, scene: &Arc<Scene>) -> ServerBuilder {
         // The host of a mounted server has such services itself.
         ServerSetting::GrpcServices if route == Route::Mounted => builder,
         ServerSetting::GrpcServices => builder.health(&Health::new()),
-        other => unimplemented!("{other:?} is drawn freely, so give it a value here"),
+        other => panic!("{other:?} is drawn freely, so give it a value here"),
     };
     limits.of_servers.iter().fold(Server::builder().node_id(host.id()), set)
 }

@@ -321,7 +321,7 @@ async fn errors_are_answered_after_watches_were_ended_without_noticing() {
     (10..20).for_each(|id| peer.send(id, FAIL.name(), ""));
     sleep(2 * SECOND).await;
     let answered = peer.receive().await.into_iter().map(|answer| answer.message_seq_no);
-    assert_eq!(answered.filter(|id| *id >= 10).collect::<Vec<_>>(), Vec::from_iter(10..20));
+    assert_eq!(answered.filter(|id| *id >= 10).collect::<Vec<_>>(), (10..20).collect::<Vec<_>>());
 }
 
 #[tokio::test(start_paused = true)]

@@ -24,9 +24,8 @@ fn service_trait(service: &Service, declaration: &Declaration) -> TokenStream {
         &format!(" The service `{}`. Implement this trait to offer it.", service.full_name()),
     );
     let allow = allow_lints(service);
-    let parameters = generics.parameters.iter().map(|(name, default)| match default {
-        Some(default) => quote!(#name = #default),
-        None => quote!(#name),
+    let parameters = generics.parameters.iter().map(|(name, default)| {
+        default.as_ref().map_or_else(|| quote!(#name), |default| quote!(#name = #default))
     });
     let parameters = generics.list().map(|_| quote!(<#(#parameters),*>));
     let where_clause = generics.where_clause();

@@ -237,9 +237,10 @@ impl<'a, T> Run<'a, T> {
             node.state = State::Waiting;
             return None;
         }
-        match result {
-            Ok(_) => (node.state, self.successes) = (State::Succeeded, self.successes + 1),
-            Err(_) => (node.state, self.failures) = (State::Failed, self.failures + 1),
+        if result.is_ok() {
+            (node.state, self.successes) = (State::Succeeded, self.successes + 1);
+        } else {
+            (node.state, self.failures) = (State::Failed, self.failures + 1);
         }
         Some(result)
     }

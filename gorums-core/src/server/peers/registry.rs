@@ -168,7 +168,9 @@ impl Registry {
         if self.replace_members(Some(epoch), members).is_some() {
             // The others are to have this process among their peers, too.
             let dialled = self.dialled().map(|dialled| dialled.nodes()).unwrap_or_default();
-            dialled.iter().for_each(|node| node.channel().request_connection());
+            for node in dialled {
+                node.channel().request_connection();
+            }
         }
     }
 
@@ -215,7 +217,9 @@ impl Registry {
     /// Ends the back-off for a member that can be dialled again, for example because it has connected to this server.
     pub(crate) fn redial(&self, id: NodeId) {
         let dialled = self.dialled().map(|dialled| dialled.nodes_with_id(id)).unwrap_or_default();
-        dialled.iter().for_each(|node| node.channel().request_redial());
+        for node in dialled {
+            node.channel().request_redial();
+        }
     }
 
     /// The connected nodes of a group, ordered by id.

@@ -26,9 +26,9 @@ pub fn judge(case: &Case<'_>, cases: &[Case<'_>], load: &Load<'_>, verdict: &mut
     let ended = case.called.ended.map_or(Duration::MAX, |ended| ended.time);
     // The functions of `each` go on after their caller.
     let ended = case.called.step_errors.iter().map(|(at, _)| *at).fold(ended, Duration::max);
-    let causes = Causes { case, cases, load, time: case.started.time..=ended };
+    let possible = Causes { case, cases, load, time: case.started.time..=ended };
     let of_steps = case.called.step_errors.iter().map(|(_, error)| error);
-    if let Some(error) = case.errors().chain(of_steps).find(|error| !causes.explain(error)) {
+    if let Some(error) = case.errors().chain(of_steps).find(|error| !possible.explain(error)) {
         case.violates(verdict, UNEXPLAINED, format_args!("failed with {error:#}"));
     }
 }

@@ -10,6 +10,9 @@ use tokio::time::sleep;
 use crate::Scene;
 use crate::world::{CHUNKS, PAUSE, WorkClient, client, cluster, serve, server};
 
+/// A message of which a few hundred fill a window.
+static LONG: [u8; 100_000] = [7; 100_000];
+
 pub(crate) const SCENES: &[Scene] = &[
     Scene { name: "calls in flight", usual: 1_000, run: |calls| Box::pin(in_flight(calls)) },
     Scene { name: "calls that time out", usual: 1_000, run: |calls| Box::pin(time_out(calls)) },
@@ -46,7 +49,7 @@ async fn waiting_senders(senders: u32) {
     let message = || nodes.hang(Bytes::from_static(&[7; 1_000]));
     // Fills the server's window, and then the queue.
     for _ in 0..3 {
-        while nodes.hang(Bytes::from_static(&[7; 100_000])).send().is_ok() {}
+        while nodes.hang(Bytes::from_static(&LONG)).send().is_ok() {}
         while message().send().is_ok() {}
         sleep(PAUSE).await;
     }
