@@ -37,7 +37,7 @@ pub(crate) use self::connection::{ClientConnection, Opened, ServerConnection};
 pub use self::connector::{BoxedIo, Connector, Io, TcpConnector};
 pub(crate) use self::connector::{TcpDialler, send_promptly};
 pub(crate) use self::duplex::{Duplex, Received};
-pub(crate) use self::error::TransportError;
+pub(crate) use self::error::{TransportError, WrongServer};
 pub(crate) use self::hop::Hop;
 use self::keepalive::Keepalive;
 pub(crate) use self::keepalive::{PingPolicy, Traffic};

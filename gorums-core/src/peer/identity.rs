@@ -7,6 +7,7 @@ use std::str::FromStr;
 use http::{HeaderMap, HeaderValue};
 
 use crate::id::NodeId;
+use crate::transport::WrongServer;
 use crate::wire;
 
 /// The id of a cluster: a random number that it gets at its founding, and keeps. As text, it is 32 hex digits.
@@ -179,11 +180,6 @@ impl fmt::Display for NodeName {
         self.cluster.map_or(Ok(()), |cluster| write!(f, " of cluster {cluster}"))
     }
 }
-
-/// An address leads to a server that must not be used there.
-#[derive(Clone, Debug, thiserror::Error)]
-#[error("{0}")]
-pub(crate) struct WrongServer(pub(crate) String);
 
 /// Whether both values are known, and not equal.
 pub(crate) fn differ<T: PartialEq>(first: Option<T>, second: Option<T>) -> bool {

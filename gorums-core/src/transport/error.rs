@@ -8,8 +8,12 @@ use tonic::{Code, Status};
 use crate::error::{Source, StreamStatus};
 use crate::id::NodeId;
 use crate::one_line::OneLine;
-use crate::peer::identity::WrongServer;
 use crate::wire;
+
+/// An address leads to a server that must not be used there.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct WrongServer(pub(crate) String);
 
 /// Why a connection could not be made, or ended.
 #[derive(Debug, thiserror::Error)]

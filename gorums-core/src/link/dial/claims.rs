@@ -14,8 +14,9 @@ use crate::link::channel::Channel;
 use crate::link::ids::Ordinal;
 use crate::link::node::endpoint::Endpoint;
 use crate::link::node::state::NodeState;
-use crate::peer::identity::{ClusterId, NodeName, ServerIdentity, WrongServer, differ};
+use crate::peer::identity::{ClusterId, NodeName, ServerIdentity, differ};
 use crate::sync::{Mutex, watch};
+use crate::transport::WrongServer;
 
 /// How many past servers are remembered for each node's address, because calls in flight may still hold their replies.
 const MAX_REMEMBERED_SERVERS: usize = 8;

@@ -14,8 +14,9 @@ use crate::link::channel::Channel;
 use crate::link::node::Node;
 use crate::link::node::directory::Directory;
 use crate::link::pool::Pool;
-use crate::peer::identity::{ClusterId, NodeName, ServerIdentity, Token, WrongServer};
+use crate::peer::identity::{ClusterId, NodeName, ServerIdentity, Token};
 use crate::sync::{Mutex, watch};
+use crate::transport::WrongServer;
 use crate::wire;
 
 /// Clients are numbered from here up, as by Go Gorums.
