@@ -30,9 +30,12 @@ pub fn open(path: &Path) -> Result<Database, DatabaseError> {
     on(file(path)?)
 }
 
-/// Opens or creates a file whose reads are verified.
+/// Opens or creates a file whose reads are verified. Only its owner can read a new one.
 pub(crate) fn file(path: &Path) -> Result<impl StorageBackend, DatabaseError> {
-    let file = File::options().read(true).write(true).create(true).truncate(false).open(path);
+    let mut options = File::options();
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    let file = options.read(true).write(true).create(true).truncate(false).open(path);
     Ok(Checked::new(FileBackend::new(file.map_err(|error| DatabaseError::Storage(error.into()))?)?))
 }
 

@@ -88,8 +88,8 @@ pub enum Error {
     Database(#[from] redb::Error),
 }
 
-/// Makes a directory ready for the `files` of a program. A new one is synced into its parent, so that it survives a power
-/// failure.
+/// Makes a directory ready for the `files` of a program. A new one is private, and is synced into its parent, so that it
+/// survives a power failure.
 ///
 /// # Errors
 ///
@@ -113,7 +113,10 @@ fn prepare(
         return Err(io::Error::other(Error::OtherProgram((*program).to_owned())));
     }
     let missing = directory.ancestors().take_while(|path| !path.exists()).count();
-    fs::create_dir_all(&directory)?;
+    let mut builder = fs::DirBuilder::new();
+    #[cfg(unix)]
+    std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
+    builder.recursive(true).create(&directory)?;
     // An empty directory may have been made a moment ago, and not be on disk either.
     for parent in directory.ancestors().skip(1).take(missing.max(1)) {
         match sync(parent) {
@@ -136,7 +139,9 @@ pub struct Unchecked {
 impl Unchecked {
     /// Opens or creates a file, with the checks and errors of [`database::open`].
     pub fn open(path: &Path) -> Result<Self, DatabaseError> {
-        Self::on(database::file(path)?)
+        let file = Self::on(database::file(path)?)?;
+        file.disk.activity.set_path(path);
+        Ok(file)
     }
 
     /// Opens a file without write access. Changes stay in memory, and it cannot be [accepted](Self::accept).

@@ -4,8 +4,10 @@
 //! take effect.
 
 pub mod addresses;
+pub mod advice;
 pub mod database;
 pub mod descriptors;
+pub mod diagnosis;
 mod directory;
 pub mod format;
 pub mod http;

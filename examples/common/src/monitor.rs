@@ -1,13 +1,21 @@
-//! Watches the disk of a node: whether it hangs, and whether it has room.
+//! Watches the disk of a node: whether it hangs or is slow, whether it has room, and whether the files are still there.
 
-use std::fmt::Write;
+mod location;
+mod syncs;
+
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
+use prometheus_client::encoding::text::encode_registry;
+use prometheus_client::metrics::gauge::ConstGauge;
+use prometheus_client::registry::Registry;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::sleep;
+
+use self::location::Location;
+use self::syncs::Syncs;
 
 /// The size of the page cache of a database.
 pub(crate) const CACHE_BYTES: usize = 64 << 20;
@@ -30,6 +38,9 @@ struct Shared {
     files: Mutex<Vec<Arc<Activity>>>,
     /// For how long the disk has hung, when that was noticed.
     hung: watch::Sender<Option<Duration>>,
+    /// A file that is no longer at its path.
+    missing: watch::Sender<Option<PathBuf>>,
+    syncs: Arc<Syncs>,
     /// The space for values that were admitted and are not written yet.
     reserved: AtomicU64,
     was_full: AtomicBool,
@@ -69,6 +80,7 @@ impl Monitor {
         let mut stuck = vec![(0, 0); files.len()];
         loop {
             sleep(limit / CHECKS).await;
+            self.look_for(&files);
             for (file, (ended, checks)) in files.iter().zip(&mut stuck) {
                 let now = file.ended.load(Relaxed);
                 *checks = if now == *ended && file.begun.load(Relaxed) > now { *checks + 1 } else { 0 };
@@ -77,7 +89,7 @@ impl Monitor {
             let is_hung = stuck.iter().any(|(_, checks)| *checks >= CHECKS);
             if is_hung != self.0.hung.borrow().is_some() {
                 self.0.hung.send_replace(is_hung.then_some(limit));
-                match self.check() {
+                match self.check_responsive() {
                     Ok(()) => tracing::info!("the disk answers again"),
                     Err(reason) => tracing::error!("{reason}: repair it, or replace the node"),
                 }
@@ -85,8 +97,54 @@ impl Monitor {
         }
     }
 
-    /// Fails with the reason while the disk hangs.
+    fn look_for(&self, files: &[Arc<Activity>]) {
+        let missing = files.iter().find_map(|file| file.location.get()?.missing_path());
+        if self.0.missing.send_replace(missing.map(Path::to_owned)).is_some() != missing.is_some() {
+            match self.check_present() {
+                Ok(()) => tracing::info!("the files are back in their directory"),
+                Err(reason) => tracing::error!("{reason}"),
+            }
+        }
+    }
+
+    /// Fails with the reason while the disk hangs or a file is gone.
     pub fn check(&self) -> Result<(), String> {
+        self.check_responsive().and_then(|()| self.check_present())
+    }
+
+    /// Fails with the reason while a file is gone. The node can still read it, but would not find it after a restart.
+    pub fn check_present(&self) -> Result<(), String> {
+        let Some(path) = &*self.0.missing.borrow() else { return Ok(()) };
+        Err(format!(
+            "{} was deleted, moved or replaced, so a restart would lose its data: keep the node running until you have \
+             replaced it or saved the data",
+            path.display()
+        ))
+    }
+
+    /// Describes a slow sync that is running, or has ended within the last minute.
+    pub fn slow_sync(&self) -> Option<String> {
+        self.0.syncs.problem(std::time::Instant::now())
+    }
+
+    /// Describes each current problem of the disk.
+    pub fn problems(&self) -> Vec<String> {
+        let space = self.free().filter(|_| self.is_low()).map(|free| {
+            if free <= RESERVE {
+                return Full { free }.to_string();
+            }
+            format!(
+                "the disk is nearly full: {} MiB are free, and new values have to leave {} MiB",
+                free >> 20,
+                RESERVE >> 20
+            )
+        });
+        let speed = self.check_responsive().err().or_else(|| self.slow_sync());
+        [self.check_present().err(), speed, space].into_iter().flatten().collect()
+    }
+
+    /// Fails with the reason while the disk hangs.
+    pub fn check_responsive(&self) -> Result<(), String> {
         self.0.hung.borrow().map_or(Ok(()), |limit| Err(hang(limit)))
     }
 
@@ -151,19 +209,24 @@ impl Monitor {
         })
     }
 
-    /// The state as gauges whose names start with `prefix`, in the text format of `OpenMetrics`, without the end mark.
+    /// The state as metrics whose names start with `prefix`, in the text format of `OpenMetrics`, without the end mark.
     pub fn metrics(&self, prefix: &str) -> String {
         let usage = self.usage();
-        let mut text = String::new();
+        let mut registry = Registry::with_prefix(format!("{prefix}_disk"));
         for (name, help, value) in [
-            ("hung", "1 while the disk does not answer", Some(self.check().is_err().into())),
+            ("hung", "1 while the disk does not answer", Some(self.check_responsive().is_err().into())),
+            ("missing", "1 while a file of the node is gone", Some(self.check_present().is_err().into())),
             ("size_bytes", "What the files of the node take", usage.map(|usage| usage.size)),
             ("free_bytes", "What is free on their file system", usage.map(|usage| usage.free)),
         ] {
-            let (name, Some(value)) = (format!("{prefix}_disk_{name}"), value) else { continue };
-            // Writing to a string cannot fail.
-            let _ = writeln!(text, "# HELP {name} {help}.\n# TYPE {name} gauge\n{name} {value}");
+            if let Some(value) = value {
+                registry.register(name, help, ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX)));
+            }
         }
+        registry.register("sync_seconds", "How long syncs took", self.0.syncs.seconds.clone());
+        let mut text = String::new();
+        // Writing to a string cannot fail.
+        let _ = encode_registry(&mut text, &registry);
         text
     }
 
@@ -179,6 +242,7 @@ impl Monitor {
     }
 
     pub(crate) fn add_file(&self, activity: Arc<Activity>) {
+        activity.syncs.get_or_init(|| self.0.syncs.clone());
         self.0.files.lock().unwrap_or_else(PoisonError::into_inner).push(activity);
     }
 
@@ -208,11 +272,20 @@ pub struct Activity {
     ended: AtomicU64,
     /// A test holds the only permit while it lets the file hang.
     gate: Semaphore,
+    location: OnceLock<Location>,
+    /// Those of the monitor, once the file has one.
+    syncs: OnceLock<Arc<Syncs>>,
 }
 
 impl Default for Activity {
     fn default() -> Self {
-        Self { begun: AtomicU64::new(0), ended: AtomicU64::new(0), gate: Semaphore::new(1) }
+        Self {
+            begun: AtomicU64::new(0),
+            ended: AtomicU64::new(0),
+            gate: Semaphore::new(1),
+            location: OnceLock::new(),
+            syncs: OnceLock::new(),
+        }
     }
 }
 
@@ -232,6 +305,17 @@ impl Activity {
         self.begun.fetch_add(1, Relaxed);
         end.await;
         self.ended.fetch_add(1, Relaxed);
+    }
+
+    pub(crate) fn set_path(&self, path: &Path) {
+        self.location.get_or_init(|| Location::of(path));
+    }
+
+    pub(crate) fn during_sync<T>(&self, sync: impl FnOnce() -> T) -> T {
+        self.during(|| match self.syncs.get() {
+            Some(syncs) => syncs.measure(sync),
+            None => sync(),
+        })
     }
 
     pub(crate) fn during<T>(&self, operation: impl FnOnce() -> T) -> T {
@@ -267,52 +351,4 @@ fn allocated(file: &std::fs::Metadata) -> u64 {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const SECOND: Duration = Duration::from_secs(1);
-
-    #[tokio::test(start_paused = true)]
-    async fn one_file_that_hangs_is_noticed_beside_a_busy_one() {
-        let (monitor, [stuck, busy]) = (Monitor::default(), <[Arc<Activity>; 2]>::default());
-        monitor.add_file(stuck.clone());
-        monitor.add_file(busy.clone());
-        tokio::spawn(monitor.clone().run(10 * SECOND));
-        busy.begun.fetch_add(1, Relaxed);
-        for second in 0..40 {
-            if second == 15 {
-                stuck.begun.fetch_add(1, Relaxed);
-            } else if second == 30 {
-                stuck.ended.fetch_add(1, Relaxed);
-            }
-            busy.during(|| ());
-            sleep(SECOND + Duration::from_millis(1)).await;
-            assert_eq!(monitor.check().is_err(), (24..30).contains(&second), "after {second} s");
-        }
-    }
-
-    #[test]
-    fn values_in_flight_count_and_leave_the_reserve() {
-        let monitor = Monitor::default();
-        *monitor.0.pretended.lock().unwrap() = Some(Usage { size: 0, free: RESERVE + 300 });
-        let first = monitor.admit(100, false).unwrap();
-        monitor.admit(100, false).unwrap_err();
-        drop(monitor.admit(100, true).unwrap());
-        monitor.admit(RESERVE as usize / 4 + 100, true).unwrap_err();
-        drop(first);
-        drop(monitor.admit(100, false).unwrap());
-    }
-
-    #[test]
-    #[cfg(unix)]
-    fn a_directory_tells_its_size_and_free_space() {
-        let directory = tempfile::tempdir().unwrap();
-        std::fs::File::create(directory.path().join("hole")).unwrap().set_len(1 << 30).unwrap();
-        let monitor = Monitor::of(directory.path());
-        assert!(monitor.usage().is_some_and(|usage| usage.size < 1 << 20 && usage.free > 0));
-        assert!(
-            monitor.metrics("x").contains("\nx_disk_hung 0\n")
-                && monitor.metrics("x").contains("\nx_disk_free_bytes ")
-        );
-    }
-}
+mod tests;

@@ -203,6 +203,14 @@ pub fn node(text: &str) -> Result<(u32, String), String> {
     Ok((id, address.trim().to_owned()))
 }
 
+/// Like [`node`], but also takes `host:port` without an id.
+pub fn node_or_address(text: &str) -> Result<(Option<u32>, String), String> {
+    if !text.contains('=') {
+        return Ok((None, text.trim().to_owned()));
+    }
+    node(text).map(|(id, address)| (Some(id), address))
+}
+
 /// Formats nodes as [`node`] parses them, with commas between them.
 pub fn node_list(nodes: impl IntoIterator<Item = (impl Display, impl Display)>) -> String {
     let nodes = nodes.into_iter().map(|(id, address)| format!("{id}={address}"));

@@ -3,8 +3,12 @@
 //! Unlike `println!`, these functions do not panic when stdout is closed, as in `storage status | head -0`.
 
 use std::io::{self, IsTerminal, Write};
+use std::path::Path;
 
 use comfy_table::{ContentArrangement, Table, presets};
+
+use crate::advice::for_operators;
+use crate::input::is_standard_stream;
 
 /// Writes a line to stdout. Returns false if stdout is closed.
 pub fn result(line: &str) -> bool {
@@ -12,10 +16,22 @@ pub fn result(line: &str) -> bool {
     writeln!(out, "{line}").and_then(|()| out.flush()).is_ok()
 }
 
-/// Writes a line to stderr.
+/// Writes a line to stderr, with advice [for operators](for_operators).
 pub fn notice(line: &str) {
     // There is nowhere else to report that this failed.
-    let _ = writeln!(io::stderr(), "{line}");
+    let _ = writeln!(io::stderr(), "{}", for_operators(line));
+}
+
+/// Writes exactly these bytes to a file, or to stdout for `-`.
+pub fn write_value(file: &Path, value: &[u8]) -> io::Result<()> {
+    if !is_standard_stream(file) {
+        return std::fs::write(file, value);
+    }
+    let mut out = io::stdout().lock();
+    match out.write_all(value).and_then(|()| out.flush()) {
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+        written => written,
+    }
 }
 
 /// The number of columns of the terminal; 80 if it is not known.

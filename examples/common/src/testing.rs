@@ -11,6 +11,8 @@ pub mod namespace;
 mod served;
 #[cfg(target_os = "linux")]
 mod storm;
+#[cfg(unix)]
+pub mod troubles;
 pub mod upgrade;
 
 use std::io::{BufRead, BufReader, Read, Write};
@@ -155,7 +157,18 @@ impl Certificates {
 
     /// Creates a certificate for a node, or for a client if `id` is `None`. Returns the TLS options for it.
     pub fn options(&self, name: &str, id: Option<usize>) -> Vec<String> {
+        self.options_with(name, id, |_| {})
+    }
+
+    /// Like [`options`](Self::options), for a certificate that `adjust` has changed.
+    pub fn options_with(
+        &self,
+        name: &str,
+        id: Option<usize>,
+        adjust: impl FnOnce(&mut CertificateParams),
+    ) -> Vec<String> {
         let mut params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap();
+        adjust(&mut params);
         let uri = id.map(|id| SanType::URI(format!("gorums://node/{id}").try_into().unwrap()));
         params.subject_alt_names.extend(uri);
         let key = KeyPair::generate().unwrap();

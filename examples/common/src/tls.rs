@@ -1,7 +1,7 @@
 //! TLS with certificates from files.
 
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use gorums::{ClientTls, ConfigurationBuilder, ServerBuilder, ServerTls, TlsError};
 
@@ -68,6 +68,11 @@ impl Tls {
     /// The file of the CA, and those of this process: its certificate and its key.
     pub fn new(ca: PathBuf, identity: Option<(PathBuf, PathBuf)>) -> Self {
         Self { ca, identity }
+    }
+
+    /// The file with the certificate of this process.
+    pub(crate) fn certificate(&self) -> Option<&Path> {
+        self.identity.as_ref().map(|(certificate, _)| certificate.as_path())
     }
 
     fn client(&self) -> Result<ClientTls, TlsError> {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::{Parser, Subcommand};
+use common::TlsOptions;
 
 /// The least time that nodes have to answer a ping or a call.
 pub(crate) const LEAST_PATIENCE: Duration = Duration::from_secs(2);
@@ -23,9 +24,9 @@ pub(crate) enum Command {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Top {
-    /// The addresses of the nodes (host:port), separated by commas or spaces. The nodes get the ids 1, 2, ..
-    #[arg(required = true, value_delimiter = ',', value_name = "ADDRESS")]
-    pub(crate) addresses: Vec<String>,
+    /// The nodes, as `host:port` or `1=host:port`, separated by commas or spaces. Without an id, a node gets its place in the list.
+    #[arg(required = true, value_delimiter = ',', value_parser = common::options::node_or_address, value_name = "ADDRESS")]
+    pub(crate) nodes: Vec<(Option<u32>, String)>,
     /// How often to ping the nodes and update the view, such as 500ms or 2s.
     #[arg(long, default_value = "1s", value_parser = interval, value_name = "TIME")]
     pub(crate) every: Duration,
@@ -42,6 +43,8 @@ pub(crate) struct Top {
     /// Print tables even on a terminal.
     #[arg(long)]
     pub(crate) plain: bool,
+    #[command(flatten)]
+    pub(crate) tls: TlsOptions,
 }
 
 /// A number with `ms` or `s`, from 50 ms to an hour.

@@ -11,6 +11,7 @@ use std::io::{IsTerminal, stdout};
 use std::process::ExitCode;
 
 use clap::Parser;
+use common::Tls;
 use gorums::Configuration;
 use tokio::runtime::{Builder, Runtime};
 
@@ -21,7 +22,7 @@ fn main() -> ExitCode {
     match run(&top) {
         Ok(code) => code,
         Err(error) => {
-            plain::notice(&format!("error: {error}"));
+            common::output::notice(&format!("error: {error:#}"));
             ExitCode::from(2)
         }
     }
@@ -38,12 +39,17 @@ fn run(top: &Top) -> Result<ExitCode, Box<dyn std::error::Error>> {
     Ok(code?)
 }
 
-fn configure(top: &Top) -> Result<Configuration, gorums::ConfigError> {
-    Configuration::builder()
-        .nodes(top.addresses.iter().map(String::as_str))
+fn configure(top: &Top) -> Result<Configuration, Box<dyn std::error::Error>> {
+    let builder = Tls::connector(top.tls.tls()?.as_ref())?(Configuration::builder())
         .keepalive(top.every, top.every.max(args::LEAST_PATIENCE))
-        .timeout(args::LEAST_PATIENCE)
-        .connect_lazy()
+        .timeout(args::LEAST_PATIENCE);
+    // Without ids, any node may answer at an address.
+    let builder = if top.nodes.iter().all(|(id, _)| id.is_none()) {
+        builder.nodes(top.nodes.iter().map(|(_, address)| address))
+    } else {
+        builder.node_map((1..).zip(&top.nodes).map(|(place, (id, address))| (id.unwrap_or(place), address)))
+    };
+    Ok(builder.connect_lazy()?)
 }
 
 fn show(top: &Top, runtime: &Runtime, configuration: &Configuration) -> std::io::Result<ExitCode> {

@@ -1,6 +1,6 @@
 //! The nodes as text, for pipes and scripts.
 
-use std::io::{Write, stderr, stdout};
+use std::io::{IsTerminal, Write, stdout};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -8,10 +8,12 @@ use gorums::{Configuration, NodeState};
 use tokio::signal::ctrl_c;
 use tokio::time::{Instant, interval};
 
+use crate::view::{self, View};
+
 /// Prints one table when each node is connected or known not to be.
 pub(crate) async fn once(configuration: &Configuration) -> std::io::Result<ExitCode> {
     let connected = configuration.wait_connected().await.is_ok();
-    print(&configuration.stats().to_string())?;
+    print(&table(configuration))?;
     Ok(if connected { ExitCode::SUCCESS } else { ExitCode::from(1) })
 }
 
@@ -26,7 +28,7 @@ pub(crate) async fn repeat(configuration: &Configuration, every: Duration) -> st
         }
         let up = configuration.iter().filter(|node| node.state() == NodeState::Connected).count();
         let (after, size) = (start.elapsed().as_secs_f64(), configuration.len());
-        let text = format!("after {after:.1} s, {up} of {size} nodes connected\n{}\n", configuration.stats());
+        let text = format!("after {after:.1} s, {up} of {size} nodes connected\n{}\n", table(configuration));
         match print(&text) {
             Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => return Ok(ExitCode::SUCCESS),
             printed => printed?,
@@ -34,14 +36,27 @@ pub(crate) async fn repeat(configuration: &Configuration, every: Duration) -> st
     }
 }
 
+/// On a terminal, the columns that fit. Otherwise all of them, with one line for each node.
+fn table(configuration: &Configuration) -> String {
+    let (stats, causes) = (configuration.stats(), view::connect_errors(configuration));
+    if stdout().is_terminal() {
+        let mut view = View::new(configuration.len());
+        view.look(&stats);
+        view.set_connect_errors(causes);
+        return view.text(common::output::width());
+    }
+    let mut lines: Vec<_> = stats.to_string().lines().map(common::advice::for_operators).collect();
+    // The last column is the error.
+    for (line, node) in lines.iter_mut().skip(1).zip(&stats.nodes) {
+        if let Some(cause) = causes.get(&node.id) {
+            *line = line.strip_suffix('-').map_or_else(|| format!("{line}: "), str::to_owned) + cause;
+        }
+    }
+    lines.join("\n")
+}
+
 fn print(text: &str) -> std::io::Result<()> {
     let mut out = stdout().lock();
     writeln!(out, "{text}")?;
     out.flush()
-}
-
-/// Says something to whoever started the program.
-pub(crate) fn notice(text: &str) {
-    // There is nobody to tell that it could not be told.
-    let _ = writeln!(stderr().lock(), "{text}");
 }

@@ -7,7 +7,7 @@ use gorums::Configuration;
 use ratatui::DefaultTerminal;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers};
 
-use crate::view::View;
+use crate::view::{View, connect_errors};
 
 /// Shows the nodes until somebody has enough of it. The terminal is as before when this returns, or panics.
 pub(crate) fn run(configuration: &Configuration, every: Duration) -> std::io::Result<ExitCode> {
@@ -25,6 +25,7 @@ fn show(
     let mut view = View::new(configuration.len());
     loop {
         view.look(&configuration.stats());
+        view.set_connect_errors(connect_errors(configuration));
         let next = Instant::now() + every;
         loop {
             terminal.draw(|frame| view.draw(frame, frame.area()))?;

@@ -1,45 +1,41 @@
 //! What is shown of a configuration: a row for each node, with its latest latencies as bars.
 
+mod layout;
+
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use gorums::{ConfigurationStats, NodeReport, NodeState};
+use common::advice::for_operators;
+use common::diagnosis::describe;
+use gorums::{Configuration, ConfigurationStats, NodeId, NodeReport, NodeState};
 use ratatui::Frame;
-use ratatui::layout::{Constraint, Rect};
-use ratatui::style::{Color, Modifier, Style};
+use ratatui::layout::{Constraint, Layout, Rect};
+use ratatui::style::{Color, Style};
 use ratatui::text::{Line, Span};
-use ratatui::widgets::{Block, Cell, Row, Table};
+use ratatui::widgets::{Block, Paragraph, Wrap};
 
+use self::layout::Row;
 use crate::history::History;
 
-/// Values that are kept for the bars.
-const KEPT: usize = 120;
-const COLUMNS: [(&str, Constraint); 13] = [
-    ("node", Constraint::Length(4)),
-    ("address", Constraint::Min(14)),
-    ("state", Constraint::Length(11)),
-    ("latency", Constraint::Length(8)),
-    ("", Constraint::Length(12)),
-    ("ping", Constraint::Length(8)),
-    ("window", Constraint::Length(6)),
-    ("queue", Constraint::Length(12)),
-    ("missed", Constraint::Length(7)),
-    ("refused", Constraint::Length(7)),
-    ("wait", Constraint::Length(9)),
-    ("dials", Constraint::Length(5)),
-    ("last error", Constraint::Fill(2)),
-];
+/// The number of bars of each node.
+const BARS: usize = 10;
 
 /// A configuration over time.
 #[derive(Debug)]
 pub(crate) struct View {
     latest: Option<ConfigurationStats>,
     histories: Vec<History>,
+    connect_errors: BTreeMap<NodeId, String>,
 }
 
 impl View {
     /// A view of so many nodes.
     pub(crate) fn new(nodes: usize) -> Self {
-        Self { latest: None, histories: (0..nodes).map(|_| History::new(KEPT)).collect() }
+        Self {
+            latest: None,
+            histories: (0..nodes).map(|_| History::new(BARS)).collect(),
+            connect_errors: BTreeMap::new(),
+        }
     }
 
     /// Takes in how the nodes are now.
@@ -50,19 +46,61 @@ impl View {
         self.latest = Some(stats.clone());
     }
 
-    /// Draws what was seen last.
+    /// Sets why nodes are unreachable, from [`connect_errors`].
+    pub(crate) fn set_connect_errors(&mut self, errors: BTreeMap<NodeId, String>) {
+        self.connect_errors = errors;
+    }
+
+    /// Draws what was seen last: the table, and the errors below it.
     pub(crate) fn draw(&self, frame: &mut Frame<'_>, area: Rect) {
         let Some(stats) = &self.latest else { return };
+        let block = Block::bordered().title(title(stats)).title_bottom(" q to quit ");
+        let inner = block.inner(area);
+        let (table, hidden) = layout::table(self.rows(), inner.width.into());
+        let errors: Vec<_> = self.errors().map(Line::from).collect();
+        // A long table leaves a third of the screen to the errors.
+        let room = if errors.is_empty() { inner.height } else { inner.height - inner.height / 3 };
+        let height = table.len().min(room.into());
+        let hidden_rows = (table.len() > height).then(|| format!("{} nodes", table.len() - height));
+        let hidden: Vec<_> = hidden_rows.as_deref().into_iter().chain(hidden).collect();
+        let note =
+            if hidden.is_empty() { String::new() } else { format!(" no room for {} ", hidden.join(", ")) };
+        let [above, below] =
+            Layout::vertical([Constraint::Length(height as u16), Constraint::Fill(1)]).areas(inner);
+        frame.render_widget(block.title_bottom(note), area);
+        frame.render_widget(Paragraph::new(table), above);
+        frame.render_widget(Paragraph::new(errors).wrap(Wrap { trim: true }).style(Color::Yellow), below);
+    }
+
+    /// The same as plain lines, for a terminal of this width.
+    pub(crate) fn text(&self, width: u16) -> String {
+        let (table, _) = layout::table(self.rows(), width.into());
+        table.iter().map(ToString::to_string).chain(self.errors()).collect::<Vec<_>>().join("\n")
+    }
+
+    fn nodes(&self) -> impl Iterator<Item = &NodeReport> {
+        self.latest.iter().flat_map(|stats| &stats.nodes)
+    }
+
+    fn rows(&self) -> Vec<Row> {
         // All nodes have one scale, so that a slow one is seen as such.
         let longest = self.histories.iter().map(History::longest).max().unwrap_or_default();
-        let rows = stats.nodes.iter().zip(&self.histories).map(|(node, history)| row(node, history, longest));
-        let header = Row::new(COLUMNS.map(|(name, _)| name)).style(Modifier::BOLD);
-        let table = Table::new(rows, COLUMNS.map(|(_, width)| width)).header(header);
-        frame.render_widget(
-            table.block(Block::bordered().title(title(stats)).title_bottom(" q to quit ")),
-            area,
-        );
+        self.nodes().zip(&self.histories).map(|(node, history)| row(node, history, longest)).collect()
     }
+
+    /// Why nodes are unreachable, and then the last errors of the others.
+    fn errors(&self) -> impl Iterator<Item = String> {
+        let others = self.nodes().filter(|node| !self.connect_errors.contains_key(&node.id));
+        let past = others.filter_map(|node| {
+            Some(for_operators(&format!("node {}, last error: {}", node.id, node.last_error.as_ref()?)))
+        });
+        self.connect_errors.iter().map(|(id, cause)| format!("node {id}: {cause}")).chain(past)
+    }
+}
+
+/// Says for each unreachable node why it is.
+pub(crate) fn connect_errors(configuration: &Configuration) -> BTreeMap<NodeId, String> {
+    configuration.iter().filter_map(|node| Some((node.id(), describe(&*node.connect_error()?)))).collect()
 }
 
 fn title(stats: &ConfigurationStats) -> Line<'static> {
@@ -80,7 +118,7 @@ fn latency(node: &NodeReport) -> Option<Duration> {
     node.stats.latency.or(node.stats.ping)
 }
 
-fn row<'a>(node: &NodeReport, history: &History, longest: Duration) -> Row<'a> {
+fn row(node: &NodeReport, history: &History, longest: Duration) -> Row {
     let (state, color) = match node.state {
         NodeState::Connected => ("connected", Color::Green),
         NodeState::Lagging => ("lagging", Color::Magenta),
@@ -96,21 +134,20 @@ fn row<'a>(node: &NodeReport, history: &History, longest: Duration) -> Row<'a> {
     };
     let wait = Some(node.stats.wait).filter(|wait| !wait.is_zero());
     let worry = |bad: bool| if bad { Style::from(Color::Red) } else { Style::new() };
-    Row::new([
-        Cell::from(node.id.to_string()),
-        Cell::from(node.address.clone()),
-        Cell::from(state).style(color),
-        Cell::from(latency(node).map_or_else(|| "-".to_owned(), time)),
-        Cell::from(history.bars(12, longest)).style(Color::Cyan),
-        Cell::from(node.stats.ping.map_or_else(|| "-".to_owned(), time)),
-        Cell::from(node.stats.window.map_or_else(|| "-".to_owned(), bytes)),
-        Cell::from(waiting).style(worry(queue.queued > 0)),
-        Cell::from(node.stats.missed.to_string()).style(worry(node.stats.missed > 0)),
-        Cell::from(node.stats.refused.to_string()).style(worry(node.stats.refused > 0)),
-        Cell::from(wait.map_or_else(|| "-".to_owned(), time)).style(worry(wait.is_some())),
-        Cell::from(node.stats.connections.to_string()),
-        Cell::from(node.last_error.as_ref().map_or_else(|| "-".to_owned(), ToString::to_string)),
-    ])
+    [
+        Span::from(node.id.to_string()),
+        Span::from(node.address.clone()),
+        Span::from(state).style(color),
+        Span::from(latency(node).map_or_else(|| "-".to_owned(), time)),
+        Span::from(format!("{:BARS$}", history.bars(BARS, longest))).style(Color::Cyan),
+        Span::from(node.stats.ping.map_or_else(|| "-".to_owned(), time)),
+        Span::from(node.stats.window.map_or_else(|| "-".to_owned(), bytes)),
+        Span::from(waiting).style(worry(queue.queued > 0)),
+        Span::from(node.stats.missed.to_string()).style(worry(node.stats.missed > 0)),
+        Span::from(node.stats.refused.to_string()).style(worry(node.stats.refused > 0)),
+        Span::from(wait.map_or_else(|| "-".to_owned(), time)).style(worry(wait.is_some())),
+        Span::from(node.stats.connections.to_string()),
+    ]
 }
 
 fn time(duration: Duration) -> String {
@@ -174,10 +211,39 @@ mod tests {
         for text in ["1    10.0.0.1:80", "connected", "120 µs", "███ ", "750.0 ms"] {
             assert!(screen[2].contains(text), "{text}: {screen:#?}");
         }
-        for text in ["2    10.0.0.2:80", "unreachable", "17 (2 KiB)", " 3 ", "the connection broke after"] {
+        for text in ["2    10.0.0.2:80", "unreachable", "17 (2 KiB)", " 3 "] {
             assert!(screen[3].contains(text), "{text}: {screen:#?}");
         }
+        assert!(screen[4].contains("node 2, last error: the connection broke after"), "{screen:#?}");
         configuration.close().await;
+    }
+
+    #[tokio::test]
+    async fn a_narrow_screen_cuts_no_cell_and_shows_the_whole_cause() {
+        let nodes = ["192.168.100.101:18080", "192.168.100.102:18080"];
+        let mut stats = stats(&Configuration::builder().nodes(nodes).connect_lazy().unwrap());
+        stats.nodes[1].stats.missed = 123_456_789_012;
+        let mut view = View::new(2);
+        view.look(&stats);
+        view.set_connect_errors([(stats.nodes[1].id, "a long cause ".repeat(9) + "ends here")].into());
+        let words = |width| -> Vec<String> {
+            drawn(&view, width, 24)[1..4]
+                .concat()
+                .replace('│', " ")
+                .split_whitespace()
+                .map(str::to_owned)
+                .collect()
+        };
+        let whole = words(200);
+        for width in 10..130 {
+            assert!(words(width).iter().all(|word| whole.contains(word)), "{:#?}", drawn(&view, width, 24));
+        }
+        let screen = drawn(&view, 80, 24).join("\n");
+        for text in
+            [nodes[1], "unreachable", "120 µs", "17 (2 KiB)", "123456789012", "ends here", "no room for"]
+        {
+            assert!(screen.contains(text), "{text}:\n{screen}");
+        }
     }
 
     /// Whatever the terminal is, it is drawn.

@@ -4,6 +4,8 @@
 use std::process::{Output, Stdio};
 use std::time::Duration;
 
+use common::testing::Certificates;
+use common::{Directory, Tls};
 use gorums::{Server, ServerContext, ServerHandle, Status};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
@@ -81,6 +83,26 @@ async fn a_pipe_gets_tables_until_nobody_reads() {
     timeout(Duration::from_secs(60), live).await.unwrap();
     drop(lines);
     assert!(timeout(Duration::from_secs(60), child.wait()).await.unwrap().unwrap().success());
+}
+
+#[tokio::test]
+async fn nodes_with_ids_and_tls_are_reached_or_their_row_says_why_not() {
+    let directory = Directory::new(None, "top");
+    let issuer = Certificates::new(directory.path());
+    let (own, client) = (issuer.options("node", Some(7)), issuer.options("client", None));
+    let tls = Tls::new((&own[1]).into(), Some(((&own[3]).into(), (&own[5]).into())));
+    let server = tls.accept(Server::builder()).unwrap().bind("127.0.0.1:0").await.unwrap();
+    let closed = common::processes::free_addresses(1).unwrap().remove(0);
+    let nodes = [format!("7={}", server.local_addr()), format!("9={closed}")];
+    tokio::spawn(server.serve());
+    for (options, expected) in [(&client[..], " connected "), (&[], "give --tls-ca")] {
+        let mut command = top(&nodes, &["--once"]);
+        command.args(options);
+        let (_, table) = run(command).await;
+        let rows: Vec<_> = table.lines().skip(1).collect();
+        assert!(rows.len() == 2 && rows[0].starts_with("7 ") && rows[0].contains(expected), "{table}");
+        assert!(rows[1].starts_with("9 ") && rows[1].contains("refused"), "{table}");
+    }
 }
 
 #[tokio::test]

@@ -121,7 +121,7 @@ impl StorageBackend for Deferred {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        if self.defer(|| Change::Sync) { Ok(()) } else { self.activity.during(|| self.disk.sync_data()) }
+        if self.defer(|| Change::Sync) { Ok(()) } else { self.activity.during_sync(|| self.disk.sync_data()) }
     }
 
     fn close(&self) -> io::Result<()> {

@@ -11,8 +11,8 @@ use ratatui::buffer::{Buffer, Cell};
 
 use super::*;
 
-const WIDTH: u16 = 140;
-const HEIGHT: u16 = 6;
+const WIDTH: u16 = 100;
+const HEIGHT: u16 = 8;
 /// The size of a character.
 const CELL: (f64, f64) = (7.8, 18.0);
 

@@ -1,0 +1,70 @@
+//! Rewords the library's errors for operators. The library advises its methods, but the user of a program has only flags.
+
+use std::io::{self, Write};
+
+/// Phrases of the library, and their replacements, applied in this order. An empty one drops advice that has no flag.
+const REWORDINGS: &[(&str, &str)] = &[
+    ("set `.tls(..)`", "give --tls-ca, --tls-cert and --tls-key"),
+    ("call `.tls(..)`", "give --tls-ca, --tls-cert and --tls-key"),
+    ("add an identity to its `ClientTls`", "give it --tls-cert and --tls-key"),
+    ("add an identity to `ClientTls`", "give --tls-cert and --tls-key"),
+    ("`ClientTls`", "--tls-ca"),
+    ("`ServerTls::client_ca_pem`", "--tls-ca"),
+    ("set `ClientTls::server_name` to", "address the node by"),
+    ("; for 32 raw bytes, use `PrivateKey::ed25519`", ""),
+    ("; if the server checks this claim in another way, set `trust_claimed_ids` on it", ""),
+    (": await calls before you send more, or raise `queue_limit`", ""),
+    (": see `queue_limit`, and `patience` for uploads", ""),
+    (": raise `max_message_size` on both ends", ""),
+    (": raise `max_message_size`", ""),
+    ("have the same schema and `max_message_size`", "run the same program"),
+    (": let it await `ctx.cancelled()`, or set `drop_abandoned_handlers`", ""),
+    (": handlers that wait should call `ctx.release()`, or be `concurrent`", ""),
+    (": if handlers may overlap, mark the method `concurrent` or call `ctx.release()`", ""),
+    (": raise that limit, or give long calls such as streams an order key of their own", ""),
+];
+
+/// Replaces the library's advice in a message.
+pub fn for_operators(message: &str) -> String {
+    REWORDINGS.iter().fold(message.to_owned(), |message, (from, to)| message.replace(from, to))
+}
+
+/// Rewords the lines of a log. Each call of `write` has to get whole lines.
+#[derive(Debug)]
+pub struct LogWriter<W>(pub W);
+
+impl<W: Write> Write for LogWriter<W> {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        self.0.write_all(for_operators(&String::from_utf8_lossy(line)).as_bytes()).map(|()| line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::path::Path;
+
+    use super::*;
+
+    /// The sources under a path, with the lines of long strings joined.
+    fn sources(path: &Path) -> String {
+        match path.read_dir() {
+            Ok(entries) => entries.map(|entry| sources(&entry.unwrap().path())).collect(),
+            Err(_) => {
+                fs::read_to_string(path).unwrap_or_default().split("\\\n").map(str::trim_start).collect()
+            }
+        }
+    }
+
+    #[test]
+    fn the_library_still_uses_each_phrase() {
+        let library = sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../gorums-core/src"));
+        for (phrase, _) in REWORDINGS {
+            assert!(library.contains(phrase), "the library has reworded {phrase:?}: update the table");
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! The problems of a node's machine, for `status`: its disk, its certificate and its clock.
+
+mod validity;
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::error::Error;
+use std::ops::RangeInclusive;
+use std::time::{Duration, SystemTime};
+
+use futures_util::future::join_all;
+use gorums::{Configuration, ConfigurationBuilder, Node, NodeError, NodeErrorKind, Service, Status};
+use tokio::time::sleep;
+
+use self::validity::Validity;
+use crate::Tls;
+use crate::advice::for_operators;
+use crate::monitor::Monitor;
+
+/// NTP keeps clocks far closer than this.
+const CLOCK_TOLERANCE: Duration = Duration::from_secs(1);
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+/// How often the log repeats a problem that lasts.
+const REPEAT_EVERY: Duration = Duration::from_secs(60);
+
+/// Releases up to 0.1.3 do not have this service.
+#[gorums::service(package = "programs")]
+trait Diagnosis {
+    #[rpc]
+    async fn diagnose(&self, request: ()) -> Result<Findings, Status>;
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct Findings {
+    #[prost(string, repeated, tag = "1")]
+    problems: Vec<String>,
+    /// Since 1970, by the node's clock.
+    #[prost(uint64, tag = "2")]
+    time_ms: u64,
+}
+
+/// The checks that a node makes on its own machine.
+#[derive(Clone, Debug)]
+pub struct Checks {
+    disk: Monitor,
+    certificate: Option<Validity>,
+}
+
+impl Checks {
+    /// Reads the certificate once, as the node does.
+    pub fn new(disk: &Monitor, tls: Option<&Tls>) -> Self {
+        let certificate = tls.and_then(|tls| Validity::of_file(&std::fs::read(tls.certificate()?).ok()?));
+        Self { disk: disk.clone(), certificate }
+    }
+
+    /// The service that answers [`problems`].
+    pub fn service(&self) -> impl Service + use<> {
+        DiagnosisServer::new(self.clone())
+    }
+
+    /// Warns of slow syncs and of the certificate until it is dropped. The monitor logs the disk's other problems.
+    pub async fn log(&self) -> Infallible {
+        loop {
+            let mut pause = CHECK_EVERY;
+            for problem in self.disk.slow_sync().into_iter().chain(self.certificate_problem()) {
+                tracing::warn!("{problem}");
+                pause = REPEAT_EVERY;
+            }
+            sleep(pause).await;
+        }
+    }
+
+    /// The expiry of the certificate, in the text format of `OpenMetrics`, without the end mark. Empty without TLS.
+    pub fn metrics(&self, prefix: &str) -> String {
+        let Some(certificate) = self.certificate else { return String::new() };
+        let name = format!("{prefix}_certificate_expiry_timestamp_seconds");
+        let seconds = certificate.not_after.unix_duration().as_secs();
+        format!("# HELP {name} When the node's certificate expires.\n# TYPE {name} gauge\n{name} {seconds}\n")
+    }
+
+    fn certificate_problem(&self) -> Option<String> {
+        self.certificate?.problem(now())
+    }
+}
+
+impl Diagnosis for Checks {
+    async fn diagnose(&self, (): ()) -> Result<Findings, Status> {
+        let problems = self.disk.problems().into_iter().chain(self.certificate_problem()).collect();
+        Ok(Findings { problems, time_ms: now().as_millis() as u64 })
+    }
+}
+
+/// Asks each node for its problems. Leaves out nodes that do not answer, such as those of earlier releases.
+pub async fn problems(nodes: &Configuration) -> BTreeMap<u32, Vec<String>> {
+    join_all(nodes.iter().map(ask)).await.into_iter().flatten().collect()
+}
+
+/// Connects to the nodes, if there are any, and returns a line for each of their problems.
+pub async fn report(nodes: ConfigurationBuilder) -> Vec<String> {
+    let Ok(nodes) = nodes.connect_lazy() else { return Vec::new() };
+    lines(&problems(&nodes).await).collect()
+}
+
+/// A line for each problem, with the id of its node.
+pub fn lines(problems: &BTreeMap<u32, Vec<String>>) -> impl Iterator<Item = String> {
+    problems
+        .iter()
+        .flat_map(|(id, problems)| problems.iter().map(move |problem| format!("node {id}: {problem}")))
+}
+
+async fn ask(node: &Node) -> Option<(u32, Vec<String>)> {
+    let sent = now();
+    let Findings { problems, time_ms } = node.diagnose(()).await.ok()?;
+    let clock = clock_problem(Duration::from_millis(time_ms), sent..=now());
+    Some((node.id().get(), problems.iter().map(|problem| one_line(problem)).chain(clock).collect()))
+}
+
+/// Judges a clock that was read during a call. The duration of the call never counts against it.
+fn clock_problem(shown: Duration, call: RangeInclusive<Duration>) -> Option<String> {
+    let (offset, direction) =
+        (shown.saturating_sub(*call.end()), "ahead of").max((call.start().saturating_sub(shown), "behind"));
+    (offset > CLOCK_TOLERANCE)
+        .then(|| format!("the clock is {:.1} s {direction} that of this machine", offset.as_secs_f64()))
+}
+
+/// Says why a call to a node has failed, without naming the node.
+pub fn cause(error: &NodeError) -> String {
+    match (error.kind(), error.source()) {
+        (NodeErrorKind::Status(status), _) => one_line(status.message()),
+        (NodeErrorKind::Unavailable, Some(source)) => format!("no connection: {}", describe(source)),
+        (kind, Some(source)) => one_line(&format!("{kind}: {}", describe(source))),
+        (kind, None) => one_line(&kind.to_string()),
+    }
+}
+
+/// An error and its sources as one line for operators.
+pub fn describe(error: &(dyn Error + 'static)) -> String {
+    let sources = std::iter::successors(error.source(), |&error| error.source()).map(ToString::to_string);
+    // Some errors print their source themselves.
+    let add =
+        |text: String, source: String| if text.contains(&source) { text } else { text + ": " + &source };
+    one_line(&sources.fold(error.to_string(), add))
+}
+
+/// The text comes from another process, and must not control the terminal.
+fn one_line(text: &str) -> String {
+    for_operators(text).replace(char::is_control, " ")
+}
+
+fn now() -> Duration {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_clock_is_wrong_only_beyond_the_duration_of_the_call() {
+        let at = Duration::from_secs;
+        let problem = |shown| clock_problem(at(shown), at(100)..=at(110));
+        assert_eq!([99, 105, 111].map(problem), [None, None, None]);
+        assert_eq!(problem(70).unwrap(), "the clock is 30.0 s behind that of this machine");
+        assert_eq!(problem(112).unwrap(), "the clock is 2.0 s ahead of that of this machine");
+    }
+}

@@ -1,0 +1,39 @@
+//! Whether an open file is still at its path. Writes to a deleted file succeed, so no error shows this.
+
+use std::fs::Metadata;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+/// The path of a file, and its identity when it was opened.
+#[derive(Debug)]
+pub(super) struct Location {
+    path: PathBuf,
+    inode: Option<u64>,
+}
+
+impl Location {
+    pub(super) fn of(path: &Path) -> Self {
+        let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+        Self { inode: path.metadata().ok().as_ref().map(inode), path }
+    }
+
+    /// The path, if it leads to no file or to another one.
+    pub(super) fn missing_path(&self) -> Option<&Path> {
+        let is_missing = match self.path.metadata() {
+            Ok(file) => self.inode.is_some_and(|opened| opened != inode(&file)),
+            Err(error) => matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory),
+        };
+        is_missing.then_some(&self.path)
+    }
+}
+
+#[cfg(unix)]
+fn inode(file: &Metadata) -> u64 {
+    std::os::unix::fs::MetadataExt::ino(file)
+}
+
+/// Without inodes, a replaced file goes unnoticed.
+#[cfg(not(unix))]
+fn inode(_: &Metadata) -> u64 {
+    0
+}

@@ -1,0 +1,80 @@
+use super::*;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+#[tokio::test(start_paused = true)]
+async fn one_file_that_hangs_is_noticed_beside_a_busy_one() {
+    let (monitor, [stuck, busy]) = (Monitor::default(), <[Arc<Activity>; 2]>::default());
+    monitor.add_file(stuck.clone());
+    monitor.add_file(busy.clone());
+    tokio::spawn(monitor.clone().run(10 * SECOND));
+    busy.begun.fetch_add(1, Relaxed);
+    for second in 0..40 {
+        if second == 15 {
+            stuck.begun.fetch_add(1, Relaxed);
+        } else if second == 30 {
+            stuck.ended.fetch_add(1, Relaxed);
+        }
+        busy.during(|| ());
+        sleep(SECOND + Duration::from_millis(1)).await;
+        assert_eq!(monitor.check().is_err(), (24..30).contains(&second), "after {second} s");
+    }
+}
+
+#[test]
+fn values_in_flight_count_and_leave_the_reserve() {
+    let monitor = Monitor::default();
+    *monitor.0.pretended.lock().unwrap() = Some(Usage { size: 0, free: RESERVE + 300 });
+    let first = monitor.admit(100, false).unwrap();
+    monitor.admit(100, false).unwrap_err();
+    drop(monitor.admit(100, true).unwrap());
+    monitor.admit(RESERVE as usize / 4 + 100, true).unwrap_err();
+    drop(first);
+    drop(monitor.admit(100, false).unwrap());
+}
+
+#[test]
+#[cfg(unix)]
+fn a_directory_tells_its_size_and_free_space() {
+    let directory = tempfile::tempdir().unwrap();
+    std::fs::File::create(directory.path().join("hole")).unwrap().set_len(1 << 30).unwrap();
+    let monitor = Monitor::of(directory.path());
+    assert!(monitor.usage().is_some_and(|usage| usage.size < 1 << 20 && usage.free > 0));
+    assert!(
+        monitor.metrics("x").contains("\nx_disk_hung 0\n")
+            && monitor.metrics("x").contains("\nx_disk_free_bytes ")
+    );
+}
+
+#[tokio::test(start_paused = true)]
+#[cfg(unix)]
+async fn a_file_is_missing_until_the_same_one_is_back() {
+    let directory = tempfile::tempdir().unwrap();
+    let [path, aside] = ["data", "aside"].map(|name| directory.path().join(name));
+    let monitor = Monitor::of(directory.path());
+    let _open = crate::format::Unchecked::open(&path).unwrap().monitored(&monitor);
+    tokio::spawn(monitor.clone().run(SECOND));
+    let is_missing = async || {
+        sleep(SECOND).await;
+        assert_eq!(monitor.check().is_err(), monitor.metrics("x").contains("\nx_disk_missing 1\n"));
+        monitor.check().is_err()
+    };
+    assert!(!is_missing().await);
+    std::fs::rename(&path, &aside).unwrap();
+    assert!(is_missing().await);
+    std::fs::copy(&aside, &path).unwrap();
+    assert!(is_missing().await, "the node does not write to the copy");
+    std::fs::rename(&aside, &path).unwrap();
+    assert!(!is_missing().await);
+}
+
+#[test]
+fn a_lack_of_space_is_a_problem() {
+    let monitor = Monitor::default();
+    for (free, expected) in
+        [(2 * RESERVE, ""), (RESERVE + 1, "the disk is nearly full"), (0, "the disk is full")]
+    {
+        *monitor.0.pretended.lock().unwrap() = Some(Usage { size: 0, free });
+        assert_eq!(monitor.problems().concat().split(':').next(), Some(expected));
+    }
+}

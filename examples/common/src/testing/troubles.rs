@@ -1,0 +1,121 @@
+//! Troubles that every program has to report, tried on a cluster of one node.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+use std::process::{Command, Output};
+use std::time::{Duration, Instant, SystemTime};
+
+use tempfile::TempDir;
+
+use super::{Certificates, MS, Process, SECOND, http, limited};
+use crate::processes::free_addresses;
+
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// A node of one of the programs, with a temporary directory.
+#[derive(Debug)]
+pub struct LoneNode {
+    _process: Process,
+    program: fn() -> Command,
+    nodes: String,
+    pages: String,
+    data: PathBuf,
+    _directory: TempDir,
+}
+
+impl LoneNode {
+    /// Starts the node under a umask that hides nothing, and waits until it is ready.
+    pub fn start(program: fn() -> Command, options: &[String]) -> Self {
+        let (directory, mut serve) = (TempDir::new().unwrap(), program());
+        let [address, pages] = free_addresses(2).unwrap().try_into().unwrap();
+        let (nodes, data) = (format!("--nodes=1={address}"), directory.path().join("new/data"));
+        serve
+            .args([&nodes, "serve", "--id=1", "--until-stdin-closes", "--http", &pages, "--data"])
+            .arg(&data)
+            .args(options);
+        let process = Process(limited(&serve, "umask 0").spawn().unwrap());
+        let node = Self { _process: process, program, nodes, pages, data, _directory: directory };
+        node.wait_for_page("/ready", 200);
+        node
+    }
+
+    /// Runs a command of the client.
+    pub fn run(&self, arguments: &[&str]) -> Output {
+        (self.program)().args([&self.nodes, "--timeout=20s"]).args(arguments).output().unwrap()
+    }
+
+    /// Checks that the directory is private. Then deletes it, and checks that the node says so.
+    pub fn lose_directory(&self) {
+        let files = self.data.read_dir().unwrap().map(|file| file.unwrap().path());
+        for path in files.chain([self.data.clone()]) {
+            assert_eq!(path.metadata().unwrap().permissions().mode() & 0o077, 0, "{}", path.display());
+        }
+        fs::remove_dir_all(&self.data).unwrap();
+        for page in ["/ready", "/health"] {
+            assert!(self.wait_for_page(page, 503).contains(".redb was deleted"));
+        }
+        self.assert_status(&[], ".redb was deleted");
+    }
+
+    /// Checks that `get-file` returns exactly what `put-file` has stored, and leaves its file alone if there is no value.
+    pub fn round_trip_files(&self) {
+        let directory = TempDir::new().unwrap();
+        let [source, copy] = ["source", "copy"].map(|name| directory.path().join(name).display().to_string());
+        for value in [(0..=255).collect(), Vec::new(), b"line\r\n".to_vec()] {
+            fs::write(&source, &value).unwrap();
+            assert!(self.run(&["put-file", "file", &source]).status.success());
+            assert_eq!(self.run(&["get-file", "file", "-"]).stdout, value);
+            assert!(self.run(&["get-file", "file", &copy]).status.success());
+            assert!(!self.run(&["get-file", "missing", &copy]).status.success());
+            assert_eq!(fs::read(&copy).unwrap(), value);
+        }
+    }
+
+    fn wait_for_page(&self, path: &str, expected: u16) -> String {
+        let begun = Instant::now();
+        loop {
+            match http(&self.pages, path) {
+                Some((code, text)) if code == expected => return text,
+                other => assert!(begun.elapsed() < 60 * SECOND, "{path}: {other:?}"),
+            }
+            std::thread::sleep(50 * MS);
+        }
+    }
+
+    #[track_caller]
+    fn assert_status(&self, options: &[String], cause: &str) {
+        let output = self.run(&options.iter().map(String::as_str).chain(["status"]).collect::<Vec<_>>());
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(
+            text.lines().any(|line| line.starts_with("node 1") && line.contains(cause)),
+            "{cause}: {text}"
+        );
+    }
+}
+
+/// Checks what `status` and the metrics with this prefix say about certificates, and that errors of TLS advise flags.
+pub fn check_certificates(program: fn() -> Command, prefix: &str) {
+    let directory = TempDir::new().unwrap();
+    let issuer = Certificates::new(directory.path());
+    let (client, now) = (issuer.options("client", None), SystemTime::now());
+    let start = |end: SystemTime| {
+        LoneNode::start(
+            program,
+            &issuer.options_with("node", Some(1), |params| params.not_after = end.into()),
+        )
+    };
+    start(now - DAY).assert_status(&client, "certificate expired");
+
+    let node = start(now + DAY);
+    node.assert_status(&client, "the certificate expires at");
+    node.assert_status(&[], "give --tls-ca, --tls-cert and --tls-key");
+    let metrics = node.wait_for_page("/metrics", 200);
+    let sample = |name| -> u64 {
+        let name = format!("{prefix}_{name} ");
+        metrics.lines().find_map(|line| line.strip_prefix(&name)).expect(&name).parse().unwrap()
+    };
+    let end = (now + DAY).duration_since(SystemTime::UNIX_EPOCH).unwrap();
+    assert_eq!(sample("certificate_expiry_timestamp_seconds"), end.as_secs());
+    assert!(sample("disk_sync_seconds_count") > 0);
+}
