@@ -14,6 +14,7 @@ mod words;
 use std::io::IsTerminal;
 use std::process::ExitCode;
 
+use common::advice::LogWriter;
 use common::output;
 use tokio::runtime::Runtime;
 use tracing_subscriber::filter::{LevelFilter, Targets};
@@ -65,7 +66,7 @@ fn log(verbose: u8) {
         .with_target("openraft", engine);
     let lines = tracing_subscriber::fmt::layer()
         .with_ansi(std::io::stderr().is_terminal())
-        .with_writer(std::io::stderr);
+        .with_writer(|| LogWriter(std::io::stderr()));
     // Only fails if there is a subscriber, and nobody else sets one.
     let _ = tracing_subscriber::registry().with(lines.with_filter(levels)).try_init();
 }

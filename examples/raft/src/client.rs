@@ -169,10 +169,18 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// Those of the node that was asked, which is another one the next time.
+    /// Those of the last node, if each one is down or cut off.
     pub async fn watch(&self, prefix: impl Into<Bytes>) -> Result<Watch, Error> {
         self.cluster_id().await?;
-        Watch::begin(self.inner.directory.one(), prefix.into(), self.inner.timeout).await
+        let (prefix, deadline) = (prefix.into(), self.deadline());
+        let mut failure = Error::NotLeader { leader: None };
+        for node in self.inner.directory.each().take_while(|_| Instant::now() < deadline) {
+            match Watch::begin(node, prefix.clone(), deadline - Instant::now()).await {
+                Ok(watch) => return Ok(watch),
+                Err(error) => failure = error,
+            }
+        }
+        Err(failure)
     }
 
     /// The id of the cluster; `None` if it has none yet.

@@ -1,12 +1,15 @@
 //! The messages between the nodes: those of `peer.proto`, on the lanes of [`gorums_openraft`].
 
+mod acknowledgements;
 mod admission;
+mod contact;
 mod inbound;
 mod outbound;
 mod peers;
 mod standing;
 
 pub(crate) use self::admission::Admission;
+pub(crate) use self::contact::LeaderContact;
 pub(crate) use self::inbound::PeerService;
 pub(crate) use self::outbound::network;
 pub(crate) use self::peers::{Connect, Peers, Release};

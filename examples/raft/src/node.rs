@@ -11,7 +11,9 @@ mod leadership;
 mod membership;
 mod meters;
 mod proposals;
+mod readiness;
 mod reads;
+mod rollback;
 pub(crate) mod roster;
 mod routines;
 mod service;
@@ -43,13 +45,14 @@ pub use self::leadership::Leadership;
 use self::meters::Meters;
 use self::proposals::Proposals;
 use self::reads::ReadRounds;
+use self::rollback::WitnessService;
 use self::roster::{RosterJob, RosterService};
 pub use self::routines::LeaderContext;
 use crate::error::Error;
-use crate::network::{Admission, Connect, PeerService, Peers, Standing, network};
+use crate::network::{Admission, Connect, LeaderContact, PeerService, Peers, Standing, network};
 use crate::node::service::{AdminService, IdentityService, KvService};
 use crate::options::{Defect, Options};
-use crate::proto::{AdminServer, IdentityServer, KvServer, PeerServer, RosterServer};
+use crate::proto::{AdminServer, IdentityServer, KvServer, PeerServer, RosterServer, WitnessServer};
 use crate::sessions::Sessions;
 use crate::storage::{Application, Raft, Stage, StateReader, Storage};
 
@@ -75,6 +78,8 @@ struct Inner {
     peers: Arc<Peers>,
     admission: Admission,
     standing: Standing,
+    contact: LeaderContact,
+    is_cut_off: watch::Sender<bool>,
     /// The random number of this directory.
     disk: u64,
     roster: mpsc::Sender<RosterJob>,
@@ -114,25 +119,32 @@ impl Node {
         let (mut log, machine) = storage
             .open(options.id, Arc::new(application))
             .map_err(|error| Error::Invalid(error.to_string()))?;
+        if let Some(entry) = log.lost_entry()? {
+            return Err(Error::Invalid(rollback::explain(options.id, entry)));
+        }
         let (reader, stage) = (machine.reader(), machine.stage());
         let (knowledge, has_new_data) = (machine.knowledge(), machine.has_new_data());
         let is_new = log.read_vote().await?.is_none();
-        let (summary, disks, roster_log) = (log.summary()?, log.open_disks().await?, log.clone());
+        let (summary, disks) = (log.summary()?, log.open_disks().await?);
         let (roster, requests) = mpsc::channel(1);
         let votes_from = Instant::now() + if is_new { Duration::ZERO } else { options.election_timeout };
         let connect: Connect = Arc::new(connect);
-        let peers = Arc::new(Peers::new(connect, options.heartbeat_interval, knowledge.clone()));
-        let network = network(peers.clone(), &options);
-        let starting = Raft::new(options.id, Arc::new(config), network, log, machine);
+        let peers = Arc::new(Peers::new(options.id, connect, options.heartbeat_interval, knowledge.clone()));
+        let (observed, leadership) = watch::channel(Leadership::Following { leader: None, term: 0 });
+        let network = network(peers.clone(), leadership.clone(), &options);
+        let starting = Raft::new(options.id, Arc::new(config), network, log.clone(), machine);
         let raft = DeterministicRng::<TokioRuntime>::scope(options.seed, starting).await;
         let raft = raft.map_err(|fatal| Error::Stopped(fatal.to_string()))?;
 
-        let (observed, leadership) = watch::channel(Leadership::Following { leader: None, term: 0 });
+        // By now, the engine has moved the end of the log up to the state, if that was ahead.
+        peers.acknowledgements.start_at(log.last_entry());
         let inner = Arc::new(Inner {
             calls: Semaphore::new(options.max_calls.max(1)),
             forwarder: Forwarder::new(peers.clone(), leadership.clone()),
             admission: Admission::new(raft.clone(), peers.clone()),
             standing: Standing::new(options.id, !summary.is_used),
+            contact: LeaderContact::default(),
+            is_cut_off: watch::Sender::new(false),
             disk: summary.identity.unwrap_or_default(),
             roster,
             cluster_id: watch::Sender::new(knowledge.borrow().applied),
@@ -154,7 +166,11 @@ impl Node {
         });
         let node = Self { inner };
         node.spawn_parts(observed);
-        node.spawn(node.clone().keep_roster(roster_log, disks, requests));
+        node.spawn(node.clone().keep_roster(log.clone(), disks, requests));
+        if summary.is_used {
+            node.spawn(node.clone().ask_witnesses());
+            node.spawn(node.clone().stop_on_rollback(log));
+        }
         node.on_leadership("cluster id", move |leader| leader.node().clone().assign_cluster_id(has_new_data));
         node.on_leadership("disk", |leader| leader.node().clone().leave_bad_disk());
         Ok(node)
@@ -175,6 +191,8 @@ impl Node {
         self.spawn(self.clone().purge_withheld());
         self.spawn(self.disk().clone().run(timeout * disk::TIMEOUTS_UNTIL_HUNG));
         self.spawn(self.clone().save_space());
+        self.spawn(self.clone().track_acknowledgements());
+        self.spawn(self.clone().track_readiness());
         self.spawn(self.inner.admission.clone().ask_members(timeout));
     }
 
@@ -196,6 +214,8 @@ impl Node {
             stage: stage.clone(),
             admission: admission.clone(),
             standing: standing.clone(),
+            peers: self.inner.peers.clone(),
+            contact: self.inner.contact.clone(),
             monitor: self.disk().clone(),
             votes_from: *votes_from,
             certified,
@@ -208,6 +228,7 @@ impl Node {
             .add_service(IdentityServer::new(IdentityService(self.clone())))
             .add_service(PeerServer::new(peer))
             .add_service(RosterServer::new(RosterService { node: self.clone(), certified }))
+            .add_service(WitnessServer::new(WitnessService(self.clone())))
             .add_service(KvServer::new(KvService::new(self.clone())))
             .add_service(AdminServer::new(AdminService::new(self.clone())))
     }
@@ -255,24 +276,32 @@ impl Node {
     /// Stops the node: its routines and tasks first, then the engine, with its files closed in good order, and then the
     /// connections to the peers. Calls that are in progress fail.
     pub async fn shutdown(&self) {
-        let Inner { stopping, tasks, raft, peers, .. } = &*self.inner;
+        let Inner { stopping, tasks, peers, .. } = &*self.inner;
         stopping.cancel();
         tasks.close();
         tasks.wait().await;
         self.inner.reads.close();
         self.inner.proposals.close();
-        if let Err(error) = raft.shutdown().await {
-            tracing::warn!("the engine did not stop in good order: {error}");
-        }
+        self.stop_engine().await;
         peers.close();
     }
 
-    /// Waits until the node cannot go on, and says why: it could not read or write its disk, or has lost its directory.
+    async fn stop_engine(&self) {
+        if let Err(error) = self.inner.raft.shutdown().await {
+            tracing::warn!("the engine did not stop in good order: {error}");
+        }
+    }
+
+    /// Waits until the node cannot go on, and says why: it could not read or write its disk, has lost its directory, or
+    /// runs on an old copy of it.
     pub async fn failed(&self) -> String {
         tokio::select! {
             biased;
             reason = self.inner.standing.lost() => reason,
-            reason = self.engine_failed() => reason,
+            reason = self.engine_failed() => {
+                let lost = self.inner.peers.acknowledgements.lost_entry();
+                lost.map_or(reason, |entry| rollback::explain(self.id(), entry))
+            }
         }
     }
 

@@ -26,7 +26,8 @@ impl std::fmt::Debug for Extras {
 }
 
 /// The pages of a node: `/health` is good on the leader alone, if the application serves; `/ready` is good while the node
-/// takes part; neither is while the disk hangs. `/metrics` has those of the application and those of the node.
+/// takes part; neither is while the disk hangs or a file is gone.
+/// `/metrics` has those of the application and those of the node.
 pub fn pages(node: &Node, Extras { metrics, serving }: Extras) -> Pages {
     let [health, ready, numbers] = [(); 3].map(|()| node.clone());
     let said =
@@ -37,7 +38,11 @@ pub fn pages(node: &Node, Extras { metrics, serving }: Extras) -> Pages {
             said(health.leadership().borrow().is_leading() && serving(), "leader", "not the leader")
         }),
         ready: Box::new(move || {
-            ready.disk().check().and_then(|()| said(ready.is_ready(), "ready", "not ready"))
+            ready.disk().check()?;
+            ready
+                .check_readiness()
+                .map(|()| "ready\n".to_owned())
+                .map_err(|reason| format!("not ready: {reason}"))
         }),
         metrics: Box::new(move || match numbers.metrics() {
             Ok(text) => Ok(metrics() + &text),

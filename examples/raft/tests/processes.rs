@@ -18,3 +18,5 @@ mod losses;
 mod operations;
 #[path = "processes/tls.rs"]
 mod tls;
+#[path = "processes/troubles.rs"]
+mod troubles;

@@ -5,7 +5,7 @@
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use common::testing::{Process, http, late_founder, length, without_environment};
+use common::testing::{Process, http, late_founder, length, troubles, without_environment};
 
 fn program() -> Command {
     without_environment(Command::new(env!("CARGO_BIN_EXE_tso")), "TSO_")
@@ -95,6 +95,16 @@ fn status_and_metrics_tell_of_a_leader_that_is_not_listed() {
             .any(|count| count != "0")
     };
     assert!(addresses[2..].iter().any(counts_calls));
+}
+
+#[test]
+fn status_and_metrics_tell_of_certificates() {
+    troubles::check_certificates(program, "raft");
+}
+
+#[test]
+fn a_node_notices_that_its_private_directory_is_gone() {
+    troubles::LoneNode::start(program, &[]).lose_directory();
 }
 
 #[test]

@@ -55,6 +55,8 @@ pub(crate) enum ClientCommand {
         #[arg(long, value_enum, default_value = "linearizable")]
         consistency: Freshness,
     },
+    /// Write the value of a key to a file, or to stdout for `-`, byte for byte.
+    GetFile { key: String, file: PathBuf },
     /// Delete a key.
     Delete { key: String },
     /// Compare and set: set the value of a key if it has the expected value.

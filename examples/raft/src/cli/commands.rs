@@ -10,7 +10,7 @@ use crate::cli::args::{ClientCommand, Freshness, MemberCommand};
 use crate::cli::config::Connection;
 use crate::cli::failure::Failure;
 use crate::cli::status;
-use common::output::result;
+use common::output::{result, write_value};
 
 /// Nodes refuse longer values.
 const MAX_VALUE_MIB: u64 = 1;
@@ -47,6 +47,11 @@ pub(crate) async fn run(
                 None => result("no value"),
             };
         }
+        ClientCommand::GetFile { key, file } => {
+            let found = client.get(key.clone(), Consistency::Linearizable).await.map_err(Failure::Read)?;
+            let value = found.value.ok_or(Failure::NoValue(key))?;
+            write_value(&file, &value).map_err(|error| Failure::Output { file, error })?;
+        }
         ClientCommand::Delete { key } => {
             let written = client.delete(key).await?;
             result(if written.done { "deleted" } else { "no value" });
@@ -81,7 +86,10 @@ async fn watch(client: &Client, prefix: String, count: Option<u64>) -> Result<()
     result(&format!("watching after revision {}", watch.revision()));
     let mut seen = 0;
     while count.is_none_or(|count| seen < count) {
-        let change = watch.next().await.map_err(Failure::Read)?;
+        let change = watch.next().await.map_err(|error| match error {
+            raft::Error::NotLeader { .. } => Failure::CutOff,
+            error => Failure::Read(error),
+        })?;
         seen += 1;
         let what = match change.value {
             Some(value) => format!("{} = {}", text(&change.key), text(&value)),

@@ -84,6 +84,19 @@ impl Connection {
         if self.nodes.is_empty() {
             return Err(Failure::Usage("no nodes: set --nodes 1=host:port,.. or RAFT_NODES".into()));
         }
+        Ok(Client::builder()
+            .nodes(self.nodes.clone())
+            .timeout(self.timeout)
+            .connections(self.options()?)
+            .build()?)
+    }
+
+    /// Asks these nodes for the problems of their machines. Returns a line for each.
+    pub(crate) async fn problems(&self, nodes: Vec<(u32, String)>) -> Result<Vec<String>, Failure> {
+        Ok(common::diagnosis::report(self.options()?.timeout(self.timeout).node_map(nodes)).await)
+    }
+
+    fn options(&self) -> Result<gorums::ConfigurationBuilder, Failure> {
         let mut connections = gorums::Configuration::builder();
         if let Some(id) = self.cluster_id {
             connections = connections.cluster_id(id);
@@ -91,10 +104,6 @@ impl Connection {
         if let Some(tls) = self.tls.tls().map_err(|missing| Failure::Usage(missing.to_owned()))? {
             connections = tls.connect(connections)?;
         }
-        Ok(Client::builder()
-            .nodes(self.nodes.clone())
-            .timeout(self.timeout)
-            .connections(connections)
-            .build()?)
+        Ok(connections)
     }
 }

@@ -32,6 +32,14 @@ pub(crate) enum Failure {
     Start { data: PathBuf, reason: String },
     #[error("cannot read {}: {error}", .file.display())]
     File { file: PathBuf, error: io::Error },
+    #[error("cannot write {}: {error}", .file.display())]
+    Output { file: PathBuf, error: io::Error },
+    #[error("the key {0:?} has no value")]
+    NoValue(String),
+    #[error(
+        "the node of this watch is removed or cut off, so it may miss changes: read again, and watch again"
+    )]
+    CutOff,
     #[error("cannot listen on {address}: {error}")]
     Http { address: String, error: io::Error },
     #[error("cannot read from the terminal: {0}")]

@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 
+use common::diagnosis::Checks;
 use common::{Tls, descriptors, http, output, terminate};
 use gorums::Server;
 use raft::{Extras, NoApplication, Node, Options, Storage};
@@ -26,7 +27,9 @@ pub(crate) async fn run(options: Serve, connection: Connection) -> Result<ExitCo
     let node = Node::start(node_options(id, address, &options, &connection), storage, connect, NoApplication)
         .await
         .map_err(|error| cannot_start(error.to_string()))?;
-    let server = Server::builder().max_connections(descriptors::max_connections());
+    let checks = Checks::new(node.disk(), tls.as_ref());
+    let server =
+        Server::builder().max_connections(descriptors::max_connections()).add_service(checks.service());
     let mut server = node.add_services(server, tls.is_some());
     if let Some(tls) = &tls {
         server = tls.accept(server)?;
@@ -48,12 +51,15 @@ pub(crate) async fn run(options: Serve, connection: Connection) -> Result<ExitCo
     output::result(&format!("listening on {}", bound.local_addr()));
     let serving = tokio::spawn(bound.serve());
     if let Some(listener) = http {
-        tokio::spawn(http::serve(listener, raft::pages(&node, Extras::default())));
+        let checks = checks.clone();
+        let extras = Extras { metrics: Box::new(move || checks.metrics("raft")), ..Extras::default() };
+        tokio::spawn(http::serve(listener, raft::pages(&node, extras)));
     }
 
     let failure = tokio::select! {
         () = requested => None,
         () = terminate::stdin_closed(), if options.until_stdin_closes => None,
+        never = checks.log() => match never {},
         reason = node.failed() => Some(Failure::Stopped(reason)),
     };
     handle.shutdown().await;

@@ -36,14 +36,13 @@ pub(crate) async fn print(client: &Client, connection: &Connection) -> Result<()
         rows.push(row);
     }
     result(&table(&rows));
-    for (id, _, status) in &asked {
-        if let Err(error) = status {
-            result(&format!("node {id}: {}", reason(error)));
-        }
+    for problem in problems(&asked, connection).await? {
+        result(&problem);
     }
     let leader = asked.iter().filter_map(|(_, _, status)| status.as_ref().ok());
     let Some(leader) = leader.filter(|status| status.role == "leader").max_by_key(|status| status.term)
     else {
+        result("no node that has answered leads");
         return Ok(());
     };
     result("");
@@ -70,11 +69,22 @@ pub(crate) async fn health(client: &Client, connection: &Connection) -> Result<(
     let asked = ask(client, connection).await?;
     let leader =
         asked.iter().filter_map(|(_, _, status)| status.as_ref().ok()).find(|status| status.confirmed);
-    match leader {
-        Some(leader) => result(&format!("node {} leads in term {}", leader.node, leader.term)),
-        None => return Err(Failure::Unhealthy),
-    };
+    let leader = leader.ok_or(Failure::Unhealthy)?;
+    result(&format!("node {} leads in term {}", leader.node, leader.term));
     Ok(())
+}
+
+/// A line for each node that has not answered, and for each problem of the others.
+async fn problems(asked: &[Answer], connection: &Connection) -> Result<Vec<String>, Failure> {
+    let (mut lines, mut answered) = (Vec::new(), Vec::new());
+    for (id, address, status) in asked {
+        match status {
+            Ok(_) => answered.push((*id, address.clone())),
+            Err(error) => lines.push(format!("node {id}: {}", reason(error))),
+        }
+    }
+    lines.extend(connection.problems(answered).await?);
+    Ok(lines)
 }
 
 /// Asks the listed nodes, and then the other members that they name. Fails if the nodes are of different clusters.
@@ -107,7 +117,7 @@ async fn ask_each(client: &Client) -> Vec<Answer> {
 
 fn reason(error: &Error) -> String {
     match error {
-        Error::Call(error) => error.kind().to_string(),
+        Error::Call(error) => common::diagnosis::cause(error),
         error => error.to_string(),
     }
 }

@@ -106,10 +106,11 @@ impl Directory {
         nodes[self.next.fetch_add(1, Relaxed) % nodes.len()].clone()
     }
 
-    /// A configuration of the next node alone.
-    pub(crate) fn one(&self) -> Configuration {
-        let next = self.next();
-        self.known().configuration.only([next.id()])
+    /// A configuration of each node alone, beginning with the next one.
+    pub(crate) fn each(&self) -> impl Iterator<Item = Configuration> + use<> {
+        let all = self.known().configuration.clone();
+        let first = self.next.fetch_add(1, Relaxed) % all.len();
+        (first..all.len()).chain(0..first).map(move |index| all.only([all.nodes()[index].id()]))
     }
 
     pub(crate) fn node(&self, id: u32) -> Option<Node> {

@@ -43,8 +43,8 @@ impl Watch {
     ///
     /// # Errors
     ///
-    /// [`Error::Lagged`] if changes were missed, and others when the node goes away. Nothing comes after an error: read
-    /// again, and watch again.
+    /// [`Error::Lagged`] if changes were missed, [`Error::NotLeader`] if the node is removed or cut off, and others when it
+    /// goes away. Nothing comes after an error: read again, and watch again.
     ///
     /// # Cancel safety
     ///

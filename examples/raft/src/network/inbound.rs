@@ -1,16 +1,20 @@
 //! What a node does with the messages of its peers.
 
 use std::io;
+use std::sync::Arc;
 
 use common::monitor::Monitor;
 use gorums::{ServerContext, Status};
 use gorums_openraft::in_turn;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::RaftError;
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use tokio::time::{Instant, sleep_until};
 
 use crate::convert::{self, Malformed};
 use crate::network::admission::Admission;
+use crate::network::contact::LeaderContact;
+use crate::network::peers::Peers;
 use crate::network::standing::Standing;
 use crate::proto::{
     AppendReply, AppendRequest, Ballot, Peer, SnapshotChunk, SnapshotReply, TransferReply, TransferRequest,
@@ -26,6 +30,8 @@ pub(crate) struct PeerService {
     pub(crate) stage: Stage,
     pub(crate) admission: Admission,
     pub(crate) standing: Standing,
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) contact: LeaderContact,
     pub(crate) monitor: Monitor,
     /// Before this, the node votes only if the leader itself has asked for the election.
     pub(crate) votes_from: Instant,
@@ -43,7 +49,15 @@ impl PeerService {
         self.standing.check(ctx, needs_log)?;
         self.admission.check(ctx, sender.unwrap_or_default().node)?;
         self.standing.join();
-        Ok(())
+        self.peers.acknowledgements.merge_attached(ctx.metadata());
+        self.check_rollback()
+    }
+
+    fn check_rollback(&self) -> Result<(), Status> {
+        match self.peers.acknowledgements.lost_entry() {
+            Some(_) => Err(Status::failed_precondition("this node runs on an old copy of its directory")),
+            None => Ok(()),
+        }
     }
 }
 
@@ -66,10 +80,17 @@ fn disk(error: &io::Error) -> Status {
 impl Peer for PeerService {
     async fn append(&self, ctx: &ServerContext, request: AppendRequest) -> Result<AppendReply, Status> {
         self.check(ctx, request.leader, false)?;
-        let request = request.try_into().map_err(malformed)?;
+        let request: AppendEntriesRequest<Types> = request.try_into().map_err(malformed)?;
+        let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
         let response = in_turn(ctx, self.raft.append_entries(request)).await;
         let response = response.map_err(|error| stopped(&error))?;
-        Ok(AppendReply { free_bytes: self.monitor.free(), ..response.into() })
+        if matches!(response, AppendEntriesResponse::Success) {
+            self.peers.acknowledgements.record_own(last);
+            self.contact.record(ctx.metadata());
+        }
+        // The leader must not count on deleted files for new values.
+        let free_bytes = if self.monitor.check_present().is_ok() { self.monitor.free() } else { Some(0) };
+        Ok(AppendReply { free_bytes, ..response.into() })
     }
 
     async fn request_vote(&self, ctx: &ServerContext, request: VoteRequest) -> Result<VoteReply, Status> {
@@ -78,6 +99,7 @@ impl Peer for PeerService {
         if !request.transfer {
             // If it were refused, the candidate would wait for another election timeout before it asks again.
             sleep_until(self.votes_from).await;
+            self.check_rollback()?;
         }
         let trial = request.trial;
         let request = request.try_into().map_err(malformed)?;
@@ -105,8 +127,12 @@ impl Peer for PeerService {
         let meta = meta.try_into().map_err(malformed)?;
         let _kept = self.stage.keep(transfer).ok_or_else(out_of_turn)?;
         let snapshot = Snapshot { meta, snapshot: SnapshotData::Staged(transfer) };
+        let last = snapshot.meta.last_log_id;
         let response = self.raft.install_full_snapshot(leader, snapshot).await;
         let response = response.map_err(|error| Status::unavailable(error.to_string()))?;
+        if response.vote == leader {
+            self.peers.acknowledgements.record_own(last);
+        }
         Ok(SnapshotReply { vote: Some((&response.vote).into()) })
     }
 

@@ -11,13 +11,15 @@ use openraft::raft::{
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use prost::Message;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 
 use crate::cluster_id::Assignment;
 use crate::convert::{self, Malformed, vote_request};
 use crate::network::admission::introduction;
+use crate::network::contact::mark_unconfirmed;
 use crate::network::peers::{Peers, Release};
 use crate::network::standing::mark_veteran;
+use crate::node::Leadership;
 use crate::options::{Defect, Options};
 use crate::proto::{PeerNodeClient, SnapshotChunk, TransferRequest};
 use crate::storage::{Position, Snapshot, SnapshotData};
@@ -29,7 +31,11 @@ const WITHOUT_LIMITS: Duration = Duration::from_secs(5);
 type RpcError = RPCError<Types>;
 
 /// The network of the engine.
-pub(crate) fn network(peers: Arc<Peers>, options: &Options) -> Network<Types, PeerTransport> {
+pub(crate) fn network(
+    peers: Arc<Peers>,
+    leadership: watch::Receiver<Leadership>,
+    options: &Options,
+) -> Network<Types, PeerTransport> {
     let turn = options.has(Defect::SerialSends).then(|| Arc::new(Semaphore::new(1)));
     let (snapshot_chunk, has_one_order) = (options.snapshot_chunk, options.has(Defect::OneOrder));
     let network = Network::new(move |&target, member| {
@@ -39,6 +45,7 @@ pub(crate) fn network(peers: Arc<Peers>, options: &Options) -> Network<Types, Pe
             target,
             node,
             peers: peers.clone(),
+            leadership: leadership.clone(),
             snapshot_chunk,
             turn: turn.clone(),
             has_one_order,
@@ -53,6 +60,7 @@ pub(crate) struct PeerTransport {
     target: Id,
     node: Node,
     peers: Arc<Peers>,
+    leadership: watch::Receiver<Leadership>,
     snapshot_chunk: usize,
     /// With the defect of serial sends, only its holder may send.
     turn: Option<Arc<Semaphore>>,
@@ -61,6 +69,7 @@ pub(crate) struct PeerTransport {
 
 impl PeerTransport {
     async fn send<Req, Resp>(&self, rpc: Rpc<Req, Resp>, mut call: Call) -> Result<Resp, RpcError> {
+        let is_control = call.lane == Lane::Control;
         if self.has_one_order {
             call.lane = Lane::Log;
         }
@@ -71,6 +80,12 @@ impl PeerTransport {
         let mut metadata = introduction(&self.peers.knowledge);
         if self.peers.veterans.borrow().contains(&self.target) {
             mark_veteran(&mut metadata);
+        }
+        if is_control {
+            self.peers.acknowledgements.attach_to(&mut metadata);
+        }
+        if !self.leadership.borrow().is_leading() {
+            mark_unconfirmed(&mut metadata);
         }
         let rpc = rpc.options(call.options()).metadata(metadata);
         rpc.await.map_err(|error| rpc_error(&error))

@@ -9,6 +9,7 @@ use gorums::{Backoff, ConfigError, Configuration, ConfigurationBuilder, Node};
 use tokio::sync::watch;
 
 use crate::cluster_id::SharedKnowledge;
+use crate::network::acknowledgements::Acknowledgements;
 use crate::proto::Member;
 use crate::types::Id;
 
@@ -35,6 +36,7 @@ pub(crate) struct Peers {
     pub(crate) withheld: watch::Sender<u64>,
     /// The voters that are known to have taken part, and so must have a log.
     pub(crate) veterans: watch::Sender<BTreeSet<Id>>,
+    pub(crate) acknowledgements: Acknowledgements,
 }
 
 struct Link {
@@ -45,7 +47,12 @@ struct Link {
 }
 
 impl Peers {
-    pub(crate) fn new(connect: Connect, heartbeat_interval: Duration, knowledge: SharedKnowledge) -> Self {
+    pub(crate) fn new(
+        id: Id,
+        connect: Connect,
+        heartbeat_interval: Duration,
+        knowledge: SharedKnowledge,
+    ) -> Self {
         Self {
             links: Mutex::default(),
             connect,
@@ -53,6 +60,7 @@ impl Peers {
             knowledge,
             withheld: watch::Sender::new(0),
             veterans: watch::Sender::default(),
+            acknowledgements: Acknowledgements::new(id),
         }
     }
 

@@ -1,4 +1,5 @@
-//! What a node does about a disk that hangs or is nearly full: as the leader, it hands over to a voter with a better one.
+//! What a node does about a disk that hangs, is nearly full or has lost its files: as the leader, it hands over to a voter
+//! with a better one.
 
 use common::monitor::{Monitor, Reservation};
 use futures_util::StreamExt;
@@ -26,6 +27,9 @@ impl Node {
 
     /// Reserves room for the value of a change. A deletion needs none.
     pub(super) fn reserve_room(&self, change: &Change) -> Result<Reservation, Error> {
+        if let Err(reason) = self.disk().check_present() {
+            return Err(Error::Invalid(format!("node {}: {reason}", self.id())));
+        }
         let bytes = match change {
             Change::Put(put) => put.key.len() + put.value.len(),
             Change::CompareAndSwap(swap) => {
@@ -34,7 +38,9 @@ impl Node {
             Change::Delete(_) => 0,
         };
         let free = self.disk().free().into_iter().chain(self.free_at_followers()).min();
-        self.disk().admit_within(free, COPIES * bytes, false).map_err(|full| Error::Invalid(full.to_string()))
+        self.disk()
+            .admit_within(free, COPIES * bytes, false)
+            .map_err(|full| Error::Invalid(format!("{full}. `status` names the node and its problem")))
     }
 
     /// The most bytes that fit on enough followers to make a majority with this node.
@@ -48,7 +54,7 @@ impl Node {
     /// Waits for a change of the members unless the disk hangs. The engine may then never answer, and the caller needs its time
     /// for another node.
     pub(super) async fn unless_hung<T>(&self, change: impl Future<Output = T>) -> Result<T, Error> {
-        self.disk().check().map_err(|_| self.hinted(Error::NotLeader { leader: None }))?;
+        self.disk().check_responsive().map_err(|_| self.hinted(Error::NotLeader { leader: None }))?;
         tokio::select! {
             biased;
             changed = change => Ok(changed),

@@ -62,15 +62,6 @@ impl Node {
             && (metrics.last_quorum_acked.is_some_and(|at| at.elapsed() < timeout) || is_alone(&metrics))
     }
 
-    /// Whether the node takes part: it knows the leader, and leads for certain if that is itself.
-    pub fn is_ready(&self) -> bool {
-        match &*self.inner.leadership.borrow() {
-            Leadership::Leading { .. } => true,
-            Leadership::Following { leader, .. } => leader.is_some(),
-            Leadership::Unconfirmed { .. } => false,
-        }
-    }
-
     /// How many calls of clients are in progress.
     pub fn waiting(&self) -> usize {
         self.inner.options.max_calls.max(1) - self.inner.calls.available_permits()

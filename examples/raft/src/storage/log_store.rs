@@ -82,6 +82,19 @@ impl LogStore {
         self.perform(move |tables| tables.save_disks(&disks)).await
     }
 
+    pub(crate) fn last_entry(&self) -> Option<LogId> {
+        self.shared.tail().last
+    }
+
+    /// The entry by which this log was found to be an old copy.
+    pub(crate) fn lost_entry(&self) -> io::Result<Option<LogId>> {
+        self.shared.tables.lost_entry()
+    }
+
+    pub(crate) async fn save_lost_entry(&self, entry: LogId) -> io::Result<()> {
+        self.perform(move |tables| tables.save_lost_entry(&entry)).await
+    }
+
     async fn submit(&self, job: Job) -> io::Result<()> {
         self.jobs.send(job).await.map_err(|_| io::Error::other("the thread of the log has ended"))
     }

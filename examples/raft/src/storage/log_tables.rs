@@ -20,6 +20,8 @@ const NODE: &str = "node";
 const IDENTITY: &str = "identity";
 /// Release 0.1.2 ignores it.
 const DISKS: &str = "disks";
+/// An acknowledged entry that the log lacks. Releases up to 0.1.3 ignore it.
+const LOST: &str = "lost";
 const VOTE: &str = "vote";
 const PURGED: &str = "purged";
 const COMMITTED: &str = "committed";
@@ -126,6 +128,14 @@ impl LogTables {
 
     pub(crate) fn save_disks(&self, disks: &proto::Disks) -> io::Result<()> {
         self.put_meta(true, DISKS, &disks.encode_to_vec())
+    }
+
+    pub(crate) fn lost_entry(&self) -> io::Result<Option<LogId>> {
+        Ok(message::<proto::LogId>(&self.database, LOST)?.map(Into::into))
+    }
+
+    pub(crate) fn save_lost_entry(&self, entry: &LogId) -> io::Result<()> {
+        self.put_meta(true, LOST, &proto::LogId::from(entry).encode_to_vec())
     }
 
     pub(crate) fn committed(&self) -> io::Result<Option<LogId>> {

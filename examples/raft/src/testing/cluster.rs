@@ -182,6 +182,18 @@ impl Cluster {
         self.disks.insert(id, Default::default());
     }
 
+    /// Copies the log and the state of a node, as a snapshot of its volume does.
+    pub fn copy_disks(&self, id: Id) -> (Disk, Disk) {
+        let (log, state) = &self.disks[&id];
+        (Disk::with_bytes(log.bytes()), Disk::with_bytes(state.bytes()))
+    }
+
+    /// Kills a node, and replaces its disks with a copy.
+    pub async fn restore(&mut self, id: Id, copy: (Disk, Disk)) {
+        self.kill(id).await;
+        self.disks.insert(id, copy);
+    }
+
     /// The disk with the log of a node.
     pub fn log_disk(&self, id: Id) -> &Disk {
         &self.disks[&id].0

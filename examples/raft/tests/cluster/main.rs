@@ -13,6 +13,8 @@ mod lanes;
 mod leadership;
 mod membership;
 mod power;
+mod readiness;
 mod releases;
+mod restored;
 mod store;
 mod wiped;

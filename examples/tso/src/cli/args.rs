@@ -58,6 +58,19 @@ impl Connection {
         if self.nodes.is_empty() {
             return Err(Failure::Usage("no nodes: set --nodes 1=host:port,.. or TSO_NODES".into()));
         }
+        Ok(Client::builder()
+            .nodes(self.nodes.clone())
+            .timeout(self.timeout)
+            .connections(self.options()?)
+            .build()?)
+    }
+
+    /// Asks these nodes for the problems of their machines. Returns a line for each.
+    pub(crate) async fn problems(&self, nodes: Vec<(u32, String)>) -> Result<Vec<String>, Failure> {
+        Ok(common::diagnosis::report(self.options()?.timeout(self.timeout).node_map(nodes)).await)
+    }
+
+    fn options(&self) -> Result<gorums::ConfigurationBuilder, Failure> {
         let mut connections = gorums::Configuration::builder();
         if let Some(id) = self.cluster_id {
             connections = connections.cluster_id(id);
@@ -65,11 +78,7 @@ impl Connection {
         if let Some(tls) = self.tls()? {
             connections = tls.connect(connections)?;
         }
-        Ok(Client::builder()
-            .nodes(self.nodes.clone())
-            .timeout(self.timeout)
-            .connections(connections)
-            .build()?)
+        Ok(connections)
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 
+use common::advice::for_operators;
 use common::output::result;
 use tso::proto::TsoStatus;
 use tso::{Client, Timestamp};
@@ -29,11 +30,13 @@ fn line(stamp: Timestamp) -> String {
 /// Prints a line for each listed node, and for a leader that they name. Fails if none serves, or if they are of different clusters.
 pub(crate) async fn status(connection: &Connection) -> Result<ExitCode, Failure> {
     let client = connection.client()?;
-    let mut statuses = print_each(&client).await;
+    let mut statuses = print_each(&client, connection).await?;
     let leader = statuses.iter().filter_map(|status| status.leader.clone()).max_by_key(|leader| leader.epoch);
     if let Some(leader) = leader.filter(|leader| connection.nodes.iter().all(|(id, _)| *id != leader.node)) {
         let (nodes, cluster_id) = (vec![(leader.node, leader.address)], client.cluster_id().await?);
-        statuses.extend(print_each(&Connection { nodes, cluster_id, ..connection.clone() }.client()?).await);
+        statuses.extend(
+            print_each(&Connection { nodes, cluster_id, ..connection.clone() }.client()?, connection).await?,
+        );
     }
     let serving = statuses.iter().any(|status| status.phase == "serving");
     if serving && let Err(error @ tso::Error::Invalid(_)) = client.cluster_id().await {
@@ -43,16 +46,20 @@ pub(crate) async fn status(connection: &Connection) -> Result<ExitCode, Failure>
     Ok(if serving { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Prints a line for each node of the client, and returns the answers.
-async fn print_each(client: &Client) -> Vec<TsoStatus> {
-    let mut statuses = Vec::new();
+/// Prints a line for each node of the client and for each of their problems, and returns the answers.
+async fn print_each(client: &Client, connection: &Connection) -> Result<Vec<TsoStatus>, Failure> {
+    let (mut statuses, mut answered) = (Vec::new(), Vec::new());
     for (id, address) in client.nodes() {
         let status = client.status(id).await;
-        let said = status.as_ref().map_or_else(|error| format!("{error:#}"), describe);
+        let said = status.as_ref().map_or_else(|error| for_operators(&format!("{error:#}")), describe);
         result(&format!("node {id}  {address}  {said}"));
+        answered.extend(status.is_ok().then_some((id, address)));
         statuses.extend(status);
     }
-    statuses
+    for problem in connection.problems(answered).await? {
+        result(&problem);
+    }
+    Ok(statuses)
 }
 
 fn describe(status: &TsoStatus) -> String {

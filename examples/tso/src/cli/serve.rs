@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 
+use common::diagnosis::Checks;
 use common::{Tls, descriptors, http, output, terminate};
 use gorums::Server;
 use raft::{Extras, Storage, pages};
@@ -33,7 +34,9 @@ pub(crate) async fn run(options: Serve, connection: Connection) -> Result<ExitCo
     let node = TsoNode::start(raft, storage, connect, how, defect).await;
     let node = node.map_err(|error| cannot_start(error.to_string()))?;
 
-    let server = Server::builder().max_connections(descriptors::max_connections());
+    let checks = Checks::new(node.raft().disk(), tls.as_ref());
+    let server =
+        Server::builder().max_connections(descriptors::max_connections()).add_service(checks.service());
     let mut server = node.add_services(server, tls.is_some(), options.allow_faults);
     if let Some(tls) = &tls {
         server = tls.accept(server)?;
@@ -55,8 +58,9 @@ pub(crate) async fn run(options: Serve, connection: Connection) -> Result<ExitCo
     let serving = tokio::spawn(bound.serve());
     if let Some(listener) = http {
         let [oracle, health] = [(); 2].map(|()| node.clone());
+        let checks = checks.clone();
         let extras = Extras {
-            metrics: Box::new(move || oracle.metrics()),
+            metrics: Box::new(move || oracle.metrics() + &checks.metrics("raft")),
             serving: Box::new(move || health.is_serving()),
         };
         tokio::spawn(http::serve(listener, pages(node.raft(), extras)));
@@ -65,6 +69,7 @@ pub(crate) async fn run(options: Serve, connection: Connection) -> Result<ExitCo
     let failure = tokio::select! {
         () = requested => None,
         () = terminate::stdin_closed(), if options.until_stdin_closes => None,
+        never = checks.log() => match never {},
         reason = node.raft().failed() => Some(raft::Error::Stopped(reason)),
     };
     handle.shutdown().await;

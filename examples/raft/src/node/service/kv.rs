@@ -1,7 +1,9 @@
 //! The key-value store, as a node serves it.
 
 use std::future::Future;
+use std::pin::pin;
 
+use futures_util::FutureExt;
 use gorums::{ServerContext, Status, Updates};
 use gorums_openraft::in_turn;
 use tokio::sync::broadcast::error::RecvError;
@@ -134,12 +136,18 @@ impl Kv for KvService {
         mut updates: Updates<WatchEvent>,
     ) -> Result<(), Status> {
         ctx.release();
+        let no_leader = || Err(Error::NotLeader { leader: None }.into());
+        let mut cut_off = pin!(self.node.cut_off());
+        if cut_off.as_mut().now_or_never().is_some() {
+            return no_leader();
+        }
         let (start, mut feed) = self.node.reader().watch().map_err(Error::from)?;
         updates.send(WatchEvent { revision: start, key: None, value: None }).await?;
         loop {
             let happened = tokio::select! {
                 biased;
                 happened = feed.recv() => happened,
+                () = &mut cut_off => return no_leader(),
                 () = ctx.cancelled() => return Err(Status::cancelled("nobody watches any more")),
             };
             let changes = match happened {

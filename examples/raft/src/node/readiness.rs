@@ -1,0 +1,60 @@
+//! Whether a node takes part in its cluster.
+
+use openraft::async_runtime::watch::WatchReceiver;
+use tokio::time::sleep;
+
+use crate::node::{Leadership, Node};
+
+/// A follower is ready for so many election timeouts after an append: the longest time that it waits for a leader.
+const TIMEOUTS_UNTIL_UNREADY: u32 = 2;
+/// A node is cut off once it has not been ready for so many election timeouts. An election takes fewer.
+const TIMEOUTS_UNTIL_CUT_OFF: u32 = 5;
+
+impl Node {
+    /// Whether the node takes part: it is a member, and either is the confirmed leader, or has accepted an append of that
+    /// leader within two election timeouts.
+    pub fn is_ready(&self) -> bool {
+        self.check_readiness().is_ok()
+    }
+
+    /// Fails with the reason unless the node [is ready](Self::is_ready).
+    pub(crate) fn check_readiness(&self) -> Result<(), &'static str> {
+        if self.inner.raft.metrics().borrow_watched().membership_config.get_node(&self.id()).is_none() {
+            return Err("this node is not a member");
+        }
+        let lately = self.inner.options.election_timeout * TIMEOUTS_UNTIL_UNREADY;
+        match &*self.inner.leadership.borrow() {
+            Leadership::Leading { .. } => Ok(()),
+            Leadership::Unconfirmed { .. } => Err("no quorum confirms that this node leads"),
+            Leadership::Following { leader: None, .. } => Err("no leader is known"),
+            Leadership::Following { .. } if self.inner.contact.is_within(lately) => Ok(()),
+            Leadership::Following { .. } => Err("this node gets no entries from a leader with a quorum"),
+        }
+    }
+
+    /// Waits until the node has not been ready for so long that its state may be far behind.
+    pub(super) async fn cut_off(&self) {
+        let mut changes = self.inner.is_cut_off.subscribe();
+        // The flag stays set for up to an election timeout after the node is ready again.
+        while !*changes.borrow_and_update() || self.is_ready() {
+            // The node has the sender.
+            let _ = changes.changed().await;
+        }
+    }
+
+    /// Checks once in each election timeout whether the node is cut off.
+    pub(super) async fn track_readiness(self) {
+        let mut failures = 0_u32;
+        loop {
+            sleep(self.inner.options.election_timeout).await;
+            let readiness = self.check_readiness();
+            failures = if readiness.is_ok() { 0 } else { failures.saturating_add(1) };
+            let is_cut_off = failures > TIMEOUTS_UNTIL_CUT_OFF;
+            match (self.inner.is_cut_off.send_replace(is_cut_off), readiness) {
+                (false, Err(reason)) if is_cut_off => tracing::warn!("not ready: {reason}"),
+                (true, Ok(())) => tracing::info!("this node is ready"),
+                _ => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! A node on an old copy of its directory never takes part once a peer can tell.
+
+use gorums::testing::Traffic;
+use raft::testing::{Cluster, Links};
+use raft::{Consistency, NoApplication, Node, Options, Storage};
+use tokio::time::{sleep, timeout};
+
+use crate::common::SECOND;
+
+async fn put(cluster: &Cluster, value: &'static str) {
+    cluster.client_of([cluster.leader().await]).put("k", value).await.unwrap();
+    sleep(SECOND).await;
+}
+
+async fn assert_value(cluster: &Cluster, expected: &str) {
+    let client = cluster.client_of([cluster.leader().await]);
+    assert_eq!(client.get("k", Consistency::Linearizable).await.unwrap().value.unwrap(), expected);
+}
+
+/// Nodes 1, the leader, and 2 have acknowledged a write while node 3 was down. Then one of them is down, and has lost it.
+async fn rolled_back(id: u32) -> Cluster {
+    let mut cluster = Cluster::builder(3).start().await;
+    put(&cluster, "old").await;
+    assert_eq!(cluster.leader().await, 1);
+    let copy = cluster.copy_disks(id);
+    cluster.stop(3).await;
+    put(&cluster, "acknowledged").await;
+    cluster.restore(id, copy).await;
+    cluster
+}
+
+async fn assert_found_out(node: &Node, seconds: u32) {
+    let reason = timeout(seconds * SECOND, node.failed()).await.expect("it finds out");
+    assert!(reason.contains("gone back in time") && reason.contains("member replace"), "{reason}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn neither_a_follower_nor_the_leader_gets_to_vote() {
+    for (restored, witness) in [(2, 1), (1, 2)] {
+        let mut cluster = rolled_back(restored).await;
+        assert_found_out(&cluster.start(restored).await, 1).await;
+        cluster.stop(witness).await;
+        cluster.start(3).await;
+        sleep(10 * SECOND).await;
+        assert!(!cluster.nodes().any(Node::is_ready));
+        cluster.start(witness).await;
+        assert_value(&cluster, "acknowledged").await;
+
+        let (log, state) = cluster.copy_disks(restored);
+        let storage = Storage::on(log.backend(), state.backend()).unwrap();
+        let links = cluster.links().from(restored);
+        let options = Options::new(restored, Links::address(restored));
+        let again =
+            Node::start(options, storage, move |builder| builder.connector(links.clone()), NoApplication)
+                .await;
+        assert!(again.unwrap_err().to_string().contains("gone back in time"), "a restart does not hide it");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_later_leader_tells_a_node_that_started_out_of_reach() {
+    let mut cluster = rolled_back(2).await;
+    for id in [3, 1] {
+        cluster.stop(id).await;
+        cluster.start(id).await;
+        sleep(10 * SECOND).await;
+    }
+    cluster.links().set_around(2, Traffic::Hold);
+    let restored = cluster.start(2).await;
+    sleep(3 * SECOND).await;
+    cluster.links().set_around(2, Traffic::Forward);
+    assert_found_out(&restored, 10).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_whole_cluster_is_restored_from_copies_of_different_ages() {
+    let (mut cluster, mut copies) = (Cluster::builder(3).start().await, Vec::new());
+    for id in 1..=3 {
+        put(&cluster, "copied").await;
+        copies.push((id, cluster.copy_disks(id)));
+    }
+    put(&cluster, "later").await;
+    for (id, copy) in copies {
+        cluster.restore(id, copy).await;
+    }
+    for id in 1..=3 {
+        cluster.start(id).await;
+    }
+    sleep(10 * SECOND).await;
+    assert!(cluster.nodes().all(Node::is_ready));
+    assert_value(&cluster, "copied").await;
+}
+
+/// The followers alone can commit an entry. If the leader then loses it, it has broken no promise.
+#[tokio::test(start_paused = true)]
+async fn a_leader_may_lose_a_committed_entry_that_it_has_not_synced() {
+    let mut cluster = Cluster::builder(3).start().await;
+    put(&cluster, "old").await;
+    let (copy, log) = (cluster.copy_disks(1), cluster.node(1).disk().files().remove(0));
+    let committed = cluster.node(2).status().committed;
+    tokio::spawn(async move { log.hang(4 * SECOND).await });
+    put(&cluster, "new").await;
+    assert!(cluster.node(2).status().committed > committed);
+    cluster.restore(1, copy).await;
+    cluster.start(1).await;
+    sleep(10 * SECOND).await;
+    assert!(cluster.nodes().all(Node::is_ready));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_id_of_a_removed_node_may_come_back_with_a_new_directory() {
+    let mut cluster = Cluster::builder(3).start().await;
+    put(&cluster, "old").await;
+    let client = cluster.client_of([1]);
+    client.remove(3).await.unwrap();
+    cluster.wipe(3).await;
+    sleep(SECOND).await;
+    cluster.start(3).await;
+    client.add_learner(3, Links::address(3)).await.unwrap();
+    client.promote(3).await.unwrap();
+    cluster.kill(3).await;
+    cluster.start(3).await;
+    sleep(3 * SECOND).await;
+    assert!(cluster.nodes().all(Node::is_ready));
+}
