@@ -66,6 +66,9 @@ fn run(mut args: Args) -> Result<ExitCode, Failure> {
         Some(Command::PutFile { key, file }) => {
             runtime.block_on(client::put_file(&args.connection, key, &file))
         }
+        Some(Command::GetFile { key, file }) => {
+            runtime.block_on(client::get_file(&args.connection, key, file))
+        }
         Some(Command::Health) => runtime.block_on(client::health(&args.connection)),
         Some(Command::Restore { file }) => runtime.block_on(backup::restore(&args.connection, &file)),
         Some(Command::Bench(options)) => runtime.block_on(client::bench(options, &args.connection)),

@@ -3,6 +3,7 @@
 //! One thread does all writes. It commits all queued writes in one transaction with a single sync (group commit), so a thousand
 //! writes cost little more than one. Each writer waits until its own write is on disk.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::io;
 use std::panic::{self, AssertUnwindSafe};
@@ -23,6 +24,7 @@ use redb::{
 };
 use tokio::sync::{mpsc, oneshot, watch};
 
+use crate::proto::Range;
 use crate::tables::{self, migration};
 
 /// The maximum number of queued writes. Further ones wait for a free place.
@@ -137,6 +139,30 @@ impl Disk {
     /// Whether the disk hangs, and how much room it has.
     pub fn monitor(&self) -> &Monitor {
         &self.inner.monitor
+    }
+
+    /// Counts the keys of which one of the other disks has a newer version. Reads all their keys.
+    ///
+    /// # Errors
+    ///
+    /// A disk has failed.
+    pub fn keys_behind<'a>(&self, others: impl IntoIterator<Item = &'a Self>) -> Result<usize, Status> {
+        let mut keys = BTreeSet::new();
+        for other in others {
+            let mut versions = Vec::new();
+            other.read(|disk| {
+                tables::visit(disk, &Range::default(), |key, version, _| {
+                    versions.push((key.to_vec(), version));
+                    Ok(true)
+                })
+            })?;
+            for (key, version) in versions {
+                if self.read(|disk| tables::get(disk, &key, false))?.version < Some(version) {
+                    keys.insert(key);
+                }
+            }
+        }
+        Ok(keys.len())
     }
 
     /// Whether writes may block for long.

@@ -19,6 +19,7 @@ pub mod proto {
 }
 mod relocation;
 mod replica;
+mod replies;
 mod room;
 mod spelling;
 mod store;
@@ -26,4 +27,5 @@ mod tables;
 
 pub use disk::{Disk, DiskError};
 pub use node::{Node, Options};
+pub use replies::ReplyTimes;
 pub use store::{Error, Page, Store};

@@ -175,8 +175,12 @@ impl Replica {
         in_time(copied.await?)
     }
 
-    /// Refuses values for which the disk has no room. Deletions need none.
+    /// Refuses values for which the disk has no room. Deletions need none. If the file is gone, only urgent writes pass,
+    /// because a backup may need them.
     fn reserve_room(&self, entries: &[Entry], is_urgent: bool) -> Result<Reservation, Status> {
+        if !is_urgent {
+            self.disk().monitor().check_present().map_err(Status::unavailable)?;
+        }
         let bytes =
             entries.iter().filter_map(|entry| Some(entry.key.len() + entry.value.as_ref()?.len())).sum();
         self.disk()

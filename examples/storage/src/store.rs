@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures_util::stream::{BoxStream, StreamExt};
 use gorums::membership::{Members, View};
 use gorums::quorum::{Newest, QuorumRule, QuorumSystem, gather, newest_of};
-use gorums::{CallOptions, MetadataMap, MetadataValue, NodeId, NodeReply, Quorum, QuorumError};
+use gorums::{CallOptions, MetadataMap, MetadataValue, NodeId, NodeReply, Quorum, QuorumCall, QuorumError};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -22,6 +22,7 @@ use crate::proto::{
     Entry, Held, HintRequest, Range, ReadRequest, RegistersClient, RegistersNodeClient, Version, WriteRequest,
 };
 use crate::replica::WRITE_BACK;
+use crate::replies::ReplyTimes;
 use crate::room::{Room, after};
 
 /// How long a store that closes waits for nodes that have not stored a write yet. Then they count as having missed it, and get a
@@ -65,6 +66,7 @@ pub struct Store {
     next_write: Arc<AtomicU64>,
     repairs: TaskTracker,
     closing: CancellationToken,
+    times: Option<ReplyTimes>,
 }
 
 /// The replies that an operation did not wait for.
@@ -119,6 +121,7 @@ impl Store {
             next_write: Arc::new(AtomicU64::new(first)),
             repairs: TaskTracker::new(),
             closing: CancellationToken::new(),
+            times: None,
         }
     }
 
@@ -140,6 +143,12 @@ impl Store {
     #[must_use]
     pub fn write_quorum(self, write_quorum: Quorum) -> Self {
         Self { write_quorum, ..self }
+    }
+
+    /// Records in `times` which nodes answer, for one operation at a time.
+    #[must_use]
+    pub fn timed(self, times: ReplyTimes) -> Self {
+        Self { times: Some(times), ..self }
     }
 
     /// The members of the store. Use them to see or change the members.
@@ -203,7 +212,7 @@ impl Store {
 
     /// Returns the first entries of a range, including deleted ones, and the start of the next page.
     pub(crate) async fn list(&self, range: Range) -> Result<(Vec<Entry>, Option<Bytes>), Error> {
-        let call = self.members.call(|nodes| nodes.list(range.clone()));
+        let call = self.members.call(|nodes| self.time(nodes.list(range.clone())));
         let rule = |view: &View| {
             gather(view.quorums(self.read_quorum)).map({
                 let quorums = view.quorums(self.after_read());
@@ -277,6 +286,16 @@ impl Store {
         self.members.configuration().close().await;
     }
 
+    fn time<Req: Clone + 'static, Resp: 'static>(
+        &self,
+        call: QuorumCall<Req, Resp>,
+    ) -> QuorumCall<Req, Resp> {
+        match &self.times {
+            Some(times) => times.record(call),
+            None => call,
+        }
+    }
+
     /// The nodes that have a value before a read returns it: a majority, unless the read asks fewer.
     fn after_read(&self) -> impl Holders {
         self.read_quorum.or(Quorum::Majority)
@@ -295,7 +314,8 @@ impl Store {
         quorum: Quorum,
         holders: impl Holders,
     ) -> Result<(Newest<Held>, Stragglers), Error> {
-        let call = self.members.call(|nodes| nodes.read(ReadRequest { key: key.clone(), version_only }));
+        let call =
+            self.members.call(|nodes| self.time(nodes.read(ReadRequest { key: key.clone(), version_only })));
         let rule =
             |view: &View| newest_of(view.quorums(quorum), view.quorums(holders), |held: &Held| held.version);
         call.decide_with_stragglers(rule).await.map_err(Error::Read)
@@ -370,7 +390,8 @@ impl Store {
         let request = WriteRequest { entries, generation };
         // A write-back completes a read that was admitted. Other writes stay refusable: only they wait for the disks.
         let options = CallOptions::new().essential(metadata.contains_key(WRITE_BACK)).metadata(metadata);
-        let call = self.members.call(|nodes| nodes.write(request.clone()).options(options.clone()));
+        let call =
+            self.members.call(|nodes| self.time(nodes.write(request.clone())).options(options.clone()));
         let (holders, stragglers) = call.decide_with_stragglers(|view| gather(view.quorums(holders))).await?;
         let (members, late) = (self.members.clone(), self.is_late());
         self.repairs.spawn(async move {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::{ArgAction, Parser, Subcommand};
 use common::TlsOptions;
 use common::load::Load;
-use common::options::duration;
+use common::options::{duration, node_or_address};
 use gorums::membership::Members;
 use gorums::{Configuration, Quorum};
 use storage::Store;
@@ -56,7 +56,7 @@ pub(crate) struct Args {
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Connection {
     /// The nodes, as `1=host:port,2=host:port`. Nodes without an id are numbered from 1.
-    #[arg(long, short = 'c', alias = "connect", global = true, value_delimiter = ',', value_parser = node)]
+    #[arg(long, short = 'c', alias = "connect", global = true, value_delimiter = ',', value_parser = node_or_address)]
     pub(crate) nodes: Vec<(Option<u32>, String)>,
 
     /// The timeout of each call, as `2s`, `500ms` or `0.5`.
@@ -121,6 +121,13 @@ pub(crate) enum Command {
         /// A key.
         key: String,
         /// A file, or `-` for stdin.
+        file: PathBuf,
+    },
+    /// Write the value of a key to a file, byte for byte; the exit code is 4 if it has none.
+    GetFile {
+        /// A key.
+        key: String,
+        /// A file, or `-` for stdout.
         file: PathBuf,
     },
     /// Exit with 0 if a majority of the members answers and can use its disks, and otherwise with 1.
@@ -290,14 +297,6 @@ fn quorum(text: &str) -> Result<Quorum, &'static str> {
         (_, Ok(nodes @ 1..)) => Ok(Quorum::Threshold(nodes)),
         _ => Err("write `majority`, `all`, or a number from 1 up"),
     }
-}
-
-/// `id=host:port`, or `host:port`.
-fn node(text: &str) -> Result<(Option<u32>, String), String> {
-    if !text.contains('=') {
-        return Ok((None, text.trim().to_owned()));
-    }
-    common::options::node(text).map(|(id, address)| (Some(id), address))
 }
 
 pub(crate) fn id(text: &str) -> Result<u32, String> {

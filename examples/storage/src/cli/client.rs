@@ -2,6 +2,7 @@
 
 mod commands;
 mod complete;
+mod faults;
 mod grammar;
 mod help;
 mod parse_error;
@@ -15,13 +16,14 @@ mod status;
 
 use std::env;
 use std::io::{self, IsTerminal};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use bytes::Bytes;
 use common::input::read_value;
 use common::load::Load;
+use common::output::write_value;
 use gorums::Quorum;
 use gorums::quorum::gather;
 use storage::Store;
@@ -57,8 +59,9 @@ pub(crate) fn run(runtime: &Runtime, args: Args, logs: &Logs) -> Result<ExitCode
     let local = is_local.then(start).transpose()?;
     let nodes = {
         let _runtime = runtime.enter();
-        connection
-            .configuration(local.as_ref().map_or_else(|| connection.members(), LocalCluster::members))?
+        local
+            .as_ref()
+            .map_or_else(|| connection.configuration(connection.members()), LocalCluster::connect)?
     };
     let runner = Runner::new(nodes, &connection, local, logs.clone(), json);
     let mut session = Session::new(runner);
@@ -81,14 +84,18 @@ pub(crate) fn run(runtime: &Runtime, args: Args, logs: &Logs) -> Result<ExitCode
 
 async fn greet(runner: &mut Runner, is_local: bool) {
     runner.dial().await;
-    runner.learn_members();
     if is_local {
+        runner.shows_replies = true;
         output::result("These nodes of a store run in this process:\n");
     }
-    output::result(&render::nodes(runner.configuration()));
-    output::result(
-        "\nTry `put color blue`, `get color` and `replace 1 5`. `help` lists the commands, Tab completes them.",
-    );
+    output::result(&runner.node_table());
+    runner.learn_members();
+    output::result(if is_local {
+        "\nTry `stop 4`, `put color blue`, `pause 3`, `get color` and `start 4`."
+    } else {
+        "\nTry `put color blue`, `get color` and `status`."
+    });
+    output::result("`help` lists the commands, and Tab completes them.");
 }
 
 /// Runs one operation of the store.
@@ -108,6 +115,19 @@ pub(crate) async fn put_file(connection: &Connection, key: String, file: &Path) 
         store.put(key, value).await?;
         output::done("OK");
         Ok(())
+    })
+    .await
+}
+
+/// Writes the value of a key to a file, or to stdout.
+pub(crate) async fn get_file(
+    connection: &Connection,
+    key: String,
+    file: PathBuf,
+) -> Result<ExitCode, Failure> {
+    with_store(connection, async |store| {
+        let value = store.get(key.clone()).await?.ok_or(CallFailure::NoValue(key))?;
+        write_value(&file, &value).map_err(|error| CallFailure::Output { file, error })
     })
     .await
 }

@@ -1,15 +1,20 @@
 //! Nodes in this process.
 
+mod host;
+
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use common::Directory;
+use common::diagnosis::Checks;
 use common::options::{node, node_list};
 use gorums::membership::{File, Storage, View};
-use gorums::{BoundSystem, Configuration, Server, System, SystemBuilder};
+use gorums::{Backoff, BoundSystem, Configuration, ConfigurationBuilder, NodeId, Server, System};
 use storage::{Disk, Node, Options};
 use tokio::net::TcpListener;
 
+use self::host::Host;
 use crate::cli::args::Connection;
 use crate::cli::demo::Replica;
 use crate::cli::demo::proto::StorageServer;
@@ -19,15 +24,48 @@ use crate::cli::interceptors::{self, Interceptor};
 /// The initial number of nodes.
 const SIZE: u32 = 4;
 const ANY_PORT: &str = "127.0.0.1:0";
+/// A node that starts again is found at once.
+const REDIAL: Backoff = Backoff { initial: Duration::from_millis(50), max: Duration::from_millis(100) };
+/// How long a shutdown waits for calls. Only those of a paused node take longer.
+const DRAIN: Duration = Duration::from_millis(100);
+/// The prompt stays connected to a paused node, so that it does not look like a stopped one.
+const KEEPALIVE: Duration = Duration::from_secs(60 * 60);
 
 /// Nodes in this process, on free ports. If their data is kept, they have the same addresses the next time, because the members
 /// on their disks have them.
 #[derive(Debug)]
 pub(crate) struct LocalCluster {
-    members: Vec<Member>,
+    /// The ids and addresses of all nodes, stopped ones included.
+    nodes: Vec<(u32, String)>,
+    running: BTreeMap<u32, Running>,
     data: Directory,
     connection: Connection,
     interceptors: Vec<Interceptor>,
+}
+
+#[derive(Debug)]
+struct Running {
+    member: Member,
+    disk: Disk,
+    host: Host,
+}
+
+/// The state into which the prompt has put a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RunState {
+    Running,
+    Paused,
+    Stopped,
+}
+
+impl RunState {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Running => "running",
+            Self::Paused => "paused",
+            Self::Stopped => "stopped",
+        }
+    }
 }
 
 impl LocalCluster {
@@ -37,7 +75,7 @@ impl LocalCluster {
         data: Option<PathBuf>,
     ) -> Result<Self, Failure> {
         let data = Directory::new(data, "storage");
-        let mut this = Self { members: Vec::new(), data, connection, interceptors };
+        let mut this = Self { nodes: Vec::new(), running: BTreeMap::new(), data, connection, interceptors };
         let known = this.load()?;
         let is_new = known.is_none();
         let known = known.unwrap_or_else(|| (1..=SIZE).map(|id| (id, ANY_PORT.to_owned())).collect());
@@ -45,17 +83,15 @@ impl LocalCluster {
         for (id, address) in known {
             let listener = listen(&address).await?;
             nodes.push((id, listener.local_addr()?.to_string()));
-            listeners.push(listener);
+            listeners.push((id, listener));
         }
         this.save(&nodes)?;
-        let founders = View::first(nodes.iter().filter(|(id, _)| *id <= SIZE).cloned());
-        for ((id, _), listener) in nodes.iter().zip(listeners) {
-            let system = this.options(System::builder().own(*id).node_map(nodes.clone()));
-            let founders = if *id <= SIZE { &founders } else { &View::default() };
-            this.serve(system.with_listener(listener)?, founders)?;
+        this.nodes = nodes;
+        for (id, listener) in listeners {
+            this.serve(id, listener, this.open(id)?)?;
         }
         // Later, some nodes may have left, and the others are ready at once.
-        for member in this.members.iter().filter(|_| is_new) {
+        for Running { member, .. } in this.running.values().filter(|_| is_new) {
             member.node.ready().await;
         }
         Ok(this)
@@ -84,32 +120,107 @@ impl LocalCluster {
         (path.clone(), File::new(path))
     }
 
-    fn options(&self, system: SystemBuilder) -> SystemBuilder {
-        // The nodes stop together, so none needs to wait with calls for the others.
-        let configuration =
-            Configuration::builder().timeout(self.connection.timeout).drain_timeout(Duration::ZERO);
-        system.server(interceptors::add(Server::builder(), &self.interceptors)).configuration(configuration)
+    fn options(&self) -> ConfigurationBuilder {
+        Configuration::builder().timeout(self.connection.timeout).backoff(REDIAL)
     }
 
-    fn serve(&mut self, bound: BoundSystem, founders: &View) -> Result<(), Failure> {
-        let disk = Disk::open(self.data.path().join(bound.id().to_string()), bound.id())?;
-        self.members.push(Member::serve(bound, disk, founders, Options::default())?);
+    /// The connections of a client to all nodes.
+    pub(crate) fn connect(&self) -> Result<Configuration, Failure> {
+        let options = self.options().drain_timeout(DRAIN).keepalive(KEEPALIVE, KEEPALIVE);
+        Ok(options.node_map(self.nodes.clone()).connect_lazy()?)
+    }
+
+    fn open(&self, id: u32) -> Result<Disk, Failure> {
+        let id = NodeId::new(id)
+            .filter(|id| id.get() < 1 << 20)
+            .ok_or_else(|| Failure::usage("ids go from 1 to 1048575"))?;
+        Ok(Disk::open(self.data.path().join(id.to_string()), id)?)
+    }
+
+    fn serve(&mut self, id: u32, listener: TcpListener, disk: Disk) -> Result<(), Failure> {
+        let founders = self.nodes.iter().filter(|(id, _)| *id <= SIZE).cloned();
+        let founders = if id <= SIZE { View::first(founders) } else { View::default() };
+        let system = System::builder()
+            .own(id)
+            .node_map(self.nodes.clone())
+            .server(interceptors::add(Server::builder().drain_timeout(DRAIN), &self.interceptors))
+            .configuration(self.options().drain_timeout(Duration::ZERO));
+        let host = Host::new()?;
+        let member = {
+            let _runtime = host.handle.enter();
+            let bound = system.with_listener(listener.into_std()?)?;
+            let bound = bound.add_service(Checks::new(disk.monitor(), None).service());
+            Member::serve(bound, disk.clone(), &founders, Options::default())?
+        };
+        self.running.insert(id, Running { member, disk, host });
         Ok(())
     }
 
-    /// Starts another node, which is not a member yet. Returns its address. Does nothing if the node already runs.
+    /// Starts another node, which is not a member yet. Returns its address. Does nothing if the node exists.
     pub(crate) async fn add(&mut self, id: u32) -> Result<String, Failure> {
-        if let Some((_, address)) = self.members().into_iter().find(|(known, _)| *known == id) {
-            return Ok(address);
+        if let Some(address) = self.address(id) {
+            return Ok(address.to_owned());
         }
-        let listener = listen(ANY_PORT).await?;
+        let (listener, disk) = (listen(ANY_PORT).await?, self.open(id)?);
         let address = listener.local_addr()?.to_string();
-        let nodes = [self.members(), vec![(id, address.clone())]].concat();
-        let system = self.options(System::builder().own(id).node_map(nodes.clone()));
-        let bound = system.with_listener(listener)?;
-        self.save(&nodes)?;
-        self.serve(bound, &View::default())?;
+        self.nodes.push((id, address.clone()));
+        self.save(&self.nodes)?;
+        self.serve(id, listener, disk)?;
         Ok(address)
+    }
+
+    fn address(&self, id: u32) -> Option<&str> {
+        self.nodes.iter().find(|(known, _)| *known == id).map(|(_, address)| address.as_str())
+    }
+
+    pub(crate) fn state(&self, id: u32) -> RunState {
+        match self.running.get(&id) {
+            Some(running) if running.host.is_paused() => RunState::Paused,
+            Some(_) => RunState::Running,
+            None => RunState::Stopped,
+        }
+    }
+
+    /// Freezes a running node. Its connections stay open.
+    pub(crate) async fn pause(&mut self, id: u32) {
+        if let Some(running) = self.running.get_mut(&id) {
+            running.host.pause().await;
+        }
+    }
+
+    /// Shuts a node down. It keeps its directory and its address.
+    pub(crate) async fn stop(&mut self, id: u32) {
+        let Some(Running { member, disk: _disk, mut host }) = self.running.remove(&id) else { return };
+        host.resume();
+        if let Err(error) = member.stop().await {
+            tracing::error!("node {id} did not shut down cleanly: {error:#}");
+        }
+        host.shutdown().await;
+    }
+
+    /// Lets a paused or stopped node run again. Returns how many keys it was behind the others.
+    pub(crate) async fn resume(&mut self, id: u32) -> Result<usize, Failure> {
+        let mut behind = self.keys_behind(id)?;
+        if let Some(running) = self.running.get_mut(&id) {
+            running.host.resume();
+        } else if let Some(address) = self.address(id) {
+            let (listener, disk) = (listen(address).await?, self.open(id)?);
+            behind = self.compare(&disk)?;
+            self.serve(id, listener, disk)?;
+        }
+        Ok(behind)
+    }
+
+    /// How many keys a node is behind the others; 0 if it is stopped.
+    pub(crate) fn keys_behind(&self, id: u32) -> Result<usize, Failure> {
+        self.running.get(&id).map_or(Ok(0), |running| self.compare(&running.disk))
+    }
+
+    fn compare(&self, disk: &Disk) -> Result<usize, Failure> {
+        // A former member may still have keys whose deletion the members have forgotten.
+        let is_member = |other: &&Running| other.member.node.reporter()().is_ok_and(|status| status.ready);
+        let members = self.running.values().filter(is_member).map(|other| &other.disk);
+        disk.keys_behind(members).map_err(|status| Failure::Stopped(status.message().to_owned()))
     }
 
     /// Whether the data is deleted at the end.
@@ -117,18 +228,10 @@ impl LocalCluster {
         self.data.is_temporary()
     }
 
-    /// The ids and addresses of the nodes.
-    pub(crate) fn members(&self) -> Vec<(u32, String)> {
-        let systems = self.members.iter().map(|member| &member.system);
-        systems.map(|system| (system.id().get(), system.address().to_owned())).collect()
-    }
-
     /// Stops all nodes.
-    pub(crate) async fn shutdown(self) {
-        for member in self.members {
-            if let Err(error) = member.stop().await {
-                tracing::error!("a node did not shut down cleanly: {error:#}");
-            }
+    pub(crate) async fn shutdown(mut self) {
+        for (id, _) in self.nodes.clone() {
+            self.stop(id).await;
         }
     }
 }

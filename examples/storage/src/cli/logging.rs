@@ -1,6 +1,6 @@
 //! The log of the program.
 //!
-//! While there is a prompt, log lines are printed above it. A separate thread does this, because printing there can block
+//! After `log on`, log lines are printed above the prompt. A separate thread does this, because printing there can block
 //! on the terminal, and logging must not block.
 
 use std::io::{self, IsTerminal, Write};
@@ -8,6 +8,7 @@ use std::sync::mpsc::{self, Sender};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 
+use common::advice::LogWriter;
 use rustyline::ExternalPrinter;
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::prelude::*;
@@ -34,7 +35,8 @@ impl Logs {
         let colours =
             stderr.is_terminal() && anstream::AutoStream::choice(&stderr) != anstream::ColorChoice::Never;
         let writer = target.clone();
-        let lines = fmt::layer().with_target(false).with_ansi(colours).with_writer(move || writer.clone());
+        let lines =
+            fmt::layer().with_target(false).with_ansi(colours).with_writer(move || LogWriter(writer.clone()));
         let lines = if is_node { lines.boxed() } else { lines.without_time().boxed() };
         // This fails only if there already is a subscriber, and nothing else sets one.
         let _ = tracing_subscriber::registry().with(filter).with(lines).try_init();
@@ -44,6 +46,16 @@ impl Logs {
     /// Turns the logging of reads and writes on or off.
     pub(crate) fn set(&self, on: bool) {
         let _ = self.level.modify(|level| *level = if on { ON } else { OFF });
+    }
+
+    /// Whether reads and writes are logged.
+    pub(crate) fn is_on(&self) -> bool {
+        self.level.clone_current().is_some_and(|level| level >= ON)
+    }
+
+    /// Stops printing above the prompt.
+    pub(crate) fn print_to_stderr(&self) {
+        *self.target.prompt.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 
     /// Prints above a prompt from now on.

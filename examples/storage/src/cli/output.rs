@@ -7,6 +7,7 @@ use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
+use common::advice::for_operators;
 use gorums::NodeId;
 
 /// Why a result could not be written.
@@ -48,7 +49,7 @@ fn write(mut out: impl Write, line: &[u8]) -> io::Result<()> {
 /// Writes a line to stderr, with the same rule for colours.
 pub(crate) fn notice(line: &str) {
     // There is nowhere else to report that this failed.
-    let _ = writeln!(anstream::stderr(), "{line}");
+    let _ = writeln!(anstream::stderr(), "{}", for_operators(line));
 }
 
 /// Whether a result could not be written, so that there is no point in going on.

@@ -4,6 +4,7 @@ use std::future::pending;
 use std::process::ExitCode;
 
 use common::addresses::warn_of_undialable;
+use common::diagnosis::Checks;
 use common::http::{self, Pages};
 use common::{descriptors, terminate};
 use futures_util::{Stream, StreamExt};
@@ -56,6 +57,7 @@ pub(crate) async fn run(
     let listed = if own.is_some() { founders.clone() } else { View::first(connection.members()) };
     let check = if options.relocate { Disk::relocate } else { Disk::check_addresses };
     check(&disk, id, address, &listed).map_err(|status| Failure::Stopped(status.message().to_owned()))?;
+    let checks = Checks::new(disk.monitor(), tls.as_ref());
     let server = Server::builder().max_connections(descriptors::max_connections());
     let operations = Operations::default();
     let server =
@@ -69,11 +71,12 @@ pub(crate) async fn run(
     }
     let system = System::builder().own(id).node_map(members).server(server).configuration(configuration);
     let node = Options { repair_rate: options.repair_rate << 20, ..Options::default() };
-    let member = Member::serve(system.with_listener(listener)?, disk, &founders, node)?;
+    let member =
+        Member::serve(system.with_listener(listener)?.add_service(checks.service()), disk, &founders, node)?;
     if options.data.is_none() {
         tracing::warn!("node {id}: the data is only in memory; set --data to store it on disk");
     }
-    let http = http(options.http.as_deref(), &member, operations).await?;
+    let http = http(options.http.as_deref(), &member, operations, checks.clone()).await?;
     // Other programs wait for this line, and read the address from it.
     output::result(&format!("listening on {address}"));
     let failure = tokio::select! {
@@ -82,6 +85,7 @@ pub(crate) async fn run(
         () = report_peers(&member.system, sizes(&member)) => None,
         () = follow(&store, &member) => None,
         () = http => None,
+        never = checks.log() => match never {},
         reason = member.node.failed() => Some(Failure::Stopped(reason)),
     };
     tracing::info!("stopping");
@@ -106,6 +110,7 @@ async fn http(
     address: Option<&str>,
     member: &Member,
     operations: Operations,
+    checks: Checks,
 ) -> Result<impl Future<Output = ()> + use<>, Failure> {
     let listener = match address {
         Some(address) => {
@@ -129,7 +134,9 @@ async fn http(
             is_ready.then(|| "ready\n".to_owned()).ok_or_else(waits)
         }),
         metrics: Box::new(move || {
-            Ok(disk.metrics("storage") + &metrics::text(&metrics().map_err(failed)?, &operations))
+            Ok(disk.metrics("storage")
+                + &checks.metrics("storage")
+                + &metrics::text(&metrics().map_err(failed)?, &operations))
         }),
     };
     Ok(async {

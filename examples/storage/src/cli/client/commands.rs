@@ -12,6 +12,14 @@ use crate::cli::client::parser::{choice_of_nodes, node_id};
 pub(crate) enum Command {
     #[command(flatten)]
     Store(StoreCommand),
+    #[command(flatten)]
+    Fault(Fault),
+    /// Show or hide which nodes have answered an operation, and how quickly.
+    Replies {
+        /// `on` or `off`.
+        #[arg(value_name = "on|off", action = ArgAction::Set, value_parser = on_or_off)]
+        on: bool,
+    },
     /// Call one node.
     Rpc {
         /// The id of a node.
@@ -55,6 +63,27 @@ pub(crate) enum Command {
     /// Leave the prompt, like Ctrl-D.
     #[command(alias = "quit")]
     Exit,
+}
+
+/// A command for a node in this process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Subcommand)]
+pub(crate) enum Fault {
+    /// Shut a node down; it keeps its data.
+    Stop {
+        /// The id of a node.
+        node: u32,
+    },
+    /// Freeze a node, as if its machine hung.
+    Pause {
+        /// The id of a node.
+        node: u32,
+    },
+    /// Let a node run again, and watch its repair.
+    #[command(alias = "resume")]
+    Start {
+        /// The id of a node.
+        node: u32,
+    },
 }
 
 /// At least one, ascending. By the name `Vec`, clap would expect a word for each.

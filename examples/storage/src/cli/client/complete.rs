@@ -75,8 +75,8 @@ mod tests {
     }
 
     const COMMAND_NAMES: &[&str] = &[
-        "put", "get", "delete", "scan", "status", "join", "leave", "replace", "rpc", "qc", "cfg", "ucast",
-        "mcast", "nodes", "log", "help", "exit",
+        "put", "get", "delete", "scan", "status", "join", "leave", "replace", "stop", "pause", "start",
+        "replies", "rpc", "qc", "cfg", "ucast", "mcast", "nodes", "log", "help", "exit",
     ];
 
     proptest! {

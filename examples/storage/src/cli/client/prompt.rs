@@ -32,11 +32,7 @@ pub(crate) fn run(
     if let Some(path) = history {
         load(&mut editor, path);
     }
-    // Without a printer, for example when the output goes to a file, the log stays on stderr.
-    if let Ok(printer) = editor.create_external_printer() {
-        logs.print_above_prompt(printer);
-    }
-    let result = read(runtime, session, &mut editor);
+    let result = read(runtime, session, logs, &mut editor);
     if let Some(path) = history
         && let Err(error) = editor.save_history(path)
     {
@@ -45,8 +41,23 @@ pub(crate) fn run(
     result
 }
 
-fn read(runtime: &Runtime, session: &mut Session, editor: &mut PromptEditor) -> Result<(), Failure> {
+fn read(
+    runtime: &Runtime,
+    session: &mut Session,
+    logs: &Logs,
+    editor: &mut PromptEditor,
+) -> Result<(), Failure> {
+    let mut was_on = false;
     loop {
+        // With a printer, rustyline holds back keys that arrive together until the next one comes. So there is a printer only
+        // while the log is on. Without one, the log goes to stderr.
+        if logs.is_on() != was_on {
+            was_on = !was_on;
+            match was_on.then(|| editor.create_external_printer()) {
+                Some(Ok(printer)) => logs.print_above_prompt(printer),
+                _ => logs.print_to_stderr(),
+            }
+        }
         // The last command may have started a node.
         let ids = session.runner.configuration().node_ids().map(NodeId::get).collect();
         editor.set_helper(Some(PromptHelper { ids, members: session.runner.store().members().clone() }));

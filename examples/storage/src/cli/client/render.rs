@@ -1,17 +1,19 @@
 //! Formats results and errors.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anstyle::{AnsiColor, Style};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use gorums::membership::View;
 use gorums::quorum::Reason;
-use gorums::{Configuration, Node, NodeError, NodeErrorKind, QuorumError, QuorumErrorKind};
+use gorums::{Code, Configuration, Node, NodeError, NodeErrorKind, NodeId, QuorumError, QuorumErrorKind};
 
 use crate::cli::client::run::CallFailure;
 use crate::cli::demo::proto::ReadResponse;
 use crate::cli::demo::quorum::{majority, reason};
+use crate::cli::local::{LocalCluster, RunState};
 use crate::cli::output;
 
 pub(crate) const TITLE: Style = Style::new().bold().underline();
@@ -47,22 +49,45 @@ pub(crate) fn json(key: &[u8], value: &[u8]) -> Vec<u8> {
     serde_json::Value::from_iter(fields).to_string().into_bytes()
 }
 
+/// The nodes that have answered an operation, and the members for which it did not wait.
+pub(crate) fn replies(times: &BTreeMap<NodeId, Duration>, view: &View) -> String {
+    let answered: Vec<_> = times.iter().map(|(id, time)| format!("{id} ({})", duration(*time))).collect();
+    let others: Vec<_> =
+        view.members().filter(|(id, _)| !times.contains_key(id)).map(|(id, _)| id.to_string()).collect();
+    let others =
+        if others.is_empty() { String::new() } else { format!("; went on without {}", others.join(", ")) };
+    format!("{FAINT}  answered by {}{others}{FAINT:#}", answered.join(", "))
+}
+
 /// A table of the nodes and their connections.
-pub(crate) fn nodes(configuration: &Configuration) -> String {
+pub(crate) fn nodes(configuration: &Configuration, local: Option<&LocalCluster>) -> String {
     let row = |node: &Node| {
+        let state = match local.map(|local| local.state(node.id().get())) {
+            Some(state @ (RunState::Paused | RunState::Stopped)) => state.name(),
+            _ if node.is_connected() => "connected",
+            _ => "down",
+        };
         vec![
             node.id().to_string(),
             node.address().to_owned(),
-            if node.is_connected() { "connected" } else { "down" }.to_owned(),
+            state.to_owned(),
             node.latency().map_or_else(|| "-".to_owned(), duration),
             node.pending().to_string(),
-            node.last_error().map_or_else(|| "-".to_owned(), |kind| in_short(&kind)),
+            node.last_error()
+                .filter(|kind| !is_new_view(kind))
+                .map_or_else(|| "-".to_owned(), |kind| in_short(&kind)),
         ]
     };
     table(
         &["id", "address", "state", "latency", "pending", "last error"],
         configuration.iter().map(row).collect(),
     )
+}
+
+/// Whether a node has answered with its view of the members. A client learns them in this way, so it is no fault.
+fn is_new_view(kind: &NodeErrorKind) -> bool {
+    // The view is in the details. The store's own errors with this code have none.
+    matches!(kind, NodeErrorKind::Status(status) if status.code() == Code::FailedPrecondition && !status.details().is_empty())
 }
 
 /// Formats an aligned table on a terminal; otherwise, rows with tabs between the cells and no headings.
@@ -117,6 +142,10 @@ pub(crate) fn failure(failure: &CallFailure, view: &View) -> String {
         CallFailure::ServersElsewhere => {
             "the nodes do not run in this process: see their own logs".to_owned()
         }
+        CallFailure::FaultElsewhere => {
+            "this works only for nodes in this process: run `storage` without --nodes".to_owned()
+        }
+        CallFailure::Output { file, error } => format!("cannot write {}: {error}", file.display()),
         CallFailure::Store(error) => {
             let note = if error.is_ambiguous() { "\n  the change may still take effect" } else { "" };
             quorum_error(error.cause(), view) + note
@@ -172,7 +201,10 @@ fn is_late(error: &QuorumError) -> bool {
 
 fn node_error(error: &NodeError) -> String {
     // The error of a nested call has a line for each node.
-    let reason = reason(error);
+    let reason = match error.kind() {
+        NodeErrorKind::Unavailable => common::diagnosis::cause(error),
+        _ => reason(error),
+    };
     let lines: Vec<_> = reason.lines().map(printable).collect();
     format!("node {} ({}): {}", error.node(), error.address(), lines.join("\n    "))
 }

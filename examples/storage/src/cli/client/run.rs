@@ -1,5 +1,7 @@
 //! Runs commands.
 
+use std::io;
+use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
@@ -7,12 +9,12 @@ use common::addresses::warn_of_undialable;
 use common::options::node_list;
 use gorums::membership::{Change, View};
 use gorums::{Configuration, Node, NodeError, NodeId, QuorumError, Versioned};
-use storage::Store;
+use storage::{ReplyTimes, Store};
 use tokio::time::timeout;
 
 use crate::cli::args::{Connection, NewNode, StoreCommand};
 use crate::cli::client::commands::{Command, QuorumOperation, Read, RpcOperation, Write};
-use crate::cli::client::{help, render, status};
+use crate::cli::client::{faults, help, render, status};
 use crate::cli::demo::proto::{ReadRequest, ReadResponse, StorageClient, StorageNodeClient, WriteRequest};
 use crate::cli::demo::quorum::{Taken, WriteOutcome, majority};
 use crate::cli::failure::Failure;
@@ -34,6 +36,13 @@ pub(crate) enum CallFailure {
     },
     /// `log` works only for nodes in this process.
     ServersElsewhere,
+    /// So do `stop`, `pause` and `start`.
+    FaultElsewhere,
+    /// A value cannot be written to its file.
+    Output {
+        file: PathBuf,
+        error: io::Error,
+    },
     /// An operation of the store has failed.
     Store(storage::Error),
     /// The key has no value.
@@ -44,7 +53,7 @@ pub(crate) enum CallFailure {
     Change(QuorumError),
     /// The address of a node outside of this process is missing.
     NoAddress(u32),
-    /// A new node in this process did not start.
+    /// A node in this process did not start.
     Start(Failure),
     /// Ctrl-C.
     Interrupted,
@@ -92,6 +101,8 @@ pub(crate) struct Runner {
     logs: Logs,
     dialled: bool,
     json: bool,
+    /// Whether each operation prints the nodes that have answered.
+    pub(crate) shows_replies: bool,
 }
 
 impl Runner {
@@ -103,7 +114,16 @@ impl Runner {
         json: bool,
     ) -> Self {
         let store = connection.store_on(nodes.clone());
-        Self { store, nodes, timeout: connection.timeout, local, logs, dialled: false, json }
+        Self {
+            store,
+            nodes,
+            timeout: connection.timeout,
+            local,
+            logs,
+            dialled: false,
+            json,
+            shows_replies: false,
+        }
     }
 
     pub(crate) fn configuration(&self) -> &Configuration {
@@ -123,6 +143,11 @@ impl Runner {
     pub(crate) fn learn_members(&self) {
         let members = self.store.members().clone();
         tokio::spawn(async move { members.refresh().await.is_ok() });
+    }
+
+    /// A table of the nodes and their connections.
+    pub(crate) fn node_table(&self) -> String {
+        render::nodes(&self.nodes, self.local.as_ref())
     }
 
     /// Whether the data is deleted at the end.
@@ -156,8 +181,19 @@ impl Runner {
                 if let StoreCommand::Join { node: new } | StoreCommand::Replace { new, .. } = &mut command {
                     self.start(new).await.map_err(CallFailure::Start)?;
                 }
-                store(&self.store, command, self.json).await?;
+                let times = ReplyTimes::default();
+                store(&self.store.clone().timed(times.clone()), command, self.json).await?;
+                let times = times.by_node();
+                if self.shows_replies && !times.is_empty() {
+                    output::notice(&render::replies(&times, &self.view()));
+                }
             }
+            Command::Fault(fault) => {
+                let view = self.view();
+                let cluster = self.local.as_mut().ok_or(CallFailure::FaultElsewhere)?;
+                faults::run(fault, cluster, &self.nodes, &view).await?;
+            }
+            Command::Replies { on } => self.shows_replies = on,
             Command::Rpc { node, operation } => {
                 if let Some(node) = self.configuration().node(node) {
                     rpc(node, operation).await?;
@@ -179,7 +215,7 @@ impl Runner {
             }
             Command::Nodes => {
                 self.dial().await;
-                output::result(&render::nodes(self.configuration()));
+                output::result(&self.node_table());
             }
             Command::Log { on } if self.local.is_some() => self.logs.set(on),
             Command::Log { .. } => return Err(CallFailure::ServersElsewhere),
@@ -194,6 +230,7 @@ impl Runner {
         if let (None, Some(local)) = (&new.address, &mut self.local) {
             let address = local.add(new.id).await?;
             self.nodes = self.nodes.extend([(new.id, &address)])?;
+            self.dialled = false;
             new.address = Some(address);
         }
         Ok(())
@@ -232,7 +269,13 @@ pub(crate) async fn store(store: &Store, command: StoreCommand, json: bool) -> R
             if let Some(error) = status.mixed {
                 return Err(CallFailure::Quorum(error));
             }
-            output::result(&if json { status.json() } else { status.table(None) });
+            let problems = status.problems(store).await;
+            if json {
+                output::result(&status.json(&problems));
+            } else {
+                output::result(&status.table(None));
+                status::print_problems(&problems);
+            }
             if status.told().next().is_none() {
                 return Err(CallFailure::NoStatus);
             }

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
 
+use common::advice::for_operators;
+use common::diagnosis;
 use futures_util::future::join_all;
 use gorums::membership::View;
 use gorums::{Node, NodeError, NodeId, QuorumError};
@@ -17,6 +19,9 @@ use crate::cli::output;
 
 const HEADINGS: [&str; 11] =
     ["node", "address", "state", "epoch", "latency", "keys", "lag", "hints", "reads", "writes", "repair"];
+
+/// The problems of the nodes, by their ids.
+type Problems = BTreeMap<u32, Vec<String>>;
 
 /// The status of all nodes.
 #[derive(Debug)]
@@ -43,6 +48,15 @@ impl Status {
         Self { view: store.members().view(), nodes, replies, at: Instant::now(), mixed }
     }
 
+    /// The problems of each node: why it has not answered, or else those of its machine.
+    pub(crate) async fn problems(&self, store: &Store) -> Problems {
+        let answered = self.replies.iter().filter(|(_, reply)| reply.is_ok()).map(|(id, _)| *id);
+        let mut problems = diagnosis::problems(&store.members().configuration().only(answered)).await;
+        let errors = self.replies.values().filter_map(|reply| reply.as_ref().err());
+        problems.extend(errors.map(|error| (error.node().get(), vec![diagnosis::cause(error)])));
+        problems
+    }
+
     /// The state of a node, also during a change of the members.
     fn state(&self, status: &NodeStatus) -> &'static str {
         let is_member = self.view.members().any(|(id, _)| id == status.node);
@@ -67,20 +81,22 @@ impl Status {
     }
 
     /// The same as one JSON object, with the cluster id and the whole errors.
-    pub(crate) fn json(&self) -> String {
+    pub(crate) fn json(&self, problems: &Problems) -> String {
         let node = |node: &Node| {
             let (id, address, lag) = (node.id().get(), node.address(), self.lag(node.id()));
+            let problems = problems.get(&id).cloned().unwrap_or_default();
             Some(match self.replies.get(&node.id())? {
                 Ok(status) => json!({
                     "node": id, "address": address, "state": self.state(status), "epoch": status.epoch,
                     "latency_seconds": node.latency().map(|latency| latency.as_secs_f64()),
                     "keys": status.keys.saturating_sub(status.deleted), "lag": lag,
                     "hints": status.peers.iter().map(|peer| peer.hints).sum::<u64>(),
-                    "reads": status.reads, "writes": status.writes,
+                    "reads": status.reads, "writes": status.writes, "problems": problems,
                     "repair": status.comparison.map(|with| json!({ "node": with.node, "percent": percent(with) })),
                 }),
                 Err(error) => json!({
-                    "node": id, "address": address, "state": "down", "lag": lag, "error": format!("{error:#}"),
+                    "node": id, "address": address, "state": "down", "lag": lag, "problems": problems,
+                    "error": for_operators(&format!("{error:#}")),
                 }),
             })
         };
@@ -127,6 +143,8 @@ impl Status {
             }
             reply => {
                 let state = match reply {
+                    // A longer state would not fit into 80 columns. The cause follows below the table.
+                    Some(Err(_)) if output::is_terminal() => "down".to_owned(),
                     Some(Err(error)) => render::in_short(error.kind()),
                     _ => unknown(),
                 };
@@ -136,6 +154,11 @@ impl Status {
         }
         row
     }
+}
+
+/// Prints to stderr, because scripts expect only rows on stdout.
+pub(crate) fn print_problems(problems: &Problems) {
+    diagnosis::lines(problems).for_each(|line| output::notice(&line));
 }
 
 fn percent(comparison: Comparison) -> u64 {
@@ -174,9 +197,11 @@ pub(crate) async fn top(store: &Store, every: Duration) {
     while !output::has_failed() {
         ticks.tick().await;
         let now = Status::ask(store).await;
+        let problems = now.problems(store).await;
         // On a terminal, each table replaces the previous one.
         let clear = if output::is_terminal() { "\x1b[H\x1b[2J" } else { "" };
         output::result(&format!("{clear}{}", now.table(Some(&before))));
+        print_problems(&problems);
         if let Some(reason) = now.mixed.as_ref().and_then(QuorumError::reason) {
             output::notice(&format!("error: {reason}"));
         }

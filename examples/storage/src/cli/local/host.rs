@@ -1,0 +1,61 @@
+//! A runtime for one node, which can be frozen as SIGSTOP freezes a process.
+
+use std::io;
+use std::sync::mpsc;
+
+use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::sync::oneshot;
+
+/// Runs the tasks of a node on one thread.
+#[derive(Debug)]
+pub(super) struct Host {
+    pub(super) handle: Handle,
+    /// `None` only during the shutdown.
+    runtime: Option<Runtime>,
+    /// The thread is blocked until this is dropped.
+    pause: Option<mpsc::Sender<()>>,
+}
+
+impl Host {
+    pub(super) fn new() -> io::Result<Self> {
+        let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+        Ok(Self { handle: runtime.handle().clone(), runtime: Some(runtime), pause: None })
+    }
+
+    pub(super) fn is_paused(&self) -> bool {
+        self.pause.is_some()
+    }
+
+    /// Returns once no task runs any more.
+    pub(super) async fn pause(&mut self) {
+        let ((pause, resumed), (blocked, on_blocked)) = (mpsc::channel(), oneshot::channel::<()>());
+        self.pause = Some(pause);
+        // Both channels signal by being closed.
+        self.handle.spawn(async move {
+            drop(blocked);
+            let _ = resumed.recv();
+        });
+        let _ = on_blocked.await;
+    }
+
+    pub(super) fn resume(&mut self) {
+        self.pause = None;
+    }
+
+    /// Returns once all tasks are dropped, so that their files and sockets are closed.
+    pub(super) async fn shutdown(mut self) {
+        self.resume();
+        let runtime = self.runtime.take();
+        // This fails only if the program's own runtime is shutting down.
+        let _ = tokio::task::spawn_blocking(|| drop(runtime)).await;
+    }
+}
+
+impl Drop for Host {
+    fn drop(&mut self) {
+        // A plain drop would block, which panics within a task.
+        if let Some(runtime) = self.runtime.take() {
+            runtime.shutdown_background();
+        }
+    }
+}

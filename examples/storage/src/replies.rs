@@ -1,0 +1,46 @@
+//! Which nodes have answered an operation, and how quickly.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use gorums::{NodeId, QuorumCall};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+/// The successful replies to the last read or write of a [timed](crate::Store::timed) store. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub struct ReplyTimes(watch::Sender<Round>);
+
+#[derive(Debug, Default)]
+struct Round {
+    /// Counts the calls, so that late replies to an earlier one are ignored.
+    number: u64,
+    times: BTreeMap<NodeId, Duration>,
+}
+
+impl ReplyTimes {
+    /// The nodes that have answered so far, and how long each one took.
+    pub fn by_node(&self) -> BTreeMap<NodeId, Duration> {
+        self.0.borrow().times.clone()
+    }
+
+    /// Records the replies to this call, in place of those to the last one.
+    pub(crate) fn record<Req: Clone + 'static, Resp: 'static>(
+        &self,
+        call: QuorumCall<Req, Resp>,
+    ) -> QuorumCall<Req, Resp> {
+        let (round, sent, mut number) = (self.0.clone(), Instant::now(), 0);
+        round.send_modify(|round| {
+            number = round.number + 1;
+            *round = Round { number, times: BTreeMap::new() };
+        });
+        call.map_reply(move |reply, node| {
+            round.send_modify(|round| {
+                if reply.is_ok() && round.number == number {
+                    round.times.insert(node.id(), sent.elapsed());
+                }
+            });
+            reply
+        })
+    }
+}
