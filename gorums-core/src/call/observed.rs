@@ -57,6 +57,9 @@ impl CallTelemetry {
             failures = field::Empty,
             outcome = field::Empty,
             otel.status_code = field::Empty,
+            // Recorded at the end, so that the log line of each event does not name the system twice.
+            rpc.system.name = field::Empty,
+            "error.type" = field::Empty,
         );
         Self {
             span,
@@ -109,11 +112,17 @@ impl CallTelemetry {
     /// Records the outcome of the call in its span and metrics.
     pub(crate) fn record_outcome(&mut self, outcome: CallOutcome) {
         self.has_ended = true;
-        self.span.record("replies", self.replies);
-        self.span.record("failures", self.failures);
-        self.span.record("outcome", outcome.label());
-        let status = if matches!(outcome, CallOutcome::Ok | CallOutcome::Ended) { "OK" } else { "ERROR" };
-        self.span.record("otel.status_code", status);
+        if !self.span.is_disabled() {
+            let is_ok = matches!(outcome, CallOutcome::Ok | CallOutcome::Ended);
+            self.span.record("replies", self.replies);
+            self.span.record("failures", self.failures);
+            self.span.record("outcome", outcome.label());
+            self.span.record("otel.status_code", if is_ok { "OK" } else { "ERROR" });
+            self.span.record("rpc.system.name", "gorums");
+            if !is_ok {
+                self.span.record("error.type", outcome.label());
+            }
+        }
         #[cfg(feature = "metrics")]
         if let Some(metrics) = &self.metrics {
             metrics.record_call_end(outcome, self.started);

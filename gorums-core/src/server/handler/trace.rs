@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tonic::Status;
+use tonic::{Code, Status};
 use tracing::{Instrument, field};
 
 use crate::observe::Propagator;
@@ -12,11 +12,11 @@ use crate::server::handler::interceptor::{Interceptor, Next, Reply, ServerCall};
 ///
 /// The span has the target `gorums::handler`, the level `DEBUG`, and these fields:
 ///
-/// - `otel.name`, `otel.kind`, `rpc.system`, `rpc.service` and `rpc.method`;
+/// - `otel.name`, `otel.kind`, `rpc.system.name`, `rpc.system`, `rpc.service` and `rpc.method`;
 /// - `peer`: the id of the node that called, if it has one;
 /// - `network.peer.address` and `network.peer.port`;
-/// - once the handler has returned, `rpc.grpc.status_code` and `otel.status_code`, which is `ERROR` if it
-///   failed.
+/// - once the handler has returned, its code by name in `rpc.response.status_code`, and by number in `rpc.grpc.status_code`;
+/// - `otel.status_code`, which is `ERROR` if the handler failed. Then `error.type` has the name of the code, too.
 ///
 /// ```
 /// # use gorums_core as gorums;
@@ -59,7 +59,10 @@ impl Interceptor for TraceHandlers {
             peer = call.context().peer_id().map(crate::NodeId::get),
             network.peer.address = address.map(|address| field::display(address.ip())),
             network.peer.port = address.map(|address| address.port()),
+            rpc.system.name = "gorums",
             rpc.grpc.status_code = field::Empty,
+            rpc.response.status_code = field::Empty,
+            "error.type" = field::Empty,
             otel.status_code = field::Empty,
         );
         if span.is_disabled() {
@@ -69,11 +72,38 @@ impl Interceptor for TraceHandlers {
             propagator.extract(call.metadata(), &span);
         }
         let result = next.run(call).instrument(span.clone()).await;
-        let code = result.as_ref().err().map_or(tonic::Code::Ok, Status::code);
+        let code = result.as_ref().err().map_or(Code::Ok, Status::code);
         span.record("rpc.grpc.status_code", code as i32);
         span.record("otel.status_code", if result.is_ok() { "OK" } else { "ERROR" });
+        span.record("rpc.response.status_code", code_name(code));
+        if result.is_err() {
+            span.record("error.type", code_name(code));
+        }
         result
     }
 }
 
 impl_debug! { TraceHandlers, |handlers| propagates = handlers.propagator.is_some() }
+
+/// The name that gRPC's specification gives to a code.
+fn code_name(code: Code) -> &'static str {
+    match code {
+        Code::Ok => "OK",
+        Code::Cancelled => "CANCELLED",
+        Code::Unknown => "UNKNOWN",
+        Code::InvalidArgument => "INVALID_ARGUMENT",
+        Code::DeadlineExceeded => "DEADLINE_EXCEEDED",
+        Code::NotFound => "NOT_FOUND",
+        Code::AlreadyExists => "ALREADY_EXISTS",
+        Code::PermissionDenied => "PERMISSION_DENIED",
+        Code::ResourceExhausted => "RESOURCE_EXHAUSTED",
+        Code::FailedPrecondition => "FAILED_PRECONDITION",
+        Code::Aborted => "ABORTED",
+        Code::OutOfRange => "OUT_OF_RANGE",
+        Code::Unimplemented => "UNIMPLEMENTED",
+        Code::Internal => "INTERNAL",
+        Code::Unavailable => "UNAVAILABLE",
+        Code::DataLoss => "DATA_LOSS",
+        Code::Unauthenticated => "UNAUTHENTICATED",
+    }
+}

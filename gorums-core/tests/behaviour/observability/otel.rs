@@ -150,3 +150,34 @@ async fn a_handler_that_fails_is_an_error_and_both_tell_who_has_called() {
     }
     drop(guard);
 }
+
+#[tokio::test(start_paused = true)]
+async fn spans_have_the_current_names_of_the_conventions_beside_the_old_ones() {
+    let exporter = InMemorySpanExporter::default();
+    let provider = SdkTracerProvider::builder().with_simple_exporter(exporter.clone()).build();
+    let _guard = tracing::subscriber::set_default(exporting(&provider));
+    let server = |_| Server::builder().interceptor(TraceHandlers::new()).add_service(Test::new(1));
+    let mut cluster = Cluster::in_memory(1, server).await;
+    let configuration = cluster.configuration();
+    assert!(configuration.quorum_call(&ECHO, text("x")).all().await.is_ok());
+    assert!(configuration.quorum_call(&ECHO, text("fail")).all().await.is_err());
+    drop(configuration);
+    cluster.finish().await;
+    let spans = exporter.get_finished_spans().unwrap();
+    for (kind, name, expected) in [
+        (SpanKind::Client, "rpc.system", ["gorums", "gorums"]),
+        (SpanKind::Client, "rpc.system.name", ["gorums", "gorums"]),
+        (SpanKind::Client, "error.type", ["unset", "incomplete"]),
+        (SpanKind::Server, "rpc.system", ["gorums", "gorums"]),
+        (SpanKind::Server, "rpc.system.name", ["gorums", "gorums"]),
+        (SpanKind::Server, "rpc.grpc.status_code", ["0", "9"]),
+        (SpanKind::Server, "rpc.response.status_code", ["OK", "FAILED_PRECONDITION"]),
+        (SpanKind::Server, "error.type", ["unset", "FAILED_PRECONDITION"]),
+    ] {
+        let value = |span: &SpanData| {
+            let found = span.attributes.iter().find(|attribute| attribute.key.as_str() == name);
+            found.map_or_else(|| "unset".to_owned(), |attribute| attribute.value.to_string())
+        };
+        assert_eq!(of_kind(&spans, &kind).iter().map(value).collect::<Vec<_>>(), expected, "{kind:?} {name}");
+    }
+}
