@@ -83,6 +83,14 @@ pub(crate) enum Command {
         #[arg(long)]
         workers: Option<usize>,
     },
+    /// Load a member of etcd as `raft bench` and `storage bench` load their stores; this overwrites the keys `bench/..`
+    Etcd {
+        /// The address for clients, without TLS
+        #[arg(value_name = "HOST:PORT")]
+        address: String,
+        #[command(flatten)]
+        load: common::load::Load,
+    },
     /// List call types and contenders
     List,
     /// Do one measurement for another process
@@ -113,7 +121,12 @@ impl Command {
             | Self::Idle { load, output }
             | Self::Connect { load, output } => (load, output, None),
             Self::Sweep { load, output, sweep } => (load, output, Some(sweep.axis)),
-            Self::Report(_) | Self::Serve { .. } | Self::List | Self::Measure { .. } | Self::Node => {
+            Self::Report(_)
+            | Self::Serve { .. }
+            | Self::Etcd { .. }
+            | Self::List
+            | Self::Measure { .. }
+            | Self::Node => {
                 return None;
             }
         };

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use serde::{Deserialize, Serialize};
 
 use crate::handler::Handler;
@@ -15,6 +15,9 @@ pub(crate) struct Conditions {
     /// What a node does for each request that has one reply
     #[arg(long, value_enum, value_name = "NAME", default_value = "echo", conflicts_with = "remotes")]
     pub(crate) handler: Handler,
+    /// How gorums makes a call of the type quorum-majority
+    #[arg(long, value_enum, value_name = "NAME", default_value = "plain", conflicts_with = "remotes")]
+    pub(crate) style: CallStyle,
     /// Run each node in a process of its own
     #[arg(long, conflicts_with = "remotes")]
     pub(crate) processes: bool,
@@ -55,6 +58,11 @@ impl Conditions {
         let mut parts: Vec<String> = flags.iter().filter(|flag| flag.0).map(|flag| flag.1.into()).collect();
         parts.extend(self.sample_histograms.map(|n| format!("1 in {n} sampled")));
         parts.extend((self.handler != Handler::Echo).then(|| format!("handler {}", self.handler)));
+        match self.style {
+            CallStyle::Plain => {}
+            CallStyle::Each => parts.push("each".into()),
+            CallStyle::Middleware => parts.push("middleware".into()),
+        }
         parts.extend(self.work.map(|work| format!("{work:?} of work")));
         parts.extend(self.spike.map(|rate| format!("a spike of {rate}/s")));
         if !self.round_trips.is_empty() {
@@ -62,4 +70,17 @@ impl Conditions {
         }
         parts.join(" + ")
     }
+}
+
+/// The ways in which gorums can ask a majority.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum CallStyle {
+    /// A quorum call with default options
+    #[default]
+    Plain,
+    /// `each`, with a function that makes one call to its node
+    Each,
+    /// `newest()` with retries and metadata, which an interceptor of each server checks
+    Middleware,
 }

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
 use crate::certificates::Certificates;
+use crate::conditions::CallStyle;
 use crate::handler::{Handler, StateOwner};
 use crate::usage::Counts;
 
@@ -24,6 +25,8 @@ pub(crate) struct HostOptions {
     pub(crate) work: Option<Duration>,
     #[serde(default)]
     pub(crate) handler: Handler,
+    #[serde(default)]
+    pub(crate) style: CallStyle,
     /// The addresses of all nodes, if they call one another.
     #[serde(default)]
     pub(crate) members: Vec<String>,

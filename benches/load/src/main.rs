@@ -14,6 +14,7 @@ mod certificates;
 mod conditions;
 mod contender;
 mod describe;
+mod etcd;
 mod handler;
 mod host;
 mod machine;
@@ -64,6 +65,7 @@ fn run(command: Command) -> Result<()> {
     match command {
         Command::Report(report) => report::report(&report),
         Command::Serve { addresses, contender, workers } => serve::serve(&addresses, contender, workers),
+        Command::Etcd { address, load } => etcd::run(&address, &load),
         Command::Measure { measurement } => {
             let measurement: Measurement =
                 serde_json::from_str(&measurement).context("a measurement as JSON is needed")?;

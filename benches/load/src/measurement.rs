@@ -36,11 +36,17 @@ pub(crate) const COMMAND: &str = "measure";
 
 impl Measurement {
     /// Measures, in a process of its own where memory is of interest: what earlier measurements have left with the
-    /// allocator would hide what this one takes.
+    /// allocator would hide what this one takes. Metrics get one too, because their recorder would go on working beside later
+    /// measurements, and so does `--work`, which the report measures side by side.
     pub(crate) fn run(&self) -> Result<Sample> {
-        match self.setup.scenario {
-            Scenario::Calls | Scenario::Connect => self.run_here(),
-            Scenario::BlackHole | Scenario::Idle => self.run_apart(),
+        let Setup { scenario, conditions, .. } = &self.setup;
+        if matches!(scenario, Scenario::BlackHole | Scenario::Idle)
+            || conditions.metrics
+            || conditions.work.is_some()
+        {
+            self.run_apart()
+        } else {
+            self.run_here()
         }
     }
 

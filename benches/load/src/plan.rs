@@ -1,6 +1,8 @@
 //! Which measurements are made, in which order, and what comes out.
 
-use anyhow::{Result, bail};
+use std::thread;
+
+use anyhow::{Result, anyhow, bail};
 use serde::{Deserialize, Serialize};
 
 use crate::measurement::Measurement;
@@ -62,6 +64,26 @@ impl Plan {
             Some(Row { setup, sample, rounds: samples.len() })
         };
         Ok(series.into_iter().flatten().filter_map(row).collect())
+    }
+
+    /// Like [`run_together`](Self::run_together), with all cells and contenders at the same time. This suits only loads that
+    /// wait for timers, and leave the cores mostly idle.
+    pub(crate) fn run_side_by_side(plans: &[&Self], progress: &Progress) -> Result<Vec<Row>> {
+        let singles = plans.iter().flat_map(|&plan| {
+            plan.setups().map(|setup| Self {
+                contenders: vec![setup.contender],
+                cells: vec![setup],
+                ..plan.clone()
+            })
+        });
+        thread::scope(|scope| {
+            let threads: Vec<_> = singles.map(|plan| scope.spawn(move || plan.run(progress))).collect();
+            let mut rows = Vec::new();
+            for thread in threads {
+                rows.extend(thread.join().map_err(|_| anyhow!("a measurement has panicked"))??);
+            }
+            Ok(rows)
+        })
     }
 
     /// How many measurements are made.

@@ -8,12 +8,13 @@ mod summary;
 
 use std::fs;
 use std::path::Path;
+use std::time::Instant;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Parser;
 use serde::{Deserialize, Serialize};
 
-use self::sections::{Drawing, PAGE, Section};
+use self::sections::{Drawing, PAGE, Section, Table};
 use crate::args::{Args, Measuring, ReportArgs};
 use crate::machine::Machine;
 use crate::output::{Style, table};
@@ -38,9 +39,10 @@ const BASELINE: Kind = Kind::RawTcp;
 /// Measures, draws and writes.
 pub(crate) fn report(args: &ReportArgs) -> Result<()> {
     let sections = chosen(&args.only)?;
-    let old = read(&args.out)?;
-    let new = if args.redraw { Vec::new() } else { measure(&sections, args)? };
-    let figures = merge(old, new);
+    let mut figures = read(&args.out)?;
+    if !args.redraw {
+        measure(&sections, args, &mut figures)?;
+    }
     let mut fragments = Vec::new();
     for section in sections {
         let Some(measured) = figures.iter().find(|measured| measured.section == section.name) else {
@@ -53,7 +55,6 @@ pub(crate) fn report(args: &ReportArgs) -> Result<()> {
         draw(section, &measured.rows, &args.out)?;
         fragments.push((section.name, fragment(section, measured, args)));
     }
-    fs::write(args.out.join(FIGURES), serde_json::to_string(&figures)?)?;
     let written = fragments.len();
     if args.only.is_empty() {
         fragments.extend(figures.first().map(|first| ("machine", format!("Measured on {}.", first.machine))));
@@ -77,7 +78,8 @@ fn chosen(only: &[String]) -> Result<Vec<&'static Section>> {
     Ok(Section::all().filter(|section| only.iter().any(|name| name == section.name)).collect())
 }
 
-fn measure(sections: &[&'static Section], args: &ReportArgs) -> Result<Vec<Measured>> {
+/// Replaces the figures of each section, and saves them at once, so that an interrupted report keeps them.
+fn measure(sections: &[&'static Section], args: &ReportArgs, figures: &mut Vec<Measured>) -> Result<()> {
     let mut plans = Vec::new();
     for section in sections {
         let commands = section.commands(args.quick);
@@ -88,20 +90,29 @@ fn measure(sections: &[&'static Section], args: &ReportArgs) -> Result<Vec<Measu
     progress.start(
         plans.iter().flat_map(|(_, commands)| commands).map(|command| command.plan.measurements()).sum(),
     );
-    let mut figures = Vec::new();
     for (section, commands) in plans {
         let plans: Vec<_> = commands.iter().map(|command| &command.plan).collect();
-        let mut rows = Plan::run_together(&plans, &progress)?;
+        let only_waits = plans.iter().flat_map(|plan| &plan.cells).all(|cell| cell.conditions.work.is_some());
+        let run = if only_waits { Plan::run_side_by_side } else { Plan::run_together };
+        let started = Instant::now();
+        let mut rows =
+            run(&plans, &progress).with_context(|| format!("in the section `{}`", section.name))?;
         // The distributions are long, and few of them are drawn.
         if !section.drawings.iter().any(|drawing| matches!(drawing, Drawing::Distribution(_))) {
             for row in &mut rows {
                 row.sample.latency.quantiles.clear();
             }
         }
-        figures.push(Measured { section: section.name.to_owned(), machine: Machine::this(), rows });
+        replace(figures, Measured { section: section.name.to_owned(), machine: Machine::this(), rows });
+        let file = args.out.join(FIGURES);
+        fs::write(&file, serde_json::to_string(figures)?)
+            .with_context(|| format!("cannot write {}", file.display()))?;
+        if !args.quiet {
+            progress.note(&format!("{}: {} s", section.name, started.elapsed().as_secs()));
+        }
     }
     progress.finish();
-    Ok(figures)
+    Ok(())
 }
 
 fn parse(command: &str) -> Result<Measuring> {
@@ -130,12 +141,15 @@ fn fragment(section: &Section, measured: &Measured, args: &ReportArgs) -> String
         format!("\n![{}]({})\n", drawing.title(), file.display())
     };
     let pictures: String = section.drawings.iter().map(picture).collect();
-    if !section.summary.is_empty() {
-        return format!("{}\n{pictures}", summary::summary(&measured.rows, section.summary));
+    match section.table {
+        Table::Summary(figures) => format!("{}\n{pictures}", summary::summary(&measured.rows, figures)),
+        Table::Ratios => format!("{}\n{pictures}", summary::ratios(&measured.rows)),
+        Table::Full => {
+            let table = table(&measured.rows, BASELINE, Style::Markdown);
+            let commands = section.commands(args.quick).join("\n");
+            format!("{table}\n{pictures}\n```text\n{commands}\n```\n\nOn {}.\n", measured.machine)
+        }
     }
-    let table = table(&measured.rows, BASELINE, Style::Markdown);
-    let commands = section.commands(args.quick).join("\n");
-    format!("{table}\n{pictures}\n```text\n{commands}\n```\n\nOn {}.\n", measured.machine)
 }
 
 fn read(directory: &Path) -> Result<Vec<Measured>> {
@@ -149,13 +163,10 @@ fn read(directory: &Path) -> Result<Vec<Measured>> {
         .with_context(|| format!("{} is of another version: remove it", file.display()))
 }
 
-/// The new figures, and the old ones of other sections, in the order of the page.
-fn merge(old: Vec<Measured>, new: Vec<Measured>) -> Vec<Measured> {
-    let is_old = |measured: &Measured| new.iter().all(|newer| newer.section != measured.section);
-    let mut all: Vec<_> = old.into_iter().filter(is_old).collect();
-    all.extend(new);
+/// Replaces the figures of a section, and keeps all in the order of the page.
+fn replace(figures: &mut Vec<Measured>, new: Measured) {
     let place = |measured: &Measured| Section::all().position(|section| section.name == measured.section);
-    all.retain(|measured| place(measured).is_some());
-    all.sort_by_key(place);
-    all
+    figures.retain(|old| old.section != new.section && place(old).is_some());
+    figures.push(new);
+    figures.sort_by_key(place);
 }

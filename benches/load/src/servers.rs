@@ -49,6 +49,7 @@ impl Servers {
             no_lean_frames: conditions.no_lean_frames,
             work: conditions.work,
             handler: conditions.handler,
+            style: conditions.style,
             members: Vec::new(),
         };
         let local = setup.local_node.then(|| Host::new(options.clone()));

@@ -7,7 +7,7 @@ use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
 use crate::call_type::CallType;
-use crate::conditions::Conditions;
+use crate::conditions::{CallStyle, Conditions};
 use crate::handler::Handler;
 
 /// What is done while it is measured.
@@ -130,7 +130,9 @@ impl Kind {
     /// Whether it can do this at all.
     pub(crate) fn can_do(self, setup: &Setup) -> bool {
         let needs_grpc = setup.conditions.tls || setup.conditions.work.is_some();
-        let needs_gorums = setup.local_node || setup.conditions.handler == Handler::Forward;
+        let needs_gorums = setup.local_node
+            || setup.conditions.handler == Handler::Forward
+            || setup.conditions.style != CallStyle::Plain;
         self == Self::Gorums
             || (self.supports(setup.call) && !needs_gorums && (self == Self::Tonic || !needs_grpc))
     }

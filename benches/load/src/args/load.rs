@@ -8,7 +8,7 @@ use regex::Regex;
 
 use super::values::{bytes, positive};
 use crate::call_type::CallType;
-use crate::conditions::Conditions;
+use crate::conditions::{CallStyle, Conditions};
 use crate::handler::Handler;
 use crate::plan::Plan;
 use crate::setup::{Environment, FullQueue, Kind, Scenario, Setup, Timing};
@@ -128,7 +128,7 @@ impl LoadArgs {
             cells.iter().any(|cell| contenders.iter().any(|kind| kind.can_do(cell))),
             "no contender can do this: only gorums has one-way messages that wait for the transport, streams, local nodes \
              and asynchronous calls, and raw-tcp has one-way messages that are queued; `gorums-bench list` says more. \
-             --tls and --work need gorums or tonic, and --handler forward needs gorums"
+             --tls and --work need gorums or tonic, and --style and --handler forward need gorums"
         );
         if !self.remotes.is_empty() {
             ensure!(
@@ -218,6 +218,10 @@ impl LoadArgs {
             self.conditions.handler != Handler::Forward
                 || !(local_node || self.conditions.processes || self.conditions.tls),
             "--handler forward needs plain servers of this process: leave out --local-node, --processes and --tls"
+        );
+        ensure!(
+            self.conditions.style == CallStyle::Plain || call == CallType::QuorumMajority,
+            "--style is for quorum-majority, and not for {call}: leave out --calls"
         );
         let pipelined = call == CallType::Async;
         let in_flight = self.in_flight.unwrap_or(defaults.in_flight);

@@ -10,7 +10,7 @@ pub(crate) struct ReportArgs {
     /// Measure as little as possible, to check that everything works
     #[arg(long)]
     pub(crate) quick: bool,
-    /// Only these sections, by name
+    /// Only these sections, by name; the page has each name in a comment above its table
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     pub(crate) only: Vec<String>,
     /// The directory for the plots, the tables and the results as JSON

@@ -4,16 +4,23 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow, bail};
 use gorums::{
-    ClientTls, Configuration, Incoming, Replies, Server, ServerContext, ServerTls, Status, System, Updates,
+    ClientTls, Configuration, Incoming, MetadataMap, MetadataValue, Next, QuorumCall, Replies, Retry, Server,
+    ServerCall, ServerContext, ServerTls, Status, System, Updates, Versioned,
 };
 use tokio::net::TcpListener;
 
 use super::{Connect, Contender, Job, check};
 use crate::call_type::CallType;
+use crate::conditions::CallStyle;
+use crate::handler::Handler;
 use crate::host::Host;
 use crate::message::{Reply, Request};
 use crate::prometheus;
 use crate::statistics::{Resources, StatisticsServer};
+
+/// The metadata of [`CallStyle::Middleware`]: the context of a trace, as W3C defines it.
+const TRACE_KEY: &str = "traceparent";
+const TRACE_VALUE: &str = "00-0123456789abcdef0123456789abcdef-0123456789abcdef-00";
 
 /// What is measured: every call type.
 #[gorums::service(package = "bench")]
@@ -23,7 +30,7 @@ pub(crate) trait Load {
     #[quorumcall]
     async fn ask(&self, ctx: &ServerContext, request: Request) -> Result<Reply, Status>;
 
-    #[quorumcall(concurrent)]
+    #[quorumcall(concurrent, idempotent)]
     async fn store(&self, ctx: &ServerContext, request: Request) -> Result<Reply, Status>;
 
     #[quorumcall(stream)]
@@ -39,6 +46,14 @@ pub(crate) trait Load {
 
     #[multicast]
     async fn spread(&self, ctx: &ServerContext, request: Request);
+}
+
+impl Versioned for Reply {
+    type Version = usize;
+
+    fn version(&self) -> usize {
+        self.payload.len()
+    }
 }
 
 /// One node.
@@ -100,7 +115,11 @@ impl Load for Peer {
 }
 
 /// A configuration of all nodes.
-pub(crate) struct Gorums(Configuration);
+pub(crate) struct Gorums {
+    nodes: Configuration,
+    handler: Handler,
+    style: CallStyle,
+}
 
 impl Contender for Gorums {
     async fn serve(listener: TcpListener, host: Arc<Host>) -> Result<()> {
@@ -118,6 +137,9 @@ impl Contender for Gorums {
         if host.options.metrics {
             prometheus::install(host.options.sample_histograms)?;
             server = server.metrics("bench", prometheus::INTERVAL);
+        }
+        if host.options.style == CallStyle::Middleware {
+            server = server.interceptor(require_trace);
         }
         let server = server.add_service(StatisticsServer::new(Resources(host.counts.clone())));
         let Some(own) = (1_u32..).zip(&host.options.members).find(|(_, member)| **member == address) else {
@@ -148,12 +170,12 @@ impl Contender for Gorums {
         }
         builder = builder.nodes(&connect.addresses);
         let configuration = if connect.lazy { builder.connect_lazy() } else { builder.connect().await };
-        Ok(Self(configuration?))
+        Ok(Self { nodes: configuration?, handler: connect.options.handler, style: connect.options.style })
     }
 
     fn call<'a>(&'a self, job: &'a Job) -> impl Future<Output = Result<()>> + Send + 'a {
         // An asynchronous call is under way before anybody waits for it.
-        let sent = (job.call == CallType::Async).then(|| self.0.ask(job.request.clone()).send());
+        let sent = (job.call == CallType::Async).then(|| self.ask(job.request.clone()).send());
         async move {
             match sent {
                 Some(replies) => check(&replies.threshold(job.needed).await?.payload, job),
@@ -163,21 +185,31 @@ impl Contender for Gorums {
     }
 
     async fn close(&self) {
-        self.0.close().await;
+        self.nodes.close().await;
     }
 }
 
 impl Gorums {
     async fn wait(&self, job: &Job) -> Result<()> {
         let request = job.request.clone();
-        let all = &self.0;
+        let all = &self.nodes;
         let reply = match job.call {
             CallType::Rpc | CallType::Local => self.first_node()?.echo(request).await?,
-            CallType::QuorumFirst => all.ask(request).first().await?,
-            CallType::QuorumMajority => all.ask(request).majority().await?,
-            CallType::QuorumAll => all.ask(request).all().await?,
-            CallType::QuorumThreshold | CallType::Async => all.ask(request).threshold(job.needed).await?,
-            CallType::Correctable => all.ask(request).correctable(job.needed).done().await?.clone(),
+            CallType::QuorumFirst => self.ask(request).first().await?,
+            CallType::QuorumMajority => match self.style {
+                CallStyle::Plain => self.ask(request).majority().await?,
+                CallStyle::Each => {
+                    let each = all.each(move |node| node.echo(request.clone()).into_future());
+                    // Boxed, so that the other calls stay small.
+                    Box::pin(each.majority()).await?
+                }
+                CallStyle::Middleware => {
+                    self.ask(request).metadata(trace()).retry(Retry::up_to(3)).newest().await?
+                }
+            },
+            CallType::QuorumAll => self.ask(request).all().await?,
+            CallType::QuorumThreshold | CallType::Async => self.ask(request).threshold(job.needed).await?,
+            CallType::Correctable => self.ask(request).correctable(job.needed).done().await?.clone(),
             CallType::Streaming => return read_all(all.watch(request).send(), job).await,
             CallType::Unicast => return Ok(self.first_node()?.tell(request).await?),
             CallType::UnicastQueued => return Ok(self.first_node()?.tell(request).queued().await?),
@@ -187,9 +219,30 @@ impl Gorums {
         check(&reply.payload, job)
     }
 
-    fn first_node(&self) -> Result<gorums::Node> {
-        self.0.nodes().first().cloned().context("there is no node")
+    /// Describes a quorum call of the method that a user would declare for the handler.
+    fn ask(&self, request: Request) -> QuorumCall<Request, Reply> {
+        match self.handler {
+            Handler::Echo | Handler::Ordered | Handler::Forward => self.nodes.ask(request),
+            Handler::Concurrent | Handler::GroupCommit | Handler::Compute => self.nodes.store(request),
+        }
     }
+
+    fn first_node(&self) -> Result<gorums::Node> {
+        self.nodes.nodes().first().cloned().context("there is no node")
+    }
+}
+
+fn trace() -> MetadataMap {
+    let mut metadata = MetadataMap::new();
+    metadata.insert(TRACE_KEY, MetadataValue::from_static(TRACE_VALUE));
+    metadata
+}
+
+async fn require_trace(call: ServerCall, next: Next) -> Result<gorums::Reply, Status> {
+    if !call.metadata().contains_key(TRACE_KEY) {
+        return Err(Status::invalid_argument("the request belongs to no trace"));
+    }
+    next.run(call).await
 }
 
 /// Reads all replies of a streaming call.

@@ -10,9 +10,19 @@ use crate::plot::Figure;
 pub(super) struct Section {
     pub(super) name: &'static str,
     commands: &'static [&'static str],
-    /// The figures of its short table. Without any, it has the whole table, its commands and the machine.
-    pub(super) summary: &'static [Shown],
+    pub(super) table: Table,
     pub(super) drawings: &'static [Drawing],
+}
+
+/// The form of a section's table.
+#[derive(Clone, Copy)]
+pub(super) enum Table {
+    /// These figures, with a column for each contender.
+    Summary(&'static [Shown]),
+    /// The cost of conditions, for loads whose own rate is in another section.
+    Ratios,
+    /// All figures, with the commands and the machine.
+    Full,
 }
 
 /// One plot.
@@ -45,9 +55,32 @@ impl Drawing {
 
 /// What is added to the commands of a quick report.
 const QUICK: &str = "--duration 150ms --warm-up 50ms --rounds 1";
+/// The rounds of loads whose calls take tenths of a second.
+const SLOW_CALLS: &str = "--warm-up 500ms --duration 1500ms --rounds 3";
 
 /// The sections that the page shows.
 pub(super) const PAGE: &[Section] = &[
+    Section {
+        name: "handlers",
+        commands: &[
+            "run --in-flight 64 --contenders all --handler ordered",
+            "run --in-flight 64 --contenders all --handler concurrent",
+            "run --in-flight 64 --handler concurrent --style middleware",
+            "run --in-flight 64 --contenders all --handler group-commit",
+            "run --in-flight 64 --contenders all --handler compute",
+            "run --in-flight 64 --handler forward",
+            "run --in-flight 64 --style each",
+            "run --in-flight 1000 --contenders all --handler ordered",
+            "run --in-flight 1000 --contenders all --handler concurrent",
+            "run --in-flight 1000 --handler concurrent --style middleware",
+            "run --in-flight 1000 --contenders all --handler group-commit",
+            "run --in-flight 1000 --contenders all --handler compute",
+            "run --in-flight 1000 --handler forward",
+            "run --in-flight 1000 --style each",
+        ],
+        table: Table::Summary(&[RATE]),
+        drawings: &[],
+    },
     Section {
         name: "calls",
         commands: &[
@@ -58,13 +91,13 @@ pub(super) const PAGE: &[Section] = &[
             "run --contenders all --in-flight 64 --payload 16k",
             "run --contenders all --in-flight 4 --payload 1m",
         ],
-        summary: &[RATE],
+        table: Table::Summary(&[RATE]),
         drawings: &[Drawing::Comparison],
     },
     Section {
         name: "light-load",
         commands: &["run --contenders all --rate 2000"],
-        summary: &[MEDIAN_US, TAIL_US],
+        table: Table::Summary(&[MEDIAN_US, TAIL_US]),
         drawings: &[],
     },
     Section {
@@ -72,40 +105,45 @@ pub(super) const PAGE: &[Section] = &[
         commands: &[
             "run --contenders gorums,tonic --processes",
             "run --contenders gorums,tonic --processes --tls",
-            "run --contenders gorums,tonic --processes --tls --metrics",
-            "run --contenders gorums,tonic --processes --tls --metrics --payload 16k",
+            "run --contenders gorums,tonic --processes --tls --payload 16k",
         ],
-        summary: &[RATE],
+        table: Table::Summary(&[RATE]),
+        drawings: &[],
+    },
+    Section {
+        name: "metrics",
+        commands: &["run", "run --metrics", "run --metrics --sample-histograms 32"],
+        table: Table::Ratios,
         drawings: &[],
     },
     Section {
         name: "lean-frames",
-        commands: &[
-            "run --contenders gorums,raw-tcp --in-flight 1",
-            "run --contenders gorums,raw-tcp --in-flight 1 --no-lean-frames",
-            "run --contenders gorums,raw-tcp",
-            "run --contenders gorums,raw-tcp --no-lean-frames",
-        ],
-        summary: &[RATE],
+        commands: &["run --in-flight 1", "run --in-flight 1 --no-lean-frames", "run", "run --no-lean-frames"],
+        table: Table::Ratios,
         drawings: &[],
     },
     Section {
         name: "clients",
         commands: &["run --contenders all --clients 1000 --in-flight 1000"],
-        summary: &[RATE, TAIL_MS],
+        table: Table::Summary(&[RATE, TAIL_MS]),
         drawings: &[],
     },
     Section {
         name: "nodes",
         commands: &["sweep --axis nodes --values 3,9,100,1000 --in-flight 16 --contenders all"],
-        summary: &[CPU],
+        table: Table::Summary(&[CPU]),
         drawings: &[],
     },
-    Section { name: "idle", commands: &["idle --contenders all"], summary: &[IDLE], drawings: &[] },
+    Section {
+        name: "idle",
+        commands: &["idle --contenders all"],
+        table: Table::Summary(&[IDLE]),
+        drawings: &[],
+    },
     Section {
         name: "black-hole",
         commands: &["black-hole --contenders all --payload 256"],
-        summary: &[RATE, LONGEST_MS],
+        table: Table::Summary(&[RATE, LONGEST_MS]),
         drawings: &[],
     },
     Section {
@@ -113,13 +151,13 @@ pub(super) const PAGE: &[Section] = &[
         commands: &[
             "sweep --axis rate --values 100,180,300,600,2000 --work 20ms --in-flight 16000 --contenders gorums,tonic",
         ],
-        summary: &[RATE],
+        table: Table::Summary(&[RATE]),
         drawings: &[Drawing::Sweep(Figure::Rate, Axis::Rate)],
     },
     Section {
         name: "spike",
         commands: &["run --rate 150 --spike 600 --work 20ms --in-flight 4000 --contenders gorums,tonic"],
-        summary: &[RECOVERY, RATE],
+        table: Table::Summary(&[RECOVERY, RATE]),
         drawings: &[],
     },
     Section {
@@ -127,7 +165,7 @@ pub(super) const PAGE: &[Section] = &[
         commands: &[
             "run --round-trips 2ms,80ms,150ms --payload 64k --reply 16 --rate 1000 --in-flight 4000 --contenders gorums,tonic",
         ],
-        summary: &[RATE, MEDIAN_MS, TAIL_MS, ERRORS, REACHED],
+        table: Table::Summary(&[RATE, MEDIAN_MS, TAIL_MS, ERRORS, REACHED]),
         drawings: &[],
     },
 ];
@@ -145,25 +183,25 @@ pub(super) const OTHERS: &[Section] = &[
             "run --contenders gorums,raw-tcp --in-flight 4 --payload 3m",
             "run --contenders gorums,raw-tcp --in-flight 16 --payload 100k --calls multicast$",
         ],
-        summary: &[],
+        table: Table::Full,
         drawings: &[],
     },
     Section {
         name: "latency",
         commands: &["run --contenders all --rate 5000"],
-        summary: &[],
+        table: Table::Full,
         drawings: &[Drawing::Distribution("Latency at 5,000 calls a second")],
     },
     Section {
         name: "saturation",
         commands: &["run --contenders all --in-flight 64"],
-        summary: &[],
+        table: Table::Full,
         drawings: &[Drawing::Distribution("Latency with 64 calls in flight all the time")],
     },
     Section {
         name: "in-flight",
         commands: &["sweep --axis in-flight --contenders all"],
-        summary: &[],
+        table: Table::Full,
         drawings: &[
             Drawing::Sweep(Figure::Rate, Axis::InFlight),
             Drawing::Sweep(Figure::Median, Axis::InFlight),
@@ -172,25 +210,25 @@ pub(super) const OTHERS: &[Section] = &[
     Section {
         name: "payload",
         commands: &["sweep --axis payload --contenders all"],
-        summary: &[],
+        table: Table::Full,
         drawings: &[Drawing::Sweep(Figure::Rate, Axis::Payload), Drawing::Sweep(Figure::Cpu, Axis::Payload)],
     },
     Section {
         name: "connections",
         commands: &["sweep --axis clients --contenders all"],
-        summary: &[],
+        table: Table::Full,
         drawings: &[Drawing::Sweep(Figure::Cpu, Axis::Clients)],
     },
     Section {
         name: "workers",
         commands: &["sweep --axis workers --contenders gorums,raw-tcp"],
-        summary: &[],
+        table: Table::Full,
         drawings: &[],
     },
     Section {
         name: "call-types",
         commands: &["run --calls .* --contenders gorums"],
-        summary: &[],
+        table: Table::Full,
         drawings: &[Drawing::Comparison],
     },
     Section {
@@ -199,7 +237,7 @@ pub(super) const OTHERS: &[Section] = &[
             "run --calls multicast-queued --contenders gorums,raw-tcp",
             "run --calls multicast-queued --contenders gorums,raw-tcp --payload 1k",
         ],
-        summary: &[],
+        table: Table::Full,
         drawings: &[],
     },
     Section {
@@ -212,10 +250,10 @@ pub(super) const OTHERS: &[Section] = &[
             "run --local-node --payload 16k",
             "run --payload 16k",
         ],
-        summary: &[],
+        table: Table::Full,
         drawings: &[],
     },
-    Section { name: "connect", commands: &["connect --contenders all"], summary: &[], drawings: &[] },
+    Section { name: "connect", commands: &["connect --contenders all"], table: Table::Full, drawings: &[] },
 ];
 
 impl Section {
@@ -225,20 +263,28 @@ impl Section {
 
     /// The commands of this program.
     pub(super) fn commands(&self, is_quick: bool) -> Vec<String> {
-        let options = |command: &str| match command.split(' ').next() {
-            _ if is_quick => QUICK,
-            // It takes a while until queues are full.
-            Some("black-hole") => "--duration 6s --rounds 5",
-            _ if command.contains("--clients ") => "--warm-up 1s --duration 2s --rounds 3",
-            _ if command.contains("--spike ") => "--warm-up 15s --duration 40s --rounds 1",
-            _ if command.contains("--work ") => "--warm-up 30s --duration 5s --rounds 1",
-            _ if command.contains("--round-trips") => "--warm-up 5s --duration 10s --rounds 1",
-            Some("idle") => "--rounds 3",
-            // There are many values.
-            Some("sweep") => "--duration 1s --rounds 3",
-            _ => "--warm-up 300ms --duration 1s --rounds 5",
-        };
-        self.commands.iter().map(|command| format!("{command} {}", options(command))).collect()
+        let timing = |command| if is_quick { QUICK } else { self.timing(command) };
+        self.commands.iter().map(|command| format!("{command} {}", timing(command))).collect()
+    }
+
+    /// The rounds of a command: many short ones where calls are quick, and longer ones where they are not.
+    fn timing(&self, command: &str) -> &'static str {
+        match self.name {
+            // Queues have to fill, and the first deadlines to pass.
+            "black-hole" => "--warm-up 100ms --duration 6s --rounds 1",
+            "spike" => "--warm-up 15s --duration 40s --rounds 1",
+            "overload" => "--warm-up 30s --duration 5s --rounds 1",
+            "regions" => "--warm-up 5s --duration 10s --rounds 1",
+            // Memory does not depend on the speed of the machine.
+            "idle" => "--rounds 1",
+            // Each round has to include one scrape, and the difference is small.
+            "metrics" => "--warm-up 300ms --duration 1s --rounds 7",
+            "clients" => SLOW_CALLS,
+            _ if command.contains("--in-flight 1000") && command.contains("compute") => SLOW_CALLS,
+            _ if command.starts_with("sweep") => "--warm-up 300ms --duration 1s --rounds 3",
+            _ if command.contains("--in-flight 1000") => "--warm-up 200ms --duration 500ms --rounds 5",
+            _ => "--warm-up 100ms --duration 500ms --rounds 5",
+        }
     }
 }
 
@@ -246,6 +292,25 @@ impl Section {
 mod tests {
     use super::*;
     use std::collections::HashSet;
+
+    #[test]
+    fn the_page_has_a_place_for_each_section_and_one_figure_for_each_load() {
+        let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/performance.md"))
+            .unwrap();
+        let mut loads = Vec::new();
+        for section in PAGE {
+            assert!(page.contains(&format!("<!-- figures: {} -->", section.name)), "{}", section.name);
+            if matches!(section.table, Table::Ratios) {
+                continue;
+            }
+            for command in section.commands(false) {
+                for cell in super::super::parse(&command).unwrap().plan.cells {
+                    assert!(!loads.iter().any(|load| cell.is_same_cell(load)), "`{command}` repeats a load");
+                    loads.push(cell);
+                }
+            }
+        }
+    }
 
     #[test]
     fn every_command_is_understood_and_every_plot_has_a_file_of_its_own() {

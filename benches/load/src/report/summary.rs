@@ -2,10 +2,12 @@
 
 use std::fmt::Write;
 
+use crate::conditions::Conditions;
 use crate::describe::differences;
 use crate::output::number;
 use crate::plan::Row;
 use crate::sample::Sample;
+use crate::setup::Setup;
 
 /// A figure: its name, its digits after the point, and its value.
 #[derive(Clone, Copy)]
@@ -51,6 +53,18 @@ pub(super) fn summary(rows: &[Row], figures: &[Shown]) -> String {
                 let _ = write!(table, " {} |", text.unwrap_or_default());
             }
         }
+    }
+    table
+}
+
+/// The rate of each row that has conditions, divided by that of the same load without any. In Markdown.
+pub(super) fn ratios(rows: &[Row]) -> String {
+    let mut table = "| | calls/s, relative to the defaults |\n|---|--:|".to_owned();
+    for row in rows.iter().filter(|row| row.setup.conditions != Conditions::default()) {
+        let plain = Setup { conditions: Conditions::default(), ..row.setup.clone() };
+        let base = rows.iter().find(|other| other.setup == plain);
+        let ratio = base.map(|base| number(row.sample.calls_per_s / base.sample.calls_per_s, 2));
+        let _ = write!(table, "\n| {} | {} |", differences(row, rows).join(", "), ratio.unwrap_or_default());
     }
     table
 }

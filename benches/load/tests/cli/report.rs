@@ -52,7 +52,32 @@ fn a_section_of_the_page_has_a_column_for_each_contender() {
 }
 
 #[test]
+fn the_cost_of_metrics_is_a_ratio_to_the_same_load_without_them() {
+    let directory = tempfile::tempdir().unwrap();
+    let (out, page) = (directory.path(), directory.path().join("no-page.md"));
+    let (out_name, page_name) = (out.to_str().unwrap(), page.to_str().unwrap());
+    assert!(
+        output(&["report", "--quick", "--only", "metrics", "--out", out_name, "--page", page_name])
+            .status
+            .success()
+    );
+    let figures: serde_json::Value =
+        serde_json::from_slice(&fs::read(out.join("figures.json")).unwrap()).unwrap();
+    let [plain, all, sampled] =
+        [0, 1, 2].map(|row| figures[0]["rows"][row]["sample"]["calls_per_s"].as_f64().unwrap());
+    let table = fs::read_to_string(out.join("metrics.md")).unwrap();
+    let expected = [
+        format!("| metrics | {:.2} |", all / plain),
+        format!("| metrics + 1 in 32 sampled | {:.2} |", sampled / plain),
+    ];
+    assert_eq!(table.lines().skip(2).collect::<Vec<_>>(), expected);
+}
+
+#[test]
 fn a_section_that_is_not_there_is_told_with_those_that_are() {
     let refused = refusal(&["report", "--only", "speed"]);
-    assert!(refused.contains("there is no section `speed`: they are calls, light-load,"), "{refused}");
+    assert!(
+        refused.contains("there is no section `speed`: they are handlers, calls, light-load,"),
+        "{refused}"
+    );
 }

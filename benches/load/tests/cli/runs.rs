@@ -110,6 +110,27 @@ fn every_contender_runs_the_same_handler() {
 }
 
 #[test]
+fn only_majority_calls_of_gorums_have_styles() {
+    for style in ["each", "middleware"] {
+        let rows = rows(&[
+            "run",
+            "--contenders",
+            "all",
+            "--in-flight",
+            "2",
+            "--handler",
+            "concurrent",
+            "--style",
+            style,
+        ]);
+        assert_eq!(rows.len(), 1, "{style}");
+        assert_measured(&rows[0]);
+    }
+    let refused = refusal(&["run", "--style", "each", "--calls", "rpc"]);
+    assert!(refused.contains("--style is for quorum-majority, and not for rpc"), "{refused}");
+}
+
+#[test]
 fn a_node_that_never_reads() {
     let rows = rows(&["black-hole", "--contenders", "all", "--in-flight", "4"]);
     let scenarios: Vec<_> = rows.iter().map(|row| row["setup"]["scenario"].as_str().unwrap()).collect();

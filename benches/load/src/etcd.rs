@@ -1,0 +1,95 @@
+//! Load for etcd, from the same loop that loads the example stores.
+//!
+//! The client shares the cores with the servers, so it is as lean as it can be: it speaks gRPC directly over `h2`, on one
+//! thread, and checks the status of a reply without decoding its message.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use bytes::{BufMut, Bytes};
+use common::load::Load;
+use h2::client::SendRequest;
+use http::{HeaderValue, Request, Uri, header};
+use prost::Message;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use crate::serve;
+
+/// The default of `raft`.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// Large enough that replies never wait for flow control.
+const WINDOW: u32 = 16 << 20;
+/// Before each message, gRPC has a flag for compression and the length.
+const PREFIX_LEN: usize = 5;
+
+/// Runs the load, and prints its figures.
+pub(crate) fn run(address: &str, load: &Load) -> Result<()> {
+    serve::runtime(Some(0))?.block_on(async {
+        let connection =
+            connect(address).await.with_context(|| format!("cannot connect to etcd at `{address}`"))?;
+        let method = |name| {
+            let uri = format!("http://{address}/etcdserverpb.KV/{name}").parse()?;
+            anyhow::Ok(Method { connection: connection.clone(), uri })
+        };
+        let (range, put) = (method("Range")?, method("Put")?);
+        let get = move |key| range.clone().call(KeyValue { key, value: Bytes::new() });
+        let put = move |key, value| put.clone().call(KeyValue { key, value });
+        ensure!(load.run(get, put).await == ExitCode::SUCCESS, "the load on `{address}` has failed");
+        Ok(())
+    })
+}
+
+async fn connect(address: &str) -> Result<SendRequest<Bytes>> {
+    let stream = TcpStream::connect(address).await?;
+    stream.set_nodelay(true)?;
+    let mut builder = h2::client::Builder::new();
+    builder.initial_window_size(WINDOW).initial_connection_window_size(WINDOW);
+    let (requests, connection) = builder.handshake(stream).await?;
+    tokio::spawn(connection);
+    Ok(requests)
+}
+
+/// etcd's `PutRequest`. Without a value, it is also the `RangeRequest` for a linearizable read of one key.
+#[derive(Message)]
+struct KeyValue {
+    #[prost(string, tag = "1")]
+    key: String,
+    #[prost(bytes = "bytes", tag = "2")]
+    value: Bytes,
+}
+
+/// A unary method of one server.
+#[derive(Clone)]
+struct Method {
+    connection: SendRequest<Bytes>,
+    uri: Uri,
+}
+
+impl Method {
+    async fn call(self, message: KeyValue) -> Result<()> {
+        let mut body = Vec::with_capacity(PREFIX_LEN + message.encoded_len());
+        body.put_u8(0);
+        body.put_u32(message.encoded_len().try_into()?);
+        message.encode(&mut body)?;
+        timeout(TIMEOUT, self.exchange(body.into())).await.context("etcd does not answer")?
+    }
+
+    async fn exchange(self, body: Bytes) -> Result<()> {
+        let request = Request::post(self.uri)
+            .header(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"))
+            .header(header::TE, HeaderValue::from_static("trailers"))
+            .body(())?;
+        let (response, mut stream) = self.connection.ready().await?.send_request(request, false)?;
+        stream.send_data(body, true)?;
+        let (head, mut reply) = response.await?.into_parts();
+        while let Some(chunk) = reply.data().await {
+            reply.flow_control().release_capacity(chunk?.len())?;
+        }
+        // A call that fails at once has its status in the headers.
+        let trailers = reply.trailers().await?.unwrap_or(head.headers);
+        ensure!(trailers.get("grpc-status").is_some_and(|code| code == "0"), "etcd answered {trailers:?}");
+        Ok(())
+    }
+}
