@@ -1,6 +1,42 @@
 #![doc = include_str!("../docs/crate.md")]
 
+/// The badge of an item that needs a feature. rustdoc makes its own only with a nightly compiler.
+#[allow(unused_macros, reason = "no feature may be on")]
+macro_rules! feature_badge {
+    ($feature:literal) => {
+        concat!(
+            r#"<span class="stab portability" style="display: inline">feature <code>"#,
+            $feature,
+            "</code></span>"
+        )
+    };
+}
+
+pub mod call;
+pub mod codec;
+pub mod compat;
+pub mod configuration;
+pub mod error;
+pub mod interceptor;
+pub mod method;
+pub mod observability;
+pub mod server;
+#[cfg(test)]
+mod tests;
+pub mod tls;
+pub mod transport;
+
+// Every name is available at the root. The reference lists only the following ones here, and the others in their topics.
+#[doc(no_inline)]
 pub use gorums_core::*;
+
+#[cfg(feature = "testing")]
+pub use gorums_core::testing;
+pub use gorums_core::{
+    CallOptions, Code, Configuration, ConfigurationBuilder, MetadataMap, Multicast, Node, NodeError, NodeId,
+    QuorumCall, QuorumError, Replies, Retry, Rpc, Server, ServerBuilder, ServerContext, ServerHandle, Status,
+    System, SystemBuilder, Versioned, membership, quorum, wire,
+};
 #[doc = include_str!("../docs/service.md")]
 pub use gorums_macros::service;
 

@@ -1,0 +1,25 @@
+//! The calls that generated methods return, their options, and their replies.
+//!
+//! A method of your service only describes a call. Set its [options](CallOptions), say what it waits for with a *terminal* such as
+//! [`majority()`](QuorumCall::majority), and await it. The type of the call depends on the method's attribute:
+//!
+//! | attribute | on a [`Configuration`](crate::Configuration) | on a [`Node`](crate::Node) |
+//! |---|---|---|
+//! | `#[quorumcall]` | [`QuorumCall`] | [`Rpc`] |
+//! | `#[quorumcall(stream)]` | [`StreamingCall`] | [`StreamingCall`] |
+//! | `#[quorumcall(upload)]` | [`QuorumUpload`] | [`Upload`] |
+//! | `#[multicast]` | [`Multicast`] | [`Unicast`] |
+//! | `#[rpc]` | | [`Rpc`] |
+//! | `#[unicast]` | | [`Unicast`] |
+//!
+//! To combine replies, use a rule of the module [`quorum`](crate::quorum), or write a [`QuorumFunction`]. To read them as they arrive, use
+//! [`Replies`]. If each node needs several steps, [`Each`] waits for a quorum of async functions.
+
+#[doc(no_inline)]
+pub use crate::{CallOptions, MetadataMap, Multicast, QuorumCall, Replies, Retry, Rpc, Versioned};
+
+pub use gorums_core::{
+    Clients, Correctable, Decided, Decision, Each, EachFuture, FunctionRule, IntoDecision, MailboxOverflow,
+    MetadataValue, NodeReply, Overflow, Quorum, QuorumFunction, QuorumFuture, QuorumUpload, ReplySet,
+    RequestStream, RpcFuture, Stage, Stragglers, StreamingCall, Undecided, Unicast, Upload, UploadItem,
+};

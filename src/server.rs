@@ -1,0 +1,37 @@
+//! Servers, their handlers, and systems of servers that call one another.
+//!
+//! Add your services to [`Server::builder`], [`bind`](ServerBuilder::bind) an address, and [`serve`](BoundServer::serve):
+//!
+//! ```no_run
+//! # async fn run(service: impl gorums::Service) -> Result<(), gorums::ServerError> {
+//! let server = gorums::Server::builder().add_service(service).bind("0.0.0.0:8080").await?;
+//! let handle = server.handle(); // stops the server
+//! server.serve().await
+//! # }
+//! ```
+//!
+//! A handler learns about its request from a [`ServerContext`]. It sends a stream of replies through [`Updates`], and reads an upload
+//! from [`Requests`]. The next request of the same sender waits until the handler returns, or releases its [`Turn`].
+//!
+//! A [`System`] is a server together with a configuration of all members, which a [`Committee`] can replace. [`MembersOnly`] keeps other
+//! callers out of a service, and [`PeerLimits`] bounds what each peer can use.
+
+#[doc(no_inline)]
+pub use crate::{Server, ServerBuilder, ServerContext, ServerHandle, System, SystemBuilder};
+
+pub use gorums_core::{
+    BoundServer, BoundSystem, Committee, ConnectRequest, MembersOnly, PeerId, PeerLimits, Requests, Turn,
+    Updates,
+};
+
+#[cfg(feature = "grpc")]
+#[doc = feature_badge!("grpc")]
+pub use gorums_core::GrpcPeer;
+
+#[cfg(feature = "health")]
+#[doc = feature_badge!("health")]
+pub use gorums_core::Health;
+
+#[cfg(feature = "mount")]
+#[doc = feature_badge!("mount")]
+pub use gorums_core::MountedServer;
