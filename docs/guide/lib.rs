@@ -33,6 +33,7 @@ mod pages {
         recipes: "recipes.md"
         log: "log.md"
         call_options: "call-options.md"
+        interceptors: "interceptors.md"
         ordering: "ordering.md"
         replication: "replication.md"
         failures: "failures.md"
