@@ -191,7 +191,7 @@ fn fault_from_function_error(class: Option<ErrorClass>, error: Source) -> Fault 
     let class_of = |error: &(dyn Error + 'static)| {
         let node = error.downcast_ref().map(NodeError::class);
         node.or(error.downcast_ref().map(QuorumError::class))
-            .or(error.downcast_ref::<Status>().map(ErrorClass::of))
+            .or(error.downcast_ref::<Status>().map(ErrorClass::of_own_call))
     };
     let mut chain = successors(Some(&*error as &(dyn Error + 'static)), |&error| error.source());
     let class = class.or_else(|| chain.find_map(class_of)).unwrap_or(ErrorClass::Permanent);

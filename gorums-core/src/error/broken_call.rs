@@ -22,8 +22,26 @@ pub(super) fn may_have_run(status: &Status) -> bool {
         return TONIC_TEXTS.iter().any(|text| status.message().starts_with(text));
     }
     let verdict = successors(status.source(), |&cause| cause.source()).find_map(verdict);
-    // tonic recognizes the errors of hyper, such as a keepalive timeout, whose types this crate cannot name.
-    verdict.unwrap_or_else(|| Status::try_from_error(Box::new(Causes(status.clone()))).is_ok())
+    verdict.unwrap_or_else(|| has_transport_cause(status))
+}
+
+/// Whether the status comes from a call that has lost its connection or its stream, or has timed out in its client.
+pub(super) fn is_interrupted(status: &Status) -> bool {
+    let interrupts = |cause: &(dyn Error + 'static)| {
+        (cause.downcast_ref().map(is_interrupted))
+            .or_else(|| cause.downcast_ref().map(NodeError::is_transient))
+            .or_else(|| cause.downcast_ref().map(QuorumError::is_transient))
+            // All other causes that have a verdict are failures of a transport.
+            .or_else(|| verdict(cause).map(|_| true))
+    };
+    successors(status.source(), |&cause| cause.source())
+        .find_map(interrupts)
+        .unwrap_or_else(|| has_transport_cause(status))
+}
+
+/// tonic recognizes the errors of hyper, such as a keepalive timeout, whose types this crate cannot name.
+fn has_transport_cause(status: &Status) -> bool {
+    Status::try_from_error(Box::new(Causes(status.clone()))).is_ok()
 }
 
 /// Whether a request that failed for this cause may have run. `None` if the cause does not tell.

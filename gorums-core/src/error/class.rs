@@ -2,7 +2,7 @@
 
 use tonic::{Code, Status};
 
-use crate::error::{NodeErrorKind, ambiguity};
+use crate::error::{NodeErrorKind, ambiguity, broken_call};
 
 /// What to do after an error: try again, ask another node, or report it.
 ///
@@ -44,6 +44,13 @@ impl ErrorClass {
             Code::FailedPrecondition => Self::SteppedDown,
             _ => Self::Permanent,
         }
+    }
+
+    /// The class of a status that a client of the user has returned. tonic reports a lost connection or its own timeout with a code
+    /// that is otherwise permanent.
+    pub(crate) fn of_own_call(status: &Status) -> Self {
+        let is_vague = matches!(status.code(), Code::Unknown | Code::Internal | Code::Cancelled);
+        if is_vague && broken_call::is_interrupted(status) { Self::Transient } else { Self::of(status) }
     }
 }
 

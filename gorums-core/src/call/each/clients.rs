@@ -82,6 +82,43 @@ impl<C> Clients<C> {
         }
     }
 
+    /// These clients and one more, which comes last. If the id is known, the new client takes the place of the old one instead,
+    /// and starts with new counts. The other clients share their counts with `self`.
+    ///
+    /// # Errors
+    ///
+    /// If the id is 0.
+    pub fn with_client(&self, id: impl AsNodeId, client: C) -> Result<Self, ConfigError>
+    where
+        C: Clone,
+    {
+        let id = NodeId::new(id.number())
+            .ok_or_else(|| ConfigError::ZeroId { address: "the new client".into() })?;
+        let (mut clients, added) = (self.clients.to_vec(), (Peer::Client(id, Arc::default()), client));
+        match clients.iter_mut().find(|(peer, _)| peer.id() == id) {
+            Some(known) => *known = added,
+            None => clients.push(added),
+        }
+        Ok(Self { clients: clients.into() })
+    }
+
+    /// These clients, except those with the given ids; unknown ids are ignored. The others share their counts with `self`.
+    #[must_use]
+    pub fn without<I: AsNodeId>(&self, ids: impl IntoIterator<Item = I>) -> Self
+    where
+        C: Clone,
+    {
+        let ids: Vec<_> = ids.into_iter().map(|id| id.number()).collect();
+        Self {
+            clients: self
+                .clients
+                .iter()
+                .filter(|(peer, _)| !ids.contains(&peer.id().get()))
+                .cloned()
+                .collect(),
+        }
+    }
+
     /// The ids, in the order of the clients.
     pub fn node_ids(&self) -> impl Iterator<Item = NodeId> {
         self.clients.iter().map(|(peer, _)| peer.id())
