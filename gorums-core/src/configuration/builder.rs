@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use tokio::sync::watch;
 use tonic::metadata::MetadataMap;
 
 use crate::configuration::{Committee, Configuration};
@@ -269,8 +270,14 @@ impl ConfigurationBuilder {
     }
 
     /// Metadata for every node, sent once when a connection is made.
-    pub fn metadata(mut self, metadata: MetadataMap) -> Self {
-        self.options.headers = metadata.into_headers();
+    pub fn metadata(self, metadata: MetadataMap) -> Self {
+        self.metadata_from(watch::channel(metadata).1)
+    }
+
+    /// Takes the [metadata](Self::metadata) from a channel, for a token that has to be renewed. Each new stream sends the latest
+    /// value. Streams that are open go on, and their handlers still see the value with which they were opened.
+    pub fn metadata_from(mut self, metadata: watch::Receiver<MetadataMap>) -> Self {
+        self.options.headers = metadata;
         self
     }
 

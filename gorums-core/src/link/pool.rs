@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use tonic::metadata::MetadataMap;
 
 use crate::id::Initiator;
 use crate::link::calls::options::CallOptions;
@@ -42,7 +43,7 @@ pub(crate) struct PoolOptions {
     pub(crate) security: ClientSecurity,
     pub(crate) access: Arc<Access>,
     /// Extra HTTP headers that are sent when a stream is opened.
-    pub(crate) headers: http::HeaderMap,
+    pub(crate) headers: tokio::sync::watch::Receiver<MetadataMap>,
     /// A seed that makes the back-off jitter reproducible; `None` for random jitter.
     pub(crate) jitter_seed: Option<u64>,
     /// The default options of calls. Each call can override them.
@@ -66,7 +67,7 @@ impl Default for PoolOptions {
             transport: TransportOptions::default(),
             security: ClientSecurity::default(),
             access: Arc::default(),
-            headers: http::HeaderMap::new(),
+            headers: tokio::sync::watch::channel(MetadataMap::new()).1,
             jitter_seed: None,
             call_options: None,
             propagator: None,

@@ -6,7 +6,6 @@ use futures_util::future::BoxFuture;
 use http::HeaderValue;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
-use tonic::metadata::MetadataMap;
 
 use crate::configuration::ConfigurationBuilder;
 use crate::id::{AsNodeId, NodeId};
@@ -109,8 +108,8 @@ impl Handling for Requests {
     ) -> Box<dyn Dispatch> {
         let node = Some(Node::borrowing_channel(self.channel.clone()));
         // The configuration's metadata describes this process, which is the sender only for its own node.
-        let headers = self.channel.is_local().then(|| self.channel.pool().options().headers.clone());
-        let metadata = MetadataMap::from_headers(headers.unwrap_or_default());
+        let headers = self.channel.is_local().then(|| self.channel.pool().options().headers.borrow().clone());
+        let metadata = headers.unwrap_or_default();
         let peer = Peer { metadata, certificates, node, permit, ..Peer::default() };
         let session = Session::new(
             peer,

@@ -174,7 +174,7 @@ impl Opener {
     ) -> Result<Duplex, TransportError> {
         let Self { channel, node, channel_token: name, open_attempts: dials, .. } = self;
         let options = channel.pool().options();
-        let mut headers = options.headers.clone();
+        let mut headers = options.headers.borrow().clone().into_headers();
         expected_server.write(&mut headers);
         set_header(&mut headers, wire::CLIENT, Some(format!("{name}-{dials}")));
         set_header(&mut headers, wire::STREAM, Some(format!("{name}.{dials}")));

@@ -71,7 +71,7 @@ impl ConfigurationSetting {
             (Self::MaxMessageSize, transport.max_message_size != default.transport.max_message_size),
             (Self::Connector, connector.is_some()),
             (Self::Tls, !security.is_plain()),
-            (Self::Metadata, !headers.is_empty()),
+            (Self::Metadata, !headers.borrow().is_empty()),
             (Self::JitterSeed, jitter_seed.is_some()),
             (Self::CallOptions, call_options.is_some()),
             (Self::Propagator, propagator.is_some()),
