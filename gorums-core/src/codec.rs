@@ -67,6 +67,7 @@ pub struct Format<T: 'static> {
     pub(crate) encoding: Encoding<T>,
     pub(crate) open: fn(Payload) -> Result<T, MessageError>,
     pub(crate) decompressed_len: Option<fn(&[u8]) -> usize>,
+    pub(crate) is_protobuf: bool,
     pub(crate) copy: fn(&T) -> T,
     pub(crate) keep: fn(T, &'static Self) -> Payload,
 }
@@ -149,6 +150,7 @@ impl<T: Message + Default + Clone + 'static> Format<T> {
         copy: T::clone,
         keep: |message, codec| Payload::Value(Box::new(Typed { message, codec })),
         decompressed_len: None,
+        is_protobuf: true,
     };
 }
 
@@ -157,7 +159,7 @@ pub(crate) static NOTHING: Format<()> = Format::PROST;
 
 /// The payload of the request that opens an upload. It is not valid protobuf, so a node whose method takes a single
 /// request refuses it.
-const OPENING: &[u8] = b"\x07gorums.Upload";
+pub(crate) const OPENING: &[u8] = b"\x07gorums.Upload";
 
 impl Format<()> {
     pub(crate) const OPENING: Self = Self {
@@ -174,5 +176,6 @@ impl Format<()> {
         copy: |()| (),
         keep: |(), _| Payload::Encoded(Bytes::from_static(OPENING)),
         decompressed_len: None,
+        is_protobuf: true,
     };
 }

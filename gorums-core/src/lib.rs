@@ -88,11 +88,11 @@ pub use crate::quorum::function::{
 pub use crate::quorum::newest::Versioned;
 pub use crate::quorum::tally::Quorum;
 #[cfg(feature = "mount")]
-pub use crate::server::accept::mount::MountedServer;
-#[cfg(feature = "grpc")]
-pub use crate::server::grpc::GrpcPeer;
+pub use crate::server::accept::mount::{MountedServer, PlainService};
 #[cfg(feature = "health")]
 pub use crate::server::grpc::Health;
+#[cfg(feature = "grpc")]
+pub use crate::server::grpc::{GrpcContext, GrpcPeer};
 pub use crate::server::handler::context::{ServerContext, Turn};
 pub use crate::server::handler::flow::Requests;
 pub use crate::server::handler::interceptor::{Interceptor, Next, Reply, ServerCall};

@@ -101,7 +101,7 @@ impl Serving {
     )]
     pub(crate) fn has_grpc_services(&self) -> bool {
         #[cfg(feature = "grpc")]
-        return !self.grpc.is_empty();
+        return !self.grpc.is_empty() || self.grpc.plain.is_some();
         #[cfg(not(feature = "grpc"))]
         false
     }

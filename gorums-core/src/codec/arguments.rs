@@ -23,6 +23,7 @@ pub const fn prost_arguments<T: FieldList<Labels>, Labels>() -> Format<T> {
         copy: T::clone,
         keep: |message, codec| Payload::Value(Box::new(Typed { message, codec })),
         decompressed_len: None,
+        is_protobuf: true,
     }
 }
 
@@ -76,6 +77,7 @@ where
 {
     const DECOMPRESSED_LEN: Option<fn(&[u8]) -> usize> =
         <C as Codec<Fields<'static, T, Labels>>>::DECOMPRESSED_LEN;
+    const IS_PROTOBUF: bool = <C as Codec<Fields<'static, T, Labels>>>::IS_PROTOBUF;
 
     fn encode(tuple: &T) -> Result<Vec<u8>, CodecError> {
         C::encode(&Fields::of(tuple))

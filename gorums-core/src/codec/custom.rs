@@ -41,6 +41,9 @@ pub trait Codec<T> {
     /// decodes a request.
     const DECOMPRESSED_LEN: Option<fn(&[u8]) -> usize> = None;
 
+    /// Whether the encoded bytes are plain protobuf. Only then can ordinary gRPC clients call the methods that use this codec.
+    const IS_PROTOBUF: bool = false;
+
     /// Encodes a message. A request is encoded once, however many nodes get it. An error fails only its own call.
     fn encode(message: &T) -> Result<Vec<u8>, CodecError>;
 
@@ -68,6 +71,8 @@ pub type CodecError = Box<dyn Error + Send + Sync>;
 pub struct Prost;
 
 impl<T: prost::Message + Default> Codec<T> for Prost {
+    const IS_PROTOBUF: bool = true;
+
     fn encode(message: &T) -> Result<Vec<u8>, CodecError> {
         Ok(message.encode_to_vec())
     }
@@ -96,6 +101,7 @@ pub const fn custom<C: Codec<T>, T: Clone + Send + Sync + 'static>() -> Format<T
         copy: T::clone,
         keep: |message, codec| Payload::Value(Box::new(Typed { message, codec })),
         decompressed_len: C::DECOMPRESSED_LEN,
+        is_protobuf: C::IS_PROTOBUF,
     }
 }
 

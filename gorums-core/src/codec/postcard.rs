@@ -56,6 +56,7 @@ impl<T: Serialize + DeserializeOwned + Clone + Send + Sync + 'static> Format<T> 
         copy: T::clone,
         keep: |message, codec| Payload::Value(Box::new(Typed { message, codec })),
         decompressed_len: None,
+        is_protobuf: false,
     };
 }
 

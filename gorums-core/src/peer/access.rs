@@ -211,6 +211,11 @@ impl Permit {
         self.access.update(|accounts| accounts.admit_request(self.peer(), size + REQUEST_OVERHEAD, now))
     }
 
+    /// Reserves up to `bytes` for reading. Returns how many, and the time until they may be read.
+    pub(crate) fn reserve_slice(&self, bytes: usize) -> (usize, Duration) {
+        self.access.accounts.lock().reserve_slice(self.peer(), bytes, Instant::now())
+    }
+
     /// Records that the stream has ended, so that its connection no longer counts.
     pub(crate) fn stop_counting_connection(&self) {
         self.access.accounts.lock().stop_counting_connection(self.stream);

@@ -262,7 +262,7 @@ impl ServerBuilder {
 
     /// Sets how many streams one connection may have at the same time. A gorums client uses one for each
     /// [order key](crate::CallOptions::order_key), and each call of an ordinary gRPC service (feature `grpc`) uses one.
-    /// The default is 16, or 1,024 if the server has such services.
+    /// The default is 16, or 1,024 if the server has such services or sets `plain_grpc`.
     #[must_use]
     pub fn max_streams(mut self, streams: u32) -> Self {
         self.options.max_streams = Some(streams);

@@ -1,12 +1,13 @@
 //! Ordinary gRPC services, on the same port and the same connections as the node streams.
 //!
-//! A request that is not a node stream goes to the service that its path names. Each call has a task of its
-//! own, which ends when the call, its connection or the server does.
+//! A request that is not a node stream goes to the service that its path names, or else to the [gorums services](plain).
+//! Each call has a task of its own, which ends when the call, its connection or the server does.
 
 mod body;
 mod call;
 #[cfg(feature = "health")]
 mod health;
+mod plain;
 #[cfg(feature = "reflection")]
 mod reflection;
 mod register;
@@ -24,7 +25,10 @@ use tonic::body::Body;
 pub(super) use self::call::run;
 #[cfg(feature = "health")]
 pub use self::health::Health;
+pub use self::plain::GrpcContext;
+pub(crate) use self::plain::{PlainGrpc, RequestReader};
 use crate::transport::PeerCertificates;
+use crate::wire;
 
 /// The client that calls an ordinary gRPC service. Each request has it in its extensions.
 ///
@@ -55,12 +59,20 @@ impl GrpcPeer {
 }
 
 /// Starts a call of a service of any type, once the service is ready for it.
-pub(super) type Route = Arc<dyn Fn(Request<Body>) -> BoxFuture<'static, Response<Body>> + Send + Sync>;
+type Hosted = Arc<dyn Fn(Request<Body>) -> BoxFuture<'static, Response<Body>> + Send + Sync>;
+
+/// The service that answers a call.
+pub(super) enum Route {
+    Hosted(Hosted),
+    Plain(Arc<PlainGrpc>),
+}
 
 /// The gRPC services of a server, by their names.
 #[derive(Default)]
 pub(crate) struct GrpcServices {
-    table: HashMap<&'static str, Route>,
+    table: HashMap<&'static str, Hosted>,
+    /// Present if the gorums services answer gRPC, too.
+    pub(crate) plain: Option<Arc<PlainGrpc>>,
     #[cfg(feature = "health")]
     health: Option<Health>,
     /// The descriptors that reflection shows, if it is offered.
@@ -83,8 +95,11 @@ impl GrpcServices {
 
     /// The service that a path names.
     pub(super) fn route(&self, path: &str) -> Option<Route> {
-        let (service, _method) = path.strip_prefix('/')?.split_once('/')?;
-        self.table.get(service).cloned()
+        let named = path.strip_prefix('/').and_then(|path| path.split_once('/'));
+        match named.and_then(|(service, _method)| self.table.get(service)) {
+            Some(service) => Some(Route::Hosted(service.clone())),
+            None => self.plain.clone().filter(|_| path != wire::NODE_STREAM).map(Route::Plain),
+        }
     }
 }
 

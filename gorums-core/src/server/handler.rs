@@ -50,6 +50,8 @@ pub(crate) struct Handler {
     facts: Facts,
     idempotent: bool,
     concurrent: bool,
+    #[cfg_attr(not(feature = "grpc"), expect(dead_code, reason = "only plain gRPC asks"))]
+    pub(super) is_protobuf: bool,
     /// Only for methods with one request and one reply: the others take as long as their callers want, and are never refused.
     load: Option<Arc<MethodLoad>>,
     /// Its `max_concurrent_handlers`.
@@ -340,7 +342,9 @@ impl Methods {
         let reply = if streaming { MessageType::of(&NOTHING) } else { MessageType::of(&method.response) };
         let facts = Facts { method: name, call_type, request: MessageType::of(&method.request), reply };
         let load = matches!(call_type, CallType::Rpc | CallType::QuorumCall).then(|| MethodLoad::new(name));
-        self.put(Handler { facts, idempotent, concurrent: method.is_concurrent(), load, limit: None, start });
+        let concurrent = method.is_concurrent();
+        let is_protobuf = method.request.is_protobuf && method.response.is_protobuf;
+        self.put(Handler { facts, idempotent, concurrent, is_protobuf, load, limit: None, start });
     }
 
     fn put(&mut self, handler: Handler) {

@@ -11,7 +11,7 @@ const FORBIDDEN: [&str; 5] = ["connection", "keep-alive", "proxy-connection", "t
 pub(crate) struct ForbiddenKey(&'static str);
 
 /// Makes metadata fit for the headers of a stream, which has no length that it could announce.
-pub(super) fn prepare(metadata: &mut HeaderMap) -> Result<(), ForbiddenKey> {
+pub(crate) fn prepare(metadata: &mut HeaderMap) -> Result<(), ForbiddenKey> {
     metadata.remove(CONTENT_LENGTH);
     FORBIDDEN.into_iter().find(|key| metadata.contains_key(*key)).map_or(Ok(()), |key| Err(ForbiddenKey(key)))
 }

@@ -20,21 +20,29 @@ pub(crate) fn grpc_response() -> Response<()> {
 
 /// Adds a status to headers. One that the other end would reject as too large is cut, and says so.
 pub(crate) fn write_status(status: &Status, hop: &Hop, headers: &mut HeaderMap) {
-    let mut status = status.clone();
+    write_status_within(status, if hop.is_rust_node() { MAX_DIRECT } else { MAX_PROXIED }, headers);
+}
+
+/// Adds a status to headers, in at most `limit` bytes. Returns whether nothing of it was left out.
+pub(crate) fn write_status_within(status: &Status, limit: usize, headers: &mut HeaderMap) -> bool {
+    let (mut status, mut is_whole) = (status.clone(), true);
     if let Err(error) = super::headers::prepare(status.metadata_mut().as_mut()) {
         let text = format!("{} [metadata left out: {error}]", status.message());
         status = Status::with_details(status.code(), text, status.details().to_vec().into());
+        is_whole = false;
     }
-    let limit = if hop.is_rust_node() { MAX_DIRECT } else { MAX_PROXIED };
     // A byte of the text takes up to three in a header.
     let text = format!("{} [cut: the status is too large]", wire::shorten(status.message(), limit / 4));
     let shorter = Status::with_metadata(status.code(), &text, status.metadata().clone());
     for status in [&status, &shorter, &Status::new(status.code(), text)] {
         let mut added = HeaderMap::new();
         if status.add_header(&mut added).is_ok() && wire::metadata_size(&added) <= limit {
-            return headers.extend(added);
+            headers.extend(added);
+            break;
         }
+        is_whole = false;
     }
+    is_whole
 }
 
 /// The error in headers or trailers, if there is one.

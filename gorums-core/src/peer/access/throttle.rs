@@ -10,7 +10,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
-use tokio::time::{Instant, Sleep, sleep};
+use tokio::time::{Sleep, sleep};
 
 use crate::peer::access::{Charge, MemoryHolder, Permit};
 use crate::transport::{Duplex, Received, TransportError};
@@ -78,7 +78,7 @@ impl Throttle {
 
     fn pass_or_hold(&mut self, data: Bytes) -> Bytes {
         if self.held.is_empty() && !data.is_empty() {
-            match self.reserve(data.len()) {
+            match self.permit.reserve_slice(data.len()) {
                 (len, Duration::ZERO) if len == data.len() => return data,
                 (len, wait) => self.slice = Some((len, Box::pin(sleep(wait)))),
             }
@@ -93,13 +93,9 @@ impl Throttle {
         if self.held.is_empty() {
             self.held.shrink_to_fit();
         } else {
-            let (len, wait) = self.reserve(self.held.len());
+            let (len, wait) = self.permit.reserve_slice(self.held.len());
             self.slice = Some((len, Box::pin(sleep(wait))));
         }
         Some(slice)
-    }
-
-    fn reserve(&self, bytes: usize) -> (usize, Duration) {
-        self.permit.access.accounts.lock().reserve_slice(self.permit.peer(), bytes, Instant::now())
     }
 }

@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::io;
+use std::marker::PhantomData;
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
@@ -9,7 +10,8 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream;
-use http::{Extensions, Request, Response};
+use http::request::Parts;
+use http::{Extensions, Method, Request, Response};
 use tokio::runtime::Handle;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -23,7 +25,8 @@ use crate::id::NodeId;
 use crate::peer::access::ConnectionId;
 use crate::server::accept::opening;
 use crate::server::accept::stream::NodeStream;
-use crate::server::grpc::GrpcPeer;
+use crate::server::grpc::{GrpcPeer, PlainGrpc};
+use crate::server::handler::Service;
 use crate::server::peers::origin::Origin;
 use crate::server::peers::refusal;
 use crate::server::tasks::Counted;
@@ -64,21 +67,33 @@ use crate::wire;
 pub struct MountedServer {
     handle: ServerHandle,
     server: Weak<Serving>,
+    plain: Option<Arc<PlainGrpc>>,
     /// Absent if a `System` decides when the server stops.
     _stop: Option<Arc<DropGuard>>,
 }
 
 impl MountedServer {
-    /// The path of all requests for this service, for `axum::Router::route_service`.
+    /// The path of all requests of gorums clients, for `axum::Router::route_service`.
     pub const PATH: &'static str = wire::NODE_STREAM;
 
     pub(crate) fn new<S>(bound: &BoundServer<S>, stop: Option<DropGuard>) -> Self {
-        Self { handle: bound.handle(), server: Arc::downgrade(&bound.server), _stop: stop.map(Arc::new) }
+        Self {
+            handle: bound.handle(),
+            server: Arc::downgrade(&bound.server),
+            plain: bound.server.grpc.plain.clone(),
+            _stop: stop.map(Arc::new),
+        }
     }
 
     /// Returns a handle that can shut the server down, and find its peers and clients.
     pub fn handle(&self) -> ServerHandle {
         self.handle.clone()
+    }
+
+    /// This server under the name of its service `S`, such as `StorageServer<Disk>`. tonic routes by names, so add one to the host for
+    /// each service that is to answer [plain gRPC](ServerBuilder::plain_grpc).
+    pub fn plain_service<S: Service>(&self) -> PlainService<S> {
+        PlainService(self.clone(), PhantomData)
     }
 }
 
@@ -102,7 +117,16 @@ where
     fn call(&mut self, request: Request<B>) -> Self::Future {
         let (server, request) = (self.clone(), request.map(Body::new));
         Box::pin(async move {
-            let opened = open(server.server.upgrade(), request).await;
+            let (mut head, body) = request.into_parts();
+            let origin = origin(std::mem::take(&mut head.extensions));
+            if let Some(plain) = &server.plain
+                && head.uri.path() != wire::NODE_STREAM
+                && head.method == Method::POST
+                && opening::is_grpc(&head)
+            {
+                return Ok(plain.answer_mounted(server.server.upgrade(), head, body, &origin).await);
+            }
+            let opened = open(server.server.upgrade(), head, body, origin).await;
             Ok(opened.unwrap_or_else(|refusal| refusal.map(|()| Body::empty())))
         })
     }
@@ -110,11 +134,47 @@ where
 
 impl_debug! { MountedServer }
 
+/// The gorums service `S` as a gRPC service for tonic, from [`MountedServer::plain_service`].
+pub struct PlainService<S>(MountedServer, PhantomData<fn() -> S>);
+
+impl<S> Clone for PlainService<S> {
+    fn clone(&self) -> Self {
+        Self(self.0.clone(), PhantomData)
+    }
+}
+
+impl<S: Service> NamedService for PlainService<S> {
+    const NAME: &'static str = S::NAME;
+}
+
+impl<S, B> tower_service::Service<Request<B>> for PlainService<S>
+where
+    B: http_body::Body<Data = Bytes> + Send + 'static,
+    B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
+{
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Response<Body>, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<B>) -> Self::Future {
+        self.0.call(request)
+    }
+}
+
+impl_debug! { PlainService<S> }
+
 /// Starts a node stream, or returns the response that refuses it.
-async fn open(server: Option<Arc<Serving>>, request: Request<Body>) -> Result<Response<Body>, Response<()>> {
+async fn open(
+    server: Option<Arc<Serving>>,
+    head: Parts,
+    body: Body,
+    origin: Origin,
+) -> Result<Response<Body>, Response<()>> {
     const SHUTS_DOWN: &str = "the node shuts down";
-    let (mut head, body) = request.into_parts();
-    let origin = origin(std::mem::take(&mut head.extensions));
     opening::misdirected(&head, &origin.hop).map_or(Ok(()), Err)?;
     let unavailable = |reason| opening::refused(&Status::unavailable(reason), &origin.hop);
     let server = server.ok_or_else(|| unavailable(SHUTS_DOWN))?;

@@ -82,6 +82,8 @@ impl NodeStream {
             certificates,
             permit: Some(permit.clone()),
             node: caller.node,
+            #[cfg(feature = "grpc")]
+            grpc: None,
             #[cfg(feature = "mount")]
             extensions: origin.extensions.clone(),
         };

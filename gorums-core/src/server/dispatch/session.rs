@@ -41,6 +41,9 @@ pub(crate) struct Peer {
     pub(crate) node: Option<Node>,
     /// Absent for this process itself.
     pub(crate) permit: Option<Arc<Permit>>,
+    /// Present if the session is that of a plain gRPC call.
+    #[cfg(feature = "grpc")]
+    pub(crate) grpc: Option<Arc<crate::server::grpc::GrpcContext>>,
     #[cfg(feature = "mount")]
     pub(crate) extensions: http::Extensions,
 }

@@ -1,23 +1,25 @@
-//! One call of an ordinary gRPC service.
+//! One ordinary gRPC call on a connection of the server's own.
 
 use std::panic::AssertUnwindSafe;
+use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::FutureExt;
 use h2::RecvStream;
 use h2::server::SendResponse;
 use http::request::Parts;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 use tonic::Status;
+use tonic::transport::server::TcpConnectInfo;
 
 use super::body::RequestBody;
+use super::plain::{self, PlainCall};
 use super::reply::{Gone, Reply};
 use super::{GrpcPeer, Route};
 use crate::server::Serving;
 use crate::server::handler::replier::panic_text;
 use crate::server::peers::origin::Origin;
-use crate::server::peers::refusal::{self, Admitted};
+use crate::server::peers::refusal;
 use crate::wire;
 
 /// Runs a call until the response has been handed over or the client has gone.
@@ -33,15 +35,20 @@ pub(in crate::server) async fn run(
     respond: SendResponse<bytes::Bytes>,
     origin: Origin,
 ) {
-    let (mut reply, limit) = (Reply::Awaited(respond), limit(&head));
-    let serving = AssertUnwindSafe(serve(&server, &route, (head, body), origin, &mut reply)).catch_unwind();
-    match within(limit, serving).await {
+    let (mut reply, arrived) = (Reply::Awaited(respond), Instant::now());
+    let deadline = deadline(&head, arrived);
+    let ended = {
+        // Pinned here, so that `until` has no copy of this large future.
+        let serving = pin!(serve(&server, &route, (head, body), origin, arrived, &mut reply));
+        until(deadline, AssertUnwindSafe(serving).catch_unwind()).await
+    };
+    match ended {
         Some(Ok(Ok(()) | Err(Gone))) => {}
         Some(Err(panic)) => {
             tracing::error!(reason = panic_text(&*panic), "a handler of a gRPC service panicked");
             reply.fail(&Status::internal("the handler panicked"));
         }
-        None => reply.fail(&Status::deadline_exceeded("the deadline has passed at the server")),
+        None => reply.fail(&deadline_passed()),
     }
 }
 
@@ -50,18 +57,43 @@ async fn serve(
     route: &Route,
     (mut head, body): (Parts, RecvStream),
     origin: Origin,
+    arrived: Instant,
     reply: &mut Reply,
 ) -> Result<(), Gone> {
-    let admitting = refusal::admit(server, &head.headers, &origin, Some(head.uri.path()));
-    let admitted = reply.unless_gone(admitting).await?;
-    let Ok(Admitted { certificates, permit, .. }) = admitted.inspect_err(|status| reply.fail(status)) else {
-        return Ok(());
+    if matches!(route, Route::Plain(_)) {
+        plain::remove_claim(&mut head.headers);
+    }
+    let admitted = {
+        let admitting = pin!(refusal::admit(server, &head.headers, &origin, Some(head.uri.path())));
+        reply.unless_gone(admitting).await?
     };
-    head.extensions.insert(GrpcPeer { address: origin.address, certificates });
+    let client = match (admitted, route) {
+        (Ok(client), _) => client,
+        (Err(status), Route::Plain(_)) => return reply.send(plain::refusal(status)).await,
+        (Err(status), Route::Hosted(_)) => {
+            reply.fail(&status);
+            return Ok(());
+        }
+    };
+    let permit = client.permit.clone();
     let (body, _guard) = RequestBody::new(body);
-    let request = http::Request::from_parts(head, tonic::body::Body::new(body));
+    let body = tonic::body::Body::new(body);
+    let responding = pin!(async {
+        match route {
+            Route::Hosted(service) => {
+                head.extensions
+                    .insert(GrpcPeer { address: origin.address, certificates: client.certificates });
+                head.extensions.insert(TcpConnectInfo { local_addr: None, remote_addr: origin.address });
+                service(http::Request::from_parts(head, body)).await
+            }
+            Route::Plain(services) => {
+                let call = PlainCall { head, body, origin: &origin, client, arrived };
+                services.answer(server, call).await.unwrap_or_else(plain::refusal)
+            }
+        }
+    });
     let answering = async {
-        let response = reply.unless_gone(route(request)).await?;
+        let response = reply.unless_gone(responding).await?;
         reply.send(response).await
     };
     let reason = tokio::select! {
@@ -69,20 +101,28 @@ async fn serve(
         reason = permit.revoked() => reason,
         answered = answering => return answered,
     };
-    // The handler may have run, so the code must not be that of a refusal.
-    reply.fail(&Status::cancelled(reason.message()));
+    reply.fail(&shut_out(&reason));
     origin.hang_up();
     Ok(())
 }
 
-/// How long the client waits.
-fn limit(head: &Parts) -> Option<Duration> {
-    wire::parse_timeout(head.headers.get(wire::TIMEOUT)?.as_bytes())
+/// The time at which the client stops waiting.
+pub(super) fn deadline(head: &Parts, arrived: Instant) -> Option<Instant> {
+    arrived.checked_add(wire::parse_timeout(head.headers.get(wire::TIMEOUT)?.as_bytes())?)
 }
 
-async fn within<T>(limit: Option<Duration>, what: impl Future<Output = T>) -> Option<T> {
-    match limit {
-        Some(limit) => timeout(limit, what).await.ok(),
+pub(super) async fn until<T>(deadline: Option<Instant>, what: impl Future<Output = T>) -> Option<T> {
+    match deadline {
+        Some(deadline) => timeout_at(deadline, what).await.ok(),
         None => Some(what.await),
     }
+}
+
+pub(super) fn deadline_passed() -> Status {
+    Status::deadline_exceeded("the deadline has passed at the server")
+}
+
+/// The status of a call whose permit was revoked. The handler may have run, so the code must not be that of a refusal.
+pub(super) fn shut_out(reason: &Status) -> Status {
+    Status::cancelled(reason.message())
 }

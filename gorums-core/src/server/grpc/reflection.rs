@@ -19,8 +19,7 @@ impl ServerBuilder {
     /// these encoded `FileDescriptorSet`s. `gorums_gen` writes such a set with `file_descriptor_set_path`. protoc,
     /// prost and tonic can write one, too.
     ///
-    /// The services of gorums are shown, but cannot be called as gRPC services: their methods are called over
-    /// the node stream.
+    /// Tools can call the gorums services among them only with [`plain_grpc`](Self::plain_grpc).
     ///
     /// # Errors
     ///

@@ -25,7 +25,8 @@ impl ServerBuilder {
     ///   [metadata](Self::max_metadata_size).
     ///
     /// Set the longest message and interceptors on the service itself: interceptors of this builder are for
-    /// gorums services. A handler finds its caller in [`GrpcPeer`](crate::GrpcPeer).
+    /// gorums services. A handler finds its caller in [`GrpcPeer`](crate::GrpcPeer). tonic's `remote_addr()` works too, but
+    /// its `local_addr()` and `peer_certs()` do not.
     ///
     /// A call ends at its deadline (the header `grpc-timeout`), when its client cancels it or is gone, and
     /// when the server has shut down. A handler that still waits is then dropped, and the body of the request

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::stream::{Stream, try_unfold};
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep, timeout_at};
-use tonic::Status;
+use tonic::{Code, Status};
 
 use crate::codec::Format;
 use crate::codec::payload::Payload;
@@ -37,13 +37,21 @@ const SHUTDOWN_PATIENCE: Duration = Duration::from_secs(1);
 pub struct Requests<Req: 'static> {
     codec: &'static Format<Req>,
     handle: FlowHandle,
+    /// The source of the requests in a plain gRPC call.
+    #[cfg(feature = "grpc")]
+    body: Option<Box<crate::server::grpc::RequestReader>>,
 }
 
 impl<Req> Requests<Req> {
     pub(crate) fn new(codec: &'static Format<Req>, request: &Arc<Active>) -> Self {
         let handle = FlowHandle::open(request, true);
         handle.signal(&Signal::DataCredit(UPLOAD_WINDOW as u64));
-        Self { codec, handle }
+        Self {
+            codec,
+            handle,
+            #[cfg(feature = "grpc")]
+            body: request.session().peer().grpc.as_ref().and_then(|grpc| grpc.take_upload()),
+        }
     }
 
     /// Waits for the next request. `None` means that the upload is complete. The first call
@@ -53,7 +61,7 @@ impl<Req> Requests<Req> {
     ///
     /// The upload broke, and every further call returns the same error: `CANCELLED` if the caller gave up or disconnected,
     /// `DEADLINE_EXCEEDED`, or `DATA_LOSS` if a request was too long or could not be decoded. The call then fails, even if
-    /// the handler returns `Ok`.
+    /// the handler returns `Ok`. A plain gRPC call has the codes of gRPC in place of `DATA_LOSS`.
     ///
     /// # Cancel safety
     ///
@@ -79,8 +87,14 @@ impl<Req> Requests<Req> {
         })
     }
 
-    async fn receive(&self) -> Result<Option<Req>, Status> {
+    async fn receive(&mut self) -> Result<Option<Req>, Status> {
         let FlowHandle { request, flow } = &self.handle;
+        #[cfg(feature = "grpc")]
+        if let (Some(body), Some(grpc)) = (&mut self.body, &request.session().peer().grpc) {
+            // Boxed, so that the handlers of other uploads are no larger.
+            let next = Box::pin(self.handle.unless_broken(body.message(grpc))).await?;
+            return next.map(|next| self.decode(next, Code::Internal)).transpose();
+        }
         loop {
             let uploads = request.session().outbox().flows().upload_count();
             let (next, credit, end) = {
@@ -95,18 +109,18 @@ impl<Req> Requests<Req> {
                 self.handle.signal(&Signal::DataCredit(credit));
             }
             match (next, end) {
-                (Some(next), None | Some(Ok(()))) => {
-                    return (self.codec.open)(Payload::Encoded(next)).map(Some).map_err(|error| {
-                        Status::data_loss(format!(
-                            "could not decode a request of {}: {error}",
-                            request.facts().method
-                        ))
-                    });
-                }
+                (Some(next), None | Some(Ok(()))) => return self.decode(next, Code::DataLoss).map(Some),
                 (_, Some(end)) => return end.map(|()| None),
                 (None, None) => self.handle.changed().await?,
             }
         }
+    }
+
+    fn decode(&self, request: bytes::Bytes, code: Code) -> Result<Req, Status> {
+        (self.codec.open)(Payload::Encoded(request)).map_err(|error| {
+            let method = self.handle.request.facts().method;
+            Status::new(code, format!("could not decode a request of {method}: {error}"))
+        })
     }
 }
 
@@ -164,6 +178,20 @@ impl FlowHandle {
             self.request.release();
             // Boxed, because this is rare and would make each handler larger.
             Box::pin(self.changed_unless_closing()).await?;
+        }
+    }
+
+    /// Waits for `reading`, unless the call ends or expires first.
+    #[cfg(feature = "grpc")]
+    async fn unless_broken<T>(&self, reading: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+        let mut reading = std::pin::pin!(reading);
+        loop {
+            self.flow.state.lock().input_end.clone().transpose()?;
+            tokio::select! {
+                biased;
+                read = &mut reading => return read,
+                changed = self.changed() => changed?,
+            }
         }
     }
 

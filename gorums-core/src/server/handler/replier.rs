@@ -164,6 +164,11 @@ impl Replier {
             "the handler has run, and its reply of {len} bytes is longer than the limit of {limit}: raise \
              `max_message_size` on both ends"
         );
+        #[cfg(feature = "grpc")]
+        if self.session().peer().grpc.is_some() {
+            // gRPC specifies this code, so a detail has to say that the handler has run.
+            return self.refuse(&crate::error::of_nested_call(Code::ResourceExhausted, reason, true));
+        }
         // The code must not say that the handler did nothing.
         self.refuse(&Status::internal(reason));
     }
@@ -203,6 +208,11 @@ impl Replier {
     /// Answers a request that could not be decoded.
     pub(crate) fn refuse_undecodable(&self, error: &MessageError) {
         let reason = format!("could not decode the request of {}: {error}", self.method());
+        #[cfg(feature = "grpc")]
+        if self.session().peer().grpc.is_some() {
+            // gRPC specifies this code.
+            return self.refuse_always(&Status::internal(reason));
+        }
         self.refuse_always(&Status::invalid_argument(reason));
     }
 
@@ -273,6 +283,10 @@ pub struct Updates<Resp: 'static> {
 
 impl<Resp> Updates<Resp> {
     pub(crate) fn new(codec: &'static Format<Resp>, replier: &Replier) -> Self {
+        #[cfg(feature = "grpc")]
+        if let Some(grpc) = &replier.session().peer().grpc {
+            grpc.record_stream_start();
+        }
         Self { codec, replier: replier.to_caller(), flow: FlowHandle::of_replies(&replier.request) }
     }
 

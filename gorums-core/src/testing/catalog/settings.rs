@@ -21,7 +21,7 @@ listed! {
     ServerSetting: Services, Interceptor, MaxConcurrentHandlers, DropAbandonedHandlers, Keepalive, MaxMessageSize,
     MaxMetadataSize, MaxConcurrentRequests, LeanFrames, HandshakeTimeout, IdleTimeout, DrainTimeout, MaxStreams,
     MaxConnections, TrustClaimedIds, AllowAnonymousClients, RequestsPerSecond, BytesPerSecond, PeerConnections,
-    MaxPeerMemory, Membership, NodeId, ClusterId, Tls, OnConnect, Metrics, GrpcServices
+    MaxPeerMemory, Membership, NodeId, ClusterId, Tls, OnConnect, Metrics, GrpcServices, PlainGrpc
 }
 
 listed! {
@@ -113,6 +113,8 @@ impl ServerSetting {
             (Self::Metrics, metrics.is_some()),
             #[cfg(feature = "grpc")]
             (Self::GrpcServices, !grpc.is_empty()),
+            #[cfg(feature = "grpc")]
+            (Self::PlainGrpc, grpc.plain.is_some()),
         ]);
         [own, Self::of_methods(methods), Self::of_transport(transport), Self::of_options(options)].concat()
     }

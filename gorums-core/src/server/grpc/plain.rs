@@ -1,0 +1,213 @@
+//! Plain gRPC: ordinary gRPC calls of the methods of gorums services.
+//!
+//! Each call gets a [`Session`] of its own, as if it were the only request on a node stream. So it runs the same handler, inside
+//! the same interceptors and limits. The handler writes to the outbox of that session, which [`response`] translates to gRPC.
+
+mod compression;
+mod context;
+mod handler;
+#[cfg(feature = "mount")]
+mod mounted;
+mod places;
+mod requests;
+mod response;
+
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use http::header::CONTENT_TYPE;
+use http::request::Parts;
+use http::{HeaderMap, Response};
+use tokio::time::Instant;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::metadata::MetadataMap;
+
+pub use self::context::GrpcContext;
+use self::handler::Resources;
+use self::places::Places;
+pub(crate) use self::requests::RequestReader;
+pub(super) use self::response::refusal;
+use crate::codec::OPENING;
+use crate::error::never_started;
+use crate::id::{Initiator, MessageId, NodeId};
+use crate::link::channel::Channel;
+use crate::method::CallType;
+use crate::peer::access::REQUEST_OVERHEAD;
+use crate::server::dispatch::session::{Peer, Session};
+use crate::server::handler::active::{Facts, Metadata, RequestSlot};
+use crate::server::handler::{Handler, Methods};
+use crate::server::peers::origin::Origin;
+use crate::server::peers::refusal::Admitted;
+use crate::server::{ServerBuilder, Serving};
+use crate::wire;
+
+impl ServerBuilder {
+    /// Sets whether ordinary gRPC clients can call the gorums services of this server; they cannot by default.
+    ///
+    /// The method `storage.Storage.Read` then answers at `/storage.Storage/Read`, if its messages are protobuf. Such a call passes the
+    /// same [hooks](Self::on_connect), interceptors and limits as any other, but **has no order** with other calls. A one-way method
+    /// sends an empty reply when its handler has returned.
+    ///
+    /// A [gRPC service](Self::add_grpc_service) of the same name takes precedence. Services in the package `gorums` are never
+    /// offered. For a mounted server, also add a `MountedServer::plain_service` to the host for each service.
+    ///
+    /// ```
+    /// # use gorums_core as gorums;
+    /// # async fn run(storage: impl gorums::Service) -> Result<(), gorums::ServerError> {
+    /// gorums::Server::builder().add_service(storage).plain_grpc(true).serve("0.0.0.0:8080").await
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn plain_grpc(mut self, enabled: bool) -> Self {
+        self.grpc.plain = enabled.then(Arc::default);
+        self
+    }
+}
+
+/// The state that the plain calls of a server share.
+#[derive(Default)]
+pub(crate) struct PlainGrpc {
+    places: Arc<Places>,
+    /// A session finds the options of its server through a channel. Nothing is ever sent on this one.
+    channel: OnceLock<Arc<Channel>>,
+}
+
+/// A plain call whose client was admitted.
+pub(super) struct PlainCall<'a> {
+    pub(super) head: Parts,
+    pub(super) body: Body,
+    pub(super) origin: &'a Origin,
+    pub(super) client: Admitted,
+    pub(super) arrived: Instant,
+}
+
+impl PlainGrpc {
+    /// Runs a call until its response begins. Until then, the caller has to watch the deadline and the client's permit.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future, or the body of the response, cancels the request.
+    pub(super) async fn answer(
+        &self,
+        server: &Serving,
+        call: PlainCall<'_>,
+    ) -> Result<Response<Body>, Status> {
+        let PlainCall { head, body, origin, client: Admitted { certificates, permit, .. }, arrived } = call;
+        let options = &server.pool.options().transport;
+        let methods = offered_methods(server).await?;
+        let handler = find(&methods, head.uri.path())?;
+        check_headers(&head.headers, options.max_metadata_size)?;
+        let deadline = deadline(&head.headers, arrived)?;
+
+        let reader = RequestReader::new(body, &head.headers, options.max_message_size, permit.clone());
+        let context = Arc::new(GrpcContext::new(&head.headers, permit.clone()));
+        let payload = if matches!(handler.call_type(), CallType::Upload | CallType::QuorumUpload) {
+            context.offer_upload(reader);
+            Bytes::from_static(OPENING)
+        } else {
+            reader.only_message(&context).await?
+        };
+        let charge = permit.try_charge_handler(|| payload.len() + REQUEST_OVERHEAD)?;
+        let place = self.places.take(origin.connection, options.max_concurrent_requests).await;
+        if server.pool.abort_token().is_cancelled() {
+            return Err(shuts_down());
+        }
+        if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
+            return Err(never_started("the deadline passed before the handler could start".to_owned()));
+        }
+
+        let metadata = MetadataMap::from_headers(head.headers);
+        let facts = Facts {
+            id: call_id(),
+            turn: 0,
+            method: handler.name(),
+            call_type: handler.call_type(),
+            deadline,
+            metadata: Metadata::Local(Arc::new(metadata.clone())),
+        };
+        let peer = Peer {
+            address: origin.address,
+            metadata,
+            certificates,
+            node: None,
+            permit: Some(permit),
+            grpc: Some(context.clone()),
+            #[cfg(feature = "mount")]
+            extensions: origin.extensions.clone(),
+        };
+        let channel =
+            self.channel.get_or_init(|| Channel::new(server.pool.clone(), NodeId::MAX, "gRPC".into()));
+        let (outbox, registry) = (context.outbox.clone(), Some(server.registry.clone()));
+        let session = Session::new(peer, channel.clone(), outbox, server.tasks.clone(), registry);
+        let request = RequestSlot::default().start(&session, facts);
+        let resources = Resources { _place: place, _charge: charge };
+        handler::start(server, handler, (&request, &context), payload, resources, arrived);
+        Ok(response::begin(request, context).await)
+    }
+}
+
+/// Removes the claim to be a node, before a plain call is admitted. Only a certificate makes its client a node.
+pub(super) fn remove_claim(headers: &mut HeaderMap) {
+    headers.remove(wire::NODE_ID);
+}
+
+/// The id of a plain call within its own session.
+fn call_id() -> MessageId {
+    MessageId::new(Initiator::Client, 1)
+}
+
+/// Waits for the services, which a `System` adds after it has bound its server.
+async fn offered_methods(server: &Serving) -> Result<Arc<Methods>, Status> {
+    tokio::select! {
+        biased;
+        () = server.services.offered().cancelled() => Ok(server.services.methods()),
+        () = server.pool.closing().cancelled() => Err(shuts_down()),
+    }
+}
+
+fn find<'a>(methods: &'a Methods, path: &str) -> Result<&'a Handler, Status> {
+    let handler = (path.strip_prefix('/').and_then(|path| path.split_once('/')))
+        // A method must have only one path, because hooks and proxies grant access by paths.
+        .filter(|(_, method)| !method.contains('.'))
+        .and_then(|(service, method)| methods.get(&[service, method].join(".")))
+        .filter(|handler| !handler.name().as_bytes().starts_with(wire::CONTROL));
+    match handler {
+        Some(handler) if handler.is_protobuf => Ok(handler),
+        Some(_) => Err(Status::unimplemented(format!(
+            "the messages of {path} are not plain protobuf; call it with a gorums client"
+        ))),
+        None => Err(Status::unimplemented(format!("this server has no method {path}"))),
+    }
+}
+
+fn check_headers(headers: &HeaderMap, max_metadata_size: usize) -> Result<(), Status> {
+    if let Some(kind) = headers.get(CONTENT_TYPE)
+        && let Some(format) = kind.as_bytes().strip_prefix(b"application/grpc+")
+        && !format.starts_with(b"proto")
+    {
+        return Err(Status::unimplemented(format!(
+            "the content type {kind:?} is not supported; send protobuf"
+        )));
+    }
+    match wire::metadata_size(headers) {
+        size if size > max_metadata_size => Err(Status::resource_exhausted(format!(
+            "metadata of {size} bytes is larger than the limit of {max_metadata_size}: raise `max_metadata_size`"
+        ))),
+        _ => Ok(()),
+    }
+}
+
+fn deadline(headers: &HeaderMap, arrived: Instant) -> Result<Option<Instant>, Status> {
+    let Some(text) = headers.get(wire::TIMEOUT) else { return Ok(None) };
+    let timeout = wire::parse_timeout(text.as_bytes()).ok_or_else(|| {
+        Status::internal(format!(
+            "the grpc-timeout {text:?} is malformed; send up to 8 digits and a unit, as in 500m"
+        ))
+    })?;
+    Ok(arrived.checked_add(timeout))
+}
+
+fn shuts_down() -> Status {
+    Status::unavailable("the node shuts down")
+}

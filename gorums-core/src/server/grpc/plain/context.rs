@@ -1,0 +1,177 @@
+//! The state that the handler of a plain call shares with its response.
+
+use std::mem;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
+
+use http::HeaderMap;
+use tonic::Status;
+use tonic::metadata::MetadataMap;
+
+use super::response::{MAX_HEADERS, mark, remove_reserved};
+use super::{RequestReader, call_id, compression};
+use crate::link::stream::outbox::Outbox;
+use crate::peer::access::{Charge, MemoryHolder, Permit};
+use crate::server::handler::context::ServerContext;
+use crate::sync::Mutex;
+use crate::transport::prepare_headers;
+use crate::wire;
+
+impl ServerContext {
+    /// The gRPC side of a [plain gRPC call](crate::ServerBuilder::plain_grpc); `None` if the caller is a gorums client.
+    pub fn grpc(&self) -> Option<&GrpcContext> {
+        self.request().session().peer().grpc.as_deref()
+    }
+}
+
+/// The parts of a [plain gRPC call](crate::ServerBuilder::plain_grpc) that gorums calls lack: the metadata of its response, and
+/// compression.
+///
+/// ```
+/// # use gorums_core::{MetadataMap, ServerContext, Status};
+/// # fn handler(ctx: &ServerContext) -> Result<(), Status> {
+/// if let Some(grpc) = ctx.grpc() {
+///     let mut headers = MetadataMap::new();
+///     headers.insert("revision", 7.into());
+///     grpc.add_headers(headers)?;
+/// }
+/// # Ok(()) }
+/// ```
+pub struct GrpcContext {
+    pub(super) outbox: Arc<Outbox>,
+    pub(super) permit: Arc<Permit>,
+    pub(super) can_compress: bool,
+    pub(super) compresses_by_default: bool,
+    is_request_compressed: AtomicBool,
+    /// A streaming handler has started, and its response has not been told yet.
+    has_new_stream: AtomicBool,
+    /// The reason why a stream of replies was broken off.
+    pub(super) interruption: OnceLock<Status>,
+    slots: Mutex<Slots>,
+}
+
+#[derive(Default)]
+struct Slots {
+    /// `None` once they are sent.
+    headers: Option<HeaderMap>,
+    trailers: Option<HeaderMap>,
+    /// The requests of an upload, until its handler starts.
+    upload: Option<Box<RequestReader>>,
+    outbox_charge: Option<Charge>,
+}
+
+impl GrpcContext {
+    /// Adds metadata to the headers of the response, and replaces earlier values of the same keys. A streaming handler has to do so
+    /// before its first `await`. Keys that gRPC itself uses are left out.
+    ///
+    /// # Errors
+    ///
+    /// `INTERNAL` if the headers have been sent, would exceed 7 KiB, or have a key that HTTP/2 forbids.
+    pub fn add_headers(&self, metadata: MetadataMap) -> Result<(), Status> {
+        add(self.slots.lock().headers.as_mut(), metadata, "headers")
+    }
+
+    /// Like [`add_headers`](Self::add_headers), for the trailers, which are sent when the call ends.
+    pub fn add_trailers(&self, metadata: MetadataMap) -> Result<(), Status> {
+        add(self.slots.lock().trailers.as_mut(), metadata, "trailers")
+    }
+
+    /// Whether the request arrived compressed. In an upload, this is about the request that was read last.
+    pub fn is_request_compressed(&self) -> bool {
+        self.is_request_compressed.load(Relaxed)
+    }
+
+    /// Sets whether the following replies are compressed. By default, they are if the client sends gzip itself. They never are
+    /// without the feature `gzip`, or if the client does not accept it.
+    pub fn compress_replies(&self, enabled: bool) {
+        if self.can_compress {
+            self.push_mark(if enabled { mark::COMPRESSED } else { mark::UNCOMPRESSED });
+        }
+    }
+
+    pub(super) fn new(request: &HeaderMap, permit: Arc<Permit>) -> Self {
+        let can_compress = compression::can_compress(request);
+        let (headers, trailers) = (Some(HeaderMap::new()), Some(HeaderMap::new()));
+        Self {
+            outbox: Arc::default(),
+            permit,
+            can_compress,
+            compresses_by_default: can_compress
+                && wire::compression(request).is_some_and(|name| name == compression::GZIP),
+            is_request_compressed: AtomicBool::new(false),
+            has_new_stream: AtomicBool::new(false),
+            interruption: OnceLock::new(),
+            slots: Mutex::new(Slots { headers, trailers, ..Slots::default() }),
+        }
+    }
+
+    pub(super) fn set_request_compressed(&self, is_compressed: bool) {
+        self.is_request_compressed.store(is_compressed, Relaxed);
+    }
+
+    pub(super) fn offer_upload(&self, reader: RequestReader) {
+        self.slots.lock().upload = Some(Box::new(reader));
+    }
+
+    pub(crate) fn take_upload(&self) -> Option<Box<RequestReader>> {
+        self.slots.lock().upload.take()
+    }
+
+    /// Records that the interceptors and limits have let a streaming handler start.
+    pub(crate) fn record_stream_start(&self) {
+        self.has_new_stream.store(true, Relaxed);
+    }
+
+    /// Lets the headers of a stream go out, once its handler has started. Clients wait for them, and a first reply may never come.
+    pub(super) fn announce_stream(&self) {
+        if self.has_new_stream.swap(false, Relaxed) {
+            self.push_mark(mark::BEGIN);
+        }
+    }
+
+    pub(super) fn push_mark(&self, mark: &str) {
+        self.outbox.push_control(call_id(), mark);
+    }
+
+    pub(super) fn take_headers(&self) -> HeaderMap {
+        self.slots.lock().headers.take().unwrap_or_default()
+    }
+
+    pub(super) fn take_trailers(&self) -> HeaderMap {
+        self.slots.lock().trailers.take().unwrap_or_default()
+    }
+
+    /// Counts the replies in the outbox towards `max_peer_memory`.
+    pub(super) fn charge_outbox(&self) {
+        // A charge may disconnect peers, so it is made and dropped outside of the lock.
+        let swap = |charge| mem::replace(&mut self.slots.lock().outbox_charge, charge);
+        while self.permit.is_metered() {
+            let len = self.outbox.len();
+            drop(swap(None));
+            drop(swap(self.permit.charge_memory(MemoryHolder::ByStream, len)));
+            // If the response has emptied the outbox meanwhile, this charge may have replaced a newer one.
+            if self.outbox.len() >= len {
+                return;
+            }
+        }
+    }
+}
+
+impl_debug! { GrpcContext }
+
+fn add(unsent: Option<&mut HeaderMap>, metadata: MetadataMap, part: &str) -> Result<(), Status> {
+    let refused =
+        |reason: &str| Status::internal(format!("could not add to the {part} of the response: {reason}"));
+    let unsent = unsent.ok_or_else(|| refused("they have been sent; add them earlier"))?;
+    let mut all = unsent.clone();
+    all.extend(metadata.into_headers());
+    remove_reserved(&mut all);
+    prepare_headers(&mut all).map_err(|error| refused(&error.to_string()))?;
+    if wire::metadata_size(&all) > MAX_HEADERS {
+        return Err(refused(&format!(
+            "they would exceed {MAX_HEADERS} bytes; put long values into the reply"
+        )));
+    }
+    *unsent = all;
+    Ok(())
+}

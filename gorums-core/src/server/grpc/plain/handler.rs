@@ -1,0 +1,135 @@
+//! Runs the handler of a plain call. As on a node stream, it is polled once in place, and goes on in a task if it has to wait.
+//! That task may outlive the call.
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Context, Waker};
+
+use bytes::Bytes;
+use tokio::time::Instant;
+use tonic::Code;
+
+use super::GrpcContext;
+use super::places::Place;
+use super::response::mark;
+use crate::codec::payload::Payload;
+use crate::error::of_nested_call;
+use crate::link::calls::handling::{CurrentRequest, run_with_current_request};
+use crate::method::CallType;
+use crate::peer::access::Charge;
+use crate::server::Serving;
+use crate::server::dispatch::cancellations::EndedAttempt;
+use crate::server::grpc::call::{deadline_passed, shut_out, until};
+use crate::server::handler::Handler;
+use crate::server::handler::active::Active;
+use crate::server::handler::context::ServerContext;
+use crate::server::handler::memory::{HandlerMemory, Running};
+use crate::server::handler::replier::Replier;
+use crate::server::overload::load::Measurement;
+use crate::server::tasks::Counted;
+
+/// The share of its client's limits that a handler holds until it returns.
+pub(super) struct Resources {
+    pub(super) _place: Place,
+    pub(super) _charge: Option<Charge>,
+}
+
+/// A handler that has started. Dropping this ends its response.
+struct Started {
+    request: Arc<Active>,
+    context: Arc<GrpcContext>,
+    resources: Option<Resources>,
+    measurement: Option<Measurement>,
+    has_returned: bool,
+}
+
+pub(super) fn start(
+    server: &Serving,
+    handler: &Handler,
+    (request, context): (&Arc<Active>, &Arc<GrpcContext>),
+    payload: Bytes,
+    resources: Resources,
+    arrived: Instant,
+) {
+    let running = run_with_current_request(request, || {
+        let (context, replier) = (ServerContext::new(request.clone()), Replier::new(request.clone()));
+        // No wake-up is lost, because a new task begins with a poll.
+        let cx = &mut Context::from_waker(Waker::noop());
+        (handler.start)(context, Payload::Encoded(payload), replier, &mut HandlerMemory::default(), cx)
+    });
+    let load = handler.load().filter(|_| running.is_some());
+    let started = Started {
+        request: request.clone(),
+        context: context.clone(),
+        resources: Some(resources),
+        measurement: load.map(|load| Measurement::begin(load, server.services.overloads(), arrived)),
+        has_returned: running.is_none(),
+    };
+    if let Some(running) = running {
+        server.tasks.spawn(Counted::Handler, started.finish(running));
+    }
+}
+
+/// Tells a handler that nobody waits for it any more, and discards its replies.
+pub(super) fn cancel(request: &Active, context: &GrpcContext) {
+    request.cancellation().cancel();
+    context.outbox.end();
+    context.charge_outbox();
+    context.permit.stop_counting_connection();
+}
+
+impl Started {
+    async fn finish(mut self, mut running: Running) {
+        if self.request.facts().call_type == CallType::StreamingQuorumCall {
+            Box::pin(self.finish_stream(running)).await;
+        } else {
+            poll_fn(|cx| run_with_current_request(&self.request, || running.poll(cx))).await;
+        }
+        self.has_returned = true;
+    }
+
+    /// Also watches the deadline and the permit. The response cannot, because it is not polled while its client does not read.
+    async fn finish_stream(&self, mut running: Running) {
+        let Self { request, context, .. } = self;
+        let mut handler = pin!(poll_fn(|cx| {
+            let polled = run_with_current_request(request, || running.poll(cx));
+            context.announce_stream();
+            context.charge_outbox();
+            polled
+        }));
+        let status = tokio::select! {
+            biased;
+            reason = context.permit.revoked() => shut_out(&reason),
+            returned = until(request.deadline(), &mut handler) => match returned {
+                Some(()) => return,
+                None => deadline_passed(),
+            },
+        };
+        context.interruption.get_or_init(|| status);
+        context.outbox.wake_driver();
+        cancel(request, context);
+        handler.await;
+    }
+}
+
+impl Drop for Started {
+    fn drop(&mut self) {
+        let (session, facts) = (self.request.session(), self.request.facts());
+        self.resources = None;
+        if let Some(measurement) = self.measurement.take() {
+            let is_cancelled = session.cancellations().is_cancelled(facts.id, facts.turn);
+            measurement.end(&self.request, EndedAttempt { is_cancelled, is_repeated: false });
+        }
+        // If the handler has sent a status already, that one counts.
+        let fail =
+            |code, text| session.reply_status(facts.id, facts.method, &of_nested_call(code, text, true));
+        if !self.has_returned || self.request.is_cut_short() {
+            fail(Code::Unavailable, "the node shut down before the call was complete".to_owned());
+        } else if facts.call_type.is_one_way() && self.request.code() != Code::Ok {
+            fail(self.request.code(), format!("the handler of {} has failed", facts.method));
+        } else {
+            self.context.push_mark(mark::END);
+        }
+    }
+}

@@ -1,0 +1,41 @@
+//! Plain calls that the host of a mounted server hands over.
+
+use std::sync::Arc;
+
+use http::Response;
+use http::request::Parts;
+use tokio::time::Instant;
+use tonic::body::Body;
+
+use super::{PlainCall, PlainGrpc, refusal, remove_claim, shuts_down};
+use crate::server::Serving;
+use crate::server::grpc::call::{deadline, deadline_passed, shut_out, until};
+use crate::server::peers::origin::Origin;
+use crate::server::peers::refusal::admit;
+
+impl PlainGrpc {
+    /// Admits a call and [answers](Self::answer) it. `server` is `None` if it has ended.
+    pub(in crate::server) async fn answer_mounted(
+        &self,
+        server: Option<Arc<Serving>>,
+        mut head: Parts,
+        body: Body,
+        origin: &Origin,
+    ) -> Response<Body> {
+        let arrived = Instant::now();
+        let deadline = deadline(&head, arrived);
+        let answering = std::pin::pin!(async {
+            let server =
+                server.filter(|server| !server.pool.closing().is_cancelled()).ok_or_else(shuts_down)?;
+            remove_claim(&mut head.headers);
+            let client = admit(&server, &head.headers, origin, Some(head.uri.path())).await?;
+            let permit = client.permit.clone();
+            tokio::select! {
+                biased;
+                reason = permit.revoked() => Err(shut_out(&reason)),
+                answered = self.answer(&server, PlainCall { head, body, origin, client, arrived }) => answered,
+            }
+        });
+        until(deadline, answering).await.unwrap_or_else(|| Err(deadline_passed())).unwrap_or_else(refusal)
+    }
+}

@@ -1,0 +1,144 @@
+//! Reads the requests of a plain call from its body, within the limits of the server and of the client.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+
+use bytes::{Buf, Bytes, BytesMut};
+use http::{HeaderMap, HeaderValue};
+use http_body::Body as _;
+use sync_wrapper::SyncWrapper;
+use tokio::time::{Instant, sleep_until};
+use tonic::Status;
+use tonic::body::Body;
+
+use super::{GrpcContext, compression};
+use crate::link::flow::handlers::cancelled;
+use crate::peer::access::{Charge, MemoryHolder, Permit};
+use crate::wire::{self, PREFIX};
+
+pub(crate) struct RequestReader {
+    body: SyncWrapper<Body>,
+    /// Data that is not yet cut into messages.
+    buffer: BytesMut,
+    buffer_charge: Option<Charge>,
+    algorithm: Option<HeaderValue>,
+    max_message_size: usize,
+    permit: Arc<Permit>,
+    /// Received bytes that have not been counted against the client's rate yet.
+    unmetered_bytes: usize,
+    /// The time until which the client's rate allows no more reading.
+    paused_until: Option<Instant>,
+}
+
+impl RequestReader {
+    pub(super) fn new(body: Body, headers: &HeaderMap, max_message_size: usize, permit: Arc<Permit>) -> Self {
+        Self {
+            body: SyncWrapper::new(body),
+            buffer: BytesMut::new(),
+            buffer_charge: permit.charge_memory(MemoryHolder::ByStream, 0),
+            algorithm: wire::compression(headers).cloned(),
+            max_message_size,
+            permit,
+            unmetered_bytes: 0,
+            paused_until: None,
+        }
+    }
+
+    /// Reads a body that must have exactly one message.
+    pub(super) async fn only_message(mut self, context: &GrpcContext) -> Result<Bytes, Status> {
+        let miscounted =
+            |count| Status::unimplemented(format!("the method takes one request, but got {count}"));
+        // The message stays in the buffer until the body ends, so that its memory is counted meanwhile.
+        while self.receive().await? {
+            if self.first_len()?.is_some_and(|len| self.buffer.len() > len) {
+                return Err(miscounted("more"));
+            }
+            self.keep_rate().await;
+        }
+        match self.cut(context)? {
+            Some(message) => Ok(message),
+            None => self.check_end().and(Err(miscounted("none"))),
+        }
+    }
+
+    /// Reads the next message; `None` at the regular end of the body. Cancel safe.
+    pub(crate) async fn message(&mut self, context: &GrpcContext) -> Result<Option<Bytes>, Status> {
+        loop {
+            self.keep_rate().await;
+            if let Some(message) = self.cut(context)? {
+                return Ok(Some(message));
+            }
+            if !self.receive().await? {
+                return self.check_end().map(|()| None);
+            }
+        }
+    }
+
+    /// Adds the next frame of the body to the buffer. False at the end of the body.
+    async fn receive(&mut self) -> Result<bool, Status> {
+        let frame = poll_fn(|cx| Pin::new(self.body.get_mut()).poll_frame(cx)).await;
+        let Some(frame) = frame.transpose().map_err(|_| cancelled())? else { return Ok(false) };
+        if let Some(data) = frame.data_ref() {
+            self.buffer.extend_from_slice(data);
+            self.charge_buffer();
+            if self.permit.is_metered() {
+                self.unmetered_bytes += data.len();
+            }
+        }
+        Ok(true)
+    }
+
+    /// Waits until the client's rate allows the bytes that were received.
+    async fn keep_rate(&mut self) {
+        loop {
+            if let Some(until) = self.paused_until {
+                sleep_until(until).await;
+                self.paused_until = None;
+            }
+            if self.unmetered_bytes == 0 {
+                return;
+            }
+            let (len, wait) = self.permit.reserve_slice(self.unmetered_bytes);
+            self.unmetered_bytes -= len;
+            self.paused_until = (!wait.is_zero()).then(|| Instant::now() + wait);
+        }
+    }
+
+    /// The length of the first message in the buffer, with its prefix; `None` until the prefix has arrived.
+    fn first_len(&self) -> Result<Option<usize>, Status> {
+        let Some(&[flag, ref len @ ..]) = self.buffer.first_chunk::<PREFIX>() else { return Ok(None) };
+        let (len, limit) = (u32::from_be_bytes(*len) as usize, self.max_message_size);
+        if flag > 1 {
+            Err(Status::internal(format!("a request has the compressed flag {flag}, which must be 0 or 1")))
+        } else if len > limit {
+            Err(Status::resource_exhausted(wire::FrameError::TooLong { len, limit }.to_string()))
+        } else {
+            Ok(Some(len.saturating_add(PREFIX)))
+        }
+    }
+
+    /// Takes the first message out of the buffer, if all of it has arrived.
+    fn cut(&mut self, context: &GrpcContext) -> Result<Option<Bytes>, Status> {
+        let Some(len) = self.first_len()?.filter(|len| *len <= self.buffer.len()) else { return Ok(None) };
+        let mut message = self.buffer.split_to(len).freeze();
+        self.charge_buffer();
+        let is_compressed = message[0] == 1;
+        context.set_request_compressed(is_compressed);
+        message.advance(PREFIX);
+        if is_compressed {
+            message = compression::decompress(self.algorithm.as_ref(), &message, self.max_message_size)?;
+        }
+        Ok(Some(message))
+    }
+
+    fn check_end(&self) -> Result<(), Status> {
+        if self.buffer.is_empty() { Ok(()) } else { Err(Status::internal("the body ends within a request")) }
+    }
+
+    fn charge_buffer(&mut self) {
+        if let Some(charge) = &mut self.buffer_charge {
+            charge.set_bytes(self.buffer.len());
+        }
+    }
+}

@@ -1,0 +1,236 @@
+//! Translates the outbox of a plain call to a gRPC response: replies become its messages, and the first status its trailers.
+
+use std::future::poll_fn;
+use std::mem;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use bytes::{BufMut, Bytes, BytesMut};
+use http::{HeaderMap, HeaderName, HeaderValue, Response};
+use http_body::Frame;
+use tonic::Status;
+use tonic::body::Body;
+
+use super::compression::{self, ACCEPT_ENCODING, ACCEPTED, ENCODING, GZIP};
+use super::{GrpcContext, handler};
+use crate::error::NodeErrorKind;
+use crate::method::CallType;
+use crate::peer::access::{Charge, MemoryHolder};
+use crate::server::handler::active::Active;
+use crate::transport::{grpc_response, write_status_within};
+use crate::wire::{self, Message, Messages};
+
+/// The largest metadata or status in a response. gRPC's clients accept 8 KiB by default, including the standard headers.
+pub(super) const MAX_HEADERS: usize = 7 << 10;
+
+/// The methods of messages that keep events in order with the replies in the outbox. They never reach the wire.
+pub(super) mod mark {
+    /// The headers can be sent.
+    pub(crate) const BEGIN: &str = "begin";
+    pub(crate) const COMPRESSED: &str = "compressed";
+    pub(crate) const UNCOMPRESSED: &str = "uncompressed";
+    /// The handler has succeeded.
+    pub(crate) const END: &str = "end";
+}
+
+/// Waits until a stream of replies has begun, or any other call has ended. Dropping the future cancels the request.
+pub(super) async fn begin(request: Arc<Active>, context: Arc<GrpcContext>) -> Response<Body> {
+    let mut body = ResponseBody {
+        compresses: context.compresses_by_default,
+        request,
+        context,
+        data: BytesMut::new(),
+        has_begun: false,
+        outcome: None,
+        has_sent_trailers: false,
+    };
+    poll_fn(|cx| body.poll_until(cx, |body| body.is_stream() && body.has_begun)).await;
+    let (mut response, headers) = (head(), body.context.take_headers());
+    if matches!(body.outcome, Some(Err(_))) && body.data.is_empty() && headers.is_empty() {
+        // gRPC's clients retry a call only if its response consists of the trailers alone.
+        response.headers_mut().extend(body.trailers());
+        return response.map(|()| Body::empty());
+    }
+    if !headers.is_empty() {
+        response.headers_mut().extend(headers);
+    }
+    if body.context.can_compress {
+        response.headers_mut().insert(ENCODING, HeaderValue::from_static(GZIP));
+    }
+    response.map(|()| Body::new(body))
+}
+
+/// The whole response to a call that fails outside of its handler.
+pub(in crate::server) fn refusal(status: Status) -> Response<Body> {
+    let mut response = head();
+    write_status(status, response.headers_mut());
+    response.map(|()| Body::empty())
+}
+
+/// Removes the keys with which a user's metadata would change the meaning of a response.
+pub(super) fn remove_reserved(metadata: &mut HeaderMap) {
+    for key in [
+        "content-type",
+        "te",
+        "grpc-status",
+        "grpc-message",
+        "grpc-status-details-bin",
+        ENCODING,
+        ACCEPT_ENCODING,
+    ] {
+        metadata.remove(key);
+    }
+}
+
+fn head() -> Response<()> {
+    let mut response = grpc_response();
+    let (name, value) =
+        const { (HeaderName::from_static(ACCEPT_ENCODING), HeaderValue::from_static(ACCEPTED)) };
+    response.headers_mut().insert(name, value);
+    response
+}
+
+fn write_status(mut status: Status, headers: &mut HeaderMap) {
+    remove_reserved(status.metadata_mut().as_mut());
+    let is_whole = write_status_within(&status, MAX_HEADERS, headers);
+    if !is_whole && NodeErrorKind::Status(status).may_have_run() {
+        headers.insert(wire::AMBIGUOUS, HeaderValue::from(1));
+    }
+}
+
+struct ResponseBody {
+    request: Arc<Active>,
+    context: Arc<GrpcContext>,
+    /// gRPC messages that are ready to be sent.
+    data: BytesMut,
+    compresses: bool,
+    has_begun: bool,
+    outcome: Option<Result<(), Status>>,
+    has_sent_trailers: bool,
+}
+
+impl ResponseBody {
+    fn is_stream(&self) -> bool {
+        self.request.facts().call_type == CallType::StreamingQuorumCall
+    }
+
+    /// Reads the outbox until `is_enough` holds, or the call has ended.
+    fn poll_until(&mut self, cx: &Context<'_>, is_enough: fn(&Self) -> bool) -> Poll<()> {
+        while self.outcome.is_none() && !is_enough(self) {
+            if let Some(batch) = self.context.outbox.take() {
+                self.context.charge_outbox();
+                self.read(batch.freeze());
+                continue;
+            }
+            // Park first, so that an interruption after the check wakes this task.
+            let may_wait = self.context.outbox.park(cx.waker(), 0);
+            self.outcome = self.context.interruption.get().cloned().map(Err);
+            if may_wait && self.outcome.is_none() {
+                return Poll::Pending;
+            }
+        }
+        Poll::Ready(())
+    }
+
+    fn read(&mut self, batch: Bytes) {
+        let mut envelopes = Messages::new(usize::MAX);
+        self.data.reserve(batch.len());
+        envelopes.add(batch);
+        // This process has encoded the envelopes, so they are whole and valid.
+        while self.outcome.is_none()
+            && let Ok(Some(envelope)) = envelopes.next_message()
+            && let Ok(message) = Message::parse(&envelope)
+        {
+            if let Some(status) = message.status() {
+                self.outcome = Some(Err(status.join(Message::metadata(&envelope))));
+                return;
+            }
+            match message.method() {
+                method if method == self.request.facts().method => self.add_reply(&message.payload()),
+                mark::BEGIN => self.has_begun = true,
+                mark::COMPRESSED => self.compresses = true,
+                mark::UNCOMPRESSED => self.compresses = false,
+                mark::END => {
+                    if self.request.facts().call_type.is_one_way() {
+                        self.add_reply(&[]);
+                    }
+                    self.outcome = Some(Ok(()));
+                }
+                // The credit of an upload is not needed: the window of its HTTP/2 stream does that work.
+                _ => {}
+            }
+        }
+    }
+
+    fn add_reply(&mut self, reply: &[u8]) {
+        let compressed = if self.compresses { compression::compress(reply) } else { None };
+        let message = compressed.as_deref().unwrap_or(reply);
+        self.data.put_u8(compressed.is_some().into());
+        self.data.put_u32(message.len() as u32);
+        self.data.put_slice(message);
+        self.has_begun = true;
+    }
+
+    fn trailers(&mut self) -> HeaderMap {
+        self.has_sent_trailers = true;
+        let mut trailers = self.context.take_trailers();
+        if let Some(Err(mut status)) = self.outcome.clone() {
+            // The handler's trailers count towards the size of the status.
+            trailers.extend(mem::take(status.metadata_mut().as_mut()));
+            *status.metadata_mut().as_mut() = mem::take(&mut trailers);
+            write_status(status, &mut trailers);
+        } else {
+            trailers.insert(Status::GRPC_STATUS, HeaderValue::from_static("0"));
+        }
+        trailers
+    }
+}
+
+impl http_body::Body for ResponseBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        if self.has_sent_trailers {
+            return Poll::Ready(None);
+        }
+        ready!(self.poll_until(cx, |body| !body.data.is_empty()));
+        let data = mem::take(&mut self.data).freeze();
+        Poll::Ready(Some(Ok(if data.is_empty() {
+            Frame::trailers(self.trailers())
+        } else if let Some(charge) = self.context.permit.charge_memory(MemoryHolder::ByStream, data.len()) {
+            Frame::data(Bytes::from_owner(ChargedData { data, _charge: charge }))
+        } else {
+            Frame::data(data)
+        })))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.has_sent_trailers
+    }
+}
+
+impl Drop for ResponseBody {
+    fn drop(&mut self) {
+        // A streaming handler may have passed its `Updates` to a task that outlives it.
+        if self.outcome.is_none() || self.is_stream() {
+            handler::cancel(&self.request, &self.context);
+        }
+    }
+}
+
+/// Replies that count towards `max_peer_memory` until they are written.
+struct ChargedData {
+    data: Bytes,
+    _charge: Charge,
+}
+
+impl AsRef<[u8]> for ChargedData {
+    fn as_ref(&self) -> &[u8] {
+        &self.data
+    }
+}
