@@ -6,50 +6,29 @@ use std::sync::{Arc, Mutex};
 
 use gorums::quorum::{QuorumRule, Successes, majority};
 use gorums::{Code, Configuration, QuorumError, ServiceError};
+use serde::{Deserialize, Serialize};
 
 use crate::lock;
 
 /// The number of an attempt. Two proposers never take the same.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, prost::Message)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Ballot {
     /// Rises with each attempt of a proposer.
-    #[prost(uint64, tag = "1")]
     pub round: u64,
     /// Who tries.
-    #[prost(uint32, tag = "2")]
     pub proposer: u32,
 }
 
-/// A value that is proposed in a ballot.
-#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-pub struct Proposal {
-    /// The ballot.
-    #[prost(message, required, tag = "1")]
-    pub ballot: Ballot,
-    /// The value.
-    #[prost(uint64, tag = "2")]
-    pub value: u64,
-}
+/// A ballot, and the value that is proposed in it.
+pub type Proposal = (Ballot, u64);
 
-/// An acceptor promises to take part in no earlier ballot, and tells what it has accepted so far.
-#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-pub struct Promise {
-    /// The proposal of the latest ballot that it has accepted.
-    #[prost(message, optional, tag = "1")]
-    pub accepted: Option<Proposal>,
-}
-
-/// An acceptor has promised to follow a later ballot.
-#[derive(Clone, Copy, PartialEq, Eq, prost::Message, thiserror::Error)]
-#[error("promised to follow {promised:?}")]
-pub struct Refusal {
-    /// That ballot.
-    #[prost(message, required, tag = "1")]
-    pub promised: Ballot,
-}
+/// An acceptor has promised to follow this later ballot.
+#[derive(Debug, Serialize, Deserialize, thiserror::Error)]
+#[error("promised to follow {0:?}")]
+pub struct Refusal(pub Ballot);
 
 impl ServiceError for Refusal {
-    type Codec = gorums::Prost;
+    type Codec = gorums::Postcard;
     const NAME: &str = "protocols.paxos.Refusal";
 
     fn code(&self) -> Code {
@@ -62,11 +41,11 @@ impl ServiceError for Refusal {
 }
 
 /// An acceptor. It refuses with an error, so that a proposer learns as early as can be that a majority will not follow it.
-#[gorums::service(package = "protocols.paxos", mock)]
+#[gorums::service(package = "protocols.paxos", codec = "postcard", mock)]
 pub trait Acceptor {
-    /// Phase 1: asks for a promise.
+    /// Phase 1: asks for a promise to ignore earlier ballots. Returns the latest proposal that was accepted.
     #[quorumcall(idempotent)]
-    async fn prepare(&self, ballot: Ballot) -> Result<Promise, Refusal>;
+    async fn prepare(&self, ballot: Ballot) -> Result<Option<Proposal>, Refusal>;
 
     /// Phase 2: asks to accept a proposal.
     #[quorumcall(idempotent)]
@@ -82,32 +61,23 @@ struct Memory {
 
 /// A node. What it remembers has to outlast its process, and be on disk before it answers.
 #[derive(Clone, Debug, Default)]
-pub struct Node {
-    memory: Arc<Mutex<Memory>>,
-}
+pub struct Node(Arc<Mutex<Memory>>);
 
 impl Acceptor for Node {
-    async fn prepare(&self, ballot: Ballot) -> Result<Promise, Refusal> {
-        let mut memory = lock(&self.memory);
-        follow(&mut memory, ballot)?;
-        Ok(Promise { accepted: memory.accepted })
+    async fn prepare(&self, ballot: Ballot) -> Result<Option<Proposal>, Refusal> {
+        Ok(follow(&mut lock(&self.0), ballot)?.accepted)
     }
 
     async fn accept(&self, ballot: Ballot, value: u64) -> Result<(), Refusal> {
-        let mut memory = lock(&self.memory);
-        follow(&mut memory, ballot)?;
-        memory.accepted = Some(Proposal { ballot, value });
+        follow(&mut lock(&self.0), ballot)?.accepted = Some((ballot, value));
         Ok(())
     }
 }
 
 /// Takes part in a ballot, unless it was promised not to.
-fn follow(memory: &mut Memory, ballot: Ballot) -> Result<(), Refusal> {
-    if ballot < memory.promised {
-        return Err(Refusal { promised: memory.promised });
-    }
-    memory.promised = ballot;
-    Ok(())
+fn follow(memory: &mut Memory, ballot: Ballot) -> Result<&mut Memory, Refusal> {
+    memory.promised = memory.promised.max(ballot);
+    if memory.promised == ballot { Ok(memory) } else { Err(Refusal(memory.promised)) }
 }
 
 /// Proposes values.
@@ -134,24 +104,22 @@ impl Proposer {
         self.ballot.round += 1;
         self.attempt(own).await.inspect_err(|error| {
             // The next ballot has to beat those that the acceptors have promised to follow.
-            let rounds = error.service_errors::<Refusal>().map(|(_, refusal)| refusal.promised.round);
+            let rounds = error.service_errors::<Refusal>().map(|(_, Refusal(promised))| promised.round);
             self.ballot.round = rounds.fold(self.ballot.round, u64::max);
         })
     }
 
     async fn attempt(&self, own: u64) -> Result<u64, QuorumError> {
-        let ballot = self.ballot;
-        let promised = self.nodes.prepare(ballot).decide(majority().map(latest)).await?;
-        let value = promised.map_or(own, |proposal| proposal.value);
-        self.nodes.accept(ballot, value).essential(true).majority().await?;
+        let promised = self.nodes.prepare(self.ballot).decide(majority().map(latest)).await?;
+        let value = promised.map_or(own, |(_, value)| value);
+        self.nodes.accept(self.ballot, value).essential(true).majority().await?;
         Ok(value)
     }
 }
 
 /// The proposal of the latest ballot that any of the acceptors has accepted: if a value is chosen, it is that.
-fn latest(promises: Successes<Promise>) -> Option<Proposal> {
-    let accepted = promises.into_iter().filter_map(|(_, promise)| promise.accepted);
-    accepted.max_by_key(|proposal| proposal.ballot)
+fn latest(promises: Successes<Option<Proposal>>) -> Option<Proposal> {
+    promises.into_iter().filter_map(|(_, accepted)| accepted).max()
 }
 
 #[cfg(test)]

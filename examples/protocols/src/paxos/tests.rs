@@ -10,12 +10,12 @@ const fn ballot(round: u64, proposer: u32) -> Ballot {
     Ballot { round, proposer }
 }
 
-/// An acceptor that has accepted a value in an earlier ballot.
-const fn accepted(round: u64, value: u64) -> Promise {
-    Promise { accepted: Some(Proposal { ballot: ballot(round, 9), value }) }
+/// A value that an acceptor has accepted in an earlier ballot.
+const fn accepted(round: u64, value: u64) -> Proposal {
+    (ballot(round, 9), value)
 }
 
-const NOTHING: Promise = Promise { accepted: None };
+const NOTHING: Option<Proposal> = None;
 
 /// Three acceptors that accept whatever they are asked to.
 fn acceptors() -> (MockNodes<AcceptorMock>, Proposer) {
@@ -49,7 +49,7 @@ async fn the_value_of_the_latest_ballot_of_a_majority_is_proposed_again() {
     {
         let (nodes, mut proposer) = acceptors();
         let mut held: Vec<_> = nodes.iter().map(|node| Some(node.prepare.hold())).collect();
-        let promises = [NOTHING, accepted(1, 11), accepted(2, 22)];
+        let promises = [NOTHING, Some(accepted(1, 11)), Some(accepted(2, 22))];
         let release = async {
             for node in &nodes {
                 node.prepare.received(1).await;
@@ -69,7 +69,7 @@ async fn the_value_of_the_latest_ballot_of_a_majority_is_proposed_again() {
 #[tokio::test(start_paused = true)]
 async fn a_majority_that_follows_another_ends_the_attempt() {
     let (nodes, mut proposer) = acceptors();
-    let refusal = || Refusal { promised: ballot(5, 2) }.to_status();
+    let refusal = || Refusal(ballot(5, 2)).to_status();
     nodes[0].prepare.fails(refusal());
     nodes[1].prepare.replies(NOTHING);
     nodes[2].prepare.replies(NOTHING);
@@ -93,7 +93,7 @@ async fn an_attempt_that_is_overtaken_between_its_phases_fails() {
     for node in &nodes {
         node.prepare.replies(NOTHING);
     }
-    nodes[0].accept.fails(Refusal { promised: ballot(5, 2) }.to_status());
+    nodes[0].accept.fails(Refusal(ballot(5, 2)).to_status());
     nodes.stop(2).await;
     // One acceptor has promised and then followed another, one is gone: there is no majority.
     let error = proposer.propose(7).await.unwrap_err();
