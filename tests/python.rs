@@ -4,6 +4,9 @@
 //! `PYTHON_REQUIRED` is set. `PYTHON` is the interpreter, `python3` if it is not set.
 #![allow(clippy::unwrap_used, clippy::print_stderr)]
 
+#[path = "python/interop.rs"]
+mod interop;
+
 use std::collections::HashMap;
 use std::env;
 use std::ffi::OsString;
@@ -111,11 +114,13 @@ async fn scripts(folder: &str) -> Option<PathBuf> {
     let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/python");
     let scripts = Path::new(env!("CARGO_TARGET_TMPDIR")).join(folder);
     std::fs::create_dir_all(&scripts).unwrap();
-    for name in ["node.py", "client.py", "secure.py"] {
+    for name in ["node.py", "client.py", "interop.py", "secure.py"] {
         std::fs::copy(sources.join(name), scripts.join(name)).unwrap();
     }
     let compiled = Command::new(python())
-        .args(["-m", "grpc_tools.protoc", "register.proto", "-I."])
+        .args(["-m", "grpc_tools.protoc", "register.proto", "interop.proto", "-I.", "--include_imports"])
+        .arg(format!("--descriptor_set_out={}", scripts.join("descriptors.bin").display()))
+        .arg(format!("--grpc_python_out={}", scripts.display()))
         .arg(format!("--python_out={}", scripts.display()))
         .current_dir(sources)
         .stderr(Stdio::piped())

@@ -12,6 +12,7 @@ mod pings;
 mod refusals;
 mod server;
 mod storage;
+mod typed_errors;
 
 use bytes::BufMut;
 

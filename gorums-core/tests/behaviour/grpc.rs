@@ -6,6 +6,7 @@ mod ends;
 mod health;
 mod hooks;
 mod independence;
+mod plain;
 mod raw;
 mod reflection;
 mod scene;

@@ -3,6 +3,7 @@
 mod errors;
 mod messages;
 mod metadata;
+mod plain;
 pub(crate) mod routes;
 mod shapes;
 mod statuses;

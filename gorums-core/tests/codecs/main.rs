@@ -12,5 +12,7 @@ mod log;
 mod peer_text;
 mod serde_types;
 mod tonic_calls;
+#[path = "../common/tonic_client.rs"]
+mod tonic_client;
 #[cfg(feature = "zstd")]
 mod zstd;

@@ -1,4 +1,4 @@
-//! A handler passes on the failure of a real tonic call, and a gRPC client compresses its messages.
+//! Real tonic calls: their failures in handlers and in `each`, and what a server makes of their requests.
 
 use std::future::pending;
 use std::io::{self, ErrorKind};
@@ -6,11 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::TryStreamExt;
 use gorums::testing::Network;
-use gorums::{Clients, Code, Connector, MetadataMap, NodeTarget, Retry, Server, Status, wire};
+use gorums::{Clients, Code, Connector, Incoming, MetadataMap, NodeTarget, Retry, Server, Status, wire};
 use h2::Reason;
 use hyper_util::rt::TokioIo;
 use tokio::io::{DuplexStream, duplex};
+use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Endpoint;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
@@ -146,4 +148,61 @@ async fn a_compressed_message_gets_the_code_that_grpc_specifies() {
             assert_eq!(head.headers["grpc-accept-encoding"], "identity");
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_retries_a_tonic_call_that_broke_but_no_answer() {
+    let mut answered = Status::internal("the backend failed");
+    answered.set_source(Arc::new(Status::internal("a bug")));
+    let mut cases = vec![
+        (answered, 1),
+        (Status::cancelled("by the server"), 1),
+        (Backend::RepliesTooMuch.failure().await, 1),
+    ];
+    for backend in [
+        Backend::IsDown,
+        Backend::Disconnects,
+        Backend::IgnoresPings,
+        Backend::NeverReplies,
+        Backend::Resets(Reason::CANCEL),
+        Backend::Resets(Reason::INTERNAL_ERROR),
+    ] {
+        cases.push((backend.failure().await, 3));
+    }
+    for (status, expected) in cases {
+        let mut attempts = 0;
+        let call = Clients::new([(1, status.clone())]).unwrap().each(|status| {
+            attempts += 1;
+            async { Err::<(), _>(status) }
+        });
+        let error = call.retry(Retry::up_to(3)).all().await.unwrap_err();
+        assert_eq!((attempts, error.is_transient()), (expected, expected > 1), "{status:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn clients_come_and_go_and_the_others_keep_their_counts() {
+    let call = async |works| if works { Ok(()) } else { Err(Status::unavailable("down")) };
+    let old = Clients::new([(1, false), (2, false), (3, true)]).unwrap();
+    old.each(call).first().await.unwrap();
+    tokio::time::sleep(SECOND).await;
+    let new = old.without([3, 9]).with_client(4, true).unwrap().with_client(1, true).unwrap();
+    assert_eq!([1, 2, 3, 4].map(|id| new.missed(id)), [Some(0), Some(1), None, Some(0)]);
+    assert_eq!(new.node_ids().collect::<Vec<_>>(), [1, 2, 4]);
+    new.each(call).majority().await.unwrap();
+    old.each(call).majority().await.unwrap_err();
+    new.without([1, 2, 4]).each(call).all().await.unwrap_err();
+    new.with_client(0, true).unwrap_err();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_hosted_service_finds_the_address_where_tonic_puts_it() {
+    let tell = |request: tonic::Request<()>| Err(Status::aborted(format!("{:?}", request.remote_addr())));
+    let service = InterceptedService::new(tonic_health::server::health_reporter().1, tell);
+    let network = Network::new();
+    let incoming =
+        network.listen("node:1").map_ok(|client| Incoming::new(client.into_io(), "192.0.2.1:7".parse().ok()));
+    tokio::spawn(Server::builder().add_grpc_service(service).serve_with_incoming(incoming));
+    let mut client = HealthClient::new(crate::tonic_client::channel(network, "node:1"));
+    assert_eq!(client.check(HealthCheckRequest::default()).await.unwrap_err().message(), "Some(192.0.2.1:7)");
 }

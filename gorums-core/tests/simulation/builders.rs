@@ -14,6 +14,7 @@ use tracing::Span;
 use crate::SECOND;
 use crate::draw::{chance, millis, number};
 use crate::messages::Work;
+use crate::plain::{Clerk, FrontServer};
 use crate::plan::call::Outcome;
 use crate::plan::{BUSY, Feature, Plan, Route};
 use crate::record::Scene;
@@ -99,6 +100,9 @@ pub fn server(host: &Host, scene: &Arc<Scene>) -> ServerBuilder {
         // The host of a mounted server has such services itself.
         ServerSetting::GrpcServices if route == Route::Mounted => builder,
         ServerSetting::GrpcServices => builder.health(&Health::new()),
+        ServerSetting::PlainGrpc => {
+            builder.plain_grpc(true).add_service(FrontServer::new(Clerk(scene.clone())))
+        }
         other => panic!("{other:?} is drawn freely, so give it a value here"),
     };
     limits.of_servers.iter().fold(Server::builder().node_id(host.id()), set)
@@ -109,7 +113,7 @@ fn connections(plan: &Plan) -> usize {
     let of_nodes = if plan.swarm.nodes_connect() { plan.routes.len() } else { 0 };
     // One for calls, and one for raw bytes.
     let of_bad_input = if plan.swarm.has(Feature::BadInput) { 2 } else { 0 };
-    plan.programs.len() + of_nodes + of_bad_input
+    plan.programs.len() + of_nodes + of_bad_input + usize::from(plan.plain_calls() > 0)
 }
 
 fn peer_limits(plan: &Plan, route: Route) -> PeerLimits {
@@ -128,7 +132,7 @@ fn peer_limits(plan: &Plan, route: Route) -> PeerLimits {
 
 /// Refuses the one-way messages that are to be refused, which their handlers cannot do.
 async fn intercept(scene: Arc<Scene>, call: ServerCall, next: Next) -> Result<Reply, Status> {
-    if call.call_type().is_one_way() {
+    if call.call_type().is_one_way() && call.context().grpc().is_none() {
         let number = number_of(call.metadata(), &call.message::<Work>()?);
         if scene.plan.calls[number].handler.outcome == Outcome::Refuses {
             sim::reached("an interceptor refused a one-way message");

@@ -20,9 +20,12 @@ mod mixed;
 mod nested;
 mod oracle;
 mod pace;
+mod plain;
 mod plan;
 mod record;
 mod service;
+#[path = "../common/tonic_client.rs"]
+mod tonic_client;
 mod verdict;
 
 use std::time::Duration;

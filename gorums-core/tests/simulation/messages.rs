@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use gorums::codegen;
-use gorums::{CallType, Cbor, Method, Prost, UploadMethod, Versioned, Zstd};
+use gorums::{CallType, Cbor, Code, Method, Prost, ServiceError, UploadMethod, Versioned, Zstd};
 use serde::{Deserialize, Serialize};
 
 use crate::MIB;
@@ -40,6 +40,27 @@ impl Versioned for Done {
 
     fn version(&self) -> u32 {
         self.node
+    }
+}
+
+/// The error of a handler that was told to refuse.
+#[derive(Debug, PartialEq, Serialize, Deserialize, thiserror::Error)]
+#[error("told to refuse call {call}")]
+pub struct Refusal {
+    pub call: u64,
+    pub is_busy: bool,
+}
+
+impl ServiceError for Refusal {
+    type Codec = Cbor;
+    const NAME: &str = "simulation.Refusal";
+
+    fn code(&self) -> Code {
+        crate::service::REFUSALS[usize::from(self.is_busy)]
+    }
+
+    fn is_ambiguous(&self) -> bool {
+        false
     }
 }
 

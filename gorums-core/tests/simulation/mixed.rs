@@ -17,7 +17,7 @@ use crate::plan::limits::{self, Drawn};
 use crate::plan::{BUSY, Feature, NODE_KEYS, Plan, Route};
 use crate::record::Scene;
 use crate::verdict::Reach;
-use crate::{SECOND, oracle};
+use crate::{SECOND, oracle, plain};
 
 /// The states that the guarantees are about. A sweep that does not reach them proves nothing.
 const RARE_STATES: &[&str] = &[
@@ -63,6 +63,13 @@ const RARE_STATES: &[&str] = &[
     "a server shut down",
     "addresses were swapped",
     "bad input was sent",
+    "an error arrived typed",
+    "a plain call succeeded: Get",
+    "a plain call succeeded: Tell",
+    "a plain call succeeded: List",
+    "a plain call succeeded: Store",
+    "a plain caller got a typed error",
+    "a plain handler learned of a cancellation",
 ];
 
 fn simulation() -> Simulation {
@@ -101,6 +108,10 @@ async fn script(sim: Sim) {
     if plan.swarm.has(Feature::BadInput) {
         let scene = scene.clone();
         sim.client("vandal", async move |host| hosts::send_bad_input(&host, &scene).await);
+    }
+    if plan.plain_calls() > 0 {
+        let scene = scene.clone();
+        sim.client("tonic", async move |host| plain::run(&host, &scene).await);
     }
     if !plan.is_calm {
         break_things(&sim, &scene, &nodes, &clients).await;
@@ -213,7 +224,7 @@ async fn check_servers_are_idle(scene: &Scene, nodes: &[NodeHosts]) {
 /// `None` if the server is idle.
 fn leftovers<'a>(plan: &Plan, hosts: &'a NodeHosts) -> Option<(&'a Host, ServerStats)> {
     let stats = hosts.server.borrow().as_ref().unwrap().stats();
-    let work = stats.handlers + stats.detached + stats.calls;
+    let work = stats.handlers + stats.detached + stats.calls + stats.grpc_calls;
     // The nodes stay connected to one another, and a proxy may keep its connection.
     let is_idle = if plan.swarm.nodes_connect() {
         let keys = if plan.swarm.has(Feature::Members) { NODE_KEYS } else { 1 };

@@ -42,6 +42,7 @@ pub enum Feature {
     Lock,
     Sleep,
     FailingHandlers,
+    TypedErrors,
     PanickingHandlers,
     ReturnOnCancellation,
     NestedCalls,
@@ -74,6 +75,7 @@ impl Feature {
         Self::Lock,
         Self::Sleep,
         Self::FailingHandlers,
+        Self::TypedErrors,
         Self::PanickingHandlers,
         Self::ReturnOnCancellation,
         Self::NestedCalls,
@@ -209,7 +211,7 @@ impl Plan {
             let attempts = |call: &Call| call.options.retry.map_or(1, |retries| retries.attempts as usize);
             self.calls.iter().map(|call| attempts(call) * weight(call, &self.swarm)).sum()
         };
-        let bytes = total(Call::request_bytes) + self.nested_requests() * ENVELOPE;
+        let bytes = total(Call::request_bytes) + (self.nested_requests() + self.plain_calls()) * ENVELOPE;
         let memory = total(Call::memory) + self.stream_memory();
         let limits = &mut self.swarm.limits;
         limits.bytes_per_second = limits.bytes_per_second.map(|rate| rate.max(bytes / THROTTLED_SECONDS));
@@ -237,6 +239,11 @@ impl Plan {
     fn nested_requests(&self) -> usize {
         let nodes = self.routes.len();
         self.calls.iter().filter(|call| call.handler.nested.is_some()).count() * nodes * (1 + nodes)
+    }
+
+    /// How many plain gRPC calls a tonic client makes.
+    pub fn plain_calls(&self) -> usize {
+        if self.swarm.limits.servers_have(ServerSetting::PlainGrpc) { crate::plain::PLAIN_CALLS } else { 0 }
     }
 
     fn draw_program(&mut self, client: usize) -> Vec<Step> {

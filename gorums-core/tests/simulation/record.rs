@@ -8,6 +8,7 @@ use std::time::Duration;
 use gorums::testing::sim;
 use gorums::{Configuration, NodeError, QuorumError};
 
+use crate::plain::{PLAIN_CALLS, PlainCall};
 use crate::plan::Plan;
 use crate::plan::call::Nested;
 use crate::verdict::Verdict;
@@ -40,6 +41,7 @@ pub struct Record {
     pub calls: Vec<Called>,
     /// In the order in which the handlers started.
     pub runs: Vec<Run>,
+    pub plain_calls: [PlainCall; PLAIN_CALLS],
     pub probes: Vec<Probe>,
     pub nested_failures: Vec<NestedFailure>,
     /// By client and node.

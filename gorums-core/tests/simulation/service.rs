@@ -9,14 +9,18 @@ use std::time::Duration;
 use futures_util::future::poll_immediate;
 use gorums::testing::catalog::{CallKind, ConfigurationSetting};
 use gorums::testing::sim;
-use gorums::{Code, Configuration, MetadataMap, Methods, Requests, ServerContext, Service, Status, Updates};
+use gorums::{
+    Code, Configuration, MetadataMap, Methods, Requests, ServerContext, Service, ServiceError, Status,
+    Updates,
+};
 use tokio::time::sleep;
 
 use crate::MIB;
 use crate::builders::{DEFAULT_OPTION, TENANT, TRACE};
-use crate::messages::{Done, Work, padding};
+use crate::messages::{Done, Refusal, Work, padding};
 use crate::nested::{self, PROMPT};
 use crate::oracle::{LIMIT_IGNORED, NOT_EQUAL};
+use crate::plan::Feature;
 use crate::plan::call::{Call, Caller, Outcome, Shape};
 use crate::record::{Run, Scene, parse_stream_name};
 
@@ -170,14 +174,23 @@ impl Handling<'_> {
         let is_first =
             self.replica.scene.record().runs_of(self.number).filter(|run| run.node == node).count() == 1;
         match self.call.handler.outcome {
-            Outcome::Refuses => Err(Status::new(REFUSALS[0], "told to refuse")),
-            Outcome::IsBusyOnce if is_first => Err(Status::new(REFUSALS[1], "told to be busy")),
+            Outcome::Refuses => Err(self.refusal(false)),
+            Outcome::IsBusyOnce if is_first => Err(self.refusal(true)),
             Outcome::Panics => {
                 self.update(|run| run.has_effect = true);
                 sim::reached("a handler panicked");
                 std::panic::resume_unwind(Box::new("told to panic"))
             }
             Outcome::Succeeds | Outcome::IsBusyOnce => Ok(()),
+        }
+    }
+
+    fn refusal(&self, is_busy: bool) -> Status {
+        let refusal = Refusal { call: self.number as u64, is_busy };
+        if self.replica.scene.plan.swarm.has(Feature::TypedErrors) {
+            refusal.to_status()
+        } else {
+            Status::new(refusal.code(), refusal.to_string())
         }
     }
 

@@ -22,7 +22,7 @@ const OPEN_CODES: [Code; 5] =
     [Code::Unknown, Code::Internal, Code::DeadlineExceeded, Code::Cancelled, Code::DataLoss];
 
 #[derive(Serialize, Deserialize)]
-struct Drawn<C> {
+pub(super) struct Drawn<C> {
     code: i32,
     is_ambiguous: bool,
     shape: Shape,
@@ -33,7 +33,7 @@ struct Drawn<C> {
 }
 
 impl<C> Drawn<C> {
-    fn new(seed: u64) -> Self {
+    pub(super) fn new(seed: u64) -> Self {
         let rng = &mut Rng::with_seed(seed);
         let len = if rng.u8(..6) == 0 {
             MAX_ERROR - 2 * OVERHEAD + rng.usize(..3 * OVERHEAD)

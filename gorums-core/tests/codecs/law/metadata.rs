@@ -1,8 +1,10 @@
 //! The metadata of calls and of connections.
 
 use fastrand::Rng;
-use gorums::{MetadataMap, MetadataValue};
+use gorums::testing::Cluster;
+use gorums::{MetadataMap, MetadataValue, Server};
 use http::{HeaderMap, HeaderValue};
+use tokio::sync::{mpsc, watch};
 
 use super::routes::{ROUTES, Route, TEXTS, World, call_types};
 use super::shapes::{assert_none, seeds};
@@ -110,4 +112,30 @@ async fn a_server_that_calls_back_does_not_appear_with_the_token_of_its_client()
     let world = World::start(&TEXTS, Route::CallBack, &token).await;
     world.call(gorums::CallType::Rpc, String::new(), &MetadataMap::new()).await.unwrap();
     assert!(world.take_seen()[0].connection.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_connection_has_the_renewed_token() {
+    let token = |number: u32| {
+        let mut metadata = MetadataMap::new();
+        metadata.insert("token", number.into());
+        metadata
+    };
+    let (seen, mut tokens) = mpsc::unbounded_channel();
+    let mut cluster = Cluster::in_memory(1, move |_| {
+        let seen = seen.clone();
+        Server::builder().on_connect(move |client| {
+            seen.send(client.metadata().get("token").unwrap().clone()).unwrap();
+            async { Ok(()) }
+        })
+    })
+    .await;
+    let (renew, current) = watch::channel(token(1));
+    let nodes = cluster.configure(|builder| builder.metadata_from(current)).unwrap();
+    nodes.wait_connected().await.unwrap();
+    assert_eq!(tokens.recv().await.unwrap(), "1");
+    renew.send_replace(token(2));
+    cluster.restart(1).await;
+    nodes.wait_connected().await.unwrap();
+    assert_eq!(tokens.recv().await.unwrap(), "2");
 }

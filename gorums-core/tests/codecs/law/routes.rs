@@ -66,6 +66,7 @@ pub(crate) struct Seen<T> {
 
 pub(crate) struct World<T: 'static> {
     pub(crate) nodes: Configuration,
+    pub(crate) network: Network,
     echo: Echo<T>,
     _called_back: Option<Configuration>,
 }
@@ -77,7 +78,8 @@ impl<T: Clone + Send + Sync + Unpin> World<T> {
         let builder = || Configuration::builder().connector(network.clone()).metadata(connection.clone());
         let dial = |address| builder().nodes([address]).connect_lazy().unwrap();
         let serve = |address: &str, echo| {
-            let server = Server::builder().add_service(echo).with_incoming(network.listen(address));
+            let server =
+                Server::builder().add_service(echo).plain_grpc(true).with_incoming(network.listen(address));
             let handle = server.handle();
             tokio::spawn(server.serve());
             handle
@@ -100,7 +102,7 @@ impl<T: Clone + Send + Sync + Unpin> World<T> {
                     );
                     near
                 });
-                let mounted = Server::builder().add_service(echo.clone()).mount().unwrap();
+                let mounted = Server::builder().add_service(echo.clone()).plain_grpc(true).mount().unwrap();
                 tokio::spawn(tonic::transport::Server::builder().serve_with_incoming(mounted, connections));
                 dial("host:1")
             }
@@ -109,7 +111,7 @@ impl<T: Clone + Send + Sync + Unpin> World<T> {
                 dial("front:1")
             }
         };
-        Self { nodes, echo, _called_back: client }
+        Self { nodes, network, echo, _called_back: client }
     }
 
     pub(crate) fn node(&self) -> &Node {

@@ -29,7 +29,7 @@ struct GoStatus {
 }
 
 /// Draws a status. Also returns its typed details, if they follow gRPC's convention.
-fn draw(seed: u64) -> (Status, Option<Vec<Any>>) {
+pub(super) fn draw(seed: u64) -> (Status, Option<Vec<Any>>) {
     let rng = &mut Rng::with_seed(seed);
     let (code, text) = (rng.i32(0..=16), rng.choice(["", "no", " grüße %41\r\n\0"]).unwrap());
     let mut typed = None;

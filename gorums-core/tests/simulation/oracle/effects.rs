@@ -4,7 +4,9 @@ use gorums::testing::catalog::CallKind;
 use gorums::testing::sim;
 use gorums::{MailboxOverflow, NodeError};
 
-use super::{Case, INCOMPLETE_STREAM, UPLOAD_DENIES_EFFECT, is_refusal};
+use super::{Case, INCOMPLETE_STREAM, NOT_EQUAL, UPLOAD_DENIES_EFFECT, is_refusal};
+use crate::messages::Refusal;
+use crate::plan::Feature;
 use crate::plan::call::{Outcome, Shape};
 use crate::record::{CallResult, Told};
 use crate::verdict::Verdict;
@@ -81,6 +83,13 @@ fn is_as_told(case: &Case<'_>, node: u32, error: &NodeError, verdict: &mut Verdi
             "G5 a refusal needs a handler",
             format_args!("was refused by nobody at node {node}"),
         );
+    }
+    let is_typed = is_refusal(error) && case.plan.swarm.has(Feature::TypedErrors);
+    sim::count("an error arrived typed", is_typed.into());
+    let sent =
+        Refusal { call: case.number as u64, is_busy: case.call.handler.outcome == Outcome::IsBusyOnce };
+    if error.service_error() != is_typed.then_some(sent) {
+        case.violates(verdict, NOT_EQUAL, format_args!("got another error than was sent: {error:?}"));
     }
     if error.is_ambiguous() {
         sim::count("a request that failed was handled", has_effect.into());

@@ -67,6 +67,7 @@ impl<'a> Load<'a> {
             if plan.swarm.has(Feature::BadInput) {
                 demands.push(small(None, Duration::ZERO, BAD_CALLS));
             }
+            demands.push(small(None, Duration::ZERO, plan.plain_calls()));
             // Without lean frames, a stream opens with a request that tells whether the node has accepted it.
             if plan.route(node) != (Route::Direct { lean_frames: true }) {
                 let openings =

@@ -98,6 +98,7 @@ impl Setting for ServerSetting {
             | Self::ClusterId
             | Self::OnConnect
             | Self::Metrics
+            | Self::PlainGrpc
             | Self::GrpcServices => Drawn::Freely,
             Self::Services | Self::NodeId => Drawn::WithPlan,
             Self::Tls | Self::TrustClaimedIds | Self::AllowAnonymousClients => Drawn::InCommittee,

@@ -1,0 +1,193 @@
+//! Plain gRPC calls of a gorums service, each on a server of its own and on a mounted one.
+
+mod ends;
+mod guards;
+mod input;
+#[path = "../../common/tonic_client.rs"]
+mod tonic_client;
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::TryStreamExt;
+use gorums_core::testing::Network;
+use gorums_core::{
+    CallType, Cbor, Code, Connector, Method, Methods, Prost, Server, ServerBuilder, ServerContext,
+    ServerHandle, Service, Status, UploadMethod,
+};
+use h2::SendStream;
+use h2::client::ResponseFuture;
+use prost::Message;
+use tokio::io::{copy_bidirectional, duplex};
+use tokio::time::sleep;
+use tonic::Request;
+use tonic::transport::Channel;
+
+const SECOND: Duration = Duration::from_secs(1);
+const ADDRESS: &str = "node:1";
+const ONE: &str = "/plain.Desk/One";
+const NOTE: &str = "/plain.Desk/Note";
+const MANY: &str = "/plain.Desk/Many";
+const JOIN: &str = "/plain.Desk/Join";
+const PATHS: [&str; 4] = [ONE, NOTE, MANY, JOIN];
+
+/// A service that does what its requests say, and logs it.
+#[derive(Clone, Default)]
+struct Desk(Arc<Mutex<Vec<String>>>);
+
+impl Desk {
+    fn log(&self, event: &str) {
+        self.0.lock().unwrap().push(event.to_owned());
+    }
+
+    async fn obey(&self, ctx: &ServerContext, order: String) -> Result<String, Status> {
+        self.log(&order);
+        match &*order {
+            "sleep" => {
+                sleep(10 * SECOND).await;
+                self.log("woke");
+            }
+            "wait" => {
+                ctx.cancelled().await;
+                self.log("cancelled");
+                return Err(Status::deadline_exceeded("nobody waits"));
+            }
+            "long" | "flood" => return Ok("x".repeat(100_000)),
+            "panic" => std::panic::resume_unwind(Box::new("told to panic")),
+            _ => {}
+        }
+        Ok(order)
+    }
+}
+
+impl Service for Desk {
+    const NAME: &'static str = "plain.Desk";
+
+    fn register(self, methods: &mut Methods) {
+        static ONE: Method<String, String> = Method::prost("plain.Desk.One", CallType::QuorumCall);
+        static CBOR: Method<String, String> = Method::with_codec::<Cbor>("plain.Desk.Cbor", CallType::Rpc);
+        static SHADOWED: Method<String, String> = Method::prost("grpc.health.v1.Health.Check", CallType::Rpc);
+        static NOTE: Method<String, ()> = Method::prost("plain.Desk.Note", CallType::Multicast);
+        static MANY: Method<String, String> = Method::prost("plain.Desk.Many", CallType::StreamingQuorumCall);
+        static JOIN: UploadMethod<String, String> =
+            UploadMethod::with_codec::<Prost>("plain.Desk.Join", CallType::Upload);
+        let desk = &Arc::new(self);
+        for method in [&ONE, &CBOR, &SHADOWED] {
+            methods.two_way(method, desk, async |desk, ctx, order| desk.obey(&ctx, order).await);
+        }
+        methods.one_way(&NOTE, desk, async |desk, ctx, order| drop(desk.obey(&ctx, order).await));
+        methods.streaming(&MANY, desk, async |desk, ctx, order, mut updates| {
+            let replies = match &*order {
+                "flood" => 1_000,
+                "alternate" => 3,
+                _ => 1,
+            };
+            for index in 0..replies {
+                if order == "alternate" {
+                    ctx.grpc().unwrap().compress_replies(index % 2 == 0);
+                }
+                let Ok(reply) = desk.obey(&ctx, order.clone()).await else { break };
+                updates.send(reply).await?;
+            }
+            Ok(())
+        });
+        methods.upload(&JOIN, desk, async |desk, ctx, chunks| {
+            let order: Result<String, _> = chunks.into_stream().try_collect().await;
+            desk.obey(&ctx, order.inspect_err(|_| desk.log("broken"))?).await
+        });
+    }
+}
+
+struct World {
+    network: Network,
+    desk: Desk,
+    server: ServerHandle,
+    channel: Channel,
+}
+
+impl World {
+    /// A server of its own, and one that is mounted in tonic.
+    fn both(options: impl Fn(ServerBuilder) -> ServerBuilder) -> impl Iterator<Item = Self> {
+        [false, true].into_iter().map(move |is_mounted| Self::start(is_mounted, &options))
+    }
+
+    fn start(is_mounted: bool, options: impl Fn(ServerBuilder) -> ServerBuilder) -> Self {
+        eprintln!("mounted: {is_mounted}");
+        let (network, desk) = (Network::new(), Desk::default());
+        let builder = options(Server::builder().add_service(desk.clone()).plain_grpc(true));
+        let server;
+        if is_mounted {
+            // tonic takes only byte streams that it knows.
+            let connections = network.listen(ADDRESS).map_ok(|connection| {
+                let (near, mut far) = duplex(64 << 10);
+                tokio::spawn(async move { copy_bidirectional(&mut connection.into_io(), &mut far).await });
+                near
+            });
+            let mounted = builder.mount().unwrap();
+            server = mounted.handle();
+            let host = tonic::transport::Server::builder().add_service(mounted.plain_service::<Desk>());
+            tokio::spawn(host.serve_with_incoming(connections));
+        } else {
+            let bound = builder.with_incoming(network.listen(ADDRESS));
+            server = bound.handle();
+            tokio::spawn(bound.serve());
+        }
+        Self { channel: tonic_client::channel(network.clone(), ADDRESS), network, desk, server }
+    }
+
+    async fn call(&self, path: &str, order: &str) -> Result<Vec<String>, Status> {
+        tonic_client::call(&self.channel, path, Request::new(vec![order.to_owned()])).await
+    }
+
+    /// Opens a call with bare HTTP/2, which has no timer and reads nothing by itself.
+    async fn open(&self, path: &str, headers: &[(&str, &str)]) -> (ResponseFuture, SendStream<Bytes>) {
+        let io = self.network.connect(ADDRESS.into()).await.unwrap();
+        let (mut client, connection) = h2::client::handshake(io).await.unwrap();
+        tokio::spawn(connection);
+        let head = http::Request::post(format!("http://{ADDRESS}{path}"));
+        let head = headers.iter().fold(head, |head, (key, value)| head.header(*key, *value));
+        client.send_request(head.body(()).unwrap(), false).unwrap()
+    }
+
+    async fn send(&self, path: &str, headers: &[(&str, &str)], body: Vec<u8>) -> ResponseFuture {
+        let (response, mut requests) = self.open(path, headers).await;
+        requests.send_data(body.into(), true).unwrap();
+        response
+    }
+
+    async fn code(&self, path: &str, headers: &[(&str, &str)], body: Vec<u8>) -> Code {
+        read(self.send(path, headers, body).await).await.1.code()
+    }
+
+    fn take_log(&self) -> Vec<String> {
+        std::mem::take(&mut self.desk.0.lock().unwrap())
+    }
+
+    async fn assert_idle(&self) {
+        sleep(SECOND).await;
+        let stats = self.server.stats();
+        assert_eq!((stats.handlers, stats.grpc_calls, stats.peer_memory), (0, 0, 0));
+    }
+}
+
+/// The body and the status of a response.
+async fn read(response: ResponseFuture) -> (Vec<u8>, Status) {
+    let ((head, mut body), mut all) = (response.await.unwrap().into_parts(), Vec::new());
+    if let Some(status) = Status::from_header_map(&head.headers) {
+        return (all, status);
+    }
+    while let Some(data) = body.data().await.transpose().unwrap() {
+        body.flow_control().release_capacity(data.len()).unwrap();
+        all.extend_from_slice(&data);
+    }
+    (all, Status::from_header_map(&body.trailers().await.unwrap().unwrap()).unwrap())
+}
+
+fn framed(flag: u8, message: &[u8]) -> Vec<u8> {
+    [&[flag][..], &(message.len() as u32).to_be_bytes(), message].concat()
+}
+
+fn order(text: &str) -> Vec<u8> {
+    framed(0, &text.to_owned().encode_to_vec())
+}

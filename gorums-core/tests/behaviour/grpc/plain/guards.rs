@@ -1,0 +1,135 @@
+//! A plain call passes the same checks and limits as any other.
+
+use gorums_core::membership::{Member, Members, Memory, View};
+use gorums_core::{Configuration, ConnectRequest, Health, MembersOnly, Next, NodeId, PeerLimits, ServerCall};
+use metrics_util::debugging::{DebugValue, DebuggingRecorder};
+use tokio::time::{Instant, timeout};
+
+use super::*;
+
+#[tokio::test(start_paused = true)]
+async fn it_is_off_by_default() {
+    for world in World::both(|_| Server::builder().add_service(Desk::default())) {
+        assert_eq!(world.call(ONE, "x").await.unwrap_err().code(), Code::Unimplemented);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_grpc_service_of_the_same_name_wins() {
+    let world = World::start(false, |server| server.health(&Health::new()));
+    assert_eq!(world.code("/grpc.health.v1.Health/Check", &[], order("x")).await, Code::NotFound);
+    assert_eq!(world.code("/grpc.health.v1/Health.Check", &[], order("x")).await, Code::Unimplemented);
+    assert!(world.take_log().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn hooks_and_interceptors_guard_every_method() {
+    let hook = async |client: ConnectRequest| {
+        client.metadata().get("token").map(drop).ok_or_else(|| Status::unauthenticated("no token"))
+    };
+    let interceptor = async |call: ServerCall, next: Next| {
+        sleep(SECOND).await;
+        call.metadata().get("role").ok_or_else(|| Status::permission_denied("no role"))?;
+        next.run(call).await
+    };
+    for world in World::both(|server| server.on_connect(hook).interceptor(interceptor)) {
+        assert_eq!(world.code("/plain.Desk/Unknown", &[], order("x")).await, Code::Unauthenticated);
+        for path in PATHS {
+            assert_eq!(world.code(path, &[("role", "1")], order("a")).await, Code::Unauthenticated);
+            assert_eq!(world.code(path, &[("token", "1")], order("b")).await, Code::PermissionDenied);
+            assert_eq!(world.code(path, &[("token", "1"), ("role", "1")], order("c")).await, Code::Ok);
+            assert_eq!(world.take_log(), ["c"], "{path}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_certificate_makes_a_member() {
+    let guarded = |server: ServerBuilder| {
+        server.membership(1, [1, 2]).unwrap().add_service(MembersOnly(Desk::default())).on_connect(
+            async |client| {
+                client.claimed_id().map_or(Ok(()), |_| Err(Status::aborted("the claim was believed")))
+            },
+        )
+    };
+    for world in World::both(guarded) {
+        for path in PATHS {
+            assert_eq!(
+                world.code(path, &[("gorums-node-id", "2")], order("x")).await,
+                Code::PermissionDenied
+            );
+        }
+    }
+    let network = Network::new();
+    let verified = network.listen(ADDRESS).map_ok(|connection| connection.verified_as(NodeId::new(2)));
+    tokio::spawn(guarded(Server::builder().plain_grpc(true)).serve_with_incoming(verified));
+    let channel = tonic_client::channel(network, ADDRESS);
+    assert_eq!(tonic_client::call(&channel, ONE, Request::new(vec!["x".to_owned()])).await.unwrap(), ["x"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_hides_its_own_methods_and_fences_other_epochs() {
+    let member = || {
+        let seeds =
+            Configuration::builder().connector(Network::new()).nodes([ADDRESS]).connect_lazy().unwrap();
+        Member::open(1, Members::new(seeds), Memory::default(), View::first([(1, ADDRESS)])).unwrap()
+    };
+    for world in World::both(|server| server.add_service(member())) {
+        for method in ["View", "Learn", "Vote", "Change", "Name"] {
+            assert_eq!(
+                world.code(&format!("/gorums.Membership/{method}"), &[], order("")).await,
+                Code::Unimplemented
+            );
+        }
+        assert_eq!(world.code(ONE, &[("gorums-epoch", "0")], order("old")).await, Code::FailedPrecondition);
+        assert_eq!(world.code(ONE, &[("gorums-epoch", "1")], order("new")).await, Code::Ok);
+        assert_eq!(world.take_log(), ["new"]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_handler_keeps_its_place_after_its_call_is_cancelled() {
+    let of_method = World::both(|server| server.max_concurrent_handlers("plain.Desk.One", 1));
+    for world in World::both(|server| server.max_concurrent_requests(1)).chain(of_method) {
+        for order in ["sleep", "given up"] {
+            timeout(SECOND, world.call(ONE, order)).await.unwrap_err();
+        }
+        world.call(ONE, "next").await.unwrap();
+        assert_eq!(world.take_log(), ["sleep", "woke", "next"]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_limits_of_a_peer_apply() {
+    for world in World::both(|server| server.peer_limits(PeerLimits::new().requests_per_second(1))) {
+        world.call(ONE, "x").await.unwrap();
+        assert_eq!(world.call(ONE, "x").await.unwrap_err().code(), Code::ResourceExhausted);
+    }
+    for path in [ONE, JOIN] {
+        for world in World::both(|server| server.peer_limits(PeerLimits::new().bytes_per_second(1_000))) {
+            let start = Instant::now();
+            world.call(path, &"x".repeat(4_500)).await.unwrap();
+            assert_eq!(start.elapsed().as_secs(), 3, "{path}: the bytes of one second are free");
+        }
+    }
+    for world in World::both(|server| server.max_peer_memory(100_000)) {
+        assert_eq!(world.call(ONE, &"x".repeat(60_000)).await.unwrap_err().code(), Code::ResourceExhausted);
+        world.call(ONE, &"x".repeat(40_000)).await.unwrap();
+        world.assert_idle().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn metrics_count_the_calls() {
+    let recorder = DebuggingRecorder::new();
+    let _guard = metrics::set_default_local_recorder(&recorder);
+    for world in World::both(|server| server.metrics("desk", SECOND)) {
+        for _ in 0..3 {
+            world.call(ONE, "x").await.unwrap();
+        }
+        sleep(2 * SECOND).await;
+        let mut found = recorder.snapshotter().snapshot().into_vec();
+        found.retain(|(key, ..)| key.key().labels().any(|label| label.value() == "plain.Desk.One"));
+        assert!(found.iter().any(|(.., value)| *value == DebugValue::Counter(3)), "{found:?}");
+    }
+}

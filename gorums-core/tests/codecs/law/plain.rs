@@ -1,0 +1,104 @@
+//! Plain gRPC callers, of a server of its own and of a mounted one.
+
+use fastrand::Rng;
+use gorums::{Cbor, Code, MetadataMap, ServiceError, Status};
+use tonic::{Extensions, Request};
+
+use super::errors::Drawn;
+use super::metadata::{self, has_all, names_forbidden_key};
+use super::routes::{Route, TEXTS, World};
+use super::shapes::seeds;
+use super::statuses;
+use crate::tonic_client::{call, channel};
+
+const ONE_WAY: &str = "/Echo/OneWay";
+const TWO_WAY: [&str; 3] = ["/Echo/Unary", "/Echo/Streaming", "/Echo/Upload"];
+/// Details of this length fit into the documented 7 KiB, in base64 and beside a short text.
+const FITS: usize = 5_000;
+
+async fn worlds() -> Vec<(World<String>, tonic::transport::Channel)> {
+    let mut worlds = Vec::new();
+    for (route, address) in [(Route::Remote, "back:1"), (Route::Mounted, "host:1")] {
+        let world = World::start(&TEXTS, route, &MetadataMap::new()).await;
+        let channel = channel(world.network.clone(), address);
+        worlds.push((world, channel));
+    }
+    worlds
+}
+
+fn is_cut(sent: &Status, arrived: &Status) -> bool {
+    sent.details().len() + sent.message().len() > FITS && arrived.message().ends_with("too large]")
+}
+
+#[tokio::test(start_paused = true)]
+async fn messages_and_metadata_arrive_equal() {
+    for (world, channel) in worlds().await {
+        for (seed, path) in seeds(60).zip(TWO_WAY.into_iter().chain([ONE_WAY]).cycle()) {
+            let rng = &mut Rng::with_seed(seed);
+            let text = rng.char(..).to_string().repeat(rng.usize(..1 << (seed % 5 * 4)));
+            let mut sent = metadata::draw(rng);
+            // tonic's client acts on these itself.
+            for key in ["connection", "upgrade", "content-length", "user-agent", "grpc-timeout", "host"] {
+                sent.remove(key);
+            }
+            let request = Request::from_parts(sent.clone(), Extensions::new(), vec![text.clone()]);
+            let (replies, seen) = (call(&channel, path, request).await.unwrap(), world.take_seen().remove(0));
+            assert!(
+                seen.message == text && replies == [if path == ONE_WAY { "" } else { &text }],
+                "seed {seed}"
+            );
+            assert!(has_all(&seen.metadata, &sent) && has_all(&seen.connection, &sent), "seed {seed}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_status_arrives_equal_or_says_what_is_missing() {
+    for (world, channel) in worlds().await {
+        for (seed, path) in seeds(150).zip(TWO_WAY.into_iter().cycle()) {
+            let (mut sent, _) = statuses::draw(seed);
+            if sent.code() == Code::Ok {
+                continue;
+            }
+            world.fail_with(sent.clone());
+            let arrived = call(&channel, path, Request::new(vec![String::new()])).await.unwrap_err();
+            let is_text =
+                sent.metadata().as_ref().values().all(|value| str::from_utf8(value.as_bytes()).is_ok());
+            for reserved in ["grpc-timeout", "grpc-encoding"] {
+                sent.metadata_mut().remove(reserved);
+            }
+            let is_equal = arrived.details() == sent.details()
+                && match arrived.message().strip_prefix(sent.message()) {
+                    Some("") => has_all(arrived.metadata(), sent.metadata()),
+                    Some(note) if !is_text => note.contains("metadata left out"),
+                    note => note.is_some_and(|note| names_forbidden_key(note, sent.metadata())),
+                };
+            assert!(
+                arrived.code() == sent.code() && (is_equal || is_cut(&sent, &arrived)),
+                "seed {seed}: {arrived:?}"
+            );
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_error_arrives_typed_or_is_cut_and_keeps_its_doubt() {
+    for (world, channel) in worlds().await {
+        for (seed, path) in seeds(60).zip(TWO_WAY.into_iter().cycle()) {
+            let error = Drawn::<Cbor>::new(seed);
+            let sent = error.to_status();
+            world.fail_with(sent.clone());
+            let arrived = call(&channel, path, Request::new(vec![String::new()])).await.unwrap_err();
+            assert_eq!(arrived.code(), sent.code(), "seed {seed}");
+            if is_cut(&sent, &arrived) {
+                assert!(
+                    arrived.metadata().contains_key("gorums-ambiguous") || !error.is_ambiguous(),
+                    "seed {seed}"
+                );
+            } else {
+                let read = |status| Drawn::<Cbor>::from_status(status).map(|error| error.to_string());
+                assert_eq!((read(&arrived), arrived.details()), (read(&sent), sent.details()), "seed {seed}");
+            }
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! A tonic client that makes plain gRPC calls beside the gorums clients, and the service that it calls. Such calls have no order
+//! and no retries, so each is judged on the spot.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use gorums::testing::catalog::ServerSetting;
+use gorums::testing::sim::{self, Host};
+use gorums::{Code, Requests, ServerContext, ServiceError, Status, Updates};
+use tokio::time::{sleep, timeout};
+use tonic::Request;
+use tonic::transport::Channel;
+
+use crate::draw::{chance, millis, number, one_of};
+use crate::messages::Refusal;
+use crate::oracle::{INCOMPLETE_STREAM, NOT_EQUAL, UNEXPLAINED};
+use crate::plan::BUSY;
+use crate::record::Scene;
+use crate::{MS, SECOND, tonic_client};
+
+pub const PLAIN_CALLS: usize = 8;
+/// The messages of a stream or an upload, and the time that each takes.
+const PARTS: u64 = 3;
+const PAUSE: Duration = Duration::from_millis(80);
+/// Enough for all calls, one after the other.
+const PATIENT: Duration = Duration::from_secs(4);
+
+#[derive(Default)]
+pub struct PlainCall {
+    is_refused: bool,
+    runs: usize,
+    is_complete: bool,
+}
+
+/// Each request is the number of its call.
+#[gorums_macros::service(package = "simulation")]
+pub trait Front {
+    async fn get(&self, ctx: &ServerContext, call: u64) -> Result<u64, Refusal>;
+    #[unicast]
+    async fn tell(&self, ctx: &ServerContext, call: u64);
+    #[rpc(stream)]
+    async fn list(&self, ctx: &ServerContext, call: u64, updates: Updates<u64>) -> Result<(), Status>;
+    #[rpc(upload)]
+    async fn store(&self, ctx: &ServerContext, chunks: Requests<u64>) -> Result<u64, Status>;
+}
+
+pub struct Clerk(pub Arc<Scene>);
+
+impl Clerk {
+    async fn work(&self, ctx: &ServerContext, call: u64) -> Result<u64, Refusal> {
+        self.0.record().plain_calls[call as usize].runs += 1;
+        if self.0.record().plain_calls[call as usize].runs > 1 {
+            self.0.violation("G5 no silent repeat", format_args!("plain call {call} ran twice"));
+        }
+        if timeout(PAUSE, ctx.cancelled()).await.is_ok() {
+            sim::reached("a plain handler learned of a cancellation");
+        }
+        let record = &mut self.0.record().plain_calls[call as usize];
+        record.is_complete = !record.is_refused;
+        if record.is_refused { Err(Refusal { call, is_busy: false }) } else { Ok(call) }
+    }
+}
+
+impl Front for Clerk {
+    async fn get(&self, ctx: &ServerContext, call: u64) -> Result<u64, Refusal> {
+        self.work(ctx, call).await
+    }
+
+    async fn tell(&self, ctx: &ServerContext, call: u64) {
+        let _ = self.work(ctx, call).await;
+    }
+
+    async fn list(&self, ctx: &ServerContext, call: u64, mut updates: Updates<u64>) -> Result<(), Status> {
+        self.work(ctx, call).await.map_err(|refusal| refusal.to_status())?;
+        for part in 0..PARTS {
+            if timeout(PAUSE, ctx.cancelled()).await.is_ok() {
+                break;
+            }
+            updates.send(call + part).await?;
+        }
+        Ok(())
+    }
+
+    async fn store(&self, ctx: &ServerContext, chunks: Requests<u64>) -> Result<u64, Status> {
+        let chunks: Vec<_> = chunks.into_stream().try_collect().await?;
+        if chunks.len() as u64 != PARTS {
+            self.0.violation(INCOMPLETE_STREAM, format_args!("a plain upload ended after {chunks:?}"));
+        }
+        self.work(ctx, chunks[0]).await.map_err(|refusal| refusal.to_status())
+    }
+}
+
+pub async fn run(host: &Host, scene: &Scene) -> sim::Result {
+    let node = number(1..=scene.plan.routes.len()) as u32;
+    let channel = tonic_client::channel(host.clone(), &scene.plan.address(node));
+    join_all((0..PLAIN_CALLS as u64).map(|call| call_and_judge(scene, &channel, call))).await;
+    Ok(())
+}
+
+async fn call_and_judge(scene: &Scene, channel: &Channel, call: u64) {
+    sleep(millis(0..=BUSY.saturating_sub(SECOND).as_millis() as u64)).await;
+    let (method, expected) = one_of(&[
+        ("Get", vec![call]),
+        ("Tell", vec![0]),
+        ("List", (call..call + PARTS).collect()),
+        ("Store", vec![call]),
+    ]);
+    let is_refused = method != "Tell" && chance(0.25);
+    scene.record().plain_calls[call as usize].is_refused = is_refused;
+    let [deadline, patience] = [(); 2].map(|()| if chance(0.2) { millis(1..=300) } else { PATIENT });
+    let (path, start) = (format!("/simulation.Front/{method}"), sim::elapsed());
+    let mut request = Request::new(vec![call]);
+    request.set_timeout(deadline);
+    let calling = async {
+        if method != "Store" {
+            return tonic_client::call(channel, &path, request).await;
+        }
+        let chunks = stream::iter(0..PARTS).then(move |_| async move {
+            sleep(PAUSE).await;
+            call
+        });
+        tonic_client::open(channel, &path, request.map(|_| chunks)).await?.try_collect().await
+    };
+    let result = timeout(patience, calling).await.unwrap_or_else(|_| Err(Status::cancelled("dropped")));
+    let violation = |rule| scene.violation(rule, format_args!("plain call {call} of {method}: {result:?}"));
+    let is_complete = scene.record().plain_calls[call as usize].is_complete;
+    let has_run = scene.record().plain_calls[call as usize].runs > 0;
+    match &result {
+        Ok(replies) if *replies != expected => violation(INCOMPLETE_STREAM),
+        Ok(_) if !is_complete => violation("G5 a reply needs a handler"),
+        Ok(_) => sim::reached(&format!("a plain call succeeded: {method}")),
+        Err(status) if status.code() == Code::FailedPrecondition => {
+            sim::reached("a plain caller got a typed error");
+            if !is_refused || Refusal::from_status(status) != Some(Refusal { call, is_busy: false }) {
+                violation(NOT_EQUAL);
+            }
+        }
+        Err(status) => {
+            let (plan, limit) = (&scene.plan, deadline.min(patience));
+            let is_late = limit < PATIENT && sim::elapsed() + MS >= start + limit;
+            let is_limited =
+                status.code() == Code::ResourceExhausted && plan.swarm.limits.requests_per_second.is_some();
+            // Neither tonic nor the simulated proxy repeats a call that meets the end of an idle connection.
+            let can_meet_end = plan.swarm.limits.servers_have(ServerSetting::IdleTimeout) && !has_run;
+            if plan.is_prompt() && !is_late && !is_limited && !can_meet_end {
+                violation(UNEXPLAINED);
+            }
+        }
+    }
+}

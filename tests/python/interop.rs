@@ -1,0 +1,190 @@
+//! grpcio's ordinary stubs, and grpcurl, call a gorums service over plain gRPC. `interop.proto` describes it.
+//!
+//! Without grpcurl on the `PATH`, its test says so and passes, unless `GRPCURL_REQUIRED` is set.
+
+use std::path::Path;
+use std::time::Duration;
+use std::{env, fmt};
+
+use bytes::Bytes;
+use gorums::{
+    Code, MetadataMap, Requests, Server, ServerContext, ServerHandle, ServiceError, Status, Updates,
+};
+use tokio::process::Command;
+use tokio::time::{sleep, timeout};
+
+use crate::{python, scripts};
+
+/// Only a test that hangs takes this long.
+const PATIENCE: Duration = Duration::from_secs(120);
+
+#[derive(Clone, prost::Message)]
+struct Shape {
+    #[prost(uint32, tag = "1")]
+    size: u32,
+    #[prost(bool, tag = "2")]
+    compressed: bool,
+}
+
+#[derive(Clone, prost::Message)]
+struct Payload {
+    #[prost(bytes = "bytes", tag = "1")]
+    body: Bytes,
+    #[prost(bool, tag = "2")]
+    expect_compressed: bool,
+}
+
+#[derive(Clone, prost::Message)]
+struct Failure {
+    #[prost(int32, tag = "1")]
+    code: i32,
+    #[prost(string, tag = "2")]
+    text: String,
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+impl ServiceError for Failure {
+    type Codec = gorums::Prost;
+    const NAME: &str = "interop.Failure";
+
+    fn code(&self) -> Code {
+        self.code.into()
+    }
+}
+
+#[gorums::service(package = "interop")]
+trait Tests {
+    async fn nothing(&self) -> Result<(), Status> {
+        Ok(())
+    }
+
+    #[quorumcall]
+    async fn unary(
+        &self,
+        ctx: &ServerContext,
+        payload: Payload,
+        replies: Vec<Shape>,
+    ) -> Result<Payload, Status> {
+        receive(ctx, &payload)?;
+        Ok(reply(ctx, &replies[0]))
+    }
+
+    #[rpc(stream)]
+    async fn download(
+        &self,
+        ctx: &ServerContext,
+        payload: Payload,
+        replies: Vec<Shape>,
+        mut updates: Updates<Payload>,
+    ) -> Result<(), Status> {
+        receive(ctx, &payload)?;
+        for shape in &replies {
+            updates.send(reply(ctx, shape)).await?;
+        }
+        Ok(())
+    }
+
+    #[rpc(upload)]
+    async fn upload(&self, ctx: &ServerContext, mut chunks: Requests<Payload>) -> Result<u32, Status> {
+        let mut size = 0;
+        while let Some(chunk) = chunks.message().await? {
+            receive(ctx, &chunk)?;
+            size += chunk.body.len() as u32;
+        }
+        Ok(size)
+    }
+
+    #[multicast]
+    async fn notify(&self, payload: Payload) {
+        assert_eq!(payload.body, "x");
+    }
+
+    async fn fail(&self, failure: Failure) -> Result<(), Failure> {
+        Err(failure)
+    }
+
+    #[rpc(stream)]
+    async fn hang(&self, ctx: &ServerContext, mut updates: Updates<Payload>) -> Result<(), Status> {
+        updates.send(Payload::default()).await?;
+        ctx.cancelled().await;
+        Ok(())
+    }
+}
+
+impl Tests for () {}
+
+/// Checks the compression of a request, and echoes its metadata.
+fn receive(ctx: &ServerContext, payload: &Payload) -> Result<(), Status> {
+    let grpc = ctx.grpc().unwrap();
+    if payload.expect_compressed && !grpc.is_request_compressed() {
+        return Err(Status::invalid_argument("the request is not compressed"));
+    }
+    let only = |wanted: &str| {
+        let entries = ctx.metadata().as_ref().iter().filter(|(key, _)| *key == wanted);
+        MetadataMap::from_headers(entries.map(|(key, value)| (key.clone(), value.clone())).collect())
+    };
+    grpc.add_headers(only("echo-header"))?;
+    grpc.add_trailers(only("echo-trailer-bin"))
+}
+
+fn reply(ctx: &ServerContext, shape: &Shape) -> Payload {
+    ctx.grpc().unwrap().compress_replies(shape.compressed);
+    Payload { body: vec![0; shape.size as usize].into(), expect_compressed: false }
+}
+
+async fn serve(folder: &Path) -> (String, ServerHandle) {
+    let descriptors = std::fs::read(folder.join("descriptors.bin")).unwrap();
+    let server = Server::builder().add_service(TestsServer::new(())).plain_grpc(true);
+    let server = server.reflection(&[&descriptors]).unwrap().bind("127.0.0.1:0").await.unwrap();
+    let (address, handle) = (server.local_addr().to_string(), server.handle());
+    tokio::spawn(server.serve());
+    (address, handle)
+}
+
+#[tokio::test]
+async fn the_interop_cases_hold_with_the_stubs_of_grpcio() {
+    let Some(folder) = scripts("python-interop").await else { return };
+    let (address, server) = serve(&folder).await;
+    let calling =
+        Command::new(python()).arg(folder.join("interop.py")).arg(address).kill_on_drop(true).output();
+    let called = timeout(PATIENCE, calling).await.unwrap().unwrap();
+    assert!(called.status.success(), "{}", String::from_utf8_lossy(&called.stderr));
+    let idle = async {
+        while server.stats() != gorums::ServerStats::default() {
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    timeout(PATIENCE, idle).await.expect("a cancelled handler is left");
+}
+
+#[tokio::test]
+async fn grpcurl_calls_every_kind_of_method_through_reflection() {
+    if let Err(error) = Command::new("grpcurl").arg("-version").output().await {
+        assert!(env::var_os("GRPCURL_REQUIRED").is_none(), "no grpcurl: {error}");
+        return eprintln!("skipped, without grpcurl: {error}");
+    }
+    let Some(folder) = scripts("grpcurl").await else { return };
+    let (address, _server) = serve(&folder).await;
+    for (method, requests, expected) in [
+        ("Unary", r#"{"replies": [{"size": 3}]}"#, r#"{"body":"AAAA"}"#),
+        (
+            "Download",
+            r#"{"replies": [{"size": 1, "compressed": true}, {"size": 2}]}"#,
+            r#"{"body":"AA=="}{"body":"AAA="}"#,
+        ),
+        ("Upload", r#"{"body": "AAAA"} {"body": "AA=="}"#, r#"{"size":4}"#),
+        ("Notify", r#"{"body": "eA=="}"#, "{}"),
+        ("Fail", r#"{"code": 9, "text": "no"}"#, r#"interop.Failure","code":9,"text":"no"}"#),
+    ] {
+        let arguments = ["-plaintext", "-d", requests, &address, &format!("interop.Tests/{method}")];
+        let output = Command::new("grpcurl").args(arguments).output().await.unwrap();
+        let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(printed.replace(char::is_whitespace, "").contains(expected), "{method}: {printed}");
+        assert_eq!(output.status.success(), method != "Fail", "{method}: {printed}");
+    }
+}
