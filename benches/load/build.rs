@@ -12,9 +12,13 @@ fn main() {
     let echo = method("Echo", "crate::message::Request", "crate::message::Reply").build();
     let store = method("Store", "bytes::Bytes", "u64").client_streaming().build();
     let load = method("Load", "u64", "bytes::Bytes").server_streaming().build();
+    let reflect = method("Reflect", "bytes::Bytes", "bytes::Bytes").build();
     let service = |name| Service::builder().name(name).package("bench");
-    Builder::new()
-        .compile(&[service("Peer").method(echo).build(), service("Bulk").method(store).method(load).build()]);
+    Builder::new().compile(&[
+        service("Peer").method(echo).build(),
+        service("Bulk").method(store).method(load).build(),
+        service("Mirror").method(reflect).build(),
+    ]);
 }
 
 fn method(name: &str, input: &str, output: &str) -> MethodBuilder {
