@@ -1,4 +1,4 @@
-//! Completes the code of the pages, so that it can be tested, and generates the service of the page on `.proto` files.
+//! Completes the code of the pages, so that it can be tested, and generates the services of their `.proto` files.
 //!
 //! The comment `<!-- test` before a block contains the code that the test needs and readers do not. `..` stands for the
 //! block.
@@ -9,6 +9,11 @@ use std::{env, fs};
 
 fn main() -> Result<(), Box<dyn Error>> {
     gorums_gen::compile_protos("proto/storage.proto")?;
+    gorums_gen::configure()
+        .mixed_service("lease.Lease")
+        .concurrent(".lease.Lease")
+        .grpc_generator(tonic_prost_build::configure().service_generator())
+        .compile_protos(&["proto/lease.proto"], &["proto"])?;
     println!("cargo::rerun-if-changed=src");
     let completed = PathBuf::from(env::var("OUT_DIR")?);
     for page in fs::read_dir("src")? {
