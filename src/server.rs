@@ -26,6 +26,9 @@ pub use gorums_core::{
 
 #[cfg(feature = "grpc")]
 #[doc = feature_badge!("grpc")]
+pub use gorums_core::GrpcContext;
+#[cfg(feature = "grpc")]
+#[doc = feature_badge!("grpc")]
 pub use gorums_core::GrpcPeer;
 
 #[cfg(feature = "health")]
@@ -35,3 +38,6 @@ pub use gorums_core::Health;
 #[cfg(feature = "mount")]
 #[doc = feature_badge!("mount")]
 pub use gorums_core::MountedServer;
+#[cfg(feature = "mount")]
+#[doc = feature_badge!("mount")]
+pub use gorums_core::PlainService;

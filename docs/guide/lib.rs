@@ -47,6 +47,7 @@ mod pages {
         proxies: "proxies.md"
         observability: "observability.md"
         health: "health.md"
+        plain_grpc: "plain-grpc.md"
         mount: "mount.md"
         mocks: "mocks.md"
         testing: "testing.md"
