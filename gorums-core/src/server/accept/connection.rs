@@ -130,8 +130,8 @@ fn accept_stream(
         && opening::is_grpc(&head)
         && let Some(route) = server.grpc.route(head.uri.path())
     {
-        let call = grpc::run(server.clone(), route, head, body, respond, origin.clone());
-        server.tasks.spawn(Counted::GrpcCall, Box::pin(streams.track_future(call)));
+        let call = Box::pin(grpc::run(server.clone(), route, head, body, respond, origin.clone()));
+        server.tasks.spawn(Counted::GrpcCall, streams.track_future(call));
         return;
     }
     if let Some(response) = opening::misdirected(&head, &origin.hop) {

@@ -118,15 +118,15 @@ where
         let (server, request) = (self.clone(), request.map(Body::new));
         Box::pin(async move {
             let (mut head, body) = request.into_parts();
-            let origin = origin(std::mem::take(&mut head.extensions));
+            let mut origin = origin(std::mem::take(&mut head.extensions));
             if let Some(plain) = &server.plain
                 && head.uri.path() != wire::NODE_STREAM
                 && head.method == Method::POST
                 && opening::is_grpc(&head)
             {
-                return Ok(plain.answer_mounted(server.server.upgrade(), head, body, &origin).await);
+                return Ok(plain.answer_mounted(server.server.upgrade(), head, body, &mut origin).await);
             }
-            let opened = open(server.server.upgrade(), head, body, origin).await;
+            let opened = Box::pin(open(server.server.upgrade(), head, body, origin)).await;
             Ok(opened.unwrap_or_else(|refusal| refusal.map(|()| Body::empty())))
         })
     }

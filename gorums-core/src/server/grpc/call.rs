@@ -65,7 +65,7 @@ async fn serve(
     }
     let admitted = {
         let admitting = pin!(refusal::admit(server, &head.headers, &origin, Some(head.uri.path())));
-        reply.unless_gone(admitting).await?
+        reply.ready_unless_gone(admitting).await?
     };
     let client = match (admitted, route) {
         (Ok(client), _) => client,

@@ -75,6 +75,7 @@ pub(crate) struct PlainGrpc {
 
 /// A plain call whose client was admitted.
 pub(super) struct PlainCall<'a> {
+    /// Its extensions are those that the layers of a host have added.
     pub(super) head: Parts,
     pub(super) body: Body,
     pub(super) origin: &'a Origin,
@@ -134,7 +135,7 @@ impl PlainGrpc {
             permit: Some(permit),
             grpc: Some(context.clone()),
             #[cfg(feature = "mount")]
-            extensions: origin.extensions.clone(),
+            extensions: head.extensions,
         };
         let channel =
             self.channel.get_or_init(|| Channel::new(server.pool.clone(), NodeId::MAX, "gRPC".into()));
@@ -159,6 +160,9 @@ fn call_id() -> MessageId {
 
 /// Waits for the services, which a `System` adds after it has bound its server.
 async fn offered_methods(server: &Serving) -> Result<Arc<Methods>, Status> {
+    if server.services.offered().is_cancelled() {
+        return Ok(server.services.methods());
+    }
     tokio::select! {
         biased;
         () = server.services.offered().cancelled() => Ok(server.services.methods()),

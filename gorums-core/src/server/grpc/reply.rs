@@ -43,6 +43,15 @@ impl Reply {
         }
     }
 
+    /// Like [`unless_gone`](Self::unless_gone), but a future that is ready wins. That saves taking the lock of the connection.
+    pub(super) async fn ready_unless_gone<T>(&mut self, what: impl Future<Output = T>) -> Result<T, Gone> {
+        tokio::select! {
+            biased;
+            result = what => Ok(result),
+            () = poll_fn(|cx| self.poll_gone(cx)) => Err(Gone),
+        }
+    }
+
     fn poll_gone(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         match self {
             Self::Awaited(respond) => respond.poll_reset(cx).map(drop),
@@ -63,7 +72,7 @@ impl Reply {
             return Ok(());
         }
         while let Some(frame) =
-            self.unless_gone(poll_fn(|cx| http_body::Body::poll_frame(body.as_mut(), cx))).await?
+            self.ready_unless_gone(poll_fn(|cx| http_body::Body::poll_frame(body.as_mut(), cx))).await?
         {
             match frame.map(http_body::Frame::into_data) {
                 Ok(Ok(data)) => self.data(data).await?,
@@ -85,10 +94,12 @@ impl Reply {
         let Self::Begun(sink) = self else { return Err(Gone) };
         while !data.is_empty() {
             sink.reserve_capacity(data.len().min(CHUNK));
-            while sink.capacity() == 0 {
+            let mut capacity = sink.capacity();
+            while capacity == 0 {
                 poll_fn(|cx| sink.poll_capacity(cx)).await.ok_or(Gone)??;
+                capacity = sink.capacity();
             }
-            let room = sink.capacity().min(CHUNK).min(data.len());
+            let room = capacity.min(CHUNK).min(data.len());
             sink.send_data(data.split_to(room), false)?;
         }
         Ok(())

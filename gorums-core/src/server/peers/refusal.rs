@@ -81,7 +81,8 @@ pub(crate) async fn admit(
                     }
                     return Err(reason);
                 }
-                verdict = server.hooks.ask(request, server.options.handshake_timeout) => verdict?,
+                // Boxed, so that the future of a call without hooks stays small.
+                verdict = Box::pin(server.hooks.ask(request, server.options.handshake_timeout)) => verdict?,
             }
         }
         // 5. The client has to mean this server. This comes last, so that only admitted clients learn who it is.

@@ -41,12 +41,14 @@ pub struct GrpcContext {
     pub(super) outbox: Arc<Outbox>,
     pub(super) permit: Arc<Permit>,
     pub(super) can_compress: bool,
+    /// The client names a compression for its requests.
+    pub(super) names_encoding: bool,
     pub(super) compresses_by_default: bool,
     is_request_compressed: AtomicBool,
     /// A streaming handler has started, and its response has not been told yet.
     has_new_stream: AtomicBool,
-    /// The reason why a stream of replies was broken off.
-    pub(super) interruption: OnceLock<Status>,
+    /// How the call ends, unless the outbox has a status.
+    pub(super) ending: OnceLock<Result<(), Status>>,
     slots: Mutex<Slots>,
 }
 
@@ -91,16 +93,17 @@ impl GrpcContext {
 
     pub(super) fn new(request: &HeaderMap, permit: Arc<Permit>) -> Self {
         let can_compress = compression::can_compress(request);
+        let encoding = wire::compression(request);
         let (headers, trailers) = (Some(HeaderMap::new()), Some(HeaderMap::new()));
         Self {
             outbox: Arc::default(),
             permit,
             can_compress,
-            compresses_by_default: can_compress
-                && wire::compression(request).is_some_and(|name| name == compression::GZIP),
+            names_encoding: encoding.is_some(),
+            compresses_by_default: can_compress && encoding.is_some_and(|name| name == compression::GZIP),
             is_request_compressed: AtomicBool::new(false),
             has_new_stream: AtomicBool::new(false),
-            interruption: OnceLock::new(),
+            ending: OnceLock::new(),
             slots: Mutex::new(Slots { headers, trailers, ..Slots::default() }),
         }
     }
@@ -129,7 +132,13 @@ impl GrpcContext {
         }
     }
 
-    pub(super) fn push_mark(&self, mark: &str) {
+    /// Ends the response after the replies that are in the outbox. The first ending counts.
+    pub(super) fn end(&self, ending: Result<(), Status>) {
+        self.ending.get_or_init(|| ending);
+        self.outbox.wake_driver();
+    }
+
+    fn push_mark(&self, mark: &str) {
         self.outbox.push_control(call_id(), mark);
     }
 

@@ -12,7 +12,6 @@ use tonic::Code;
 
 use super::GrpcContext;
 use super::places::Place;
-use super::response::mark;
 use crate::codec::payload::Payload;
 use crate::error::of_nested_call;
 use crate::link::calls::handling::{CurrentRequest, run_with_current_request};
@@ -106,8 +105,7 @@ impl Started {
                 None => deadline_passed(),
             },
         };
-        context.interruption.get_or_init(|| status);
-        context.outbox.wake_driver();
+        context.end(Err(status));
         cancel(request, context);
         handler.await;
     }
@@ -122,14 +120,13 @@ impl Drop for Started {
             measurement.end(&self.request, EndedAttempt { is_cancelled, is_repeated: false });
         }
         // If the handler has sent a status already, that one counts.
-        let fail =
-            |code, text| session.reply_status(facts.id, facts.method, &of_nested_call(code, text, true));
+        let fail = |code, text| self.context.end(Err(of_nested_call(code, text, true)));
         if !self.has_returned || self.request.is_cut_short() {
             fail(Code::Unavailable, "the node shut down before the call was complete".to_owned());
         } else if facts.call_type.is_one_way() && self.request.code() != Code::Ok {
             fail(self.request.code(), format!("the handler of {} has failed", facts.method));
         } else {
-            self.context.push_mark(mark::END);
+            self.context.end(Ok(()));
         }
     }
 }

@@ -20,7 +20,7 @@ impl PlainGrpc {
         server: Option<Arc<Serving>>,
         mut head: Parts,
         body: Body,
-        origin: &Origin,
+        origin: &mut Origin,
     ) -> Response<Body> {
         let arrived = Instant::now();
         let deadline = deadline(&head, arrived);
@@ -29,6 +29,8 @@ impl PlainGrpc {
                 server.filter(|server| !server.pool.closing().is_cancelled()).ok_or_else(shuts_down)?;
             remove_claim(&mut head.headers);
             let client = admit(&server, &head.headers, origin, Some(head.uri.path())).await?;
+            head.extensions = std::mem::take(&mut origin.extensions);
+            let origin = &*origin;
             let permit = client.permit.clone();
             tokio::select! {
                 biased;

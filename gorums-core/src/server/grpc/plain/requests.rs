@@ -17,6 +17,9 @@ use crate::link::flow::handlers::cancelled;
 use crate::peer::access::{Charge, MemoryHolder, Permit};
 use crate::wire::{self, PREFIX};
 
+/// An announced length is believed up to this multiple of the bytes that have arrived.
+const MAX_RESERVE_FACTOR: usize = 8;
+
 pub(crate) struct RequestReader {
     body: SyncWrapper<Body>,
     /// Data that is not yet cut into messages.
@@ -80,6 +83,12 @@ impl RequestReader {
         let frame = poll_fn(|cx| Pin::new(self.body.get_mut()).poll_frame(cx)).await;
         let Some(frame) = frame.transpose().map_err(|_| cancelled())? else { return Ok(false) };
         if let Some(data) = frame.data_ref() {
+            if self.buffer.is_empty()
+                && let Some(&[_, ref len @ ..]) = data.first_chunk::<PREFIX>()
+            {
+                let announced = (u32::from_be_bytes(*len) as usize).saturating_add(PREFIX);
+                self.buffer.reserve(announced.min(data.len().saturating_mul(MAX_RESERVE_FACTOR)));
+            }
             self.buffer.extend_from_slice(data);
             self.charge_buffer();
             if self.permit.is_metered() {

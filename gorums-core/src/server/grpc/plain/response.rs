@@ -1,5 +1,6 @@
 //! Translates the outbox of a plain call to a gRPC response: replies become its messages, and the first status its trailers.
 
+use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::mem;
 use std::pin::Pin;
@@ -23,6 +24,8 @@ use crate::wire::{self, Message, Messages};
 
 /// The largest metadata or status in a response. gRPC's clients accept 8 KiB by default, including the standard headers.
 pub(super) const MAX_HEADERS: usize = 7 << 10;
+/// Shorter replies are copied into one frame. For longer ones, a frame of their own costs less than the copy.
+const COPY_BELOW_BYTES: usize = 16 << 10;
 
 /// The methods of messages that keep events in order with the replies in the outbox. They never reach the wire.
 pub(super) mod mark {
@@ -30,8 +33,6 @@ pub(super) mod mark {
     pub(crate) const BEGIN: &str = "begin";
     pub(crate) const COMPRESSED: &str = "compressed";
     pub(crate) const UNCOMPRESSED: &str = "uncompressed";
-    /// The handler has succeeded.
-    pub(crate) const END: &str = "end";
 }
 
 /// Waits until a stream of replies has begun, or any other call has ended. Dropping the future cancels the request.
@@ -40,14 +41,18 @@ pub(super) async fn begin(request: Arc<Active>, context: Arc<GrpcContext>) -> Re
         compresses: context.compresses_by_default,
         request,
         context,
+        frames: VecDeque::new(),
         data: BytesMut::new(),
         has_begun: false,
         outcome: None,
         has_sent_trailers: false,
     };
     poll_fn(|cx| body.poll_until(cx, |body| body.is_stream() && body.has_begun)).await;
-    let (mut response, headers) = (head(), body.context.take_headers());
-    if matches!(body.outcome, Some(Err(_))) && body.data.is_empty() && headers.is_empty() {
+    let has_failed = matches!(body.outcome, Some(Err(_)));
+    let mut response =
+        if has_failed || body.context.names_encoding { head_with_encodings() } else { grpc_response() };
+    let headers = body.context.take_headers();
+    if has_failed && !body.has_data() && headers.is_empty() {
         // gRPC's clients retry a call only if its response consists of the trailers alone.
         response.headers_mut().extend(body.trailers());
         return response.map(|()| Body::empty());
@@ -63,7 +68,7 @@ pub(super) async fn begin(request: Arc<Active>, context: Arc<GrpcContext>) -> Re
 
 /// The whole response to a call that fails outside of its handler.
 pub(in crate::server) fn refusal(status: Status) -> Response<Body> {
-    let mut response = head();
+    let mut response = head_with_encodings();
     write_status(status, response.headers_mut());
     response.map(|()| Body::empty())
 }
@@ -83,7 +88,7 @@ pub(super) fn remove_reserved(metadata: &mut HeaderMap) {
     }
 }
 
-fn head() -> Response<()> {
+fn head_with_encodings() -> Response<()> {
     let mut response = grpc_response();
     let (name, value) =
         const { (HeaderName::from_static(ACCEPT_ENCODING), HeaderValue::from_static(ACCEPTED)) };
@@ -102,7 +107,8 @@ fn write_status(mut status: Status, headers: &mut HeaderMap) {
 struct ResponseBody {
     request: Arc<Active>,
     context: Arc<GrpcContext>,
-    /// gRPC messages that are ready to be sent.
+    /// gRPC messages that are ready to be sent: first the `frames`, then the `data`.
+    frames: VecDeque<Bytes>,
     data: BytesMut,
     compresses: bool,
     has_begun: bool,
@@ -115,18 +121,32 @@ impl ResponseBody {
         self.request.facts().call_type == CallType::StreamingQuorumCall
     }
 
+    fn has_data(&self) -> bool {
+        !self.frames.is_empty() || !self.data.is_empty()
+    }
+
     /// Reads the outbox until `is_enough` holds, or the call has ended.
     fn poll_until(&mut self, cx: &Context<'_>, is_enough: fn(&Self) -> bool) -> Poll<()> {
         while self.outcome.is_none() && !is_enough(self) {
+            // Read the ending first, so that the batch has all replies that came before it.
+            let ending = self.context.ending.get().cloned();
             if let Some(batch) = self.context.outbox.take() {
                 self.context.charge_outbox();
                 self.read(batch.freeze());
-                continue;
             }
-            // Park first, so that an interruption after the check wakes this task.
-            let may_wait = self.context.outbox.park(cx.waker(), 0);
-            self.outcome = self.context.interruption.get().cloned().map(Err);
-            if may_wait && self.outcome.is_none() {
+            if self.outcome.is_some() {
+                break;
+            }
+            if matches!(ending, Some(Ok(()))) && self.request.facts().call_type.is_one_way() {
+                self.add_reply(Bytes::new());
+            }
+            self.outcome = ending;
+            // Check the ending again after parking, because an outbox that is discarded forgets its wake-up.
+            if self.outcome.is_none()
+                && !is_enough(self)
+                && self.context.outbox.park(cx.waker(), 0)
+                && self.context.ending.get().is_none()
+            {
                 return Poll::Pending;
             }
         }
@@ -135,7 +155,6 @@ impl ResponseBody {
 
     fn read(&mut self, batch: Bytes) {
         let mut envelopes = Messages::new(usize::MAX);
-        self.data.reserve(batch.len());
         envelopes.add(batch);
         // This process has encoded the envelopes, so they are whole and valid.
         while self.outcome.is_none()
@@ -147,29 +166,42 @@ impl ResponseBody {
                 return;
             }
             match message.method() {
-                method if method == self.request.facts().method => self.add_reply(&message.payload()),
+                method if method == self.request.facts().method => self.add_reply(message.payload()),
                 mark::BEGIN => self.has_begun = true,
                 mark::COMPRESSED => self.compresses = true,
                 mark::UNCOMPRESSED => self.compresses = false,
-                mark::END => {
-                    if self.request.facts().call_type.is_one_way() {
-                        self.add_reply(&[]);
-                    }
-                    self.outcome = Some(Ok(()));
-                }
                 // The credit of an upload is not needed: the window of its HTTP/2 stream does that work.
                 _ => {}
             }
         }
     }
 
-    fn add_reply(&mut self, reply: &[u8]) {
-        let compressed = if self.compresses { compression::compress(reply) } else { None };
-        let message = compressed.as_deref().unwrap_or(reply);
-        self.data.put_u8(compressed.is_some().into());
+    fn add_reply(&mut self, reply: Bytes) {
+        let compressed = if self.compresses { compression::compress(&reply) } else { None };
+        let (flag, message) = compressed.map_or((0, reply), |compressed| (1, Bytes::from(compressed)));
+        let is_copied = message.len() < COPY_BELOW_BYTES;
+        self.data.reserve(wire::PREFIX + if is_copied { message.len() } else { 0 });
+        self.data.put_u8(flag);
         self.data.put_u32(message.len() as u32);
-        self.data.put_slice(message);
+        if is_copied {
+            self.data.put_slice(&message);
+        } else {
+            let frames = [self.take_data(), self.charged(message)];
+            self.frames.extend(frames);
+        }
         self.has_begun = true;
+    }
+
+    fn take_data(&mut self) -> Bytes {
+        let data = mem::take(&mut self.data).freeze();
+        self.charged(data)
+    }
+
+    fn charged(&self, data: Bytes) -> Bytes {
+        match self.context.permit.charge_memory(MemoryHolder::ByStream, data.len()) {
+            Some(charge) => Bytes::from_owner(ChargedData { data, _charge: charge }),
+            None => data,
+        }
     }
 
     fn trailers(&mut self) -> HeaderMap {
@@ -198,12 +230,10 @@ impl http_body::Body for ResponseBody {
         if self.has_sent_trailers {
             return Poll::Ready(None);
         }
-        ready!(self.poll_until(cx, |body| !body.data.is_empty()));
-        let data = mem::take(&mut self.data).freeze();
+        ready!(self.poll_until(cx, Self::has_data));
+        let data = self.frames.pop_front().unwrap_or_else(|| self.take_data());
         Poll::Ready(Some(Ok(if data.is_empty() {
             Frame::trailers(self.trailers())
-        } else if let Some(charge) = self.context.permit.charge_memory(MemoryHolder::ByStream, data.len()) {
-            Frame::data(Bytes::from_owner(ChargedData { data, _charge: charge }))
         } else {
             Frame::data(data)
         })))
