@@ -25,3 +25,24 @@ pub use crate::server::handler::{Methods, Service};
 pub use crate::testing::mock::show::Show;
 #[cfg(feature = "testing")]
 pub use crate::testing::{MockMethod, MockNodes, MockOneWay, MockStream, TestContext};
+
+/// Lets simulations print the messages of a method by their `Debug`, if they have one.
+#[cfg(feature = "testing")]
+#[doc(hidden)]
+#[macro_export]
+macro_rules! __register_printers {
+    ($method:expr) => {{
+        let types = $method.message_types();
+        $method.register_printers(types.0.debug_printer(), types.1.debug_printer());
+    }};
+}
+
+/// Without the feature `testing`, there are no simulations.
+#[cfg(not(feature = "testing"))]
+#[doc(hidden)]
+#[macro_export]
+macro_rules! __register_printers {
+    ($method:expr) => {};
+}
+
+pub use __register_printers as register_printers;

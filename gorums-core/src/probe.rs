@@ -3,6 +3,7 @@
 //! The runtime reports here, and `testing` listens, so the runtime does not depend on `testing`.
 
 mod panics;
+mod printer;
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -10,6 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 pub(crate) use self::panics::{Caller, ChannelTag, PanicLog, RequestId, handler_panicked};
+pub(crate) use self::printer::Printer;
 use crate::id::Initiator;
 
 thread_local! {
@@ -21,6 +23,9 @@ thread_local! {
 pub(crate) trait Observer {
     /// Starts to observe one end of the stream with this name. Both ends give the same name.
     fn tap(self: Arc<Self>, stream: &[u8], end: Initiator) -> Box<dyn Tap>;
+
+    /// Sets how to print the requests and the replies of a method.
+    fn set_printers(&self, method: &'static str, printers: [Printer; 2]);
 
     /// Draws a number from the seed.
     fn random(&self) -> u128;

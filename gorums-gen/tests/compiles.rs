@@ -10,6 +10,13 @@ pub mod codegen {
     use std::marker::PhantomData;
     use std::sync::Arc;
 
+    macro_rules! register_printers {
+        ($method:expr) => {
+            let _ = &$method;
+        };
+    }
+    pub(crate) use register_printers;
+
     /// The context of a call.
     #[derive(Debug)]
     pub struct ServerContext;

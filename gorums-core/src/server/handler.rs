@@ -336,6 +336,8 @@ impl Methods {
     }
 
     fn insert<Req, Resp>(&mut self, method: &'static Method<Req, Resp>, start: Start) {
+        #[cfg(feature = "testing")]
+        method.register_printers(None, None);
         let (name, call_type, idempotent) = (method.name(), method.call_type(), method.is_idempotent());
         let start = charging_decompression(start, method.request.decompressed_len);
         let streaming = call_type == CallType::StreamingQuorumCall;

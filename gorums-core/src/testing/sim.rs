@@ -3,6 +3,7 @@
 //! A [`Simulation`] runs a script once for each of many seeds. The script gets a [`Sim`], on which it starts
 //! [hosts](Host), lets a [`Nemesis`] break things, and records a `History` of operations (feature `linearizability`). If a run fails, you get a
 //! [`Failure`]: the seed, the command that repeats it, the few faults that matter, and a sequence diagram.
+//! A `Workload` combines clients, faults and a history into a ready test.
 //!
 //! ```
 //! # use gorums_core as gorums;
@@ -38,6 +39,8 @@
 //! A [`Configuration`](crate::Configuration) or an `Instant` belongs to the host that made it. To use one from the script,
 //! [spawn](Host::spawn) a task on its host.
 //!
+//! `spawn_local` and `block_in_place` panic on a host, and so do Tokio's sockets.
+//!
 //! # Repeating a run
 //!
 //! gorums takes the same course for the same seed, in any process. Your code does too, if it avoids these:
@@ -47,21 +50,28 @@
 //! | `tokio::select!` | `biased;` as its first line |
 //! | several tasks that wait on one `watch` channel | `Notify` |
 //! | iterating over a `HashMap` or `HashSet` | `BTreeMap`, `BTreeSet` |
-//! | `rand::rng()`, `SystemTime`, `std::time::Instant` | [`random`], [`elapsed`], `tokio::time::Instant` |
+//! | `rand::rng()`, `SystemTime`, `std::time::Instant` | [`random`], [`Host::clock`], `tokio::time::Instant` |
 //! | `std::thread` | `spawn_blocking`, whose jobs run one at a time and have to end by themselves |
 //!
 //! With `RUSTFLAGS="--cfg tokio_unstable"`, the seed also controls the first two, in your dependencies as well.
 //! [`Simulation::check_repeats`] runs each seed twice and shows where the runs part.
 
+mod activity;
+mod clock;
+mod coverage;
 mod diagram;
 mod failure;
+mod file;
 #[cfg(feature = "linearizability")]
 mod history;
 mod host;
 mod links;
+mod logs;
 mod nemesis;
 mod payload;
+mod report;
 mod run;
+mod runtimes;
 mod scheduler;
 mod script;
 mod shrink;
@@ -69,15 +79,26 @@ mod socket;
 mod stepper;
 mod sweep;
 mod tap;
+mod task;
 mod trace;
+#[cfg(feature = "linearizability")]
+mod workload;
 mod world;
 
+pub use self::activity::MessageInfo;
+pub use self::clock::Clock;
 pub use self::failure::Failure;
+pub use self::file::File;
 #[cfg(feature = "linearizability")]
 pub use self::history::{History, Model, NotLinearizable, Operation, OperationError};
 pub use self::host::{Host, Result};
+pub use self::logs::stamp;
 pub use self::nemesis::{FaultKind, Nemesis};
+pub use self::report::Report;
 pub use self::script::Sim;
-pub use self::sweep::{Report, Simulation};
+pub use self::sweep::Simulation;
+pub use self::task::spawn;
 pub use self::trace::Trace;
+#[cfg(feature = "linearizability")]
+pub use self::workload::{Client, Workload};
 pub use self::world::{chance, count, elapsed, note, random, reached};

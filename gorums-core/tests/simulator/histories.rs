@@ -1,6 +1,6 @@
 //! Which histories are linearizable.
 
-use gorums::testing::sim::{History, Model};
+use gorums::testing::sim::{History, Model, Simulation};
 use proptest::prelude::*;
 
 use crate::register::{OneCopy, Op};
@@ -96,4 +96,117 @@ proptest! {
         }
         prop_assert_eq!(history.check().is_ok(), has_order(&Cell::default(), &operations, &[]));
     }
+}
+
+#[derive(Clone, Debug)]
+struct Reference;
+
+impl porcupine_rs::Model for Reference {
+    type State = Cell;
+    type Op = ((u8, u8), Option<u8>);
+    type Metadata = ();
+
+    fn init() -> Cell {
+        Cell::default()
+    }
+
+    fn step(cell: &Cell, (op, seen): &Self::Op) -> (bool, Cell) {
+        let mut cell = cell.clone();
+        let output = cell.apply(op);
+        (seen.is_none_or(|seen| seen == output), cell)
+    }
+}
+
+proptest! {
+    /// At each event, one of four clients starts an operation or ends its current one.
+    #[test]
+    fn overlapping_operations_get_the_verdict_of_porcupine(
+        events in prop::collection::vec((0..4_usize, (0..3_u8, 0..3_u8), prop::option::weighted(0.8, 0..3_u8)), 0..18)
+    ) {
+        let history = History::<Cell>::new();
+        let mut reference = Vec::<porcupine_rs::Operation<Reference>>::new();
+        let mut running = [const { None }; 4];
+        for (time, (client, op, output)) in (0..).zip(events) {
+            match (running[client].take(), output) {
+                (None, _) => {
+                    running[client] = Some((reference.len(), history.invoke(op)));
+                    let (op, client_id, metadata) = ((op, None), None, None);
+                    reference.push(porcupine_rs::Operation { client_id, call_time: time, return_time: 99, op, metadata });
+                }
+                (Some((index, invoked)), Some(output)) => {
+                    let ((kind, operand), _) = reference[index].op;
+                    let output = if kind == 0 { operand } else { output };
+                    invoked.returned(output);
+                    (reference[index].op.1, reference[index].return_time) = (Some(output), time);
+                }
+                (Some(_), None) => {}
+            }
+        }
+        prop_assert_eq!(history.check().is_ok(), porcupine_rs::check_operations(&reference));
+    }
+}
+
+/// A log whose appends return nothing. Its entries are large, so that a search soon uses up its budget.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+struct Log<const HAS_HINT: bool>(Vec<u8>);
+
+fn entries(numbers: impl IntoIterator<Item = u8>) -> Vec<u8> {
+    numbers.into_iter().map(|number| [number; 1_000]).collect::<Vec<_>>().concat()
+}
+
+impl<const HAS_HINT: bool> Model for Log<HAS_HINT> {
+    /// An append, or else a read.
+    type Op = Option<u8>;
+    type Output = Option<Vec<u8>>;
+
+    fn apply(&mut self, op: &Option<u8>) -> Option<Vec<u8>> {
+        self.0.extend(entries(*op));
+        op.is_none().then(|| self.0.clone())
+    }
+
+    fn may_return(&self, _: &Option<u8>, output: &Option<Vec<u8>>) -> bool {
+        !HAS_HINT || output.as_ref().is_none_or(|read| read.starts_with(&self.0))
+    }
+}
+
+/// Records 16 ambiguous appends, and then a read.
+fn ambiguous_log<const HAS_HINT: bool>(
+    history: History<Log<HAS_HINT>>,
+    read: &[u8],
+) -> History<Log<HAS_HINT>> {
+    (1..=16).for_each(|number| history.invoke(Some(number)).ambiguous("lost"));
+    history.invoke(None).returned(Some(entries(read.iter().copied())));
+    history
+}
+
+#[test]
+fn a_log_with_many_ambiguous_appends_is_decided() {
+    for read in [&[][..], &[16, 3], &[9, 10, 11, 12, 13, 14, 15, 16]] {
+        ambiguous_log::<false>(History::new(), read).check().unwrap();
+    }
+    ambiguous_log::<true>(History::new(), &[9, 2, 16, 4, 11, 1, 7, 3, 14, 5]).check().unwrap();
+    assert!(!ambiguous_log::<true>(History::new(), &[1, 1]).check().unwrap_err().is_undecided());
+}
+
+#[test]
+fn an_undecided_history_is_a_warning_if_it_is_rare_and_else_a_failure() {
+    let sweep = |seeds| {
+        Simulation::new().fixed_seeds(seeds).try_run(async |sim| {
+            ambiguous_log::<false>(sim.history(), if sim.seed() == 1 { &[1, 1] } else { &[] });
+        })
+    };
+    assert!(sweep(1..6).unwrap().warnings().concat().contains("undecided in 1 of the seeds (1)"));
+    assert!(sweep(1..5).unwrap_err().reason().contains("undecided"));
+}
+
+#[test]
+fn a_report_lists_the_old_write_whose_value_came_back() {
+    let history = History::new();
+    (1..=40).for_each(|number| history.invoke(Op::Write(number)).returned(number));
+    assert!(!reads(&history, &[[40; 20], [5; 20]].concat()));
+    let report = history.check().unwrap_err().to_string();
+    assert!(
+        report.contains("Write(5)") && report.contains("Write(40)") && !report.contains("Write(6)"),
+        "{report}"
+    );
 }

@@ -6,9 +6,13 @@ extern crate gorums_core as gorums;
 mod failures;
 mod histories;
 mod hosts;
+mod machines;
+mod nemesis;
 mod panics;
 mod register;
 mod repeats;
+mod reports;
+mod workloads;
 
 use std::time::Duration;
 

@@ -79,7 +79,7 @@ impl Model for OneCopy {
     }
 }
 
-async fn execute(nodes: &Configuration, op: Op, bug: Bug) -> Result<u64, QuorumError> {
+pub async fn execute(nodes: &Configuration, op: Op, bug: Bug) -> Result<u64, QuorumError> {
     let newest = nodes.read(()).newest().await?;
     let value = match op {
         Op::Read if bug == Bug::NoWriteBack => return Ok(newest.number),

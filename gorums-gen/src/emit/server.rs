@@ -148,5 +148,8 @@ fn register(service: &Service, declaration: &Declaration, method: &Method) -> To
         inner = quote!(<#inner as #ident #list>);
     }
     let closure = handler::closure(service, method, &declaration.signature(method), &inner);
-    quote!(methods.#function(&#constant, &self.inner, #closure,);)
+    let runtime = &service.runtime;
+    let printers =
+        (!method.call_type.is_upload()).then(|| quote!(#runtime::codegen::register_printers!(#constant);));
+    quote!(methods.#function(&#constant, &self.inner, #closure,); #printers)
 }

@@ -87,6 +87,7 @@ impl<T: KeywordNames> ::gorums::codegen::Service for KeywordNamesServer<T> {
                     T::r#type(&inner, &ctx, request).await
                 },
             );
+        ::gorums::codegen::register_printers!(KeywordNamesMethods::TYPE);
         methods
             .two_way(
                 &KeywordNamesMethods::SELF,
@@ -95,12 +96,14 @@ impl<T: KeywordNames> ::gorums::codegen::Service for KeywordNamesServer<T> {
                     T::self_(&inner, &ctx, request).await
                 },
             );
+        ::gorums::codegen::register_printers!(KeywordNamesMethods::SELF);
         methods
             .two_way(
                 &KeywordNamesMethods::_1,
                 &self.inner,
                 |inner, ctx, request| async move { T::_1(&inner, &ctx, request).await },
             );
+        ::gorums::codegen::register_printers!(KeywordNamesMethods::_1);
     }
 }
 /// The methods of `keyword_names`: their names on the wire and call types.

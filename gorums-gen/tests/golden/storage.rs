@@ -119,6 +119,7 @@ impl<T: Storage> ::gorums::codegen::Service for StorageServer<T> {
                     T::read_rpc(&inner, &ctx, request).await
                 },
             );
+        ::gorums::codegen::register_printers!(StorageMethods::READ_RPC);
         methods
             .one_way(
                 &StorageMethods::WRITE_UNICAST,
@@ -127,6 +128,7 @@ impl<T: Storage> ::gorums::codegen::Service for StorageServer<T> {
                     T::write_unicast(&inner, &ctx, request).await
                 },
             );
+        ::gorums::codegen::register_printers!(StorageMethods::WRITE_UNICAST);
         methods
             .one_way(
                 &StorageMethods::WRITE_MULTICAST,
@@ -135,6 +137,7 @@ impl<T: Storage> ::gorums::codegen::Service for StorageServer<T> {
                     T::write_multicast(&inner, &ctx, request).await
                 },
             );
+        ::gorums::codegen::register_printers!(StorageMethods::WRITE_MULTICAST);
         methods
             .two_way(
                 &StorageMethods::READ_QC,
@@ -143,6 +146,7 @@ impl<T: Storage> ::gorums::codegen::Service for StorageServer<T> {
                     T::read_qc(&inner, &ctx, request).await
                 },
             );
+        ::gorums::codegen::register_printers!(StorageMethods::READ_QC);
         methods
             .two_way(
                 &StorageMethods::WRITE_QC,
@@ -151,6 +155,7 @@ impl<T: Storage> ::gorums::codegen::Service for StorageServer<T> {
                     T::write_qc(&inner, &ctx, request).await
                 },
             );
+        ::gorums::codegen::register_printers!(StorageMethods::WRITE_QC);
         methods
             .streaming(
                 &StorageMethods::WATCH,
@@ -159,6 +164,7 @@ impl<T: Storage> ::gorums::codegen::Service for StorageServer<T> {
                     T::watch(&inner, &ctx, request, updates).await
                 },
             );
+        ::gorums::codegen::register_printers!(StorageMethods::WATCH);
     }
 }
 /// The methods of `storage.Storage`: their names on the wire and call types.

@@ -156,6 +156,7 @@ impl<T: Storage> ::gorums::codegen::Service for StorageServer<T> {
                     T::read_rpc(&inner, &ctx, request).await
                 },
             );
+        ::gorums::codegen::register_printers!(StorageMethods::READ_RPC);
         methods
             .two_way(
                 &StorageMethods::WRITE_RPC,
@@ -164,6 +165,7 @@ impl<T: Storage> ::gorums::codegen::Service for StorageServer<T> {
                     T::write_rpc(&inner, &ctx, request).await
                 },
             );
+        ::gorums::codegen::register_printers!(StorageMethods::WRITE_RPC);
         methods
             .one_way(
                 &StorageMethods::WRITE_UNICAST,
@@ -172,6 +174,7 @@ impl<T: Storage> ::gorums::codegen::Service for StorageServer<T> {
                     T::write_unicast(&inner, &ctx, request).await
                 },
             );
+        ::gorums::codegen::register_printers!(StorageMethods::WRITE_UNICAST);
         methods
             .one_way(
                 &StorageMethods::WRITE_MULTICAST,
@@ -180,6 +183,7 @@ impl<T: Storage> ::gorums::codegen::Service for StorageServer<T> {
                     T::write_multicast(&inner, &ctx, request).await
                 },
             );
+        ::gorums::codegen::register_printers!(StorageMethods::WRITE_MULTICAST);
         methods
             .two_way(
                 &StorageMethods::READ_QC,
@@ -188,6 +192,7 @@ impl<T: Storage> ::gorums::codegen::Service for StorageServer<T> {
                     T::read_qc(&inner, &ctx, request).await
                 },
             );
+        ::gorums::codegen::register_printers!(StorageMethods::READ_QC);
         methods
             .two_way(
                 &StorageMethods::WRITE_QC,
@@ -196,6 +201,7 @@ impl<T: Storage> ::gorums::codegen::Service for StorageServer<T> {
                     T::write_qc(&inner, &ctx, request).await
                 },
             );
+        ::gorums::codegen::register_printers!(StorageMethods::WRITE_QC);
         methods
             .two_way(
                 &StorageMethods::READ_NESTED_QC,
@@ -204,6 +210,7 @@ impl<T: Storage> ::gorums::codegen::Service for StorageServer<T> {
                     T::read_nested_qc(&inner, &ctx, request).await
                 },
             );
+        ::gorums::codegen::register_printers!(StorageMethods::READ_NESTED_QC);
         methods
             .two_way(
                 &StorageMethods::WRITE_NESTED_MULTICAST,
@@ -212,6 +219,7 @@ impl<T: Storage> ::gorums::codegen::Service for StorageServer<T> {
                     T::write_nested_multicast(&inner, &ctx, request).await
                 },
             );
+        ::gorums::codegen::register_printers!(StorageMethods::WRITE_NESTED_MULTICAST);
         methods
             .streaming(
                 &StorageMethods::READ_CORRECTABLE,
@@ -220,6 +228,7 @@ impl<T: Storage> ::gorums::codegen::Service for StorageServer<T> {
                     T::read_correctable(&inner, &ctx, request, updates).await
                 },
             );
+        ::gorums::codegen::register_printers!(StorageMethods::READ_CORRECTABLE);
     }
 }
 /// The methods of `proto.Storage`: their names on the wire and call types.

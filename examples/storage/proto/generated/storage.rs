@@ -330,6 +330,7 @@ impl<T: Registers> ::gorums::codegen::Service for RegistersServer<T> {
                 &self.inner,
                 |inner, ctx, request| async move { T::read(&inner, &ctx, request).await },
             );
+        ::gorums::codegen::register_printers!(RegistersMethods::READ);
         methods
             .two_way(
                 &RegistersMethods::WRITE,
@@ -338,18 +339,21 @@ impl<T: Registers> ::gorums::codegen::Service for RegistersServer<T> {
                     T::write(&inner, &ctx, request).await
                 },
             );
+        ::gorums::codegen::register_printers!(RegistersMethods::WRITE);
         methods
             .two_way(
                 &RegistersMethods::LIST,
                 &self.inner,
                 |inner, ctx, request| async move { T::list(&inner, &ctx, request).await },
             );
+        ::gorums::codegen::register_printers!(RegistersMethods::LIST);
         methods
             .two_way(
                 &RegistersMethods::HINT,
                 &self.inner,
                 |inner, ctx, request| async move { T::hint(&inner, &ctx, request).await },
             );
+        ::gorums::codegen::register_printers!(RegistersMethods::HINT);
         methods
             .two_way(
                 &RegistersMethods::DIGEST,
@@ -358,6 +362,7 @@ impl<T: Registers> ::gorums::codegen::Service for RegistersServer<T> {
                     T::digest(&inner, &ctx, request).await
                 },
             );
+        ::gorums::codegen::register_printers!(RegistersMethods::DIGEST);
         methods
             .two_way(
                 &RegistersMethods::NEWER,
@@ -366,6 +371,7 @@ impl<T: Registers> ::gorums::codegen::Service for RegistersServer<T> {
                     T::newer(&inner, &ctx, request).await
                 },
             );
+        ::gorums::codegen::register_printers!(RegistersMethods::NEWER);
         methods
             .two_way(
                 &RegistersMethods::CATCH_UP,
@@ -374,6 +380,7 @@ impl<T: Registers> ::gorums::codegen::Service for RegistersServer<T> {
                     T::catch_up(&inner, &ctx, request).await
                 },
             );
+        ::gorums::codegen::register_printers!(RegistersMethods::CATCH_UP);
         methods
             .two_way(
                 &RegistersMethods::FOUNDING,
@@ -382,6 +389,7 @@ impl<T: Registers> ::gorums::codegen::Service for RegistersServer<T> {
                     T::founding(&inner, &ctx, request).await
                 },
             );
+        ::gorums::codegen::register_printers!(RegistersMethods::FOUNDING);
         methods
             .two_way(
                 &RegistersMethods::COLLECT,
@@ -390,6 +398,7 @@ impl<T: Registers> ::gorums::codegen::Service for RegistersServer<T> {
                     T::collect(&inner, &ctx, request).await
                 },
             );
+        ::gorums::codegen::register_printers!(RegistersMethods::COLLECT);
         methods
             .two_way(
                 &RegistersMethods::REPORT,
@@ -398,6 +407,7 @@ impl<T: Registers> ::gorums::codegen::Service for RegistersServer<T> {
                     T::report(&inner, &ctx, request).await
                 },
             );
+        ::gorums::codegen::register_printers!(RegistersMethods::REPORT);
     }
 }
 /// The methods of `storage.Registers`: their names on the wire and call types.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::fmt::Write;
 use std::sync::Arc;
 
+use super::payload::shortened;
 use super::trace::{Event, EventKind, HostId, Message, OperationId, Trace, one_line};
 
 /// The events up to the failure that the page shows at once.
@@ -11,7 +12,7 @@ const RECENT_EVENTS: usize = 160;
 /// The events before those, which the page shows on request. Browsers get slow with more.
 const EARLIER_EVENTS: usize = 6_000;
 /// In pixels.
-const COLUMN: usize = 210;
+const COLUMN: usize = 130;
 const MARGIN: usize = 90;
 const ROW: usize = 17;
 /// An arrival has no label, so it needs less room than other events.
@@ -19,7 +20,9 @@ const ARRIVAL_ROW: usize = 6;
 /// How far from its receiver the arrow of a message ends that has not arrived.
 const SHORT_OF_HOST: usize = 50;
 /// Room for the labels at the last host.
-const LAST_LABELS: usize = 330;
+const LAST_LABELS: usize = 800;
+/// In characters. The tooltip of an arrow has more of its message.
+const MAX_LABEL: usize = 100;
 
 const STYLE: &str = "
 body { font: 14px system-ui, sans-serif; margin: 16px; color: #222; background: #fff }
@@ -136,7 +139,7 @@ impl<'a> Drawing<'a> {
         let (x, y) = (column(event.host), self.y);
         match &event.kind {
             EventKind::Sent(message) => {
-                let label = message.label();
+                let label = shortened(&message.label(&self.trace.printers), MAX_LABEL);
                 let class = class_of(message);
                 let to = message.to.map_or("?", |to| &self.trace.hosts[to.0]);
                 self.label(x + 8, class, &format!("{label} → {to}"));
@@ -156,7 +159,7 @@ impl<'a> Drawing<'a> {
                 self.bar(*id, x, top);
                 self.label(x + 8, self.operation_class(*id), text);
             }
-            EventKind::Note(text) => self.label(x + 8, "note", text),
+            EventKind::Note(text) | EventKind::Log(text) => self.label(x + 8, "note", text),
             EventKind::Fault(text) => {
                 let (top, width) = (y + 4 - ROW, self.width);
                 let _ = writeln!(
@@ -182,7 +185,7 @@ impl<'a> Drawing<'a> {
     }
 
     fn arrow(&mut self, message: &Message, (x1, y1): (usize, usize), (x2, y2): (usize, usize)) {
-        let label = message.label();
+        let label = message.label(&self.trace.printers);
         let (class, fate) = (class_of(message), message.describe_fate());
         let _ = writeln!(
             self.arrows,

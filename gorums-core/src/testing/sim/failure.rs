@@ -8,7 +8,7 @@ use super::diagram;
 use super::run::{Run, Runner};
 use super::shrink::shrink;
 use super::trace::Trace;
-use super::world::Problem;
+use super::world::{FaultRecord, Problem};
 
 /// How many common lines are shown before the place where two traces part.
 const CONTEXT_LINES: usize = 5;
@@ -92,7 +92,8 @@ impl Failure {
         Self(Box::new(Details { seed, reason, faults, command, trace: run.trace, files, printed }))
     }
 
-    /// The lowest seed that has failed. `None` if all have passed, but a state was [never reached](super::Simulation::must_reach).
+    /// The lowest seed that has failed. `None` if all have passed, but prove too little: for example, because a state was
+    /// [never reached](super::Simulation::must_reach).
     pub fn seed(&self) -> Option<u64> {
         self.0.seed
     }
@@ -139,12 +140,17 @@ impl fmt::Debug for Failure {
 impl std::error::Error for Failure {}
 
 fn fault_lines(run: &Run) -> Vec<String> {
-    run.faults.iter().map(|(number, text)| format!("#{number} {text}")).collect()
+    let mut faults: Vec<_> = run.faults.iter().collect();
+    faults.sort_by_key(|(_, fault)| fault.start);
+    let line = |(number, FaultRecord { start, end, text }): (_, &FaultRecord)| {
+        format!("#{number} {:.3} to {:.3} s: {text}", start.as_secs_f64(), end.as_secs_f64())
+    };
+    faults.into_iter().map(line).collect()
 }
 
 /// Shows the first line in which the traces of two runs differ.
 fn divergence(first: &Run, second: &Run) -> String {
-    let (first, second) = (&first.trace, &second.trace);
+    let (first, second) = (&first.trace.without_logs(), &second.trace.without_logs());
     let common = first.common_events(second);
     let context: Vec<_> =
         (common.saturating_sub(CONTEXT_LINES)..common).filter_map(|at| first.line_at(at)).collect();

@@ -1,6 +1,8 @@
 //! Records what clients asked and what they were told.
 
 mod check;
+mod explain;
+mod search;
 
 use std::fmt::{self, Debug, Display};
 use std::sync::Arc;
@@ -8,22 +10,20 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
+pub(super) use self::check::Access;
 pub use self::check::Model;
 use self::check::{End, Record, Verdict};
+use super::coverage::{Coverage, UNDECIDED_ADVICE};
 use super::script::Sim;
 use super::trace::{EventKind, OperationId, one_line};
 use super::world::{OPERATIONS_RETURNED, OPERATIONS_STARTED, Problem, World, count};
 use crate::error::{NodeError, QuorumError};
-
-/// How many operations up to the wrong one an error shows.
-const SHOWN_OPERATIONS: usize = 12;
 
 /// The operations of all clients, to be checked for linearizability against a [`Model`]. Clones are the same history.
 /// Feature `linearizability`.
 ///
 /// A history is linearizable if each operation can be given one moment between its start and its end, so that the model gives
 /// the same results in that order. An operation whose outcome is unknown may take effect at any later time, or never.
-/// The search is that of the crate [porcupine-rs](https://docs.rs/porcupine-rs).
 ///
 /// [`Sim::history`](super::Sim::history) makes one that is checked at the end of the run. A history also works without a
 /// simulation, on any number of threads:
@@ -78,14 +78,22 @@ impl Sim {
     /// Makes a history that is checked against the model `M` at the end of the run. Feature `linearizability`.
     ///
     /// A history in which all operations fail is linearizable, and proves nothing. So the sweep fails if no operation of any
-    /// seed has returned.
+    /// seed has returned. It also fails if more than a fifth of the seeds are [undecided](NotLinearizable::is_undecided), and
+    /// warns of fewer.
     pub fn history<M: Model>(&self) -> History<M> {
         let history = History::<M>::new();
-        let checked = history.clone();
+        let (checked, world) = (history.clone(), self.world.clone());
         self.check_at_end(move || {
             count(OPERATIONS_STARTED, checked.len() as u64);
             count(OPERATIONS_RETURNED, checked.returned() as u64);
-            checked.check().err().map(NotLinearizable::into_problem)
+            let coverage = checked.coverage();
+            world.state.lock().coverage.add(&coverage);
+            let NotLinearizable { text, operation, is_undecided } = checked.check().err()?;
+            if is_undecided {
+                world.state.lock().coverage.undecided.insert(world.seed);
+                return None;
+            }
+            Some(Problem { kind: "history".to_owned(), text, operation })
         });
         history
     }
@@ -109,16 +117,17 @@ impl<M: Model> History<M> {
     ) -> Result<M::Output, E> {
         let invoked = self.invoke(op);
         let result = operation.await;
-        match &result {
-            Ok(output) => invoked.returned(output.clone()),
-            Err(error) if error.is_ambiguous() => invoked.ambiguous(error),
-            Err(error) => invoked.failed(error),
-        }
+        invoked.finish(&result);
         result
     }
 
     /// Records that an operation starts now. Tell the result how it ends.
     pub fn invoke(&self, op: M::Op) -> Operation<M> {
+        self.invoke_as(op, Access::Write)
+    }
+
+    pub(super) fn invoke_as(&self, op: M::Op, access: Access) -> Operation<M> {
+        let client = World::current().and_then(|world| world.trace.lock().running);
         let traced = World::current().map(|world| {
             let text = format!("{op:?}");
             let mut trace = world.trace.lock();
@@ -131,7 +140,7 @@ impl<M: Model> History<M> {
         });
         let mut entries = self.0.lock();
         entries.events += 1;
-        let record = Record { op, start: entries.events, end: End::Unknown };
+        let record = Record { op, start: entries.events, end: End::Unknown, access, client };
         entries.operations.push(Entry { record, traced });
         Operation { history: self.clone(), index: entries.operations.len() - 1 }
     }
@@ -160,49 +169,55 @@ impl<M: Model> History<M> {
         self.0.lock().operations.iter().filter(|entry| counts(&entry.record.end)).count()
     }
 
+    fn coverage(&self) -> Coverage {
+        let mut coverage = Coverage { has_history: true, ..Coverage::default() };
+        for Entry { record, .. } in &self.0.lock().operations {
+            let outcomes = coverage.operations.entry(kind_of(&record.op)).or_default();
+            outcomes.started += 1;
+            outcomes.returned += usize::from(matches!(record.end, End::Returned(..)));
+        }
+        coverage
+    }
+
     /// Checks the history so far.
     ///
     /// # Errors
     ///
-    /// If it is not linearizable, or if the search takes more than a minute. The time grows exponentially with the number of
-    /// operations on one [key](Model::key) that overlap.
+    /// If it is not linearizable, or [undecided](NotLinearizable::is_undecided). The search grows exponentially with the number of
+    /// operations on one [key](Model::key) that overlap. For each key, it gives up after five million steps or about 128 MiB of
+    /// states, so the verdict does not depend on the speed of the machine.
     pub fn check(&self) -> Result<(), NotLinearizable> {
         let entries = self.0.lock();
         let records: Vec<_> = entries.operations.iter().map(|entry| &entry.record).collect();
         match check::check(&records) {
             Verdict::Linearizable => Ok(()),
-            Verdict::FirstWrong(index) => Err(explain(&entries.operations, index)),
-            Verdict::TooHard => {
-                let text = "the history is too hard to check: use fewer clients, or spread the operations over more keys";
-                Err(NotLinearizable { text: text.to_owned(), operation: None, is_undecided: true })
+            Verdict::FirstWrong(index) => {
+                let lines = explain::lines(&entries.operations, index);
+                let text = format!(
+                    "the history is not linearizable. No order of the operations explains the marked result:{lines}"
+                );
+                let operation = entries.operations[index].traced.as_ref().map(|traced| traced.id);
+                Err(NotLinearizable { text, operation, is_undecided: false })
+            }
+            Verdict::Undecided => {
+                let text = format!("undecided: the history is too hard to check: {UNDECIDED_ADVICE}");
+                Err(NotLinearizable { text, operation: None, is_undecided: true })
             }
         }
     }
 }
 
-/// Lists the operations on the same key that started before the wrong one ended.
-fn explain<M: Model>(operations: &[Entry<M>], wrong: usize) -> NotLinearizable {
-    let culprit = &operations[wrong];
-    let (key, end) = (M::key(&culprit.record.op), culprit.record.end.place());
-    let is_relevant = |entry: &Entry<M>| {
-        let Record { op, start, end: outcome } = &entry.record;
-        M::key(op) == key && Some(*start) < end && !matches!(outcome, End::NoEffect)
-    };
-    let relevant: Vec<_> = (0..operations.len()).filter(|index| is_relevant(&operations[*index])).collect();
-    let before = relevant.iter().take_while(|index| **index < wrong).count();
-    let line =
-        |index: &usize| format!("\n  {} {}", if *index == wrong { '>' } else { ' ' }, operations[*index]);
-    let shown = relevant.iter().skip(before.saturating_sub(SHOWN_OPERATIONS)).take(2 * SHOWN_OPERATIONS);
-    let lines: String = shown.map(line).collect();
-    let text = format!(
-        "the history is not linearizable. No order of the operations explains the marked result:{lines}"
-    );
-    NotLinearizable { text, operation: culprit.traced.as_ref().map(|traced| traced.id), is_undecided: false }
+/// The first name of a type or a variant in the `Debug` of an operation: `Put` for `(3, Put("x"))`.
+fn kind_of(op: &impl Debug) -> String {
+    let text = format!("{op:?}");
+    let outside_of_strings = text.split('"').step_by(2);
+    let mut words = outside_of_strings.flat_map(|part| part.split(|c: char| !c.is_alphanumeric()));
+    words.find(|word| word.starts_with(char::is_uppercase)).unwrap_or("operation").to_owned()
 }
 
 impl<M: Model> Display for Entry<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Record { op, start, end } = &self.record;
+        let Record { op, start, end, .. } = &self.record;
         if let Some(Traced { host, start, end, .. }) = &self.traced {
             let end = end.map_or("…".to_owned(), |end| format!("{:.3}", end.as_secs_f64()));
             write!(f, "{:.3} to {end} s, {}: ", start.as_secs_f64(), one_line(host))?;
@@ -252,6 +267,15 @@ impl<M: Model> Operation<M> {
     /// The operation has failed, but it may have taken effect, or may do so at any later time.
     pub fn ambiguous(self, why: impl Display) {
         self.end(&format!("may have taken effect: {why}"), |_| End::Unknown);
+    }
+
+    pub(super) fn finish(self, result: &Result<M::Output, impl OperationError>) {
+        let may_write = self.history.0.lock().operations[self.index].record.access == Access::Write;
+        match result {
+            Ok(output) => self.returned(output.clone()),
+            Err(error) if may_write && error.is_ambiguous() => self.ambiguous(error),
+            Err(error) => self.failed(error),
+        }
     }
 
     fn end(self, outcome: &str, end: impl FnOnce(i64) -> End<M>) {
@@ -306,14 +330,9 @@ pub struct NotLinearizable {
 }
 
 impl NotLinearizable {
-    /// Whether the check has run out of time, so that the history may be linearizable after all.
+    /// Whether the check has used up its budget, so that the history may be linearizable after all.
     pub fn is_undecided(&self) -> bool {
         self.is_undecided
-    }
-
-    fn into_problem(self) -> Problem {
-        let kind = if self.is_undecided { Problem::TOO_SLOW } else { "history" };
-        Problem { kind: kind.to_owned(), text: self.text, operation: self.operation }
     }
 }
 

@@ -8,6 +8,7 @@ use std::{fmt, io};
 use futures_util::future::BoxFuture;
 use tokio::task::JoinHandle;
 
+use super::file::File;
 use super::stepper::Stepper;
 use super::trace::HostId;
 use super::world::{Command, HostState, Role, Status, World, derive_seed};
@@ -139,7 +140,7 @@ impl Host {
         runtime.spawn(task)
     }
 
-    /// Calls `hook` at the next crash, before the tasks are dropped. Use it to let a fake disk lose what was not synced.
+    /// Calls `hook` at the next crash or loss of power, before the tasks are dropped. Use it for a fake disk of your own.
     pub fn on_crash(&self, hook: impl FnOnce() + Send + 'static) {
         self.with_state(|host| host.crash_hooks.push(Box::new(hook)));
     }
@@ -153,11 +154,31 @@ impl Host {
             return;
         }
         self.world.announce(format_args!("{self} crashes"));
+        self.lose_unsynced_data();
+        self.world.state.lock().links.reset(self.id);
+        self.stop(Status::Crashed);
+    }
+
+    /// Does the same as [`crash`](Self::crash), but tells no peer, and the bytes that the host has sent still arrive.
+    ///
+    /// Its connections fall silent, and attempts to connect get no answer. After the next [start](Self::start), an old connection
+    /// breaks as soon as the peer sends on it.
+    pub fn lose_power(&self) {
+        if !self.is_up() {
+            return;
+        }
+        self.world.announce(format_args!("{self} loses power"));
+        self.lose_unsynced_data();
+        self.with_state(|host| host.sockets.power_off());
+        self.stop(Status::Crashed);
+    }
+
+    fn lose_unsynced_data(&self) {
+        self.world.state.lock().coverage.crashes += 1;
         for hook in self.with_state(|host| std::mem::take(&mut host.crash_hooks)) {
             hook();
         }
-        self.world.state.lock().links.reset(self.id);
-        self.stop(Status::Crashed);
+        self.with_state(|host| host.files.clone()).values().for_each(File::crash);
     }
 
     /// Runs the program again from its beginning. It keeps what its closure has captured. Does nothing if the host is up.
@@ -169,17 +190,24 @@ impl Host {
         if starts > 0 {
             self.world.announce(format_args!("{self} starts again"));
         }
-        let seed = derive_seed(self.world.seed, ("runtime", self.name(), starts));
-        let world = Arc::downgrade(&self.world);
-        let stepper = Stepper::new(self.world.now(), seed, move || {
-            World::set_current(world.upgrade());
-            fastrand::seed(seed);
-        });
+        let mut stepper =
+            self.with_state(|host| host.runtimes.take(starts, |start| self.build_runtime(start)));
+        stepper.jump_to(self.world.now());
         self.with_state(|host| {
             (host.status, host.starts) = (Status::Running, starts + 1);
             host.runtime = Some(stepper.handle().clone());
+            host.sockets.power_on();
         });
         self.command(Command::Start(Box::new(stepper), self.id));
+    }
+
+    fn build_runtime(&self, start: u32) -> Stepper {
+        let seed = derive_seed(self.world.seed, ("runtime", self.name(), start));
+        let world = Arc::downgrade(&self.world);
+        Stepper::new(seed, move || {
+            World::set_current(world.upgrade());
+            fastrand::seed(seed);
+        })
     }
 
     /// Crashes the host, and starts it again at once.
@@ -257,7 +285,7 @@ impl Host {
         self.world.state.lock().commands.push_back(command);
     }
 
-    fn with_state<T>(&self, access: impl FnOnce(&mut HostState) -> T) -> T {
+    pub(super) fn with_state<T>(&self, access: impl FnOnce(&mut HostState) -> T) -> T {
         access(&mut self.world.state.lock().hosts[self.id.0])
     }
 
@@ -271,8 +299,9 @@ impl Host {
                 links.resolve(self.id, name).map(|peer| (peer, links.between(self.id, peer)))
             };
             let (peer, link) = route.ok_or_else(|| refused("the simulation has no such host in reach"))?;
-            if link.pass() {
-                break (Self::new(&self.world, peer), link);
+            let peer = Self::new(&self.world, peer);
+            if link.pass() && !peer.with_state(|host| host.sockets.is_unpowered()) {
+                break (peer, link);
             }
             tokio::time::sleep(CONNECT_RETRY).await;
         };

@@ -96,6 +96,12 @@ impl Links {
         }
     }
 
+    /// Ends the disturbance with this cause in one direction of one link.
+    pub(super) fn heal_one(&mut self, from: HostId, to: HostId, cause: Cause) {
+        self.disturbances.entry((from, to)).or_default().retain(|(other, _)| *other != cause);
+        self.apply(from, to);
+    }
+
     fn apply(&mut self, from: HostId, to: HostId) {
         let (mut worst, mut jitter) = (Traffic::Forward, Duration::ZERO);
         for (_, disturbance) in &self.disturbances[&(from, to)] {

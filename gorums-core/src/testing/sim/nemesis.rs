@@ -1,31 +1,48 @@
 //! Draws a schedule of faults from the seed.
 
+mod burst;
+mod draw;
 mod fault;
+mod kind;
+mod scope;
+mod trigger;
 
 use std::rc::Rc;
 use std::time::Duration;
 
 use fastrand::Rng;
-use futures_util::future::join_all;
+use futures_util::future::{join_all, join3};
 use tokio::time::sleep;
 
-pub use self::fault::FaultKind;
-use self::fault::{ALL_KINDS, Aim, CustomFault, Fault, Kind, log_uniform};
+use self::burst::Burst;
+use self::draw::{duration_between, part_of, whole_ms};
+use self::fault::{Fault, Victim};
+pub use self::kind::FaultKind;
+use self::kind::{ALL_KINDS, CustomFault, Kind};
+use self::scope::prefer;
 use super::host::Host;
 use super::script::Sim;
 use super::world::{Role, derive_seed};
 
-/// How many faults a seed draws: from a few that stand alone to many that overlap.
+/// How many timed faults a seed draws: from a few that stand alone to many that overlap.
 const FAULT_COUNT: std::ops::RangeInclusive<usize> = 3..=24;
 /// The shortest fault lasts about one round trip.
 const SHORTEST: Duration = Duration::from_millis(20);
 /// The share of the seeds that have jitter all the time.
 const BACKGROUND_JITTER_SHARE: f64 = 0.7;
+/// The share of the seeds that have bursts, by default and with [`Nemesis::mostly_bursts`].
+const BURST_SHARE: f64 = 0.5;
+const HIGH_BURST_SHARE: f64 = 0.9;
+/// The share of the built-in timed faults that stay beside bursts, with [`Nemesis::mostly_bursts`].
+const THINNED_SHARE: f64 = 0.05;
 
 /// Describes the faults that [`Sim::nemesis`] draws from the seed.
 ///
-/// Each seed uses a random subset of the kinds of faults, so that some seeds have much of one kind, and others have rare
-/// pairs ("Swarm Testing", Groce et al., 2012). It draws 3 to 24 faults, which may overlap and hit any number of hosts.
+/// Each seed has 3 to 24 *timed* faults, which begin at random times, may overlap, and hit any number of hosts. They are of a random
+/// subset of the kinds, so that some seeds have much of one kind, and others have rare pairs ("Swarm Testing", Groce et al., 2012).
+///
+/// Half of the seeds also fill the time with *bursts*: chains of faults in which each waits for a message or for work on a
+/// disk, and hits the hosts involved. Rare methods are preferred, because elections and recoveries use them.
 #[derive(Clone)]
 #[must_use = "pass it to `Sim::nemesis`"]
 pub struct Nemesis {
@@ -34,14 +51,41 @@ pub struct Nemesis {
     kinds: Vec<Kind>,
     victims: Option<Vec<Host>>,
     crashes_clients: bool,
+    prefers_bursts: bool,
     aim: Option<Aim>,
+}
+
+/// Returns the host that most faults should hit now.
+type Aim = Rc<dyn Fn() -> Option<Host>>;
+
+/// A kind of fault, with the hosts that it may hit.
+#[derive(Clone)]
+struct Target {
+    kind: Kind,
+    candidates: Vec<Host>,
+}
+
+/// All faults of one nemesis.
+#[derive(Default)]
+struct Schedule {
+    /// Each with its start, since the nemesis began.
+    timed: Vec<(Duration, Fault)>,
+    bursts: Vec<Burst>,
 }
 
 impl Nemesis {
     /// Causes all kinds of faults for so much virtual time. All faults have ended by then.
     pub fn during(duration: Duration) -> Self {
         let kinds = ALL_KINDS.map(Kind::BuiltIn).to_vec();
-        Self { duration, longest: duration / 2, kinds, victims: None, crashes_clients: false, aim: None }
+        Self {
+            duration,
+            longest: duration / 2,
+            kinds,
+            victims: None,
+            crashes_clients: false,
+            prefers_bursts: false,
+            aim: None,
+        }
     }
 
     /// Leaves out all built-in kinds of faults but these.
@@ -51,9 +95,27 @@ impl Nemesis {
         self
     }
 
-    /// Leaves out one kind of fault.
-    pub fn without(self, kind: FaultKind) -> Self {
-        self.only(ALL_KINDS.into_iter().filter(|other| *other != kind))
+    /// Leaves out one kind of fault. A loss of power is both a crash and a cut, so it is left out with either.
+    pub fn without(mut self, kind: FaultKind) -> Self {
+        self.kinds.retain(|other| !other.is(kind));
+        if matches!(kind, FaultKind::Crash | FaultKind::Cut) {
+            self.without(FaultKind::PowerLoss)
+        } else {
+            self
+        }
+    }
+
+    /// Gives nine seeds in ten bursts, and leaves out most of their built-in timed faults. The protocol then has fewer long outages,
+    /// and recovers many times in each run, which finds more bugs. A `Workload` always does this.
+    pub fn mostly_bursts(mut self) -> Self {
+        self.prefers_bursts = true;
+        self
+    }
+
+    /// Also lets the [wall clocks](Host::clock) of hosts jump and drift, up to `limit` ahead of the true time or behind it.
+    pub fn skew_clocks(mut self, limit: Duration) -> Self {
+        self.kinds.push(Kind::Skew(limit));
+        self
     }
 
     /// Hits only these hosts and their links. Name a minority of the nodes to test that the others make progress.
@@ -68,7 +130,7 @@ impl Nemesis {
         self
     }
 
-    /// Sets how long one fault lasts at most, except for jitter. The default is half of the whole time.
+    /// Sets how long one fault lasts at most, except for jitter and reordering. The default is half of the whole time.
     pub fn longest(mut self, longest: Duration) -> Self {
         self.longest = longest;
         self
@@ -99,58 +161,72 @@ impl Nemesis {
         let mut hosts = self.victims.clone().unwrap_or_else(|| sim.hosts());
         hosts.retain(|host| match kind {
             Kind::Custom(..) => is_node(host),
-            Kind::BuiltIn(FaultKind::Crash) => host.role != Role::Client || self.crashes_clients,
+            Kind::BuiltIn(FaultKind::Crash | FaultKind::PowerLoss) => {
+                host.role != Role::Client || self.crashes_clients
+            }
             Kind::BuiltIn(FaultKind::SwitchTwin) => twins.iter().any(|copies| !copies.contains(&host.id)),
-            Kind::BuiltIn(_) => true,
+            Kind::BuiltIn(_) | Kind::Skew(_) => true,
         });
         hosts
     }
 
     /// Draws all faults at once, so that leaving one out does not change the others.
-    fn draw(&self, sim: &Sim) -> Vec<Fault> {
+    fn draw(&self, sim: &Sim) -> Schedule {
         let first_number = sim.world.state.lock().faults_drawn + 1;
         let mut rng = Rng::with_seed(derive_seed(sim.seed(), ("nemesis", first_number)));
-        let mut kinds: Vec<_> = self.kinds.iter().map(|kind| (kind, self.candidates(sim, kind))).collect();
-        kinds.retain(|(_, candidates)| !candidates.is_empty());
-        if kinds.is_empty() || self.duration.is_zero() {
+        let target = |kind: &Kind| Target { kind: kind.clone(), candidates: self.candidates(sim, kind) };
+        let targets: Vec<_> =
+            self.kinds.iter().map(target).filter(|target| !target.candidates.is_empty()).collect();
+        if targets.is_empty() || self.duration.is_zero() {
+            return Schedule::default();
+        }
+        let mut timed = self.draw_timed(&mut rng, targets.clone());
+        let mut bursts = Vec::new();
+        if rng.f64() < if self.prefers_bursts { HIGH_BURST_SHARE } else { BURST_SHARE } || timed.is_empty() {
+            bursts = Burst::draw_all(&mut rng.fork(), self, &targets);
+            if let Some(target) = targets.into_iter().find(|target| target.kind.is(FaultKind::Reorder)) {
+                timed.push((Duration::ZERO, Fault::new(target, Victim::Any, self.duration, rng.fork())));
+            }
+        }
+        if self.prefers_bursts && !bursts.is_empty() {
+            timed.retain(|(_, fault)| {
+                let is_background = fault.lasts == self.duration;
+                is_background || !matches!(fault.kind, Kind::BuiltIn(_)) || rng.f64() < THINNED_SHARE
+            });
+        }
+        let faults =
+            timed.iter_mut().map(|(_, fault)| fault).chain(bursts.iter_mut().flat_map(Burst::faults_mut));
+        for (fault, number) in faults.zip(first_number..) {
+            fault.number = number;
+            sim.world.state.lock().faults_drawn = number;
+        }
+        Schedule { timed, bursts }
+    }
+
+    fn draw_timed(&self, rng: &mut Rng, mut targets: Vec<Target>) -> Vec<(Duration, Fault)> {
+        targets.retain(|target| !target.kind.is(FaultKind::Reorder) && !target.kind.is(FaultKind::PowerLoss));
+        if targets.is_empty() {
             return Vec::new();
         }
         // Many bugs need only an unusual order of messages, so most seeds have jitter all the time, at a client if they can.
-        let is_jitter = |(kind, _): &&(&Kind, _)| matches!(kind, Kind::BuiltIn(FaultKind::Jitter));
-        let mut background =
-            kinds.iter().find(is_jitter).filter(|_| rng.f64() < BACKGROUND_JITTER_SHARE).cloned();
-        if let Some((_, hosts)) =
-            background.as_mut().filter(|(_, hosts)| hosts.iter().any(|host| host.role == Role::Client))
-        {
-            hosts.retain(|host| host.role == Role::Client);
-        }
-        rng.shuffle(&mut kinds);
-        kinds.truncate(rng.usize(1..=kinds.len()));
-        let count = rng.usize(FAULT_COUNT);
-        let mut starts: Vec<_> = (0..count).map(|_| whole_ms(self.duration.mul_f64(rng.f64()))).collect();
+        let jitter = targets.iter().find(|target| target.kind.is(FaultKind::Jitter));
+        let mut background = jitter.filter(|_| rng.f64() < BACKGROUND_JITTER_SHARE).cloned();
+        rng.shuffle(&mut targets);
+        targets.truncate(rng.usize(1..=targets.len()));
+        let mut starts: Vec<_> = (0..rng.usize(FAULT_COUNT)).map(|_| part_of(rng, self.duration)).collect();
         starts.sort();
-        sim.world.state.lock().faults_drawn += count;
-        let fault = |(index, start): (usize, Duration)| {
-            if let Some((kind, candidates)) = background.take() {
-                let (start, lasts, kind) = (Duration::ZERO, self.duration, kind.clone());
-                return Fault { number: first_number, start, lasts, kind, candidates, rng: rng.fork() };
+        let draw = |start| {
+            if let Some(mut target) = background.take() {
+                prefer(&mut target.candidates, |host| host.role == Role::Client);
+                return (Duration::ZERO, Fault::new(target, Victim::Any, self.duration, rng.fork()));
             }
-            let (kind, candidates) = kinds[rng.usize(..kinds.len())].clone();
-            let range = (SHORTEST.min(self.longest).as_secs_f64(), self.longest.as_secs_f64());
-            // The longer of two draws, as most protocols do not notice a short fault.
-            let lasts = log_uniform(&mut rng, range).max(log_uniform(&mut rng, range));
-            let lasts = Duration::try_from_secs_f64(lasts).unwrap_or_default();
-            let lasts = whole_ms(lasts.min(self.duration.saturating_sub(start)));
-            Fault {
-                number: first_number + index,
-                start,
-                lasts,
-                kind: kind.clone(),
-                candidates,
-                rng: rng.fork(),
-            }
+            let target = targets[rng.usize(..targets.len())].clone();
+            // The longer of two draws, as most protocols do not notice a short fault at a random time.
+            let [one, other] = [(); 2].map(|()| duration_between(rng, SHORTEST, self.longest));
+            let lasts = whole_ms(one.max(other).min(self.duration.saturating_sub(start)));
+            (start, Fault::new(target, Victim::Any, lasts, rng.fork()))
         };
-        starts.into_iter().enumerate().map(fault).collect()
+        starts.into_iter().map(draw).collect()
     }
 }
 
@@ -158,22 +234,23 @@ impl_debug! { Nemesis, |nemesis| duration = nemesis.duration, victims = nemesis.
 
 impl Sim {
     /// Causes faults that are drawn from the seed, among the hosts that were added so far. Returns when all have ended: the hosts
-    /// that it has crashed run again, and its links are healed.
+    /// that it has crashed run again, and its links are healed. A call that has lost its reply to a loss of power may still wait.
     ///
     /// # Cancel safety
     ///
     /// If the future is dropped, the faults that are in effect stay.
     pub async fn nemesis(&self, nemesis: Nemesis) {
-        let enabled = self.world.enabled_faults.as_ref();
-        let mut faults = nemesis.draw(self);
-        faults.retain(|fault| enabled.is_none_or(|enabled| enabled.contains(&fault.number)));
-        let faults = join_all(
-            faults.into_iter().map(|fault| fault.run(self, nemesis.aim.as_ref(), nemesis.victims.is_some())),
-        );
-        futures_util::future::join(faults, sleep(nemesis.duration)).await;
+        let (nemesis, hosts) = (&nemesis, self.hosts());
+        self.world.state.lock().coverage.has_nemesis_without_hosts |= hosts.is_empty();
+        let Schedule { timed, bursts } = nemesis.draw(self);
+        let timed = timed.into_iter().map(|(start, fault)| async move {
+            sleep(start).await;
+            fault.run(self, nemesis).await;
+        });
+        let bursts = bursts.into_iter().map(|burst| burst.run(self, nemesis));
+        join3(join_all(timed), join_all(bursts), sleep(nemesis.duration)).await;
+        for host in hosts {
+            host.with_state(|host| host.sockets.reset_idle_orphans());
+        }
     }
-}
-
-fn whole_ms(duration: Duration) -> Duration {
-    Duration::from_millis(duration.as_millis() as u64)
 }

@@ -1,9 +1,14 @@
 //! Turns the start of an encoded message into a line for people.
 
+use std::collections::BTreeMap;
+
 use prost::encoding::decode_varint;
 
-/// A longer payload is cut off, so that it fits on a line of the diagram.
-const MAX_CHARACTERS: usize = 90;
+use super::trace::Message;
+use crate::probe::Printer;
+
+/// A longer payload is cut off, so that the trace stays readable.
+const MAX_CHARACTERS: usize = 400;
 /// Bytes that are nested deeper are not tried as a message.
 const MAX_DEPTH: usize = 4;
 
@@ -16,26 +21,58 @@ mod field {
     pub(super) const STATUS_MESSAGE: u64 = 2;
 }
 
-/// The method and the content of a message of `len` bytes, of which `head` is the start.
-pub(super) fn describe(head: &[u8], len: usize) -> (String, String) {
-    let (mut method, mut body) = (String::new(), String::new());
+/// Knows how to print the messages of the methods that the hosts of a run serve.
+#[derive(Clone, Default)]
+pub(super) struct Printers {
+    /// For the requests, and for the replies.
+    pub(super) by_method: BTreeMap<&'static str, [Printer; 2]>,
+    /// Protobuf messages are printed by their `Debug` too.
+    pub(super) prefers_debug: bool,
+}
+
+impl Printers {
+    /// The content of a message, with a space before it.
+    pub(super) fn describe(&self, message: &Message) -> String {
+        let printers = self.by_method.get(&*message.method);
+        let mut printer =
+            printers.map(|both| both[usize::from(message.is_reply)].clone()).unwrap_or_default();
+        printer.debug.take_if(|_| printer.is_protobuf && !self.prefers_debug);
+        describe(&message.head, message.len, &printer)
+    }
+}
+
+/// The full name of the method of the message that starts with `head`.
+pub(super) fn method(mut head: &[u8]) -> String {
+    while let Some(field) = next_field(&mut head) {
+        if let (field::METHOD, Value::Bytes(name, _)) = field {
+            return String::from_utf8_lossy(name).into_owned();
+        }
+    }
+    String::new()
+}
+
+/// The content of a message of `len` bytes, of which `head` is the start.
+fn describe(head: &[u8], len: usize, printer: &Printer) -> String {
+    let mut body = String::new();
     for (number, value) in fields(head).0 {
         match (number, value) {
-            (field::METHOD, Value::Bytes(name, _)) => method = String::from_utf8_lossy(name).into_owned(),
             (field::STATUS, Value::Bytes(bytes, _)) => body = format!(" {}", status(bytes)),
             (field::PAYLOAD, Value::Bytes(bytes, is_whole)) => {
-                body = format!(" {}", message(bytes, is_whole));
+                let debug = printer.debug.as_ref().filter(|_| is_whole).and_then(|debug| debug(bytes));
+                let raw = || if printer.is_protobuf { message(bytes, is_whole) } else { escaped(bytes) };
+                body = format!(" {}", debug.unwrap_or_else(raw));
             }
             _ => {}
         }
     }
-    if let Some((end, _)) = body.char_indices().nth(MAX_CHARACTERS) {
-        body.replace_range(end.., "…");
-    }
-    if len > head.len() {
-        body = format!("{body} [{len} bytes]");
-    }
-    (method.rsplit('.').next().unwrap_or_default().to_owned(), body)
+    let body = shortened(&body, MAX_CHARACTERS);
+    if len > head.len() { format!("{body} [{len} bytes]") } else { body }
+}
+
+pub(super) fn shortened(text: &str, characters: usize) -> String {
+    text.char_indices()
+        .nth(characters)
+        .map_or_else(|| text.to_owned(), |(end, _)| format!("{}…", &text[..end]))
 }
 
 fn status(bytes: &[u8]) -> String {
@@ -138,7 +175,8 @@ mod tests {
     proptest! {
         #[test]
         fn any_bytes_give_a_short_label(head in proptest::collection::vec(any::<u8>(), 0..256)) {
-            prop_assert!(describe(&head, head.len()).1.chars().count() <= MAX_CHARACTERS + 1);
+            let printer = Printer { is_protobuf: true, debug: None };
+            prop_assert!(describe(&head, head.len(), &printer).chars().count() <= MAX_CHARACTERS + 1);
         }
     }
 }

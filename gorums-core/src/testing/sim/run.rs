@@ -10,11 +10,12 @@ use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
 
+use super::coverage::Coverage;
 use super::scheduler::Scheduler;
 use super::script::Sim;
 use super::stepper::Stepper;
 use super::trace::Trace;
-use super::world::{Problem, World, derive_seed};
+use super::world::{FaultRecord, Problem, World, derive_seed};
 use crate::server::handler::replier::panic_text;
 
 /// The futures of unoptimized builds are large, and all hosts share one stack.
@@ -40,7 +41,8 @@ pub(super) struct Run {
     pub(super) problem: Option<Problem>,
     pub(super) counts: BTreeMap<String, u64>,
     /// The faults that the nemesis has caused, by their numbers.
-    pub(super) faults: BTreeMap<usize, String>,
+    pub(super) faults: BTreeMap<usize, FaultRecord>,
+    pub(super) coverage: Coverage,
 }
 
 impl Runner {
@@ -90,6 +92,7 @@ impl Runner {
             problem: world.problem(),
             counts: state.counts.clone(),
             faults: state.faults.clone(),
+            coverage: state.coverage.clone(),
         }
     }
 
@@ -101,7 +104,7 @@ impl Runner {
         progress: &AtomicU64,
     ) {
         let for_blocking_jobs: Weak<_> = Arc::downgrade(published);
-        let stepper = Stepper::new(Duration::ZERO, derive_seed(seed, "runtime"), move || {
+        let stepper = Stepper::new(derive_seed(seed, "runtime"), move || {
             World::set_current(for_blocking_jobs.upgrade().and_then(|world| world.get().cloned()));
         });
         let world = World::new(seed, self.latency.clone(), faults, stepper.handle().clone());

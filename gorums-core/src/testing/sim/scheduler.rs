@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 
+use super::activity::Action;
 use super::host::Host;
 use super::script::{Sim, names};
 use super::stepper::{Main, Stepper};
@@ -197,9 +198,11 @@ impl Scheduler {
         let mut state = self.sim.world.state.lock();
         let hooks: Vec<_> =
             state.hosts.iter_mut().map(|host| std::mem::take(&mut host.crash_hooks)).collect();
+        let runtimes: Vec<_> =
+            state.hosts.iter_mut().map(|host| std::mem::take(&mut host.runtimes)).collect();
         let commands = std::mem::take(&mut state.commands);
         drop(state);
-        drop((hooks, commands));
+        drop((hooks, runtimes, commands));
     }
 }
 
@@ -225,6 +228,14 @@ impl Process {
         world.trace.lock().running = host;
         fastrand::seed(self.jitter_seed);
         self.stepper.run_until_idle(&mut self.main);
+        while self.stepper.run_blocking_jobs() {
+            if let Some(host) = host {
+                // The script gets a turn before the tasks go on, so that the host can crash between two jobs.
+                world.activity.lock().publish(&Action::Stored(host));
+                break;
+            }
+            self.stepper.run_until_idle(&mut self.main);
+        }
         self.jitter_seed = fastrand::get_seed();
     }
 }

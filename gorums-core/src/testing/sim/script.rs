@@ -1,6 +1,7 @@
 //! What the script of a simulation can do.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -35,6 +36,7 @@ struct Local {
     /// By the index of the host.
     programs: Vec<Program>,
     final_checks: Vec<Box<dyn FnOnce() -> Option<Problem>>>,
+    log_capture: Option<tracing::dispatcher::DefaultGuard>,
 }
 
 impl Sim {
@@ -114,6 +116,9 @@ impl Sim {
                 status: Status::Crashed,
                 starts: 0,
                 runtime: None,
+                runtimes: super::runtimes::Runtimes::default(),
+                files: BTreeMap::new(),
+                skew: Arc::default(),
                 sockets: super::socket::Sockets::default(),
                 crash_hooks: Vec::new(),
                 rng: Rng::with_seed(derive_seed(self.seed(), ("host", name))),
@@ -205,6 +210,15 @@ impl Sim {
         let has_twin = self.world.state.lock().links.choose_copy(peer.id, copy.id);
         assert!(has_twin, "{copy} has no twin: add it with `Sim::twins`");
         self.world.announce(format_args!("{peer} now talks to {copy}"));
+    }
+
+    /// Makes the trace more detailed. Protobuf messages appear by their `Debug`, instead of by field numbers. Unless the test has
+    /// set a subscriber, the events of `tracing` from `INFO` up appear too, except for those of blocking jobs.
+    pub fn trace_details(&self) {
+        self.world.trace.lock().printers.prefers_debug = true;
+        if let Some(guard) = super::logs::capture() {
+            self.local.borrow_mut().log_capture = Some(guard);
+        }
     }
 
     /// A copy of the trace so far.

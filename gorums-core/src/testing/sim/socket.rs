@@ -3,10 +3,14 @@
 use std::io;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker, ready};
 
+use fastrand::Rng;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf, duplex};
+use tokio::runtime::Handle;
+
+use super::task::maybe_yield;
 
 /// The bytes that a socket holds in each direction, as the kernel would.
 const BUFFER: usize = 128 << 10;
@@ -19,17 +23,59 @@ type Shared = Mutex<Option<DuplexStream>>;
 #[derive(Default)]
 pub(super) struct Sockets {
     open: Vec<Weak<Shared>>,
+    /// The states of their [`LinkEnd`]s, which may outlive them.
+    ends: Vec<Weak<Mutex<EndState>>>,
     ports_used: u16,
+    /// While it is set, it decides which reads let other tasks go first.
+    shuffle: Arc<Mutex<Option<Rng>>>,
+    is_unpowered: bool,
 }
 
 impl Sockets {
     /// Returns a new socket, and the end of it that the link reads and writes.
-    pub(super) fn open(&mut self) -> (Socket, DuplexStream) {
+    pub(super) fn open(&mut self) -> (Socket, LinkEnd) {
         let (own, link) = duplex(BUFFER);
-        let socket = Arc::new(Mutex::new(Some(own)));
+        let (stream, state) = (Arc::new(Mutex::new(Some(own))), Arc::default());
         self.open.retain(|socket| socket.strong_count() > 0);
-        self.open.push(Arc::downgrade(&socket));
-        (Socket(socket), link)
+        self.open.push(Arc::downgrade(&stream));
+        self.ends.retain(|end| end.strong_count() > 0);
+        self.ends.push(Arc::downgrade(&state));
+        (Socket { stream, shuffle: self.shuffle.clone(), is_waiting: false }, LinkEnd { stream: link, state })
+    }
+
+    pub(super) fn shuffle_reads(&self, rng: Option<Rng>) {
+        *self.shuffle.lock() = rng;
+    }
+
+    pub(super) fn is_unpowered(&self) -> bool {
+        self.is_unpowered
+    }
+
+    /// Keeps the peers from learning that the sockets close.
+    pub(super) fn power_off(&mut self) {
+        self.is_unpowered = true;
+        self.change_phase(|_| true, Phase::Unpowered);
+    }
+
+    pub(super) fn power_on(&mut self) {
+        self.is_unpowered = false;
+        self.change_phase(|end| end.phase == Phase::Unpowered, Phase::Orphaned);
+    }
+
+    /// Resets the idle connections from before a loss of power, as a keepalive would. Otherwise, each would fail one call at any
+    /// later time.
+    pub(super) fn reset_idle_orphans(&self) {
+        self.change_phase(|end| end.phase == Phase::Orphaned && !end.has_peer_spoken_last, Phase::Reset);
+    }
+
+    fn change_phase(&self, applies: impl Fn(&EndState) -> bool, phase: Phase) {
+        for end in self.ends.iter().filter_map(Weak::upgrade) {
+            let mut end = end.lock();
+            if applies(&end) {
+                end.phase = phase;
+                end.link_task.take().into_iter().for_each(Waker::wake);
+            }
+        }
     }
 
     /// The port for the next outgoing connection.
@@ -48,14 +94,19 @@ impl Sockets {
 }
 
 /// A host's end of a connection.
-pub(super) struct Socket(Arc<Shared>);
+pub(super) struct Socket {
+    stream: Arc<Shared>,
+    shuffle: Arc<Mutex<Option<Rng>>>,
+    /// The last read has found no bytes.
+    is_waiting: bool,
+}
 
 impl Socket {
     fn poll<T>(
         &self,
         poll: impl FnOnce(Pin<&mut DuplexStream>) -> Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
-        match &mut *self.0.lock() {
+        match &mut *self.stream.lock() {
             Some(stream) => poll(Pin::new(stream)),
             None => Poll::Ready(Err(io::ErrorKind::NotConnected.into())),
         }
@@ -63,9 +114,26 @@ impl Socket {
 }
 
 impl AsyncRead for Socket {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        self.poll(|stream| stream.poll_read(cx, buf))
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if self.is_waiting
+            && let Some(rng) = &mut *self.shuffle.lock()
+            && has_network_woken_others()
+        {
+            ready!(maybe_yield(rng, cx));
+        }
+        let read = self.poll(|stream| stream.poll_read(cx, buf));
+        self.is_waiting = read.is_pending();
+        read
     }
+}
+
+/// Whether tasks wait that another runtime has woken. Without them, yielding would only cost time.
+fn has_network_woken_others() -> bool {
+    Handle::try_current().is_ok_and(|runtime| runtime.metrics().global_queue_depth() > 0)
 }
 
 impl AsyncWrite for Socket {
@@ -91,5 +159,86 @@ impl AsyncWrite for Socket {
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.poll(|stream| stream.poll_shutdown(cx))
+    }
+}
+
+/// The side of a socket that faces the link. It behaves like the host's kernel.
+pub(super) struct LinkEnd {
+    stream: DuplexStream,
+    state: Arc<Mutex<EndState>>,
+}
+
+#[derive(Default)]
+struct EndState {
+    phase: Phase,
+    has_peer_spoken_last: bool,
+    /// One task carries both directions. It waits here for the next phase.
+    link_task: Option<Waker>,
+}
+
+#[derive(Clone, Copy, Default, PartialEq)]
+enum Phase {
+    #[default]
+    Normal,
+    /// The host has no power, so the peer gets no answer at all.
+    Unpowered,
+    /// The host runs again, and does not know the connection. It answers the peer's next bytes with a reset.
+    Orphaned,
+    Reset,
+}
+
+impl EndState {
+    fn wait<T>(&mut self, cx: &Context<'_>) -> Poll<T> {
+        self.link_task = Some(cx.waker().clone());
+        Poll::Pending
+    }
+}
+
+impl AsyncRead for LinkEnd {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let before = buf.filled().len();
+        ready!(Pin::new(&mut self.stream).poll_read(cx, buf))?;
+        let (mut state, has_ended) = (self.state.lock(), buf.filled().len() == before);
+        match state.phase {
+            Phase::Unpowered | Phase::Orphaned if has_ended => state.wait(cx),
+            Phase::Reset => Poll::Ready(Err(io::ErrorKind::ConnectionReset.into())),
+            Phase::Normal | Phase::Unpowered | Phase::Orphaned => {
+                state.has_peer_spoken_last = false;
+                Poll::Ready(Ok(()))
+            }
+        }
+    }
+}
+
+impl LinkEnd {
+    /// Waits until the host can take something from the peer.
+    fn poll_powered(&self, cx: &Context<'_>) -> Poll<io::Result<()>> {
+        let mut state = self.state.lock();
+        state.has_peer_spoken_last = true;
+        match state.phase {
+            Phase::Normal => Poll::Ready(Ok(())),
+            Phase::Unpowered => state.wait(cx),
+            Phase::Orphaned | Phase::Reset => Poll::Ready(Err(io::ErrorKind::ConnectionReset.into())),
+        }
+    }
+}
+
+impl AsyncWrite for LinkEnd {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        ready!(self.poll_powered(cx))?;
+        Pin::new(&mut self.stream).poll_write(cx, buf)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.poll_powered(cx))?;
+        Pin::new(&mut self.stream).poll_shutdown(cx)
     }
 }

@@ -23,16 +23,16 @@ pub(super) struct Stepper {
     runtime: Runtime,
     signals: Arc<Signals>,
     blocking: Arc<BlockingJobs>,
-    /// The same moment by Tokio's clock and in the time of the simulation.
-    origin: (Instant, Duration),
+    /// The start of the simulation, by Tokio's clock.
+    origin: Instant,
     clock: Duration,
     /// Timers may have woken tasks since the tasks last ran.
     has_due_tasks: bool,
 }
 
 impl Stepper {
-    /// Makes a runtime whose clock stands at `now`. `on_thread_start` runs on each thread for blocking jobs.
-    pub(super) fn new(now: Duration, seed: u64, on_thread_start: impl Fn() + Send + Sync + 'static) -> Self {
+    /// Makes a runtime whose clock stands at zero. `on_thread_start` runs on each thread for blocking jobs.
+    pub(super) fn new(seed: u64, on_thread_start: impl Fn() + Send + Sync + 'static) -> Self {
         let (signals, blocking) = (Arc::<Signals>::default(), Arc::<BlockingJobs>::default());
         let mut builder = Builder::new_current_thread();
         builder.enable_time().start_paused(true);
@@ -42,10 +42,10 @@ impl Stepper {
         let runtime = builder.build().expect("a runtime without I/O needs nothing from the system");
         let origin = {
             let _entered = runtime.enter();
-            (Instant::now(), now)
+            Instant::now()
         };
         signals.is_main_woken.store(true, SeqCst);
-        Self { runtime, signals, blocking, origin, clock: now, has_due_tasks: true }
+        Self { runtime, signals, blocking, origin, clock: Duration::ZERO, has_due_tasks: true }
     }
 
     pub(super) fn handle(&self) -> &Handle {
@@ -65,24 +65,26 @@ impl Stepper {
         self.has_due_tasks || self.is_woken()
     }
 
-    /// Runs `main`, the tasks and the blocking jobs until all of them wait. The clock stands still.
+    /// Runs `main` and the tasks until all of them wait. The clock stands still.
     pub(super) fn run_until_idle(&mut self, main: &mut Main) {
         let (signals, main_waker) = (&self.signals, Waker::from(self.signals.clone()));
         self.has_due_tasks = false;
-        loop {
-            signals.step.lock().goal = Goal::Idle;
-            self.runtime.block_on(poll_fn(|cx| {
-                let reached = signals.poll_reached(cx);
-                if reached.is_pending() && signals.is_main_woken.swap(false, SeqCst) {
-                    let mut cx = Context::from_waker(&main_waker);
-                    main.take_if(|main| main.as_mut().poll(&mut cx).is_ready());
-                }
-                reached
-            }));
-            if !self.blocking.run() {
-                break;
+        signals.step.lock().goal = Goal::Idle;
+        self.runtime.block_on(poll_fn(|cx| {
+            let reached = signals.poll_reached(cx);
+            if reached.is_pending() && signals.is_main_woken.swap(false, SeqCst) {
+                let mut cx = Context::from_waker(&main_waker);
+                main.take_if(|main| main.as_mut().poll(&mut cx).is_ready());
             }
-        }
+            reached
+        }));
+    }
+
+    /// Runs the blocking jobs that the tasks have queued. False if there were none.
+    pub(super) fn run_blocking_jobs(&mut self) -> bool {
+        let has_run = self.blocking.run();
+        self.has_due_tasks |= has_run;
+        has_run
     }
 
     /// Moves the clock to the next timer, but not beyond `limit`. The tasks that this wakes do not run yet.
@@ -99,7 +101,7 @@ impl Stepper {
             .await;
             Instant::now()
         });
-        self.clock = self.origin.1 + (now - self.origin.0);
+        self.clock = now - self.origin;
         self.has_due_tasks = true;
     }
 
@@ -124,7 +126,7 @@ impl Stepper {
     }
 
     fn instant(&self, time: Duration) -> Instant {
-        self.origin.0 + time.saturating_sub(self.origin.1)
+        self.origin + time
     }
 }
 

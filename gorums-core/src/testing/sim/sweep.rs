@@ -1,7 +1,6 @@
 //! Runs a script for many seeds.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::ops::{Range, RangeInclusive};
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::{Duration, Instant};
@@ -9,6 +8,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::failure::{Failure, save};
+use super::report::Report;
 use super::run::{Run, Runner};
 use super::script::Sim;
 use super::world::{OPERATIONS_RETURNED, OPERATIONS_STARTED};
@@ -19,6 +19,8 @@ const DEFAULT_SEEDS: u64 = 20;
 const DEFAULT_LATENCY: RangeInclusive<Duration> = Duration::from_millis(1)..=Duration::from_millis(10);
 /// Far beyond all default timeouts, so that only a run that is stuck reaches it.
 const DEFAULT_TIME_LIMIT: Duration = Duration::from_secs(600);
+/// A sweep fails if more than one in so many seeds has an undecided history. Fewer get a warning.
+const SEEDS_PER_UNDECIDED: u64 = 5;
 
 /// Runs a script once for each of many seeds, on all cores. The [module](super) has an example.
 ///
@@ -150,6 +152,16 @@ impl Simulation {
             let advice = "run one seed with GORUMS_SEED=1, and read the errors in its trace";
             return Err(Failure::of_sweep(format!("all operations of all seeds have failed: {advice}")));
         }
+        let coverage = &report.coverage;
+        if is_whole && coverage.has_workload() && !coverage.gaps().is_empty() {
+            return Err(Failure::of_sweep(coverage.gaps().join("\n")));
+        }
+        if coverage.undecided.len() as u64 * SEEDS_PER_UNDECIDED > report.seeds() {
+            return Err(Failure::of_sweep(coverage.describe_undecided().unwrap_or_default()));
+        }
+        if coverage.has_history || !report.warnings().is_empty() || report.seeds() > 1 {
+            report.print(selection.test.as_deref().unwrap_or("simulation"));
+        }
         Ok(report)
     }
 
@@ -182,7 +194,8 @@ impl Simulation {
                 scope.spawn(work);
             }
         });
-        let report = Report { real_time: started.elapsed(), ..report.into_inner() };
+        let mut report = report.into_inner();
+        report.real_time = started.elapsed();
         (report, failed.into_inner().into_values().next())
     }
 
@@ -231,63 +244,6 @@ fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
 fn parse_faults(text: &str) -> Result<BTreeSet<usize>, String> {
     let numbers = text.split(',').filter(|part| part.trim() != "none");
     numbers.map(|part| number("GORUMS_FAULTS", part).map(|number| number as usize)).collect()
-}
-
-/// The totals of a sweep in which all seeds have passed.
-#[derive(Clone, Debug, Default)]
-pub struct Report {
-    fingerprints: BTreeMap<u64, u64>,
-    counts: BTreeMap<String, u64>,
-    virtual_time: Duration,
-    real_time: Duration,
-}
-
-impl Report {
-    fn add(&mut self, run: &Run) {
-        self.fingerprints.insert(run.seed, run.trace.fingerprint());
-        self.virtual_time += run.trace.now;
-        for (name, count) in &run.counts {
-            *self.counts.entry(name.clone()).or_default() += count;
-        }
-    }
-
-    /// How many seeds have run.
-    pub fn seeds(&self) -> u64 {
-        self.fingerprints.len() as u64
-    }
-
-    /// How often all runs together have [reached](super::reached) a state.
-    pub fn count(&self, state: &str) -> u64 {
-        self.counts.get(state).copied().unwrap_or(0)
-    }
-
-    /// The virtual time of all runs together.
-    pub fn virtual_time(&self) -> Duration {
-        self.virtual_time
-    }
-
-    /// How long the sweep took.
-    pub fn real_time(&self) -> Duration {
-        self.real_time
-    }
-
-    /// Each seed with the [fingerprint](super::Trace::fingerprint) of its trace, to compare the runs of two processes.
-    pub fn fingerprints(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
-        self.fingerprints.iter().map(|(seed, fingerprint)| (*seed, *fingerprint))
-    }
-}
-
-impl fmt::Display for Report {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{} seeds: {:.0?} of virtual time in {:.1?}",
-            self.seeds(),
-            self.virtual_time,
-            self.real_time
-        )?;
-        self.counts.iter().try_for_each(|(name, count)| write!(f, "\n{count:>9}  {name}"))
-    }
 }
 
 #[cfg(test)]

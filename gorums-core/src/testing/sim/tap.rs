@@ -6,13 +6,16 @@ use std::sync::{Arc, OnceLock, Weak};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use super::activity::{Action, Activity};
+use super::payload;
 use super::trace::{EventKind, Fate, HostId, Message, Trace};
+use super::world::World;
 use crate::id::{Initiator, MessageId};
 use crate::probe::Tap;
 use crate::wire::{self, PREFIX};
 
-/// How much of a message is kept: enough for its method, some metadata, and a line of its payload.
-const HEAD: usize = 256;
+/// How much of a message is kept. Only a whole payload can be decoded for its `Debug`.
+const HEAD: usize = 2_048;
 /// The name of the method starts within so many bytes: after the id, and its own tag and length.
 const METHOD_OFFSET: usize = 14;
 
@@ -46,6 +49,8 @@ type Stream = [End; 2];
 struct End {
     host: Option<HostId>,
     is_closed: bool,
+    /// The methods of the requests that this end has sent, by their sequence numbers. Replies leave them out.
+    methods: BTreeMap<u64, String>,
     /// The messages that this end has sent and the other has not received whole, each with the offset of its end.
     in_flight: VecDeque<(usize, Arc<Message>)>,
 }
@@ -54,6 +59,7 @@ struct End {
 pub(super) struct StreamTap {
     stream: Arc<Mutex<Stream>>,
     trace: Arc<Mutex<Trace>>,
+    activity: Arc<Mutex<Activity>>,
     calls: Arc<Mutex<CallNumbers>>,
     end: Initiator,
     bytes_sent: usize,
@@ -65,7 +71,8 @@ pub(super) struct StreamTap {
 }
 
 impl StreamTap {
-    pub(super) fn new(streams: &Streams, trace: Arc<Mutex<Trace>>, name: &[u8], end: Initiator) -> Self {
+    pub(super) fn new(world: &World, name: &[u8], end: Initiator) -> Self {
+        let (streams, trace) = (&world.streams, world.trace.clone());
         let (calls, mut streams) = (streams.calls.clone(), streams.open.lock());
         streams.retain(|_, stream| stream.strong_count() > 0);
         let stream = streams.get(name).and_then(Weak::upgrade).unwrap_or_default();
@@ -74,6 +81,7 @@ impl StreamTap {
         Self {
             stream,
             trace,
+            activity: world.activity.clone(),
             calls,
             end,
             bytes_sent: 0,
@@ -107,14 +115,29 @@ impl StreamTap {
             &[from]
         };
         let call = self.calls.lock().of(id, callers);
-        let message = Arc::new(Message { from, to, call, is_reply, head, len, fate: OnceLock::new() });
+        let mut method = payload::method(&head);
+        if !is_reply && self.trace.lock().printers.by_method.contains_key(&*method) {
+            stream[own].methods.insert(id.sequence(), method.clone());
+        } else if method.is_empty() {
+            method = stream[1 - own].methods.get(&id.sequence()).cloned().unwrap_or_default();
+        }
+        let message =
+            Arc::new(Message { from, to, method, call, is_reply, head, len, fate: OnceLock::new() });
         if stream[1 - own].is_closed {
             message.fate.get_or_init(|| Fate::Lost);
         } else {
             stream[own].in_flight.push_back((self.message_start, message.clone()));
         }
+        self.publish(&self.trace.lock(), &Action::Sent(message.clone()));
         self.trace.lock().push(EventKind::Sent(message));
         self.head.clear();
+    }
+
+    /// Reports the messages of methods that a host serves, but not gorums' own signals, such as cancellations.
+    fn publish(&self, trace: &Trace, action: &Action) {
+        if !trace.is_muted && trace.printers.by_method.contains_key(action.topic()) {
+            self.activity.lock().publish(action);
+        }
     }
 }
 
@@ -145,6 +168,7 @@ impl Tap for StreamTap {
         let mut trace = self.trace.lock();
         for (_, message) in in_flight.drain(..whole) {
             message.fate.get_or_init(|| Fate::Arrived(trace.now));
+            self.publish(&trace, &Action::Received(message.clone()));
             trace.push(EventKind::Received(message));
         }
     }

@@ -6,11 +6,13 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash, Hasher};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use super::payload;
+use super::payload::Printers;
 use crate::one_line::OneLine;
 
-/// Bounds the memory of a long run to about 100 MB. Older events are dropped.
+/// Bounds the memory of a long run to about 100 MB, or 600 MB if all messages are long. Older events are dropped.
 const MAX_EVENTS: usize = 500_000;
+/// How much of each message the fingerprint covers.
+const HASHED_BYTES: usize = 256;
 
 /// A host, by the order in which the script added it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -23,12 +25,14 @@ pub(super) struct OperationId(usize);
 /// What happened in a run, in virtual time: messages between hosts, operations, faults and [notes](super::note).
 ///
 /// Printing it gives one line for each event. A message is shown when it is sent, with when it arrived or that it never did.
-/// Its payload is shown by its protobuf field numbers, or as escaped bytes. Calls of a process to itself are not messages.
+/// A payload of up to about 2 KB is shown by its `Debug`, or else as escaped bytes. Protobuf is shown by its field numbers, unless
+/// the script asks for [details](super::Sim::trace_details). Calls of a process to itself are not messages.
 /// A trace keeps the last 500,000 events.
 #[derive(Clone, Default)]
 pub struct Trace {
     pub(super) hosts: Vec<String>,
     pub(super) events: VecDeque<Event>,
+    pub(super) printers: Printers,
     pub(super) now: Duration,
     /// The host whose code runs now; `None` for the script.
     pub(super) running: Option<HostId>,
@@ -57,6 +61,8 @@ pub(super) enum EventKind {
     Invoked(OperationId, String),
     Returned(OperationId, String),
     Note(String),
+    /// An event of `tracing`. It may mention real times, so it is no part of the fingerprint.
+    Log(String),
     Fault(String),
 }
 
@@ -64,6 +70,8 @@ pub(super) struct Message {
     pub(super) from: Option<HostId>,
     /// `None` if the other end of the stream is not a gorums node.
     pub(super) to: Option<HostId>,
+    /// The full name.
+    pub(super) method: String,
     /// The number of its call. Ids on the wire are too long to read.
     pub(super) call: usize,
     pub(super) is_reply: bool,
@@ -83,7 +91,7 @@ pub(super) enum Fate {
 
 impl Hash for Message {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
-        (self.from, self.to, &self.head, self.len).hash(hasher);
+        (self.from, self.to, &self.head[..self.head.len().min(HASHED_BYTES)], self.len).hash(hasher);
     }
 }
 
@@ -100,9 +108,9 @@ impl Message {
         }
     }
 
-    pub(super) fn label(&self) -> String {
-        let (method, body) = payload::describe(&self.head, self.len);
-        format!("{} #{}{}", if self.is_reply { "reply" } else { &method }, self.call, OneLine(body))
+    pub(super) fn label(&self, printers: &Printers) -> String {
+        let name = if self.is_reply { "reply" } else { self.method.rsplit('.').next().unwrap_or_default() };
+        format!("{name} #{}{}", self.call, OneLine(printers.describe(self)))
     }
 }
 
@@ -124,7 +132,9 @@ impl Trace {
             return;
         }
         let event = Event { at: self.now, host: self.running, kind };
-        event.hash(&mut self.hasher);
+        if !matches!(event.kind, EventKind::Log(_)) {
+            event.hash(&mut self.hasher);
+        }
         if self.events.len() == MAX_EVENTS {
             self.events.pop_front();
         }
@@ -148,6 +158,12 @@ impl Trace {
         host.map_or("the script", |host| &self.hosts[host.0])
     }
 
+    pub(super) fn without_logs(&self) -> Self {
+        let mut trace = self.clone();
+        trace.events.retain(|event| !matches!(event.kind, EventKind::Log(_)));
+        trace
+    }
+
     /// How many events at the start are the same in both traces.
     pub(super) fn common_events(&self, other: &Self) -> usize {
         let hash = |event: &Event| BuildHasherDefault::<DefaultHasher>::default().hash_one(event);
@@ -164,14 +180,14 @@ impl Trace {
         let text = match &event.kind {
             EventKind::Sent(message) => {
                 let to = message.to.map_or("?", |to| &self.hosts[to.0]);
-                format!("{host} -> {to}: {}", message.label())
+                format!("{host} -> {to}: {}", message.label(&self.printers))
             }
             EventKind::Received(message) => {
-                format!("{host} <- {}: {}", self.name(message.from), message.label())
+                format!("{host} <- {}: {}", self.name(message.from), message.label(&self.printers))
             }
             EventKind::Invoked(_, text) => format!("{host} begins {text}"),
             EventKind::Returned(_, text) => format!("{host} ends {text}"),
-            EventKind::Note(text) => format!("{host}: {text}"),
+            EventKind::Note(text) | EventKind::Log(text) => format!("{host}: {text}"),
             EventKind::Fault(text) => format!("** {text}"),
         };
         format!("{:>9.3}  {}", event.at.as_secs_f64(), one_line(&text))
@@ -201,6 +217,7 @@ impl fmt::Display for Trace {
                 EventKind::Invoked(..)
                 | EventKind::Returned(..)
                 | EventKind::Note(_)
+                | EventKind::Log(_)
                 | EventKind::Fault(_) => {
                     writeln!(f, "{}", self.line(event))?;
                 }

@@ -13,13 +13,18 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
+use super::activity::Activity;
+use super::clock::Skew;
+use super::coverage::Coverage;
+use super::file::File;
 use super::links::Links;
+use super::runtimes::Runtimes;
 use super::socket::Sockets;
 use super::stepper::Stepper;
 use super::tap::{StreamTap, Streams};
 use super::trace::{EventKind, HostId, OperationId, Trace};
 use crate::id::{Initiator, NodeId};
-use crate::probe::{self, Observer, Tap};
+use crate::probe::{self, Observer, Printer, Tap};
 use crate::testing::Network;
 
 thread_local! {
@@ -41,9 +46,12 @@ pub(super) struct World {
     pub(super) enabled_faults: Option<BTreeSet<usize>>,
     pub(super) state: Mutex<State>,
     pub(super) trace: Arc<Mutex<Trace>>,
+    pub(super) activity: Arc<Mutex<Activity>>,
     /// Notified when a host has ended its program.
     pub(super) host_finished: Notify,
-    streams: Streams,
+    /// Notified when a fault begins or ends.
+    pub(super) faults_changed: Notify,
+    pub(super) streams: Streams,
     /// The first thing that went wrong. It has a lock of its own, because the panic hook writes it.
     problem: Mutex<Option<Problem>>,
 }
@@ -58,9 +66,19 @@ pub(super) struct State {
     /// How many faults the nemesis has drawn.
     pub(super) faults_drawn: usize,
     /// The faults that it has caused, by their numbers.
-    pub(super) faults: BTreeMap<usize, String>,
+    pub(super) faults: BTreeMap<usize, FaultRecord>,
+    pub(super) coverage: Coverage,
     script_rng: Rng,
     id_rng: Rng,
+}
+
+/// A fault that the nemesis has caused.
+#[derive(Clone)]
+pub(super) struct FaultRecord {
+    pub(super) start: Duration,
+    /// While the fault lasts, its latest end.
+    pub(super) end: Duration,
+    pub(super) text: String,
 }
 
 pub(super) struct HostState {
@@ -70,6 +88,10 @@ pub(super) struct HostState {
     /// How often it has started.
     pub(super) starts: u32,
     pub(super) runtime: Option<Handle>,
+    /// For its next starts.
+    pub(super) runtimes: Runtimes,
+    pub(super) files: BTreeMap<String, File>,
+    pub(super) skew: Arc<Mutex<Skew>>,
     pub(super) sockets: Sockets,
     pub(super) crash_hooks: Vec<Box<dyn FnOnce() + Send>>,
     pub(super) rng: Rng,
@@ -135,12 +157,25 @@ impl World {
             counts: BTreeMap::new(),
             faults_drawn: 0,
             faults: BTreeMap::new(),
+            coverage: Coverage::default(),
             script_rng: Rng::with_seed(derive_seed(seed, "script")),
             id_rng: Rng::with_seed(derive_seed(seed, "ids")),
         };
         let (state, trace, host_finished, streams, problem) =
             (Mutex::new(state), Arc::default(), Notify::new(), Streams::default(), Mutex::default());
-        Self { seed, network, runtime, enabled_faults, state, trace, host_finished, streams, problem }
+        Self {
+            seed,
+            network,
+            runtime,
+            enabled_faults,
+            state,
+            trace,
+            activity: Arc::default(),
+            faults_changed: Notify::new(),
+            host_finished,
+            streams,
+            problem,
+        }
     }
 
     /// Sets the run that this thread works for.
@@ -174,10 +209,11 @@ impl World {
     pub(super) fn announce(&self, text: impl Display) {
         let event = EventKind::Fault(text.to_string());
         self.trace.lock().push(event);
+        self.faults_changed.notify_waiters();
     }
 
     /// Draws from the random numbers of the host that runs now, or else from those of the script.
-    fn draw<T>(&self, draw: impl FnOnce(&mut Rng) -> T) -> T {
+    pub(super) fn draw<T>(&self, draw: impl FnOnce(&mut Rng) -> T) -> T {
         let host = self.trace.lock().running;
         let mut state = self.state.lock();
         draw(match host {
@@ -189,7 +225,11 @@ impl World {
 
 impl Observer for World {
     fn tap(self: Arc<Self>, stream: &[u8], end: Initiator) -> Box<dyn Tap> {
-        Box::new(StreamTap::new(&self.streams, self.trace.clone(), stream, end))
+        Box::new(StreamTap::new(&self, stream, end))
+    }
+
+    fn set_printers(&self, method: &'static str, printers: [Printer; 2]) {
+        self.trace.lock().printers.by_method.insert(method, printers);
     }
 
     fn random(&self) -> u128 {

@@ -1,15 +1,11 @@
-//! Asks porcupine-rs whether operations are linearizable, and teaches it operations whose outcome is unknown.
+//! Decides whether operations are linearizable, and finds the first wrong result.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::hash::Hash;
-use std::marker::PhantomData;
-use std::time::{Duration, Instant};
 
-use porcupine_rs::{CheckResult, Operation, check_operations_timeout};
-
-/// The real time that the check of one history may take.
-const TIME_LIMIT: Duration = Duration::from_secs(60);
+use super::search::{Outcome, search};
+use crate::testing::sim::trace::HostId;
 
 /// How a single copy of your service would behave: a register, a map, a log. Its default value is the initial state.
 ///
@@ -28,6 +24,14 @@ pub trait Model: Clone + Default + Eq + Hash + Debug + Send + Sync + 'static {
     fn key(_op: &Self::Op) -> u64 {
         0
     }
+
+    /// Whether `op` can return `output` in this state or in any later one. The default, `true`, is always correct.
+    ///
+    /// Implement it for a model that only grows: a read of a log can only return entries that begin with the present ones. The
+    /// check then drops a wrong order at once, instead of trying all permutations of the ambiguous appends behind it.
+    fn may_return(&self, _op: &Self::Op, _output: &Self::Output) -> bool {
+        true
+    }
 }
 
 /// One operation. Its start and end are places in the order of all starts and ends.
@@ -35,6 +39,16 @@ pub(super) struct Record<M: Model> {
     pub(super) op: M::Op,
     pub(super) start: i64,
     pub(super) end: End<M>,
+    pub(super) access: Access,
+    pub(super) client: Option<HostId>,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Access {
+    /// The operation never changes the model.
+    Read,
+    /// It may change the model.
+    Write,
 }
 
 pub(super) enum End<M: Model> {
@@ -57,11 +71,11 @@ pub(super) enum Verdict {
     Linearizable,
     /// The history is linearizable until the operation with this index returns.
     FirstWrong(usize),
-    TooHard,
+    Undecided,
 }
 
 pub(super) fn check<M: Model>(records: &[&Record<M>]) -> Verdict {
-    let deadline = Instant::now() + TIME_LIMIT;
+    let mut verdict = Verdict::Linearizable;
     let mut by_key = BTreeMap::<u64, Vec<usize>>::new();
     for (index, record) in records.iter().enumerate() {
         by_key.entry(M::key(&record.op)).or_default().push(index);
@@ -72,97 +86,17 @@ pub(super) fn check<M: Model>(records: &[&Record<M>]) -> Verdict {
             indices.iter().filter_map(|at| Some((records[*at].end.place()?, *at))).collect();
         ends.sort_unstable();
         let Some((last_end, _)) = ends.last() else { continue };
-        match check_until(&own, *last_end, deadline) {
-            CheckResult::Ok => {}
-            CheckResult::Unknown => return Verdict::TooHard,
-            CheckResult::Illegal => {
-                // Each prefix of a linearizable history is linearizable, so a binary search finds the first wrong result.
-                let good = ends
-                    .partition_point(|(end, _)| check_until(&own, *end, deadline) != CheckResult::Illegal);
-                return Verdict::FirstWrong(ends[good.min(ends.len() - 1)].1);
+        match search(&own, *last_end) {
+            Outcome::Found => {}
+            // Another key may still be wrong for certain.
+            Outcome::OutOfBudget => verdict = Verdict::Undecided,
+            Outcome::Impossible { explained } => {
+                // The search may have failed early because of a later result, which a shorter history does not have.
+                let is_wrong = |(end, _): &&(i64, usize)| search(&own, *end) != Outcome::Found;
+                let (_, wrong) = ends[explained..].iter().find(is_wrong).unwrap_or(&ends[explained]);
+                return Verdict::FirstWrong(*wrong);
             }
         }
     }
-    Verdict::Linearizable
-}
-
-/// Checks the history up to this place. The outcome of operations that end later counts as unknown.
-fn check_until<M: Model>(records: &[&Record<M>], until: i64, deadline: Instant) -> CheckResult {
-    let operation = |op, call_time, return_time| Operation::<Adapter<M>> {
-        client_id: None,
-        call_time,
-        return_time,
-        op,
-        metadata: None,
-    };
-    let (close, never) = (until + 1, until + 3);
-    let mut operations = vec![operation(Step::Close, close, close + 1)];
-    for Record { op, start, end } in records.iter().filter(|record| record.start < until) {
-        match end {
-            End::Returned(end, output) if *end <= until => {
-                operations.push(operation(Step::Known(op.clone(), output.clone()), *start, *end));
-            }
-            End::Returned(..) | End::Unknown => {
-                operations.push(operation(Step::Unknown(op.clone()), *start, never));
-            }
-            End::NoEffect => {}
-        }
-    }
-    check_operations_timeout(&operations, deadline.saturating_duration_since(Instant::now()))
-}
-
-#[derive(Clone, Debug)]
-enum Step<M: Model> {
-    Known(M::Op, M::Output),
-    Unknown(M::Op),
-    /// Comes after all known operations. The unknown ones that are ordered after it have never taken effect.
-    Close,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-enum State<M> {
-    Open {
-        model: M,
-        /// The model as it would be without the last unknown operation, for as long as that explains all results too.
-        without_unknown: Option<M>,
-    },
-    Closed,
-}
-
-/// The user's model, as porcupine-rs wants it.
-///
-/// The search would try every subset of the unknown operations. So an order is given up as soon as one of them turns out to make
-/// no difference, like a read, or a write that is overwritten unseen. The same order without that operation is still tried.
-#[derive(Clone, Debug)]
-struct Adapter<M>(PhantomData<M>);
-
-impl<M: Model> porcupine_rs::Model for Adapter<M> {
-    type State = State<M>;
-    type Op = Step<M>;
-    type Metadata = ();
-
-    fn init() -> State<M> {
-        State::Open { model: M::default(), without_unknown: None }
-    }
-
-    fn step(state: &State<M>, step: &Step<M>) -> (bool, State<M>) {
-        let (State::Open { model: before, without_unknown }, Step::Known(op, _) | Step::Unknown(op)) =
-            (state, step)
-        else {
-            return (true, State::Closed);
-        };
-        let apply = |model: &M| {
-            let mut model = model.clone();
-            let output = model.apply(op);
-            (!matches!(step, Step::Known(_, seen) if *seen != output)).then_some(model)
-        };
-        let Some(model) = apply(before) else { return (false, State::Closed) };
-        let without_unknown = without_unknown.as_ref().and_then(apply);
-        let is_unknown = matches!(step, Step::Unknown(_));
-        if without_unknown.as_ref() == Some(&model) || is_unknown && model == *before {
-            return (false, State::Closed);
-        }
-        let without_unknown = if is_unknown { Some(before.clone()) } else { without_unknown };
-        (true, State::Open { model, without_unknown })
-    }
+    verdict
 }

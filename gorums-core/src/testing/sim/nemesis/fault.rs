@@ -1,17 +1,21 @@
-//! The kinds of faults, and how one fault is caused and ended.
+//! How one fault is caused and ended.
 
-use std::rc::Rc;
 use std::time::Duration;
 
 use fastrand::Rng;
-use futures_util::future::LocalBoxFuture;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
+use super::draw::{log_uniform, part_of};
+use super::kind::{FaultKind, Kind};
+use super::scope::Scope;
+use super::trigger::Cue;
+use super::{Nemesis, Target};
 use crate::testing::Traffic;
 use crate::testing::sim::host::Host;
 use crate::testing::sim::links::{Cause, Disturbance};
 use crate::testing::sim::script::{Sim, names};
-use crate::testing::sim::world::{Role, Status};
+use crate::testing::sim::world::{FaultRecord, Status};
 
 /// The delays of a slow link, in milliseconds.
 const DELAY: (f64, f64) = (20.0, 1_000.0);
@@ -23,122 +27,104 @@ const GENERAL_JITTER_SHARE: f64 = 0.2;
 const BANDWIDTH: (f64, f64) = (20e3, 20e6);
 /// How often a fault hits the host that the nemesis aims at.
 const AIMED_SHARE: f64 = 0.6;
-
-/// A kind of fault that a [`Nemesis`](super::Nemesis) causes.
-///
-/// A fault of the network hits one, some or all of the links on which its victim has connections; in one
-/// direction or in both.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum FaultKind {
-    /// A node [crashes](Host::crash), and starts again later.
-    Crash,
-    /// A host [pauses](Host::pause), and resumes later.
-    Pause,
-    /// Links lose all bytes.
-    Cut,
-    /// All hosts are split into two groups that cannot reach each other.
-    Partition,
-    /// Links keep all bytes, and deliver them when the fault ends.
-    Hold,
-    /// Links take 20 ms to 1 s longer.
-    Delay,
-    /// Half of what a host sends takes up to 50 to 300 ms longer, so its messages to different peers overtake one another.
-    Jitter,
-    /// Links carry only 20 kbit/s to 20 Mbit/s.
-    Narrow,
-    /// The connections of a host break, and it notices at once.
-    Reset,
-    /// A host talks to the other one of two [twins](Sim::twins) for a while.
-    SwitchTwin,
-}
-
-pub(super) const ALL_KINDS: [FaultKind; 10] = [
-    FaultKind::Crash,
-    FaultKind::Pause,
-    FaultKind::Cut,
-    FaultKind::Partition,
-    FaultKind::Hold,
-    FaultKind::Delay,
-    FaultKind::Jitter,
-    FaultKind::Narrow,
-    FaultKind::Reset,
-    FaultKind::SwitchTwin,
-];
-
-pub(super) type CustomFault = Rc<dyn Fn(Host, Duration) -> LocalBoxFuture<'static, ()>>;
-
-/// Returns the host that most faults should hit now.
-pub(super) type Aim = Rc<dyn Fn() -> Option<Host>>;
-
-#[derive(Clone)]
-pub(super) enum Kind {
-    BuiltIn(FaultKind),
-    Custom(String, CustomFault),
-}
+/// The fastest drift of a clock: about the rate at which a time daemon corrects a large error.
+const MAX_DRIFT_PPM: i64 = 80_000;
 
 /// One fault of a schedule.
+#[derive(Clone)]
 pub(super) struct Fault {
+    /// Set when the whole schedule is drawn.
     pub(super) number: usize,
-    /// Since the nemesis began.
-    pub(super) start: Duration,
     pub(super) lasts: Duration,
+    /// The event that has set it off.
+    pub(super) cue: Option<Cue>,
+    /// Ends it before its time.
+    pub(super) early_end: Option<CancellationToken>,
     pub(super) kind: Kind,
-    pub(super) candidates: Vec<Host>,
+    candidates: Vec<Host>,
+    pub(super) victim: Victim,
     /// Draws the victim and the details.
-    pub(super) rng: Rng,
+    rng: Rng,
+}
+
+/// The host that a fault hits. If an end of the cue's call is no candidate, the other end is hit, or else any candidate.
+#[derive(Clone)]
+pub(super) enum Victim {
+    Any,
+    Caller,
+    Server,
+    /// The caller. If it is a node, a fault of the network hits all its links to other nodes.
+    Coordinator,
+    Host(Host),
 }
 
 impl Fault {
-    /// Waits for its time, causes the fault, and ends it. If it `spares_others`, it leaves alone the hosts that are no candidates.
-    pub(super) async fn run(mut self, sim: &Sim, aim: Option<&Aim>, spares_others: bool) {
-        sleep(self.start).await;
-        let drawn = self.candidates[self.rng.usize(..self.candidates.len())].clone();
-        let aimed = aim.filter(|_| self.rng.f64() < AIMED_SHARE).and_then(|aim| aim());
-        let victim = aimed.filter(|host| self.candidates.contains(host)).unwrap_or(drawn);
+    pub(super) fn new(
+        Target { kind, candidates }: Target,
+        victim: Victim,
+        lasts: Duration,
+        rng: Rng,
+    ) -> Self {
+        Self { number: 0, lasts, cue: None, early_end: None, kind, candidates, victim, rng }
+    }
+
+    /// Causes the fault and ends it, unless shrinking has left it out.
+    pub(super) async fn run(mut self, sim: &Sim, nemesis: &Nemesis) {
+        if sim.world.enabled_faults.as_ref().is_some_and(|enabled| !enabled.contains(&self.number)) {
+            return;
+        }
+        let victim = self.choose_victim(nemesis);
         match self.kind.clone() {
             Kind::Custom(name, fault) => {
                 self.begin(sim, &format!("{name} at {victim}"));
                 fault(victim, self.lasts).await;
                 self.end(sim);
             }
-            Kind::BuiltIn(kind) => self.cause(sim, kind, &victim, spares_others).await,
+            Kind::Skew(limit) => self.skew_clock(sim, &victim, limit).await,
+            Kind::BuiltIn(kind) => self.cause(sim, kind, &victim, nemesis.victims.is_some()).await,
         }
+        let now = sim.world.now();
+        sim.world.state.lock().faults.entry(self.number).and_modify(|record| record.end = now);
     }
 
+    fn choose_victim(&mut self, nemesis: &Nemesis) -> Host {
+        let drawn = self.candidates[self.rng.usize(..self.candidates.len())].clone();
+        let ends = match (&self.victim, &self.cue) {
+            (Victim::Host(host), _) => return host.clone(),
+            (Victim::Caller | Victim::Coordinator, Some(cue)) => vec![&cue.caller, &cue.server],
+            (Victim::Server, Some(cue)) => vec![&cue.server, &cue.caller],
+            (Victim::Any, _) | (_, None) => Vec::new(),
+        };
+        let aimed = nemesis.aim.as_ref().filter(|_| self.rng.f64() < AIMED_SHARE).and_then(|aim| aim());
+        aimed.iter().chain(ends).find(|host| self.candidates.contains(host)).cloned().unwrap_or(drawn)
+    }
+
+    /// If it `spares_others`, it leaves alone the hosts that are no candidates.
     async fn cause(&mut self, sim: &Sim, kind: FaultKind, victim: &Host, spares_others: bool) {
         match kind {
-            FaultKind::Crash if victim.is_up() => {
-                self.record(sim, &format!("{victim} is down"));
-                victim.crash();
-                sleep(self.lasts).await;
-                if victim.status() == Status::Crashed {
-                    victim.start();
-                }
+            FaultKind::Crash if victim.is_up() => self.take_down(sim, victim, Host::crash, "is down").await,
+            FaultKind::PowerLoss if victim.is_up() => {
+                self.take_down(sim, victim, Host::lose_power, "has no power").await;
             }
             FaultKind::Pause if victim.status() == Status::Running => {
                 self.record(sim, &format!("{victim} is paused"));
                 let starts = victim.starts();
                 victim.pause();
-                sleep(self.lasts).await;
+                self.wait(self.lasts).await;
                 // After a restart, a pause belongs to another fault.
                 if victim.starts() == starts {
                     victim.resume();
                 }
             }
             // Another fault has the host already.
-            FaultKind::Crash | FaultKind::Pause => {}
-            FaultKind::Reset => {
-                self.lasts = Duration::ZERO;
-                self.begin(sim, &format!("the connections of {victim} break"));
-                sim.world.state.lock().links.reset(victim.id);
-            }
+            FaultKind::Crash | FaultKind::PowerLoss | FaultKind::Pause => {}
+            FaultKind::Reset => self.reset(sim, victim),
             FaultKind::Partition => {
                 let may_join = |host: &Host| !spares_others || self.candidates.contains(host);
                 let joins = |host: &Host| host == victim || may_join(host) && self.rng.bool();
                 let (inside, outside): (Vec<_>, Vec<_>) = sim.hosts().into_iter().partition(joins);
                 let text = format!("{} cut off from the rest", names(&inside));
-                self.disturb(sim, &[(&inside, &outside), (&outside, &inside)], Traffic::Drop, &text).await;
+                self.disturb(sim, Scope::between(&inside, &outside), Traffic::Drop.into(), &text).await;
             }
             FaultKind::Cut => self.disturb_links(sim, victim, Traffic::Drop, "lost").await,
             FaultKind::Hold => self.disturb_links(sim, victim, Traffic::Hold, "held").await,
@@ -154,7 +140,60 @@ impl Fault {
                 self.disturb_links(sim, victim, traffic, &format!("limited to {kilobits} kbit/s")).await;
             }
             FaultKind::SwitchTwin => self.switch_twin(sim, victim).await,
+            FaultKind::Reorder => self.reorder(sim).await,
         }
+    }
+
+    async fn take_down(&self, sim: &Sim, victim: &Host, stop: fn(&Host), effect: &str) {
+        self.record(sim, &format!("{victim} {effect}"));
+        stop(victim);
+        self.wait(self.lasts).await;
+        if victim.status() == Status::Crashed {
+            victim.start();
+        }
+    }
+
+    fn reset(&mut self, sim: &Sim, victim: &Host) {
+        if self.cue.is_none() {
+            self.begin(sim, &format!("the connections of {victim} break"));
+            return sim.world.state.lock().links.reset(victim.id);
+        }
+        let scope = Scope::draw(&mut self.rng, sim, victim, self.cue.as_ref());
+        if !scope.links.is_empty() {
+            self.begin(sim, &format!("the connections {} break", scope.text));
+        }
+        for (from, to) in scope.links {
+            sim.world.state.lock().links.between(from.id, to.id).reset();
+        }
+    }
+
+    async fn reorder(&mut self, sim: &Sim) {
+        self.begin(sim, "messages that arrive together are handled in any order");
+        for host in &self.candidates {
+            host.with_state(|host| host.sockets.shuffle_reads(Some(self.rng.fork())));
+        }
+        self.wait(self.lasts).await;
+        for host in &self.candidates {
+            host.with_state(|host| host.sockets.shuffle_reads(None));
+        }
+        self.end(sim);
+    }
+
+    /// Sets a clock wrong, lets it drift towards another error within the limit, and then sets it right.
+    async fn skew_clock(&mut self, sim: &Sim, victim: &Host, limit: Duration) {
+        let [limit, lasts] =
+            [limit, self.lasts].map(|time| i64::try_from(time.as_millis()).unwrap_or(i64::MAX));
+        let [offset, last_offset] = [(); 2].map(|()| self.rng.i64(-limit..=limit));
+        let drift = last_offset.saturating_sub(offset).saturating_mul(1_000_000) / lasts.max(1);
+        let drift = drift.clamp(-MAX_DRIFT_PPM, MAX_DRIFT_PPM) as i32;
+        self.begin(sim, &format!("the clock of {victim} is off by {offset} ms, and drifts by {drift} ppm"));
+        let clock = victim.clock();
+        clock.set_offset_ms(offset);
+        clock.set_drift_ppm(drift);
+        self.wait(self.lasts).await;
+        clock.set_offset_ms(0);
+        clock.set_drift_ppm(0);
+        self.end(sim);
     }
 
     /// Mostly delays what the victim alone sends. Its requests then reach some nodes long before others, while the other hosts
@@ -167,55 +206,41 @@ impl Fault {
             vec![victim.clone()]
         };
         let text = format!("traffic from {} has a jitter of {jitter:?}", names(&senders));
-        self.disturb(sim, &[(&senders, &sim.hosts())], Disturbance::Jitter(jitter), &text).await;
+        self.disturb(sim, Scope::one_way(&senders, &sim.hosts()), Disturbance::Jitter(jitter), &text).await;
     }
 
     /// Disturbs some links of the victim, in one direction or in both.
     async fn disturb_links(&mut self, sim: &Sim, victim: &Host, traffic: Traffic, effect: &str) {
-        let mut peers = sim.hosts();
-        peers.retain(|peer| peer != victim);
-        // A fault between hosts that never talk would be wasted.
-        let is_connected = |peer: &Host| sim.world.state.lock().links.are_connected(victim.id, peer.id);
-        if peers.iter().any(is_connected) {
-            peers.retain(is_connected);
-        }
-        match self.rng.usize(0..4) {
-            0 => {}
-            1 if victim.role != Role::Client && peers.iter().any(|peer| peer.role != Role::Client) => {
-                peers.retain(|peer| peer.role != Role::Client);
-            }
-            1 | 2 => peers.retain(|_| self.rng.bool()),
-            _ => peers = self.rng.choice(peers).into_iter().collect(),
-        }
-        let (own, others) = ([victim.clone()], names(&peers));
-        let (outgoing, incoming) = ((&own[..], &peers[..]), (&peers[..], &own[..]));
-        let (directions, text) = match self.rng.usize(0..4) {
-            0 => (vec![outgoing], format!("from {victim} to {others}")),
-            1 => (vec![incoming], format!("from {others} to {victim}")),
-            _ => (vec![outgoing, incoming], format!("between {victim} and {others}")),
-        };
-        self.disturb(sim, &directions, traffic, &format!("traffic {text} is {effect}")).await;
+        let isolation = matches!(self.victim, Victim::Coordinator).then(|| Scope::among_nodes(sim, victim));
+        let scope =
+            isolation.flatten().unwrap_or_else(|| Scope::draw(&mut self.rng, sim, victim, self.cue.as_ref()));
+        let text = format!("traffic {} is {effect}", scope.text);
+        self.disturb(sim, scope, traffic.into(), &text).await;
     }
 
-    /// Disturbs all traffic from each first group to its second one.
-    async fn disturb(
-        &self,
-        sim: &Sim,
-        directions: &[(&[Host], &[Host])],
-        how: impl Into<Disturbance> + Copy,
-        text: &str,
-    ) {
-        if directions.iter().any(|(from, to)| from.is_empty() || to.is_empty()) {
+    async fn disturb(&mut self, sim: &Sim, Scope { mut links, .. }: Scope, how: Disturbance, text: &str) {
+        if links.is_empty() {
             return;
         }
         self.begin(sim, text);
-        for (senders, receivers) in directions {
-            for (from, to) in senders.iter().flat_map(|from| receivers.iter().map(move |to| (from, to))) {
-                sim.world.state.lock().links.disturb(from.id, to.id, how, Cause::Fault(self.number));
-            }
+        let cause = Cause::Fault(self.number);
+        for (from, to) in &links {
+            sim.world.state.lock().links.disturb(from.id, to.id, how, cause);
         }
-        sleep(self.lasts).await;
-        sim.world.state.lock().links.heal(Cause::Fault(self.number));
+        // Each sender retransmits by a timer of its own, so held links recover one by one. An old message on one of them can then
+        // arrive well before the news on another.
+        let is_staggered = self.cue.is_some() && matches!(how, Disturbance::Traffic(Traffic::Hold));
+        let recovery = if is_staggered { part_of(&mut self.rng, self.lasts / 2) } else { Duration::ZERO };
+        self.wait(self.lasts.saturating_sub(recovery)).await;
+        if is_staggered {
+            self.rng.shuffle(&mut links);
+        }
+        for (from, to) in &links {
+            let pause = part_of(&mut self.rng, recovery / links.len() as u32);
+            self.wait(pause).await;
+            sim.world.state.lock().links.heal_one(from.id, to.id, cause);
+            sim.world.faults_changed.notify_waiters();
+        }
         self.end(sim);
     }
 
@@ -230,15 +255,28 @@ impl Fault {
         };
         self.record(sim, &format!("{peer} talks to {}", other()));
         sim.choose_twin(peer, &other());
-        sleep(self.lasts).await;
+        self.wait(self.lasts).await;
         sim.choose_twin(peer, &other());
+    }
+
+    /// Sleeps, unless the fault ends early.
+    async fn wait(&self, time: Duration) {
+        match &self.early_end {
+            _ if time.is_zero() => {}
+            Some(end) => _ = timeout(time, end.cancelled()).await,
+            None => sleep(time).await,
+        }
     }
 
     /// Adds the fault to the schedule that a failure prints.
     fn record(&self, sim: &Sim, text: &str) {
         let now = sim.world.now();
-        let line = format!("{:.3} to {:.3} s: {text}", now.as_secs_f64(), (now + self.lasts).as_secs_f64());
-        sim.world.state.lock().faults.insert(self.number, line);
+        let text =
+            self.cue.as_ref().map_or_else(|| text.to_owned(), |cue| format!("{text}, just as {}", cue.text));
+        let mut state = sim.world.state.lock();
+        state.faults.insert(self.number, FaultRecord { start: now, end: now + self.lasts, text });
+        state.coverage.faults += 1;
+        state.coverage.triggered += usize::from(self.cue.is_some());
     }
 
     /// Adds the fault to the schedule and to the trace.
@@ -250,11 +288,6 @@ impl Fault {
     fn end(&self, sim: &Sim) {
         sim.world.announce(format_args!("fault #{} ends", self.number));
     }
-}
-
-/// Draws each order of magnitude between the bounds equally often.
-pub(super) fn log_uniform(rng: &mut Rng, (low, high): (f64, f64)) -> f64 {
-    low * (high / low).powf(rng.f64())
 }
 
 #[expect(clippy::cast_sign_loss, reason = "all bounds are positive")]

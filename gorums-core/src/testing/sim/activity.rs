@@ -1,0 +1,131 @@
+//! Tells the script and the nemesis what hosts do, at the moment when they do it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+
+use super::host::Host;
+use super::script::Sim;
+use super::trace::{HostId, Message};
+
+/// The topic of all work on disks. No method has this name.
+pub(super) const STORAGE: &str = "(storage)";
+
+/// Something that a host has just done.
+#[derive(Clone)]
+pub(super) enum Action {
+    Sent(Arc<Message>),
+    Received(Arc<Message>),
+    /// It has finished blocking jobs, or has changed or synced a file.
+    Stored(HostId),
+}
+
+impl Action {
+    /// The method of a message, or [`STORAGE`].
+    pub(super) fn topic(&self) -> &str {
+        match self {
+            Self::Sent(message) | Self::Received(message) => &message.method,
+            Self::Stored(_) => STORAGE,
+        }
+    }
+}
+
+/// Passes actions on to subscribers, and keeps statistics of them.
+#[derive(Default)]
+pub(super) struct Activity {
+    subscribers: Vec<UnboundedSender<Action>>,
+    /// The number of actions so far, by topic.
+    pub(super) topics: BTreeMap<String, u64>,
+    /// The hosts that have exchanged messages, the lower one first.
+    pairs: BTreeSet<(HostId, HostId)>,
+}
+
+impl Activity {
+    pub(super) fn publish(&mut self, action: &Action) {
+        if let Some(count) = self.topics.get_mut(action.topic()) {
+            *count += 1;
+        } else {
+            self.topics.insert(action.topic().to_owned(), 1);
+        }
+        if let Action::Sent(message) = action
+            && let Some((from, to)) = message.from.zip(message.to)
+        {
+            self.pairs.insert((from.min(to), from.max(to)));
+        }
+        self.subscribers.retain(|subscriber| subscriber.send(action.clone()).is_ok());
+    }
+
+    pub(super) fn subscribe(&mut self) -> UnboundedReceiver<Action> {
+        let (sender, receiver) = unbounded_channel();
+        self.subscribers.push(sender);
+        receiver
+    }
+
+    pub(super) fn have_talked(&self, one: HostId, other: HostId) -> bool {
+        self.pairs.contains(&(one.min(other), one.max(other)))
+    }
+}
+
+/// A request or a reply between two hosts, as [`Sim::sent`] and [`Sim::received`] report it.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct MessageInfo {
+    /// The sender.
+    pub from: Host,
+    /// The receiver.
+    pub to: Host,
+    /// The full name of the method, such as `storage.Storage.Write`.
+    pub method: String,
+    /// Whether it is a reply.
+    pub is_reply: bool,
+}
+
+impl Sim {
+    /// Waits until a host sends a message that passes the filter. The script goes on before virtual time does, so it can still
+    /// hold the message or lose it.
+    ///
+    /// # Cancel safety
+    ///
+    /// It only observes, and misses the messages before its first poll.
+    pub async fn sent(&self, filter: impl FnMut(&MessageInfo) -> bool) -> MessageInfo {
+        self.next_message(|action| matches!(action, Action::Sent(_)), filter).await
+    }
+
+    /// Waits until a host receives a message that passes the filter. By then, the host has reacted as far as it can without
+    /// waiting, and the messages that it has sent in turn have not arrived.
+    ///
+    /// # Cancel safety
+    ///
+    /// As for [`sent`](Self::sent).
+    pub async fn received(&self, filter: impl FnMut(&MessageInfo) -> bool) -> MessageInfo {
+        self.next_message(|action| matches!(action, Action::Received(_)), filter).await
+    }
+
+    async fn next_message(
+        &self,
+        is_wanted: fn(&Action) -> bool,
+        mut filter: impl FnMut(&MessageInfo) -> bool,
+    ) -> MessageInfo {
+        self.next_action(|action| self.message_of(action).filter(|info| is_wanted(action) && filter(info)))
+            .await
+    }
+
+    /// Waits for the first action for which `select` returns a value.
+    pub(super) async fn next_action<T>(&self, mut select: impl FnMut(&Action) -> Option<T>) -> T {
+        let mut actions = self.world.activity.lock().subscribe();
+        loop {
+            let action = actions.recv().await.expect("the world keeps the sender of each open channel");
+            if let Some(selected) = select(&action) {
+                return selected;
+            }
+        }
+    }
+
+    /// `None` unless the action concerns a message between two hosts.
+    pub(super) fn message_of(&self, action: &Action) -> Option<MessageInfo> {
+        let (Action::Sent(message) | Action::Received(message)) = action else { return None };
+        let [from, to] = [message.from?, message.to?].map(|id| Host::new(&self.world, id));
+        Some(MessageInfo { from, to, method: message.method.clone(), is_reply: message.is_reply })
+    }
+}

@@ -1,0 +1,76 @@
+//! The wall clock of a host.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use parking_lot::Mutex;
+
+use super::host::Host;
+use super::trace::Trace;
+
+/// Each run begins at 2030-01-01 00:00 UTC.
+const START: Duration = Duration::from_secs(1_893_456_000);
+const MILLION: i128 = 1_000_000;
+
+/// The wall clock of a host, to use in place of [`SystemTime::now`]. Clones are the same clock, and it runs on during a crash.
+///
+/// It shows the true time of the run, which begins at 2030-01-01 00:00 UTC, until the script or
+/// [`Nemesis::skew_clocks`](super::Nemesis::skew_clocks) changes it. Tokio's timers and `Instant`s are never affected.
+#[derive(Clone)]
+pub struct Clock {
+    trace: Arc<Mutex<Trace>>,
+    skew: Arc<Mutex<Skew>>,
+}
+
+/// The error of a clock.
+#[derive(Default)]
+pub(super) struct Skew {
+    since: Duration,
+    /// The offset at the time `since`.
+    micros: i128,
+    drift_ppm: i32,
+}
+
+impl Skew {
+    fn micros_at(&self, now: Duration) -> i128 {
+        self.micros
+            + now.saturating_sub(self.since).as_micros().cast_signed() * i128::from(self.drift_ppm) / MILLION
+    }
+}
+
+impl Host {
+    /// The wall clock of this host.
+    pub fn clock(&self) -> Clock {
+        Clock { trace: self.world.trace.clone(), skew: self.with_state(|host| host.skew.clone()) }
+    }
+}
+
+impl Clock {
+    /// The time that this clock shows. It is never before 1970.
+    pub fn now(&self) -> SystemTime {
+        SystemTime::UNIX_EPOCH + self.unix_time()
+    }
+
+    /// The same, as the time since [`SystemTime::UNIX_EPOCH`].
+    pub fn unix_time(&self) -> Duration {
+        let now = self.trace.lock().now;
+        let micros = (START + now).as_micros().saturating_add_signed(self.skew.lock().micros_at(now));
+        Duration::from_micros(micros.try_into().unwrap_or(u64::MAX))
+    }
+
+    /// Sets the clock so many milliseconds ahead of the true time, or behind it if the number is negative.
+    pub fn set_offset_ms(&self, offset: i64) {
+        let now = self.trace.lock().now;
+        let mut skew = self.skew.lock();
+        (skew.since, skew.micros) = (now, i128::from(offset) * 1_000);
+    }
+
+    /// Lets the clock gain so many microseconds in each second from now on, or lose them if the number is negative.
+    pub fn set_drift_ppm(&self, drift_ppm: i32) {
+        let now = self.trace.lock().now;
+        let mut skew = self.skew.lock();
+        *skew = Skew { since: now, micros: skew.micros_at(now), drift_ppm };
+    }
+}
+
+impl_debug! { Clock, |clock| unix_time = clock.unix_time() }

@@ -1,0 +1,280 @@
+//! Searches for an order of operations that explains their results.
+//!
+//! A *prefix* is an order of some operations, with the state of the model after them. The search extends prefixes by one
+//! operation at a time, and remembers those that it has seen.
+//!
+//! Operations with an unknown outcome stay candidates for ever, and a depth-first search gets lost in their permutations. So
+//! this one is best-first: each unlikely choice has a cost, and the prefix that has come furthest at the least cost goes next.
+//! Costs only affect how soon an order is found. The search says that there is none only after it has tried all prefixes.
+
+use std::cmp::Reverse;
+use std::collections::{BinaryHeap, HashMap};
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use super::check::{Access, End, Model, Record};
+
+/// The budget for applying operations to the model, which bounds the time.
+const MAX_STEPS: usize = 5_000_000;
+/// The budget for prefixes, in bytes. A model counts with the bytes that it hashes.
+const MAX_MEMORY: usize = 128 << 20;
+/// The approximate size of a prefix without its model.
+const PREFIX_SIZE: usize = 300;
+/// So many steps and prefixes are free for each operation, so that length alone makes no history undecided.
+const FREE_PER_OPERATION: usize = 8;
+/// For how many of the next results [`Model::may_return`] is asked.
+const LOOKAHEAD: usize = 16;
+/// The least cost of assuming that an operation with an unknown outcome takes effect now. Explaining a result earns 1.
+const UNKNOWN_COST: usize = 2;
+
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Outcome {
+    Found,
+    /// There is no order. At least so many results, in the order of their ends, can be explained.
+    Impossible {
+        explained: usize,
+    },
+    OutOfBudget,
+}
+
+/// Searches the history up to this place. The outcome of operations that end later counts as unknown.
+pub(super) fn search<M: Model>(records: &[&Record<M>], until: i64) -> Outcome {
+    let (mut known, mut unknown) = (Vec::new(), Vec::new());
+    for record in records.iter().copied().filter(|record| record.start < until) {
+        match &record.end {
+            End::Returned(end, output) if *end <= until => {
+                known.push(Known { record, end: *end, output, overlapping: Vec::new() });
+            }
+            End::Returned(..) | End::Unknown if record.access == Access::Write => unknown.push(record),
+            End::Returned(..) | End::Unknown | End::NoEffect => {}
+        }
+    }
+    known.sort_by_key(|operation| operation.end);
+    for index in 0..known.len() {
+        let first = known.partition_point(|other| other.end < known[index].record.start);
+        known[first..=index].iter_mut().for_each(|other| other.overlapping.push(index));
+    }
+    let (prefixes, seen, queue) = Default::default();
+    Search { known: &known, unknown: &unknown, prefixes, seen, queue, furthest: 0, steps: 0, memory: 0 }.run()
+}
+
+/// An operation that has returned.
+struct Known<'a, M: Model> {
+    record: &'a Record<M>,
+    end: i64,
+    output: &'a M::Output,
+    /// The known operations that are running when this one ends, itself first.
+    overlapping: Vec<usize>,
+}
+
+struct Search<'a, M: Model> {
+    /// In the order of their ends.
+    known: &'a [Known<'a, M>],
+    /// In the order of their starts.
+    unknown: &'a [&'a Record<M>],
+    prefixes: Vec<Prefix<M>>,
+    /// The indices of the prefixes, by the hash of their position and model.
+    seen: HashMap<u64, Vec<usize>>,
+    /// The choices left to try, each with its priority and the index of its prefix.
+    queue: BinaryHeap<(Reverse<usize>, usize, Choice)>,
+    /// The highest [`Position::next`] so far.
+    furthest: usize,
+    steps: usize,
+    memory: usize,
+}
+
+struct Prefix<M> {
+    position: Position,
+    model: M,
+    /// The unknown operations that have taken effect, in order.
+    used: Vec<usize>,
+    /// The cost of the choices since the last prefix that came further than all before it.
+    cost: usize,
+}
+
+/// The known operations of a prefix: all before `next`, and those in `early`.
+#[derive(Clone, Default, PartialEq, Hash)]
+struct Position {
+    next: usize,
+    /// Sorted.
+    early: Vec<usize>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Choice {
+    /// Each unknown operation that has this cost.
+    Unknown {
+        cost: usize,
+    },
+    Known {
+        index: usize,
+        cost: usize,
+    },
+}
+
+impl<M: Model> Search<'_, M> {
+    fn run(mut self) -> Outcome {
+        self.add(Prefix { position: Position::default(), model: M::default(), used: Vec::new(), cost: 0 });
+        while self.furthest < self.known.len() {
+            let Some((_, parent, choice)) = self.queue.pop() else {
+                return Outcome::Impossible { explained: self.furthest };
+            };
+            if self.steps > MAX_STEPS + self.allowance() || self.memory > MAX_MEMORY {
+                return Outcome::OutOfBudget;
+            }
+            match choice {
+                Choice::Known { index, cost } => self.try_known(parent, index, cost),
+                Choice::Unknown { cost } => self.try_unknown(parent, cost),
+            }
+        }
+        Outcome::Found
+    }
+
+    fn allowance(&self) -> usize {
+        FREE_PER_OPERATION * self.known.len()
+    }
+
+    fn try_known(&mut self, parent: usize, index: usize, cost: usize) {
+        let (parent, operation) = (&self.prefixes[parent], &self.known[index]);
+        let mut model = parent.model.clone();
+        self.steps += 1;
+        if model.apply(&operation.record.op) == *operation.output {
+            let mut position = parent.position.clone();
+            position.insert(index);
+            self.add(Prefix { position, model, used: parent.used.clone(), cost: parent.cost + cost });
+        }
+    }
+
+    fn try_unknown(&mut self, parent: usize, cost: usize) {
+        let candidates = self.unknown_candidates(&self.prefixes[parent]);
+        if let Some(cost) = candidates.iter().map(|(_, own)| *own).filter(|own| *own > cost).min() {
+            self.enqueue(parent, Choice::Unknown { cost });
+        }
+        for (index, _) in candidates.into_iter().filter(|(_, own)| *own == cost) {
+            let parent = &self.prefixes[parent];
+            let mut model = parent.model.clone();
+            self.steps += 1;
+            model.apply(&self.unknown[index].op);
+            if model != parent.model {
+                let (position, used) = (parent.position.clone(), [&parent.used[..], &[index]].concat());
+                self.add(Prefix { position, model, used, cost: parent.cost + cost });
+            }
+        }
+    }
+
+    /// The unknown operations that may come next, each with its cost. Recent ones are cheap. So is the successor of the last one
+    /// at the same client, because a link that was held delivers its requests together.
+    fn unknown_candidates(&self, prefix: &Prefix<M>) -> Vec<(usize, usize)> {
+        let started =
+            self.unknown.partition_point(|record| record.start < self.known[prefix.position.next].end);
+        let last = prefix.used.last().copied();
+        let mut successors = last.into_iter().flat_map(|last| {
+            (last + 1..started).filter(move |index| self.unknown[*index].client == self.unknown[last].client)
+        });
+        let successor = successors.find(|index| {
+            let mut model = prefix.model.clone();
+            model.apply(&self.unknown[*index].op);
+            model != prefix.model
+        });
+        let unused = (0..started).rev().filter(|index| !prefix.used.contains(index));
+        let cost =
+            |index, age: usize| if Some(index) == successor { 0 } else { 4 + 2 * age.ilog2() as usize };
+        unused.zip(1..).map(|(index, age)| (index, UNKNOWN_COST + cost(index, age))).collect()
+    }
+
+    /// Keeps a prefix and queues its choices, unless it is hopeless or redundant.
+    fn add(&mut self, mut prefix: Prefix<M>) {
+        self.take_reads(&mut prefix);
+        let Position { next, early } = &prefix.position;
+        let mut upcoming = (*next..self.known.len()).filter(|index| !early.contains(index)).take(LOOKAHEAD);
+        if !upcoming
+            .all(|index| prefix.model.may_return(&self.known[index].record.op, self.known[index].output))
+        {
+            return;
+        }
+        if *next > self.furthest {
+            (self.furthest, prefix.cost) = (*next, 0);
+        }
+        let Some(due) = self.known.get(*next) else { return };
+        let choices: Vec<_> =
+            due.overlapping.iter().copied().filter(|index| !early.contains(index)).collect();
+        let Some(id) = self.remember(prefix) else { return };
+        for (rank, index) in choices.into_iter().enumerate() {
+            self.enqueue(id, Choice::Known { index, cost: 2 * rank.min(1) });
+        }
+        self.enqueue(id, Choice::Unknown { cost: UNKNOWN_COST });
+    }
+
+    /// Adds all reads that fit now. They change nothing, so a later place cannot be better.
+    fn take_reads(&self, Prefix { position, model, .. }: &mut Prefix<M>) {
+        let fits = |Known { record, output, .. }: &Known<'_, M>| {
+            record.access == Access::Read && {
+                let mut after = model.clone();
+                after.apply(&record.op) == **output && after == *model
+            }
+        };
+        while let Some(due) = self.known.get(position.next)
+            && let Some(index) = due
+                .overlapping
+                .iter()
+                .find(|index| !position.early.contains(index) && fits(&self.known[**index]))
+        {
+            position.insert(*index);
+        }
+    }
+
+    /// Returns the index of the prefix. `None` if another one has reached the same state with a subset of its unknown operations,
+    /// and so can go on in all the same ways.
+    fn remember(&mut self, prefix: Prefix<M>) -> Option<usize> {
+        let mut hasher = CountingHasher::default();
+        (&prefix.position, &prefix.model).hash(&mut hasher);
+        let similar = self.seen.entry(hasher.finish()).or_default();
+        for other in similar.iter().map(|index| &self.prefixes[*index]) {
+            self.steps += 1;
+            let is_subset = other.used.iter().rev().all(|index| prefix.used.contains(index));
+            if is_subset && other.position == prefix.position && other.model == prefix.model {
+                return None;
+            }
+        }
+        similar.push(self.prefixes.len());
+        if self.prefixes.len() > self.allowance() {
+            self.memory += PREFIX_SIZE + hasher.bytes + size_of_val(&prefix.used[..]);
+        }
+        self.prefixes.push(prefix);
+        Some(self.prefixes.len() - 1)
+    }
+
+    fn enqueue(&mut self, id: usize, choice: Choice) {
+        let (Choice::Known { cost, .. } | Choice::Unknown { cost }) = choice;
+        let prefix = &self.prefixes[id];
+        let unexplained = self.known.len() - prefix.position.next;
+        self.queue.push((Reverse(unexplained + prefix.cost + cost), id, choice));
+    }
+}
+
+impl Position {
+    fn insert(&mut self, index: usize) {
+        self.early.insert(self.early.partition_point(|other| *other < index), index);
+        while self.early.first() == Some(&self.next) {
+            self.early.remove(0);
+            self.next += 1;
+        }
+    }
+}
+
+/// Also counts the bytes that it hashes, which estimates the size of any model in a way that repeats.
+#[derive(Default)]
+struct CountingHasher {
+    inner: DefaultHasher,
+    bytes: usize,
+}
+
+impl Hasher for CountingHasher {
+    fn write(&mut self, bytes: &[u8]) {
+        self.bytes += bytes.len();
+        self.inner.write(bytes);
+    }
+
+    fn finish(&self) -> u64 {
+        self.inner.finish()
+    }
+}

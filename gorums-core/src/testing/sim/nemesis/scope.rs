@@ -1,0 +1,114 @@
+//! Which links a fault of the network hits.
+
+use fastrand::Rng;
+
+use super::draw::weighted;
+use super::trigger::Cue;
+use crate::testing::sim::host::Host;
+use crate::testing::sim::script::{Sim, names};
+use crate::testing::sim::world::Role;
+
+/// How often a node that is cut from its peers still hears its clients, and so can give them outdated answers.
+const CLIENTS_SPARED_SHARE: f64 = 0.9;
+
+/// Directions of links.
+pub(super) struct Scope {
+    /// Each sender with its receiver.
+    pub(super) links: Vec<(Host, Host)>,
+    /// Such as `from node1 to node2, node3`.
+    pub(super) text: String,
+}
+
+#[derive(Clone, Copy)]
+enum Shape {
+    /// All links to the victim's peers.
+    Isolation,
+    /// All but one of them, so that a call reaches only a minority.
+    Minority,
+    /// The link of the message that has set off the fault.
+    Call,
+    Random,
+}
+
+impl Scope {
+    pub(super) fn one_way(senders: &[Host], receivers: &[Host]) -> Self {
+        let links = senders.iter().flat_map(|from| receivers.iter().map(|to| (from.clone(), to.clone())));
+        Self { links: links.collect(), text: format!("from {} to {}", names(senders), names(receivers)) }
+    }
+
+    pub(super) fn between(first: &[Host], second: &[Host]) -> Self {
+        let links = [Self::one_way(first, second).links, Self::one_way(second, first).links].concat();
+        Self { links, text: format!("between {} and {}", names(first), names(second)) }
+    }
+
+    /// All links between a node and the other nodes that it talks to. `None` if there are none.
+    pub(super) fn among_nodes(sim: &Sim, victim: &Host) -> Option<Self> {
+        let mut peers = sim.hosts();
+        peers.retain(|peer| {
+            peer.role != Role::Client && sim.world.activity.lock().have_talked(victim.id, peer.id)
+        });
+        (victim.role != Role::Client && !peers.is_empty())
+            .then(|| Self::between(std::slice::from_ref(victim), &peers))
+    }
+
+    /// Draws some links of the victim, in one direction or in both.
+    pub(super) fn draw(rng: &mut Rng, sim: &Sim, victim: &Host, cue: Option<&Cue>) -> Self {
+        let mut peers = sim.hosts();
+        peers.retain(|peer| peer != victim);
+        // A fault between hosts that never talk would be wasted.
+        if let Some(cue) = cue {
+            prefer(&mut peers, |peer| sim.world.activity.lock().have_talked(victim.id, peer.id));
+            return Self::around_call(rng, victim, peers, cue);
+        }
+        prefer(&mut peers, |peer| sim.world.state.lock().links.are_connected(victim.id, peer.id));
+        match rng.usize(0..4) {
+            0 => {}
+            1 if victim.role != Role::Client && peers.iter().any(|peer| peer.role != Role::Client) => {
+                peers.retain(|peer| peer.role != Role::Client);
+            }
+            1 | 2 => peers.retain(|_| rng.bool()),
+            _ => peers = rng.choice(peers).into_iter().collect(),
+        }
+        Self::directed(rng.usize(0..4), victim, &peers)
+    }
+
+    fn around_call(rng: &mut Rng, victim: &Host, mut peers: Vec<Host>, cue: &Cue) -> Self {
+        let shapes = [(6, Shape::Isolation), (2, Shape::Minority), (1, Shape::Call), (1, Shape::Random)];
+        // A client that reaches no node at all only waits.
+        let shapes_at_client =
+            [(1, Shape::Isolation), (6, Shape::Minority), (1, Shape::Call), (2, Shape::Random)];
+        let shape = *weighted(rng, if victim.role == Role::Client { &shapes_at_client } else { &shapes });
+        let (direction, spares_clients) = (rng.usize(0..6), rng.f64() < CLIENTS_SPARED_SHARE);
+        if spares_clients && matches!(shape, Shape::Isolation | Shape::Minority) {
+            prefer(&mut peers, |peer| peer.role != Role::Client);
+        }
+        // The other end of the call comes first.
+        rng.shuffle(&mut peers);
+        peers.sort_by_key(|peer| *peer != cue.caller && *peer != cue.server);
+        match shape {
+            Shape::Minority if peers.len() > 1 => drop(peers.remove(0)),
+            Shape::Isolation | Shape::Minority => {}
+            Shape::Call => peers.truncate(1),
+            Shape::Random => peers.retain(|_| rng.bool()),
+        }
+        peers.sort_by_key(|peer| peer.id);
+        Self::directed(direction, victim, &peers)
+    }
+
+    /// The direction 0 is from the victim, and 1 is towards it. All others stand for both.
+    fn directed(direction: usize, victim: &Host, peers: &[Host]) -> Self {
+        let own = std::slice::from_ref(victim);
+        match direction {
+            0 => Self::one_way(own, peers),
+            1 => Self::one_way(peers, own),
+            _ => Self::between(own, peers),
+        }
+    }
+}
+
+/// Keeps only the preferred hosts, unless there are none.
+pub(super) fn prefer(hosts: &mut Vec<Host>, is_preferred: impl Fn(&Host) -> bool) {
+    if hosts.iter().any(&is_preferred) {
+        hosts.retain(is_preferred);
+    }
+}

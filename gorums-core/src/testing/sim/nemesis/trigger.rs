@@ -1,0 +1,170 @@
+//! The events for which faults wait.
+//!
+//! The nemesis knows nothing about the protocol. But the messages of elections, recoveries and changes of membership are much
+//! rarer than those of normal work, so a fault that waits for a rare method tends to hit one of these.
+
+use std::time::Duration;
+
+use fastrand::Rng;
+use tokio::time::timeout;
+
+use super::draw::weighted;
+use crate::testing::sim::activity::{Action, STORAGE};
+use crate::testing::sim::host::Host;
+use crate::testing::sim::script::Sim;
+use crate::testing::sim::world::Role;
+
+/// A topic is rare if the most frequent method has so many times more actions.
+const RARITY: u64 = 4;
+/// After so many replies, clients have probably found a new leader.
+const SETTLING_REPLIES: usize = 8;
+
+/// Describes an event, in terms that fit any protocol.
+#[derive(Clone, Copy)]
+pub(super) struct Trigger {
+    topic: Topic,
+    stage: Stage,
+    /// How many matching events pass first. This reaches the reply that completes a larger quorum.
+    skips: usize,
+}
+
+#[derive(Clone, Copy)]
+enum Topic {
+    /// Any message between two nodes. If the nodes do not talk to one another, any event.
+    Internal,
+    /// The same, but only a message that is not [rare](RARITY). Its caller is probably the leader, if there is one.
+    Routine,
+    /// One of the topics so far, by this index modulo their number.
+    Drawn(usize),
+    /// The least frequent topic, and all others that are [rare](RARITY).
+    Rare,
+}
+
+/// How far a call has come.
+#[derive(Clone, Copy, PartialEq)]
+enum Stage {
+    RequestSent,
+    RequestReceived,
+    ReplySent,
+    ReplyReceived,
+}
+
+/// The event that has set off a fault. For work on a disk, both hosts are the same.
+#[derive(Clone)]
+pub(super) struct Cue {
+    pub(super) caller: Host,
+    pub(super) server: Host,
+    /// Such as `node1 receives the reply to Vote from node2`.
+    pub(super) text: String,
+}
+
+impl Trigger {
+    /// Draws a trigger for a system that works normally.
+    pub(super) fn first(rng: &mut Rng) -> Self {
+        let topics = [(3, Topic::Routine), (1, Topic::Drawn(rng.u16(..).into()))];
+        Self::draw(rng, &topics)
+    }
+
+    /// Catches the host that drives the normal work, while a reply to it is on its way.
+    pub(super) fn routine_reply() -> Self {
+        Self { topic: Topic::Routine, stage: Stage::ReplySent, skips: SETTLING_REPLIES }
+    }
+
+    /// Draws a trigger for a system that reacts to an earlier fault.
+    pub(super) fn follow_up(rng: &mut Rng) -> Self {
+        let topics = [(1, Topic::Internal), (2, Topic::Drawn(rng.u16(..).into())), (7, Topic::Rare)];
+        Self::draw(rng, &topics)
+    }
+
+    fn draw(rng: &mut Rng, topics: &[(u32, Topic)]) -> Self {
+        // The caller acts on replies, so most decisions fall at the last stage.
+        let stages = [
+            (2, Stage::RequestSent),
+            (1, Stage::RequestReceived),
+            (2, Stage::ReplySent),
+            (4, Stage::ReplyReceived),
+        ];
+        let skips = [(7, 0), (2, 1), (1, 2)];
+        Self { topic: *weighted(rng, topics), stage: *weighted(rng, &stages), skips: *weighted(rng, &skips) }
+    }
+
+    pub(super) fn on_any_topic(self) -> Self {
+        Self { topic: Topic::Internal, skips: 0, ..self }
+    }
+
+    /// Waits for the event at one of these hosts. `None` if it does not occur in time.
+    pub(super) async fn wait(self, sim: &Sim, hosts: &[Host], patience: Duration) -> Option<Cue> {
+        let (mut skips, nodes_talk) = (self.skips, nodes_talk(sim));
+        let event = sim.next_action(|action| {
+            if stage_of(action).is_some_and(|stage| stage != self.stage) || !self.has_topic(sim, action) {
+                return None;
+            }
+            let cue = Cue::of(sim, action)?;
+            let ends = [&cue.caller, &cue.server];
+            let is_external = nodes_talk && ends.iter().any(|host| host.role == Role::Client);
+            if is_external && matches!(self.topic, Topic::Internal | Topic::Routine)
+                || !ends.iter().any(|end| hosts.contains(end))
+            {
+                return None;
+            }
+            let is_due = skips == 0;
+            skips = skips.saturating_sub(1);
+            is_due.then_some(cue)
+        });
+        timeout(patience, event).await.ok()
+    }
+
+    fn has_topic(self, sim: &Sim, action: &Action) -> bool {
+        let topics = &sim.world.activity.lock().topics;
+        let own = topics[action.topic()];
+        let is_rare = topics.iter().any(|(name, other)| name != STORAGE && *other >= own * RARITY);
+        match self.topic {
+            Topic::Routine => !is_rare && action.topic() != STORAGE,
+            Topic::Internal => true,
+            Topic::Drawn(index) => {
+                topics.keys().nth(index % topics.len()).is_some_and(|name| name == action.topic())
+            }
+            Topic::Rare => is_rare || topics.values().all(|other| *other >= own),
+        }
+    }
+}
+
+impl Cue {
+    fn of(sim: &Sim, action: &Action) -> Option<Self> {
+        if let Action::Stored(id) = action {
+            let host = Host::new(&sim.world, *id);
+            return Some(Self {
+                text: format!("{host} works on its disk"),
+                caller: host.clone(),
+                server: host,
+            });
+        }
+        let message = sim.message_of(action)?;
+        let (from, to) = (message.from, message.to);
+        let method = message.method.rsplit('.').next().unwrap_or_default().escape_debug();
+        let prefix = if message.is_reply { "the reply to " } else { "" };
+        let text = if matches!(action, Action::Sent(_)) {
+            format!("{from} sends {to} {prefix}{method}")
+        } else {
+            format!("{to} receives {prefix}{method} from {from}")
+        };
+        let (caller, server) = if message.is_reply { (to, from) } else { (from, to) };
+        Some(Self { caller, server, text })
+    }
+}
+
+fn stage_of(action: &Action) -> Option<Stage> {
+    match action {
+        Action::Sent(message) => Some(if message.is_reply { Stage::ReplySent } else { Stage::RequestSent }),
+        Action::Received(message) => {
+            Some(if message.is_reply { Stage::ReplyReceived } else { Stage::RequestReceived })
+        }
+        Action::Stored(_) => None,
+    }
+}
+
+fn nodes_talk(sim: &Sim) -> bool {
+    let nodes: Vec<_> = sim.hosts().into_iter().filter(|host| host.role != Role::Client).collect();
+    let activity = sim.world.activity.lock();
+    nodes.iter().any(|one| nodes.iter().any(|other| activity.have_talked(one.id, other.id)))
+}

@@ -1,0 +1,87 @@
+//! What a sweep that has passed tells its user.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::io::Write;
+use std::time::Duration;
+
+use super::coverage::Coverage;
+use super::run::Run;
+
+/// The totals of a sweep in which all seeds have passed.
+#[derive(Clone, Debug, Default)]
+pub struct Report {
+    fingerprints: BTreeMap<u64, u64>,
+    counts: BTreeMap<String, u64>,
+    virtual_time: Duration,
+    pub(super) real_time: Duration,
+    pub(super) coverage: Coverage,
+}
+
+impl Report {
+    pub(super) fn add(&mut self, run: &Run) {
+        self.coverage.add(&run.coverage);
+        self.fingerprints.insert(run.seed, run.trace.fingerprint());
+        self.virtual_time += run.trace.now;
+        for (name, count) in &run.counts {
+            *self.counts.entry(name.clone()).or_default() += count;
+        }
+    }
+
+    /// Prints the summary and the warnings. The test harness hides `eprintln!` in a test that passes, so warnings and the summary of
+    /// a workload go to the standard error stream directly.
+    pub(super) fn print(&self, test: &str) {
+        let warnings: Vec<_> =
+            self.warnings().iter().map(|warning| format!("{test}: warning: {warning}\n")).collect();
+        let lines = format!("{test}: {}\n{}", self.summary(), warnings.concat());
+        if warnings.is_empty() && !self.coverage.has_workload() {
+            eprint!("{lines}");
+        } else {
+            // A closed stream is no reason to fail the test.
+            let _ = std::io::stderr().write_all(lines.as_bytes());
+        }
+    }
+
+    /// One line on what the sweep has exercised: seeds, time, faults and operations.
+    pub fn summary(&self) -> String {
+        let Self { virtual_time, real_time, coverage, .. } = self;
+        format!("{} seeds: {virtual_time:.0?} of virtual time in {real_time:.1?}; {coverage}", self.seeds())
+    }
+
+    /// The reasons why the sweep may prove less than it seems to, such as an empty or an undecided history.
+    pub fn warnings(&self) -> Vec<String> {
+        self.coverage.warnings()
+    }
+
+    /// How many seeds have run.
+    pub fn seeds(&self) -> u64 {
+        self.fingerprints.len() as u64
+    }
+
+    /// How often all runs together have [reached](super::reached) a state.
+    pub fn count(&self, state: &str) -> u64 {
+        self.counts.get(state).copied().unwrap_or(0)
+    }
+
+    /// The virtual time of all runs together.
+    pub fn virtual_time(&self) -> Duration {
+        self.virtual_time
+    }
+
+    /// How long the sweep took.
+    pub fn real_time(&self) -> Duration {
+        self.real_time
+    }
+
+    /// Each seed with the [fingerprint](super::Trace::fingerprint) of its trace, to compare the runs of two processes.
+    pub fn fingerprints(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
+        self.fingerprints.iter().map(|(seed, fingerprint)| (*seed, *fingerprint))
+    }
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.summary())?;
+        self.counts.iter().try_for_each(|(name, count)| write!(f, "\n{count:>9}  {name}"))
+    }
+}

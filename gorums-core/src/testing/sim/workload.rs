@@ -1,0 +1,191 @@
+//! A ready test: clients, faults, a history, and a calm phase that demands progress.
+
+mod client;
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::timeout;
+
+pub use self::client::Client;
+use self::client::{HABITS, Progress};
+use super::history::{History, Model};
+use super::host::Result;
+use super::nemesis::Nemesis;
+use super::script::Sim;
+use super::world::Problem;
+
+/// Time for about twenty bursts of faults, and for single faults that outlast the default timeout of a call.
+const DEFAULT_FAULTY_TIME: Duration = Duration::from_secs(15);
+/// With default settings, this is ample time to notice a dead connection, to back off, and to connect again.
+const DEFAULT_RECOVERY_TIME: Duration = Duration::from_secs(60);
+
+/// Tests a service against the [`Model`] `M`, with clients of different habits. Feature `linearizability`.
+///
+/// The clients run operations while a [`Nemesis`] causes faults. In the *calm phase* after that, each kind of operation has to
+/// succeed at each client that uses it. At the end of the run, the history has to be linearizable.
+///
+/// ```
+/// # use gorums_core as gorums;
+/// # use gorums::testing::sim::{Model, Sim, Workload};
+/// # #[derive(Clone, Debug)] enum Op { Read, Write(u64) }
+/// # #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)] struct Register;
+/// # impl Model for Register { type Op = Op; type Output = (); fn apply(&mut self, _: &Op) {} }
+/// # async fn execute(_: &gorums::Configuration, _: Op) -> Result<(), gorums::QuorumError> { Ok(()) }
+/// # async fn script(sim: Sim) {
+/// // .. add the nodes
+/// let workload = Workload::<Register>::new().read(|_| Op::Read).write(Op::Write);
+/// sim.workload(workload, async |client| {
+///     let nodes = client.host().configuration().connect_lazy()?;
+///     client.run(async |op| execute(&nodes, op).await).await
+/// })
+/// .await;
+/// # }
+/// ```
+#[must_use = "pass it to `Sim::workload`"]
+pub struct Workload<M: Model> {
+    reads: Vec<Generator<M>>,
+    writes: Vec<Generator<M>>,
+    clients: usize,
+    nemesis: Nemesis,
+    recovery_time: Duration,
+}
+
+/// Makes an operation of one kind from a unique number.
+type Generator<M> = Box<dyn Fn(u64) -> <M as Model>::Op>;
+
+impl<M: Model> Workload<M> {
+    /// Makes a workload of six clients, under all faults for 15 s. Add at least one kind of operation.
+    pub fn new() -> Self {
+        Self {
+            reads: Vec::new(),
+            writes: Vec::new(),
+            clients: HABITS.len(),
+            nemesis: Nemesis::during(DEFAULT_FAULTY_TIME),
+            recovery_time: DEFAULT_RECOVERY_TIME,
+        }
+    }
+
+    /// Adds a kind of operation that never changes the model. `make` gets a number as for [`write`](Self::write).
+    pub fn read(mut self, make: impl Fn(u64) -> M::Op + 'static) -> Self {
+        self.reads.push(Box::new(make));
+        self
+    }
+
+    /// Adds a kind of operation that may change the model. `make` gets the number of the operation, counted from 1 across all
+    /// clients. Write that number, so that each value tells where it came from. Draw keys with [`random`](super::random).
+    pub fn write(mut self, make: impl Fn(u64) -> M::Op + 'static) -> Self {
+        self.writes.push(Box::new(make));
+        self
+    }
+
+    /// Sets the number of clients. They take these habits in turn: mostly writes, only reads, does both, reads now and then,
+    /// does both now and then, and reads rarely. So with two clients, there is a single writer.
+    pub fn clients(mut self, count: usize) -> Self {
+        self.clients = count;
+        self
+    }
+
+    /// Sets the faults, and with them the time until the calm phase.
+    pub fn nemesis(mut self, nemesis: Nemesis) -> Self {
+        self.nemesis = nemesis;
+        self
+    }
+
+    /// Sets how long the calm phase may take. The default is 60 s.
+    pub fn recovery_time(mut self, limit: Duration) -> Self {
+        self.recovery_time = limit;
+        self
+    }
+}
+
+impl<M: Model> Default for Workload<M> {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl_debug! { Workload<M: Model>, |workload| clients = workload.clients, nemesis = workload.nemesis }
+
+/// The state that all clients of a workload share.
+struct Shared<M: Model> {
+    workload: Workload<M>,
+    history: History<M>,
+    is_calm: Cell<bool>,
+    last_client_id: Cell<u32>,
+    /// By the index of the client.
+    progress: RefCell<Vec<Progress>>,
+}
+
+impl Sim {
+    /// Runs a workload against the nodes that were added so far, and returns its history after the calm phase. Feature
+    /// `linearizability`.
+    ///
+    /// `program` runs on the host of each client. It connects, and then calls [`Client::run`]. The trace gets
+    /// [all details](Self::trace_details).
+    ///
+    /// # Panics
+    ///
+    /// If there is no node, no client or no kind of operation, and if it is the second workload of the run.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the clients may never stop.
+    pub async fn workload<M: Model>(
+        &self,
+        workload: Workload<M>,
+        program: impl AsyncFn(Client<M>) -> Result + 'static,
+    ) -> History<M> {
+        let (count, kinds) = (workload.clients, workload.reads.len() + workload.writes.len());
+        assert!(
+            !self.hosts().is_empty(),
+            "the workload has nothing to test: add the nodes before you await it"
+        );
+        assert!(count > 0, "the workload has no client: pass at least 1 to `Workload::clients`");
+        assert!(
+            kinds > 0,
+            "the workload has no operation: add some with `Workload::read` and `Workload::write`"
+        );
+        let is_first = self.world.state.lock().coverage.returned_under_faults.replace(0).is_none();
+        assert!(is_first, "a run can have only one workload: give the other one a simulation of its own");
+        self.trace_details();
+        let shared = Rc::new(Shared {
+            workload,
+            history: self.history(),
+            is_calm: Cell::new(false),
+            last_client_id: Cell::new(0),
+            progress: RefCell::new(vec![Progress::default(); count]),
+        });
+        let program = Rc::new(program);
+        let add_client = |index: usize| {
+            let (shared, program) = (shared.clone(), program.clone());
+            self.client(format!("client{}", index + 1), async move |host| {
+                program(Client::new(host, index, shared.clone())).await
+            })
+        };
+        let clients: Vec<_> = (0..count).map(add_client).collect();
+
+        self.nemesis(shared.workload.nemesis.clone().mostly_bursts()).await;
+        let returned = shared.history.returned();
+        self.world.state.lock().coverage.returned_under_faults = Some(returned);
+
+        self.world.announce("the calm phase begins");
+        shared.is_calm.set(true);
+        let limit = shared.workload.recovery_time;
+        // The progress of the clients tells whether they have made it.
+        let _ = timeout(limit, join_all(clients.iter().map(super::Host::finished))).await;
+        let progress = shared.progress.borrow();
+        let stuck = clients.iter().zip(&*progress).filter(|(_, progress)| !progress.is_done);
+        let lines: Vec<_> = stuck.map(|(host, progress)| format!("\n  {host} {progress}")).collect();
+        if !lines.is_empty() {
+            let text = format!(
+                "the service has not recovered within {limit:?} after the last fault:{}",
+                lines.concat()
+            );
+            self.world.fail(Problem::new("no recovery", text));
+        }
+        shared.history.clone()
+    }
+}

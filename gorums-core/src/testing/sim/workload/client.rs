@@ -1,0 +1,167 @@
+//! One client of a workload.
+
+use std::fmt;
+use std::rc::Rc;
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use super::{Generator, Shared};
+use crate::one_line::OneLine;
+use crate::testing::sim::history::{Access, Model, OperationError};
+use crate::testing::sim::host::{Host, Result};
+use crate::testing::sim::world::{chance, random};
+
+/// Writers soon get stuck at a node that has lost its quorum, so it takes a pure reader to see that node's stale answers.
+/// Clients that pause for long keep outdated knowledge, such as the old leader.
+pub(super) const HABITS: [Habit; 6] = [
+    Habit { write_share: 0.7, longest_pause_ms: 400 },
+    Habit { write_share: 0.0, longest_pause_ms: 200 },
+    Habit { write_share: 0.5, longest_pause_ms: 800 },
+    Habit { write_share: 0.0, longest_pause_ms: 2_000 },
+    Habit { write_share: 0.3, longest_pause_ms: 2_000 },
+    Habit { write_share: 0.0, longest_pause_ms: 3_000 },
+];
+/// How often a client goes on soon: after its last operation, and at each change of the faults.
+const HURRY_SHARE: f64 = 0.2;
+/// Less than a round trip.
+const SHORT_PAUSE_MS: u64 = 5;
+/// The longest pause after a failure in the calm phase. It lets one of several competing clients finish first.
+const LONGEST_BACKOFF_MS: u64 = 1_000;
+/// After so many failures in a row, a client only reads until the service is back. Each ambiguous write makes the check harder.
+const WRITE_ATTEMPTS: u32 = 2;
+
+#[derive(Clone, Copy)]
+pub(super) struct Habit {
+    write_share: f64,
+    longest_pause_ms: u64,
+}
+
+/// One client of a [`Workload`](super::Workload), as its program sees it.
+pub struct Client<M: Model> {
+    host: Host,
+    id: u32,
+    index: usize,
+    shared: Rc<Shared<M>>,
+}
+
+impl<M: Model> Client<M> {
+    pub(super) fn new(host: Host, index: usize, shared: Rc<Shared<M>>) -> Self {
+        shared.last_client_id.set(shared.last_client_id.get() + 1);
+        Self { host, id: shared.last_client_id.get(), index, shared }
+    }
+
+    /// The host on which the client runs.
+    pub fn host(&self) -> &Host {
+        &self.host
+    }
+
+    /// A number from 1 up that no other client has. After a crash, the client gets a new one.
+    pub fn id(&self) -> u32 {
+        self.id
+    }
+
+    /// Calls `execute` for one operation after the other, until the client has passed the calm phase. It never cancels one, and
+    /// records each as [`History::record`](crate::testing::sim::History::record) does.
+    ///
+    /// It always returns `Ok`, so that it can be the last expression of the program.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the outcome of the current operation is unknown.
+    pub async fn run<E: OperationError>(
+        &self,
+        mut execute: impl AsyncFnMut(M::Op) -> std::result::Result<M::Output, E>,
+    ) -> Result {
+        let (habit, workload) = (HABITS[self.index % HABITS.len()], &self.shared.workload);
+        let reads = &workload.reads[..];
+        let writes = if habit.write_share > 0.0 || reads.is_empty() { &workload.writes[..] } else { &[] };
+        let kinds = |access| if access == Access::Read { reads } else { writes };
+
+        let mut failures = 0;
+        while !self.shared.is_calm.get() {
+            let wants_write = !writes.is_empty() && failures < WRITE_ATTEMPTS && chance(habit.write_share);
+            let access = if wants_write || reads.is_empty() { Access::Write } else { Access::Read };
+            let make = &kinds(access)[random(..kinds(access).len() as u64) as usize];
+            failures = if self.attempt(make, access, &mut execute).await { 0 } else { failures + 1 };
+            let backs_off = reads.is_empty() && failures >= WRITE_ATTEMPTS;
+            if backs_off {
+                pause(LONGEST_BACKOFF_MS).await;
+            } else {
+                self.rest(habit).await;
+            }
+        }
+
+        // Reads come first, because a write would cover up lost data.
+        for access in [Access::Read, Access::Write, Access::Read] {
+            for make in kinds(access) {
+                while !self.attempt(make, access, &mut execute).await {
+                    pause(LONGEST_BACKOFF_MS).await;
+                }
+            }
+        }
+        self.update(|progress| progress.is_done = true);
+        Ok(())
+    }
+
+    /// Pauses between two operations. Operations cost real time, and show most when they follow one another closely, or when a fault
+    /// has just begun or ended. So pauses are long, but these moments often cut them short.
+    async fn rest(&self, habit: Habit) {
+        let alerted = async {
+            while !chance(HURRY_SHARE) && !self.shared.is_calm.get() {
+                self.host.world.faults_changed.notified().await;
+            }
+            pause(SHORT_PAUSE_MS).await;
+        };
+        let _ = timeout(Duration::from_millis(random(1..=habit.longest_pause_ms)), alerted).await;
+    }
+
+    /// Runs and records one operation, and returns whether it has succeeded.
+    async fn attempt<E: OperationError>(
+        &self,
+        make: &Generator<M>,
+        access: Access,
+        execute: &mut impl AsyncFnMut(M::Op) -> std::result::Result<M::Output, E>,
+    ) -> bool {
+        let history = &self.shared.history;
+        let op = make(history.len() as u64 + 1);
+        self.update(|progress| progress.operation = Some(format!("{op:?}")));
+        let invoked = history.invoke_as(op.clone(), access);
+        let result = execute(op).await;
+        invoked.finish(&result);
+        self.update(|progress| progress.error = result.as_ref().err().map(ToString::to_string));
+        result.is_ok()
+    }
+
+    fn update(&self, change: impl FnOnce(&mut Progress)) {
+        change(&mut self.shared.progress.borrow_mut()[self.index]);
+    }
+}
+
+impl_debug! { Client<M: Model>, |client| host = client.host, id = client.id }
+
+async fn pause(longest_ms: u64) {
+    sleep(Duration::from_millis(random(1..=longest_ms))).await;
+}
+
+/// How far a client has come.
+#[derive(Clone, Default)]
+pub(super) struct Progress {
+    pub(super) is_done: bool,
+    /// The last operation that has begun.
+    operation: Option<String>,
+    /// The error of the last operation that has ended.
+    error: Option<String>,
+}
+
+impl fmt::Display for Progress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (&self.operation, &self.error) {
+            (None, _) => f.write_str("has begun no operation: its program has to await `Client::run`"),
+            (Some(operation), None) => write!(f, "still waits for {}", OneLine(operation)),
+            (Some(operation), Some(error)) => {
+                write!(f, "still tries {}; last error: {}", OneLine(operation), OneLine(error))
+            }
+        }
+    }
+}

@@ -1,0 +1,205 @@
+//! Power, disks, clocks and the order of tasks.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use gorums::testing::Traffic;
+use gorums::testing::sim::{self, FaultKind, File, Host, Nemesis, Sim, Simulation};
+use gorums::{Configuration, QuorumErrorKind};
+use tokio::time::{Instant, sleep};
+
+use crate::register::{Bug, RegisterClient, Value, add_node};
+use crate::{MS, SECOND, once};
+
+pub fn idle_node(sim: &Sim, id: u32) -> Host {
+    sim.node(id, async |_| std::future::pending().await)
+}
+
+/// A host that is connected to all nodes.
+async fn caller(sim: &Sim, name: &str) -> (Host, Configuration) {
+    let host = sim.host(name, async |_| std::future::pending().await);
+    let builder = host.configuration();
+    let nodes = host.spawn(async { builder.connect().await }).await.unwrap().unwrap();
+    (host, nodes)
+}
+
+#[test]
+fn a_request_outlives_a_loss_of_power_but_not_a_crash() {
+    for (stop, expected) in [(Host::lose_power as fn(&Host), 7), (Host::crash, 0)] {
+        once(async move |sim| {
+            let node = add_node(&sim, 1, Bug::None);
+            let (writer, nodes) = caller(&sim, "writer").await;
+            sim.set_traffic(&writer, &node, Traffic::Delay(500 * MS));
+            writer.spawn(async move { nodes.write(Value { version: 1, number: 7 }).all().await });
+            let request = sim.sent(|message| message.method == "test.Register.Write").await;
+            assert_eq!((&request.to, request.is_reply), (&node, false));
+            stop(&request.from);
+            sleep(SECOND).await;
+            let (reader, nodes) = caller(&sim, "reader").await;
+            let value = reader.spawn(async move { nodes.read(()).all().await }).await.unwrap();
+            assert_eq!(value.unwrap().number, expected);
+        });
+    }
+}
+
+#[test]
+fn peers_notice_a_loss_of_power_only_after_the_next_start() {
+    once(async |sim| {
+        let node = add_node(&sim, 1, Bug::None);
+        sim.client("alice", async move |host| {
+            let nodes = host.configuration().timeout(SECOND).connect().await?;
+            node.lose_power();
+            assert_eq!(nodes.read(()).all().await.unwrap_err().kind(), QuorumErrorKind::DeadlineExceeded);
+            node.start();
+            nodes.read(()).all().await?;
+            Ok(())
+        });
+    });
+}
+
+#[test]
+fn a_script_can_hold_the_reply_to_a_request_that_it_has_awaited() {
+    once(async |sim| {
+        add_node(&sim, 1, Bug::None);
+        let (alice, nodes) = caller(&sim, "alice").await;
+        let read = alice.spawn(async move { nodes.read(()).all().await });
+        let request = sim.received(|_| true).await;
+        sim.set_traffic(&request.to, &request.from, Traffic::Hold);
+        sleep(SECOND).await;
+        assert!(!read.is_finished());
+        sim.heal();
+        assert!(sim.received(|_| true).await.is_reply && read.is_finished());
+    });
+}
+
+#[test]
+fn the_nemesis_crashes_a_host_between_two_blocking_jobs() {
+    Simulation::new().fixed_seeds(1..4).must_reach(["torn"]).check_repeats().run(async |sim| {
+        let is_torn = Arc::new(AtomicBool::new(false));
+        sim.node(1, async move |_| {
+            sim::count("torn", is_torn.load(Relaxed).into());
+            loop {
+                for state in [true, false] {
+                    let is_torn = is_torn.clone();
+                    tokio::task::spawn_blocking(move || is_torn.store(state, Relaxed)).await?;
+                }
+                sleep(40 * MS).await;
+            }
+        });
+        sim.nemesis(Nemesis::during(2 * SECOND).only([FaultKind::Crash])).await;
+    });
+}
+
+#[test]
+fn a_host_that_resumes_may_handle_the_later_request_first() {
+    Simulation::new().fixed_seeds(1..13).must_reach(["alice", "bob"]).run(async |sim| {
+        let node = add_node(&sim, 1, Bug::None);
+        let callers = [caller(&sim, "alice").await, caller(&sim, "bob").await];
+        let script = async {
+            sleep(100 * MS).await;
+            node.pause();
+            for (host, nodes) in callers {
+                host.spawn(async move { nodes.read(()).all().await });
+                sleep(100 * MS).await;
+            }
+            node.resume();
+            sim::reached(sim.received(|_| true).await.from.name());
+        };
+        tokio::join!(script, sim.nemesis(Nemesis::during(SECOND).only([FaultKind::Reorder])));
+    });
+}
+
+#[test]
+fn spawned_tasks_run_in_both_orders() {
+    Simulation::new().fixed_seeds(1..21).must_reach(["first", "second"]).run(async |_| {
+        let (sender, mut order) = tokio::sync::mpsc::unbounded_channel();
+        for (name, sender) in [("first", sender.clone()), ("second", sender)] {
+            sim::spawn(async move { sender.send(name) });
+        }
+        sim::reached(order.recv().await.unwrap());
+    });
+}
+
+#[test]
+fn the_monotonic_clock_runs_on_across_restarts() {
+    once(async |sim| {
+        let node = idle_node(&sim, 1);
+        let now = async || node.spawn(async { (Instant::now(), sim::elapsed()) }).await.unwrap();
+        for _ in 0..40 {
+            let before = now().await;
+            sleep(SECOND).await;
+            node.restart();
+            let after = now().await;
+            assert!(after.0 + before.1 >= before.0 + after.1, "{before:?} to {after:?}");
+        }
+    });
+}
+
+#[test]
+fn a_wall_clock_is_offset_and_drifts_across_a_restart() {
+    once(async |sim| {
+        let [right, wrong] = [1, 2].map(|id| idle_node(&sim, id));
+        wrong.clock().set_offset_ms(-500);
+        wrong.clock().set_drift_ppm(10_000);
+        wrong.restart();
+        sleep(10 * SECOND).await;
+        assert_eq!(right.clock().now(), wrong.clock().now() + 400 * MS);
+        wrong.clock().set_offset_ms(i64::MIN);
+        assert_eq!(wrong.clock().unix_time(), Duration::ZERO);
+    });
+}
+
+#[test]
+fn the_nemesis_skews_clocks_only_on_request_and_within_the_limit() {
+    for limit in [None, Some(50 * MS)] {
+        let report = Simulation::new().fixed_seeds(1..11).run(async move |sim| {
+            let clock = idle_node(&sim, 1).clock();
+            let start = clock.unix_time();
+            let error = || clock.unix_time().abs_diff(start + sim::elapsed());
+            let watch = async {
+                while sim::elapsed() < SECOND {
+                    assert!(error() <= limit.unwrap_or_default());
+                    sim::count("wrong", error().as_millis() as u64);
+                    sleep(10 * MS).await;
+                }
+            };
+            tokio::join!(
+                watch,
+                sim.nemesis(limit.into_iter().fold(Nemesis::during(SECOND), Nemesis::skew_clocks))
+            );
+            assert_eq!(error(), Duration::ZERO);
+        });
+        assert_eq!(report.count("wrong") > 0, limit.is_some());
+    }
+}
+
+#[test]
+fn a_crash_keeps_synced_writes_and_loses_or_tears_the_others_by_sectors() {
+    Simulation::new().fixed_seeds(1..2).must_reach(["aa", "ab", "ba", "bb"]).run(async |sim| {
+        let node = idle_node(&sim, 1);
+        for _ in 0..100 {
+            let (file, start) = (node.file("data"), sim::elapsed());
+            file.replace(&[b'a'; 1_024]).unwrap();
+            // The sync has begun before this write, and so does not cover it.
+            futures_util::future::try_join(file.sync(), async { file.write_at(0, &[b'b'; 1_024]) })
+                .await
+                .unwrap();
+            assert!(sim::elapsed() > start);
+            node.restart();
+            assert!(file.append(b"late").is_err());
+            let bytes = node.file("data").read().unwrap();
+            assert_eq!(bytes, [[bytes[0]; 512], [bytes[512]; 512]].concat());
+            sim::reached(&String::from_utf8_lossy(&bytes[511..513]));
+        }
+    });
+}
+
+#[test]
+fn a_file_refuses_offsets_beyond_its_limits() {
+    let file = File::with_bytes(b"abc".to_vec());
+    assert!(file.read_at(2, &mut [0; 2]).is_err());
+    assert!(file.write_at(u64::MAX, b"x").is_err() && file.set_len(1 << 40).is_err());
+    file.write_at(4, b"e").unwrap();
+    assert_eq!(file.read().unwrap(), b"abc\0e");
+}

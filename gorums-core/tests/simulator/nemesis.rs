@@ -1,0 +1,56 @@
+//! Which faults a nemesis draws, and when.
+
+use gorums::testing::sim::{self, FaultKind, Nemesis, Simulation};
+use tokio::time::sleep;
+
+use crate::machines::idle_node;
+use crate::register::{Bug, RegisterClient, Value, add_node};
+use crate::{MS, SECOND};
+
+fn restarts(nemesis: fn() -> Nemesis) -> u64 {
+    let report = Simulation::new().fixed_seeds(1..6).run(async move |sim| {
+        let node = idle_node(&sim, 1);
+        sim.nemesis(nemesis().mostly_bursts()).await;
+        assert!(node.is_up());
+        sim::count("restarts", u64::from(node.starts() - 1));
+    });
+    report.count("restarts")
+}
+
+#[test]
+fn a_longer_run_has_more_faults() {
+    let (short, long) = (restarts(|| Nemesis::during(4 * SECOND)), restarts(|| Nemesis::during(80 * SECOND)));
+    assert!(short > 0 && long > 5 * short, "{short} and {long}");
+}
+
+#[test]
+fn without_crashes_no_host_loses_power_either() {
+    assert_eq!(restarts(|| Nemesis::during(20 * SECOND).without(FaultKind::Crash)), 0);
+}
+
+/// A crash at a random time would hardly ever fall into the same millisecond as one of these replies.
+#[test]
+fn a_crash_just_after_a_reply_is_found_and_shrunk() {
+    let result = Simulation::new().fixed_seeds(1..51).try_run(async |sim| {
+        let node = add_node(&sim, 1, Bug::None);
+        sim.client("alice", async move |host| {
+            let nodes = host.configuration().timeout(100 * MS).connect_lazy()?;
+            while sim::elapsed() < 3 * SECOND {
+                for _ in 0..10 {
+                    let _ = nodes.read(()).all().await;
+                    sleep(10 * MS).await;
+                }
+                if nodes.write(Value::default()).all().await.is_ok() {
+                    let replied = sim::elapsed();
+                    node.on_crash(move || assert_ne!(sim::elapsed(), replied));
+                }
+            }
+            Ok(())
+        });
+        sim.nemesis(Nemesis::during(3 * SECOND).mostly_bursts()).await;
+    });
+    let failure = result.unwrap_err();
+    let last = failure.faults().last().unwrap();
+    assert!(last.contains("node1 is down, just as alice"), "{failure}");
+    assert!(failure.command().unwrap().contains("GORUMS_FAULTS="), "{failure}");
+}

@@ -1,0 +1,92 @@
+//! A workload fails a service that is dead, and other tests get a warning.
+
+use std::cell::RefCell;
+
+use gorums::testing::sim::{self, Failure, Model, Nemesis, Report, Simulation, Workload};
+use tokio::time::sleep;
+
+use crate::machines::idle_node;
+use crate::register::{Bug, OneCopy, Op, add_node, execute};
+use crate::{SECOND, one_seed};
+
+fn workload() -> Workload<OneCopy> {
+    Workload::new().read(|_| Op::Read).write(Op::Write).nemesis(Nemesis::during(2 * SECOND))
+}
+
+/// Tests a perfect register, whose operations have to pass `gate` first.
+fn behind(gate: impl AsyncFn(&Op) -> sim::Result + Copy + Send + Sync + 'static) -> Result<Report, Failure> {
+    one_seed().shrink(false).try_run(async move |sim| {
+        idle_node(&sim, 1);
+        let register = RefCell::new(OneCopy::default());
+        sim.workload(workload(), async move |client| {
+            client.run(async |op| gate(&op).await.map(|()| register.borrow_mut().apply(&op))).await
+        })
+        .await;
+    })
+}
+
+#[track_caller]
+fn assert_fails(result: Result<Report, Failure>, expected: &str) {
+    let failure = result.unwrap_err();
+    assert!(failure.reason().contains(expected), "{failure}");
+}
+
+#[test]
+fn a_correct_register_passes_and_repeats_while_clients_crash() {
+    let report = Simulation::new().seeds(2).check_repeats().run(async |sim| {
+        for id in 1..=3 {
+            add_node(&sim, id, Bug::None);
+        }
+        sim.workload(workload().nemesis(Nemesis::during(2 * SECOND).crash_clients()), async |client| {
+            let nodes = client.host().configuration().connect_lazy()?;
+            client.run(async |op| execute(&nodes, op, Bug::None).await).await
+        })
+        .await;
+    });
+    let summary = report.summary();
+    assert!(summary.contains(" Read, ") && summary.ends_with(" Write"), "{summary}");
+    assert!(report.warnings().is_empty());
+}
+
+#[test]
+fn each_kind_of_operation_has_to_succeed_after_the_faults() {
+    behind(async |_| Ok(())).unwrap();
+    let refuse_if = |refuses: bool| if refuses { Err("refused".into()) } else { Ok(()) };
+    assert_fails(
+        behind(async move |op| refuse_if(matches!(op, Op::Read))),
+        "still tries Read; last error: refused",
+    );
+    assert_fails(behind(async move |op| refuse_if(matches!(op, Op::Write(_)))), "client1 still tries Write");
+    assert_fails(behind(async move |_| refuse_if(sim::elapsed() > SECOND)), "has not recovered within 60s");
+    assert_fails(behind(async |_| std::future::pending().await), "client2 still waits for Read");
+    assert_fails(
+        behind(async move |_| refuse_if(sim::elapsed() < 3 * SECOND)),
+        "no operation has returned while",
+    );
+}
+
+#[test]
+fn a_program_has_to_run_its_client() {
+    let result = one_seed().shrink(false).try_run(async |sim| {
+        idle_node(&sim, 1);
+        sim.workload(workload(), async |_| Ok(())).await;
+    });
+    assert_fails(result, "has to await `Client::run`");
+}
+
+#[test]
+fn a_script_without_a_workload_gets_warnings() {
+    let report = one_seed().run(async |sim| {
+        sim.history::<OneCopy>();
+        sim.nemesis(Nemesis::during(SECOND)).await;
+    });
+    let warnings = report.warnings().join("\n");
+    assert!(warnings.contains("no host to hit") && warnings.contains("history is empty"), "{warnings}");
+    let report = one_seed().run(async |sim| {
+        let history = sim.history::<OneCopy>();
+        history.invoke(Op::Write(1)).failed("refused");
+        sleep(SECOND).await;
+        history.invoke(Op::Read).returned(0);
+    });
+    assert!(report.warnings()[0].starts_with("no Write has ever returned"));
+}
