@@ -5,12 +5,11 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::time::Duration;
 
 use common::testing::{MS, SECOND, report};
 use gorums::Configuration;
-use gorums::testing::sim::{Host, Result, Sim, Simulation, elapsed, random};
+use gorums::testing::sim::{self, Host, Result, Sim, Simulation, elapsed, random};
 use raft::testing::Simulated;
 use tokio::time::sleep;
 use tso::{Client, Clock, Error, Options, Phase, TsoNode};
@@ -80,12 +79,10 @@ fn one_bad_disk_or_clock_stops_nothing() {
             LONGEST_OUTAGE,
             elapsed() + LASTING_FAULT + MIXED_FAULTS + 2 * SECOND,
         );
-        let clocks = oracle.clocks.clone();
         let faults = oracle.cluster.machine_faults().with("a wrong clock", async move |host, lasts| {
-            let shift = &clocks[host.id().get() as usize - 1].0;
-            shift.store([YEAR_MS, -YEAR_MS, 5_000, -600_000][random(0..4) as usize], Relaxed);
+            host.clock().set_offset_ms([YEAR_MS, -YEAR_MS, 5_000, -600_000][random(0..4) as usize]);
             sleep(lasts).await;
-            shift.store(0, Relaxed);
+            host.clock().set_offset_ms(0);
         });
         sleep(Duration::from_millis(random(0..800))).await;
         faults.run(&sim, &victim, LASTING_FAULT, MIXED_FAULTS).await;
@@ -93,23 +90,18 @@ fn one_bad_disk_or_clock_stops_nothing() {
     report("bad disks and clocks", &totals.to_string());
 }
 
-/// The virtual time, and a shift in ms.
-#[derive(Default)]
-struct ShiftedClock(AtomicI64);
+struct HostClock(sim::Clock);
 
-impl Clock for ShiftedClock {
+impl Clock for HostClock {
     fn now_ms(&self) -> u64 {
-        true_ms().saturating_add_signed(self.0.load(Relaxed))
+        self.0.unix_time().as_millis() as u64
     }
-}
-
-fn true_ms() -> u64 {
-    50 * YEAR_MS.cast_unsigned() + elapsed().as_millis() as u64
 }
 
 struct Oracle {
     cluster: Rc<Simulated>,
-    clocks: [Arc<ShiftedClock>; 3],
+    /// The Unix time at which the oracle has started, with the run.
+    started: Duration,
     nodes: Rc<[RefCell<Option<TsoNode>>; 3]>,
     /// The timestamps that clients have got.
     granted: RefCell<BTreeSet<u64>>,
@@ -117,11 +109,11 @@ struct Oracle {
 
 impl Oracle {
     fn start(sim: &Sim) -> Rc<Self> {
-        let (clocks, nodes): ([Arc<ShiftedClock>; 3], Rc<[RefCell<_>; 3]>) = Default::default();
-        let (own_clocks, running) = (clocks.clone(), nodes.clone());
+        let nodes = Rc::<[RefCell<_>; 3]>::default();
+        let running = nodes.clone();
         let cluster = Simulated::start(sim, 3, async move |machine| {
             let (place, storage) = (machine.host().id().get() as usize - 1, machine.storage()?);
-            let (options, clock) = (Options::default(), own_clocks[place].clone());
+            let (options, clock) = (Options::default(), Arc::new(HostClock(machine.host().clock())));
             let node = TsoNode::start_with_clock(
                 machine.options(),
                 storage,
@@ -134,7 +126,12 @@ impl Oracle {
             running[place].replace(Some(node.clone()));
             machine.serve(node.raft(), node.add_services(machine.server(), false, false)).await
         });
-        Rc::new(Self { cluster, clocks, nodes, granted: RefCell::default() })
+        let started = cluster.hosts()[0].clock().unix_time();
+        Rc::new(Self { cluster, started, nodes, granted: RefCell::default() })
+    }
+
+    fn true_ms(&self) -> u64 {
+        (self.started + elapsed()).as_millis() as u64
     }
 
     /// Waits until a node serves, other than `not`.
@@ -165,13 +162,13 @@ impl Oracle {
 
     /// Gets timestamps. They have to be new, above all that any client had before, and near the true time.
     async fn get(&self, client: &Client, count: u32) -> std::result::Result<(), Error> {
-        let (before, asked_ms) = (self.granted.borrow().last().copied(), true_ms());
+        let (before, asked_ms) = (self.granted.borrow().last().copied(), self.true_ms());
         for stamp in client.get_batch(count).await?.iter() {
             assert!(Some(stamp.raw()) > before, "{stamp} after {before:?}");
             assert!(self.granted.borrow_mut().insert(stamp.raw()), "{stamp} was granted twice");
             // Each failover may skip a window.
             assert!(
-                (asked_ms - 2_000..true_ms() + 30_000).contains(&stamp.physical()),
+                (asked_ms - 2_000..self.true_ms() + 30_000).contains(&stamp.physical()),
                 "{stamp} at {asked_ms} ms"
             );
         }
