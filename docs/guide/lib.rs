@@ -51,6 +51,7 @@ mod pages {
         mount: "mount.md"
         mocks: "mocks.md"
         testing: "testing.md"
+        simulated_faults: "simulated-faults.md"
         load: "load.md"
         tuning: "tuning.md"
         protocols: "protocols.md"

@@ -11,13 +11,13 @@ use protocols::abd::{Client, RegisterServer, Replica, Tagged, Timestamp};
 use crate::{HEALED, impatient, pause};
 
 #[derive(Clone, Debug)]
-enum Op {
+pub enum Op {
     Read,
     Write(u64),
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-struct Register(u64);
+pub struct Register(u64);
 
 impl Model for Register {
     type Op = Op;

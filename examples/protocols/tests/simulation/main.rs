@@ -6,6 +6,7 @@
 mod abd;
 mod bracha;
 mod paxos;
+mod planted;
 
 use std::time::Duration;
 

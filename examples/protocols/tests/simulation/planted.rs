@@ -1,0 +1,64 @@
+//! Registers with well-known bugs, which the default workload has to find without a hint.
+
+mod abd;
+mod caspaxos;
+
+use std::fmt::Debug;
+use std::io;
+
+use gorums::testing::sim::{File, Sim, Simulation, Workload};
+
+use crate::abd::{Op, Register};
+
+/// A bug counts as missed after so many seeds.
+const SEEDS: u64 = 300;
+
+fn workload() -> Workload<Register> {
+    Workload::new().read(|_| Op::Read).write(Op::Write)
+}
+
+fn load<T: prost::Message + Default>(file: &File) -> io::Result<T> {
+    Ok(T::decode(&file.read()?[..])?)
+}
+
+/// Prints the first seed that finds each bug, and returns the bugs that none finds.
+fn missed<B: Copy + Debug + Send + Sync + 'static>(
+    bugs: &[B],
+    script: impl AsyncFn(Sim, Option<B>) + Copy + Send + Sync + 'static,
+) -> Vec<B> {
+    let is_missed = |bug: &B| {
+        let (bug, simulation) = (*bug, Simulation::new().fixed_seeds(1..SEEDS + 1).shrink(false));
+        let Err(failure) = simulation.try_run(async move |sim| script(sim, Some(bug)).await) else {
+            return true;
+        };
+        assert!(failure.reason().contains("not linearizable"), "{bug:?}: {failure}");
+        eprintln!("{bug:?}: seed {}", failure.seed().unwrap());
+        false
+    };
+    bugs.iter().copied().filter(is_missed).collect()
+}
+
+#[test]
+fn the_registers_pass_without_their_bugs() {
+    Simulation::new().seeds(1).run(async |sim| abd::script(sim, None).await);
+    Simulation::new().seeds(1).run(async |sim| caspaxos::script(sim, None).await);
+}
+
+#[test]
+fn a_missing_sync_is_found() {
+    assert_eq!(missed(&[caspaxos::Bug::AcceptNotSynced], caspaxos::script), []);
+}
+
+#[test]
+#[ignore = "takes minutes; run it with GORUMS_SOAK=1 and --include-ignored"]
+fn all_but_the_hard_bugs_are_found() {
+    if std::env::var_os("GORUMS_SOAK").is_none() {
+        return eprintln!("skipped without GORUMS_SOAK=1");
+    }
+    assert_eq!(missed(abd::BUGS, abd::script), []);
+    assert_eq!(missed(caspaxos::BUGS, caspaxos::script), []);
+    eprintln!(
+        "missed: {:?}",
+        (missed(abd::HARD_BUGS, abd::script), missed(caspaxos::HARD_BUGS, caspaxos::script))
+    );
+}

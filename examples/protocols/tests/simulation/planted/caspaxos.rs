@@ -1,0 +1,168 @@
+//! A register that runs one round of Paxos for each operation, with one bug at a time.
+
+use gorums::quorum::{QuorumRule, Successes, majority};
+use gorums::testing::sim::{File, Sim};
+use gorums::{Configuration, QuorumError, Server};
+use prost::Message;
+use protocols::paxos::{Acceptor, AcceptorClient, AcceptorServer, Ballot, Promise, Proposal, Refusal};
+use tokio::sync::Mutex;
+
+use super::{load, workload};
+use crate::abd::Op;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Bug {
+    PromiseNotSynced,
+    AcceptNotSynced,
+    AcceptIgnoresPromise,
+    /// Accepting a ballot does not raise the promise to it.
+    AcceptKeepsPromise,
+    BallotWithoutProposer,
+    /// A proposer adopts the value of any promise, and not that of the latest ballot.
+    AnyValueAdopted,
+    ReadSkipsAccept,
+    /// A write that may have taken effect is tried again.
+    AmbiguousWriteRetried,
+}
+
+pub const BUGS: &[Bug] = &[
+    Bug::PromiseNotSynced,
+    Bug::AcceptNotSynced,
+    Bug::AcceptIgnoresPromise,
+    Bug::BallotWithoutProposer,
+    Bug::AnyValueAdopted,
+    Bug::ReadSkipsAccept,
+    Bug::AmbiguousWriteRetried,
+];
+pub const HARD_BUGS: &[Bug] = &[Bug::AcceptKeepsPromise];
+
+pub async fn script(sim: Sim, bug: Option<Bug>) {
+    for id in 1..=3 {
+        sim.node(id, async move |host| {
+            let node = Node { file: Mutex::new(host.file("acceptor")), bug };
+            host.serve(Server::builder().add_service(AcceptorServer::new(node))).await
+        });
+    }
+    sim.workload(workload(), async move |client| {
+        let nodes = client.host().configuration().connect_lazy()?;
+        let proposer = if bug == Some(Bug::BallotWithoutProposer) { 0 } else { client.id() };
+        let mut own = Proposer { nodes, ballot: Ballot { round: 0, proposer }, bug };
+        client.run(async |op| own.execute(&op).await).await
+    })
+    .await;
+}
+
+#[derive(Clone, prost::Message)]
+struct Stored {
+    #[prost(message, required, tag = "1")]
+    promised: Ballot,
+    #[prost(message, optional, tag = "2")]
+    accepted: Option<Proposal>,
+}
+
+struct Node {
+    /// Locked during a sync, so that no reply depends on a state that may still be lost.
+    file: Mutex<File>,
+    bug: Option<Bug>,
+}
+
+impl Node {
+    /// Leaves out the sync if the node has the bug `skips_sync`.
+    async fn save(&self, file: &File, stored: &Stored, skips_sync: Bug) {
+        file.replace(&stored.encode_to_vec()).unwrap();
+        if self.bug != Some(skips_sync) {
+            file.sync().await.unwrap();
+        }
+    }
+}
+
+impl Acceptor for Node {
+    async fn prepare(&self, ballot: Ballot) -> Result<Promise, Refusal> {
+        let file = self.file.lock().await;
+        let Stored { promised, accepted } = load(&file).unwrap();
+        if ballot < promised {
+            return Err(Refusal { promised });
+        }
+        self.save(&file, &Stored { promised: ballot, accepted }, Bug::PromiseNotSynced).await;
+        Ok(Promise { accepted })
+    }
+
+    async fn accept(&self, ballot: Ballot, value: u64) -> Result<(), Refusal> {
+        let file = self.file.lock().await;
+        let Stored { promised, .. } = load(&file).unwrap();
+        if ballot < promised && self.bug != Some(Bug::AcceptIgnoresPromise) {
+            return Err(Refusal { promised });
+        }
+        let promised =
+            if self.bug == Some(Bug::AcceptKeepsPromise) { promised } else { promised.max(ballot) };
+        self.save(
+            &file,
+            &Stored { promised, accepted: Some(Proposal { ballot, value }) },
+            Bug::AcceptNotSynced,
+        )
+        .await;
+        Ok(())
+    }
+}
+
+struct Proposer {
+    nodes: Configuration,
+    ballot: Ballot,
+    bug: Option<Bug>,
+}
+
+impl Proposer {
+    /// Tries twice, because the first ballot is usually outdated.
+    async fn execute(&mut self, op: &Op) -> Result<u64, Failed> {
+        match self.attempt(op).await {
+            Err(failed) if !failed.has_proposed => self.attempt(op).await,
+            Err(failed) if self.bug == Some(Bug::AmbiguousWriteRetried) => {
+                self.attempt(op).await.or(Err(failed))
+            }
+            result => result,
+        }
+    }
+
+    async fn attempt(&mut self, op: &Op) -> Result<u64, Failed> {
+        self.ballot.round += 1;
+        let (ballot, bug) = (self.ballot, self.bug);
+        let adopt = move |promises: Successes<Promise>| {
+            let mut accepted = promises.into_iter().filter_map(|(_, promise)| promise.accepted);
+            if bug == Some(Bug::AnyValueAdopted) {
+                accepted.next()
+            } else {
+                accepted.max_by_key(|old| old.ballot)
+            }
+        };
+        let adopted = self.nodes.prepare(ballot).decide(majority().map(adopt)).await;
+        let current = adopted.map_err(|error| self.fail(error, false))?.map_or(0, |proposal| proposal.value);
+        let value = match op {
+            Op::Read if bug == Some(Bug::ReadSkipsAccept) => return Ok(current),
+            Op::Read => current,
+            Op::Write(value) => *value,
+        };
+        let accepted = self.nodes.accept(ballot, value).majority().await;
+        accepted.map(|()| value).map_err(|error| self.fail(error, true))
+    }
+
+    /// Learns which round the next ballot has to beat.
+    fn fail(&mut self, error: QuorumError, has_proposed: bool) -> Failed {
+        let rounds = error.service_errors::<Refusal>().map(|(_, refusal)| refusal.promised.round);
+        self.ballot.round = rounds.fold(self.ballot.round, u64::max);
+        Failed { error, has_proposed }
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("{error}")]
+struct Failed {
+    error: QuorumError,
+    /// It has failed in the second phase. The first one changes no value.
+    has_proposed: bool,
+}
+
+impl gorums::testing::sim::OperationError for Failed {
+    fn is_ambiguous(&self) -> bool {
+        self.has_proposed
+    }
+}
