@@ -77,10 +77,14 @@ impl<Req, Resp> Description<Req, Resp> {
         self
     }
 
-    /// Encodes the requests for all nodes, for a call that sends some of them later.
-    pub(super) fn prepare_requests(&self, overrides: &[Override<Req>]) -> PreparedRequests {
+    /// Encodes the requests for all nodes, for a call that sends some of them later. They take the call's metadata along.
+    pub(super) fn prepare_requests(
+        &mut self,
+        has_local: bool,
+        overrides: &[Override<Req>],
+    ) -> PreparedRequests {
         let codec = &self.method.request;
-        let has_local = self.targets.iter().any(|node| node.channel().is_local());
+        let metadata = self.options.metadata.take();
         let prepare = |node_override: Option<&Override<Req>>| {
             if node_override.is_some_and(|node_override| node_override.skipped) {
                 return Err(Fault::unsent(NodeErrorKind::Skipped, None));
@@ -95,6 +99,7 @@ impl<Req, Resp> Description<Req, Resp> {
             .map(|node_override| (!node_override.is_unchanged()).then(|| prepare(Some(node_override))));
         PreparedRequests {
             template: self.request_template(),
+            metadata,
             shared_request: prepare(None),
             overrides: overrides.collect(),
         }

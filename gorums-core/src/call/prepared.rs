@@ -12,6 +12,7 @@ use crate::link::ids::Target;
 
 pub(super) struct PreparedRequests {
     pub(super) template: Template,
+    pub(super) metadata: Option<Box<MetadataMap>>,
     pub(super) shared_request: Result<Prepared, Fault>,
     /// For each target, the request that interceptors have made for it, if any. Empty if the call has no interceptors.
     pub(super) overrides: Vec<Option<Result<Prepared, Fault>>>,
@@ -22,6 +23,7 @@ pub(super) struct Prepared {
     pub(super) encoded: Bytes,
     /// The unencoded request, kept only if one of the nodes is in this process.
     pub(super) local_payload: Option<Payload>,
+    /// Replaces the metadata of the call.
     pub(super) metadata: Option<Box<MetadataMap>>,
 }
 
@@ -51,7 +53,8 @@ impl PreparedRequests {
             Ok(request) => request,
             Err(fault) => return node.channel().fail(id, fault.clone()),
         };
-        let (timing, metadata) = (Timing::new(flight.deadline(), now), metadata.as_deref());
+        let (timing, metadata) =
+            (Timing::new(flight.deadline(), now), metadata.as_deref().or(self.metadata.as_deref()));
         let outline = self.template.envelope_outline(id, timing, metadata);
         let body = if let Some(payload) = local.as_ref().filter(|_| node.channel().is_local()) {
             self.template.local_body(payload.clone(), timing, metadata, outline.encoded_len(encoded.len()))

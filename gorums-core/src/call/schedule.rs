@@ -22,7 +22,7 @@ pub(super) enum Schedule {
 impl Schedule {
     /// Returns the next reply, skipping failures that will be retried. If no reply is ready, sends the stages, retries
     /// or chunks that are due.
-    #[cold]
+    #[inline(never)]
     pub(super) fn poll_reply_or_send_due(
         &mut self,
         flight: &mut Flight,

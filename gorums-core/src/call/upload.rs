@@ -209,7 +209,8 @@ impl<Resp> UnstartedUpload<Resp> {
     /// Sends the opening requests. The chunks follow while the call is polled.
     fn start(&mut self, patience: Option<Duration>) -> Replies<Resp> {
         let overrides = self.description.prepare();
-        let (requests, now) = (self.description.prepare_requests(&overrides), Instant::now());
+        let has_local = self.description.targets.has_local_node();
+        let (requests, now) = (self.description.prepare_requests(has_local, &overrides), Instant::now());
         let mut call = self.description.register(Kind::Upload, Mode::Each, now, |_| {});
         if let Some((id, chunks)) = call.flight.id().zip(self.chunks.take()) {
             for target in Target::all(call.flight.node_count()) {

@@ -39,6 +39,8 @@ pub(crate) struct RawReply {
 pub(crate) enum Mode {
     /// One reply from each target; the caller is woken for each.
     Each,
+    /// Like `Each`, but the caller is first woken by a failure, or once this many replies have arrived.
+    EachAfter(usize),
     /// One reply from each target; the caller is woken once, when the tally is decided.
     Counted(Tally),
     /// No replies: a request ends when it is handed to the transport. The caller is woken when a quorum of requests was handed over, or all
@@ -303,7 +305,7 @@ impl Entry {
     /// Wakes the caller for each further reply, because it reads the stragglers of a call that has succeeded.
     pub(crate) fn begin_reading_stragglers(&mut self) {
         self.has_succeeded = true;
-        if matches!(self.mode, Mode::Counted(_)) {
+        if matches!(self.mode, Mode::Counted(_) | Mode::EachAfter(_)) {
             self.mode = Mode::Each;
         }
     }
@@ -340,7 +342,7 @@ impl Entry {
     }
 
     /// Takes an answer of a node. It is ignored unless the request was sent and has not ended.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn deliver(&mut self, target: Target, incoming: Incoming, now: Instant) -> EntryUpdate {
         if !matches!(self.progress(target), Progress::Sent(_)) {
             return EntryUpdate::default();
@@ -397,6 +399,7 @@ impl Entry {
             || match &self.mode {
                 Mode::Counted(tally) => tally.outcome() != Outcome::Pending,
                 Mode::Handover(tally) => tally.outcome() == Outcome::Reached,
+                Mode::EachAfter(_) => false,
                 Mode::Each | Mode::Streaming { .. } => !self.unread_replies.is_empty(),
             }
     }
@@ -430,8 +433,11 @@ impl Entry {
             Err(fault) => self.record_fault(target, fault),
         };
         self.end_request(target, end);
-        if let Mode::Counted(tally) | Mode::Handover(tally) = &mut self.mode {
-            tally.count(result.is_ok());
+        match &mut self.mode {
+            Mode::Counted(tally) | Mode::Handover(tally) => tally.count(result.is_ok()),
+            Mode::EachAfter(missing @ 2..) if result.is_ok() => *missing -= 1,
+            Mode::EachAfter(_) => self.mode = Mode::Each,
+            Mode::Each | Mode::Streaming { .. } => {}
         }
         self.unread_replies.push_back(RawReply { target, result });
         EntryUpdate {

@@ -136,6 +136,11 @@ impl Targets {
         }
     }
 
+    /// Whether one of the nodes is this process itself.
+    pub(crate) fn has_local_node(&self) -> bool {
+        self.iter().any(|node| node.channel().is_local())
+    }
+
     #[inline]
     pub(crate) fn len(&self) -> usize {
         self.nodes().len()
