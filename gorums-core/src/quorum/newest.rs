@@ -2,6 +2,7 @@
 //!
 //! After "Sharing Memory Robustly in Message-Passing Systems" (Attiya, Bar-Noy, Dolev, JACM 1995).
 
+use std::cmp::Reverse;
 use std::fmt;
 
 use crate::error::NodeError;
@@ -228,7 +229,13 @@ impl<Resp: Versioned> QuorumRule<Resp> for NewestReply<Resp> {
     }
 
     fn output(self) -> Option<Resp> {
-        self.rule.output().map(|newest| newest.value)
+        // Of equal replies, the first is returned.
+        self.rule
+            .gather
+            .output()?
+            .into_iter()
+            .map(|(_, reply)| reply)
+            .min_by_key(|reply| Reverse(reply.version()))
     }
 
     fn counts(&self) -> Option<Quorum> {

@@ -1,20 +1,25 @@
 //! The nodes of a call: which of them may still reply, and which might at another attempt.
 
+use smallvec::SmallVec;
+
 use crate::error::{ErrorClass, NodeError};
 use crate::id::NodeId;
+
+/// Ids that need no allocation for the usual sizes of a configuration.
+type NodeIds = SmallVec<[NodeId; 7]>;
 
 /// Counts each node once, and ignores nodes that are not in the call.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Outstanding {
-    nodes: Vec<NodeId>,
-    left: Vec<NodeId>,
+    nodes: NodeIds,
+    left: NodeIds,
     failed: Vec<(NodeId, ErrorClass)>,
 }
 
 impl Outstanding {
     pub(super) fn begin(&mut self, nodes: &[NodeId]) {
-        self.nodes = nodes.to_vec();
-        self.left = nodes.to_vec();
+        self.nodes = NodeIds::from_slice(nodes);
+        self.left = NodeIds::from_slice(nodes);
         self.failed.clear();
     }
 
