@@ -1,10 +1,13 @@
 //! The functions of [`each`](crate::Each) that keep running for one node after their calls have succeeded.
 
 use std::collections::BTreeSet;
+use std::task::Waker;
 
-use super::budget::Load;
+use tokio::time::Instant;
+
+use super::budget::{Event, Load};
 use super::timer::SharedBacklog;
-use super::{Backlog, Work};
+use super::{Backlog, Detach, Waits, Work};
 
 pub(crate) type EachStragglers = SharedBacklog<Functions>;
 
@@ -19,19 +22,29 @@ pub(crate) struct Functions {
     /// The `max_stragglers` of the latest call.
     limit: usize,
     /// The functions that have had no room yet.
-    pub(crate) without_room: BTreeSet<FunctionId>,
+    without_room: BTreeSet<FunctionId>,
     last_id: FunctionId,
 }
 
-impl Functions {
-    /// Numbers a function whose call allows `limit` stragglers.
-    pub(crate) fn next_id(&mut self, limit: usize) -> FunctionId {
-        (self.last_id, self.limit) = (FunctionId(self.last_id.0 + 1), limit);
-        self.last_id
-    }
-}
-
 impl Backlog<Functions> {
+    /// Adds a function whose call allows `limit` stragglers, and began at `started`.
+    pub(crate) fn add(&mut self, limit: usize, started: Instant, now: Instant) -> (FunctionId, Detach) {
+        let id = FunctionId(self.work.last_id.0 + 1);
+        (self.work.last_id, self.work.limit) = (id, limit);
+        let outcome =
+            self.detach(id, Waits::UnlessLagging, Waker::noop(), Event::Added { work: 1, started }, now);
+        self.work.without_room.extend((outcome == Detach::Blocked).then_some(id));
+        (id, outcome)
+    }
+
+    /// Asks again for room for a function that was blocked. If there is still none, `caller` is woken when there is.
+    pub(crate) fn retry(&mut self, id: FunctionId, caller: &Waker, now: Instant) -> Detach {
+        if !self.work.without_room.contains(&id) {
+            return Detach::Accepted;
+        }
+        self.detach(id, Waits::UnlessLagging, caller, Event::Other, now)
+    }
+
     /// Removes a function that has ended or was dropped. Its place goes to the first call in line, whatever limit that call has.
     pub(crate) fn remove(&mut self, id: FunctionId) {
         if self.work.without_room.remove(&id) {

@@ -5,9 +5,9 @@ use std::task::Waker;
 
 use tokio::time::Instant;
 
+use crate::backlog::Detach;
 use crate::backlog::budget::{Event, Tolerance};
 use crate::backlog::functions::FunctionId;
-use crate::backlog::{Detach, Waits};
 use crate::call::stage::Rank;
 use crate::error::{Fault, NodeError};
 use crate::id::NodeId;
@@ -79,11 +79,7 @@ impl Peer {
         let (id, outcome) = self.counters().each_stragglers.change(|backlog, now| {
             backlog.set_node(self.id(), self.counters().round_trip());
             backlog.budget.set_tolerance(Tolerance::FUNCTIONS.or_short_pauses(short_pauses));
-            let (id, added) =
-                (backlog.work.next_id(max_stragglers), Event::Added { work: 1, started: call_started });
-            let outcome = backlog.detach(id, Waits::UnlessLagging, Waker::noop(), added, now);
-            backlog.work.without_room.extend((outcome == Detach::Blocked).then_some(id));
-            (id, outcome)
+            backlog.add(max_stragglers, call_started, now)
         });
         let is_granted = outcome == Detach::Accepted;
         (outcome != Detach::Dropped).then(|| StragglerPermit {
@@ -116,13 +112,7 @@ impl StragglerPermit {
         if self.is_granted {
             return Detach::Accepted;
         }
-        self.peer.counters().each_stragglers.change(|backlog, now| {
-            if backlog.work.without_room.contains(&self.id) {
-                backlog.detach(self.id, Waits::UnlessLagging, caller, Event::Other, now)
-            } else {
-                Detach::Accepted
-            }
-        })
+        self.peer.counters().each_stragglers.change(|backlog, now| backlog.retry(self.id, caller, now))
     }
 
     /// Releases the permit because its function has ended. A success refills the node's wait budget.

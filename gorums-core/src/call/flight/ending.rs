@@ -116,7 +116,7 @@ impl Flight {
                 *unread = (entry.take_replies(), entry.take_replaced_count());
             }
             // The common case: every node that was asked has replied.
-            if goes_on
+            if (goes_on || self.unasked_targets.is_empty())
                 && !is_closing
                 && self.kind == Kind::Unary
                 && entry.count_without_reply() == self.unasked_targets.len()
