@@ -145,7 +145,12 @@ fn a_call_ends_once_and_its_caller_hears_of_it() {
             let client = client.clone();
             move || {
                 let lost = Fault::sent(NodeErrorKind::ConnectionLost, None);
-                client.pool().pending().fail_sent(client.channel().ordinal(), FIRST_STREAM, &lost);
+                client.pool().pending().fail_sent(
+                    &client.pool().pending().all_calls(),
+                    client.channel().ordinal(),
+                    FIRST_STREAM,
+                    &lost,
+                );
             }
         });
         let reply = client.reply(id).unwrap();
@@ -214,10 +219,20 @@ fn detaching_a_stream_leaves_the_next_one_alone() {
             let client = client.clone();
             move || {
                 let lost = Fault::sent(NodeErrorKind::ConnectionLost, None);
-                client.pool().pending().fail_sent(client.channel().ordinal(), FIRST_STREAM, &lost);
+                client.pool().pending().fail_sent(
+                    &client.pool().pending().all_calls(),
+                    client.channel().ordinal(),
+                    FIRST_STREAM,
+                    &lost,
+                );
                 let next = client.take().unwrap();
                 client.sent(next.id, SECOND_STREAM);
-                client.pool().pending().fail_sent(client.channel().ordinal(), FIRST_STREAM, &lost);
+                client.pool().pending().fail_sent(
+                    &client.pool().pending().all_calls(),
+                    client.channel().ordinal(),
+                    FIRST_STREAM,
+                    &lost,
+                );
             }
         });
         client.give_up(old);

@@ -13,7 +13,7 @@ use crate::codec::payload::Payload;
 use crate::error::{Fault, NodeErrorKind, Source};
 use crate::id::MessageId;
 use crate::link::calls::entry::Incoming;
-use crate::link::calls::pending::LateAnswer;
+use crate::link::calls::pending::{LateAnswer, SentCalls};
 use crate::link::ids::{Epoch, Place};
 use crate::link::queue::{Awaits, Holder, Outgoing, Push};
 use crate::link::stream::outbox::Outbox;
@@ -184,11 +184,8 @@ impl Channel {
     }
 
     /// Fails the unanswered requests of the stream `epoch`, which has ended.
-    pub(crate) fn fail_sent(&self, epoch: Epoch, fault: &Fault) {
-        // Skip the scan of the whole table if no call is in flight.
-        if self.pool.pending().calls_in_flight() > 0 {
-            self.pool.pending().fail_sent(self.ordinal, epoch, fault);
-        }
+    pub(crate) fn fail_sent(&self, calls: &SentCalls, epoch: Epoch, fault: &Fault) {
+        self.pool.pending().fail_sent(calls, self.ordinal, epoch, fault);
         let missed = self.endpoint.ledger().end_stream(self.ordinal, epoch);
         if !missed.is_empty() {
             tracing::debug!(node = %self.id(), missed = missed.len(), "stream ended before the node confirmed its stragglers");

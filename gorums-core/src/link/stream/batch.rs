@@ -7,10 +7,11 @@ use bytes::{Buf, Bytes, BytesMut};
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
+use crate::link::calls::pending::SentCalls;
 use crate::link::channel::Channel;
 use crate::link::ids::Epoch;
 use crate::link::queue::{Body, MAX_SCRATCH_PAYLOAD_LEN, Outgoing, wake_all};
-use crate::link::stream::resend::{self, ResendBuffer};
+use crate::link::stream::resend::{self, ResendBuffer, Unanswered};
 use crate::wire;
 
 /// How many more digits the timeout of a request may have when it is written than when it was queued.
@@ -27,6 +28,7 @@ pub(crate) struct Batch {
     /// reused.
     dequeued_requests: VecDeque<Outgoing>,
     resend_buffer: ResendBuffer,
+    sent_calls: SentCalls,
 }
 
 impl Batch {
@@ -37,6 +39,7 @@ impl Batch {
             len: 0,
             dequeued_requests: VecDeque::new(),
             resend_buffer: ResendBuffer::default(),
+            sent_calls: SentCalls::default(),
         }
     }
 
@@ -89,6 +92,9 @@ impl Batch {
             self.add_dequeued_requests(channel, &mut copied);
         }
         wake_all(&admitted);
+        if self.sent_calls.needs_pruning() {
+            self.sent_calls.prune(channel.pool().pending(), channel.ordinal(), self.epoch);
+        }
     }
 
     fn add_dequeued_requests(&mut self, channel: &Channel, copied: &mut BytesMut) {
@@ -100,6 +106,9 @@ impl Batch {
                 copied.advance(request.copied_len());
                 continue;
             };
+            if awaited {
+                self.sent_calls.add(request.id);
+            }
             let resent = awaited && resend::is_resendable(request);
             if let Body::Shared(message) = &request.body {
                 self.flush_contiguous_requests(&mut run, copied, channel);
@@ -126,6 +135,9 @@ impl Batch {
                 _ => copied.split_to(request.copied_len()).freeze(),
             };
             let Some(awaited) = channel.mark_sent(&request, self.epoch) else { continue };
+            if awaited {
+                self.sent_calls.add(request.id);
+            }
             // The new timeout may have more digits. Keep the old one if the message could otherwise exceed
             // `max_message_size`.
             let has_room = message.len() + MAX_EXTRA_TIMEOUT_DIGITS
@@ -177,12 +189,14 @@ impl Batch {
     pub(crate) fn trim(&mut self, channel: &Channel) -> bool {
         self.pieces.shrink_to_fit();
         self.dequeued_requests.shrink_to_fit();
+        self.sent_calls.prune(channel.pool().pending(), channel.ordinal(), self.epoch);
         self.resend_buffer.trim(channel)
     }
 
     /// The idempotent requests that were sent and not yet answered, in the order in which they were sent.
-    pub(crate) fn take_unanswered(&mut self) -> Vec<Outgoing> {
-        std::mem::take(&mut self.resend_buffer).into_requests()
+    pub(crate) fn take_unanswered(&mut self) -> Unanswered {
+        let resendable = std::mem::take(&mut self.resend_buffer).into_requests();
+        Unanswered { calls: std::mem::take(&mut self.sent_calls), resendable }
     }
 }
 
@@ -304,7 +318,7 @@ mod tests {
         }
         let kept = written.iter().filter(|piece| !piece.is_unique()).count();
         assert!(written.len() == 100 && kept < 10, "{kept} of {}", written.len());
-        assert!(batch.take_unanswered().into_iter().all(|request| request.len() == 4));
+        assert!(batch.take_unanswered().resendable.into_iter().all(|request| request.len() == 4));
     }
 
     /// A call that fails has to know which nodes do not get its request, even if it fails while a batch is made.

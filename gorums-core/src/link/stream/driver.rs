@@ -11,15 +11,16 @@ use std::task::Context;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use tokio::time::{Sleep, sleep, sleep_until};
+use tokio::time::{Sleep, sleep};
 use tokio_util::sync::CancellationToken;
 
+use crate::alarm::Alarm;
 use crate::error::{Fault, NodeErrorKind, Source};
 use crate::link::channel::Channel;
 use crate::link::ids::Epoch;
-use crate::link::queue::{Outgoing, Queue};
+use crate::link::queue::Queue;
 use crate::link::router::MessageRouter;
-use crate::link::stream::resend;
+use crate::link::stream::resend::{self, Unanswered};
 use crate::link::stream::serving::Dispatch;
 use crate::parts::{Part, Parts};
 use crate::transport::TransportError;
@@ -47,8 +48,8 @@ pub(crate) trait Transport {
     /// Frees memory that only past work has needed. Returns whether more may become free without further work.
     fn trim(&mut self) -> bool;
 
-    /// Stops using the stream. Returns the requests that were sent and may be resent, oldest first.
-    fn abandon(&mut self, end: &End) -> Vec<Outgoing>;
+    /// Stops using the stream. Returns the requests that it may not have answered.
+    fn abandon(&mut self, channel: &Channel, end: &End) -> Unanswered;
 }
 
 /// When the driver should next receive and send.
@@ -75,7 +76,7 @@ pub(crate) struct Driver<T: Transport> {
     may_next_stream_start: bool,
     has_ended: bool,
     /// The timer for the drain timeout. It is created once the channel is closed.
-    drain_timer: Option<Pin<Box<Sleep>>>,
+    drain_timer: Alarm,
     /// Runs for [`TRIM_DELAY`]; `None` while the stream rests.
     trim_timer: Option<Pin<Box<Sleep>>>,
 }
@@ -87,7 +88,7 @@ impl<T: Transport> Driver<T> {
             router,
             may_next_stream_start: false,
             has_ended: false,
-            drain_timer: None,
+            drain_timer: Alarm::default(),
             trim_timer: None,
         }
     }
@@ -232,9 +233,7 @@ impl<T: Transport> Driver<T> {
 
     /// Whether the channel is closed and its drain timeout has passed.
     fn is_drain_time_over(&mut self, cx: &mut Context<'_>) -> bool {
-        self.channel().drain_deadline().is_some_and(|end| {
-            self.drain_timer.get_or_insert_with(|| Box::pin(sleep_until(end))).as_mut().poll(cx).is_ready()
-        })
+        self.channel().drain_deadline().is_some_and(|end| self.drain_timer.poll_at(Some(end), cx).is_ready())
     }
 
     /// Takes the stream down. Returns its dispatcher, which has yet to [finish](Dispatch::finish). Calls are failed
@@ -243,7 +242,7 @@ impl<T: Transport> Driver<T> {
     pub(crate) fn end(&mut self, end: &End) -> Option<Box<dyn Dispatch>> {
         self.has_ended = true;
         self.router.clear_load_report();
-        let unanswered = self.transport.abandon(end);
+        let unanswered = self.transport.abandon(self.router.channel(), end);
         let (channel, epoch) = (self.channel(), self.epoch());
         let pool = channel.pool();
         channel.end_stream(self.router.outbox());
@@ -255,14 +254,16 @@ impl<T: Transport> Driver<T> {
             }
             // Report a lost connection only if the pool is not closing. An aborted server may drop a connection before
             // its streams, and its callers should see `Closed`.
-            End::Lost(error) if !pool.closing().is_cancelled() => self.fail_calls(Some(error.to_source())),
-            End::Lost(_) | End::Closed => self.fail_calls(None),
+            End::Lost(error) if !pool.closing().is_cancelled() => {
+                self.fail_calls(&unanswered, Some(error.to_source()))
+            }
+            End::Lost(_) | End::Closed => self.fail_calls(&unanswered, None),
         }
         self.router.take_dispatcher().inspect(|dispatcher| dispatcher.close())
     }
 
     /// Fails the calls on this stream, and ends the channel unless another stream follows.
-    fn fail_calls(&self, stream_error: Option<Source>) {
+    fn fail_calls(&self, unanswered: &Unanswered, stream_error: Option<Source>) {
         let channel = self.channel();
         if !self.router.is_retired() {
             channel.close_and_fail_queued(stream_error.as_ref());
@@ -272,7 +273,7 @@ impl<T: Transport> Driver<T> {
         } else {
             Fault::sent(NodeErrorKind::ConnectionLost, stream_error)
         };
-        channel.fail_sent(self.epoch(), &fault);
+        channel.fail_sent(&unanswered.calls, self.epoch(), &fault);
     }
 }
 

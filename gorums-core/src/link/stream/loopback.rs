@@ -11,6 +11,7 @@ use crate::link::channel::Channel;
 use crate::link::queue::{Body, Outgoing, wake_all};
 use crate::link::router::MessageRouter;
 use crate::link::stream::driver::{Driver, End, NextPass, Transport};
+use crate::link::stream::resend::Unanswered;
 use crate::link::stream::serving::{Content, Handling, Request};
 use crate::transport::TransportError;
 use crate::wire::{Message, Messages};
@@ -83,8 +84,9 @@ impl Transport for Loopback {
         false
     }
 
-    fn abandon(&mut self, _: &End) -> Vec<Outgoing> {
-        Vec::new()
+    fn abandon(&mut self, channel: &Channel, _: &End) -> Unanswered {
+        // A pool has only one own node, so a scan of all calls is cheap enough.
+        Unanswered { calls: channel.pool().pending().all_calls(), resendable: Vec::new() }
     }
 }
 

@@ -9,13 +9,13 @@ use tokio::task::yield_now;
 use tokio::time::Instant;
 
 use crate::link::channel::Channel;
-use crate::link::queue::Outgoing;
 use crate::link::router::MessageRouter;
 use crate::link::stream::batch::{Batch, MAX_EXTRA_TIMEOUT_DIGITS};
 use crate::link::stream::delay::{Delay, Load, Outlook, Round};
 use crate::link::stream::driver::{End, NextPass, Transport};
 use crate::link::stream::portion::Portions;
 use crate::link::stream::precedence::ReplyPrecedence;
+use crate::link::stream::resend::Unanswered;
 use crate::peer::access::{Permit, Throttle};
 use crate::transport::{Duplex, Received, Traffic, TransportError, announces};
 use crate::wire::{self, Cut, Messages};
@@ -460,7 +460,7 @@ impl Transport for Network {
         self.outgoing_batch.trim(&self.channel)
     }
 
-    fn abandon(&mut self, end: &End) -> Vec<Outgoing> {
+    fn abandon(&mut self, _: &Channel, end: &End) -> Unanswered {
         match end {
             End::Closed if !self.has_closed_gracefully() => self.duplex.reset(),
             End::Closed => {}

@@ -5,10 +5,18 @@ use std::collections::VecDeque;
 
 use crate::error::{Fault, NodeErrorKind};
 use crate::link::calls::entry::Entry;
+use crate::link::calls::pending::SentCalls;
 use crate::link::channel::Channel;
 use crate::link::ids::Epoch;
 use crate::link::queue::{Awaits, Outgoing};
 use crate::transport::TransportError;
+
+/// The requests that may lack an answer when their stream ends.
+pub(crate) struct Unanswered {
+    pub(super) calls: SentCalls,
+    /// The requests that may be sent again, oldest first.
+    pub(super) resendable: Vec<Outgoing>,
+}
 
 /// Whether a request may be sent again although it may have reached the node.
 pub(super) fn is_resendable(request: &Outgoing) -> bool {
@@ -17,7 +25,7 @@ pub(super) fn is_resendable(request: &Outgoing) -> bool {
 
 /// Settles the requests that were sent on a broken stream: they are sent again if their method allows it, and fail
 /// otherwise.
-pub(super) fn requeue_or_fail(channel: &Channel, epoch: Epoch, sent: Vec<Outgoing>, error: &TransportError) {
+pub(super) fn requeue_or_fail(channel: &Channel, epoch: Epoch, sent: Unanswered, error: &TransportError) {
     let pool = channel.pool();
     let ordinal = channel.ordinal();
     // The requests are checked newest first below, because a call that has retried at this node waits only for its
@@ -29,7 +37,7 @@ pub(super) fn requeue_or_fail(channel: &Channel, epoch: Epoch, sent: Vec<Outgoin
     let out = |request: &Outgoing| {
         !is_suspect(request) && pool.pending().mark_requeued(request.id, ordinal, epoch, may_have_run)
     };
-    let mut again: Vec<_> = sent.into_iter().rev().filter(out).collect();
+    let mut again: Vec<_> = sent.resendable.into_iter().rev().filter(out).collect();
     again.reverse();
     let source = error.to_source();
     let fault = if may_have_run {
@@ -37,7 +45,7 @@ pub(super) fn requeue_or_fail(channel: &Channel, epoch: Epoch, sent: Vec<Outgoin
     } else {
         Fault::unsent(NodeErrorKind::Unavailable, Some(source))
     };
-    channel.fail_sent(epoch, &fault);
+    channel.fail_sent(&sent.calls, epoch, &fault);
     let places: Vec<_> = again.iter().map(|request| (request.id, request.place)).collect();
     channel.with_queue(|queue| queue.requeue(again.into_iter()));
     // Withdraw the requests whose calls have ended meanwhile. Those calls could not do so themselves, because the

@@ -36,7 +36,7 @@ fn a_stream_that_broke_does_not_touch_what_has_left_it() {
     }
     assert!(!reply(&table, waits), "a reply of a stream that has ended");
     assert!(table.mark_sent(resent, Ordinal(0), Epoch(2)) && table.mark_sent(new, Ordinal(0), Epoch(2)));
-    table.fail_sent(Ordinal(0), Epoch(1), &lost());
+    table.fail_sent(&table.all_calls(), Ordinal(0), Epoch(1), &lost());
     assert!([waits, resent, new].iter().all(|&id| table.awaits_answer(id, Ordinal(0))));
     assert!(table.mark_sent(waits, Ordinal(0), Epoch(2)));
     assert!([waits, resent, new].iter().all(|&id| reply(&table, id)));
@@ -52,7 +52,7 @@ fn a_call_that_is_given_up_late_keeps_no_other_from_its_end() {
     let [cancelled, other] = [(); 2].map(|()| register(&table, Mode::Each));
     assert!(table.mark_sent(cancelled, Ordinal(0), Epoch(1)) && table.mark_sent(other, Ordinal(0), Epoch(1)));
     assert!(table.end(cancelled, |_| ()).is_some());
-    table.fail_sent(Ordinal(0), Epoch(1), &lost());
+    table.fail_sent(&table.all_calls(), Ordinal(0), Epoch(1), &lost());
     assert!(table.end(cancelled, |_| ()).is_none());
     let ReplyPoll::Reply(reply) = table.poll_reply(other, Waker::noop()) else { panic!("stranded") };
     assert!(matches!(&reply.result, Err(fault) if matches!(fault.kind, NodeErrorKind::ConnectionLost)));

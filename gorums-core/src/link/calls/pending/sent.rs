@@ -1,0 +1,51 @@
+//! Remembers which calls a stream has carried, so that its end need not visit the calls of all other streams.
+
+use super::PendingTable;
+use crate::id::MessageId;
+use crate::link::ids::{Epoch, Ordinal};
+
+/// How many answered calls may pile up before they are removed. They take 8 KiB, and make a removal cheap for each call.
+const PRUNE_SLACK: usize = 2048;
+
+/// The slots of all calls that wait for a reply on one stream, and of some that no longer do.
+#[derive(Default)]
+pub(crate) struct SentCalls {
+    pub(super) slots: Vec<u32>,
+    len_after_prune: usize,
+}
+
+impl SentCalls {
+    /// Adds a call whose request was marked as sent.
+    #[inline]
+    pub(crate) fn add(&mut self, id: MessageId) {
+        self.slots.push(PendingTable::slot_index(id));
+    }
+
+    #[inline]
+    pub(crate) fn needs_pruning(&self) -> bool {
+        self.slots.len() > 2 * self.len_after_prune + PRUNE_SLACK
+    }
+
+    /// Keeps only the calls that still wait on the stream `epoch` of the channel `ordinal`.
+    #[cold]
+    pub(crate) fn prune(&mut self, table: &PendingTable, ordinal: Ordinal, epoch: Epoch) {
+        // On a busy stream, the whole table is the shorter list.
+        if table.calls_in_flight() < self.slots.len() {
+            *self = table.all_calls();
+        }
+        self.slots.sort_unstable();
+        self.slots.dedup();
+        self.slots.retain(|&index| {
+            table.lock_slot(index).is_some_and(|slot| slot.entry.awaits_reply_on_stream(ordinal, epoch))
+        });
+        self.slots.shrink_to_fit();
+        self.len_after_prune = self.slots.len();
+    }
+}
+
+impl PendingTable {
+    /// The calls of all streams.
+    pub(crate) fn all_calls(&self) -> SentCalls {
+        SentCalls { slots: self.free_slots.lock().used_slots(), len_after_prune: 0 }
+    }
+}
