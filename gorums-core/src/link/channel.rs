@@ -49,8 +49,8 @@ pub(crate) struct Channel {
     single_node_roster: OnceLock<Arc<Roster>>,
     queue: SharedQueue,
     drop_log: DropLog,
-    /// When the log last showed that the node has refused a one-way message.
-    refusal_warned_at: Mutex<Option<Instant>>,
+    /// When the log may next show that the node has refused a one-way message, in milliseconds after the channel was created.
+    next_refusal_warning: AtomicU64,
     /// The outboxes of the current stream, and of retired streams that have not ended yet.
     stream_outboxes: Mutex<SmallVec<[Arc<Outbox>; 2]>>,
     next_epoch: AtomicU32,
@@ -117,7 +117,7 @@ impl Channel {
             single_node_roster: OnceLock::new(),
             queue,
             drop_log: DropLog::default(),
-            refusal_warned_at: Mutex::default(),
+            next_refusal_warning: AtomicU64::new(0),
             stream_outboxes: Mutex::default(),
             next_epoch: AtomicU32::new(1),
             uploads: Uploads::new(short_pauses, queue_limit),

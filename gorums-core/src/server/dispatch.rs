@@ -2,7 +2,6 @@
 
 pub(crate) mod cancellations;
 pub(crate) mod delay;
-pub(crate) mod expiry;
 pub(crate) mod fence;
 pub(crate) mod session;
 mod sweep;
@@ -26,6 +25,7 @@ use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::Status;
 
+use crate::alarm::Alarm;
 use crate::codec::payload::Payload;
 use crate::error::never_started;
 use crate::id::MessageId;
@@ -35,7 +35,6 @@ use crate::link::stream::serving::{Content, Dispatch, MAX_REPLY_BYTES, Request};
 use crate::method::CallType;
 use crate::peer::access::{MemoryHolder, REQUEST_OVERHEAD};
 use crate::server::dispatch::delay::Delay;
-use crate::server::dispatch::expiry::ExpiryTimer;
 use crate::server::dispatch::fence::ExpiredRequests;
 use crate::server::dispatch::session::Session;
 use crate::server::dispatch::time_slice::TimeSlice;
@@ -58,7 +57,8 @@ pub(crate) struct Dispatcher {
     methods: Option<Arc<Methods>>,
     session: Arc<Session>,
     waiting: TurnQueue,
-    expiry: ExpiryTimer,
+    sweep_timer: Alarm,
+    last_sweep: Option<Instant>,
     /// Sweeps are suspended until the caller reads its replies.
     sweep_awaits_room: bool,
     /// Why requests wait for their turn, if one has waited for half of its timeout.
@@ -105,7 +105,8 @@ impl Dispatcher {
             methods: None,
             session,
             waiting,
-            expiry: ExpiryTimer::default(),
+            sweep_timer: Alarm::default(),
+            last_sweep: None,
             sweep_awaits_room: false,
             delay: None,
             last_spawned: None,

@@ -35,7 +35,7 @@ struct ReportedDelay(String);
 
 impl Channel {
     pub(crate) fn set_load_report(&self, report: LoadReport) {
-        self.counters().set_reported_wait(self.order_key, Duration::from_micros(report.longest_wait));
+        self.endpoint.set_reported_wait(self.order_key, Duration::from_micros(report.longest_wait));
         self.reported_load
             .has_queue_delay
             .store(report.turn_wait > 0 || !report.method_waits.is_empty(), Relaxed);

@@ -1,5 +1,6 @@
 //! Counts and logs the one-way messages that a node refuses. No caller waits for such an answer, so nothing else would show it.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -30,10 +31,9 @@ impl Channel {
             return;
         }
         self.record_missed(&"it refused a one-way message");
-        let mut warned_at = self.refusal_warned_at.lock();
-        if warned_at.is_none_or(|at| now - at >= WARNING_INTERVAL) {
-            *warned_at = Some(now);
-            drop(warned_at);
+        let age = (now - self.liveness.created).as_millis() as u64;
+        if age >= self.next_refusal_warning.load(Relaxed) {
+            self.next_refusal_warning.store(age + WARNING_INTERVAL.as_millis() as u64, Relaxed);
             let (node, address, code, reason) = (self.id(), self.address(), status.code(), status.message());
             tracing::warn!(%node, %address, method, ?code, reason, "node refused a one-way message: `missed` counts them");
         }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -32,6 +33,8 @@ struct OrderKeyState {
     ordinal: Ordinal,
     queue: SharedQueue,
     is_lagging: bool,
+    /// How long requests wait at the node, by its latest report.
+    reported_wait: Duration,
 }
 
 impl Endpoint {
@@ -55,7 +58,14 @@ impl Endpoint {
     }
 
     pub(crate) fn register_channel(&self, order_key: u8, ordinal: Ordinal, queue: SharedQueue) {
-        self.order_keys.lock().insert(order_key, OrderKeyState { ordinal, queue, is_lagging: false });
+        self.order_keys.lock().insert(
+            order_key,
+            OrderKeyState { ordinal, queue, is_lagging: false, reported_wait: Duration::ZERO },
+        );
+    }
+
+    pub(crate) fn set_reported_wait(&self, order_key: u8, wait: Duration) {
+        self.order_keys.lock().entry(order_key).and_modify(|key| key.reported_wait = wait);
     }
 
     /// Records the state of a channel. The node is connected if its main stream is, and lags if any channel does.
@@ -96,7 +106,7 @@ impl Endpoint {
 
     /// Returns a snapshot of the node's counters. `pending_calls` is the number of calls that wait for the node.
     pub(crate) fn stats(&self, pending_calls: usize) -> NodeStats {
-        let mut counts = QueueCounts::default();
+        let (mut counts, mut wait) = (QueueCounts::default(), Duration::ZERO);
         let mut missed = {
             let mut ledger = self.ledger();
             ledger.expire(Instant::now());
@@ -105,9 +115,10 @@ impl Endpoint {
         for key in self.order_keys.lock().values() {
             let queue = key.queue.lock();
             counts = counts + queue.counts();
+            wait = wait.max(key.reported_wait);
             missed += queue.missed_one_way_count();
         }
-        self.counters.snapshot(counts, pending_calls, missed)
+        NodeStats { wait, ..self.counters.snapshot(counts, pending_calls, missed) }
     }
 }
 

@@ -1,6 +1,5 @@
 //! Counters and gauges of a node.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
@@ -71,8 +70,6 @@ pub(crate) struct Counters {
     late_replies: AtomicU64,
     connections_made: AtomicU64,
     refused_calls: AtomicU64,
-    /// The longest queueing delay that the node reports for each order key.
-    reported_waits: Mutex<BTreeMap<u8, Duration>>,
     granted_window_bytes: AtomicU64,
     /// The shortest ping of the connection, in nanoseconds.
     min_ping_nanos: AtomicU64,
@@ -110,15 +107,6 @@ impl Counters {
 
     pub(crate) fn record_refusal(&self) {
         self.refused_calls.fetch_add(1, Relaxed);
-    }
-
-    pub(crate) fn set_reported_wait(&self, order_key: u8, wait: Duration) {
-        let mut waits = self.reported_waits.lock();
-        if wait.is_zero() {
-            waits.remove(&order_key)
-        } else {
-            waits.insert(order_key, wait)
-        };
     }
 
     pub(crate) fn set_granted_window(&self, bytes: usize) {
@@ -221,7 +209,7 @@ impl Counters {
             latency: self.latency(),
             ping: load_duration(&self.last_ping_nanos),
             refused: self.refused_calls.load(Relaxed),
-            wait: self.reported_waits.lock().values().max().copied().unwrap_or_default(),
+            wait: Duration::ZERO,
             window: Some(self.granted_window_bytes.load(Relaxed)).filter(|window| *window > 0),
         }
     }

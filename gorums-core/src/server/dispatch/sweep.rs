@@ -16,12 +16,16 @@ use crate::server::handler::Handler;
 /// A handler that keeps requests waiting for this long after its deadline is taken to hang. It is the default timeout of calls.
 const OVERDUE: Duration = Duration::from_secs(5);
 
+/// Requests are dropped this long after the earliest deadline, and at most this often: each sweep looks at all of them.
+const SWEEP_INTERVAL: Duration = Duration::from_millis(10);
+
 impl Dispatcher {
     /// Sweeps if that is due. Otherwise, `cx` is woken when it is.
     pub(super) fn sweep_if_due(&mut self, cx: &mut Context<'_>) {
         while let Some(due) = self.next_sweep()
-            && let Some(now) = self.expiry.poll_due(due, cx)
+            && self.sweep_timer.poll_at(Some(due), cx).is_ready()
         {
+            let now = *self.last_sweep.insert(Instant::now());
             let has_long_wait = self.waiting.find_long_wait(now);
             self.delay = self.delay_by_turn_holder().filter(|_| has_long_wait);
             self.warn_if_overdue(now);
@@ -43,10 +47,16 @@ impl Dispatcher {
         }
         let eviction = self.watches.next_eviction(self.session.handler_limit());
         let eviction = eviction.filter(|_| !self.session.has_room_for_handler());
-        [self.waiting.earliest_deadline(), self.waiting.earliest_half_time(), self.overdue_at(), eviction]
-            .into_iter()
-            .flatten()
-            .min()
+        let earliest = [
+            self.waiting.earliest_deadline(),
+            self.waiting.earliest_half_time(),
+            self.overdue_at(),
+            eviction,
+        ]
+        .into_iter()
+        .flatten()
+        .min()?;
+        self.last_sweep.map_or(earliest, |last| last.max(earliest)).checked_add(SWEEP_INTERVAL)
     }
 
     fn last_handler(&self) -> Option<&Handler> {

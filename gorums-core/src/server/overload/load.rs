@@ -20,10 +20,15 @@ use crate::wire::LoadReport;
 /// The methods of a process that are overloaded, and the streams that have to report them.
 #[derive(Default)]
 pub(crate) struct Overloads {
-    methods: Mutex<Vec<Arc<MethodLoad>>>,
-    /// Whether `methods` has any. Each pass of each stream reads this.
+    state: Mutex<OverloadState>,
+    /// Whether any method is overloaded. Each pass of each stream reads this.
     is_any: AtomicBool,
-    streams: Mutex<BTreeMap<u64, Weak<Outbox>>>,
+}
+
+#[derive(Default)]
+struct OverloadState {
+    methods: Vec<Arc<MethodLoad>>,
+    streams: BTreeMap<u64, Weak<Outbox>>,
 }
 
 /// The running handlers of one method.
@@ -46,20 +51,20 @@ impl Overloads {
 
     /// Wakes the driver of this stream whenever an overload begins. Returns the key with which to unsubscribe.
     pub(crate) fn subscribe(&self, stream: Weak<Outbox>) -> u64 {
-        let mut streams = self.streams.lock();
+        let streams = &mut self.state.lock().streams;
         let key = streams.last_key_value().map_or(0, |(last, _)| last + 1);
         streams.insert(key, stream);
         key
     }
 
     pub(crate) fn unsubscribe(&self, key: u64) {
-        self.streams.lock().remove(&key);
+        self.state.lock().streams.remove(&key);
     }
 
     /// The waits of the overloaded methods, and the shortest timeout of their callers.
     pub(crate) fn report(&self, now: Instant) -> (LoadReport, Option<Duration>) {
         let (mut report, mut timeout) = (LoadReport::default(), None);
-        let mut methods = self.methods.lock();
+        let methods = &mut self.state.lock().methods;
         methods.retain(|load| {
             let State { running, meter } = &mut *load.state.lock();
             let Some(estimate) = meter.estimate(*running, now) else { return false };
@@ -77,12 +82,11 @@ impl Overloads {
     #[cold]
     fn add(&self, load: Arc<MethodLoad>) {
         tracing::debug!(method = load.method, "a method is overloaded");
-        {
-            let mut methods = self.methods.lock();
-            methods.push(load);
-            self.is_any.store(true, Relaxed);
-        }
-        let streams = self.streams.lock().clone();
+        let mut state = self.state.lock();
+        state.methods.push(load);
+        self.is_any.store(true, Relaxed);
+        let streams = state.streams.clone();
+        drop(state);
         streams.values().filter_map(Weak::upgrade).for_each(|stream| stream.wake_driver());
     }
 }
