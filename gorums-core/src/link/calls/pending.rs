@@ -2,7 +2,7 @@
 //!
 //! Ids are slots with a generation: `generation << 20 | slot`. A slot may be reused at once, and a reply that
 //! comes late meets a newer generation and finds nothing, so no entry outlives its call (I1, G4). The first slots
-//! lie in segments that only grow, each behind a lock of its own that is held for a few statements. The others lie in [`pages`].
+//! lie in segments that are never freed, each behind a lock of its own that is held for a few statements. The others lie in [`pages`].
 //! Lock order: one slot, or the free slots, never both.
 
 mod free;
@@ -32,15 +32,15 @@ const SLOT_BITS: u32 = 20;
 const MAX_SLOTS: u32 = (1 << SLOT_BITS) - 1;
 /// A reserved slot number for the ids of one-way messages that have no entry in the table.
 const NO_SLOT: u64 = MAX_SLOTS as u64;
-/// The number of slots in the table's first segment. Loom models use a single slot, so that they have fewer states to
+/// The number of slots in a segment. Loom models use a single slot, so that they have fewer states to
 /// explore.
-const FIRST_SEGMENT_SLOTS: u32 = if cfg!(gorums_model) { 1 } else { 64 };
+const SEGMENT_SLOTS: u32 = if cfg!(gorums_model) { 1 } else { 64 };
 /// With more calls in flight than this, only one call in this many is timed. That is enough for an average.
 const LATENCY_SAMPLING_INTERVAL: usize = 8;
-/// Six segments have 4,032 slots, which take about 1 MiB.
-const SEGMENT_COUNT: usize = 6;
+/// These segments have 4,032 slots, which take about 1 MiB.
+const SEGMENT_COUNT: usize = 63;
 /// The slots in segments, which are never freed.
-const PERMANENT_SLOTS: u32 = FIRST_SEGMENT_SLOTS * ((1 << SEGMENT_COUNT) - 1);
+const PERMANENT_SLOTS: u32 = SEGMENT_SLOTS * SEGMENT_COUNT as u32;
 
 #[derive(Debug)]
 pub(crate) struct PendingTable {
@@ -56,7 +56,7 @@ pub(crate) struct PendingTable {
     watched_call_changed: Notify,
 }
 
-type Segment = Box<[CachePadded<Mutex<Slot>>]>;
+type Segment = Box<[CachePadded<Mutex<Slot>>; SEGMENT_SLOTS as usize]>;
 
 #[derive(Debug)]
 #[repr(C)]
@@ -387,7 +387,7 @@ impl PendingTable {
     fn lock_slot(&self, index: u32) -> Option<MappedMutexGuard<'_, Slot>> {
         let (segment, offset) = segment_and_offset(index);
         let Some(segment) = self.segments.get(segment) else { return self.pages.lock(index) };
-        Some(map_to_whole(segment.get()?.get(offset)?.lock()))
+        Some(map_to_whole(segment.get()?[offset].lock()))
     }
 
     /// Locks the slots of the calls in flight, one after the other.
@@ -402,10 +402,7 @@ impl PendingTable {
             return self.pages.lock_or_allocate(index);
         }
         let (segment, offset) = segment_and_offset(index);
-        let slots = self.segments[segment].get_or_init(|| {
-            let len = FIRST_SEGMENT_SLOTS << segment;
-            (0..len).map(|_| CachePadded(Mutex::new(Slot::new()))).collect()
-        });
+        let slots = self.segments[segment].get_or_init(new_segment);
         map_to_whole(slots[offset].lock())
     }
 
@@ -450,12 +447,15 @@ fn wake(effect: EntryUpdate) {
     }
 }
 
-/// The segment of a slot, and its offset there. Segment `n` has the 64 * 2^n slots from 64 * (2^n - 1) on.
+#[cold]
+fn new_segment() -> Segment {
+    Box::new(std::array::from_fn(|_| CachePadded(Mutex::new(Slot::new()))))
+}
+
+/// The segment of a slot, and its offset there.
 #[inline]
 fn segment_and_offset(index: u32) -> (usize, usize) {
-    let shifted = index + FIRST_SEGMENT_SLOTS;
-    let bit = shifted.ilog2();
-    ((bit - FIRST_SEGMENT_SLOTS.ilog2()) as usize, (shifted ^ (1 << bit)) as usize)
+    ((index / SEGMENT_SLOTS) as usize, (index % SEGMENT_SLOTS) as usize)
 }
 
 #[cfg(test)]

@@ -153,7 +153,7 @@ fn every_index_has_a_place_of_its_own() {
     for index in 0..MAX_SLOTS {
         assert_eq!(segment_and_offset(index), expected);
         expected.1 += 1;
-        if expected.1 == (FIRST_SEGMENT_SLOTS as usize) << expected.0 {
+        if expected.1 == SEGMENT_SLOTS as usize {
             expected = (expected.0 + 1, 0);
         }
     }
