@@ -396,6 +396,8 @@ impl Dispatch for Dispatcher {
 
     fn trim(&mut self) {
         self.workers.dismiss();
+        self.memory = Memory::default();
+        self.session.cancellations().trim();
     }
 
     fn start(&mut self, cx: &mut Context<'_>) {

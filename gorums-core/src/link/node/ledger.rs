@@ -5,10 +5,9 @@
 //!
 //! Pure: no lock and no clock. The [endpoint](crate::link::node::endpoint) keeps it behind a lock.
 
-use std::collections::HashMap;
-use std::hash::{BuildHasherDefault, Hasher};
 use std::time::Duration;
 
+use foldhash::HashMap;
 use tokio::time::Instant;
 
 use crate::id::MessageId;
@@ -24,7 +23,7 @@ const SMALL_LEDGER_LEN: usize = 1 << 10;
 
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
-    stragglers: HashMap<MessageId, Straggler, BuildHasherDefault<IdHasher>>,
+    stragglers: HashMap<MessageId, Straggler>,
     /// How many stragglers were left after the last search for expired ones.
     len_after_expiry_scan: usize,
     missed_count: u64,
@@ -131,31 +130,6 @@ impl Ledger {
     fn shrink(&mut self) {
         self.stragglers.shrink_to(SMALL_LEDGER_LEN / 2);
         self.len_after_expiry_scan = 0;
-    }
-}
-
-/// A cheap hash for message ids. This process chooses the ids that are inserted, so a peer cannot make them collide.
-#[derive(Default)]
-struct IdHasher(u64);
-
-impl Hasher for IdHasher {
-    fn write(&mut self, bytes: &[u8]) {
-        for byte in bytes {
-            self.write_u64(u64::from(*byte));
-        }
-    }
-
-    #[inline]
-    fn write_u64(&mut self, id: u64) {
-        /// 2^64 divided by the golden ratio, as in Knuth's multiplicative hashing.
-        const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
-        let product = (self.0 ^ id).wrapping_mul(MULTIPLIER);
-        self.0 = product ^ (product >> 32);
-    }
-
-    #[inline]
-    fn finish(&self) -> u64 {
-        self.0
     }
 }
 

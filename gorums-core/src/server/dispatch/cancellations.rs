@@ -1,8 +1,8 @@
 //! Finds the running handlers of a stream by the ids of their requests, so that their callers can cancel them.
 
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
+use std::collections::hash_map::Entry;
 
+use foldhash::HashMap;
 use smallvec::SmallVec;
 use tokio_util::sync::CancellationToken;
 
@@ -12,7 +12,7 @@ use crate::sync::Mutex;
 #[derive(Default)]
 pub(crate) struct Cancellations {
     /// A call that retries uses the same id again, and the handler of the failed attempt may not have ended yet.
-    attempts: Mutex<BTreeMap<MessageId, SmallVec<[Attempt; 1]>>>,
+    attempts: Mutex<HashMap<MessageId, SmallVec<[Attempt; 1]>>>,
     /// The parent of all tokens.
     stream_ended: CancellationToken,
 }
@@ -82,6 +82,11 @@ impl Cancellations {
             all.get_mut(&id).into_iter().flatten().map(|attempt| attempt.token(&self.stream_ended)).collect()
         };
         tokens.iter().for_each(CancellationToken::cancel);
+    }
+
+    /// Frees spare memory.
+    pub(crate) fn trim(&self) {
+        self.attempts.lock().shrink_to_fit();
     }
 
     /// Cancels all requests, also those that ask for their token later.
