@@ -19,12 +19,14 @@ const TRACING_TARGET: &str = "gorums::call";
 /// The span and the metrics of one call.
 pub(crate) struct CallTelemetry {
     span: Span,
-    started: Instant,
+    /// Set if the call is traced.
+    started: Option<Instant>,
     replies: u64,
     failures: u64,
     has_ended: bool,
     #[cfg(feature = "metrics")]
-    metrics: Option<std::sync::Arc<crate::link::node::metrics::MethodMetrics>>,
+    /// With the start of the call, if its duration is recorded.
+    metrics: Option<(std::sync::Arc<crate::link::node::metrics::MethodMetrics>, Option<Instant>)>,
 }
 
 impl CallTelemetry {
@@ -33,17 +35,34 @@ impl CallTelemetry {
         targets: &Targets,
         method: &Method<Req, Resp>,
     ) -> Option<Box<Self>> {
-        let traced = tracing::enabled!(target: TRACING_TARGET, Level::DEBUG);
+        let is_traced = tracing::enabled!(target: TRACING_TARGET, Level::DEBUG);
+        let is_observed = is_traced;
         #[cfg(feature = "metrics")]
-        let traced =
-            traced || targets.iter().next().is_some_and(|node| node.channel().pool().metrics().is_some());
-        traced.then(|| Box::new(Self::new(targets, method.name(), method.call_type())))
+        let is_observed = is_observed
+            || targets.iter().next().is_some_and(|node| node.channel().pool().metrics().is_some());
+        is_observed.then(|| Box::new(Self::new(targets, method.name(), method.call_type(), is_traced)))
+    }
+
+    #[inline(never)]
+    fn new(targets: &Targets, method: &'static str, call_type: CallType, is_traced: bool) -> Self {
+        Self {
+            span: if is_traced { Self::new_span(targets, method, call_type) } else { Span::none() },
+            started: is_traced.then(Instant::now),
+            replies: 0,
+            failures: 0,
+            has_ended: false,
+            #[cfg(feature = "metrics")]
+            metrics: targets.iter().next().and_then(|node| {
+                let metrics = node.channel().pool().metrics()?.for_method(method, call_type);
+                Some((metrics, crate::observe::metrics::sampled_start()))
+            }),
+        }
     }
 
     #[cold]
-    fn new(targets: &Targets, method: &'static str, call_type: CallType) -> Self {
+    fn new_span(targets: &Targets, method: &'static str, call_type: CallType) -> Span {
         let (service, name) = method.rsplit_once('.').unwrap_or(("", method));
-        let span = tracing::debug_span!(
+        tracing::debug_span!(
             target: TRACING_TARGET,
             "call",
             otel.name = method,
@@ -60,18 +79,7 @@ impl CallTelemetry {
             // Recorded at the end, so that the log line of each event does not name the system twice.
             rpc.system.name = field::Empty,
             "error.type" = field::Empty,
-        );
-        Self {
-            span,
-            started: Instant::now(),
-            replies: 0,
-            failures: 0,
-            has_ended: false,
-            #[cfg(feature = "metrics")]
-            metrics: targets.iter().next().and_then(|node| {
-                node.channel().pool().metrics().map(|metrics| metrics.for_method(method, call_type))
-            }),
-        }
+        )
     }
 
     pub(crate) fn span(&self) -> &Span {
@@ -80,7 +88,8 @@ impl CallTelemetry {
 
     /// Counts and logs a node's reply or error.
     pub(crate) fn record_result(&mut self, node: &Node, error: Option<&NodeError>) {
-        let (id, after) = (node.id().get(), || self.started.elapsed());
+        let Some(started) = self.started else { return };
+        let (id, after) = (node.id().get(), || started.elapsed());
         if let Some(error) = error {
             self.failures += 1;
             tracing::debug!(target: TRACING_TARGET, parent: &self.span, node = id, after = ?after(), %error, "failed");
@@ -93,7 +102,7 @@ impl CallTelemetry {
     /// Counts and logs that a failed request will be retried after the delay `retry_delay`.
     pub(crate) fn record_retry(&self, error: &NodeError, retry_delay: Duration) {
         #[cfg(feature = "metrics")]
-        if let Some(metrics) = &self.metrics {
+        if let Some((metrics, _)) = &self.metrics {
             metrics.record_retry();
         }
         let node = error.node().get();
@@ -124,8 +133,8 @@ impl CallTelemetry {
             }
         }
         #[cfg(feature = "metrics")]
-        if let Some(metrics) = &self.metrics {
-            metrics.record_call_end(outcome, self.started);
+        if let Some((metrics, started)) = &self.metrics {
+            metrics.record_call_end(outcome, *started);
         }
     }
 }

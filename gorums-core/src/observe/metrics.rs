@@ -37,6 +37,12 @@ pub(crate) fn is_sampled() -> bool {
     n <= 1 || fastrand::u32(..n) == 0
 }
 
+/// The time, if the duration of the call or handler that starts now is to be recorded.
+#[inline]
+pub(crate) fn sampled_start() -> Option<Instant> {
+    is_sampled().then(Instant::now)
+}
+
 /// When metrics are published. After a minute, this checks that somebody records them.
 pub(crate) struct Ticks {
     interval: Interval,
@@ -74,12 +80,10 @@ fn warn_of_loss() {
     });
 }
 
+pub(crate) type ByMethod<T> = DashMap<&'static str, Arc<T>, foldhash::fast::RandomState>;
+
 /// The metrics of a method, which are made when they are first needed.
-pub(crate) fn of_method<T>(
-    known: &DashMap<&'static str, Arc<T>>,
-    method: &'static str,
-    make: impl FnOnce() -> T,
-) -> Arc<T> {
+pub(crate) fn of_method<T>(known: &ByMethod<T>, method: &'static str, make: impl FnOnce() -> T) -> Arc<T> {
     if let Some(found) = known.get(method) {
         return found.clone();
     }

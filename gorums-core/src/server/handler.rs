@@ -23,14 +23,15 @@ use std::task::{Context, Poll};
 use pin_project_lite::pin_project;
 use tonic::Status;
 
+use crate::codec::Format;
 use crate::codec::payload::Payload;
-use crate::codec::{Format, NOTHING};
 use crate::method::{CallType, Method, UploadMethod};
 use crate::server::dispatch::delay::Delay;
 use crate::server::handler::abandon::dropped_when_abandoned;
 use crate::server::handler::context::ServerContext;
 use crate::server::handler::flow::{Requests, ending_flow};
-use crate::server::handler::interceptor::{AnyInterceptor, Facts, Interceptor, MessageType, intercepted};
+use crate::server::handler::interceptor::chain::AnyInterceptor;
+use crate::server::handler::interceptor::{AnyMethod, Interceptor};
 use crate::server::handler::limit::{Limit, limited};
 use crate::server::handler::memory::{HandlerMemory, Running};
 use crate::server::handler::replier::{Replier, Updates};
@@ -47,7 +48,9 @@ pub(crate) type Start = Box<
 
 /// One method of a server.
 pub(crate) struct Handler {
-    facts: Facts,
+    method: &'static dyn AnyMethod,
+    name: &'static str,
+    call_type: CallType,
     idempotent: bool,
     concurrent: bool,
     #[cfg_attr(not(feature = "grpc"), expect(dead_code, reason = "only plain gRPC asks"))]
@@ -62,11 +65,11 @@ pub(crate) struct Handler {
 
 impl Handler {
     pub(crate) fn name(&self) -> &'static str {
-        self.facts.method
+        self.name
     }
 
     pub(crate) fn call_type(&self) -> CallType {
-        self.facts.call_type
+        self.call_type
     }
 
     pub(crate) fn is_one_way(&self) -> bool {
@@ -75,7 +78,7 @@ impl Handler {
 
     /// Whether the caller sends a request again if it was lost with its stream.
     pub(crate) fn is_sent_again(&self) -> bool {
-        self.idempotent && self.facts.call_type != CallType::StreamingQuorumCall
+        self.idempotent && self.call_type != CallType::StreamingQuorumCall
     }
 
     /// Whether it passes its turn on when it starts.
@@ -92,8 +95,8 @@ impl Handler {
     }
 
     /// The same method, started in another way.
-    pub(crate) fn wrap(self, wrap: impl FnOnce(Facts, Start) -> Start) -> Self {
-        Self { start: wrap(self.facts, self.start), ..self }
+    pub(crate) fn wrap(self, wrap: impl FnOnce(Start) -> Start) -> Self {
+        Self { start: wrap(self.start), ..self }
     }
 }
 
@@ -131,7 +134,7 @@ pub trait Service: Sized {
 pub struct Methods {
     pub(crate) table: Vec<Handler>,
     pub(crate) places: HashMap<&'static str, usize>,
-    pub(crate) interceptors: Vec<Box<dyn AnyInterceptor>>,
+    pub(crate) interceptors: Vec<Arc<dyn AnyInterceptor>>,
     /// How many handlers of a method may run at once.
     pub(crate) limits: HashMap<String, usize>,
     pub(crate) drops_abandoned_handlers: bool,
@@ -189,7 +192,7 @@ impl Methods {
     }
 
     pub(crate) fn add_interceptor(&mut self, interceptor: impl Interceptor) {
-        self.interceptors.push(Box::new(interceptor));
+        self.interceptors.push(Arc::new(interceptor));
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<&Handler> {
@@ -233,9 +236,8 @@ impl Methods {
             self.table = self.table.into_iter().map(|handler| measure.around(handler)).collect();
             return Arc::new(self);
         }
-        if !self.interceptors.is_empty() {
-            let interceptors = Arc::from(std::mem::take(&mut self.interceptors));
-            let wrap = |handler| intercepted(handler, Arc::clone(&interceptors));
+        if let [outermost, inner @ ..] = &*std::mem::take(&mut self.interceptors) {
+            let wrap = |handler| outermost.clone().wrap(inner, handler);
             self.table = self.table.into_iter().map(wrap).collect();
         }
         Arc::new(self)
@@ -323,7 +325,7 @@ impl Methods {
         self.interceptors.extend(interceptors);
         self.on_offer.extend(on_offer);
         for handler in table {
-            self.put(handler.wrap(|_, start| {
+            self.put(handler.wrap(|start| {
                 Box::new(move |context, payload, replier, memory, cx| match check(&context) {
                     Ok(()) => start(context, payload, replier, memory, cx),
                     Err(status) => {
@@ -340,13 +342,20 @@ impl Methods {
         method.register_printers(None, None);
         let (name, call_type, idempotent) = (method.name(), method.call_type(), method.is_idempotent());
         let start = charging_decompression(start, method.request.decompressed_len);
-        let streaming = call_type == CallType::StreamingQuorumCall;
-        let reply = if streaming { MessageType::of(&NOTHING) } else { MessageType::of(&method.response) };
-        let facts = Facts { method: name, call_type, request: MessageType::of(&method.request), reply };
         let load = matches!(call_type, CallType::Rpc | CallType::QuorumCall).then(|| MethodLoad::new(name));
         let concurrent = method.is_concurrent();
         let is_protobuf = method.request.is_protobuf && method.response.is_protobuf;
-        self.put(Handler { facts, idempotent, concurrent, is_protobuf, load, limit: None, start });
+        self.put(Handler {
+            method,
+            name,
+            call_type,
+            idempotent,
+            concurrent,
+            is_protobuf,
+            load,
+            limit: None,
+            start,
+        });
     }
 
     fn put(&mut self, handler: Handler) {

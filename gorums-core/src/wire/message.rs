@@ -8,6 +8,7 @@ mod usual;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
+use http::{HeaderMap, HeaderName, HeaderValue};
 use prost::encoding::{DecodeContext, WireType, check_wire_type, decode_key, decode_varint, skip_field};
 use prost::{DecodeError as Malformed, Message as _};
 use tokio::time::Instant;
@@ -140,7 +141,7 @@ impl<'a> Message<'a> {
     }
 
     /// The request or the reply, encoded.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn payload(&self) -> Bytes {
         if self.payload.is_empty() {
             return Bytes::new();
@@ -170,20 +171,22 @@ impl<'a> Message<'a> {
 
     /// The metadata in a message that was parsed before, without the deadline. Entries that HTTP would not allow are left out.
     pub(crate) fn metadata(bytes: &[u8]) -> MetadataMap {
-        let mut headers = http::HeaderMap::new();
-        let mut fields = Fields::of(bytes);
-        while let Ok(Some((tag, wire_type))) = fields.next() {
-            if tag != field::ENTRY {
-                if fields.skip(tag, wire_type).is_err() {
-                    break;
-                }
-                continue;
-            }
-            let Ok(content) = fields.content(tag, wire_type) else { break };
-            let Ok(Entry { key, value }) = Entry::parse(content) else { break };
-            envelope::append(&mut headers, key, value);
+        let mut metadata = MetadataMap::new();
+        Self::read_metadata(bytes, &mut metadata);
+        metadata
+    }
+
+    /// Like [`metadata`](Self::metadata), but overwrites a map. The requests of a caller mostly have the same keys, which can then stay.
+    pub(crate) fn read_metadata(bytes: &[u8], metadata: &mut MetadataMap) {
+        let (headers, mut entries): (&mut HeaderMap, _) = (metadata.as_mut(), Entry::all_of(bytes));
+        if !headers
+            .iter_mut()
+            .all(|(key, value)| entries.next().is_some_and(|entry| entry.overwrite(key, value)))
+        {
+            headers.clear();
+            entries = Entry::all_of(bytes);
         }
-        MetadataMap::from_headers(headers)
+        entries.for_each(|Entry { key, value }| envelope::append(headers, key, value));
     }
 
     /// Reads any message.
@@ -235,7 +238,35 @@ struct Entry<'a> {
 }
 
 impl<'a> Entry<'a> {
+    /// The entries of a message, without its deadline.
+    fn all_of(message: &'a [u8]) -> impl Iterator<Item = Self> {
+        let mut fields = Fields::of(message);
+        let next = move || loop {
+            match fields.next().ok()?? {
+                (tag @ field::ENTRY, wire_type) => {
+                    return Self::parse(fields.content(tag, wire_type).ok()?).ok();
+                }
+                (tag, wire_type @ WireType::LengthDelimited) => _ = fields.content(tag, wire_type).ok()?,
+                (tag, wire_type) => fields.skip(tag, wire_type).ok()?,
+            }
+        };
+        std::iter::from_fn(next).filter(|entry| entry.key != timeout::TIMEOUT.as_bytes())
+    }
+
+    /// Gives a header the value of this entry. Returns false if it has another key, or HTTP would not allow the value.
+    fn overwrite(&self, key: &HeaderName, value: &mut HeaderValue) -> bool {
+        self.key == key.as_str().as_bytes()
+            && (self.value == value.as_bytes()
+                || HeaderValue::from_bytes(self.value).map(|new| *value = new).is_ok())
+    }
+
+    #[inline]
     fn parse(bytes: &'a [u8]) -> Result<Self, Malformed> {
+        usual::entry(bytes).map_or_else(|| Self::parse_any(bytes), Ok)
+    }
+
+    #[cold]
+    fn parse_any(bytes: &'a [u8]) -> Result<Self, Malformed> {
         let mut entry = Self { key: &[], value: &[] };
         let mut fields = Fields::of(bytes);
         while let Some((tag, wire_type)) = fields.next()? {
@@ -260,7 +291,7 @@ impl<'a> Fields<'a> {
     }
 
     /// The number and type of the next field, of which the content is to be taken then.
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Result<Option<(u32, WireType)>, Malformed> {
         // As all fields have that are known.
         if let [key @ 0x08..=0x7f, rest @ ..] = self.rest
@@ -269,11 +300,16 @@ impl<'a> Fields<'a> {
             self.rest = rest;
             return Ok(Some((u32::from(key >> 3), WireType::LengthDelimited)));
         }
-        if self.rest.is_empty() { Ok(None) } else { decode_key(&mut self.rest).map(Some) }
+        if self.rest.is_empty() { Ok(None) } else { self.any_key().map(Some) }
+    }
+
+    #[inline(never)]
+    fn any_key(&mut self) -> Result<(u32, WireType), Malformed> {
+        decode_key(&mut self.rest)
     }
 
     /// The content of a field that has a length.
-    #[inline]
+    #[inline(always)]
     fn content(&mut self, tag: u32, wire_type: WireType) -> Result<&'a [u8], Malformed> {
         if let [len @ 0..=0x7f, rest @ ..] = self.rest
             && wire_type == WireType::LengthDelimited

@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-use dashmap::DashMap;
 use metrics::{Counter, Histogram, SharedString, counter, histogram};
 use tokio::time::Instant;
 
@@ -15,7 +14,7 @@ use crate::link::node::state::NodeState;
 use crate::link::node::stats::NodeStats;
 use crate::method::CallType;
 use crate::observe::metrics::gauges::Gauges;
-use crate::observe::metrics::{describe, is_sampled, of_method};
+use crate::observe::metrics::{ByMethod, describe, of_method};
 use crate::observe::{CallOutcome, type_label};
 use crate::sync::Mutex;
 
@@ -23,7 +22,7 @@ use crate::sync::Mutex;
 pub(crate) struct Metrics {
     configuration_name: SharedString,
     gauges: Arc<Gauges>,
-    methods: DashMap<&'static str, Arc<MethodMetrics>>,
+    methods: ByMethod<MethodMetrics>,
     /// The metrics of each live node, by ordinal, so that the newer of two nodes with equal labels is published last.
     /// The lock is held for a whole publication, so that no count is added twice and no stale value overwrites a newer
     /// one.
@@ -65,7 +64,7 @@ impl Metrics {
         describe();
         let name = SharedString::from(name);
         let gauges = Gauges::of(vec![("configuration", name.clone())]);
-        Self { configuration_name: name, gauges, methods: DashMap::new(), nodes: Mutex::default() }
+        Self { configuration_name: name, gauges, methods: ByMethod::default(), nodes: Mutex::default() }
     }
 
     /// The metrics of a method.
@@ -181,7 +180,7 @@ impl MethodMetrics {
     }
 
     /// Records the outcome and duration of a call that has ended.
-    pub(crate) fn record_call_end(&self, outcome: CallOutcome, started: Instant) {
+    pub(crate) fn record_call_end(&self, outcome: CallOutcome, started: Option<Instant>) {
         let counter = self.calls_by_outcome[outcome as usize].get_or_init(|| {
             counter!(
                 "gorums_client_calls_total",
@@ -190,7 +189,7 @@ impl MethodMetrics {
             )
         });
         counter.increment(1);
-        if is_sampled() {
+        if let Some(started) = started {
             self.duration.record(started.elapsed());
         }
     }

@@ -9,6 +9,7 @@ use std::sync::{Arc, Weak};
 use std::task::Waker;
 
 use bytes::BytesMut;
+use futures_util::task::AtomicWaker;
 use http::HeaderMap;
 use tokio::time::Instant;
 use tonic::Status;
@@ -86,7 +87,7 @@ pub(crate) struct Session {
     starting: AtomicBool,
     cancellations: Cancellations,
     /// Wakes the task that starts the remaining requests after the stream has ended.
-    finisher: Mutex<Option<Waker>>,
+    finisher: AtomicWaker,
 }
 
 impl Session {
@@ -116,7 +117,7 @@ impl Session {
             is_closed: AtomicBool::new(false),
             starting: AtomicBool::new(false),
             cancellations: Cancellations::default(),
-            finisher: Mutex::default(),
+            finisher: AtomicWaker::new(),
         })
     }
 
@@ -183,14 +184,13 @@ impl Session {
 
     fn wake(&self) {
         self.outbox.wake_driver();
-        let finisher = if self.is_closed() { self.finisher.lock().take() } else { None };
-        if let Some(waker) = finisher {
-            waker.wake();
+        if self.is_closed() {
+            self.finisher.wake();
         }
     }
 
     pub(crate) fn park(&self, waker: &Waker) {
-        *self.finisher.lock() = Some(waker.clone());
+        self.finisher.register(waker);
     }
 
     /// How many handlers run in tasks of their own.

@@ -67,9 +67,14 @@ type Returned = Mutex<Option<Vec<Idle>>>;
 
 /// A worker without a job, and the memory of its last one.
 struct Idle {
-    inbox: Arc<Mutex<Inbox>>,
-    waker: Waker,
+    worker: Arc<Worker>,
     memory: Memory,
+}
+
+/// The handle by which the dispatcher reaches the task of a worker.
+struct Worker {
+    inbox: Mutex<Inbox>,
+    waker: Waker,
 }
 
 enum Inbox {
@@ -89,7 +94,7 @@ impl Workers {
     /// The waker with which the next handler has to be polled; `None` if it would get a new worker, which polls it at once.
     #[inline]
     pub(super) fn next_waker(&self) -> Option<&Waker> {
-        self.ready.last().map(|worker| &worker.waker)
+        self.ready.last().map(|idle| &idle.worker.waker)
     }
 
     /// Takes back the workers that have become idle, if no other is ready. Must not be called between
@@ -106,9 +111,9 @@ impl Workers {
 
     /// Lets the next worker go on with a handler. Returns memory for the next request.
     pub(super) fn run(&mut self, job: Job) -> Memory {
-        let memory = if let Some(worker) = self.ready.pop() {
+        let memory = if let Some(Idle { worker, memory }) = self.ready.pop() {
             worker.deliver(Inbox::Job(job));
-            worker.memory
+            memory
         } else {
             let returned = self.returned.get_or_insert_with(|| Arc::new(Mutex::new(Some(Vec::new()))));
             let session = job.registration.request.session().clone();
@@ -122,7 +127,9 @@ impl Workers {
     /// Ends the idle workers now, and the busy ones after their handlers.
     pub(super) fn dismiss(&mut self) {
         let returned = self.returned.take().and_then(|returned| returned.lock().take());
-        for worker in mem::take(&mut self.ready).into_iter().chain(returned.into_iter().flatten()) {
+        for Idle { worker, .. } in
+            mem::take(&mut self.ready).into_iter().chain(returned.into_iter().flatten())
+        {
             worker.deliver(Inbox::Closed);
         }
     }
@@ -134,7 +141,7 @@ impl Drop for Workers {
     }
 }
 
-impl Idle {
+impl Worker {
     fn deliver(&self, content: Inbox) {
         let ends = matches!(content, Inbox::Closed);
         let mut inbox = self.inbox.lock();
@@ -150,20 +157,18 @@ impl Idle {
 
 /// The task of a worker.
 async fn work(mut job: Job, returned: Arc<Returned>, max_idle: usize) {
-    let inbox = InboxGuard(Arc::new(Mutex::new(Inbox::Empty)));
+    let waker = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
+    let inbox = InboxGuard(Arc::new(Worker { inbox: Mutex::new(Inbox::Empty), waker }));
     loop {
         // In this order, an abort drops the handler while it still counts as running.
         let Job { registration, mut handler } = job;
-        let waker = poll_fn(|cx| {
-            run_with_current_request(&registration.request, || handler.poll(cx)).map(|()| cx.waker().clone())
-        })
-        .await;
+        poll_fn(|cx| run_with_current_request(&registration.request, || handler.poll(cx))).await;
         let request = registration.request.clone();
         drop(registration);
         let mut memory = Memory { request: RequestSlot::default(), handler: handler.into() };
         memory.request.end(request);
         match returned.lock().as_mut().filter(|idle| idle.len() < max_idle) {
-            Some(idle) => idle.push(Idle { inbox: inbox.0.clone(), waker, memory }),
+            Some(idle) => idle.push(Idle { worker: inbox.0.clone(), memory }),
             None => return,
         }
         let Some(next) = inbox.next_job().await else { return };
@@ -172,7 +177,7 @@ async fn work(mut job: Job, returned: Arc<Returned>, max_idle: usize) {
 }
 
 /// The worker's end of its inbox. If the task is aborted, this drops a job that has not been taken yet.
-struct InboxGuard(Arc<Mutex<Inbox>>);
+struct InboxGuard(Arc<Worker>);
 
 impl InboxGuard {
     /// Waits until the task is woken and has a job. `None` if the worker is dismissed.
@@ -182,7 +187,7 @@ impl InboxGuard {
             if !mem::replace(&mut was_woken, true) {
                 return Poll::Pending;
             }
-            let mut inbox = self.0.lock();
+            let mut inbox = self.0.inbox.lock();
             match mem::replace(&mut *inbox, Inbox::Empty) {
                 Inbox::Job(job) => Poll::Ready(Some(job)),
                 Inbox::Closed => Poll::Ready(None),
@@ -197,7 +202,7 @@ impl InboxGuard {
 
 impl Drop for InboxGuard {
     fn drop(&mut self) {
-        let left = mem::replace(&mut *self.0.lock(), Inbox::Closed);
+        let left = mem::replace(&mut *self.0.inbox.lock(), Inbox::Closed);
         drop(left);
     }
 }

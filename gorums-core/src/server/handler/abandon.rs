@@ -21,7 +21,7 @@ pub(crate) fn dropped_when_abandoned(handler: Handler) -> Handler {
     }
     // A request that will be sent again has to take effect before the one-way messages that followed it (G1).
     let outlives_stream = handler.is_sent_again();
-    handler.wrap(|_, start| {
+    handler.wrap(|start| {
         Box::new(move |context, payload, replier, memory, cx| {
             let running = start(context, payload, replier.clone(), memory, cx)?;
             memory.start(run_until_abandoned(running, replier, outlives_stream), cx)

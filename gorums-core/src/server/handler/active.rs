@@ -15,7 +15,9 @@ use crate::link::calls::handling::CurrentRequest;
 use crate::link::channel::Channel;
 use crate::method::CallType;
 use crate::server::dispatch::session::Session;
-use crate::wire::Message;
+use crate::server::handler::memory::HandlerMemory;
+use crate::sync::Mutex;
+use crate::wire::{self, Message};
 
 /// A request that is being handled.
 pub(crate) struct Active {
@@ -28,7 +30,23 @@ pub(crate) struct Active {
     calls: AtomicUsize,
     /// The code of the error with which it was answered, or 0.
     code: AtomicI32,
+    pub(super) scratch: Mutex<Scratch>,
 }
+
+/// The state of the layers around a handler, such as interceptors. Its memory passes to the next request in the same [`RequestSlot`].
+#[derive(Default)]
+pub(super) struct Scratch {
+    /// The handler's reply, until its interceptors take it.
+    pub(super) outcome: Option<Result<Bytes, Status>>,
+    /// Whether all interceptors have passed a one-way message on.
+    pub(super) has_passed: bool,
+    /// The memory of handlers that have run inside a layer, with that of the outermost last.
+    pub(super) spare_handlers: Vec<HandlerMemory>,
+    spare_metadata: Option<Box<MetadataMap>>,
+}
+
+/// Larger metadata is not kept for the next request. This is room for a token and a trace.
+const MAX_SPARE_METADATA_SIZE: usize = 2 << 10;
 
 /// What is known of a request.
 pub(crate) struct Facts {
@@ -57,7 +75,7 @@ impl Metadata {
             Self::Local(metadata) => {
                 let mut metadata = MetadataMap::clone(metadata);
                 // As for a remote caller, this key is reserved for the deadline.
-                metadata.remove(crate::wire::TIMEOUT);
+                metadata.remove(wire::TIMEOUT);
                 metadata
             }
         }
@@ -73,6 +91,24 @@ impl Active {
     #[inline]
     pub(crate) fn facts(&self) -> &Facts {
         &self.facts
+    }
+
+    /// Decodes the metadata, if possible into the map of an earlier request.
+    pub(super) fn read_metadata(&self) -> Box<MetadataMap> {
+        let mut metadata = self.scratch.lock().spare_metadata.take().unwrap_or_default();
+        match &self.facts.metadata {
+            Metadata::Encoded(message) => Message::read_metadata(message, &mut metadata),
+            other => *metadata = other.read(),
+        }
+        metadata
+    }
+
+    /// Keeps a map that is no longer used for the next request.
+    #[inline(never)]
+    pub(super) fn recycle_metadata(&self, metadata: Box<MetadataMap>) {
+        if wire::metadata_size((*metadata).as_ref()) <= MAX_SPARE_METADATA_SIZE {
+            self.scratch.lock().spare_metadata = Some(metadata);
+        }
     }
 
     /// Lets the next request of the same sender start.
@@ -196,6 +232,7 @@ impl RequestSlot {
             cut_short: AtomicBool::new(false),
             calls: AtomicUsize::new(0),
             code: AtomicI32::new(0),
+            scratch: Mutex::default(),
         })
     }
 

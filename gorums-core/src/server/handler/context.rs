@@ -113,9 +113,8 @@ impl ServerContext {
     }
 
     /// Keeps the turn, even after the handler has returned, until the caller releases it.
-    pub(crate) fn hold_turn(&mut self) -> Turn {
+    pub(crate) fn hold_turn(&mut self) {
         self.turn_is_held = true;
-        self.turn()
     }
 
     /// The network address of the sender; `None` for a call within the process.
@@ -163,7 +162,7 @@ impl ServerContext {
 
     /// The metadata of this request.
     pub fn metadata(&self) -> &MetadataMap {
-        self.metadata.get_or_init(|| Box::new(self.request.facts().metadata.read()))
+        self.metadata.get_or_init(|| self.request.read_metadata())
     }
 
     pub(crate) fn metadata_mut(&mut self) -> &mut MetadataMap {
@@ -274,6 +273,9 @@ impl Drop for ServerContext {
     fn drop(&mut self) {
         if !self.turn_is_held {
             self.release();
+        }
+        if let Some(metadata) = self.metadata.take() {
+            self.request.recycle_metadata(metadata);
         }
     }
 }

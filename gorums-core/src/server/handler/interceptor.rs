@@ -3,27 +3,20 @@
 //! Modelled on the interceptors of gRPC and Connect: a chain, in which each interceptor gets the call and the
 //! rest of the chain.
 
+pub(super) mod chain;
+
 use std::any::{Any, type_name};
-use std::fmt;
-use std::future::{Future, poll_fn};
-use std::panic::AssertUnwindSafe;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, OnceLock};
-use std::task::Poll;
+use std::future::Future;
 
 use bytes::Bytes;
-use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
-use crate::codec::Format;
+pub use self::chain::Next;
 use crate::codec::payload::Payload;
-use crate::method::CallType;
+use crate::codec::{Format, NOTHING};
+use crate::method::{CallType, Method};
 use crate::server::handler::context::{ServerContext, Turn};
-use crate::server::handler::memory::HandlerMemory;
-use crate::server::handler::replier::{Replier, panic_text};
-use crate::server::handler::{Handler, Start};
 
 /// Code that runs around the handlers of a server. It can inspect, change, delay or refuse a request, and
 /// inspect or change the result.
@@ -102,51 +95,6 @@ where
     }
 }
 
-/// An interceptor, whatever its type.
-pub(crate) trait AnyInterceptor: Any + Send + Sync {
-    fn intercept_boxed(&self, call: ServerCall, next: Next) -> BoxFuture<'_, Result<Reply, Status>>;
-}
-
-impl<I: Interceptor> AnyInterceptor for I {
-    fn intercept_boxed(&self, call: ServerCall, next: Next) -> BoxFuture<'_, Result<Reply, Status>> {
-        Box::pin(self.intercept(call, next))
-    }
-}
-
-pub(crate) type Interceptors = Arc<[Box<dyn AnyInterceptor>]>;
-
-/// The rest of the chain after an interceptor: the next interceptor, or the handler.
-/// See [`Interceptor`] for an example.
-pub struct Next {
-    chain: Arc<Chain>,
-    at: usize,
-}
-
-impl Next {
-    /// Passes the call on, and returns its reply.
-    ///
-    /// # Errors
-    ///
-    /// The error of a later interceptor or of the handler; `INVALID_ARGUMENT` if the request cannot be decoded,
-    /// and `INTERNAL` if the handler panicked.
-    pub async fn run(self, call: ServerCall) -> Result<Reply, Status> {
-        match self.chain.interceptors.get(self.at) {
-            Some(interceptor) => {
-                let next = Self { chain: self.chain.clone(), at: self.at + 1 };
-                interceptor.intercept_boxed(call, next).await
-            }
-            None => self.chain.handle(call).await,
-        }
-    }
-}
-
-impl fmt::Debug for Next {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let left = self.chain.interceptors.len() - self.at;
-        f.debug_struct("Next").field("interceptors", &left).finish()
-    }
-}
-
 /// A request on its way to its handler, as an [`Interceptor`] gets it.
 ///
 /// ```
@@ -165,26 +113,23 @@ impl fmt::Debug for Next {
 pub struct ServerCall {
     context: ServerContext,
     payload: Bytes,
-    facts: Facts,
-    replier: Replier,
-    /// For a one-way message: set when all interceptors have passed it on.
-    has_passed: Option<Arc<AtomicBool>>,
+    method: &'static dyn AnyMethod,
 }
 
 impl ServerCall {
     /// The full name of the method, such as `storage.Storage.ReadQC`.
     pub fn method(&self) -> &'static str {
-        self.facts.method
+        self.method.name()
     }
 
     #[cfg(feature = "metrics")]
     pub(crate) fn max_reply_len(&self) -> usize {
-        self.replier.max_len()
+        super::Replier::new(self.context.request().clone()).max_len()
     }
 
     /// The call type of the method.
     pub fn call_type(&self) -> CallType {
-        self.facts.call_type
+        self.context.request().facts().call_type
     }
 
     /// The context that the handler will get: who sent the request, its deadline, and who else is connected.
@@ -209,7 +154,7 @@ impl ServerCall {
 
     /// Whether the requests of this method have the type `T`.
     pub fn is<T: 'static>(&self) -> bool {
-        self.facts.request.is::<T>()
+        self.method.request().is::<T>()
     }
 
     /// The encoded request.
@@ -224,11 +169,11 @@ impl ServerCall {
     /// `INVALID_ARGUMENT` if the request cannot be decoded, and `INTERNAL` if requests of this method do not
     /// have the type `T`.
     pub fn message<T: 'static>(&self) -> Result<T, Status> {
-        let codec = self.facts.request.codec::<T>("request", self.facts.method)?;
+        let codec = self.method.request().codec::<T>("request", self.method.name())?;
         (codec.open)(Payload::Encoded(self.payload.clone())).map_err(|error| {
             Status::invalid_argument(format!(
                 "could not decode the request of {}: {error}",
-                self.facts.method
+                self.method.name()
             ))
         })
     }
@@ -239,7 +184,7 @@ impl ServerCall {
     ///
     /// `INTERNAL` if requests of this method do not have the type `T`, or if this one cannot be encoded.
     pub fn set_message<T: 'static>(&mut self, message: &T) -> Result<(), Status> {
-        self.payload = self.facts.request.encoded(message, "request", self.facts.method)?;
+        self.payload = self.method.request().encoded(message, "request", self.method.name())?;
         Ok(())
     }
 
@@ -250,7 +195,7 @@ impl ServerCall {
     ///
     /// `INTERNAL` if replies of this method do not have the type `T`, or if this one cannot be encoded.
     pub fn reply<T: 'static>(&self, message: &T) -> Result<Reply, Status> {
-        let mut reply = Reply { payload: Bytes::new(), facts: self.facts };
+        let mut reply = Reply { payload: Bytes::new(), method: self.method };
         reply.set_message(message)?;
         Ok(reply)
     }
@@ -277,13 +222,13 @@ impl_debug! { ServerCall, |call| context = call.context, payload_len = call.payl
 /// ```
 pub struct Reply {
     payload: Bytes,
-    facts: Facts,
+    method: &'static dyn AnyMethod,
 }
 
 impl Reply {
     /// Whether the replies of this method have the type `T`.
     pub fn is<T: 'static>(&self) -> bool {
-        self.facts.reply.is::<T>()
+        self.method.reply().is::<T>()
     }
 
     /// The encoded reply.
@@ -297,9 +242,9 @@ impl Reply {
     ///
     /// `INTERNAL` if replies of this method do not have the type `T`.
     pub fn message<T: 'static>(&self) -> Result<T, Status> {
-        let codec = self.facts.reply.codec::<T>("reply", self.facts.method)?;
+        let codec = self.method.reply().codec::<T>("reply", self.method.name())?;
         (codec.open)(Payload::Encoded(self.payload.clone())).map_err(|error| {
-            Status::internal(format!("could not decode the reply of {}: {error}", self.facts.method))
+            Status::internal(format!("could not decode the reply of {}: {error}", self.method.name()))
         })
     }
 
@@ -309,20 +254,36 @@ impl Reply {
     ///
     /// `INTERNAL` if replies of this method do not have the type `T`, or if this one cannot be encoded.
     pub fn set_message<T: 'static>(&mut self, message: &T) -> Result<(), Status> {
-        self.payload = self.facts.reply.encoded(message, "reply", self.facts.method)?;
+        self.payload = self.method.reply().encoded(message, "reply", self.method.name())?;
         Ok(())
     }
 }
 
-impl_debug! { Reply, |reply| method = reply.facts.method, payload_len = reply.payload.len() }
+impl_debug! { Reply, |reply| method = reply.method.name(), payload_len = reply.payload.len() }
 
-/// What interceptors know of a method.
-#[derive(Clone, Copy)]
-pub(crate) struct Facts {
-    pub(crate) method: &'static str,
-    pub(crate) call_type: CallType,
-    pub(crate) request: MessageType,
-    pub(crate) reply: MessageType,
+/// A [`Method`], whatever its message types are.
+pub(crate) trait AnyMethod: Sync {
+    fn name(&self) -> &'static str;
+
+    fn request(&'static self) -> MessageType;
+
+    /// The type of the reply that interceptors see.
+    fn reply(&'static self) -> MessageType;
+}
+
+impl<Req, Resp> AnyMethod for Method<Req, Resp> {
+    fn name(&self) -> &'static str {
+        self.name()
+    }
+
+    fn request(&'static self) -> MessageType {
+        MessageType::of(&self.request)
+    }
+
+    fn reply(&'static self) -> MessageType {
+        let is_streaming = self.call_type() == CallType::StreamingQuorumCall;
+        if is_streaming { MessageType::of(&NOTHING) } else { MessageType::of(&self.response) }
+    }
 }
 
 /// The type of a message. It is checked, as a payload may also decode into a wrong type without an error.
@@ -334,7 +295,7 @@ pub(crate) struct MessageType {
 }
 
 impl MessageType {
-    pub(crate) fn of<T: 'static>(codec: &'static Format<T>) -> Self {
+    fn of<T: 'static>(codec: &'static Format<T>) -> Self {
         Self { name: type_name::<T>(), codec }
     }
 
@@ -356,77 +317,3 @@ impl MessageType {
             .map_err(|error| Status::internal(format!("could not encode the {what} of {method}: {error}")))
     }
 }
-
-/// The interceptors of a server and the handler of one method.
-struct Chain {
-    interceptors: Interceptors,
-    facts: Facts,
-    start: Start,
-}
-
-/// The same handler, with interceptors around it.
-pub(crate) fn intercepted(handler: Handler, interceptors: Interceptors) -> Handler {
-    handler.wrap(|facts, start| {
-        let chain = Arc::new(Chain { interceptors, facts, start });
-        Box::new(move |context, payload, replier, memory, cx| {
-            let payload = match payload.into_bytes() {
-                Ok(payload) => payload,
-                Err(error) => {
-                    replier.refuse_undecodable(&error);
-                    return None;
-                }
-            };
-            memory.start(chain.clone().run(context, payload, replier), cx)
-        })
-    })
-}
-
-impl Chain {
-    async fn run(self: Arc<Self>, mut context: ServerContext, payload: Bytes, replier: Replier) {
-        let turn = context.hold_turn();
-        let facts = self.facts;
-        let has_passed = facts.call_type.is_one_way().then(Arc::<AtomicBool>::default);
-        let call =
-            ServerCall { context, payload, facts, replier: replier.clone(), has_passed: has_passed.clone() };
-        let running = AssertUnwindSafe(Next { chain: self, at: 0 }.run(call));
-        let result = running.catch_unwind().await.unwrap_or_else(|panic| {
-            tracing::error!(method = facts.method, reason = panic_text(&*panic), "interceptor panicked");
-            #[cfg(feature = "testing")]
-            replier.report_panic(&*panic);
-            Err(Status::internal(format!("an interceptor of {} panicked", facts.method)))
-        });
-        match result {
-            Ok(_) if facts.call_type == CallType::StreamingQuorumCall => replier.end(),
-            Ok(reply) => replier.reply_encoded(reply.payload),
-            Err(status) if has_passed.is_some_and(|passed| !passed.load(Relaxed)) => {
-                replier.refuse_always(&status);
-            }
-            Err(status) => replier.refuse(&status),
-        }
-        // Panics are caught above, and this future is dropped only if no other request will start.
-        turn.release();
-    }
-
-    async fn handle(&self, call: ServerCall) -> Result<Reply, Status> {
-        if let Some(has_passed) = &call.has_passed {
-            has_passed.store(true, Relaxed);
-        }
-        let outcome = Arc::<Outcome>::default();
-        let (payload, replier) = (Payload::Encoded(call.payload), call.replier.reporting_to(outcome.clone()));
-        let (mut start, mut running) = (Some((call.context, payload, replier)), None);
-        poll_fn(|cx| {
-            if let Some((context, payload, replier)) = start.take() {
-                running = (self.start)(context, payload, replier, &mut HandlerMemory::default(), cx);
-                return if running.is_some() { Poll::Pending } else { Poll::Ready(()) };
-            }
-            running.as_mut().map_or(Poll::Ready(()), |running| running.poll(cx))
-        })
-        .await;
-        // A one-way handler that succeeds sets no outcome.
-        let payload = outcome.get().cloned().unwrap_or_else(|| Ok(Bytes::new()))?;
-        Ok(Reply { payload, facts: call.facts })
-    }
-}
-
-/// What a handler replied, for the interceptors around it.
-pub(crate) type Outcome = OnceLock<Result<Bytes, Status>>;

@@ -1,8 +1,7 @@
 //! Limits how many handlers of one method run at once, across all clients.
 
-use std::future::{pending, poll_fn};
+use std::future::pending;
 use std::sync::Arc;
-use std::task::Poll;
 
 use tokio::sync::Semaphore;
 use tokio::task::coop::unconstrained;
@@ -14,7 +13,7 @@ use crate::link::calls::handling::NestedCallGuard;
 use crate::server::dispatch::delay::Delay;
 use crate::server::handler::abandon::abandoned;
 use crate::server::handler::context::ServerContext;
-use crate::server::handler::memory::HandlerMemory;
+use crate::server::handler::memory::run_inner;
 use crate::server::handler::replier::Replier;
 use crate::server::handler::{Handler, Start};
 
@@ -41,7 +40,7 @@ pub(crate) fn limited(mut handler: Handler, limit: usize) -> Handler {
     let permits = Semaphore::new(limit.clamp(1, Semaphore::MAX_PERMITS));
     let limit = Arc::new(Limit { permits, delay: Delay::Limit { method: handler.name(), limit } });
     handler.limit = Some(limit.clone());
-    handler.wrap(|_, start| {
+    handler.wrap(|start| {
         let limited = Arc::new(Limited { start, limit });
         Box::new(move |context, payload, replier, memory, cx| {
             memory.start(limited.clone().run(context, payload, replier), cx)
@@ -68,15 +67,8 @@ impl Limited {
             tracing::debug!(reason, "dropped a request that waited for `max_concurrent_handlers`");
             return replier.refuse_always(&never_started(reason));
         }
-        let (mut request, mut running) = (Some((context, payload, replier)), None);
-        poll_fn(|cx| {
-            if let Some((context, payload, replier)) = request.take() {
-                running = (self.start)(context, payload, replier, &mut HandlerMemory::default(), cx);
-                return if running.is_some() { Poll::Pending } else { Poll::Ready(()) };
-            }
-            running.as_mut().map_or(Poll::Ready(()), |running| running.poll(cx))
-        })
-        .await;
+        let request = context.request().clone();
+        run_inner(&self.start, &request, (context, payload, replier)).await;
     }
 }
 

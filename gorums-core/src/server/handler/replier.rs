@@ -18,30 +18,35 @@ use crate::method::CallType;
 use crate::server::dispatch::session::Session;
 use crate::server::handler::active::Active;
 use crate::server::handler::flow::FlowHandle;
-use crate::server::handler::interceptor::Outcome;
 use crate::wire;
 
 /// Sends replies to the caller of one request.
 #[derive(Clone)]
 pub(crate) struct Replier {
     request: Arc<Active>,
-    /// If set, the interceptors get the reply first.
-    outcome: Option<Arc<Outcome>>,
+    /// Whether the interceptors get the reply first.
+    is_intercepted: bool,
 }
 
 impl Replier {
     pub(crate) fn new(request: Arc<Active>) -> Self {
-        Self { request, outcome: None }
+        Self { request, is_intercepted: false }
     }
 
     /// A replier that gives the reply to the interceptors instead of the caller.
-    pub(crate) fn reporting_to(&self, outcome: Arc<Outcome>) -> Self {
-        Self { outcome: Some(outcome), ..self.clone() }
+    pub(crate) fn for_interceptors(request: Arc<Active>) -> Self {
+        Self { request, is_intercepted: true }
+    }
+
+    /// Leaves an answer for the interceptors. The first one counts.
+    #[inline(never)]
+    fn set_outcome(&self, outcome: Result<Bytes, Status>) {
+        self.request.scratch.lock().outcome.get_or_insert(outcome);
     }
 
     /// A replier that bypasses the interceptors.
     pub(crate) fn to_caller(&self) -> Self {
-        Self { outcome: None, ..self.clone() }
+        Self { is_intercepted: false, ..self.clone() }
     }
 
     pub(crate) fn request(&self) -> &Arc<Active> {
@@ -74,9 +79,9 @@ impl Replier {
     /// Sends a reply. False if the caller waits for no more of them: it has gone, or has got an error instead.
     #[inline]
     pub(crate) fn reply<Resp>(&self, codec: &'static Format<Resp>, response: Resp) -> bool {
-        if let Some(outcome) = &self.outcome {
-            let encoded = codec.encoded(&response).map_err(|error| self.unencodable(&error));
-            return outcome.set(encoded).is_ok();
+        if self.is_intercepted {
+            self.set_outcome(codec.encoded(&response).map_err(|error| self.unencodable(&error)));
+            return true;
         }
         if self.session().is_local() {
             return match codec.len(&response) {
@@ -174,7 +179,7 @@ impl Replier {
     }
 
     pub(crate) fn end(&self) {
-        if self.outcome.is_none() && !self.request.is_cut_short() {
+        if !self.is_intercepted && !self.request.is_cut_short() {
             self.session().reply_end(self.id(), self.method());
         }
     }
@@ -188,11 +193,10 @@ impl Replier {
             return self.refuse(&Status::internal(reason));
         }
         self.request.fails_with(status.code());
-        match &self.outcome {
-            // The first answer counts.
-            Some(outcome) => drop(outcome.set(Err(status.clone()))),
-            None if self.is_one_way() || self.request.is_cut_short() => {}
-            None => self.session().reply_status(self.id(), self.method(), status),
+        if self.is_intercepted {
+            self.set_outcome(Err(status.clone()));
+        } else if !self.is_one_way() && !self.request.is_cut_short() {
+            self.session().reply_status(self.id(), self.method(), status);
         }
     }
 

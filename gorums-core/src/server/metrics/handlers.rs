@@ -2,12 +2,11 @@
 
 use std::sync::{Arc, OnceLock};
 
-use dashmap::DashMap;
 use metrics::{Counter, Histogram, SharedString, counter, histogram};
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
-use crate::observe::metrics::{describe, is_sampled, of_method};
+use crate::observe::metrics::{ByMethod, describe, of_method, sampled_start};
 use crate::server::handler::Handler;
 use crate::server::handler::interceptor::{Interceptor, Next, Reply, ServerCall};
 use crate::server::handler::memory::Running;
@@ -34,7 +33,7 @@ const CODES: usize = Code::Unauthenticated as usize + 1;
 #[derive(Debug)]
 pub struct MeasureHandlers {
     name: SharedString,
-    methods: DashMap<&'static str, Arc<HandlerMetrics>>,
+    methods: ByMethod<HandlerMetrics>,
 }
 
 #[derive(Debug)]
@@ -49,7 +48,7 @@ impl MeasureHandlers {
     /// Measures handlers, with `name` as the label `server`.
     pub fn new(name: impl Into<String>) -> Self {
         describe();
-        Self { name: name.into().into(), methods: DashMap::new() }
+        Self { name: name.into().into(), methods: ByMethod::default() }
     }
 
     fn method(&self, method: &'static str) -> Arc<HandlerMetrics> {
@@ -64,9 +63,9 @@ impl MeasureHandlers {
     /// Measures a handler that has no other interceptor. A chain would allocate, and copy the reply, only to be measured.
     pub(crate) fn around(&self, handler: Handler) -> Handler {
         let metrics = self.method(handler.name());
-        handler.wrap(|_, start| {
+        handler.wrap(|start| {
             Box::new(move |context, payload, replier, memory, cx| {
-                let (request, started) = (replier.request().clone(), start_time());
+                let (request, started) = (replier.request().clone(), sampled_start());
                 let Some(running) = start(context, payload, replier, memory, cx) else {
                     metrics.ended(request.code(), started);
                     return None;
@@ -79,11 +78,6 @@ impl MeasureHandlers {
             })
         })
     }
-}
-
-/// The time, if the duration of the handler that starts now is to be recorded.
-fn start_time() -> Option<Instant> {
-    is_sampled().then(Instant::now)
 }
 
 impl HandlerMetrics {
@@ -109,7 +103,7 @@ impl HandlerMetrics {
 
 impl Interceptor for MeasureHandlers {
     async fn intercept(&self, call: ServerCall, next: Next) -> Result<Reply, Status> {
-        let (metrics, started) = (self.method(call.method()), start_time());
+        let (metrics, started) = (self.method(call.method()), sampled_start());
         let max_len = call.max_reply_len();
         let result = next.run(call).await;
         let code = match &result {

@@ -89,6 +89,21 @@ proptest! {
         }
     }
 
+    /// Nothing of an earlier request may show in the metadata of the next.
+    #[test]
+    fn metadata_is_the_same_in_a_used_map(
+        requests in prop::collection::vec(prop::collection::vec(("a|b|A|grpc-timeout", "x|y|\n|"), 0..4), 1..8),
+    ) {
+        let mut metadata = MetadataMap::new();
+        for entries in requests {
+            let entry = entries.into_iter().map(|(key, value)| wire::Entry { key: key.into(), value: value.into() });
+            let envelope = Envelope { message_seq_no: 1, entry: entry.collect(), ..Envelope::default() };
+            Message::read_metadata(&envelope.encode_to_vec(), &mut metadata);
+            prop_assert_eq!(metadata.clone().into_headers(), Envelope::metadata(&envelope.entry).into_headers());
+            compare(&envelope.encode_to_vec().into())?;
+        }
+    }
+
     #[test]
     fn reads_what_an_envelope_holds(envelope in envelope()) {
         compare(&envelope.encode_to_vec().into())?;

@@ -1,7 +1,7 @@
-//! The short way for messages as gorums itself writes them: an id, and then maybe a method, a deadline, and a payload, in
+//! The short way for messages as gorums itself writes them: an id, and then maybe a method, a deadline, metadata and a payload, in
 //! this order.
 
-use super::{Message, PER_ENTRY, timeout};
+use super::{Entry, Message, PER_ENTRY, timeout};
 
 /// The entry of a deadline between its own length and that of its digits.
 const TIMEOUT: [u8; 15] = *b"\x0a\x0cgrpc-timeout\x12";
@@ -27,10 +27,39 @@ pub(super) fn read(message: &mut Message<'_>) -> Option<()> {
         (message.timeout, message.metadata_size) = (timeout::parse(value), entry.len() + PER_ENTRY);
         rest = behind;
     }
-    let [0x2a, content @ ..] = rest else { return rest.is_empty().then_some(()) };
+    let content = loop {
+        rest = match rest {
+            [0x2a, content @ ..] => break content,
+            [] => return Some(()),
+            _ => read_metadata_entry(message, rest)?,
+        };
+    };
     let (len, payload) = number(content)?;
     message.payload = payload;
     (len == payload.len() as u64).then_some(())
+}
+
+/// Counts an entry other than the deadline. Returns the bytes behind it.
+#[inline(always)]
+fn read_metadata_entry<'a>(message: &mut Message<'_>, bytes: &'a [u8]) -> Option<&'a [u8]> {
+    let (content, rest) = field(0x22, bytes)?;
+    message.metadata_size += content.len() + PER_ENTRY;
+    message.has_metadata = true;
+    (entry(content)?.key != timeout::TIMEOUT.as_bytes()).then_some(rest)
+}
+
+/// Reads an entry that has a key, then a value, and nothing else.
+pub(super) fn entry(bytes: &[u8]) -> Option<Entry<'_>> {
+    let (key, rest) = field(0x0a, bytes)?;
+    let (value, rest) = field(0x12, rest)?;
+    rest.is_empty().then_some(Entry { key, value })
+}
+
+/// The content of a field with this `key` and a length, and the bytes behind it.
+#[inline(always)]
+fn field(key: u8, bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (len, rest) = number(bytes.strip_prefix(&[key])?)?;
+    rest.split_at_checked(len.try_into().ok()?)
 }
 
 /// A varint, and what is behind it.

@@ -264,3 +264,44 @@ async fn calls_from_a_handler_to_its_caller_are_intercepted_at_both_ends() {
     drop(configuration);
     cluster.finish().await;
 }
+
+/// Requests use the memory of those before them.
+#[tokio::test(start_paused = true)]
+async fn nothing_of_a_request_shows_in_the_next() {
+    let (mut cluster, _) = one_server(|server| {
+        server.max_concurrent_handlers(ECHO.name(), 1).interceptor(
+            async |mut call: ServerCall, next: Next| {
+                if call.metadata().contains_key("admin") {
+                    call.metadata_mut().insert("x-trace", "granted".parse().unwrap());
+                }
+                let handling = tokio::time::timeout(std::time::Duration::from_millis(10), next.run(call));
+                handling.await.map_err(|_| Status::aborted("too slow"))?
+            },
+        )
+    })
+    .await;
+    let node = cluster.configuration().nodes()[0].clone();
+    let cases = [
+        ("meta", Some(("admin", "yes")), Ok("granted")),
+        ("meta", Some(("x-trace", "one")), Ok("one")),
+        ("meta", Some(("x-trace", "two")), Ok("two")),
+        ("meta", None, Ok("")),
+        ("sleep:1", Some(("admin", "yes")), Ok("sleep:1")),
+        ("sleep:100", None, Err(Code::Aborted)),
+        ("fail", None, Err(Code::FailedPrecondition)),
+    ];
+    for (command, entry, expected) in
+        cases.iter().flat_map(|first| cases.iter().flat_map(move |next| [first, next]))
+    {
+        let mut metadata = MetadataMap::new();
+        if let Some((key, value)) = *entry {
+            metadata.insert(key, value.parse().unwrap());
+        }
+        let result = node.rpc(&ECHO, text(command)).metadata(metadata).await;
+        let result =
+            result.as_ref().map(|reply| &*reply.text).map_err(|error| error.status().unwrap().code());
+        assert_eq!(result, *expected, "{command} with {entry:?}");
+    }
+    drop(node);
+    cluster.finish().await;
+}

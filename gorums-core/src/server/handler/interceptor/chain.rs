@@ -1,0 +1,123 @@
+//! Runs the interceptors of a server around a handler.
+
+use std::any::Any;
+use std::panic::AssertUnwindSafe;
+use std::pin::pin;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use tonic::Status;
+
+use super::{Interceptor, Reply, ServerCall};
+use crate::codec::payload::Payload;
+use crate::method::CallType;
+use crate::server::handler::memory::run_inner;
+use crate::server::handler::replier::{Replier, panic_text};
+use crate::server::handler::{Handler, Start};
+
+/// An interceptor, whatever its type.
+pub(crate) trait AnyInterceptor: Any + Send + Sync {
+    fn intercept_boxed(&self, call: ServerCall, next: Next) -> BoxFuture<'_, Result<Reply, Status>>;
+
+    /// Puts the `inner` interceptors around a handler, and this one around them. It runs in the memory of the stream, without a box.
+    fn wrap(self: Arc<Self>, inner: &[Arc<dyn AnyInterceptor>], handler: Handler) -> Handler;
+}
+
+impl<I: Interceptor> AnyInterceptor for I {
+    fn intercept_boxed(&self, call: ServerCall, next: Next) -> BoxFuture<'_, Result<Reply, Status>> {
+        Box::pin(self.intercept(call, next))
+    }
+
+    fn wrap(self: Arc<Self>, inner: &[Arc<dyn AnyInterceptor>], handler: Handler) -> Handler {
+        let method = handler.method;
+        handler.wrap(|start| {
+            let chain = Arc::new(Chain { interceptors: inner.to_vec(), start });
+            Box::new(move |mut context, payload, replier, memory, cx| {
+                let payload =
+                    payload.into_bytes().inspect_err(|error| replier.refuse_undecodable(error)).ok()?;
+                context.hold_turn();
+                if replier.request().facts().call_type.is_one_way() {
+                    replier.request().scratch.lock().has_passed = false;
+                }
+                let (outermost, next) = (self.clone(), Next { chain: chain.clone(), at: 0 });
+                let running = async move {
+                    let call = ServerCall { context, payload, method };
+                    let result = {
+                        let intercepting = pin!(async { outermost.intercept(call, next).await });
+                        AssertUnwindSafe(intercepting).catch_unwind().await
+                    };
+                    answer(&replier, result.unwrap_or_else(|panic| Err(panicked(&replier, &*panic))));
+                };
+                memory.start(running, cx)
+            })
+        })
+    }
+}
+
+/// The handler of one method, and the interceptors between it and the outermost one.
+struct Chain {
+    interceptors: Vec<Arc<dyn AnyInterceptor>>,
+    start: Start,
+}
+
+/// The rest of the chain after an interceptor: the next interceptor, or the handler.
+/// See [`Interceptor`] for an example.
+pub struct Next {
+    chain: Arc<Chain>,
+    at: usize,
+}
+
+impl Next {
+    /// Passes the call on, and returns its reply.
+    ///
+    /// # Errors
+    ///
+    /// The error of a later interceptor or of the handler; `INVALID_ARGUMENT` if the request cannot be decoded,
+    /// and `INTERNAL` if the handler panicked.
+    pub async fn run(self, call: ServerCall) -> Result<Reply, Status> {
+        if let Some(interceptor) = self.chain.interceptors.get(self.at) {
+            let next = Self { chain: self.chain.clone(), at: self.at + 1 };
+            return interceptor.intercept_boxed(call, next).await;
+        }
+        let ServerCall { context, payload, method } = call;
+        let request = context.request().clone();
+        {
+            // An earlier request may have been dropped before its outcome was taken.
+            let mut scratch = request.scratch.lock();
+            (scratch.has_passed, scratch.outcome) = (true, None);
+        }
+        let replier = Replier::for_interceptors(request.clone());
+        run_inner(&self.chain.start, &request, (context, Payload::Encoded(payload), replier)).await;
+        // A one-way handler that succeeds sets no outcome.
+        let payload = request.scratch.lock().outcome.take().unwrap_or(Ok(Bytes::new()))?;
+        Ok(Reply { payload, method })
+    }
+}
+
+impl_debug! { Next, |next| interceptors = next.chain.interceptors.len() - next.at }
+
+/// Sends the result of the outermost interceptor to the caller, and lets the next request start.
+fn answer(replier: &Replier, result: Result<Reply, Status>) {
+    let request = replier.request();
+    let call_type = request.facts().call_type;
+    let was_refused = || call_type.is_one_way() && !request.scratch.lock().has_passed;
+    match result {
+        Ok(_) if call_type == CallType::StreamingQuorumCall => replier.end(),
+        Ok(reply) => replier.reply_encoded(reply.payload),
+        Err(status) if was_refused() => replier.refuse_always(&status),
+        Err(status) => replier.refuse(&status),
+    }
+    // No guard is needed: panics are caught, and the chain is dropped only if no other request will start.
+    request.release();
+}
+
+#[cold]
+fn panicked(replier: &Replier, panic: &(dyn Any + Send)) -> Status {
+    let method = replier.request().facts().method;
+    tracing::error!(method, reason = panic_text(panic), "interceptor panicked");
+    #[cfg(feature = "testing")]
+    replier.report_panic(panic);
+    Status::internal(format!("an interceptor of {method} panicked"))
+}
