@@ -281,7 +281,7 @@ impl<Resp> Replies<Resp> {
 
     /// The next reply or error of a node, including those that interceptors have
     /// [left out](NodeError::was_left_out).
-    #[inline]
+    #[inline(always)]
     pub(super) fn poll_result_including_left_out(
         &mut self,
         rule: WouldDecide<'_>,
@@ -299,7 +299,7 @@ impl<Resp> Replies<Resp> {
         Poll::Ready(next)
     }
 
-    #[inline]
+    #[inline(always)]
     fn poll_buffered_or_new_result(
         &mut self,
         rule: WouldDecide<'_>,
@@ -412,7 +412,7 @@ impl<Resp> Stream for Replies<Resp> {
 }
 
 impl<Resp> Results<Resp> for Replies<Resp> {
-    #[inline]
+    #[inline(always)]
     fn poll_result(&mut self, rule: WouldDecide<'_>, cx: &mut Context<'_>) -> Poll<Option<NodeResult<Resp>>> {
         self.poll_result_including_left_out(rule, cx)
     }

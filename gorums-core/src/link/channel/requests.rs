@@ -157,8 +157,13 @@ impl Channel {
         make_payload: impl FnOnce() -> Payload,
         now: Instant,
     ) -> bool {
-        let delivered =
-            self.pool.pending().deliver(id, self.ordinal, || Incoming::Reply(make_payload()), now);
+        let delivered = self.pool.pending().deliver(
+            id,
+            self.ordinal,
+            #[inline(always)]
+            || Incoming::Reply(make_payload()),
+            now,
+        );
         delivered.map_err(|late| self.record_late_answer(id, &late, None, now)).is_ok()
     }
 
