@@ -255,7 +255,7 @@ impl<T: Transport> Driver<T> {
             // Report a lost connection only if the pool is not closing. An aborted server may drop a connection before
             // its streams, and its callers should see `Closed`.
             End::Lost(error) if !pool.closing().is_cancelled() => {
-                self.fail_calls(&unanswered, Some(error.to_source()))
+                self.fail_calls(&unanswered, Some(error.to_source()));
             }
             End::Lost(_) | End::Closed => self.fail_calls(&unanswered, None),
         }

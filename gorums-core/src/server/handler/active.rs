@@ -94,6 +94,7 @@ impl Active {
     }
 
     /// Decodes the metadata, if possible into the map of an earlier request.
+    #[expect(clippy::unnecessary_box_returns, reason = "the box is used again, too")]
     pub(super) fn read_metadata(&self) -> Box<MetadataMap> {
         let mut metadata = self.scratch.lock().spare_metadata.take().unwrap_or_default();
         match &self.facts.metadata {
