@@ -50,6 +50,13 @@ pub(crate) const OPERATIONS: &[Operation] = &[
         times: 10,
         run: awaiting::intercepted,
     },
+    Operation { name: "64 quorum calls whose handlers share a commit", times: 10, run: awaiting::committed },
+    Operation {
+        name: "64 quorum calls whose handlers make a quorum call",
+        times: 10,
+        run: awaiting::forwarded,
+    },
+    Operation { name: "64 calls of each whose handlers await", times: 10, run: awaiting::each },
 ];
 
 /// Does an operation so often.

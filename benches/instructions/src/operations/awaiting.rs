@@ -1,11 +1,14 @@
 //! Calls whose handlers ask the task that owns the state, as most real handlers do.
 
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use futures_util::future::try_join_all;
 use gorums::testing::Network;
 use gorums::{
     Configuration, MetadataMap, MetadataValue, Next, QuorumCall, Retry, Server, ServerBuilder, ServerCall,
     ServerContext, Status,
 };
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Mutex, mpsc, oneshot};
 
 use super::BATCH;
 use crate::common::{Payload, current_thread};
@@ -19,32 +22,59 @@ trait Store {
 
     #[quorumcall(idempotent, concurrent)]
     async fn concurrent(&self, ctx: &ServerContext, request: Payload) -> Result<Payload, Status>;
+
+    #[quorumcall(concurrent)]
+    async fn commit(&self, request: Payload) -> Result<Payload, Status>;
+
+    #[quorumcall(concurrent)]
+    async fn forward(&self, request: Payload) -> Result<Payload, Status>;
 }
 
-/// The way to a task that gives each request back.
-struct Actor(mpsc::UnboundedSender<(Payload, oneshot::Sender<Payload>)>);
+/// The service of one node.
+struct Actor {
+    /// Leads to a task that gives each request back.
+    requests: mpsc::UnboundedSender<(Payload, oneshot::Sender<Payload>)>,
+    /// Holds the number of requests that are committed, and is locked during a commit.
+    committed: Mutex<u64>,
+    written: AtomicU64,
+    peers: Configuration,
+}
 
 impl Actor {
-    fn start() -> Self {
+    fn start(peers: Configuration) -> Self {
         let (sender, mut requests) = mpsc::unbounded_channel::<(Payload, oneshot::Sender<Payload>)>();
         tokio::spawn(async move {
             while let Some((request, reply)) = requests.recv().await {
                 let _ = reply.send(request);
             }
         });
-        Self(sender)
+        Self { requests: sender, committed: Mutex::new(0), written: AtomicU64::new(0), peers }
     }
 }
 
 impl Store for Actor {
     async fn ordered(&self, _: &ServerContext, request: Payload) -> Result<Payload, Status> {
         let (reply, answer) = oneshot::channel();
-        let _ = self.0.send((request, reply));
+        let _ = self.requests.send((request, reply));
         answer.await.map_err(|_| Status::internal("the actor has ended"))
     }
 
     async fn concurrent(&self, ctx: &ServerContext, request: Payload) -> Result<Payload, Status> {
         Store::ordered(self, ctx, request).await
+    }
+
+    async fn commit(&self, request: Payload) -> Result<Payload, Status> {
+        let number = self.written.fetch_add(1, Relaxed);
+        let mut committed = self.committed.lock().await;
+        if *committed <= number {
+            *committed = self.written.load(Relaxed);
+            tokio::task::yield_now().await;
+        }
+        Ok(request)
+    }
+
+    async fn forward(&self, request: Payload) -> Result<Payload, Status> {
+        Ok(self.peers.concurrent(request).all().await?)
     }
 }
 
@@ -54,6 +84,24 @@ pub(super) fn ordered(times: u64) {
 
 pub(super) fn concurrent(times: u64) {
     batches(times, |server| server, |nodes| nodes.concurrent(Payload::of(16)));
+}
+
+pub(super) fn committed(times: u64) {
+    batches(times, |server| server, |nodes| nodes.commit(Payload::of(16)));
+}
+
+pub(super) fn forwarded(times: u64) {
+    batches(times, |server| server, |nodes| nodes.forward(Payload::of(16)));
+}
+
+pub(super) fn each(times: u64) {
+    current_thread().block_on(async {
+        let nodes = three_nodes(|server| server).await;
+        for _ in 0..times {
+            let calls = (0..BATCH).map(|_| nodes.each(|node| node.concurrent(Payload::of(16))).all());
+            try_join_all(calls).await.expect("three live nodes");
+        }
+    });
 }
 
 pub(super) fn intercepted(times: u64) {
@@ -79,17 +127,23 @@ fn batches(
     call: impl Fn(&Configuration) -> QuorumCall<Payload, Payload>,
 ) {
     current_thread().block_on(async {
-        let (network, addresses) = (Network::new(), ["node1:1", "node2:1", "node3:1"]);
-        for address in addresses {
-            let server = options(Server::builder().add_service(StoreServer::new(Actor::start())));
-            tokio::spawn(server.serve_with_incoming(network.listen(address)));
-        }
-        let builder = Configuration::builder().connector(network).nodes(addresses);
-        let nodes = builder.connect().await.expect("live servers");
+        let nodes = three_nodes(options).await;
         for _ in 0..times {
             for replies in (0..BATCH).map(|_| call(&nodes).send()).collect::<Vec<_>>() {
                 replies.all().await.expect("three live nodes");
             }
         }
     });
+}
+
+async fn three_nodes(options: impl Fn(ServerBuilder) -> ServerBuilder) -> Configuration {
+    let (network, addresses) = (Network::new(), ["node1:1", "node2:1", "node3:1"]);
+    let client = || Configuration::builder().connector(network.clone()).nodes(addresses);
+    for address in addresses {
+        let service = StoreServer::new(Actor::start(client().connect_lazy().expect("three addresses")));
+        tokio::spawn(
+            options(Server::builder().add_service(service)).serve_with_incoming(network.listen(address)),
+        );
+    }
+    client().connect().await.expect("live servers")
 }
