@@ -22,6 +22,7 @@ mod options;
 mod pages;
 #[allow(missing_docs, unreachable_pub, clippy::pedantic)]
 pub mod proto;
+mod role;
 mod sessions;
 mod storage;
 #[cfg(feature = "testing")]

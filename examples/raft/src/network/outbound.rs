@@ -19,9 +19,9 @@ use crate::network::admission::introduction;
 use crate::network::contact::mark_unconfirmed;
 use crate::network::peers::{Peers, Release};
 use crate::network::standing::mark_veteran;
-use crate::node::Leadership;
 use crate::options::{Defect, Options};
 use crate::proto::{PeerNodeClient, SnapshotChunk, TransferRequest};
+use crate::role::Leadership;
 use crate::storage::{Position, Snapshot, SnapshotData};
 use crate::types::{Entry, Id, Payload, Types, Vote};
 
