@@ -4,10 +4,11 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::common::{ECHO, NOTE, OnNode, Test, number, text, within};
+use crate::common::{ECHO, NOTE, OnNode, SAFE, Test, number, text, within};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use gorums_core::{BoxedIo, Configuration, Incoming, NodeErrorKind, Server};
+use gorums_core::testing::{Cluster, Direction, Traffic};
+use gorums_core::{BoxedIo, Code, Configuration, Incoming, NodeErrorKind, PeerLimits, Server};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::sync::{mpsc, oneshot};
 
@@ -128,4 +129,24 @@ async fn a_handler_of_the_old_stream_is_waited_for() {
     assert!(start.elapsed() > Duration::from_secs(2), "started beside a handler that has the turn");
     assert_eq!(test.seen.overlaps.load(std::sync::atomic::Ordering::SeqCst), 0);
     configuration.close().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_whose_refusal_is_lost_does_not_run_after_later_ones() {
+    let test = Test::new(1);
+    let (service, limits) = (test.clone(), PeerLimits::new().requests_per_second(1));
+    let mut cluster =
+        Cluster::in_memory(1, move |_| Server::builder().add_service(service.clone()).peer_limits(limits))
+            .await;
+    let node = cluster.configuration().nodes()[0].clone();
+    node.rpc(&ECHO, number(1)).await.unwrap();
+    cluster.faults(1).set(Direction::ToClient, Traffic::Drop);
+    let refused = node.rpc(&SAFE, number(2)).send();
+    tokio::time::sleep(Duration::from_millis(1_200)).await;
+    node.unicast(&NOTE, number(3)).send().unwrap();
+    tokio::time::sleep(Duration::from_millis(1_200)).await;
+    cluster.faults(1).set_both(Traffic::Forward);
+    let result = refused.await;
+    assert_eq!(*test.seen.numbers.lock().unwrap(), [1, 3]);
+    assert_eq!(result.unwrap_err().status().unwrap().code(), Code::ResourceExhausted);
 }

@@ -81,6 +81,7 @@ impl NodeStream {
             metadata: MetadataMap::from_headers(headers),
             certificates,
             permit: Some(permit.clone()),
+            refused: fence.refused_requests(),
             node: caller.node,
             #[cfg(feature = "grpc")]
             grpc: None,

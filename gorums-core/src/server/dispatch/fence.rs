@@ -9,6 +9,7 @@
 
 mod departed;
 mod expired;
+mod refused;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -21,6 +22,8 @@ use tokio_util::sync::CancellationToken;
 use self::departed::Departed;
 use self::expired::ExpiredIds;
 pub(crate) use self::expired::ExpiredRequests;
+pub(crate) use self::refused::RefusedRequests;
+use self::refused::{DepartedRefusals, RefusedIds};
 use crate::server::peers::registry::{Caller, Claim, Registration};
 use crate::sync::Mutex;
 use crate::wire;
@@ -32,12 +35,13 @@ const MAX_NAME: usize = 64;
 #[derive(Default)]
 pub(crate) struct Fences(Mutex<Clients>);
 
-/// A client is in only one of the two.
+/// A client is either connected or departed.
 #[derive(Default)]
 struct Clients {
     /// Not a hash map, which would keep its memory when the clients have gone.
     connected: BTreeMap<String, Streams>,
     departed: Departed,
+    departed_refusals: DepartedRefusals,
 }
 
 /// The streams of one client. At most two of them matter: no other stream between them was served, or ever will be.
@@ -51,6 +55,7 @@ struct Streams {
     served: Option<Arc<Marks>>,
     /// The stream that has taken over from it, and need not wait for its end.
     followed_by: Option<Arc<Marks>>,
+    refused: RefusedIds,
 }
 
 /// What the streams of one client know of each other.
@@ -115,7 +120,9 @@ impl Fences {
             tracing::debug!(dial, "refused a stream, because its client has opened a newer one");
             return None;
         }
-        let streams = clients.connected.entry(client.clone()).or_default();
+        let refused = clients.departed_refusals.take(&client);
+        let streams =
+            clients.connected.entry(client.clone()).or_insert(Streams { refused, ..Streams::default() });
         let drains = is_draining(headers, std::mem::replace(&mut streams.dial, dial));
         fence.client = Some(client);
         fence.draining = streams.newest.replace(fence.own.clone());
@@ -254,7 +261,8 @@ impl Drop for Fence {
                     place.take_if(|marks| Arc::ptr_eq(marks, &self.own));
                 }
                 if streams.newest.is_none() && streams.served.is_none() {
-                    let dial = streams.dial;
+                    let (dial, refused) = (streams.dial, std::mem::take(&mut streams.refused));
+                    clients.departed_refusals.keep(client, refused);
                     clients.connected.remove(client);
                     clients.departed.remember(client, dial, Instant::now());
                 }

@@ -26,6 +26,7 @@ use crate::link::stream::serving::MAX_REPLY_BYTES;
 use crate::peer::access::Permit;
 use crate::server::dispatch::cancellations::Cancellations;
 use crate::server::dispatch::delay::Delay;
+use crate::server::dispatch::fence::RefusedRequests;
 use crate::server::peers::registry::Registry;
 use crate::server::tasks::{Counted, Tasks};
 use crate::sync::Mutex;
@@ -42,6 +43,8 @@ pub(crate) struct Peer {
     pub(crate) node: Option<Node>,
     /// Absent for this process itself.
     pub(crate) permit: Option<Arc<Permit>>,
+    /// Absent if the peer has no order across its streams.
+    pub(crate) refused: Option<RefusedRequests>,
     /// Present if the session is that of a plain gRPC call.
     #[cfg(feature = "grpc")]
     pub(crate) grpc: Option<Arc<crate::server::grpc::GrpcContext>>,

@@ -131,6 +131,7 @@ impl PlainGrpc {
             address: origin.address,
             metadata,
             certificates,
+            refused: None,
             node: None,
             permit: Some(permit),
             grpc: Some(context.clone()),

@@ -1,5 +1,6 @@
 //! Applies the limits of a peer to its requests. It wraps the dispatcher, so streams without limits do not pay for it.
 
+use std::collections::BTreeSet;
 use std::panic::catch_unwind;
 use std::sync::Arc;
 use std::task::Context;
@@ -15,6 +16,7 @@ use crate::id::MessageId;
 use crate::link::stream::serving::{Content, Dispatch, MAX_REPLY_BYTES, Request};
 use crate::peer::access::{Charge, MemoryHolder, Permit, REQUEST_OVERHEAD};
 use crate::server::dispatch::Dispatcher;
+use crate::server::dispatch::fence::RefusedRequests;
 use crate::server::handler::Start;
 use crate::server::handler::memory::Running;
 use crate::wire::Message;
@@ -23,15 +25,20 @@ struct Metered {
     inner: Box<Dispatcher>,
     permit: Arc<Permit>,
     waiting: Option<Charge>,
+    /// The requests that earlier streams have refused. They are looked up when the first request arrives.
+    refused_before: Option<BTreeSet<MessageId>>,
 }
 
 /// Adds the limits of the dispatcher's peer, if there are any.
 pub(crate) fn with_limits(dispatcher: Dispatcher) -> Box<dyn Dispatch> {
     let inner = Box::new(dispatcher);
     match inner.session().peer().permit.clone().filter(|permit| permit.is_metered()) {
-        Some(permit) => {
-            Box::new(Metered { inner, waiting: permit.charge_memory(MemoryHolder::ByStream, 0), permit })
-        }
+        Some(permit) => Box::new(Metered {
+            inner,
+            waiting: permit.charge_memory(MemoryHolder::ByStream, 0),
+            permit,
+            refused_before: None,
+        }),
         None => inner,
     }
 }
@@ -51,13 +58,33 @@ pub(crate) fn charging_decompression(start: Start, decompressed_len: Option<fn(&
             }
             _ => Ok(None),
         };
-        let charge = charge.inspect_err(|status| replier.refuse_always(status)).ok()?;
+        let refuse = |status: &Status| {
+            let request = replier.request();
+            request.session().peer().refused.iter().for_each(|refused| refused.record(request.facts().id));
+            replier.refuse_always(status);
+        };
+        let charge = charge.inspect_err(refuse).ok()?;
         let running = start(context, payload, replier, memory, cx)?;
         Some(if charge.is_some() { Running::new(running.map(|()| drop(charge))) } else { running })
     })
 }
 
 impl Metered {
+    fn admit(&mut self, id: MessageId, size: usize, now: Instant) -> Result<(), Status> {
+        let refused = self.inner.session().peer().refused.as_ref();
+        let before =
+            self.refused_before.get_or_insert_with(|| refused.map(RefusedRequests::ids).unwrap_or_default());
+        // Only once, because a retry has the same id.
+        if before.remove(&id) {
+            return Err(Status::resource_exhausted(
+                "before a reconnect, this request was over the server's `peer_limits` or `max_peer_memory`; slow down, or raise them",
+            ));
+        }
+        self.permit
+            .admit_request(size, now)
+            .inspect_err(|_| refused.iter().for_each(|refused| refused.record(id)))
+    }
+
     /// Answers at once, unless the peer does not read. Then the refusal waits for its turn, and uses up the peer's credit.
     #[cold]
     fn refuse(&mut self, mut request: Request, status: Status, cx: &mut Context<'_>) {
@@ -81,7 +108,7 @@ impl Metered {
 
 impl Dispatch for Metered {
     fn receive(&mut self, message: &Message<'_>, now: Instant, cx: &mut Context<'_>) {
-        match self.permit.admit_request(message.size(), now) {
+        match self.admit(MessageId::from_wire(message.id()), message.size(), now) {
             Ok(()) => self.inner.receive(message, now, cx),
             Err(status) => self.refuse(Request::from_message(message, now), status, cx),
         }
@@ -89,7 +116,7 @@ impl Dispatch for Metered {
     }
 
     fn push(&mut self, request: Request, cx: &mut Context<'_>) {
-        match self.permit.admit_request(request.size, request.received_at) {
+        match self.admit(request.id, request.size, request.received_at) {
             Ok(()) => self.inner.push(request, cx),
             Err(status) => self.refuse(request, status, cx),
         }
