@@ -15,6 +15,7 @@ use crate::server::handler::interceptor::ServerCall;
 pub(super) type Running = (TaskTrackerToken, Vec<TaskTracker>);
 
 /// What a request says about the view of its caller.
+#[expect(clippy::struct_excessive_bools, reason = "they are independent facts")]
 pub(super) struct Caller {
     pub(super) epoch: Option<u64>,
     lineage: Option<Lineage>,
@@ -24,6 +25,8 @@ pub(super) struct Caller {
     pub(super) is_internal: bool,
     /// Whether the request has a whole view, which its handler checks.
     has_view: bool,
+    /// Whether the caller is a plain gRPC client, which cannot know who the members are.
+    is_plain_grpc: bool,
 }
 
 impl Caller {
@@ -38,6 +41,10 @@ impl Caller {
             is_fenced: epoch.is_some() && is_acknowledged(call.call_type()) && !is_internal,
             is_internal,
             has_view,
+            #[cfg(feature = "grpc")]
+            is_plain_grpc: call.context().grpc().is_some(),
+            #[cfg(not(feature = "grpc"))]
+            is_plain_grpc: false,
         }
     }
 }
@@ -79,6 +86,9 @@ impl Gate {
     }
 
     pub(super) fn admit(&self, caller: &Caller) -> Result<Option<Running>, Status> {
+        if caller.is_plain_grpc && !self.view.contains(self.id) {
+            return Err(Status::unavailable(no_member(self.id)));
+        }
         if self.view.epoch == 0 {
             if caller.is_fenced || caller.lineage.is_some() && !caller.is_internal {
                 return Err(Status::unavailable("the node is not a member of a system yet"));

@@ -69,12 +69,18 @@ async fn only_a_certificate_makes_a_member() {
 
 #[tokio::test(start_paused = true)]
 async fn a_member_hides_its_own_methods_and_fences_other_epochs() {
-    let member = || {
+    let member = |id: u32| {
         let seeds =
             Configuration::builder().connector(Network::new()).nodes([ADDRESS]).connect_lazy().unwrap();
-        Member::open(1, Members::new(seeds), Memory::default(), View::first([(1, ADDRESS)])).unwrap()
+        Member::open(id, Members::new(seeds), Memory::default(), View::first([(1, ADDRESS)])).unwrap()
     };
-    for world in World::both(|server| server.add_service(member())) {
+    for outsider in World::both(|server| server.add_service(member(2))) {
+        assert_eq!(outsider.code(ONE, &[], order("no member")).await, Code::Unavailable);
+        assert!(outsider.take_log().is_empty());
+    }
+    for world in World::both(|server| server.add_service(member(1))) {
+        assert_eq!(world.code(ONE, &[], order("no epoch")).await, Code::Ok);
+        assert_eq!(world.take_log(), ["no epoch"]);
         for method in ["View", "Learn", "Vote", "Change", "Name"] {
             assert_eq!(
                 world.code(&format!("/gorums.Membership/{method}"), &[], order("")).await,
