@@ -125,7 +125,7 @@ impl PlainGrpc {
             method: handler.name(),
             call_type: handler.call_type(),
             deadline,
-            metadata: Metadata::Local(Arc::new(metadata.clone())),
+            metadata: Metadata::OfConnection,
         };
         let peer = Peer {
             address: origin.address,

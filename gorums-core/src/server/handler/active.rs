@@ -65,24 +65,25 @@ pub(crate) enum Metadata {
     Encoded(Bytes),
     /// Of a caller in this process.
     Local(Arc<MetadataMap>),
-}
-
-impl Metadata {
-    pub(crate) fn read(&self) -> MetadataMap {
-        match self {
-            Self::None => MetadataMap::new(),
-            Self::Encoded(message) => Message::metadata(message),
-            Self::Local(metadata) => {
-                let mut metadata = MetadataMap::clone(metadata);
-                // As for a remote caller, this key is reserved for the deadline.
-                metadata.remove(wire::TIMEOUT);
-                metadata
-            }
-        }
-    }
+    /// The headers of a plain gRPC call, which its session has.
+    #[cfg(feature = "grpc")]
+    OfConnection,
 }
 
 impl Active {
+    /// Overwrites `map` with the metadata of the request.
+    fn copy_metadata_to(&self, map: &mut MetadataMap) {
+        *map = match &self.facts.metadata {
+            Metadata::None => return map.clear(),
+            Metadata::Encoded(message) => return Message::read_metadata(message, map),
+            Metadata::Local(metadata) => MetadataMap::clone(metadata),
+            #[cfg(feature = "grpc")]
+            Metadata::OfConnection => self.session.peer().metadata.clone(),
+        };
+        // This key is reserved for the deadline.
+        map.remove(wire::TIMEOUT);
+    }
+
     #[inline]
     pub(crate) fn session(&self) -> &Arc<Session> {
         &self.session
@@ -97,10 +98,7 @@ impl Active {
     #[expect(clippy::unnecessary_box_returns, reason = "the box is used again, too")]
     pub(super) fn read_metadata(&self) -> Box<MetadataMap> {
         let mut metadata = self.scratch.lock().spare_metadata.take().unwrap_or_default();
-        match &self.facts.metadata {
-            Metadata::Encoded(message) => Message::read_metadata(message, &mut metadata),
-            other => *metadata = other.read(),
-        }
+        self.copy_metadata_to(&mut metadata);
         metadata
     }
 
@@ -175,7 +173,11 @@ impl CurrentRequest for Active {
     }
 
     fn metadata(&self) -> Option<MetadataMap> {
-        (!matches!(self.facts.metadata, Metadata::None)).then(|| self.facts.metadata.read())
+        (!matches!(self.facts.metadata, Metadata::None)).then(|| {
+            let mut metadata = MetadataMap::new();
+            self.copy_metadata_to(&mut metadata);
+            metadata
+        })
     }
 
     fn channel(&self) -> &Arc<Channel> {
