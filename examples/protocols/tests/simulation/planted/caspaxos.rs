@@ -3,11 +3,10 @@
 use gorums::quorum::{QuorumRule, Successes, majority};
 use gorums::testing::sim::{File, Sim};
 use gorums::{Configuration, QuorumError, Server};
-use prost::Message;
-use protocols::paxos::{Acceptor, AcceptorClient, AcceptorServer, Ballot, Promise, Proposal, Refusal};
+use protocols::paxos::{Acceptor, AcceptorClient, AcceptorServer, Ballot, Proposal, Refusal};
 use tokio::sync::Mutex;
 
-use super::{load, workload};
+use super::workload;
 use crate::abd::Op;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -52,12 +51,15 @@ pub async fn script(sim: Sim, bug: Option<Bug>) {
     .await;
 }
 
-#[derive(Clone, prost::Message)]
+#[derive(Default, serde::Serialize, serde::Deserialize)]
 struct Stored {
-    #[prost(message, required, tag = "1")]
     promised: Ballot,
-    #[prost(message, optional, tag = "2")]
     accepted: Option<Proposal>,
+}
+
+fn load(file: &File) -> Stored {
+    let bytes = file.read().unwrap();
+    if bytes.is_empty() { Stored::default() } else { postcard::from_bytes(&bytes).unwrap() }
 }
 
 struct Node {
@@ -69,7 +71,7 @@ struct Node {
 impl Node {
     /// Leaves out the sync if the node has the bug `skips_sync`.
     async fn save(&self, file: &File, stored: &Stored, skips_sync: Bug) {
-        file.replace(&stored.encode_to_vec()).unwrap();
+        file.replace(&postcard::to_allocvec(stored).unwrap()).unwrap();
         if self.bug != Some(skips_sync) {
             file.sync().await.unwrap();
         }
@@ -77,30 +79,25 @@ impl Node {
 }
 
 impl Acceptor for Node {
-    async fn prepare(&self, ballot: Ballot) -> Result<Promise, Refusal> {
+    async fn prepare(&self, ballot: Ballot) -> Result<Option<Proposal>, Refusal> {
         let file = self.file.lock().await;
-        let Stored { promised, accepted } = load(&file).unwrap();
+        let Stored { promised, accepted } = load(&file);
         if ballot < promised {
-            return Err(Refusal { promised });
+            return Err(Refusal(promised));
         }
         self.save(&file, &Stored { promised: ballot, accepted }, Bug::PromiseNotSynced).await;
-        Ok(Promise { accepted })
+        Ok(accepted)
     }
 
     async fn accept(&self, ballot: Ballot, value: u64) -> Result<(), Refusal> {
         let file = self.file.lock().await;
-        let Stored { promised, .. } = load(&file).unwrap();
+        let Stored { promised, .. } = load(&file);
         if ballot < promised && self.bug != Some(Bug::AcceptIgnoresPromise) {
-            return Err(Refusal { promised });
+            return Err(Refusal(promised));
         }
         let promised =
             if self.bug == Some(Bug::AcceptKeepsPromise) { promised } else { promised.max(ballot) };
-        self.save(
-            &file,
-            &Stored { promised, accepted: Some(Proposal { ballot, value }) },
-            Bug::AcceptNotSynced,
-        )
-        .await;
+        self.save(&file, &Stored { promised, accepted: Some((ballot, value)) }, Bug::AcceptNotSynced).await;
         Ok(())
     }
 }
@@ -126,16 +123,16 @@ impl Proposer {
     async fn attempt(&mut self, op: &Op) -> Result<u64, Failed> {
         self.ballot.round += 1;
         let (ballot, bug) = (self.ballot, self.bug);
-        let adopt = move |promises: Successes<Promise>| {
-            let mut accepted = promises.into_iter().filter_map(|(_, promise)| promise.accepted);
+        let adopt = move |promises: Successes<Option<Proposal>>| {
+            let mut accepted = promises.into_iter().filter_map(|(_, accepted)| accepted);
             if bug == Some(Bug::AnyValueAdopted) {
                 accepted.next()
             } else {
-                accepted.max_by_key(|old| old.ballot)
+                accepted.max_by_key(|(ballot, _)| *ballot)
             }
         };
         let adopted = self.nodes.prepare(ballot).decide(majority().map(adopt)).await;
-        let current = adopted.map_err(|error| self.fail(error, false))?.map_or(0, |proposal| proposal.value);
+        let current = adopted.map_err(|error| self.fail(error, false))?.map_or(0, |(_, value)| value);
         let value = match op {
             Op::Read if bug == Some(Bug::ReadSkipsAccept) => return Ok(current),
             Op::Read => current,
@@ -147,7 +144,7 @@ impl Proposer {
 
     /// Learns which round the next ballot has to beat.
     fn fail(&mut self, error: QuorumError, has_proposed: bool) -> Failed {
-        let rounds = error.service_errors::<Refusal>().map(|(_, refusal)| refusal.promised.round);
+        let rounds = error.service_errors::<Refusal>().map(|(_, Refusal(promised))| promised.round);
         self.ballot.round = rounds.fold(self.ballot.round, u64::max);
         Failed { error, has_proposed }
     }
