@@ -43,16 +43,16 @@ impl<Req, Resp> Description<Req, Resp> {
         rule: WouldDecide<'_>,
     ) -> Call<Resp> {
         let overrides = self.prepare();
-        let intercepts_replies = self.interceptors.as_ref().is_some_and(|chain| chain.intercepts_replies());
-        let tally = quorum
-            .filter(|_| wakes_once && !intercepts_replies)
-            .map(|quorum| Tally::new(quorum, self.node_count()));
         if (self.stage.is_some() || self.options.retry.is_some())
-            && let Some(call) = self.start_with_stages_or_retries(&overrides, quorum, tally, rule)
+            && let Some(call) = self.start_with_stages_or_retries(&overrides, quorum, rule)
         {
             return call;
         }
-        let mode = tally.map_or(Mode::Each, Mode::Counted);
+        let intercepts_replies = self.interceptors.as_ref().is_some_and(|chain| chain.intercepts_replies());
+        let mode = match quorum.filter(|_| wakes_once && !intercepts_replies) {
+            Some(quorum) => Mode::Counted(Tally::new(quorum, self.node_count())),
+            None => Mode::Each,
+        };
         self.start(Kind::Unary, mode, &overrides)
     }
 
@@ -62,7 +62,6 @@ impl<Req, Resp> Description<Req, Resp> {
         &mut self,
         overrides: &[Override<Req>],
         quorum: Option<Quorum>,
-        tally: Option<Tally>,
         rule: WouldDecide<'_>,
     ) -> Option<Call<Resp>> {
         if let Some(stage) = self.stage.take() {
@@ -88,8 +87,7 @@ impl<Req, Resp> Description<Req, Resp> {
             .as_deref()
             .filter(|retry| retry.has_retries_or_attempt_timeout() && self.node_count() > 0)?;
         let scheduler = Scheduler::retried(retry, self.targets.get(0).channel().pool().options().jitter_seed);
-        let mode = tally.map_or(Mode::Each, |tally| Mode::EachAfter(tally.needed()));
-        let mut call = self.start(Kind::Unary, mode, overrides);
+        let mut call = self.start(Kind::Unary, Mode::Each, overrides);
         let requests = self.prepare_requests(call.flight.targets.has_local_node(), overrides);
         call.schedule =
             Some(Box::new(Schedule::Attempts(Attempts::retried(scheduler, requests, &call.flight))));
@@ -123,7 +121,7 @@ impl<Req, Resp> Description<Req, Resp> {
         let (now, timeout) = (Instant::now(), self.timeout());
         let omitted = match &mode {
             Mode::Counted(tally) => self.lagging_nodes_to_skip(tally.needed(), overrides, now),
-            Mode::Each | Mode::EachAfter(_) | Mode::Handover(_) | Mode::Streaming { .. } => SmallVec::new(),
+            Mode::Each | Mode::Handover(_) | Mode::Streaming { .. } => SmallVec::new(),
         };
         let mut call = self
             .register(kind, mode, now, |entry| omitted.iter().for_each(|target| entry.skip_lagging(*target)));

@@ -255,6 +255,7 @@ impl<'a> Entry<'a> {
 
     /// Gives a header the value of this entry. Returns false if it has another key, or HTTP would not allow the value.
     fn overwrite(&self, key: &HeaderName, value: &mut HeaderValue) -> bool {
+        value.set_sensitive(false);
         self.key == key.as_str().as_bytes()
             && (self.value == value.as_bytes()
                 || HeaderValue::from_bytes(self.value).map(|new| *value = new).is_ok())

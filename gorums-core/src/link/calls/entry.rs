@@ -39,8 +39,6 @@ pub(crate) struct RawReply {
 pub(crate) enum Mode {
     /// One reply from each target; the caller is woken for each.
     Each,
-    /// Like `Each`, but the caller is first woken by a failure, or once this many replies have arrived.
-    EachAfter(usize),
     /// One reply from each target; the caller is woken once, when the tally is decided.
     Counted(Tally),
     /// No replies: a request ends when it is handed to the transport. The caller is woken when a quorum of requests was handed over, or all
@@ -305,7 +303,7 @@ impl Entry {
     /// Wakes the caller for each further reply, because it reads the stragglers of a call that has succeeded.
     pub(crate) fn begin_reading_stragglers(&mut self) {
         self.has_succeeded = true;
-        if matches!(self.mode, Mode::Counted(_) | Mode::EachAfter(_)) {
+        if matches!(self.mode, Mode::Counted(_)) {
             self.mode = Mode::Each;
         }
     }
@@ -399,7 +397,6 @@ impl Entry {
             || match &self.mode {
                 Mode::Counted(tally) => tally.outcome() != Outcome::Pending,
                 Mode::Handover(tally) => tally.outcome() == Outcome::Reached,
-                Mode::EachAfter(_) => false,
                 Mode::Each | Mode::Streaming { .. } => !self.unread_replies.is_empty(),
             }
     }
@@ -433,11 +430,8 @@ impl Entry {
             Err(fault) => self.record_fault(target, fault),
         };
         self.end_request(target, end);
-        match &mut self.mode {
-            Mode::Counted(tally) | Mode::Handover(tally) => tally.count(result.is_ok()),
-            Mode::EachAfter(missing @ 2..) if result.is_ok() => *missing -= 1,
-            Mode::EachAfter(_) => self.mode = Mode::Each,
-            Mode::Each | Mode::Streaming { .. } => {}
+        if let Mode::Counted(tally) | Mode::Handover(tally) = &mut self.mode {
+            tally.count(result.is_ok());
         }
         self.unread_replies.push_back(RawReply { target, result });
         EntryUpdate {

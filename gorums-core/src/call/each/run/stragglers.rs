@@ -3,7 +3,6 @@
 use std::mem;
 use std::task::{Context, Poll, Waker};
 
-use futures_util::StreamExt;
 use tokio::runtime::Handle;
 use tracing::Instrument;
 
@@ -17,14 +16,7 @@ impl<T> Run<'_, T> {
     /// its node lags. Keeps polling the functions meanwhile. A staged call is ready at once, because it cancels them
     /// instead.
     pub(crate) fn poll_room_for_stragglers(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        if self.options.stage.is_some() {
-            return Poll::Ready(());
-        }
-        // Replies arrive in batches, so the last functions can often finish at once, and need no tasks.
-        while let Poll::Ready(Some((target, result))) = self.running_attempts.poll_next_unpin(cx) {
-            self.record_attempt_result(target, result);
-        }
-        while self.request_permits_and_check_blocked(cx.waker()) {
+        while self.options.stage.is_none() && self.request_permits_and_check_blocked(cx.waker()) {
             if self.poll_next(cx).is_pending() {
                 return self.room_wait.get_or_insert_with(|| RoomWait::new(None, false)).poll_over(cx);
             }
