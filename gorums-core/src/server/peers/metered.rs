@@ -16,7 +16,7 @@ use crate::id::MessageId;
 use crate::link::stream::serving::{Content, Dispatch, MAX_REPLY_BYTES, Request};
 use crate::peer::access::{Charge, MemoryHolder, Permit, REQUEST_OVERHEAD};
 use crate::server::dispatch::Dispatcher;
-use crate::server::dispatch::fence::RefusedRequests;
+use crate::server::dispatch::fence::MAX_REFUSALS;
 use crate::server::handler::Start;
 use crate::server::handler::memory::Running;
 use crate::wire::Message;
@@ -27,6 +27,8 @@ struct Metered {
     waiting: Option<Charge>,
     /// The requests that earlier streams have refused. They are looked up when the first request arrives.
     refused_before: Option<BTreeSet<MessageId>>,
+    /// Those that this stream has refused, so that it knows their retries without a lock.
+    refused_here: BTreeSet<MessageId>,
 }
 
 /// Adds the limits of the dispatcher's peer, if there are any.
@@ -38,6 +40,7 @@ pub(crate) fn with_limits(dispatcher: Dispatcher) -> Box<dyn Dispatch> {
             waiting: permit.charge_memory(MemoryHolder::ByStream, 0),
             permit,
             refused_before: None,
+            refused_here: BTreeSet::new(),
         }),
         None => inner,
     }
@@ -71,18 +74,26 @@ pub(crate) fn charging_decompression(start: Start, decompressed_len: Option<fn(&
 
 impl Metered {
     fn admit(&mut self, id: MessageId, size: usize, now: Instant) -> Result<(), Status> {
-        let refused = self.inner.session().peer().refused.as_ref();
-        let before =
-            self.refused_before.get_or_insert_with(|| refused.map(RefusedRequests::ids).unwrap_or_default());
-        // Only once, because a retry has the same id.
-        if before.remove(&id) {
-            return Err(Status::resource_exhausted(
+        let Some(refused) = &self.inner.session().peer().refused else {
+            return self.permit.admit_request(size, now);
+        };
+        // A refusal is repeated only once, because a retry has the same id.
+        let admitted = if self.refused_before.get_or_insert_with(|| refused.ids()).remove(&id) {
+            Err(Status::resource_exhausted(
                 "before a reconnect, this request was over the server's `peer_limits` or `max_peer_memory`; slow down, or raise them",
-            ));
+            ))
+        } else {
+            self.permit.admit_request(size, now).inspect_err(|_| refused.record(id))
+        };
+        if admitted.is_err() {
+            if self.refused_here.len() == MAX_REFUSALS {
+                self.refused_here.pop_first();
+            }
+            self.refused_here.insert(id);
+        } else if self.refused_here.remove(&id) {
+            refused.forget(id);
         }
-        self.permit
-            .admit_request(size, now)
-            .inspect_err(|_| refused.iter().for_each(|refused| refused.record(id)))
+        admitted
     }
 
     /// Answers at once, unless the peer does not read. Then the refusal waits for its turn, and uses up the peer's credit.

@@ -10,7 +10,7 @@ use super::{Fence, Fences};
 use crate::id::MessageId;
 
 /// How many of a client's latest refusals are kept: as many as the default of `max_concurrent_requests`.
-const MAX_REFUSALS: usize = 1024;
+pub(crate) const MAX_REFUSALS: usize = 1024;
 /// For how many clients without a stream they are kept. This bounds the memory to 2 MiB.
 const MAX_DEPARTED_CLIENTS: usize = 256;
 
@@ -52,6 +52,13 @@ impl RefusedRequests {
     pub(crate) fn record(&self, id: MessageId) {
         if let Some(streams) = self.fences.0.lock().connected.get_mut(&self.client) {
             push_within(&mut streams.refused, id, MAX_REFUSALS);
+        }
+    }
+
+    /// Forgets the refusal of a request whose retry was admitted.
+    pub(crate) fn forget(&self, id: MessageId) {
+        if let Some(streams) = self.fences.0.lock().connected.get_mut(&self.client) {
+            streams.refused.retain(|refused| *refused != id);
         }
     }
 
