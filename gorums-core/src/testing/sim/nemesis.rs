@@ -250,7 +250,8 @@ impl Sim {
         let bursts = bursts.into_iter().map(|burst| burst.run(self, nemesis));
         join3(join_all(timed), join_all(bursts), sleep(nemesis.duration)).await;
         for host in hosts {
-            host.with_state(|host| host.sockets.reset_idle_orphans());
+            // A script with a plain nemesis may expect its next call to succeed. A workload tries again.
+            host.with_state(|host| host.sockets.reset_orphans(nemesis.prefers_bursts));
         }
     }
 }

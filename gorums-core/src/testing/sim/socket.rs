@@ -62,10 +62,13 @@ impl Sockets {
         self.change_phase(|end| end.phase == Phase::Unpowered, Phase::Orphaned);
     }
 
-    /// Resets the idle connections from before a loss of power, as a keepalive would. Otherwise, each would fail one call at any
-    /// later time.
-    pub(super) fn reset_idle_orphans(&self) {
-        self.change_phase(|end| end.phase == Phase::Orphaned && !end.has_peer_spoken_last, Phase::Reset);
+    /// Resets the connections from before a loss of power, as a keepalive would. Otherwise, each would fail one call at any
+    /// later time. With `only_idle`, a peer that waits for an answer has to notice the loss by itself.
+    pub(super) fn reset_orphans(&self, only_idle: bool) {
+        self.change_phase(
+            |end| end.phase == Phase::Orphaned && !(only_idle && end.has_peer_spoken_last),
+            Phase::Reset,
+        );
     }
 
     fn change_phase(&self, applies: impl Fn(&EndState) -> bool, phase: Phase) {
