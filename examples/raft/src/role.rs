@@ -2,7 +2,7 @@
 
 use crate::proto::LeaderHint;
 
-/// Who leads, as one node sees it.
+/// The leader of the cluster, as one node sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Leadership {

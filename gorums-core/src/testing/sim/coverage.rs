@@ -1,4 +1,4 @@
-//! What runs have exercised, and the signs that they have tested nothing.
+//! The coverage of a sweep, and the signs that it has tested nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -1,4 +1,4 @@
-//! What a sweep that has passed tells its user.
+//! The summary and the warnings of a sweep that has passed.
 
 use std::collections::BTreeMap;
 use std::fmt;

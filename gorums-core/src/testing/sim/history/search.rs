@@ -19,7 +19,7 @@ const MAX_STEPS: usize = 5_000_000;
 const MAX_MEMORY: usize = 128 << 20;
 /// The approximate size of a prefix without its model.
 const PREFIX_SIZE: usize = 300;
-/// So many steps and prefixes are free for each operation, so that length alone makes no history undecided.
+/// The extra budget of steps and prefixes for each operation, so that length alone makes no history undecided.
 const FREE_PER_OPERATION: usize = 8;
 /// For how many of the next results [`Model::may_return`] is asked.
 const LOOKAHEAD: usize = 16;
