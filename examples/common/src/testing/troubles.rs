@@ -58,6 +58,21 @@ impl LoneNode {
         self.assert_status(&[], ".redb was deleted");
     }
 
+    /// Checks that a store without its directory refuses writes, and that the command `read` still prints the value of key `k`.
+    pub fn lose_stored_data(&self, read: &[&str]) {
+        assert!(self.run(&["put", "k", "saved"]).status.success());
+        self.lose_directory();
+        for write in [&["put", "k", "lost"][..], &["delete", "k"]] {
+            let refused = self.run(write);
+            assert!(
+                !refused.status.success() && String::from_utf8_lossy(&refused.stderr).contains("was deleted"),
+                "{refused:?}"
+            );
+        }
+        let read = self.run(read);
+        assert!(read.status.success() && String::from_utf8_lossy(&read.stdout).contains("saved"), "{read:?}");
+    }
+
     /// Checks that `get-file` returns exactly what `put-file` has stored, and leaves its file alone if there is no value.
     pub fn round_trip_files(&self) {
         let directory = TempDir::new().unwrap();

@@ -11,18 +11,7 @@ fn a_file_comes_back_byte_for_byte() {
 
 #[test]
 fn a_node_without_its_directory_refuses_writes_and_still_serves_its_data() {
-    let node = LoneNode::start(program, &[]);
-    assert!(node.run(&["put", "k", "saved"]).status.success());
-    node.lose_directory();
-    for write in [&["put", "k", "lost"][..], &["delete", "k"]] {
-        let refused = node.run(write);
-        assert!(
-            !refused.status.success() && String::from_utf8_lossy(&refused.stderr).contains("was deleted"),
-            "{refused:?}"
-        );
-    }
-    let read = node.run(&["backup", "-"]);
-    assert!(read.status.success() && String::from_utf8_lossy(&read.stdout).contains("saved"), "{read:?}");
+    LoneNode::start(program, &[]).lose_stored_data(&["backup", "-"]);
 }
 
 #[test]
