@@ -96,8 +96,12 @@ pub async fn problems(nodes: &Configuration) -> BTreeMap<u32, Vec<String>> {
 }
 
 /// Connects to the nodes, if there are any, and returns a line for each of their problems.
-pub async fn report(nodes: ConfigurationBuilder) -> Vec<String> {
-    let Ok(nodes) = nodes.connect_lazy() else { return Vec::new() };
+pub async fn report(
+    connections: ConfigurationBuilder,
+    nodes: Vec<(u32, String)>,
+    timeout: Duration,
+) -> Vec<String> {
+    let Ok(nodes) = connections.timeout(timeout).node_map(nodes).connect_lazy() else { return Vec::new() };
     lines(&problems(&nodes).await).collect()
 }
 

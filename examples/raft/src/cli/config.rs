@@ -91,12 +91,8 @@ impl Connection {
             .build()?)
     }
 
-    /// Asks these nodes for the problems of their machines. Returns a line for each.
-    pub(crate) async fn problems(&self, nodes: Vec<(u32, String)>) -> Result<Vec<String>, Failure> {
-        Ok(common::diagnosis::report(self.options()?.timeout(self.timeout).node_map(nodes)).await)
-    }
-
-    fn options(&self) -> Result<gorums::ConfigurationBuilder, Failure> {
+    /// The cluster id and the certificates for connections to the nodes.
+    pub(crate) fn options(&self) -> Result<gorums::ConfigurationBuilder, Failure> {
         let mut connections = gorums::Configuration::builder();
         if let Some(id) = self.cluster_id {
             connections = connections.cluster_id(id);

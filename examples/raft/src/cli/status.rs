@@ -6,6 +6,7 @@ use raft::{Client, Error};
 
 use crate::cli::config::Connection;
 use crate::cli::failure::Failure;
+use common::diagnosis;
 use common::output::{result, table};
 
 /// The id and address of a node, and its status.
@@ -83,7 +84,7 @@ async fn problems(asked: &[Answer], connection: &Connection) -> Result<Vec<Strin
             Err(error) => lines.push(format!("node {id}: {}", reason(error))),
         }
     }
-    lines.extend(connection.problems(answered).await?);
+    lines.extend(diagnosis::report(connection.options()?, answered, connection.timeout).await);
     Ok(lines)
 }
 
@@ -117,7 +118,7 @@ async fn ask_each(client: &Client) -> Vec<Answer> {
 
 fn reason(error: &Error) -> String {
     match error {
-        Error::Call(error) => common::diagnosis::cause(error),
+        Error::Call(error) => diagnosis::cause(error),
         error => error.to_string(),
     }
 }

@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use common::advice::for_operators;
+use common::diagnosis;
 use common::output::result;
 use tso::proto::TsoStatus;
 use tso::{Client, Timestamp};
@@ -56,7 +57,7 @@ async fn print_each(client: &Client, connection: &Connection) -> Result<Vec<TsoS
         answered.extend(status.is_ok().then_some((id, address)));
         statuses.extend(status);
     }
-    for problem in connection.problems(answered).await? {
+    for problem in diagnosis::report(connection.options()?, answered, connection.timeout).await {
         result(&problem);
     }
     Ok(statuses)
