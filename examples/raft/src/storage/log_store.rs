@@ -171,7 +171,8 @@ impl Shared {
         if waiting.is_empty() {
             return;
         }
-        let written = self.tables.append(entries);
+        let committed = self.tail().unsaved_commit.take();
+        let written = self.tables.append(entries, committed);
         entries.clear();
         for (number, flushed) in waiting.drain(..) {
             if written.is_ok() {
@@ -253,15 +254,11 @@ impl RaftLogStorage<Types> for LogStore {
         self.perform(move |tables| tables.save_vote(&vote)).await
     }
 
+    /// Leaves it to the next append: a job of its own would keep the appends around it from sharing a sync. If it is lost, a
+    /// restarted node learns it from the leader.
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
-        let Some(committed) = committed else { return Ok(()) };
-        // Nobody waits for it: without it, a restarted node applies again what it had applied.
-        self.submit(Job::Other(Box::new(move |tables| {
-            if let Err(error) = tables.save_committed(&committed) {
-                tracing::warn!("what is committed was not noted: {error}");
-            }
-        })))
-        .await
+        self.shared.tail().unsaved_commit = committed;
+        Ok(())
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {

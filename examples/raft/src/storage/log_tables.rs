@@ -63,9 +63,12 @@ impl LogTables {
         Ok(found)
     }
 
-    /// Appends entries and waits until they are on disk.
-    pub(crate) fn append(&self, entries: &[(u64, Vec<u8>)]) -> io::Result<()> {
+    /// Appends entries and waits until they are on disk. Notes what is `committed` in the same transaction.
+    pub(crate) fn append(&self, entries: &[(u64, Vec<u8>)], committed: Option<LogId>) -> io::Result<()> {
         self.write(true, |transaction| {
+            if let Some(committed) = committed {
+                put(transaction, COMMITTED, &proto::LogId::from(&committed).encode_to_vec())?;
+            }
             let mut log = transaction.open_table(LOG).map_err(io::Error::other)?;
             for (index, entry) in entries {
                 log.insert(index, entry.as_slice()).map_err(io::Error::other)?;
@@ -115,7 +118,7 @@ impl LogTables {
     }
 
     pub(crate) fn save_vote(&self, vote: &Vote) -> io::Result<()> {
-        self.put_meta(true, VOTE, &proto::Ballot::from(vote).encode_to_vec())
+        self.put_meta(VOTE, &proto::Ballot::from(vote).encode_to_vec())
     }
 
     pub(crate) fn summary(&self) -> io::Result<Summary> {
@@ -127,7 +130,7 @@ impl LogTables {
     }
 
     pub(crate) fn save_disks(&self, disks: &proto::Disks) -> io::Result<()> {
-        self.put_meta(true, DISKS, &disks.encode_to_vec())
+        self.put_meta(DISKS, &disks.encode_to_vec())
     }
 
     pub(crate) fn lost_entry(&self) -> io::Result<Option<LogId>> {
@@ -135,20 +138,15 @@ impl LogTables {
     }
 
     pub(crate) fn save_lost_entry(&self, entry: &LogId) -> io::Result<()> {
-        self.put_meta(true, LOST, &proto::LogId::from(entry).encode_to_vec())
+        self.put_meta(LOST, &proto::LogId::from(entry).encode_to_vec())
     }
 
     pub(crate) fn committed(&self) -> io::Result<Option<LogId>> {
         Ok(message::<proto::LogId>(&self.database, COMMITTED)?.map(Into::into))
     }
 
-    /// Notes what is known to be committed. It reaches the disk with the next append.
-    pub(crate) fn save_committed(&self, committed: &LogId) -> io::Result<()> {
-        self.put_meta(false, COMMITTED, &proto::LogId::from(committed).encode_to_vec())
-    }
-
-    fn put_meta(&self, durable: bool, key: &str, value: &[u8]) -> io::Result<()> {
-        self.write(durable, |transaction| put(transaction, key, value))
+    fn put_meta(&self, key: &str, value: &[u8]) -> io::Result<()> {
+        self.write(true, |transaction| put(transaction, key, value))
     }
 
     fn write(&self, durable: bool, work: impl FnOnce(&WriteTransaction) -> io::Result<()>) -> io::Result<()> {

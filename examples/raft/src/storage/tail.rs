@@ -24,6 +24,8 @@ pub(crate) struct Tail {
     appends: u64,
     pub(crate) last: Option<LogId>,
     pub(crate) purged: Option<LogId>,
+    /// The last committed entry, until the next append takes it to the disk.
+    pub(crate) unsaved_commit: Option<LogId>,
 }
 
 #[derive(Debug)]

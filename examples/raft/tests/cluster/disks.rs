@@ -143,3 +143,24 @@ async fn replayed_entries_are_synced_before_they_leave_the_log() {
     cluster.start(id).await;
     cluster.caught_up(id).await;
 }
+
+/// The followers commit each entry while the leader's disk is busy.
+#[tokio::test(start_paused = true)]
+async fn appends_that_wait_share_a_sync_even_with_commits_between_them() {
+    let mut cluster = Cluster::builder(3).start().await;
+    let (client, leader) = (cluster.client(), cluster.leader().await);
+    client.put("k", "v").await.unwrap();
+    sleep(SECOND).await;
+    let (log, before) = (cluster.node(leader).disk().files().remove(0), cluster.log_disk(leader).syncs());
+    let busy = tokio::spawn(async move { log.hang(SECOND).await });
+    for _ in 0..10 {
+        client.put("k", "v").await.unwrap();
+    }
+    busy.await.unwrap();
+    sleep(MS).await;
+    assert_eq!(cluster.log_disk(leader).syncs() - before, 2, "one for the first entry, and one for the rest");
+
+    let applied = cluster.node(leader).status().applied;
+    cluster.kill(leader).await;
+    assert!(cluster.start(leader).await.status().applied >= applied - 1, "the log knows what is committed");
+}
