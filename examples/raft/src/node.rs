@@ -137,7 +137,7 @@ impl Node {
         let raft = raft.map_err(|fatal| Error::Stopped(fatal.to_string()))?;
 
         // By now, the engine has moved the end of the log up to the state, if that was ahead.
-        peers.acknowledgements.start_at(log.last_entry());
+        peers.acknowledgements.start_at(log.reached()?);
         let inner = Arc::new(Inner {
             calls: Semaphore::new(options.max_calls.max(1)),
             forwarder: Forwarder::new(peers.clone(), leadership.clone()),

@@ -1,6 +1,6 @@
 //! The last committed entry that each voter has acknowledged.
 //!
-//! A log never loses a committed entry. So a node whose log ends before its own acknowledgement runs on an old copy of its
+//! A log knows how far it has ever reached. If that is before the node's own acknowledgement, the node runs on an old copy of its
 //! directory. The leader sends the table with its heartbeats, so that every member can tell, even about the leader.
 //!
 //! The table is only in memory. Thus a whole cluster can be restored from copies of different ages.
@@ -39,7 +39,7 @@ impl Acknowledgements {
         Self { id, table: watch::Sender::default() }
     }
 
-    /// Sets the end of the log at the start.
+    /// Sets how far the log had reached before the start.
     pub(crate) fn start_at(&self, last: Option<LogId>) {
         self.update(|table| table.reached = last);
     }

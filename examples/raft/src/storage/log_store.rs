@@ -82,8 +82,10 @@ impl LogStore {
         self.perform(move |tables| tables.save_disks(&disks)).await
     }
 
-    pub(crate) fn last_entry(&self) -> Option<LogId> {
-        self.shared.tail().last
+    /// The greatest entry that was ever on this disk. The log may end before it, even without an acknowledged entry: the engine
+    /// truncates it before it installs a snapshot that conflicts with it.
+    pub(crate) fn reached(&self) -> io::Result<Option<LogId>> {
+        self.shared.tables.reached()
     }
 
     /// The entry by which this log was found to be an old copy.

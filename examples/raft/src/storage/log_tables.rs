@@ -22,6 +22,8 @@ const IDENTITY: &str = "identity";
 const DISKS: &str = "disks";
 /// An acknowledged entry that the log lacks. Releases up to 0.1.3 ignore it.
 const LOST: &str = "lost";
+/// The greatest entry that was ever removed from the end of the log. Releases up to 0.1.3 ignore it.
+const TRUNCATED: &str = "truncated";
 const VOTE: &str = "vote";
 const PURGED: &str = "purged";
 const COMMITTED: &str = "committed";
@@ -96,9 +98,19 @@ impl LogTables {
         Ok(entries)
     }
 
-    /// Removes the entries from this index on.
+    /// The greatest entry that the log has, or had before a truncation.
+    pub(crate) fn reached(&self) -> io::Result<Option<LogId>> {
+        let truncated = message::<proto::LogId>(&self.database, TRUNCATED)?.map(Into::into);
+        Ok(self.bounds()?.0.max(truncated))
+    }
+
+    /// Removes the entries from this index on, and notes how far the log had [reached](Self::reached).
     pub(crate) fn truncate(&self, first: u64) -> io::Result<()> {
+        let reached = self.reached()?;
         self.write(true, |transaction| {
+            if let Some(reached) = reached {
+                put(transaction, TRUNCATED, &proto::LogId::from(&reached).encode_to_vec())?;
+            }
             let mut log = transaction.open_table(LOG).map_err(io::Error::other)?;
             log.retain_in(first.., |_, _| false).map_err(io::Error::other)
         })

@@ -1,11 +1,15 @@
 //! A node on an old copy of its directory never takes part once a peer can tell.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
 use gorums::testing::Traffic;
+use gorums::{Next, ServerCall};
 use raft::testing::{Cluster, Links};
 use raft::{Consistency, NoApplication, Node, Options, Storage};
 use tokio::time::{sleep, timeout};
 
-use crate::common::SECOND;
+use crate::common::{MS, SECOND};
 
 async fn put(cluster: &Cluster, value: &'static str) {
     cluster.client_of([cluster.leader().await]).put("k", value).await.unwrap();
@@ -105,6 +109,59 @@ async fn a_leader_may_lose_a_committed_entry_that_it_has_not_synced() {
     cluster.start(1).await;
     sleep(10 * SECOND).await;
     assert!(cluster.nodes().all(Node::is_ready));
+}
+
+/// Before the engine installs a snapshot that conflicts with its log, it removes all entries that it does not know to be committed.
+#[tokio::test(start_paused = true)]
+async fn a_crash_during_the_installation_of_a_snapshot_is_no_rollback() {
+    let holds_entries = Arc::new(AtomicBool::new(false));
+    let holds = holds_entries.clone();
+    let hold = move |call: ServerCall, next: Next| {
+        let is_heartbeat = call.metadata().contains_key("raft-acknowledged-bin");
+        let is_held = holds.load(Relaxed) && call.method().ends_with("Append") && !is_heartbeat;
+        async move { if is_held { std::future::pending().await } else { next.run(call).await } }
+    };
+    let keep_nothing = |mut options: Options| {
+        options.keep_entries = 0;
+        options
+    };
+    let builder = Cluster::builder(3).options(keep_nothing);
+    let mut cluster = builder.server(move |_, server| server.interceptor(hold.clone())).start().await;
+    put(&cluster, "old").await;
+
+    // The leader appends entries that nobody else gets. The first one is committed only after its last sync.
+    for id in [2, 3] {
+        let log = cluster.node(id).disk().files().remove(0);
+        tokio::spawn(async move { log.hang(SECOND / 2).await });
+    }
+    for _ in 0..400 {
+        let _ = timeout(MS, cluster.node(1).propose("".into(), None)).await;
+        holds_entries.store(true, Relaxed);
+    }
+    sleep(SECOND / 2).await;
+    let before = cluster.node(1).status();
+    cluster.kill(1).await;
+    holds_entries.store(false, Relaxed);
+
+    // The next leader overwrites them, and purges its log.
+    let leader = cluster.node(cluster.leader().await).clone();
+    for _ in 0..256 {
+        leader.propose("".into(), None).await.unwrap();
+    }
+    leader.compact().await.unwrap();
+    sleep(2 * SECOND).await;
+    assert!((before.committed + 2..before.last_index).contains(&leader.status().purged));
+
+    let (log, state) = cluster.copy_disks(1);
+    cluster.restore(1, (log, state.clone())).await;
+    let installing = cluster.start(1).await;
+    state.fail_after_syncs(0);
+    timeout(10 * SECOND, installing.failed()).await.expect("the snapshot is not saved");
+    cluster.kill(1).await;
+    let restarted = cluster.start(1).await;
+    assert!(restarted.status().last_index < before.committed, "it has removed an acknowledged entry");
+    assert_eq!(timeout(5 * SECOND, restarted.failed()).await.ok(), None);
+    cluster.caught_up(1).await;
 }
 
 #[tokio::test(start_paused = true)]
