@@ -236,6 +236,14 @@ impl Monitor {
         *self.0.pretended.lock().unwrap_or_else(PoisonError::into_inner) = Some(usage);
     }
 
+    /// Lets files in memory count as deleted from the next check on.
+    #[cfg(feature = "testing")]
+    pub fn pretend_deleted(&self) {
+        for file in self.files() {
+            file.set_path(Path::new("/deleted/file.redb"));
+        }
+    }
+
     /// The monitored files, in the order in which they were added.
     pub fn files(&self) -> Vec<Arc<Activity>> {
         self.0.files.lock().unwrap_or_else(PoisonError::into_inner).clone()

@@ -28,7 +28,7 @@ pub enum Error {
         /// How far.
         ahead: Duration,
     },
-    /// The node has stopped serving for good, until it is restarted.
+    /// The node has stopped serving: until it is restarted, or while files that keep the mark are gone.
     #[error("the node has stopped serving: {0}")]
     Poisoned(String),
     /// The request makes no sense.

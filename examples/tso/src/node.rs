@@ -119,11 +119,13 @@ impl TsoNode {
     ///
     /// Those of [`Allocator::grant`]; and [`Error::NotServing`] also on a node that serves and is not confirmed at this very
     /// moment, as a process that was stopped and does not know yet that another one leads.
+    /// [`Error::Poisoned`] also while files that keep the mark are gone.
     pub fn grant(&self, count: u32) -> Result<Grant, Error> {
         let granted = if self.raft.is_confirmed() {
             // If other clocks confirm the time, a mark that is far ahead is the trace of an earlier fault, and no reason to stop.
             let max_ahead = if self.clock.is_compared() { Duration::MAX } else { self.max_ahead };
-            self.allocator.grant_within(count, self.clock.now_ms(), max_ahead)
+            self.check_files()
+                .and_then(|()| self.allocator.grant_within(count, self.clock.now_ms(), max_ahead))
         } else {
             let leader =
                 self.raft.leadership().borrow().other().map(|(_, leader)| crate::store::hint(leader));
@@ -139,13 +141,31 @@ impl TsoNode {
         granted
     }
 
-    /// Whether calls get timestamps here: the fence is up, and the clock does not stop them.
+    /// Whether calls get timestamps here: the fence is up, and neither the clock nor deleted files stop them.
     pub fn is_serving(&self) -> bool {
-        matches!(*self.allocator.phase().borrow(), Phase::Serving { .. }) && self.clock_error().is_none()
+        self.is_fence_up() && self.refusal().is_none()
+    }
+
+    fn is_fence_up(&self) -> bool {
+        matches!(*self.allocator.phase().borrow(), Phase::Serving { .. })
+    }
+
+    /// The error that calls get although the fence is up.
+    pub(crate) fn refusal(&self) -> Option<Error> {
+        if !self.is_fence_up() {
+            return None;
+        }
+        self.check_files().err().or_else(|| self.clock_error())
+    }
+
+    /// Fails while a restart would lose the mark, so that the same timestamps could be granted again. The mark is still raised:
+    /// the files may come back, or a new member may copy it.
+    fn check_files(&self) -> Result<(), Error> {
+        self.raft.check_files().map_err(Error::Poisoned)
     }
 
     /// The error that calls get because of the clock.
-    pub(crate) fn clock_error(&self) -> Option<Error> {
+    fn clock_error(&self) -> Option<Error> {
         let ahead = self.ahead();
         (ahead > self.max_ahead && !self.clock.is_compared()).then_some(Error::ClockBehind { ahead })
     }

@@ -104,7 +104,11 @@ fn status_and_metrics_tell_of_certificates() {
 
 #[test]
 fn a_node_notices_that_its_private_directory_is_gone() {
-    troubles::LoneNode::start(program, &[]).lose_directory();
+    let node = troubles::LoneNode::start(program, &[]);
+    assert!(node.run(&["get"]).status.success());
+    node.lose_directory();
+    let status = node.run(&["status"]);
+    assert!(!status.status.success() && text(&status.stdout).contains("refuses calls"), "{status:?}");
 }
 
 #[test]

@@ -23,6 +23,9 @@ use crate::proto::{
 use crate::storage::{Raft, Snapshot, SnapshotData, Stage};
 use crate::types::Types;
 
+/// The free bytes that a follower reports if its files are gone, so that leaders of all releases refuse new values.
+pub(crate) const FILES_ARE_GONE: u64 = 0;
+
 /// Serves the peers.
 #[derive(Debug)]
 pub(crate) struct PeerService {
@@ -88,8 +91,10 @@ impl Peer for PeerService {
             self.peers.acknowledgements.record_own(last);
             self.contact.record(ctx.metadata());
         }
-        // The leader must not count on deleted files for new values.
-        let free_bytes = if self.monitor.check_present().is_ok() { self.monitor.free() } else { Some(0) };
+        let free_bytes = match self.monitor.check_present() {
+            Ok(()) => self.monitor.free().map(|free| free.max(FILES_ARE_GONE + 1)),
+            Err(_) => Some(FILES_ARE_GONE),
+        };
         Ok(AppendReply { free_bytes, ..response.into() })
     }
 

@@ -9,6 +9,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::sleep;
 
 use crate::error::Error;
+use crate::network::FILES_ARE_GONE;
 use crate::node::Node;
 use crate::proto::operation::Change;
 use crate::proto::{AdminNodeClient, DiskRequest, DiskState, RosterNodeClient, StatusRequest};
@@ -25,11 +26,29 @@ impl Node {
         &self.inner.monitor
     }
 
+    /// Checks that what this leader commits survives a restart. Writes to the store check this, but
+    /// [`propose`](Self::propose) leaves it to the application.
+    ///
+    /// # Errors
+    ///
+    /// The files of this node are gone, or those of a follower that it needs for a majority.
+    pub fn check_files(&self) -> Result<(), String> {
+        self.check_files_with(self.free_at_followers())
+    }
+
+    fn check_files_with(&self, free_at_followers: Option<u64>) -> Result<(), String> {
+        self.disk().check_present().map_err(|reason| format!("node {}: {reason}", self.id()))?;
+        if free_at_followers == Some(FILES_ARE_GONE) {
+            return Err("the files of a follower were deleted, and there is no majority without it. `status` names the node"
+                .to_owned());
+        }
+        Ok(())
+    }
+
     /// Reserves room for the value of a change. A deletion needs none.
     pub(super) fn reserve_room(&self, change: &Change) -> Result<Reservation, Error> {
-        if let Err(reason) = self.disk().check_present() {
-            return Err(Error::Invalid(format!("node {}: {reason}", self.id())));
-        }
+        let free_at_followers = self.free_at_followers();
+        self.check_files_with(free_at_followers).map_err(Error::Invalid)?;
         let bytes = match change {
             Change::Put(put) => put.key.len() + put.value.len(),
             Change::CompareAndSwap(swap) => {
@@ -37,7 +56,7 @@ impl Node {
             }
             Change::Delete(_) => 0,
         };
-        let free = self.disk().free().into_iter().chain(self.free_at_followers()).min();
+        let free = self.disk().free().into_iter().chain(free_at_followers).min();
         self.disk()
             .admit_within(free, COPIES * bytes, false)
             .map_err(|full| Error::Invalid(format!("{full}. `status` names the node and its problem")))

@@ -73,6 +73,18 @@ async fn full_disks_refuse_values_and_go_on_with_reads_and_deletions() {
     client.put("a", "new").await.unwrap();
 }
 
+#[tokio::test(start_paused = true)]
+async fn no_write_rests_on_the_deleted_files_of_followers() {
+    let cluster = Cluster::builder(3).start().await;
+    let (client, leader) = (cluster.client(), cluster.leader().await);
+    client.put("k", "v").await.unwrap();
+    cluster.nodes().filter(|node| node.id() != leader).for_each(|node| node.disk().pretend_deleted());
+    sleep(SECOND).await;
+    for error in [client.delete("k").await.unwrap_err(), client.put("k", "w").await.unwrap_err()] {
+        assert!(error.to_string().contains("were deleted") && !error.is_ambiguous(), "{error}");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_disk_hangs_says_so_and_is_followed_by_another() {
     let quick = |mut options: Options| {

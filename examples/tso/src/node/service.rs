@@ -37,7 +37,7 @@ impl Tso for TsoService {
             Phase::Serving { epoch } => (status.phase, status.epoch) = ("serving".into(), epoch),
             Phase::Poisoned { reason } => (status.phase, status.reason) = ("poisoned".into(), reason),
         }
-        if let Some(error) = self.0.clock_error() {
+        if let Some(error) = self.0.refusal() {
             (status.phase, status.reason) = ("behind".into(), error.to_string());
         }
         if let Some((next, end)) = self.0.bounds() {

@@ -8,7 +8,7 @@ use gorums::{Configuration, ConfigurationBuilder, Server};
 use raft::Storage;
 use raft::testing::{Disk, Links};
 use tokio::task::JoinHandle;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tso::{Client, Options, Phase, TsoNode};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -114,6 +114,27 @@ async fn a_leader_that_is_taken_out_grants_nothing_beside_the_next_one() {
     cluster.leader_other_than(leader).await;
     let granted = old.grant(1);
     assert!(granted.is_err(), "{granted:?}");
+}
+
+/// After a restart, these nodes would not know the mark, and could grant the same timestamps again.
+#[tokio::test(start_paused = true)]
+async fn nothing_is_granted_once_a_majority_has_lost_its_files() {
+    // The nodes are counted from the leader.
+    for (deleted, serves) in [(&[0][..], true), (&[1], true), (&[0, 1], false), (&[1, 2], false)] {
+        let cluster = Cluster::start(5).await;
+        let (client, leader) = (cluster.client(), cluster.leader().await as usize);
+        let nodes: Vec<_> = cluster.running.iter().flatten().map(|running| &running.node).collect();
+        for offset in deleted {
+            nodes[(leader - 1 + offset) % 3].raft().disk().pretend_deleted();
+        }
+        sleep(3 * SECOND).await;
+        assert_eq!(nodes.iter().any(|node| node.grant(1).is_ok()), serves, "{deleted:?}");
+        assert_eq!(nodes.iter().any(|node| node.is_serving()), serves, "{deleted:?}");
+        if !serves {
+            let error = client.get().await.unwrap_err();
+            assert!(error.to_string().contains("deleted"), "{error}");
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]
