@@ -9,7 +9,6 @@ use std::io;
 use std::panic::{self, AssertUnwindSafe};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::thread::{self, JoinHandle};
 
 use common::database;
@@ -48,7 +47,7 @@ struct Inner {
 
 struct Shared {
     database: Database,
-    syncs: AtomicU64,
+    syncs: watch::Sender<u64>,
     /// Why the disk has failed, if it has.
     failure: watch::Sender<Option<String>>,
 }
@@ -172,7 +171,13 @@ impl Disk {
 
     /// The number of commits. Each contains all writes that arrived during the previous one.
     pub(crate) fn syncs(&self) -> u64 {
-        self.inner.shared.syncs.load(Relaxed)
+        *self.inner.shared.syncs.borrow()
+    }
+
+    /// Waits until the number of commits has reached `least`.
+    pub(crate) async fn wait_for_syncs(&self, least: u64) {
+        // This has the sender.
+        let _ = self.inner.shared.syncs.subscribe().wait_for(|syncs| *syncs >= least).await;
     }
 
     /// Reads from the latest committed state.
@@ -296,7 +301,7 @@ fn job<T: Send + 'static>(
 
 impl Shared {
     fn new(database: Database) -> Arc<Self> {
-        Arc::new(Self { database, syncs: AtomicU64::new(0), failure: watch::Sender::new(None) })
+        Arc::new(Self { database, syncs: watch::Sender::new(0), failure: watch::Sender::new(None) })
     }
 
     /// Writes until the last handle is gone.
@@ -325,7 +330,7 @@ impl Shared {
         };
         match committed() {
             Ok(done) => {
-                self.syncs.fetch_add(1, Relaxed);
+                self.syncs.send_modify(|syncs| *syncs += 1);
                 for done in done {
                     done();
                 }

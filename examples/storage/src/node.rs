@@ -17,6 +17,7 @@ use crate::disk::{Disk, lost_disk};
 use crate::founding::{check_disk, choose_founders, found};
 use crate::proto::{NodeStatus, RegistersServer};
 use crate::replica::Replica;
+use crate::replica::checkpoints::{make_checkpoints, share_checkpoints};
 use crate::replica::repair::{keep_up, reports, send_hints, transfer};
 use crate::spelling::{NAMING, is_anonymous, join_founders};
 use crate::tables::{self, ALONE, READY};
@@ -30,6 +31,8 @@ const COPY_START_TIMEOUT: Duration = Duration::from_secs(3);
 const DISK_LIMIT: Duration = Duration::from_secs(10);
 /// The method with which a member is asked to make a change.
 const CHANGE: &str = "gorums.Membership.Change";
+/// The method with which a member votes on a change.
+const VOTE: &str = "gorums.Membership.Vote";
 
 /// Options for the repairs of a node.
 #[derive(Clone, Copy, Debug)]
@@ -85,7 +88,7 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// The disk has failed, has lost the data of the node, or contains invalid addresses.
+    /// The disk has failed, has lost the data of the node, is known to be an old copy, or contains invalid addresses.
     ///
     /// # Panics
     ///
@@ -119,6 +122,7 @@ impl Node {
         tasks.spawn(join_founders(replica.clone(), nodes.clone(), naming));
         tasks.spawn(disk.monitor().clone().run(DISK_LIMIT).map(Ok));
         tasks.spawn(log_changes(replica.clone()));
+        tasks.spawn(make_checkpoints(replica.clone()));
         tasks.spawn(found(replica.clone(), nodes));
         tasks.spawn(collect(replica.clone(), options.forget_every));
         tasks.spawn(look_after_others(replica.clone()));
@@ -185,7 +189,7 @@ impl Node {
     }
 }
 
-/// The services of a node: the store and the membership.
+/// The services of a node: the store, its checkpoints and the membership.
 struct Services {
     replica: Replica,
     member: Member,
@@ -198,10 +202,17 @@ impl Service for Services {
 
     fn register(self, methods: &mut Methods) {
         let (monitor, may_name) = (self.replica.disk().monitor().clone(), self.may_name);
+        let replica = self.replica.clone();
         *methods = std::mem::take(methods).interceptor(move |call: ServerCall, next: Next| {
             let is_held = call.method() == NAMING && !*may_name.borrow();
             let monitor = (call.method() == CHANGE).then(|| monitor.clone());
+            let voter = (call.method() == VOTE).then(|| replica.clone());
             async move {
+                if let Some(voter) = voter {
+                    // An old copy may have forgotten its promises. Ballots order the votes.
+                    call.context().release();
+                    voter.check_current().await?;
+                }
                 if is_held {
                     return Err(Status::unavailable("a founder of this store has to be upgraded first"));
                 }
@@ -215,6 +226,7 @@ impl Service for Services {
             }
         });
         self.member.register(methods);
+        self.replica.witness().register(methods);
         RegistersServer::new(self.replica).register(methods);
     }
 }
@@ -278,6 +290,7 @@ async fn look_after_others(replica: Replica) -> Result<(), Status> {
             repairs.entry(node.id()).or_insert_with(|| {
                 let mut tasks = JoinSet::new();
                 tasks.spawn(send_hints(replica.clone(), node.clone()));
+                tasks.spawn(share_checkpoints(replica.clone(), node.clone()));
                 tasks.spawn(keep_up(replica.clone(), node.clone()));
                 (node.clone(), tasks)
             });

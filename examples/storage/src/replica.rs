@@ -1,5 +1,6 @@
 //! The service of a node.
 
+pub(crate) mod checkpoints;
 pub(crate) mod repair;
 
 use std::io;
@@ -15,6 +16,7 @@ use gorums::{NodeId, ServerContext, Status};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 
+use self::checkpoints::Checkpoints;
 use self::repair::copy_from_members;
 use crate::disk::{Disk, how_to_replace, lost_disk};
 use crate::hash::{EMPTY, add_entry};
@@ -48,6 +50,7 @@ struct Inner {
     members: Members,
     /// Whether the node answers clients. A joining node does so as soon as it starts to copy.
     ready: watch::Sender<bool>,
+    checkpoints: Checkpoints,
     /// Whether the membership has been opened. What it saves before is no vote.
     is_open: AtomicBool,
     /// Notifies when there are new hints.
@@ -68,6 +71,7 @@ impl Replica {
         let ready = disk.read(|disk| tables::number(disk, READY))? > 0;
         let inner = Inner {
             id,
+            checkpoints: Checkpoints::open(id, &disk)?,
             disk,
             members,
             ready: watch::Sender::new(ready),
@@ -215,19 +219,24 @@ impl Replica {
         })
     }
 
-    /// Waits until this node is ready, so that a store that has just started keeps clients waiting instead of rejecting them. The
-    /// membership service rejects requests with another epoch.
+    /// Waits until this node is ready, so that a store that has just started keeps clients waiting instead of rejecting them. It
+    /// also waits for the check of its [`checkpoints`]. The membership service rejects requests with another epoch.
     async fn take_part(&self, ctx: &ServerContext) -> Result<(), Status> {
         let mut ready = self.ready();
-        if *ready.borrow() {
+        if *ready.borrow() && self.inner.checkpoints.is_current() {
             return Ok(());
         }
         // Requests may change places here: their versions order them.
         ctx.release();
         // A reply within this time reaches the caller before its deadline.
         let patience = ctx.remaining().map_or(PATIENCE, |remaining| remaining * 9 / 10);
-        match timeout(patience, ready.wait_for(|ready| *ready)).await {
-            Ok(_) => Ok(()),
+        let takes_part = async {
+            // This has the sender.
+            let _ = ready.wait_for(|ready| *ready).await;
+            self.check_current().await
+        };
+        match timeout(patience, takes_part).await {
+            Ok(checked) => checked,
             Err(_) => Err(Status::unavailable(format!("node {} is not ready yet", self.id()))),
         }
     }
@@ -339,6 +348,8 @@ impl Registers for Replica {
     }
 
     async fn catch_up(&self, ctx: &ServerContext, request: CatchUpRequest) -> Result<(), Status> {
+        // The copy counts on the writes that this node has acknowledged.
+        self.check_current().await?;
         let generation = request.generation;
         let begin = move |disk: &redb::WriteTransaction| {
             if tables::raise(disk, READY, 0)? == 0 {

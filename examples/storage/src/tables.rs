@@ -42,6 +42,12 @@ pub(crate) const FOUNDERS: &str = "founders";
 pub(crate) const MEMBERSHIP: &str = "membership";
 /// See [`collect`](crate::collect).
 pub(crate) const GENERATION: &str = "generation";
+/// See [`checkpoints`](crate::replica::checkpoints). Releases up to 0.1.3 ignore this number and the next two.
+pub(crate) const CHECKPOINT: &str = "checkpoint";
+/// The random number of the directory, from its first checkpoint on.
+pub(crate) const DIRECTORY: &str = "directory";
+/// 1 once a peer has shown that the directory lacks a checkpoint.
+pub(crate) const OLD_COPY: &str = "old copy";
 
 /// The name of the list of keys for which a node has missed writes.
 pub(crate) fn missed_by(node: u32) -> String {

@@ -295,7 +295,7 @@ async fn long_absence(replica: &Replica, peer: &Node) {
 
 /// Waits until the peer is connected and keeps up, or until it no longer does, if `connected` is false. Never returns if this
 /// node closes.
-async fn wait_until(peer: &Node, connected: bool) {
+pub(super) async fn wait_until(peer: &Node, connected: bool) {
     let mut states = peer.states();
     while let Some(state) = states.next().await {
         if (state == NodeState::Connected) == connected {

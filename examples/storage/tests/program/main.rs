@@ -25,6 +25,7 @@ mod quorums;
 mod releases;
 mod repairs;
 mod rescues;
+mod restored;
 mod script;
 mod simulation;
 mod spellings;

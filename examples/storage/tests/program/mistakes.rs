@@ -86,11 +86,12 @@ async fn an_old_copy_of_a_directory_brings_no_deleted_key_back() {
     let old = world.copy_disk(3);
     store.delete("gone").await.unwrap();
     sleep(100 * SECOND).await;
-    world.kill(3).await;
+    // The others forget the checkpoints of node 3, so only the generation shows its age.
+    world.kill_all().await;
     world.set_disk(3, old);
-    world.start_node(3);
+    (1..=3).for_each(|node| world.start_node(node));
     let reason = timeout(9 * SECOND, world.node(3).failed()).await.unwrap();
-    assert!(reason.contains("old copy") && reason.contains("storage replace"), "{reason}");
+    assert!(reason.contains("old copy, which would bring") && reason.contains("storage replace"), "{reason}");
     world.kill(3).await;
     world.start_node(4);
     store.members().change(Change::replace(3, 4, address(4)), 60 * SECOND).await.unwrap();
