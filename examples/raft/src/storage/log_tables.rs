@@ -22,6 +22,8 @@ const IDENTITY: &str = "identity";
 const DISKS: &str = "disks";
 /// An acknowledged entry that the log lacks. Releases up to 0.1.3 ignore it.
 const LOST: &str = "lost";
+/// The greatest entry that was ever removed from the end of the log. Releases up to 0.1.3 ignore it.
+const TRUNCATED: &str = "truncated";
 const VOTE: &str = "vote";
 const PURGED: &str = "purged";
 const COMMITTED: &str = "committed";
@@ -63,9 +65,12 @@ impl LogTables {
         Ok(found)
     }
 
-    /// Appends entries and waits until they are on disk.
-    pub(crate) fn append(&self, entries: &[(u64, Vec<u8>)]) -> io::Result<()> {
+    /// Appends entries and waits until they are on disk. Notes what is `committed` in the same transaction.
+    pub(crate) fn append(&self, entries: &[(u64, Vec<u8>)], committed: Option<LogId>) -> io::Result<()> {
         self.write(true, |transaction| {
+            if let Some(committed) = committed {
+                put(transaction, COMMITTED, &proto::LogId::from(&committed).encode_to_vec())?;
+            }
             let mut log = transaction.open_table(LOG).map_err(io::Error::other)?;
             for (index, entry) in entries {
                 log.insert(index, entry.as_slice()).map_err(io::Error::other)?;
@@ -93,9 +98,19 @@ impl LogTables {
         Ok(entries)
     }
 
-    /// Removes the entries from this index on.
+    /// The greatest entry that the log has, or had before a truncation.
+    pub(crate) fn reached(&self) -> io::Result<Option<LogId>> {
+        let truncated = message::<proto::LogId>(&self.database, TRUNCATED)?.map(Into::into);
+        Ok(self.bounds()?.0.max(truncated))
+    }
+
+    /// Removes the entries from this index on, and notes how far the log had [reached](Self::reached).
     pub(crate) fn truncate(&self, first: u64) -> io::Result<()> {
+        let reached = self.reached()?;
         self.write(true, |transaction| {
+            if let Some(reached) = reached {
+                put(transaction, TRUNCATED, &proto::LogId::from(&reached).encode_to_vec())?;
+            }
             let mut log = transaction.open_table(LOG).map_err(io::Error::other)?;
             log.retain_in(first.., |_, _| false).map_err(io::Error::other)
         })
@@ -115,7 +130,7 @@ impl LogTables {
     }
 
     pub(crate) fn save_vote(&self, vote: &Vote) -> io::Result<()> {
-        self.put_meta(true, VOTE, &proto::Ballot::from(vote).encode_to_vec())
+        self.put_meta(VOTE, &proto::Ballot::from(vote).encode_to_vec())
     }
 
     pub(crate) fn summary(&self) -> io::Result<Summary> {
@@ -127,7 +142,7 @@ impl LogTables {
     }
 
     pub(crate) fn save_disks(&self, disks: &proto::Disks) -> io::Result<()> {
-        self.put_meta(true, DISKS, &disks.encode_to_vec())
+        self.put_meta(DISKS, &disks.encode_to_vec())
     }
 
     pub(crate) fn lost_entry(&self) -> io::Result<Option<LogId>> {
@@ -135,20 +150,15 @@ impl LogTables {
     }
 
     pub(crate) fn save_lost_entry(&self, entry: &LogId) -> io::Result<()> {
-        self.put_meta(true, LOST, &proto::LogId::from(entry).encode_to_vec())
+        self.put_meta(LOST, &proto::LogId::from(entry).encode_to_vec())
     }
 
     pub(crate) fn committed(&self) -> io::Result<Option<LogId>> {
         Ok(message::<proto::LogId>(&self.database, COMMITTED)?.map(Into::into))
     }
 
-    /// Notes what is known to be committed. It reaches the disk with the next append.
-    pub(crate) fn save_committed(&self, committed: &LogId) -> io::Result<()> {
-        self.put_meta(false, COMMITTED, &proto::LogId::from(committed).encode_to_vec())
-    }
-
-    fn put_meta(&self, durable: bool, key: &str, value: &[u8]) -> io::Result<()> {
-        self.write(durable, |transaction| put(transaction, key, value))
+    fn put_meta(&self, key: &str, value: &[u8]) -> io::Result<()> {
+        self.write(true, |transaction| put(transaction, key, value))
     }
 
     fn write(&self, durable: bool, work: impl FnOnce(&WriteTransaction) -> io::Result<()>) -> io::Result<()> {

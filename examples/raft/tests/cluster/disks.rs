@@ -73,6 +73,18 @@ async fn full_disks_refuse_values_and_go_on_with_reads_and_deletions() {
     client.put("a", "new").await.unwrap();
 }
 
+#[tokio::test(start_paused = true)]
+async fn no_write_rests_on_the_deleted_files_of_followers() {
+    let cluster = Cluster::builder(3).start().await;
+    let (client, leader) = (cluster.client(), cluster.leader().await);
+    client.put("k", "v").await.unwrap();
+    cluster.nodes().filter(|node| node.id() != leader).for_each(|node| node.disk().pretend_deleted());
+    sleep(SECOND).await;
+    for error in [client.delete("k").await.unwrap_err(), client.put("k", "w").await.unwrap_err()] {
+        assert!(error.to_string().contains("were deleted") && !error.is_ambiguous(), "{error}");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_disk_hangs_says_so_and_is_followed_by_another() {
     let quick = |mut options: Options| {
@@ -142,4 +154,25 @@ async fn replayed_entries_are_synced_before_they_leave_the_log() {
     cluster.kill(id).await;
     cluster.start(id).await;
     cluster.caught_up(id).await;
+}
+
+/// The followers commit each entry while the leader's disk is busy.
+#[tokio::test(start_paused = true)]
+async fn appends_that_wait_share_a_sync_even_with_commits_between_them() {
+    let mut cluster = Cluster::builder(3).start().await;
+    let (client, leader) = (cluster.client(), cluster.leader().await);
+    client.put("k", "v").await.unwrap();
+    sleep(SECOND).await;
+    let (log, before) = (cluster.node(leader).disk().files().remove(0), cluster.log_disk(leader).syncs());
+    let busy = tokio::spawn(async move { log.hang(SECOND).await });
+    for _ in 0..10 {
+        client.put("k", "v").await.unwrap();
+    }
+    busy.await.unwrap();
+    sleep(MS).await;
+    assert_eq!(cluster.log_disk(leader).syncs() - before, 2, "one for the first entry, and one for the rest");
+
+    let applied = cluster.node(leader).status().applied;
+    cluster.kill(leader).await;
+    assert!(cluster.start(leader).await.status().applied >= applied - 1, "the log knows what is committed");
 }
