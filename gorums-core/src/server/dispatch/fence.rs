@@ -22,8 +22,8 @@ use tokio_util::sync::CancellationToken;
 use self::departed::Departed;
 use self::expired::ExpiredIds;
 pub(crate) use self::expired::ExpiredRequests;
+pub(crate) use self::refused::RefusedRequests;
 use self::refused::{DepartedRefusals, RefusedIds};
-pub(crate) use self::refused::{MAX_REFUSALS, RefusedRequests};
 use crate::server::peers::registry::{Caller, Claim, Registration};
 use crate::sync::Mutex;
 use crate::wire;
@@ -91,6 +91,8 @@ pub(crate) struct Fence {
     /// Absent for clients that do not identify themselves, such as Go clients. Their requests have no order across
     /// streams.
     client: Option<String>,
+    /// The client's number for this stream.
+    dial: u64,
     own: Arc<Marks>,
     /// The stream before this one, while it may drain.
     draining: Option<Arc<Marks>>,
@@ -109,6 +111,7 @@ impl Fences {
         let mut fence = Fence {
             fences: self.clone(),
             client: None,
+            dial: 0,
             own: Arc::default(),
             draining: None,
             previous_expired: None,
@@ -124,7 +127,7 @@ impl Fences {
         let streams =
             clients.connected.entry(client.clone()).or_insert(Streams { refused, ..Streams::default() });
         let drains = is_draining(headers, std::mem::replace(&mut streams.dial, dial));
-        fence.client = Some(client);
+        (fence.client, fence.dial) = (Some(client), dial);
         fence.draining = streams.newest.replace(fence.own.clone());
         fence.previous_expired = streams.served.as_ref().map(|served| served.expired.clone());
         drop(clients);
@@ -300,6 +303,21 @@ mod tests {
         assert!(may_start(&second));
         drop(second);
         assert_eq!(fences.len(), 0);
+    }
+
+    #[test]
+    fn a_refusal_is_repeated_only_by_a_later_stream_and_only_until_a_retry_arrives() {
+        let (fences, [lost, retried]) =
+            (Arc::new(Fences::default()), [1, 2].map(crate::MessageId::from_wire));
+        let first = fences.enter(&headers("a-1")).unwrap();
+        let refused = first.refused_requests().unwrap();
+        refused.record(lost);
+        refused.record(retried);
+        assert!(!refused.take_earlier(retried));
+        drop(first);
+        let second = fences.enter(&headers("a-2")).unwrap();
+        let refused = second.refused_requests().unwrap();
+        assert_eq!([retried, lost, lost].map(|id| refused.take_earlier(id)), [false, true, false]);
     }
 
     /// However often a client comes again while its first stream goes on, nothing piles up.

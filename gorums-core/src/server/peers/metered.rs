@@ -1,6 +1,5 @@
 //! Applies the limits of a peer to its requests. It wraps the dispatcher, so streams without limits do not pay for it.
 
-use std::collections::BTreeSet;
 use std::panic::catch_unwind;
 use std::sync::Arc;
 use std::task::Context;
@@ -16,7 +15,6 @@ use crate::id::MessageId;
 use crate::link::stream::serving::{Content, Dispatch, MAX_REPLY_BYTES, Request};
 use crate::peer::access::{Charge, MemoryHolder, Permit, REQUEST_OVERHEAD};
 use crate::server::dispatch::Dispatcher;
-use crate::server::dispatch::fence::MAX_REFUSALS;
 use crate::server::handler::Start;
 use crate::server::handler::memory::Running;
 use crate::wire::Message;
@@ -25,23 +23,15 @@ struct Metered {
     inner: Box<Dispatcher>,
     permit: Arc<Permit>,
     waiting: Option<Charge>,
-    /// The requests that earlier streams have refused. They are looked up when the first request arrives.
-    refused_before: Option<BTreeSet<MessageId>>,
-    /// Those that this stream has refused, so that it knows their retries without a lock.
-    refused_here: BTreeSet<MessageId>,
 }
 
 /// Adds the limits of the dispatcher's peer, if there are any.
 pub(crate) fn with_limits(dispatcher: Dispatcher) -> Box<dyn Dispatch> {
     let inner = Box::new(dispatcher);
     match inner.session().peer().permit.clone().filter(|permit| permit.is_metered()) {
-        Some(permit) => Box::new(Metered {
-            inner,
-            waiting: permit.charge_memory(MemoryHolder::ByStream, 0),
-            permit,
-            refused_before: None,
-            refused_here: BTreeSet::new(),
-        }),
+        Some(permit) => {
+            Box::new(Metered { inner, waiting: permit.charge_memory(MemoryHolder::ByStream, 0), permit })
+        }
         None => inner,
     }
 }
@@ -73,27 +63,18 @@ pub(crate) fn charging_decompression(start: Start, decompressed_len: Option<fn(&
 }
 
 impl Metered {
-    fn admit(&mut self, id: MessageId, size: usize, now: Instant) -> Result<(), Status> {
+    fn admit(&self, id: MessageId, size: usize, now: Instant) -> Result<(), Status> {
         let Some(refused) = &self.inner.session().peer().refused else {
             return self.permit.admit_request(size, now);
         };
-        // A refusal is repeated only once, because a retry has the same id.
-        let admitted = if self.refused_before.get_or_insert_with(|| refused.ids()).remove(&id) {
+        let admitted = if refused.take_earlier(id) {
             Err(Status::resource_exhausted(
                 "before a reconnect, this request was over the server's `peer_limits` or `max_peer_memory`; slow down, or raise them",
             ))
         } else {
-            self.permit.admit_request(size, now).inspect_err(|_| refused.record(id))
+            self.permit.admit_request(size, now)
         };
-        if admitted.is_err() {
-            if self.refused_here.len() == MAX_REFUSALS {
-                self.refused_here.pop_first();
-            }
-            self.refused_here.insert(id);
-        } else if self.refused_here.remove(&id) {
-            refused.forget(id);
-        }
-        admitted
+        admitted.inspect_err(|_| refused.record(id))
     }
 
     /// Answers at once, unless the peer does not read. Then the refusal waits for its turn, and uses up the peer's credit.

@@ -3,19 +3,19 @@
 //! If the refusal is lost with its stream, the client sends an idempotent request again. It would then run after the requests that
 //! had followed it, which would break their order (G1). So it is refused again.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::{Fence, Fences};
 use crate::id::MessageId;
 
 /// How many of a client's latest refusals are kept: as many as the default of `max_concurrent_requests`.
-pub(crate) const MAX_REFUSALS: usize = 1024;
-/// For how many clients without a stream they are kept. This bounds the memory to 2 MiB.
+const MAX_REFUSALS: usize = 1024;
+/// For how many clients without a stream they are kept. This bounds the memory to 4 MiB.
 const MAX_DEPARTED_CLIENTS: usize = 256;
 
-/// The ids of one client's refused requests, oldest first.
-pub(super) type RefusedIds = VecDeque<MessageId>;
+/// One client's refused requests, oldest first. Each has the dial number of the stream that refused it.
+pub(super) type RefusedIds = VecDeque<(MessageId, u64)>;
 
 /// The refusals of the clients that are between two streams, or have left.
 #[derive(Default)]
@@ -39,39 +39,31 @@ impl DepartedRefusals {
 pub(crate) struct RefusedRequests {
     fences: Arc<Fences>,
     client: String,
+    dial: u64,
 }
 
 impl Fence {
     /// `None` if the client does not identify itself.
     pub(crate) fn refused_requests(&self) -> Option<RefusedRequests> {
-        Some(RefusedRequests { fences: self.fences.clone(), client: self.client.clone()? })
+        Some(RefusedRequests { fences: self.fences.clone(), client: self.client.clone()?, dial: self.dial })
     }
 }
 
 impl RefusedRequests {
     pub(crate) fn record(&self, id: MessageId) {
-        if let Some(streams) = self.fences.0.lock().connected.get_mut(&self.client) {
-            push_within(&mut streams.refused, id, MAX_REFUSALS);
-        }
+        self.change(|refused| push_within(refused, (id, self.dial), MAX_REFUSALS));
     }
 
-    /// Forgets the refusal of a request whose retry was admitted.
-    pub(crate) fn forget(&self, id: MessageId) {
-        if let Some(streams) = self.fences.0.lock().connected.get_mut(&self.client) {
-            streams.refused.retain(|refused| *refused != id);
-        }
+    /// Forgets the refusal of a request that has arrived again. Returns true if an earlier stream has refused it, so that the
+    /// client may not know. Otherwise, the request is new, or a retry.
+    pub(crate) fn take_earlier(&self, id: MessageId) -> bool {
+        let take =
+            |refused: &mut RefusedIds| refused.remove(refused.iter().rposition(|(other, _)| *other == id)?);
+        self.change(take).flatten().is_some_and(|(_, dial)| dial < self.dial)
     }
 
-    /// The requests that were refused so far, on any stream.
-    pub(crate) fn ids(&self) -> BTreeSet<MessageId> {
-        let clients = self.fences.0.lock();
-        clients
-            .connected
-            .get(&self.client)
-            .into_iter()
-            .flat_map(|streams| &streams.refused)
-            .copied()
-            .collect()
+    fn change<T>(&self, change: impl FnOnce(&mut RefusedIds) -> T) -> Option<T> {
+        self.fences.0.lock().connected.get_mut(&self.client).map(|streams| change(&mut streams.refused))
     }
 }
 
