@@ -19,6 +19,7 @@ use crate::link::calls::entry::Incoming;
 use crate::link::channel::Channel;
 use crate::link::flow::requests::{RequestCredit, RequestWindow};
 use crate::link::stream::outbox::Outbox;
+use crate::link::stream::portion::WAITING_HANDLER_WEIGHT;
 use crate::link::stream::serving::{Content, Dispatch, MAX_REPLY_BYTES, Request};
 use crate::transport::announces;
 use crate::wire::signal::{self, Signal};
@@ -42,8 +43,8 @@ pub(crate) struct MessageRouter {
     /// The flow-control window for the peer's requests. Used only if the peer has announced the protocol feature
     /// `backlog`.
     request_window: RequestWindow,
-    /// How many replies were routed since the last [`begin_incoming_batch`](Self::begin_incoming_batch).
-    pub(super) replies_in_batch: usize,
+    /// The [weight](super::stream::portion) of the messages that were routed since the last [`begin_incoming_batch`](Self::begin_incoming_batch).
+    pub(super) batch_weight: usize,
     /// This end sends no more requests on the stream.
     is_retired: bool,
     /// The headers of the peer have arrived.
@@ -80,7 +81,7 @@ impl MessageRouter {
             dropped_request_bytes: None,
             request_credit: RequestCredit::default(),
             request_window: RequestWindow::default(),
-            replies_in_batch: 0,
+            batch_weight: 0,
             is_retired: false,
             has_peer_headers: false,
             peer_can_retire: false,
@@ -151,7 +152,7 @@ impl MessageRouter {
                 return Err(DecodeError::Metadata { limit });
             }
             self.route_reply(id, &message, now);
-            self.replies_in_batch += 1;
+            self.batch_weight += 1;
             self.record_non_request_bytes(size);
         } else if is_too_large {
             let reason = format!("the metadata of the request is larger than the limit of {limit} bytes");
@@ -161,7 +162,9 @@ impl MessageRouter {
             self.record_non_request_bytes(size);
         } else if let (Some(dispatcher), None) = (&mut self.dispatcher, self.dropped_request_bytes) {
             self.request_window.record_arrival(size);
-            dispatcher.receive(&message, now, cx);
+            if dispatcher.receive(&message, now, cx) {
+                self.batch_weight += WAITING_HANDLER_WEIGHT;
+            }
         } else {
             self.request_window.record_arrival(size);
             self.route_request(Request::from_message(&message, now), cx);
@@ -329,7 +332,7 @@ impl MessageRouter {
     /// Prepares for a batch of messages to be [routed](Self::route). Call [`start_requests`](Self::start_requests)
     /// after the batch.
     pub(crate) fn begin_incoming_batch(&mut self) {
-        self.replies_in_batch = 0;
+        self.batch_weight = 0;
         if let Some(dispatcher) = &mut self.dispatcher {
             dispatcher.begin();
         }

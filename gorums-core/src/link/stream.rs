@@ -6,7 +6,7 @@ pub(crate) mod driver;
 pub(crate) mod loopback;
 pub(crate) mod network;
 pub(crate) mod outbox;
-mod portion;
+pub(crate) mod portion;
 mod precedence;
 mod resend;
 pub(crate) mod serving;

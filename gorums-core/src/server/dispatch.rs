@@ -347,12 +347,14 @@ impl Dispatch for Dispatcher {
         }
     }
 
-    fn receive(&mut self, message: &Message<'_>, now: Instant, cx: &mut Context<'_>) {
+    fn receive(&mut self, message: &Message<'_>, now: Instant, cx: &mut Context<'_>) -> bool {
+        let handed_over = self.workers.jobs();
         if self.is_free() {
             self.start_handler(Opened::of(message, now, message.deadline(now)), now, cx);
         } else {
             self.waiting.push(Request::from_message(message, now));
         }
+        self.workers.jobs() != handed_over
     }
 
     fn cancel(&mut self, id: MessageId) {

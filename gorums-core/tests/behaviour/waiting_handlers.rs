@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use gorums_core::testing::Network;
 use gorums_core::{Configuration, Methods, Server, ServerContext, ServerHandle, Service, Status};
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
 
 use crate::common::{ECHO, OnConfiguration, Text, number, within};
@@ -176,4 +177,27 @@ async fn an_abort_drops_handlers_whose_tasks_have_served_others() {
     assert_eq!((server.stats().handlers, dropped.load(SeqCst)), (MANY as usize, MANY));
     server.abort().await;
     assert_eq!((server.stats().handlers, dropped.load(SeqCst)), (0, 2 * MANY));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_burst_of_requests_gives_way_to_the_task_that_its_handlers_wait_for() {
+    let (jobs, mut inbox) = mpsc::unbounded_channel::<oneshot::Sender<()>>();
+    let (node, _) = serve(Handler(move |ctx: ServerContext, _| {
+        let (done, finished) = oneshot::channel();
+        ctx.release();
+        jobs.send(done).unwrap();
+        async { finished.await.unwrap() }
+    }))
+    .await;
+    let actor = tokio::spawn(async move {
+        let mut longest_queue = 0;
+        for _ in 0..1_000 {
+            inbox.recv().await.unwrap().send(()).unwrap();
+            longest_queue = longest_queue.max(inbox.len());
+        }
+        longest_queue
+    });
+    assert_eq!(try_join_all(send(&node, 0..1_000)).await.unwrap(), Vec::from_iter(0..1_000));
+    let longest_queue = actor.await.unwrap();
+    assert!(longest_queue < 64, "{longest_queue} handlers have started before the first could finish");
 }

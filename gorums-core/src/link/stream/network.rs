@@ -42,7 +42,7 @@ pub(crate) struct Network {
     reply_reserve_bytes: usize,
     reply_precedence: ReplyPrecedence,
     write_delay: Delay,
-    reply_portions: Portions,
+    portions: Portions,
     closes_when_idle: bool,
     ended_directions: EndedDirections,
     late_header_check: Option<HeaderCheck>,
@@ -89,7 +89,7 @@ impl Network {
             reply_reserve_bytes: 0,
             reply_precedence: ReplyPrecedence::default(),
             write_delay: Delay::default(),
-            reply_portions: Portions::default(),
+            portions: Portions::default(),
             closes_when_idle: false,
             ended_directions: EndedDirections::default(),
             write_error: None,
@@ -225,20 +225,20 @@ impl Network {
         });
     }
 
-    /// Routes the received messages, and pauses once the router has delivered `max_replies` replies.
+    /// Routes the received messages, and pauses once the batch has reached `max_weight`.
     fn route_received_messages(
         &mut self,
         router: &mut MessageRouter,
-        max_replies: usize,
+        max_weight: usize,
         now: Instant,
         cx: &mut Context<'_>,
     ) -> Result<(), TransportError> {
         loop {
             self.incoming_messages.take_whole(|data, message| {
-                router.route(data, message, now, cx).map(|()| router.replies_in_batch < max_replies)
+                router.route(data, message, now, cx).map(|()| router.batch_weight < max_weight)
             })?;
-            if router.replies_in_batch >= max_replies {
-                self.reply_portions.pause(now);
+            if router.batch_weight >= max_weight {
+                self.portions.pause(now);
                 break;
             }
             match self.incoming_messages.next_cut()? {
@@ -388,13 +388,13 @@ impl Network {
 
 impl Transport for Network {
     fn receive(&mut self, router: &mut MessageRouter, cx: &mut Context<'_>) -> Result<bool, TransportError> {
-        let was_paused = self.reply_portions.is_paused();
-        let max_replies = self.reply_portions.next(Instant::now);
+        let was_paused = self.portions.is_paused();
+        let max_weight = self.portions.next(Instant::now);
         if was_paused {
-            self.route_received_messages(router, max_replies, Instant::now(), cx)?;
+            self.route_received_messages(router, max_weight, Instant::now(), cx)?;
         }
         for _ in 0..MAX_FRAMES_PER_PASS {
-            if self.has_closed_gracefully() || self.reply_portions.is_paused() {
+            if self.has_closed_gracefully() || self.portions.is_paused() {
                 return Ok(false);
             }
             if self.ended_directions.input {
@@ -427,7 +427,7 @@ impl Transport for Network {
                     self.incoming_messages.add(data);
                     let now = Instant::now();
                     self.channel.record_data_received(now);
-                    self.route_received_messages(router, max_replies, now, cx)?;
+                    self.route_received_messages(router, max_weight, now, cx)?;
                 }
             }
         }
@@ -446,7 +446,7 @@ impl Transport for Network {
         if self.throttle.is_some() {
             self.charge_buffer_memory(router);
         }
-        Ok(if self.reply_portions.is_paused() { NextPass::AfterOtherTasks } else { next })
+        Ok(if self.portions.is_paused() { NextPass::AfterOtherTasks } else { next })
     }
 
     fn advance_close_if_due(&mut self, router: &mut MessageRouter) -> bool {

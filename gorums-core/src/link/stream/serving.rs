@@ -88,8 +88,9 @@ pub(crate) trait Dispatch: Send {
     /// within this call.
     fn push(&mut self, request: Request, cx: &mut Context<'_>);
 
-    /// Like [`push`](Self::push), for a request that still borrows from the receive buffer.
-    fn receive(&mut self, message: &Message<'_>, now: Instant, cx: &mut Context<'_>);
+    /// Like [`push`](Self::push), for a request that still borrows from the receive buffer. Returns whether its handler has
+    /// started and now waits, which usually means that it has woken another task.
+    fn receive(&mut self, message: &Message<'_>, now: Instant, cx: &mut Context<'_>) -> bool;
 
     /// Cancels a request that the peer has sent, because its caller no longer waits for it.
     fn cancel(&mut self, id: MessageId);

@@ -99,12 +99,16 @@ impl Metered {
 }
 
 impl Dispatch for Metered {
-    fn receive(&mut self, message: &Message<'_>, now: Instant, cx: &mut Context<'_>) {
-        match self.admit(MessageId::from_wire(message.id()), message.size(), now) {
+    fn receive(&mut self, message: &Message<'_>, now: Instant, cx: &mut Context<'_>) -> bool {
+        let is_waiting = match self.admit(MessageId::from_wire(message.id()), message.size(), now) {
             Ok(()) => self.inner.receive(message, now, cx),
-            Err(status) => self.refuse(Request::from_message(message, now), status, cx),
-        }
+            Err(status) => {
+                self.refuse(Request::from_message(message, now), status, cx);
+                false
+            }
+        };
         self.count_waiting();
+        is_waiting
     }
 
     fn push(&mut self, request: Request, cx: &mut Context<'_>) {
