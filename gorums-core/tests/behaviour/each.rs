@@ -215,3 +215,21 @@ async fn in_a_handler_it_ends_with_the_caller_unless_it_has_succeeded() {
         );
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_straggler_that_panics_is_missed_and_does_not_reach_the_caller() {
+    // Without a delay, the straggler is polled in the caller's task.
+    for delay in [0, 30] {
+        let clients = Clients::new([(1, None), (2, None), (3, Some(delay))]).unwrap();
+        let call = clients.each(|panics_after: Option<u32>| async move {
+            let Some(millis) = panics_after else { return Ok::<_, Status>(()) };
+            if millis > 0 {
+                sleep(millis * MS).await;
+            }
+            std::panic::resume_unwind(Box::new("told to panic"))
+        });
+        call.majority().await.unwrap();
+        sleep(50 * MS).await;
+        assert_eq!(clients.missed(3), Some(1));
+    }
+}

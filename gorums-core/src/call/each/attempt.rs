@@ -2,6 +2,7 @@
 
 use std::future::{pending, poll_fn};
 use std::mem;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -13,7 +14,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::alarm::Alarm;
 use crate::call::each::admission::NestedMethodRecorder;
 use crate::call::each::peer::StragglerPermit;
-use crate::error::{Fault, NodeErrorKind};
+use crate::error::{ErrorClass, Fault, NodeErrorKind};
 use crate::essential;
 use crate::link::calls::handling;
 
@@ -22,6 +23,7 @@ pub(super) struct Attempt<T> {
     future: BoxFuture<'static, Result<T, Fault>>,
     /// Set if the call was admitted as a whole, so that the calls of its function are essential.
     recorder: Option<NestedMethodRecorder>,
+    contains_panics: bool,
 }
 
 impl<T: 'static> Attempt<T> {
@@ -38,7 +40,12 @@ impl<T: 'static> Attempt<T> {
             future =
                 Box::pin(timeout_at(deadline, future).map(move |result| result.unwrap_or_else(timed_out)));
         }
-        Self { node_index, future, recorder }
+        Self { node_index, future, recorder, contains_panics: false }
+    }
+
+    /// Makes a panic of the function a failure of its node. The call has succeeded, so its caller must not see the panic.
+    pub(super) fn contain_panics(&mut self) {
+        self.contains_panics = true;
     }
 
     /// Collects the requests that the attempt makes, so that a test cluster can trace its error to a panic.
@@ -50,7 +57,7 @@ impl<T: 'static> Attempt<T> {
     /// Moves the attempt out of the set of its call. What is left behind never ends.
     pub(super) fn take(&mut self) -> Self {
         let future = mem::replace(&mut self.future, Box::pin(pending()));
-        Self { node_index: self.node_index, future, recorder: self.recorder.take() }
+        Self { future, recorder: self.recorder.take(), ..*self }
     }
 
     /// Runs an attempt that began at `started` to its end, or until the `deadline` of its call, for which it uses `alarm`.
@@ -81,8 +88,15 @@ impl<T> Future for Attempt<T> {
     type Output = (usize, Result<T, Fault>);
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let Self { node_index, future, recorder } = &mut *self;
-        as_essential(recorder.as_ref(), || future.poll_unpin(cx)).map(|result| (*node_index, result))
+        let Self { node_index, future, recorder, contains_panics } = &mut *self;
+        let poll = AssertUnwindSafe(|| as_essential(recorder.as_ref(), || future.poll_unpin(cx)));
+        let polled = catch_unwind(poll).unwrap_or_else(|panic| {
+            if !*contains_panics {
+                resume_unwind(panic);
+            }
+            Poll::Ready(Err(Fault::sent(NodeErrorKind::Function(ErrorClass::Permanent), None)))
+        });
+        polled.map(|result| (*node_index, result))
     }
 }
 

@@ -3,12 +3,14 @@
 use std::mem;
 use std::task::{Context, Poll, Waker};
 
+use futures_util::StreamExt;
 use tokio::runtime::Handle;
 use tracing::Instrument;
 
 use super::{Run, State};
 use crate::backlog::Detach;
 use crate::call::detach::RoomWait;
+use crate::call::each::attempt::Attempt;
 use crate::error::NodeErrorKind;
 
 impl<T> Run<'_, T> {
@@ -16,12 +18,24 @@ impl<T> Run<'_, T> {
     /// its node lags. Keeps polling the functions meanwhile. A staged call is ready at once, because it cancels them
     /// instead.
     pub(crate) fn poll_room_for_stragglers(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        while self.options.stage.is_none() && self.request_permits_and_check_blocked(cx.waker()) {
+        if self.options.stage.is_some() {
+            return Poll::Ready(());
+        }
+        self.finish_woken_stragglers(cx);
+        while self.request_permits_and_check_blocked(cx.waker()) {
             if self.poll_next(cx).is_pending() {
                 return self.room_wait.get_or_insert_with(|| RoomWait::new(None, false)).poll_over(cx);
             }
         }
         Poll::Ready(())
+    }
+
+    /// Polls the functions that are ready to go on. Replies arrive in batches, so many of them finish here, and need no tasks.
+    fn finish_woken_stragglers(&mut self, cx: &mut Context<'_>) {
+        self.running_attempts.iter_mut().for_each(Attempt::contain_panics);
+        while let Poll::Ready(Some((target, result))) = self.running_attempts.poll_next_unpin(cx) {
+            self.record_attempt_result(target, result);
+        }
     }
 
     /// Requests a permit for each running function. Returns whether the call has to wait for any of the permits.
