@@ -8,12 +8,16 @@ extern crate gorums_core as gorums;
 use std::alloc::System;
 use std::future::poll_fn;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, stream};
-use gorums::testing::Cluster;
-use gorums::{Configuration, LeftBehind, NodeState, Requests, Server, ServerContext, Status};
+use gorums::testing::{Cluster, Network};
+use gorums::{
+    Configuration, Connector, LeftBehind, Next, NodeState, Requests, Server, ServerCall, ServerContext,
+    Status,
+};
 use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
@@ -90,6 +94,7 @@ async fn count_polls(call: impl Future) -> usize {
 #[tokio::test(start_paused = true)]
 async fn backlogs_rest() {
     a_stalled_upload_is_not_polled().await;
+    an_upload_is_not_polled_while_its_node_connects().await;
     a_node_that_lags_keeps_no_queue_and_still_recovers().await;
     blocked_calls_are_polled_only_when_their_wait_ends().await;
     a_call_that_nobody_polls_holds_up_no_other().await;
@@ -148,6 +153,30 @@ async fn a_stalled_upload_is_not_polled() {
     assert!(start.elapsed() >= 2_000 * MS, "the upload has not waited: {:?}", start.elapsed());
     // The budget and the patience are checked 13 times, and Tokio parks up to four times for a timer. Polling would take 100.
     assert!(wakeups() - before <= 60, "{} wake-ups in a stall", wakeups() - before);
+}
+
+async fn an_upload_is_not_polled_while_its_node_connects() {
+    let network = Network::new();
+    let server = || Server::builder().add_service(StoreServer::new(Replica));
+    let hung = server().interceptor(|_: ServerCall, _: Next| std::future::pending());
+    tokio::spawn(server().serve_with_incoming(network.listen("quick:1")));
+    tokio::spawn(hung.serve_with_incoming(network.listen("late:1")));
+    let connector = move |address: Arc<str>| {
+        let network = network.clone();
+        async move {
+            sleep(if &*address == "late:1" { 1_500 * MS } else { MS }).await;
+            network.connect(address).await
+        }
+    };
+    let builder = Configuration::builder().nodes(["quick:1", "late:1"]).short_pauses(true);
+    let (nodes, start) = (builder.connector(connector).connect_lazy().unwrap(), Instant::now());
+    let upload = tokio::spawn(nodes.put(stream::repeat(block()).take(64)).timeout(MINUTE).first());
+    sleep(100 * MS).await;
+    let before = wakeups();
+    sleep(1_300 * MS).await;
+    assert!(wakeups() - before <= 10, "{} wake-ups while the node connects", wakeups() - before);
+    upload.await.unwrap().unwrap();
+    assert!((1_500 * MS..1_700 * MS).contains(&start.elapsed()), "{:?}", start.elapsed());
 }
 
 async fn a_call_that_nobody_polls_holds_up_no_other() {

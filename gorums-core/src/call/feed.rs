@@ -20,7 +20,7 @@ use tonic::Status;
 use self::slack::Slack;
 use crate::alarm::Alarm;
 use crate::backlog::LeftBehind;
-use crate::backlog::budget::{MIN_CHECK_DELAY, UPLOAD_PATIENCE};
+use crate::backlog::budget::UPLOAD_PATIENCE;
 use crate::call::flight::Flight;
 use crate::call::stage::WouldDecide;
 use crate::codec::Format;
@@ -148,8 +148,6 @@ impl Feed {
                 uploads.forfeit_patience();
                 let cause = Arc::new(LeftBehind { waited });
                 fail_upload_at_node(node, id, Fault::sent(NodeErrorKind::DeadlineExceeded, Some(cause)));
-            } else if is_connecting && self.patience.is_none() {
-                pause = pause.min(MIN_CHECK_DELAY);
             } else {
                 pause = pause.min(patience.saturating_sub(waited));
             }

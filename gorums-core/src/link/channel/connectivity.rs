@@ -23,6 +23,10 @@ impl Channel {
         self.with_queue(Queue::resume_accepting);
         self.set_connectivity(Connectivity::Up);
         self.take_redial_request();
+        // With `short_pauses`, the budget of a stalled upload begins only now.
+        if self.pool().options().short_pauses {
+            self.uploads().wake_callers();
+        }
     }
 
     /// Marks the channel as disconnected. With `fail_fast`, queued and new requests fail unless they have

@@ -83,12 +83,22 @@ impl Uploads {
     }
 
     /// Returns the unsent bytes of an upload, or `None` if it has ended at this node. `caller` is woken when chunks
-    /// are sent, the upload is removed, or the node lags.
+    /// are sent, the upload is removed, or the node lags or connects.
     pub(crate) fn watch_backlog_bytes(&self, id: MessageId, caller: &Waker) -> Option<usize> {
         self.0.lock().work.lanes.change(id, |lane| {
             lane.caller_waker = Some(caller.clone());
             lane.backlog_bytes
         })
+    }
+
+    /// Wakes the calls of all running uploads.
+    pub(crate) fn wake_callers(&self) {
+        self.0.change(|backlog, _| {
+            for id in backlog.work.lanes.ids_where(|lane| lane.caller_waker.is_some()).collect::<Vec<_>>() {
+                let caller = backlog.work.lanes.change(id, |lane| lane.caller_waker.take());
+                backlog.wake_later(caller.flatten());
+            }
+        });
     }
 
     /// Appends chunks to an upload. `previous_push_at` is when the call last pushed chunks, which tells the budget the callers' pace.
