@@ -131,7 +131,17 @@ pub(crate) const fn overhead(method: &str) -> usize {
 
 /// The algorithm with which a gRPC client that sends these headers may compress its messages.
 pub(crate) fn compression(headers: &http::HeaderMap) -> Option<&http::HeaderValue> {
-    headers.get("grpc-encoding").filter(|encoding| *encoding != "identity")
+    headers.get(&header::ENCODING).filter(|encoding| *encoding != "identity")
+}
+
+/// The headers that are looked up for each plain gRPC call. A name in a string would be parsed each time.
+pub(crate) mod header {
+    use http::HeaderName;
+
+    pub(super) static ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
+    pub(crate) static NODE_ID: HeaderName = HeaderName::from_static(super::NODE_ID);
+    #[cfg(feature = "grpc")]
+    pub(crate) static TIMEOUT: HeaderName = HeaderName::from_static(super::TIMEOUT);
 }
 
 /// The status of a request whose method is not known.

@@ -5,6 +5,7 @@
 
 mod compression;
 mod context;
+mod end_check;
 mod handler;
 #[cfg(feature = "mount")]
 mod mounted;
@@ -15,6 +16,7 @@ mod response;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use futures_util::future::OptionFuture;
 use http::header::CONTENT_TYPE;
 use http::request::Parts;
 use http::{HeaderMap, Response};
@@ -24,6 +26,7 @@ use tonic::body::Body;
 use tonic::metadata::MetadataMap;
 
 pub use self::context::GrpcContext;
+use self::end_check::EndCheck;
 use self::handler::Resources;
 use self::places::Places;
 pub(crate) use self::requests::RequestReader;
@@ -101,9 +104,12 @@ impl PlainGrpc {
         check_headers(&head.headers, options.max_metadata_size)?;
         let deadline = deadline(&head.headers, arrived)?;
 
-        let reader = RequestReader::new(body, &head.headers, options.max_message_size, permit.clone());
+        let mut reader = RequestReader::new(body, &head.headers, options.max_message_size, permit.clone());
         let context = Arc::new(GrpcContext::new(&head.headers, permit.clone()));
+        let mut confirming_end = None;
         let payload = if matches!(handler.call_type(), CallType::Upload | CallType::QuorumUpload) {
+            let (check, confirming) = EndCheck::new();
+            (reader.end_check, confirming_end) = (Some(check), Some(Box::pin(confirming)));
             context.offer_upload(reader);
             Bytes::from_static(OPENING)
         } else {
@@ -145,13 +151,17 @@ impl PlainGrpc {
         let request = RequestSlot::default().start(&session, facts);
         let resources = Resources { _place: place, _charge: charge };
         handler::start(server, handler, (&request, &context), payload, resources, arrived);
-        Ok(response::begin(request, context).await)
+        tokio::select! {
+            biased;
+            response = response::begin(request, context) => Ok(response),
+            Some(never) = OptionFuture::from(confirming_end) => match never {},
+        }
     }
 }
 
 /// Removes the claim to be a node, before a plain call is admitted. Only a certificate makes its client a node.
 pub(super) fn remove_claim(headers: &mut HeaderMap) {
-    headers.remove(wire::NODE_ID);
+    headers.remove(&wire::header::NODE_ID);
 }
 
 /// The id of a plain call within its own session.
@@ -204,7 +214,7 @@ fn check_headers(headers: &HeaderMap, max_metadata_size: usize) -> Result<(), St
 }
 
 fn deadline(headers: &HeaderMap, arrived: Instant) -> Result<Option<Instant>, Status> {
-    let Some(text) = headers.get(wire::TIMEOUT) else { return Ok(None) };
+    let Some(text) = headers.get(&wire::header::TIMEOUT) else { return Ok(None) };
     let timeout = wire::parse_timeout(text.as_bytes()).ok_or_else(|| {
         Status::internal(format!(
             "the grpc-timeout {text:?} is malformed; send up to 8 digits and a unit, as in 500m"

@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 use tonic::body::Body;
 
+use super::end_check::EndCheck;
 use super::{GrpcContext, compression};
 use crate::link::flow::handlers::cancelled;
 use crate::peer::access::{Charge, MemoryHolder, Permit};
@@ -32,6 +33,8 @@ pub(crate) struct RequestReader {
     unmetered_bytes: usize,
     /// The time until which the client's rate allows no more reading.
     paused_until: Option<Instant>,
+    /// Set for an upload, until it has ended.
+    pub(super) end_check: Option<EndCheck>,
 }
 
 impl RequestReader {
@@ -45,6 +48,7 @@ impl RequestReader {
             permit,
             unmetered_bytes: 0,
             paused_until: None,
+            end_check: None,
         }
     }
 
@@ -73,9 +77,19 @@ impl RequestReader {
                 return Ok(Some(message));
             }
             if !self.receive().await? {
+                self.check_no_hidden_reset().await?;
                 return self.check_end().map(|()| None);
             }
         }
+    }
+
+    /// Fails if the body has ended because its stream was reset. Cancel safe.
+    async fn check_no_hidden_reset(&mut self) -> Result<(), Status> {
+        let is_certain = self.body.get_mut().is_end_stream();
+        let Some(check) = self.end_check.as_mut().filter(|_| !is_certain) else { return Ok(()) };
+        let is_open = check.is_call_open().await;
+        self.end_check = None;
+        if is_open { Ok(()) } else { Err(cancelled()) }
     }
 
     /// Adds the next frame of the body to the buffer. False at the end of the body.

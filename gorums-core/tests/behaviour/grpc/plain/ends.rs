@@ -48,11 +48,8 @@ async fn a_cancelled_handler_is_told_and_dropped_on_request() {
 
 #[tokio::test(start_paused = true)]
 async fn an_upload_that_is_reset_does_not_look_complete() {
-    for is_mounted in [false, true] {
-        let world = World::start(is_mounted, |server| server);
-        // hyper reports this reset as the regular end of a body.
-        let hidden_by_host = (!is_mounted).then_some(h2::Reason::NO_ERROR);
-        for reason in [h2::Reason::CANCEL, h2::Reason::INTERNAL_ERROR].into_iter().chain(hidden_by_host) {
+    for world in World::both(|server| server) {
+        for reason in [h2::Reason::CANCEL, h2::Reason::INTERNAL_ERROR, h2::Reason::NO_ERROR] {
             let (_response, mut requests) = world.open(JOIN, &[]).await;
             requests.send_data(order("half").into(), false).unwrap();
             sleep(SECOND).await;
