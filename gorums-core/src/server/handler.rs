@@ -133,7 +133,7 @@ pub trait Service: Sized {
 #[derive(Default)]
 pub struct Methods {
     pub(crate) table: Vec<Handler>,
-    pub(crate) places: HashMap<&'static str, usize>,
+    pub(crate) places: foldhash::HashMap<&'static str, usize>,
     pub(crate) interceptors: Vec<Arc<dyn AnyInterceptor>>,
     /// How many handlers of a method may run at once.
     pub(crate) limits: HashMap<String, usize>,

@@ -285,11 +285,13 @@ impl Accounts {
         self.revoke(peer, &Status::resource_exhausted(reason));
     }
 
-    /// Changes the streams or the memory of an account, and keeps `holders` in step.
+    /// Changes the streams or the memory of an account, and keeps `holders` in step if memory is limited.
     fn change<T>(&mut self, peer: PeerId, change: impl FnOnce(&mut Account) -> T) -> T {
         let account = self.peers.entry(peer).or_default();
         let (before, result) = (account.holding(), change(account));
-        self.holders.replace(peer, before, account.holding());
+        if self.limits.memory.is_some() {
+            self.holders.replace(peer, before, account.holding());
+        }
         result
     }
 

@@ -108,7 +108,7 @@ async fn serve(
 
 /// The time at which the client stops waiting.
 pub(super) fn deadline(head: &Parts, arrived: Instant) -> Option<Instant> {
-    arrived.checked_add(wire::parse_timeout(head.headers.get(wire::TIMEOUT)?.as_bytes())?)
+    arrived.checked_add(wire::parse_timeout(head.headers.get(&wire::header::TIMEOUT)?.as_bytes())?)
 }
 
 pub(super) async fn until<T>(deadline: Option<Instant>, what: impl Future<Output = T>) -> Option<T> {

@@ -56,10 +56,8 @@ pub(crate) struct Caller {
 impl Claim {
     /// Reads the claim from the headers. An invalid id counts as anonymous, as in Go Gorums.
     pub(crate) fn of(headers: &HeaderMap) -> Self {
-        if headers.contains_key(wire::ORDER_KEY) {
-            return Self::Plain;
-        }
-        let Some(value) = headers.get(wire::NODE_ID) else { return Self::Plain };
+        let claimed = headers.get(&wire::header::NODE_ID).filter(|_| !headers.contains_key(wire::ORDER_KEY));
+        let Some(value) = claimed else { return Self::Plain };
         let number = value.to_str().ok().and_then(|text| text.parse().ok());
         number.and_then(NodeId::new).map_or(Self::Anonymous, Self::Peer)
     }
