@@ -259,6 +259,18 @@ impl Host {
         self.world.host_finished.notify_waiters();
     }
 
+    /// Waits for an event from outside the host, or returns `None` after `limit`. The event must not depend on the host's timers.
+    ///
+    /// Meanwhile the scheduler saves the short steps that keep timers exact, which cost more than all else for an idle host.
+    /// The host still notices messages at once, but the timers of its other tasks may be up to 32 ms late.
+    #[cfg(feature = "linearizability")]
+    pub(super) async fn doze<T>(&self, limit: Duration, event: impl Future<Output = T>) -> Option<T> {
+        self.command(Command::Doze(self.id, self.world.now() + limit));
+        let output = tokio::time::timeout(limit, event).await.ok();
+        self.command(Command::Doze(self.id, Duration::ZERO));
+        output
+    }
+
     pub(super) fn status(&self) -> Status {
         self.with_state(|host| host.status)
     }

@@ -39,6 +39,8 @@ struct Process {
     stepper: Stepper,
     main: Main,
     is_paused: bool,
+    /// Until this time, it [dozes](Host::doze), and its clock may lag behind.
+    dozes_until: Duration,
     /// When another runtime last woke it, as each message does.
     last_woken: Duration,
     /// The state of `fastrand`'s global generator, from which gorums draws its jitter.
@@ -68,7 +70,7 @@ impl Scheduler {
     pub(super) fn run(&mut self, time_limit: Duration, progress: &AtomicU64) {
         loop {
             self.run_due_hosts();
-            if self.script.main.is_none() || self.sim.world.has_failed() {
+            if self.has_ended() {
                 return;
             }
             if self.now >= time_limit {
@@ -82,30 +84,30 @@ impl Scheduler {
     /// Runs everything that can run at the current time.
     fn run_due_hosts(&mut self) {
         self.run_script();
-        let mut has_run = true;
+        let mut has_run = !self.has_ended();
         while std::mem::take(&mut has_run) {
             for index in 0..self.hosts.len() {
-                if self.script.main.is_none() || self.sim.world.has_failed() {
-                    return;
-                }
-                let is_due = |host: &&mut Process| !host.is_paused && host.stepper.clock() <= self.now;
-                let Some(host) = self.hosts[index].as_mut().filter(is_due) else { continue };
-                if host.stepper.is_woken() {
-                    host.last_woken = self.now;
-                }
-                if host.stepper.is_runnable() {
+                let Some(host) = &mut self.hosts[index] else { continue };
+                if host.prepare_to_run(self.now) {
                     host.run(&self.sim.world, Some(HostId(index)));
                     self.run_script();
+                    if self.has_ended() {
+                        return;
+                    }
                     has_run = true;
                 }
             }
         }
     }
 
+    fn has_ended(&self) -> bool {
+        self.script.main.is_none() || self.sim.world.has_failed()
+    }
+
     /// Runs the script and the links, and carries out what they or a host have asked for.
     fn run_script(&mut self) {
         loop {
-            if self.script.stepper.is_runnable() {
+            if self.script.stepper.has_due_tasks() || self.script.stepper.is_woken() {
                 self.script.run(&self.sim.world, None);
             }
             let Some(command) = self.sim.world.state.lock().commands.pop_front() else { return };
@@ -127,6 +129,7 @@ impl Scheduler {
                 }
             }
             Command::Pause(id) => self.hosts[id.0].iter_mut().for_each(|host| host.is_paused = true),
+            Command::Doze(id, until) => self.hosts[id.0].iter_mut().for_each(|host| host.dozes_until = until),
             Command::Resume(id) => {
                 if let Some(host) = &mut self.hosts[id.0] {
                     host.is_paused = false;
@@ -165,6 +168,10 @@ impl Scheduler {
     fn advance(&mut self) {
         let mut next = end_of_step(self.now, LONGEST_STEP);
         for host in self.hosts.iter_mut().flatten().filter(|host| !host.is_paused) {
+            if self.now < host.dozes_until {
+                next = next.min(host.dozes_until);
+                continue;
+            }
             if host.stepper.clock() <= self.now {
                 let quiet = self.now.saturating_sub(host.last_woken);
                 let step = self.base_step.max(quiet / STEPS_PER_QUIET_PERIOD);
@@ -221,7 +228,24 @@ impl Process {
                 world.fail(Problem::new("panic", format!("panicked: {text}")));
             }
         });
-        Self { stepper, main: Some(Box::pin(main)), is_paused: false, last_woken, jitter_seed: seed }
+        let (main, dozes_until) = (Some(main.boxed_local()), Duration::ZERO);
+        Self { stepper, main, is_paused: false, dozes_until, last_woken, jitter_seed: seed }
+    }
+
+    /// Returns whether the host has tasks to run now. If it dozes and has to wake up, its clock catches up first.
+    fn prepare_to_run(&mut self, now: Duration) -> bool {
+        let clock = self.stepper.clock();
+        if self.is_paused || clock > now {
+            return false;
+        }
+        let is_woken = self.stepper.is_woken();
+        if is_woken {
+            self.last_woken = now;
+        }
+        if clock < now && (is_woken || now >= self.dozes_until || now >= end_of_step(clock, LONGEST_STEP)) {
+            self.stepper.jump_to(now);
+        }
+        is_woken || self.stepper.has_due_tasks()
     }
 
     fn run(&mut self, world: &World, host: Option<HostId>) {
@@ -242,7 +266,7 @@ impl Process {
 
 /// Ends a step of at most this length at a multiple of a power of two, so that the steps of all hosts end together.
 fn end_of_step(now: Duration, step: Duration) -> Duration {
-    let step = 1 << step.clamp(SHORTEST_STEP, LONGEST_STEP).as_millis().ilog2();
+    let step = 1 << step.clamp(SHORTEST_STEP, LONGEST_STEP).subsec_millis().ilog2();
     Duration::from_millis((now.as_millis() as u64 / step + 1) * step)
 }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use parking_lot::{Condvar, Mutex};
-use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::runtime::{Builder, Handle, Runtime, RuntimeMetrics};
 use tokio::time::{Instant, sleep_until};
 
 /// The main future of a runtime. Unlike a task, it need not be `Send`. `None` once it has ended.
@@ -21,6 +21,7 @@ pub(super) type Main = Option<LocalBoxFuture<'static, ()>>;
 /// A step either runs tasks or moves the clock, never both. So the scheduler can let all runtimes see time pass together.
 pub(super) struct Stepper {
     runtime: Runtime,
+    metrics: RuntimeMetrics,
     signals: Arc<Signals>,
     blocking: Arc<BlockingJobs>,
     /// The start of the simulation, by Tokio's clock.
@@ -45,7 +46,8 @@ impl Stepper {
             Instant::now()
         };
         signals.is_main_woken.store(true, SeqCst);
-        Self { runtime, signals, blocking, origin, clock: Duration::ZERO, has_due_tasks: true }
+        let metrics = runtime.metrics();
+        Self { runtime, metrics, signals, blocking, origin, clock: Duration::ZERO, has_due_tasks: true }
     }
 
     pub(super) fn handle(&self) -> &Handle {
@@ -58,11 +60,11 @@ impl Stepper {
 
     /// Whether another runtime has woken one of the tasks.
     pub(super) fn is_woken(&self) -> bool {
-        self.signals.is_main_woken.load(SeqCst) || self.runtime.metrics().global_queue_depth() > 0
+        self.signals.is_main_woken.load(SeqCst) || self.metrics.global_queue_depth() > 0
     }
 
-    pub(super) fn is_runnable(&self) -> bool {
-        self.has_due_tasks || self.is_woken()
+    pub(super) fn has_due_tasks(&self) -> bool {
+        self.has_due_tasks
     }
 
     /// Runs `main` and the tasks until all of them wait. The clock stands still.
@@ -93,12 +95,10 @@ impl Stepper {
         signals.step.lock().goal = Goal::LaterThan(self.instant(self.clock));
         let limit = self.instant(limit);
         let now = self.runtime.block_on(async {
+            // The timer only has to stop the clock. The signals end the step.
             let mut limit = pin!(sleep_until(limit));
-            poll_fn(|cx| {
-                let _ = limit.as_mut().poll(cx);
-                signals.poll_reached(cx)
-            })
-            .await;
+            let _ = limit.as_mut().poll(&mut Context::from_waker(Waker::noop()));
+            poll_fn(|cx| signals.poll_reached(cx)).await;
             Instant::now()
         });
         self.clock = now - self.origin;

@@ -121,6 +121,9 @@ pub(super) enum Command {
     Stop(HostId),
     Pause(HostId),
     Resume(HostId),
+    /// The host dozes until this time.
+    #[cfg_attr(not(feature = "linearizability"), allow(dead_code, reason = "only workloads let hosts doze"))]
+    Doze(HostId, Duration),
 }
 
 /// Why a run has failed.

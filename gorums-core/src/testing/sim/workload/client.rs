@@ -4,7 +4,7 @@ use std::fmt;
 use std::rc::Rc;
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::{Generator, Shared};
 use crate::one_line::OneLine;
@@ -111,9 +111,11 @@ impl<M: Model> Client<M> {
             while !chance(HURRY_SHARE) && !self.shared.is_calm.get() {
                 self.host.world.faults_changed.notified().await;
             }
-            pause(SHORT_PAUSE_MS).await;
         };
-        let _ = timeout(Duration::from_millis(random(1..=habit.longest_pause_ms)), alerted).await;
+        let longest = Duration::from_millis(random(1..=habit.longest_pause_ms));
+        if self.host.doze(longest, alerted).await.is_some() {
+            pause(SHORT_PAUSE_MS).await;
+        }
     }
 
     /// Runs and records one operation, and returns whether it has succeeded.
