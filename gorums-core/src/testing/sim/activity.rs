@@ -8,6 +8,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use super::host::Host;
 use super::script::Sim;
 use super::trace::{HostId, Message};
+use super::world::{Role, World};
 
 /// The topic of all work on disks. No method has this name.
 pub(super) const STORAGE: &str = "(storage)";
@@ -19,14 +20,20 @@ pub(super) enum Action {
     Received(Arc<Message>),
     /// It has finished blocking jobs, or has changed or synced a file.
     Stored(HostId),
+    /// An operation of a workload has succeeded.
+    #[cfg_attr(not(feature = "linearizability"), allow(dead_code, reason = "only workloads have operations"))]
+    Returned {
+        is_write: bool,
+    },
 }
 
 impl Action {
     /// The method of a message, or [`STORAGE`].
-    pub(super) fn topic(&self) -> &str {
+    pub(super) fn topic(&self) -> Option<&str> {
         match self {
-            Self::Sent(message) | Self::Received(message) => &message.method,
-            Self::Stored(_) => STORAGE,
+            Self::Sent(message) | Self::Received(message) => Some(&message.method),
+            Self::Stored(_) => Some(STORAGE),
+            Self::Returned { .. } => None,
         }
     }
 }
@@ -39,14 +46,18 @@ pub(super) struct Activity {
     pub(super) topics: BTreeMap<String, u64>,
     /// The hosts that have exchanged messages, the lower one first.
     pairs: BTreeSet<(HostId, HostId)>,
+    /// The clients of a workload that are busy with a write.
+    pub(super) writers: BTreeSet<HostId>,
 }
 
 impl Activity {
     pub(super) fn publish(&mut self, action: &Action) {
-        if let Some(count) = self.topics.get_mut(action.topic()) {
-            *count += 1;
-        } else {
-            self.topics.insert(action.topic().to_owned(), 1);
+        if let Some(topic) = action.topic() {
+            if let Some(count) = self.topics.get_mut(topic) {
+                *count += 1;
+            } else {
+                self.topics.insert(topic.to_owned(), 1);
+            }
         }
         if let Action::Sent(message) = action
             && let Some((from, to)) = message.from.zip(message.to)
@@ -64,6 +75,15 @@ impl Activity {
 
     pub(super) fn have_talked(&self, one: HostId, other: HostId) -> bool {
         self.pairs.contains(&(one.min(other), one.max(other)))
+    }
+}
+
+impl World {
+    /// Whether any two hosts that are no clients have exchanged messages.
+    pub(super) fn nodes_talk(&self) -> bool {
+        let state = self.state.lock();
+        let is_client = |id: &HostId| state.hosts[id.0].role == Role::Client;
+        self.activity.lock().pairs.iter().any(|(one, other)| !is_client(one) && !is_client(other))
     }
 }
 

@@ -3,20 +3,23 @@
 mod burst;
 mod draw;
 mod fault;
+mod gaps;
 mod kind;
 mod scope;
+mod stranding;
 mod trigger;
 
 use std::rc::Rc;
 use std::time::Duration;
 
 use fastrand::Rng;
-use futures_util::future::{join_all, join3};
+use futures_util::future::{OptionFuture, join_all, join4};
 use tokio::time::sleep;
 
 use self::burst::Burst;
 use self::draw::{duration_between, part_of, whole_ms};
 use self::fault::{Fault, Victim};
+use self::gaps::Gaps;
 pub use self::kind::FaultKind;
 use self::kind::{ALL_KINDS, CustomFault, Kind};
 use self::scope::prefer;
@@ -35,6 +38,8 @@ const BURST_SHARE: f64 = 0.5;
 const HIGH_BURST_SHARE: f64 = 0.9;
 /// The share of the built-in timed faults that stay beside bursts, with [`Nemesis::mostly_bursts`].
 const THINNED_SHARE: f64 = 0.05;
+/// The share of the seeds that have [gaps](Gaps), with [`Nemesis::mostly_bursts`].
+const GAP_SHARE: f64 = 0.3;
 
 /// Describes the faults that [`Sim::nemesis`] draws from the seed.
 ///
@@ -71,6 +76,7 @@ struct Schedule {
     /// Each with its start, since the nemesis began.
     timed: Vec<(Duration, Fault)>,
     bursts: Vec<Burst>,
+    gaps: Option<Gaps>,
 }
 
 impl Nemesis {
@@ -107,6 +113,9 @@ impl Nemesis {
 
     /// Gives nine seeds in ten bursts, and leaves out most of their built-in timed faults. The protocol then has fewer long outages,
     /// and recovers many times in each run, which finds more bugs. A `Workload` always does this.
+    ///
+    /// It also adds three patterns. Several hosts crash, each in the middle of its own work on a disk. A write is left on one
+    /// node while the others go on without it. And in about a quarter of the seeds, calls miss one node after the other.
     pub fn mostly_bursts(mut self) -> Self {
         self.prefers_bursts = true;
         self
@@ -181,9 +190,12 @@ impl Nemesis {
             return Schedule::default();
         }
         let mut timed = self.draw_timed(&mut rng, targets.clone());
-        let mut bursts = Vec::new();
+        let (mut bursts, mut gaps) = (Vec::new(), None);
         if rng.f64() < if self.prefers_bursts { HIGH_BURST_SHARE } else { BURST_SHARE } || timed.is_empty() {
             bursts = Burst::draw_all(&mut rng.fork(), self, &targets);
+            if self.prefers_bursts && rng.f64() < GAP_SHARE {
+                gaps = Gaps::new(&targets);
+            }
             if let Some(target) = targets.into_iter().find(|target| target.kind.is(FaultKind::Reorder)) {
                 timed.push((Duration::ZERO, Fault::new(target, Victim::Any, self.duration, rng.fork())));
             }
@@ -200,7 +212,12 @@ impl Nemesis {
             fault.number = number;
             sim.world.state.lock().faults_drawn = number;
         }
-        Schedule { timed, bursts }
+        if let Some(gaps) = &mut gaps {
+            let mut state = sim.world.state.lock();
+            gaps.first_number = state.faults_drawn + 1;
+            state.faults_drawn += Gaps::count(self);
+        }
+        Schedule { timed, bursts, gaps }
     }
 
     fn draw_timed(&self, rng: &mut Rng, mut targets: Vec<Target>) -> Vec<(Duration, Fault)> {
@@ -242,13 +259,17 @@ impl Sim {
     pub async fn nemesis(&self, nemesis: Nemesis) {
         let (nemesis, hosts) = (&nemesis, self.hosts());
         self.world.state.lock().coverage.has_nemesis_without_hosts |= hosts.is_empty();
-        let Schedule { timed, bursts } = nemesis.draw(self);
+        let Schedule { timed, bursts, gaps } = nemesis.draw(self);
+        let has_gaps = gaps.is_some();
+        self.world.state.lock().has_gaps = has_gaps;
         let timed = timed.into_iter().map(|(start, fault)| async move {
             sleep(start).await;
             fault.run(self, nemesis).await;
         });
-        let bursts = bursts.into_iter().map(|burst| burst.run(self, nemesis));
-        join3(join_all(timed), join_all(bursts), sleep(nemesis.duration)).await;
+        // Bursts would undo the work of the gaps. But nodes that call one another need long faults to change their roles.
+        let bursts = bursts.into_iter().map(|burst| burst.run(self, nemesis, has_gaps));
+        let gaps = OptionFuture::from(gaps.map(|gaps| gaps.run(self, nemesis)));
+        join4(join_all(timed), join_all(bursts), gaps, sleep(nemesis.duration)).await;
         for host in hosts {
             // A script with a plain nemesis may expect its next call to succeed. A workload tries again.
             host.with_state(|host| host.sockets.reset_orphans(nemesis.prefers_bursts));

@@ -135,7 +135,9 @@ impl StreamTap {
 
     /// Reports the messages of methods that a host serves, but not gorums' own signals, such as cancellations.
     fn publish(&self, trace: &Trace, action: &Action) {
-        if !trace.is_muted && trace.printers.by_method.contains_key(action.topic()) {
+        if !trace.is_muted
+            && action.topic().is_some_and(|method| trace.printers.by_method.contains_key(method))
+        {
             self.activity.lock().publish(action);
         }
     }

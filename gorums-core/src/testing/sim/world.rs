@@ -67,9 +67,20 @@ pub(super) struct State {
     pub(super) faults_drawn: usize,
     /// The faults that it has caused, by their numbers.
     pub(super) faults: BTreeMap<usize, FaultRecord>,
+    /// The latest nemesis lets each call miss a node.
+    pub(super) has_gaps: bool,
     pub(super) coverage: Coverage,
     script_rng: Rng,
     id_rng: Rng,
+}
+
+impl State {
+    /// Adds a fault to the schedule that a failure prints.
+    pub(super) fn record_fault(&mut self, number: usize, record: FaultRecord, is_triggered: bool) {
+        self.faults.insert(number, record);
+        self.coverage.faults += 1;
+        self.coverage.triggered += usize::from(is_triggered);
+    }
 }
 
 /// A fault that the nemesis has caused.
@@ -160,6 +171,7 @@ impl World {
             counts: BTreeMap::new(),
             faults_drawn: 0,
             faults: BTreeMap::new(),
+            has_gaps: false,
             coverage: Coverage::default(),
             script_rng: Rng::with_seed(derive_seed(seed, "script")),
             id_rng: Rng::with_seed(derive_seed(seed, "ids")),

@@ -10,9 +10,10 @@ use futures_util::future::join_all;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use super::draw::{duration_between, part_of, weighted, whole_ms};
-use super::fault::{Fault, Victim};
-use super::kind::{FaultKind, Kind};
+use super::draw::{duration_between, outage, part_of, weighted, whole_ms};
+use super::fault::{DiskWait, Fault, Victim};
+use super::kind::FaultKind;
+use super::stranding::Stranding;
 use super::trigger::Trigger;
 use super::{Nemesis, Target};
 use crate::testing::sim::host::Host;
@@ -25,6 +26,8 @@ const SLOWEST_PACE: Duration = Duration::from_secs(1);
 /// The share of the bursts that are [absences](draw_absence). Their pace leaves time for an election and a client's retry.
 const ABSENCE_SHARE: f64 = 0.14;
 const ABSENCE_PACE: Duration = Duration::from_millis(1_500);
+/// The share of the bursts that [strand a write](Stranding), with [`Nemesis::mostly_bursts`].
+const STRANDING_SHARE: f64 = 0.12;
 const MAX_STEPS: u32 = 10;
 /// How often a step repeats the previous one. It may then hit each new leader in the same way.
 const REPEAT_SHARE: f64 = 0.4;
@@ -33,15 +36,22 @@ const REPEAT_SHARE: f64 = 0.4;
 const TAKEOVER_SHARE: f64 = 0.7;
 /// How often crashed hosts start again at once, while the round that they have forgotten still goes on.
 const INSTANT_RESTART_SHARE: f64 = 0.7;
+/// How often each victim of a crash goes on until it works on its own disk, with [`Nemesis::mostly_bursts`].
+const DISK_CRASH_SHARE: f64 = 0.4;
 /// How often a fault hits the caller and not the server. The caller usually coordinates the round.
 const CALLER_SHARE: f64 = 0.75;
 
 pub(super) struct Burst {
     /// Since the nemesis began.
     start: Duration,
-    /// All its faults end within this time.
+    /// Its faults end within this time, unless they wait for a disk.
     length: Duration,
-    steps: Vec<Step>,
+    plan: Plan,
+}
+
+enum Plan {
+    Chain(Vec<Step>),
+    Stranding(Box<Stranding>),
 }
 
 /// The faults that one event sets off.
@@ -75,82 +85,118 @@ impl Burst {
             .filter(|(_, target)| keeps_memory(target))
             .map(|(_, target)| (1, *target))
             .collect();
+        let crash = targets.iter().map(|(_, target)| *target).find(|target| target.kind.is(FaultKind::Crash));
         let (mut bursts, mut start) = (Vec::new(), part_of(rng, SLOWEST_PACE.min(nemesis.duration) / 4));
         while start < nemesis.duration && !targets.is_empty() {
-            let (steps, length) = if !absences.is_empty() && rng.f64() < ABSENCE_SHARE {
-                draw_absence(rng, &absences, nemesis.longest)
-            } else {
-                draw_chain(rng, &targets, nemesis.longest)
-            };
-            bursts.push(Self { start, length: length.min(nemesis.duration.saturating_sub(start)), steps });
+            let may_strand = nemesis.prefers_bursts && !absences.is_empty();
+            let (plan, length) =
+                if let Some(crash) = crash.filter(|_| may_strand && rng.f64() < STRANDING_SHARE) {
+                    let absence = *weighted(rng, &absences);
+                    let stranding = Stranding::draw(rng, crash, absence, nemesis.longest);
+                    let length = stranding.length();
+                    (Plan::Stranding(Box::new(stranding)), length)
+                } else if !absences.is_empty() && rng.f64() < ABSENCE_SHARE {
+                    draw_absence(rng, &absences, nemesis)
+                } else {
+                    draw_chain(rng, &targets, nemesis)
+                };
+            bursts.push(Self { start, length: length.min(nemesis.duration.saturating_sub(start)), plan });
             // Clients need a quiet moment to see the damage.
             start += length + part_of(rng, length / 8);
         }
         bursts
     }
 
-    pub(super) fn faults_mut(&mut self) -> impl Iterator<Item = &mut Fault> {
-        self.steps.iter_mut().flat_map(|step| &mut step.faults)
+    pub(super) fn faults_mut(&mut self) -> Vec<&mut Fault> {
+        match &mut self.plan {
+            Plan::Chain(steps) => steps.iter_mut().flat_map(|step| &mut step.faults).collect(),
+            Plan::Stranding(stranding) => stranding.faults_mut().collect(),
+        }
     }
 
-    /// A step waits for its event even if shrinking has left out its faults, so that the later steps keep their places.
-    pub(super) async fn run(mut self, sim: &Sim, nemesis: &Nemesis) {
+    /// With `needs_talking_nodes`, it does nothing unless nodes have called one another by its start.
+    pub(super) async fn run(self, sim: &Sim, nemesis: &Nemesis, needs_talking_nodes: bool) {
+        let nemesis_end = sim.world.now() + nemesis.duration;
         sleep(self.start).await;
+        if needs_talking_nodes && !sim.world.nodes_talk() {
+            return;
+        }
         let end = sim.world.now() + self.length;
         let hosts = &nemesis.victims.clone().unwrap_or_else(|| sim.hosts());
-        // The token at index `n` is cancelled when `n` steps have begun.
-        let progress: Vec<_> = (0..=self.steps.len()).map(|_| CancellationToken::new()).collect();
-        progress[0].cancel();
-        let mut next_takeover = None;
-        for (step, begun) in self.steps.iter_mut().zip(&progress[1..]).rev() {
-            step.faults.iter_mut().for_each(|fault| fault.early_end.clone_from(&next_takeover));
-            if step.takes_over {
-                next_takeover = Some(begun.clone());
-            }
+        match self.plan {
+            Plan::Chain(steps) => run_chain(steps, sim, nemesis, hosts, [end, nemesis_end]).await,
+            Plan::Stranding(stranding) => stranding.run(sim, nemesis, hosts, end).await,
         }
-        let steps = self.steps.into_iter().zip(progress.windows(2)).map(|(mut step, tokens)| async move {
-            tokens[0].cancelled().await;
-            step.wait(sim, hosts, end).await;
-            tokens[1].cancel();
-            let left = end.saturating_sub(sim.world.now());
-            for fault in &mut step.faults {
-                fault.lasts = fault.lasts.min(left).min(nemesis.longest);
-            }
-            if !left.is_zero() {
-                join_all(step.faults.into_iter().map(|fault| fault.run(sim, nemesis))).await;
-            }
-        });
-        join_all(steps).await;
     }
 }
 
-/// The steps of an ordinary burst, and its length.
-fn draw_chain(rng: &mut Rng, targets: &[(u32, &Target)], longest: Duration) -> (Vec<Step>, Duration) {
-    let pace = duration_between(rng, FASTEST_PACE, SLOWEST_PACE.min(longest));
+/// A step waits for its event even if shrinking has left out its faults, so that the later steps keep their places.
+async fn run_chain(
+    mut steps: Vec<Step>,
+    sim: &Sim,
+    nemesis: &Nemesis,
+    hosts: &[Host],
+    [end, nemesis_end]: [Duration; 2],
+) {
+    // The token at index `n` is cancelled when `n` steps have begun.
+    let progress: Vec<_> = (0..=steps.len()).map(|_| CancellationToken::new()).collect();
+    progress[0].cancel();
+    let mut next_takeover = None;
+    for (step, begun) in steps.iter_mut().zip(&progress[1..]).rev() {
+        step.faults.iter_mut().for_each(|fault| fault.early_end.clone_from(&next_takeover));
+        if step.takes_over {
+            next_takeover = Some(begun.clone());
+        }
+    }
+    let steps = steps.into_iter().zip(progress.windows(2)).map(|(mut step, tokens)| async move {
+        tokens[0].cancelled().await;
+        step.wait(sim, hosts, end).await;
+        tokens[1].cancel();
+        let left = end.saturating_sub(sim.world.now());
+        for fault in &mut step.faults {
+            fault.lasts = fault.lasts.min(left).min(nemesis.longest);
+            let spare = nemesis_end.saturating_sub(sim.world.now() + fault.lasts);
+            fault.disk_wait.take_if(|wait| wait.patience + wait.outage > spare);
+        }
+        if !left.is_zero() {
+            join_all(step.faults.into_iter().map(|fault| fault.run(sim, nemesis))).await;
+        }
+    });
+    join_all(steps).await;
+}
+
+/// An ordinary burst, and its length.
+fn draw_chain(rng: &mut Rng, targets: &[(u32, &Target)], nemesis: &Nemesis) -> (Plan, Duration) {
+    let pace = duration_between(rng, FASTEST_PACE, SLOWEST_PACE.min(nemesis.longest));
     let count = rng.u32(1..=MAX_STEPS);
     let mut steps = vec![Step::draw(rng, targets, pace).into_first(rng)];
     for _ in 1..count {
         let repeated = steps[1..].last().filter(|_| rng.f64() < REPEAT_SHARE).cloned();
         steps.push(repeated.unwrap_or_else(|| Step::draw(rng, targets, pace)));
     }
+    if nemesis.prefers_bursts {
+        for step in &mut steps {
+            step.maybe_wait_for_disks(rng, nemesis.longest);
+        }
+    }
     // On average, the next step begins after a quarter of the pace.
-    (steps, whole_ms(pace.max(FASTEST_PACE) * (3 + count) / 4))
+    (Plan::Chain(steps), whole_ms(pace.max(FASTEST_PACE) * (3 + count) / 4))
 }
 
 /// A burst of a single long fault, and its length. The others have time to replace the victim and to do new work. Then it comes back
 /// with its old state.
-fn draw_absence(rng: &mut Rng, targets: &[(u32, &Target)], longest: Duration) -> (Vec<Step>, Duration) {
-    let mut step = Step::draw(rng, targets, ABSENCE_PACE.min(longest)).into_first(rng);
+fn draw_absence(rng: &mut Rng, targets: &[(u32, &Target)], nemesis: &Nemesis) -> (Plan, Duration) {
+    let mut step = Step::draw(rng, targets, ABSENCE_PACE.min(nemesis.longest)).into_first(rng);
     step.trigger = Trigger::routine_reply();
     step.faults[0].victim = Victim::Coordinator;
     let length = step.faults[0].lasts + FASTEST_PACE;
-    (vec![step], length)
+    (Plan::Chain(vec![step]), length)
 }
 
 impl Step {
     fn draw(rng: &mut Rng, targets: &[(u32, &Target)], pace: Duration) -> Self {
         let target = *weighted(rng, targets);
-        let is_crash = matches!(target.kind, Kind::BuiltIn(FaultKind::Crash | FaultKind::PowerLoss));
+        let is_crash = target.kind.is_crash();
         let is_instant = is_crash && rng.f64() < INSTANT_RESTART_SHARE;
         let lasts = if is_instant { Duration::ZERO } else { whole_ms(pace / 2) + part_of(rng, pace) };
         let victims = if is_crash {
@@ -168,6 +214,18 @@ impl Step {
                 .into_iter()
                 .map(|victim| Fault::new(target.clone(), victim, lasts, rng.fork()))
                 .collect(),
+        }
+    }
+
+    /// Hosts write at slightly different times, so a crash of several at one moment would catch at most one of them in a write.
+    fn maybe_wait_for_disks(&mut self, rng: &mut Rng, longest: Duration) {
+        if rng.f64() < DISK_CRASH_SHARE {
+            let skips = *weighted(rng, &[(4, 0), (1, 1), (1, 2)]);
+            // After an instant restart, callers send their requests again, which often repairs the damage.
+            let outage = if rng.bool() { outage(rng).min(longest) } else { Duration::ZERO };
+            for fault in self.faults.iter_mut().filter(|fault| fault.kind.is_crash()) {
+                fault.disk_wait = Some(DiskWait { skips, patience: self.patience, outage });
+            }
         }
     }
 

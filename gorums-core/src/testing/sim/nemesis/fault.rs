@@ -1,5 +1,6 @@
 //! How one fault is caused and ended.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use fastrand::Rng;
@@ -12,6 +13,7 @@ use super::scope::Scope;
 use super::trigger::Cue;
 use super::{Nemesis, Target};
 use crate::testing::Traffic;
+use crate::testing::sim::activity::{Action, STORAGE};
 use crate::testing::sim::host::Host;
 use crate::testing::sim::links::{Cause, Disturbance};
 use crate::testing::sim::script::{Sim, names};
@@ -26,7 +28,7 @@ const GENERAL_JITTER_SHARE: f64 = 0.2;
 /// The rates of a narrow link, in bits a second.
 const BANDWIDTH: (f64, f64) = (20e3, 20e6);
 /// How often a fault hits the host that the nemesis aims at.
-const AIMED_SHARE: f64 = 0.6;
+pub(super) const AIMED_SHARE: f64 = 0.6;
 /// The fastest drift of a clock: about the rate at which a time daemon corrects a large error.
 const MAX_DRIFT_PPM: i64 = 80_000;
 
@@ -40,11 +42,24 @@ pub(super) struct Fault {
     pub(super) cue: Option<Cue>,
     /// Ends it before its time.
     pub(super) early_end: Option<CancellationToken>,
+    /// It first waits until its victim works on its disk.
+    pub(super) disk_wait: Option<DiskWait>,
     pub(super) kind: Kind,
     candidates: Vec<Host>,
     pub(super) victim: Victim,
     /// Draws the victim and the details.
     rng: Rng,
+}
+
+/// Puts off a crash until its victim is in the middle of its own work on a disk.
+#[derive(Clone, Copy)]
+pub(super) struct DiskWait {
+    /// How many moments of such work pass first. This reaches the gap between two syncs.
+    pub(super) skips: usize,
+    /// After this time, the victim crashes anyway.
+    pub(super) patience: Duration,
+    /// How long it stays down if the crash has caught it at work.
+    pub(super) outage: Duration,
 }
 
 /// The host that a fault hits. If an end of the cue's call is no candidate, the other end is hit, or else any candidate.
@@ -65,15 +80,16 @@ impl Fault {
         lasts: Duration,
         rng: Rng,
     ) -> Self {
-        Self { number: 0, lasts, cue: None, early_end: None, kind, candidates, victim, rng }
+        Self { number: 0, lasts, cue: None, early_end: None, disk_wait: None, kind, candidates, victim, rng }
     }
 
     /// Causes the fault and ends it, unless shrinking has left it out.
     pub(super) async fn run(mut self, sim: &Sim, nemesis: &Nemesis) {
-        if sim.world.enabled_faults.as_ref().is_some_and(|enabled| !enabled.contains(&self.number)) {
+        if !is_enabled(sim, self.number) {
             return;
         }
         let victim = self.choose_victim(nemesis);
+        self.wait_for_disk(sim, &victim).await;
         match self.kind.clone() {
             Kind::Custom(name, fault) => {
                 self.begin(sim, &format!("{name} at {victim}"));
@@ -97,6 +113,21 @@ impl Fault {
         };
         let aimed = nemesis.aim.as_ref().filter(|_| self.rng.f64() < AIMED_SHARE).and_then(|aim| aim());
         aimed.iter().chain(ends).find(|host| self.candidates.contains(host)).cloned().unwrap_or(drawn)
+    }
+
+    async fn wait_for_disk(&mut self, sim: &Sim, victim: &Host) {
+        let has_disks = sim.world.activity.lock().topics.contains_key(STORAGE);
+        let Some(DiskWait { skips, patience, outage }) = self.disk_wait.filter(|_| has_disks) else { return };
+        let mut moments = BTreeSet::new();
+        let work = sim.next_action(|action| {
+            let is_own = matches!(action, Action::Stored(id) if *id == victim.id);
+            let is_due = is_own && moments.insert(sim.world.now()) && moments.len() > skips;
+            is_due.then(|| Cue::of(sim, action))?
+        });
+        self.cue = timeout(patience, work).await.ok();
+        if self.cue.is_some() {
+            (self.lasts, self.early_end) = (outage, None);
+        }
     }
 
     /// If it `spares_others`, it leaves alone the hosts that are no candidates.
@@ -273,10 +304,8 @@ impl Fault {
         let now = sim.world.now();
         let text =
             self.cue.as_ref().map_or_else(|| text.to_owned(), |cue| format!("{text}, just as {}", cue.text));
-        let mut state = sim.world.state.lock();
-        state.faults.insert(self.number, FaultRecord { start: now, end: now + self.lasts, text });
-        state.coverage.faults += 1;
-        state.coverage.triggered += usize::from(self.cue.is_some());
+        let record = FaultRecord { start: now, end: now + self.lasts, text };
+        sim.world.state.lock().record_fault(self.number, record, self.cue.is_some());
     }
 
     /// Adds the fault to the schedule and to the trace.
@@ -288,6 +317,11 @@ impl Fault {
     fn end(&self, sim: &Sim) {
         sim.world.announce(format_args!("fault #{} ends", self.number));
     }
+}
+
+/// False if shrinking has left out the fault with this number.
+pub(super) fn is_enabled(sim: &Sim, number: usize) -> bool {
+    sim.world.enabled_faults.as_ref().is_none_or(|enabled| enabled.contains(&number))
 }
 
 #[expect(clippy::cast_sign_loss, reason = "all bounds are positive")]

@@ -3,13 +3,14 @@
 //! The nemesis knows nothing about the protocol. But the messages of elections, recoveries and changes of membership are much
 //! rarer than those of normal work, so a fault that waits for a rare method tends to hit one of these.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use fastrand::Rng;
 use tokio::time::timeout;
 
 use super::draw::weighted;
-use crate::testing::sim::activity::{Action, STORAGE};
+use crate::testing::sim::activity::{Action, Activity, STORAGE};
 use crate::testing::sim::host::Host;
 use crate::testing::sim::script::Sim;
 use crate::testing::sim::world::Role;
@@ -18,6 +19,8 @@ use crate::testing::sim::world::Role;
 const RARITY: u64 = 4;
 /// After so many replies, clients have probably found a new leader.
 const SETTLING_REPLIES: usize = 8;
+/// Most writes have two phases, and may repeat one.
+const CALLS_PER_WRITE: usize = 3;
 
 /// Describes an event, in terms that fit any protocol.
 #[derive(Clone, Copy)]
@@ -38,6 +41,8 @@ enum Topic {
     Drawn(usize),
     /// The least frequent topic, and all others that are [rare](RARITY).
     Rare,
+    /// The calls that the clients of a workload make for their writes. Only the first message of each call counts.
+    Write,
 }
 
 /// How far a call has come.
@@ -70,6 +75,11 @@ impl Trigger {
         Self { topic: Topic::Routine, stage: Stage::ReplySent, skips: SETTLING_REPLIES }
     }
 
+    /// Catches one of the next calls of a write, as it reaches its first node.
+    pub(super) fn write_arrives(rng: &mut Rng) -> Self {
+        Self { topic: Topic::Write, stage: Stage::RequestReceived, skips: rng.usize(..CALLS_PER_WRITE) }
+    }
+
     /// Draws a trigger for a system that reacts to an earlier fault.
     pub(super) fn follow_up(rng: &mut Rng) -> Self {
         let topics = [(1, Topic::Internal), (2, Topic::Drawn(rng.u16(..).into())), (7, Topic::Rare)];
@@ -94,7 +104,8 @@ impl Trigger {
 
     /// Waits for the event at one of these hosts. `None` if it does not occur in time.
     pub(super) async fn wait(self, sim: &Sim, hosts: &[Host], patience: Duration) -> Option<Cue> {
-        let (mut skips, nodes_talk) = (self.skips, nodes_talk(sim));
+        let (mut skips, nodes_talk) = (self.skips, sim.world.nodes_talk());
+        let mut calls = BTreeSet::new();
         let event = sim.next_action(|action| {
             if stage_of(action).is_some_and(|stage| stage != self.stage) || !self.has_topic(sim, action) {
                 return None;
@@ -107,6 +118,11 @@ impl Trigger {
             {
                 return None;
             }
+            if let (Topic::Write, Action::Received(message)) = (self.topic, action)
+                && !calls.insert(message.call)
+            {
+                return None;
+            }
             let is_due = skips == 0;
             skips = skips.saturating_sub(1);
             is_due.then_some(cue)
@@ -115,22 +131,24 @@ impl Trigger {
     }
 
     fn has_topic(self, sim: &Sim, action: &Action) -> bool {
-        let topics = &sim.world.activity.lock().topics;
-        let own = topics[action.topic()];
+        let Some(topic) = action.topic() else { return false };
+        let Activity { topics, writers, .. } = &*sim.world.activity.lock();
+        let own = topics[topic];
         let is_rare = topics.iter().any(|(name, other)| name != STORAGE && *other >= own * RARITY);
         match self.topic {
-            Topic::Routine => !is_rare && action.topic() != STORAGE,
+            Topic::Routine => !is_rare && topic != STORAGE,
             Topic::Internal => true,
-            Topic::Drawn(index) => {
-                topics.keys().nth(index % topics.len()).is_some_and(|name| name == action.topic())
-            }
+            Topic::Drawn(index) => topics.keys().nth(index % topics.len()).is_some_and(|name| name == topic),
             Topic::Rare => is_rare || topics.values().all(|other| *other >= own),
+            Topic::Write => {
+                matches!(action, Action::Received(message) if message.from.is_some_and(|id| writers.contains(&id)))
+            }
         }
     }
 }
 
 impl Cue {
-    fn of(sim: &Sim, action: &Action) -> Option<Self> {
+    pub(super) fn of(sim: &Sim, action: &Action) -> Option<Self> {
         if let Action::Stored(id) = action {
             let host = Host::new(&sim.world, *id);
             return Some(Self {
@@ -159,12 +177,6 @@ fn stage_of(action: &Action) -> Option<Stage> {
         Action::Received(message) => {
             Some(if message.is_reply { Stage::ReplyReceived } else { Stage::RequestReceived })
         }
-        Action::Stored(_) => None,
+        Action::Stored(_) | Action::Returned { .. } => None,
     }
-}
-
-fn nodes_talk(sim: &Sim) -> bool {
-    let nodes: Vec<_> = sim.hosts().into_iter().filter(|host| host.role != Role::Client).collect();
-    let activity = sim.world.activity.lock();
-    nodes.iter().any(|one| nodes.iter().any(|other| activity.have_talked(one.id, other.id)))
 }

@@ -1,13 +1,15 @@
 //! One client of a workload.
 
 use std::fmt;
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::{Generator, Shared};
 use crate::one_line::OneLine;
+use crate::testing::sim::activity::Action;
 use crate::testing::sim::history::{Access, Model, OperationError};
 use crate::testing::sim::host::{Host, Result};
 use crate::testing::sim::world::{chance, random};
@@ -30,6 +32,10 @@ const SHORT_PAUSE_MS: u64 = 5;
 const LONGEST_BACKOFF_MS: u64 = 1_000;
 /// After so many failures in a row, a client only reads until the service is back. Each ambiguous write makes the check harder.
 const WRITE_ATTEMPTS: u32 = 2;
+/// Time for several round trips and a reconnect. An operation that takes longer goes on beside the next one.
+const LONGEST_TURN: Duration = Duration::from_millis(300);
+/// A client waits at most this long for its turn, because the client before it may be paused.
+const LONGEST_WAIT: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy)]
 pub(super) struct Habit {
@@ -83,7 +89,8 @@ impl<M: Model> Client<M> {
             let wants_write = !writes.is_empty() && failures < WRITE_ATTEMPTS && chance(habit.write_share);
             let access = if wants_write || reads.is_empty() { Access::Write } else { Access::Read };
             let make = &kinds(access)[random(..kinds(access).len() as u64) as usize];
-            failures = if self.attempt(make, access, &mut execute).await { 0 } else { failures + 1 };
+            let has_succeeded = self.in_turn(self.attempt(make, access, &mut execute)).await;
+            failures = if has_succeeded { 0 } else { failures + 1 };
             let backs_off = reads.is_empty() && failures >= WRITE_ATTEMPTS;
             if backs_off {
                 pause(LONGEST_BACKOFF_MS).await;
@@ -102,6 +109,20 @@ impl<M: Model> Client<M> {
         }
         self.update(|progress| progress.is_done = true);
         Ok(())
+    }
+
+    /// Runs an operation. If each call misses a node, and the clients make all calls, they take turns. An operation would otherwise
+    /// repair what the faults have done to the one beside it, and their overlap would excuse most results.
+    async fn in_turn<T>(&self, operation: impl Future<Output = T>) -> T {
+        let (world, mut operation) = (&self.host.world, pin!(operation));
+        let has_gaps = world.state.lock().has_gaps;
+        if has_gaps && !world.nodes_talk() {
+            let _turn = self.host.doze(LONGEST_WAIT, self.shared.turn.lock()).await;
+            if let Ok(output) = timeout(LONGEST_TURN, &mut operation).await {
+                return output;
+            }
+        }
+        operation.await
     }
 
     /// Pauses between two operations. Operations cost real time, and show most when they follow one another closely, or when a fault
@@ -129,8 +150,16 @@ impl<M: Model> Client<M> {
         let op = make(history.len() as u64 + 1);
         self.update(|progress| progress.operation = Some(format!("{op:?}")));
         let invoked = history.invoke_as(op.clone(), access);
+        let (activity, is_write) = (&self.host.world.activity, access == Access::Write);
+        if is_write {
+            activity.lock().writers.insert(self.host.id);
+        }
         let result = execute(op).await;
         invoked.finish(&result);
+        activity.lock().writers.remove(&self.host.id);
+        if result.is_ok() {
+            activity.lock().publish(&Action::Returned { is_write });
+        }
         self.update(|progress| progress.error = result.as_ref().err().map(ToString::to_string));
         result.is_ok()
     }
