@@ -14,7 +14,7 @@ use super::host::Host;
 use super::script::{Sim, names};
 use super::stepper::{Main, Stepper};
 use super::trace::HostId;
-use super::world::{Command, Problem, World, derive_seed};
+use super::world::{Command, Problem, Role, World, derive_seed};
 
 /// The resolution of Tokio's timers.
 const SHORTEST_STEP: Duration = Duration::from_millis(1);
@@ -38,6 +38,7 @@ pub(super) struct Scheduler {
 struct Process {
     stepper: Stepper,
     main: Main,
+    is_client: bool,
     is_paused: bool,
     /// Until this time, it [dozes](Host::doze), and its clock may lag behind.
     dozes_until: Duration,
@@ -141,7 +142,7 @@ impl Scheduler {
 
     fn start(&mut self, stepper: Stepper, id: HostId) {
         let (host, program) = (Host::new(&self.sim.world, id), self.sim.program(id));
-        let starts = host.starts();
+        let (starts, is_client) = (host.starts(), host.role == Role::Client);
         let jitter_seed = derive_seed(self.sim.seed(), ("jitter", host.name(), starts));
         let main = async move {
             match program(host.clone()).await {
@@ -157,7 +158,8 @@ impl Scheduler {
         if self.hosts.len() <= id.0 {
             self.hosts.resize_with(id.0 + 1, || None);
         }
-        self.hosts[id.0] = Some(Process::new(&self.sim.world, stepper, main, jitter_seed));
+        self.hosts[id.0] =
+            Some(Process { is_client, ..Process::new(&self.sim.world, stepper, main, jitter_seed) });
     }
 
     /// Moves the time on to the next timer of any runtime.
@@ -167,6 +169,7 @@ impl Scheduler {
     /// reach it meanwhile. Short steps keep that delay small, and long ones make quiet periods cheap.
     fn advance(&mut self) {
         let mut next = end_of_step(self.now, LONGEST_STEP);
+        let lull = self.end_of_lull().min(next);
         for host in self.hosts.iter_mut().flatten().filter(|host| !host.is_paused) {
             if self.now < host.dozes_until {
                 next = next.min(host.dozes_until);
@@ -175,13 +178,21 @@ impl Scheduler {
             if host.stepper.clock() <= self.now {
                 let quiet = self.now.saturating_sub(host.last_woken);
                 let step = self.base_step.max(quiet / STEPS_PER_QUIET_PERIOD);
-                host.stepper.advance_to_next_timer(end_of_step(self.now, step));
+                host.stepper.advance_to_next_timer(end_of_step(self.now, step).max(lull));
             }
             next = next.min(host.stepper.clock());
         }
         self.script.stepper.advance_to_next_timer(next);
         self.now = self.script.stepper.clock();
         self.sim.world.trace.lock().now = self.now;
+    }
+
+    /// While all clients doze, and nobody else makes calls, nodes need no short steps. Returns the time when the first client wakes
+    /// up, or an earlier one if there is no such lull.
+    fn end_of_lull(&self) -> Duration {
+        let clients = self.hosts.iter().flatten().filter(|host| host.is_client);
+        let end = clients.map(|client| client.dozes_until).min();
+        end.filter(|end| *end > self.now && !self.sim.world.nodes_talk()).unwrap_or_default()
     }
 
     fn out_of_time(&self, limit: Duration) -> Problem {
@@ -229,7 +240,7 @@ impl Process {
             }
         });
         let (main, dozes_until) = (Some(main.boxed_local()), Duration::ZERO);
-        Self { stepper, main, is_paused: false, dozes_until, last_woken, jitter_seed: seed }
+        Self { stepper, main, is_client: false, is_paused: false, dozes_until, last_woken, jitter_seed: seed }
     }
 
     /// Returns whether the host has tasks to run now. If it dozes and has to wake up, its clock catches up first.

@@ -23,6 +23,7 @@ pub(super) struct Stepper {
     runtime: Runtime,
     metrics: RuntimeMetrics,
     signals: Arc<Signals>,
+    main_waker: Waker,
     blocking: Arc<BlockingJobs>,
     /// The start of the simulation, by Tokio's clock.
     origin: Instant,
@@ -46,8 +47,17 @@ impl Stepper {
             Instant::now()
         };
         signals.is_main_woken.store(true, SeqCst);
-        let metrics = runtime.metrics();
-        Self { runtime, metrics, signals, blocking, origin, clock: Duration::ZERO, has_due_tasks: true }
+        let (metrics, main_waker) = (runtime.metrics(), Waker::from(signals.clone()));
+        Self {
+            runtime,
+            metrics,
+            signals,
+            main_waker,
+            blocking,
+            origin,
+            clock: Duration::ZERO,
+            has_due_tasks: true,
+        }
     }
 
     pub(super) fn handle(&self) -> &Handle {
@@ -69,13 +79,13 @@ impl Stepper {
 
     /// Runs `main` and the tasks until all of them wait. The clock stands still.
     pub(super) fn run_until_idle(&mut self, main: &mut Main) {
-        let (signals, main_waker) = (&self.signals, Waker::from(self.signals.clone()));
+        let (signals, main_waker) = (&self.signals, &self.main_waker);
         self.has_due_tasks = false;
         signals.step.lock().goal = Goal::Idle;
         self.runtime.block_on(poll_fn(|cx| {
             let reached = signals.poll_reached(cx);
             if reached.is_pending() && signals.is_main_woken.swap(false, SeqCst) {
-                let mut cx = Context::from_waker(&main_waker);
+                let mut cx = Context::from_waker(main_waker);
                 main.take_if(|main| main.as_mut().poll(&mut cx).is_ready());
             }
             reached
@@ -259,7 +269,9 @@ impl BlockingJobs {
     /// Runs the jobs that are held. False if there were none.
     fn run(&self) -> bool {
         let has_jobs = self.change(Phase::Held, Phase::Running);
-        self.wait_while(Phase::Running);
+        if has_jobs {
+            self.wait_while(Phase::Running);
+        }
         has_jobs
     }
 

@@ -106,10 +106,10 @@ impl StreamTap {
         let is_reply = id.initiator() != self.end;
         // A signal looks like a request, but either end of its call may send it.
         let is_signal =
-            head.windows(wire::CONTROL.len()).take(METHOD_OFFSET).any(|name| name == wire::CONTROL);
+            || head.windows(wire::CONTROL.len()).take(METHOD_OFFSET).any(|name| name == wire::CONTROL);
         let callers: &[_] = if is_reply {
             &[to]
-        } else if is_signal {
+        } else if is_signal() {
             &[from, to]
         } else {
             &[from]

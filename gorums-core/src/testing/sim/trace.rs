@@ -42,7 +42,7 @@ pub struct Trace {
     pub(super) has_ended: bool,
     #[cfg(feature = "linearizability")]
     operations: usize,
-    /// Has seen all events, also those that were dropped.
+    /// Has seen the events that were dropped. Most runs need no fingerprint, so the others are hashed on demand.
     hasher: DefaultHasher,
 }
 
@@ -89,6 +89,14 @@ pub(super) enum Fate {
     Lost,
 }
 
+impl Event {
+    fn add_to_fingerprint(&self, hasher: &mut DefaultHasher) {
+        if !matches!(self.kind, EventKind::Log(_)) {
+            self.hash(hasher);
+        }
+    }
+}
+
 impl Hash for Message {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         (self.from, self.to, &self.head[..self.head.len().min(HASHED_BYTES)], self.len).hash(hasher);
@@ -118,7 +126,9 @@ impl Trace {
     /// A hash of all events and their times. Runs that took the same course have the same fingerprint, in any process of the
     /// same build. Of each message, it covers the length and the first 256 bytes.
     pub fn fingerprint(&self) -> u64 {
-        self.hasher.finish()
+        let mut hasher = self.hasher.clone();
+        self.events.iter().for_each(|event| event.add_to_fingerprint(&mut hasher));
+        hasher.finish()
     }
 
     pub(super) fn add_host(&mut self, name: &str) -> HostId {
@@ -131,14 +141,12 @@ impl Trace {
         if self.is_muted {
             return;
         }
-        let event = Event { at: self.now, host: self.running, kind };
-        if !matches!(event.kind, EventKind::Log(_)) {
-            event.hash(&mut self.hasher);
+        if self.events.len() == MAX_EVENTS
+            && let Some(oldest) = self.events.pop_front()
+        {
+            oldest.add_to_fingerprint(&mut self.hasher);
         }
-        if self.events.len() == MAX_EVENTS {
-            self.events.pop_front();
-        }
-        self.events.push_back(event);
+        self.events.push_back(Event { at: self.now, host: self.running, kind });
     }
 
     /// Records that the running host begins an operation.
