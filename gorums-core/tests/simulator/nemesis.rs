@@ -54,3 +54,21 @@ fn a_crash_just_after_a_reply_is_found_and_shrunk() {
     assert!(last.contains("node1 is down, just as alice"), "{failure}");
     assert!(failure.command().unwrap().contains("GORUMS_FAULTS="), "{failure}");
 }
+
+#[test]
+fn calls_miss_only_the_hosts_that_may_be_hit_and_only_until_the_end() {
+    Simulation::new().fixed_seeds(1..9).must_reach(["a gap"]).check_repeats().run(async |sim| {
+        let [_, victim] = [1, 2].map(|id| add_node(&sim, id, Bug::None));
+        sim.client("alice", async |host| {
+            let nodes = host.configuration().timeout(100 * MS).connect_lazy()?;
+            while sim::elapsed() < 500 * MS {
+                nodes.read(()).threshold(1).await?;
+                sleep(50 * MS).await;
+            }
+            nodes.read(()).all().await?;
+            Ok(())
+        });
+        sim.nemesis(Nemesis::during(500 * MS).only([FaultKind::Hold]).among([&victim]).mostly_bursts()).await;
+        sim::count("a gap", sim.trace().to_string().contains("is held, just as alice calls Read").into());
+    });
+}

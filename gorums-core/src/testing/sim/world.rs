@@ -68,6 +68,7 @@ pub(super) struct State {
     /// The faults that it has caused, by their numbers.
     pub(super) faults: BTreeMap<usize, FaultRecord>,
     /// The latest nemesis lets each call miss a node.
+    #[cfg_attr(not(feature = "linearizability"), allow(dead_code, reason = "only workloads ask for it"))]
     pub(super) has_gaps: bool,
     pub(super) coverage: Coverage,
     script_rng: Rng,

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::draw::{duration_between, outage, part_of, weighted, whole_ms};
 use super::fault::{DiskWait, Fault, Victim};
-use super::kind::FaultKind;
+use super::kind::{FaultKind, Kind};
 use super::stranding::Stranding;
 use super::trigger::Trigger;
 use super::{Nemesis, Target};
@@ -27,7 +27,7 @@ const SLOWEST_PACE: Duration = Duration::from_secs(1);
 const ABSENCE_SHARE: f64 = 0.14;
 const ABSENCE_PACE: Duration = Duration::from_millis(1_500);
 /// The share of the bursts that [strand a write](Stranding), with [`Nemesis::mostly_bursts`].
-const STRANDING_SHARE: f64 = 0.12;
+const STRANDING_SHARE: f64 = 0.16;
 const MAX_STEPS: u32 = 10;
 /// How often a step repeats the previous one. It may then hit each new leader in the same way.
 const REPEAT_SHARE: f64 = 0.4;
@@ -36,15 +36,17 @@ const REPEAT_SHARE: f64 = 0.4;
 const TAKEOVER_SHARE: f64 = 0.7;
 /// How often crashed hosts start again at once, while the round that they have forgotten still goes on.
 const INSTANT_RESTART_SHARE: f64 = 0.7;
-/// How often each victim of a crash goes on until it works on its own disk, with [`Nemesis::mostly_bursts`].
+/// How often each of several victims of a crash goes on until it works on its disk, with [`Nemesis::mostly_bursts`].
 const DISK_CRASH_SHARE: f64 = 0.4;
+/// The weights of [`DiskWait::skips`]. The first moment is usually a write that is not yet synced.
+const DISK_SKIPS: [(u32, usize); 3] = [(4, 0), (1, 1), (1, 2)];
 /// How often a fault hits the caller and not the server. The caller usually coordinates the round.
 const CALLER_SHARE: f64 = 0.75;
 
 pub(super) struct Burst {
     /// Since the nemesis began.
     start: Duration,
-    /// Its faults end within this time, unless they wait for a disk.
+    /// Its faults end within this time, unless they wait for a disk or for a write.
     length: Duration,
     plan: Plan,
 }
@@ -70,9 +72,9 @@ struct Step {
 
 impl Burst {
     /// Fills the time of the nemesis with bursts. Returns none if no kind of fault suits them.
-    pub(super) fn draw_all(rng: &mut Rng, nemesis: &Nemesis, targets: &[Target]) -> Vec<Self> {
+    pub(super) fn draw_all(rng: &mut Rng, nemesis: &Nemesis, all_targets: &[Target]) -> Vec<Self> {
         let mut targets: Vec<_> =
-            targets.iter().map(|target| (target.kind.weight_in_bursts(), target)).collect();
+            all_targets.iter().map(|target| (target.kind.weight_in_bursts(), target)).collect();
         targets.retain(|(weight, _)| *weight > 0);
         // Each seed has favourite kinds.
         for (weight, _) in &mut targets {
@@ -85,21 +87,18 @@ impl Burst {
             .filter(|(_, target)| keeps_memory(target))
             .map(|(_, target)| (1, *target))
             .collect();
-        let crash = targets.iter().map(|(_, target)| *target).find(|target| target.kind.is(FaultKind::Crash));
         let (mut bursts, mut start) = (Vec::new(), part_of(rng, SLOWEST_PACE.min(nemesis.duration) / 4));
         while start < nemesis.duration && !targets.is_empty() {
-            let may_strand = nemesis.prefers_bursts && !absences.is_empty();
-            let (plan, length) =
-                if let Some(crash) = crash.filter(|_| may_strand && rng.f64() < STRANDING_SHARE) {
-                    let absence = *weighted(rng, &absences);
-                    let stranding = Stranding::draw(rng, crash, absence, nemesis.longest);
-                    let length = stranding.length();
-                    (Plan::Stranding(Box::new(stranding)), length)
-                } else if !absences.is_empty() && rng.f64() < ABSENCE_SHARE {
-                    draw_absence(rng, &absences, nemesis)
-                } else {
-                    draw_chain(rng, &targets, nemesis)
-                };
+            let strands = nemesis.prefers_bursts && rng.f64() < STRANDING_SHARE;
+            let stranding = strands.then(|| Stranding::draw(rng, all_targets, &absences, nemesis.longest));
+            let (plan, length) = if let Some(stranding) = stranding.flatten() {
+                let length = stranding.length();
+                (Plan::Stranding(Box::new(stranding)), length)
+            } else if !absences.is_empty() && rng.f64() < ABSENCE_SHARE {
+                draw_absence(rng, &absences, nemesis)
+            } else {
+                draw_chain(rng, &targets, nemesis)
+            };
             bursts.push(Self { start, length: length.min(nemesis.duration.saturating_sub(start)), plan });
             // Clients need a quiet moment to see the damage.
             start += length + part_of(rng, length / 8);
@@ -124,8 +123,8 @@ impl Burst {
         let end = sim.world.now() + self.length;
         let hosts = &nemesis.victims.clone().unwrap_or_else(|| sim.hosts());
         match self.plan {
-            Plan::Chain(steps) => run_chain(steps, sim, nemesis, hosts, [end, nemesis_end]).await,
-            Plan::Stranding(stranding) => stranding.run(sim, nemesis, hosts, end).await,
+            Plan::Chain(steps) => run_chain(steps, sim, nemesis, hosts, end, nemesis_end).await,
+            Plan::Stranding(stranding) => stranding.run(sim, nemesis, hosts, nemesis_end).await,
         }
     }
 }
@@ -136,7 +135,8 @@ async fn run_chain(
     sim: &Sim,
     nemesis: &Nemesis,
     hosts: &[Host],
-    [end, nemesis_end]: [Duration; 2],
+    end: Duration,
+    nemesis_end: Duration,
 ) {
     // The token at index `n` is cancelled when `n` steps have begun.
     let progress: Vec<_> = (0..=steps.len()).map(|_| CancellationToken::new()).collect();
@@ -196,7 +196,7 @@ fn draw_absence(rng: &mut Rng, targets: &[(u32, &Target)], nemesis: &Nemesis) ->
 impl Step {
     fn draw(rng: &mut Rng, targets: &[(u32, &Target)], pace: Duration) -> Self {
         let target = *weighted(rng, targets);
-        let is_crash = target.kind.is_crash();
+        let is_crash = matches!(target.kind, Kind::BuiltIn(FaultKind::Crash | FaultKind::PowerLoss));
         let is_instant = is_crash && rng.f64() < INSTANT_RESTART_SHARE;
         let lasts = if is_instant { Duration::ZERO } else { whole_ms(pace / 2) + part_of(rng, pace) };
         let victims = if is_crash {
@@ -219,11 +219,11 @@ impl Step {
 
     /// Hosts write at slightly different times, so a crash of several at one moment would catch at most one of them in a write.
     fn maybe_wait_for_disks(&mut self, rng: &mut Rng, longest: Duration) {
-        if rng.f64() < DISK_CRASH_SHARE {
-            let skips = *weighted(rng, &[(4, 0), (1, 1), (1, 2)]);
+        if self.faults.len() > 1 && rng.f64() < DISK_CRASH_SHARE {
+            let skips = *weighted(rng, &DISK_SKIPS);
             // After an instant restart, callers send their requests again, which often repairs the damage.
             let outage = if rng.bool() { outage(rng).min(longest) } else { Duration::ZERO };
-            for fault in self.faults.iter_mut().filter(|fault| fault.kind.is_crash()) {
+            for fault in &mut self.faults {
                 fault.disk_wait = Some(DiskWait { skips, patience: self.patience, outage });
             }
         }

@@ -70,6 +70,8 @@ pub(super) enum Victim {
     Server,
     /// The caller. If it is a node, a fault of the network hits all its links to other nodes.
     Coordinator,
+    /// The caller. A fault of the network hits what it sends to all nodes but the cue's server.
+    RestOfCall,
     Host(Host),
 }
 
@@ -107,7 +109,9 @@ impl Fault {
         let drawn = self.candidates[self.rng.usize(..self.candidates.len())].clone();
         let ends = match (&self.victim, &self.cue) {
             (Victim::Host(host), _) => return host.clone(),
-            (Victim::Caller | Victim::Coordinator, Some(cue)) => vec![&cue.caller, &cue.server],
+            (Victim::Caller | Victim::Coordinator | Victim::RestOfCall, Some(cue)) => {
+                vec![&cue.caller, &cue.server]
+            }
             (Victim::Server, Some(cue)) => vec![&cue.server, &cue.caller],
             (Victim::Any, _) | (_, None) => Vec::new(),
         };
@@ -242,9 +246,12 @@ impl Fault {
 
     /// Disturbs some links of the victim, in one direction or in both.
     async fn disturb_links(&mut self, sim: &Sim, victim: &Host, traffic: Traffic, effect: &str) {
-        let isolation = matches!(self.victim, Victim::Coordinator).then(|| Scope::among_nodes(sim, victim));
-        let scope =
-            isolation.flatten().unwrap_or_else(|| Scope::draw(&mut self.rng, sim, victim, self.cue.as_ref()));
+        let scope = match (&self.victim, &self.cue) {
+            (Victim::Coordinator, _) => Scope::among_nodes(sim, victim),
+            (Victim::RestOfCall, Some(cue)) if cue.caller == *victim => Some(Scope::rest_of_call(sim, cue)),
+            _ => None,
+        };
+        let scope = scope.unwrap_or_else(|| Scope::draw(&mut self.rng, sim, victim, self.cue.as_ref()));
         let text = format!("traffic {} is {effect}", scope.text);
         self.disturb(sim, scope, traffic.into(), &text).await;
     }

@@ -81,10 +81,6 @@ impl Kind {
         }
     }
 
-    pub(super) fn is_crash(&self) -> bool {
-        self.is(FaultKind::Crash) || self.is(FaultKind::PowerLoss)
-    }
-
     pub(super) fn is(&self, kind: FaultKind) -> bool {
         matches!(self, Self::BuiltIn(own) if *own == kind)
     }

@@ -51,6 +51,13 @@ impl Scope {
             .then(|| Self::between(std::slice::from_ref(victim), &peers))
     }
 
+    /// The links from the caller to all nodes but the one that its call has reached.
+    pub(super) fn rest_of_call(sim: &Sim, cue: &Cue) -> Self {
+        let mut nodes = sim.hosts();
+        nodes.retain(|node| node.role != Role::Client && *node != cue.server && *node != cue.caller);
+        Self::one_way(std::slice::from_ref(&cue.caller), &nodes)
+    }
+
     /// Draws some links of the victim, in one direction or in both.
     pub(super) fn draw(rng: &mut Rng, sim: &Sim, victim: &Host, cue: Option<&Cue>) -> Self {
         let mut peers = sim.hosts();

@@ -1,7 +1,8 @@
-//! A burst that leaves a write on one node, and lets the other nodes go on without it.
+//! A burst that leaves a write on one node until the next write has succeeded.
 //!
-//! The write reaches its first node, and the others crash, so that it fails. When they are back, the first node is away until the
-//! next write has succeeded. Then the protocol has to reconcile two writes that know nothing of each other.
+//! The protocol then has to reconcile two writes that know nothing of each other. In one form, the other nodes crash, so that the
+//! write fails. When they are back, the first node is away. In the other form, the write is held on its way to the other nodes, and
+//! goes on after it has been overtaken.
 
 use std::time::Duration;
 
@@ -10,9 +11,11 @@ use futures_util::future::{join, join_all};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::draw::{outage, weighted};
 use super::fault::{Fault, Victim};
+use super::kind::FaultKind;
 use super::trigger::{Cue, Trigger};
-use super::{Nemesis, Target, draw};
+use super::{Nemesis, Target};
 use crate::testing::sim::activity::Action;
 use crate::testing::sim::host::Host;
 use crate::testing::sim::script::Sim;
@@ -21,55 +24,84 @@ use crate::testing::sim::world::Role;
 /// Time for a few calls of a workload's writers.
 const PATIENCE: Duration = Duration::from_millis(400);
 /// Time to reconnect, to elect a leader, and to write.
-const LONGEST_ABSENCE: Duration = Duration::from_millis(900);
+const LONGEST_SEPARATION: Duration = Duration::from_millis(900);
+/// The same, if no node has crashed, so that nobody has to reconnect.
+const LONGEST_HOLD: Duration = Duration::from_millis(600);
+/// How often the write is held, and does not fail. This form takes less time.
+const HELD_SHARE: f64 = 0.4;
 
 pub(super) struct Stranding {
     trigger: Trigger,
+    /// Zero if the write is held.
     outage: Duration,
     /// One for each host that may crash.
     crashes: Vec<Fault>,
-    /// Hits the node that has the write.
-    absence: Fault,
+    /// Keeps the write from the other nodes, until the next one has succeeded.
+    separation: Fault,
 }
 
 impl Stranding {
-    pub(super) fn draw(rng: &mut Rng, crash: &Target, absence: &Target, longest: Duration) -> Self {
-        let outage = draw::outage(rng).min(longest);
+    /// `absences` are the kinds of faults that keep a node away, and leave it its memory. `None` if the nemesis may not cause the
+    /// faults of the form that is drawn.
+    pub(super) fn draw(
+        rng: &mut Rng,
+        targets: &[Target],
+        absences: &[(u32, &Target)],
+        longest: Duration,
+    ) -> Option<Self> {
+        let find = |kind| targets.iter().find(|target| target.kind.is(kind)).cloned();
+        let trigger = Trigger::write_arrives(rng);
+        if rng.f64() < HELD_SHARE {
+            let hold = find(FaultKind::Hold)?;
+            let separation = Fault::new(hold, Victim::RestOfCall, LONGEST_HOLD.min(longest), rng.fork());
+            return Some(Self { trigger, outage: Duration::ZERO, crashes: Vec::new(), separation });
+        }
+        let crash = find(FaultKind::Crash).filter(|_| !absences.is_empty())?;
+        let (outage, absence) = (outage(rng).min(longest), *weighted(rng, absences));
         let fault = |host: &Host| Fault::new(crash.clone(), Victim::Host(host.clone()), outage, rng.fork());
         let crashes = crash.candidates.iter().map(fault).collect();
-        let absence = Fault::new(absence.clone(), Victim::Server, LONGEST_ABSENCE.min(longest), rng.fork());
-        Self { trigger: Trigger::write_arrives(rng), outage, crashes, absence }
+        let lasts = LONGEST_SEPARATION.min(longest);
+        let separation = Fault::new(absence.clone(), Victim::Server, lasts, rng.fork());
+        Some(Self { trigger, outage, crashes, separation })
     }
 
+    /// The next write usually ends the separation within half of its time.
     pub(super) fn length(&self) -> Duration {
-        PATIENCE + self.outage + self.absence.lasts
+        PATIENCE + self.outage + self.separation.lasts / 2
     }
 
     pub(super) fn faults_mut(&mut self) -> impl Iterator<Item = &mut Fault> {
-        self.crashes.iter_mut().chain([&mut self.absence])
+        self.crashes.iter_mut().chain([&mut self.separation])
     }
 
+    /// The separation may go on into the next burst, but not beyond `end`.
     pub(super) async fn run(self, sim: &Sim, nemesis: &Nemesis, hosts: &[Host], end: Duration) {
-        let Self { trigger, outage, mut crashes, mut absence } = self;
+        let Self { trigger, outage, mut crashes, mut separation } = self;
         let left = || end.saturating_sub(sim.world.now());
-        // It may wait for as long as half of the absence still fits.
-        let patience = left().saturating_sub(outage + absence.lasts / 2);
-        let Some(cue) = trigger.wait(sim, hosts, patience).await.filter(|_| left() > outage) else { return };
-
-        let is_hit = |host: &Host| *host != cue.server && (host.role != Role::Client || *host == cue.caller);
-        crashes.retain(|fault| matches!(&fault.victim, Victim::Host(host) if is_hit(host)));
-        for fault in &mut crashes {
-            fault.cue = Some(cue.clone());
+        // A late start leaves the separation at least a quarter of its time within this burst.
+        let patience = left().saturating_sub(outage).min(PATIENCE + separation.lasts / 4);
+        let Some(mut cue) = trigger.wait(sim, hosts, patience).await.filter(|_| left() > outage) else {
+            return;
+        };
+        if !crashes.is_empty() {
+            let is_hit =
+                |host: &Host| *host != cue.server && (host.role != Role::Client || *host == cue.caller);
+            crashes.retain(|fault| matches!(&fault.victim, Victim::Host(host) if is_hit(host)));
+            for fault in &mut crashes {
+                fault.cue = Some(cue.clone());
+            }
+            join(join_all(crashes.into_iter().map(|fault| fault.run(sim, nemesis))), sleep(outage)).await;
+            cue.text = format!("the outage ends that began as {}", cue.text);
+        } else if sim.world.nodes_talk() {
+            // The node passes the write on.
+            (separation.victim, cue) = (Victim::Coordinator, Cue { caller: cue.server.clone(), ..cue });
         }
-        join(join_all(crashes.into_iter().map(|fault| fault.run(sim, nemesis))), sleep(outage)).await;
-
-        let (written, lasts) = (CancellationToken::new(), absence.lasts.min(left()));
-        let cue = Cue { text: format!("the outage ends that began as {}", cue.text), ..cue };
-        (absence.cue, absence.early_end, absence.lasts) = (Some(cue), Some(written.clone()), lasts);
+        let (written, lasts) = (CancellationToken::new(), separation.lasts.min(left()));
+        (separation.cue, separation.early_end, separation.lasts) = (Some(cue), Some(written.clone()), lasts);
         let write = sim.next_action(|action| {
             matches!(action, Action::Returned { is_write: true }).then(|| written.cancel())
         });
-        // The absence ends by itself if no write succeeds.
-        let ((), _) = join(absence.run(sim, nemesis), timeout(lasts, write)).await;
+        // The separation ends by itself if no write succeeds.
+        let ((), _) = join(separation.run(sim, nemesis), timeout(lasts, write)).await;
     }
 }
