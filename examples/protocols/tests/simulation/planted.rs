@@ -2,11 +2,13 @@
 
 mod abd;
 mod caspaxos;
+mod commit;
 
 use std::fmt::Debug;
-use std::io;
 
 use gorums::testing::sim::{File, Sim, Simulation, Workload};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use crate::abd::{Op, Register};
 
@@ -17,8 +19,20 @@ fn workload() -> Workload<Register> {
     Workload::new().read(|_| Op::Read).write(Op::Write)
 }
 
-fn load<T: prost::Message + Default>(file: &File) -> io::Result<T> {
-    Ok(T::decode(&file.read()?[..])?)
+fn load<T: DeserializeOwned + Default>(file: &File) -> T {
+    let bytes = file.read().unwrap();
+    if bytes.is_empty() { T::default() } else { postcard::from_bytes(&bytes).unwrap() }
+}
+
+/// Replaces the content of the file, and syncs it. Unless it `waits`, the sync runs in the background.
+async fn save(file: &File, content: &impl Serialize, waits: bool) {
+    file.replace(&postcard::to_allocvec(content).unwrap()).unwrap();
+    if waits {
+        file.sync().await.unwrap();
+    } else {
+        let file = file.clone();
+        tokio::spawn(async move { file.sync().await });
+    }
 }
 
 /// Prints the first seed that finds each bug, and returns the bugs that none finds.
@@ -42,11 +56,12 @@ fn missed<B: Copy + Debug + Send + Sync + 'static>(
 fn the_registers_pass_without_their_bugs() {
     Simulation::new().seeds(1).run(async |sim| abd::script(sim, None).await);
     Simulation::new().seeds(1).run(async |sim| caspaxos::script(sim, None).await);
+    Simulation::new().seeds(1).run(async |sim| commit::script(sim, None).await);
 }
 
 #[test]
 fn a_missing_sync_is_found() {
-    assert_eq!(missed(&[caspaxos::Bug::AcceptNotSynced], caspaxos::script), []);
+    assert_eq!(missed(&[commit::Bug::VoteBeforeSync], commit::script), []);
 }
 
 #[test]
@@ -57,6 +72,7 @@ fn all_but_the_hard_bugs_are_found() {
     }
     assert_eq!(missed(abd::BUGS, abd::script), []);
     assert_eq!(missed(caspaxos::BUGS, caspaxos::script), []);
+    assert_eq!(missed(commit::BUGS, commit::script), []);
     eprintln!(
         "missed: {:?}",
         (missed(abd::HARD_BUGS, abd::script), missed(caspaxos::HARD_BUGS, caspaxos::script))

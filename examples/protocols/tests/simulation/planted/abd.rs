@@ -1,12 +1,14 @@
 //! The ABD register on simulated disks, with one bug at a time.
 
+use std::io;
+
 use gorums::testing::sim::{File, Sim};
 use gorums::{Configuration, QuorumError, Server, ServerContext, Status};
 use prost::Message;
 use protocols::abd::{Register, RegisterClient, RegisterServer, Tagged, Timestamp};
 use tokio::sync::Mutex;
 
-use super::{load, workload};
+use super::workload;
 use crate::abd::Op;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -22,6 +24,8 @@ pub enum Bug {
     AckBeforeSync,
     /// A node empties its file before it writes the new value.
     TruncateThenWrite,
+    /// A node answers other requests with a value that it is still syncing.
+    UnsyncedValueVisible,
 }
 
 pub const BUGS: &[Bug] = &[
@@ -30,8 +34,10 @@ pub const BUGS: &[Bug] = &[
     Bug::TimestampWithoutWriter,
     Bug::OlderValueStored,
     Bug::AckBeforeSync,
+    Bug::TruncateThenWrite,
+    Bug::TimestampReused,
 ];
-pub const HARD_BUGS: &[Bug] = &[Bug::TruncateThenWrite, Bug::TimestampReused];
+pub const HARD_BUGS: &[Bug] = &[Bug::UnsyncedValueVisible];
 
 pub async fn script(sim: Sim, bug: Option<Bug>) {
     for id in 1..=3 {
@@ -49,6 +55,10 @@ pub async fn script(sim: Sim, bug: Option<Bug>) {
     .await;
 }
 
+fn load(file: &File) -> io::Result<Tagged> {
+    Ok(Tagged::decode(&file.read()?[..])?)
+}
+
 struct Replica {
     /// Locked during a sync, so that no query sees a value that may still be lost.
     file: Mutex<File>,
@@ -62,7 +72,7 @@ impl Register for Replica {
 
     async fn store(&self, _: &ServerContext, new: Tagged) -> Result<(), Status> {
         let file = self.file.lock().await;
-        if new.timestamp <= load::<Tagged>(&file)?.timestamp && self.bug != Some(Bug::OlderValueStored) {
+        if new.timestamp <= load(&file)?.timestamp && self.bug != Some(Bug::OlderValueStored) {
             return Ok(());
         }
         if self.bug == Some(Bug::TruncateThenWrite) {
@@ -75,6 +85,11 @@ impl Register for Replica {
             let file = file.clone();
             tokio::spawn(async move { file.sync().await });
             return Ok(());
+        }
+        if self.bug == Some(Bug::UnsyncedValueVisible) {
+            let unlocked = file.clone();
+            drop(file);
+            return Ok(unlocked.sync().await?);
         }
         Ok(file.sync().await?)
     }

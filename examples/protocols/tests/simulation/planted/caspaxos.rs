@@ -6,7 +6,7 @@ use gorums::{Configuration, QuorumError, Server};
 use protocols::paxos::{Acceptor, AcceptorClient, AcceptorServer, Ballot, Proposal, Refusal};
 use tokio::sync::Mutex;
 
-use super::workload;
+use super::{load, workload};
 use crate::abd::Op;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -22,6 +22,8 @@ pub enum Bug {
     ReadSkipsAccept,
     /// A write that may have taken effect is tried again.
     AmbiguousWriteRetried,
+    /// A node keeps one ballot for both phases, so a promise makes its accepted value look newer.
+    PromiseRenewsAccepted,
 }
 
 pub const BUGS: &[Bug] = &[
@@ -32,6 +34,7 @@ pub const BUGS: &[Bug] = &[
     Bug::AnyValueAdopted,
     Bug::ReadSkipsAccept,
     Bug::AmbiguousWriteRetried,
+    Bug::PromiseRenewsAccepted,
 ];
 pub const HARD_BUGS: &[Bug] = &[Bug::AcceptKeepsPromise];
 
@@ -57,11 +60,6 @@ struct Stored {
     accepted: Option<Proposal>,
 }
 
-fn load(file: &File) -> Stored {
-    let bytes = file.read().unwrap();
-    if bytes.is_empty() { Stored::default() } else { postcard::from_bytes(&bytes).unwrap() }
-}
-
 struct Node {
     /// Locked during a sync, so that no reply depends on a state that may still be lost.
     file: Mutex<File>,
@@ -85,7 +83,9 @@ impl Acceptor for Node {
         if ballot < promised {
             return Err(Refusal(promised));
         }
-        self.save(&file, &Stored { promised: ballot, accepted }, Bug::PromiseNotSynced).await;
+        let renews = self.bug == Some(Bug::PromiseRenewsAccepted);
+        let kept = accepted.map(|(old, value)| (if renews { ballot } else { old }, value));
+        self.save(&file, &Stored { promised: ballot, accepted: kept }, Bug::PromiseNotSynced).await;
         Ok(accepted)
     }
 
