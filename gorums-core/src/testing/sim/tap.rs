@@ -106,10 +106,10 @@ impl StreamTap {
         let is_reply = id.initiator() != self.end;
         // A signal looks like a request, but either end of its call may send it.
         let is_signal =
-            head.windows(wire::CONTROL.len()).take(METHOD_OFFSET).any(|name| name == wire::CONTROL);
+            || head.windows(wire::CONTROL.len()).take(METHOD_OFFSET).any(|name| name == wire::CONTROL);
         let callers: &[_] = if is_reply {
             &[to]
-        } else if is_signal {
+        } else if is_signal() {
             &[from, to]
         } else {
             &[from]
@@ -135,7 +135,9 @@ impl StreamTap {
 
     /// Reports the messages of methods that a host serves, but not gorums' own signals, such as cancellations.
     fn publish(&self, trace: &Trace, action: &Action) {
-        if !trace.is_muted && trace.printers.by_method.contains_key(action.topic()) {
+        if !trace.is_muted
+            && action.topic().is_some_and(|method| trace.printers.by_method.contains_key(method))
+        {
             self.activity.lock().publish(action);
         }
     }
