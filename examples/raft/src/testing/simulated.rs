@@ -63,10 +63,11 @@ impl Simulated {
             .cloned()
     }
 
-    /// All faults of hosts and links for this long, most of them at the leader.
+    /// All faults of hosts and links for this long, most of them at the leader. A third of the seeds have mostly bursts.
     pub fn nemesis(self: &Rc<Self>, duration: Duration) -> Nemesis {
         let cluster = self.clone();
-        Nemesis::during(duration).aim(move || cluster.leader())
+        let nemesis = Nemesis::during(duration).aim(move || cluster.leader());
+        if chance(1.0 / 3.0) { nemesis.mostly_bursts() } else { nemesis }
     }
 
     /// Waits until all nodes take part, and then draws one: the leader at least half of the time.

@@ -43,7 +43,8 @@ fn every_key_is_linearizable() {
                 client(&host, number, has_scans, &history).await
             });
         }
-        sim.nemesis(Nemesis::during(HEALED.saturating_sub(BEGUN)).longest(80 * MS)).await;
+        let nemesis = Nemesis::during(HEALED.saturating_sub(BEGUN)).longest(80 * MS);
+        sim.nemesis(if sim.seed().is_multiple_of(3) { nemesis.mostly_bursts() } else { nemesis }).await;
         sim.join_clients().await;
         count("operations", history.returned() as u64);
     });
