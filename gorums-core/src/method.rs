@@ -1,5 +1,7 @@
 //! The facts about a method: its name, its call type, and how its messages are encoded.
 
+pub(crate) mod cache;
+
 use prost::Message;
 #[cfg(feature = "postcard")]
 use serde::{Serialize, de::DeserializeOwned};

@@ -101,7 +101,7 @@ impl Pool {
     pub(crate) fn new(initiator: Initiator, options: PoolOptions) -> Arc<Self> {
         let pending = PendingTable::new(initiator);
         #[cfg(feature = "metrics")]
-        let pending = if options.metrics.is_some() { pending.without_latency_sampling() } else { pending };
+        let pending = if options.metrics.is_some() { pending.with_histograms() } else { pending };
         Arc::new(Self {
             pending_calls: pending,
             #[cfg(feature = "metrics")]

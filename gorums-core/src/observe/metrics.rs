@@ -5,11 +5,10 @@
 
 pub(crate) mod gauges;
 
+use std::sync::Once;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
-use std::sync::{Arc, Once};
 use std::time::Duration;
 
-use dashmap::DashMap;
 use metrics::{Unit, describe_counter, describe_gauge, describe_histogram};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
 
@@ -78,16 +77,6 @@ fn warn_of_loss() {
              servers. Its exporter has to use version 0.24 of the crate `metrics`, as gorums does"
         );
     });
-}
-
-pub(crate) type ByMethod<T> = DashMap<&'static str, Arc<T>, foldhash::fast::RandomState>;
-
-/// The metrics of a method, which are made when they are first needed.
-pub(crate) fn of_method<T>(known: &ByMethod<T>, method: &'static str, make: impl FnOnce() -> T) -> Arc<T> {
-    if let Some(found) = known.get(method) {
-        return found.clone();
-    }
-    known.entry(method).or_insert_with(|| Arc::new(make())).clone()
 }
 
 /// Tells the recorder what the metrics mean.

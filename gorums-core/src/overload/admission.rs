@@ -11,13 +11,14 @@ pub(crate) mod meter;
 
 use std::collections::HashMap;
 use std::ops::Range;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use self::meter::{Meter, Outcome, Sample};
 use crate::essential;
+use crate::method::cache::MethodCache;
 use crate::sync::Mutex;
 
 /// Unused admission gates are removed once a pool has more gates than this.
@@ -74,9 +75,9 @@ pub(crate) struct Candidate {
     pub(crate) is_essential: bool,
 }
 
-/// Caches the admission gate of each method for one set of channels, in a linked list that is read without a lock.
+/// Caches the admission gate of each method for one set of channels.
 #[derive(Debug, Default)]
-pub(crate) struct GateCache(OnceLock<Box<(&'static str, Gate, GateCache)>>);
+pub(crate) struct GateCache(MethodCache<Gate>);
 
 impl GateCache {
     /// Admits or refuses a call.
@@ -112,16 +113,7 @@ impl GateCache {
 
     #[inline]
     fn get_or_insert(&self, gates: &Gates, method: &'static str, ordinals: impl Fn() -> Vec<u32>) -> &Gate {
-        let mut cache = self;
-        loop {
-            let (name, gate, next) = &**cache
-                .0
-                .get_or_init(|| Box::new((method, gates.get_or_create(method, ordinals()), Self::default())));
-            if std::ptr::eq(*name, method) {
-                return gate;
-            }
-            cache = next;
-        }
+        self.0.get_or_insert_with(method, || gates.get_or_create(method, ordinals()))
     }
 }
 

@@ -73,7 +73,7 @@ async fn a_reply_that_comes_after_the_call_is_measured_from_when_its_node_was_as
     let asked = |node: &Node| {
         let (id, reply) = (id.unwrap(), Incoming::Reply(Payload::default()));
         let late = nodes.pool().pending().deliver(id, node.channel().ordinal(), || reply, Instant::now());
-        late.unwrap_err().request_sent_at.unwrap() - start
+        late.unwrap_err().request_start.unwrap().at - start
     };
     let asked: Vec<_> = nodes.iter().map(asked).collect();
     assert_eq!(asked, [Duration::ZERO, 10 * MS, 10 * MS]);

@@ -347,7 +347,7 @@ impl Entry {
         }
         if matches!(incoming, Incoming::Reply(_)) && self.start_times.measures_latency {
             let node = &self.target_channels()[target.index()];
-            node.endpoint.counters.record_latency(now - self.start_times.asked_at(node.ordinal));
+            node.endpoint.counters.record_reply(self.start_times.of_request(node.ordinal), now);
         }
         self.last_answer_at = Some(now);
         match (incoming, &self.mode) {

@@ -26,6 +26,7 @@ use crate::link::calls::entry::{
     AmbiguityCause, Entry, EntryUpdate, Incoming, Progress, ReplyPoll, StartTimes,
 };
 use crate::link::ids::{Epoch, Ordinal, Target};
+use crate::link::node::stats::RequestStart;
 use crate::sync::{AtomicU64, CachePadded, MappedMutexGuard, Mutex, map_to_whole};
 
 const SLOT_BITS: u32 = 20;
@@ -45,9 +46,8 @@ const PERMANENT_SLOTS: u32 = SEGMENT_SLOTS * SEGMENT_COUNT as u32;
 #[derive(Debug)]
 pub(crate) struct PendingTable {
     initiator: Initiator,
-    /// Whether only some calls measure latency while many are in flight. False if metrics need the latency of every
-    /// reply.
-    samples_latency: bool,
+    /// Draws whether the latencies of a call go into histograms; `None` without metrics.
+    histogram_sampler: Option<fn() -> bool>,
     segments: [OnceLock<Segment>; SEGMENT_COUNT],
     pages: Pages,
     free_slots: CachePadded<Mutex<FreeSlots>>,
@@ -79,7 +79,7 @@ struct Slot {
 pub(crate) struct LateAnswer {
     /// When the request was sent, for measuring latency. `None` unless its call was sampled for latency and no later
     /// call has ended in the same slot of the table.
-    pub(crate) request_sent_at: Option<Instant>,
+    pub(crate) request_start: Option<RequestStart>,
     pub(crate) one_way: OneWay,
 }
 
@@ -103,7 +103,7 @@ impl PendingTable {
     pub(crate) fn new(initiator: Initiator) -> Self {
         Self {
             initiator,
-            samples_latency: true,
+            histogram_sampler: None,
             segments: std::array::from_fn(|_| OnceLock::new()),
             pages: Pages::default(),
             free_slots: CachePadded::default(),
@@ -113,8 +113,8 @@ impl PendingTable {
     }
 
     #[cfg(feature = "metrics")]
-    pub(crate) fn without_latency_sampling(self) -> Self {
-        Self { samples_latency: false, ..self }
+    pub(crate) fn with_histograms(self) -> Self {
+        Self { histogram_sampler: Some(crate::observe::metrics::is_sampled), ..self }
     }
 
     pub(crate) fn initiator(&self) -> Initiator {
@@ -135,8 +135,9 @@ impl PendingTable {
         };
         let mut slot = self.lock_or_allocate_slot(index);
         init_entry(&mut slot.entry);
-        if self.samples_latency
-            && open > LATENCY_SAMPLING_INTERVAL
+        if self.histogram_sampler.is_some_and(|is_sampled| is_sampled()) {
+            slot.entry.sample_latency();
+        } else if open > LATENCY_SAMPLING_INTERVAL
             && !(slot.generation + u64::from(index)).is_multiple_of(LATENCY_SAMPLING_INTERVAL as u64)
         {
             slot.entry.skip_latency_unless_staged();
@@ -214,7 +215,7 @@ impl PendingTable {
                 PERMANENT_SLOTS..MAX_SLOTS => OneWay::Perhaps,
                 MAX_SLOTS.. => OneWay::Yes,
             };
-            return Err(LateAnswer { request_sent_at: None, one_way });
+            return Err(LateAnswer { request_start: None, one_way });
         };
         let age = slot.generation.wrapping_sub(id.sequence() >> SLOT_BITS);
         if age != 0 || !slot.is_occupied {
@@ -222,19 +223,19 @@ impl PendingTable {
                 .previous_call_start
                 .as_ref()
                 .filter(|_| age == 1)
-                .map(|started| started.asked_at(ordinal));
+                .map(|started| started.of_request(ordinal));
             let bit = age.wrapping_sub(1).min(u64::from(u64::BITS - 1));
             let one_way = match slot.one_way_history_bits >> bit & 1 {
                 0 => OneWay::No,
                 _ if bit == u64::from(u64::BITS - 1) => OneWay::Perhaps,
                 _ => OneWay::Yes,
             };
-            return Err(LateAnswer { request_sent_at: asked, one_way });
+            return Err(LateAnswer { request_start: asked, one_way });
         }
         let Some(target) = slot.target_of(ordinal) else { return Err(LateAnswer::default()) };
         let effect = slot.entry.deliver(target, incoming(), now);
         if !effect.was_applied {
-            return Err(LateAnswer { request_sent_at: None, one_way: slot.entry.is_one_way().into() });
+            return Err(LateAnswer { request_start: None, one_way: slot.entry.is_one_way().into() });
         }
         self.unlock_changed(slot);
         wake(effect);

@@ -174,8 +174,8 @@ impl Channel {
         if fault.is_none() {
             self.endpoint.ledger().remove_completed(id);
         }
-        if let Some(asked) = late.request_sent_at.filter(|_| !fault.is_some_and(Fault::is_unhandled)) {
-            self.counters().record_latency(now - asked);
+        if let Some(request) = late.request_start.filter(|_| !fault.is_some_and(Fault::is_unhandled)) {
+            self.counters().record_reply(request, now);
         }
     }
 

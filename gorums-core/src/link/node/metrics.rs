@@ -13,8 +13,9 @@ use crate::link::node::endpoint::Endpoint;
 use crate::link::node::state::NodeState;
 use crate::link::node::stats::NodeStats;
 use crate::method::CallType;
+use crate::method::cache::MethodCache;
+use crate::observe::metrics::describe;
 use crate::observe::metrics::gauges::Gauges;
-use crate::observe::metrics::{ByMethod, describe, of_method};
 use crate::observe::{CallOutcome, type_label};
 use crate::sync::Mutex;
 
@@ -22,7 +23,7 @@ use crate::sync::Mutex;
 pub(crate) struct Metrics {
     configuration_name: SharedString,
     gauges: Arc<Gauges>,
-    methods: ByMethod<MethodMetrics>,
+    methods: MethodCache<Arc<MethodMetrics>>,
     /// The metrics of each live node, by ordinal, so that the newer of two nodes with equal labels is published last.
     /// The lock is held for a whole publication, so that no count is added twice and no stale value overwrites a newer
     /// one.
@@ -64,14 +65,14 @@ impl Metrics {
         describe();
         let name = SharedString::from(name);
         let gauges = Gauges::of(vec![("configuration", name.clone())]);
-        Self { configuration_name: name, gauges, methods: ByMethod::default(), nodes: Mutex::default() }
+        Self { configuration_name: name, gauges, methods: MethodCache::default(), nodes: Mutex::default() }
     }
 
     /// The metrics of a method.
     pub(crate) fn for_method(&self, method: &'static str, call_type: CallType) -> Arc<MethodMetrics> {
-        of_method(&self.methods, method, || {
-            MethodMetrics::new(self.configuration_name.clone(), method, type_label(call_type))
-        })
+        let make =
+            || Arc::new(MethodMetrics::new(self.configuration_name.clone(), method, type_label(call_type)));
+        self.methods.get_or_insert_with(method, make).clone()
     }
 
     /// Starts to record the latencies of a node and to publish its counters, until the node is

@@ -61,6 +61,15 @@ pub struct NodeStats {
     pub window: Option<u64>,
 }
 
+/// When a request began whose latency is measured.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RequestStart {
+    pub(crate) at: Instant,
+    /// Whether the latency also goes into the histogram of the node.
+    #[cfg_attr(not(feature = "metrics"), expect(dead_code, reason = "there are no histograms"))]
+    pub(crate) is_sampled: bool,
+}
+
 /// The live counters behind [`NodeStats`].
 #[derive(Default)]
 pub(crate) struct Counters {
@@ -123,20 +132,20 @@ impl Counters {
         self.connections_made.fetch_add(1, Relaxed);
     }
 
-    /// Records the latency of a reply. Of two concurrent updates, one may be lost, which does no harm to an average.
+    /// Records the latency of a reply that has arrived `now`.
     #[inline]
-    pub(crate) fn record_latency(&self, latency: Duration) {
+    pub(crate) fn record_reply(&self, request: RequestStart, now: Instant) {
+        let latency = now - request.at;
         #[cfg(feature = "metrics")]
-        if let Some(histogram) = self.latency_histogram.get()
-            && crate::observe::metrics::is_sampled()
-        {
+        if let Some(histogram) = self.latency_histogram.get().filter(|_| request.is_sampled) {
             histogram.record(latency);
         }
-        self.update_average_latency(latency);
+        self.record_latency(latency);
     }
 
+    /// Updates the average latency. Of two concurrent updates, one may be lost, which does no harm to an average.
     #[inline]
-    fn update_average_latency(&self, latency: Duration) {
+    pub(crate) fn record_latency(&self, latency: Duration) {
         let sample = u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX).max(1);
         let average = match self.average_latency_nanos.load(Relaxed) {
             0 => sample,
@@ -150,11 +159,11 @@ impl Counters {
     /// Records that a request is still unanswered after `time`. This can only raise the average latency.
     pub(crate) fn record_latency_lower_bound(&self, time: Duration) {
         if self.latency().is_none_or(|average| average < time) {
-            self.update_average_latency(time);
+            self.record_latency(time);
         }
     }
 
-    /// Sets a metrics histogram that also receives all further latencies.
+    /// Sets a metrics histogram that receives the latencies of sampled requests.
     #[cfg(feature = "metrics")]
     pub(crate) fn set_latency_histogram(&self, histogram: impl FnOnce() -> metrics::Histogram) {
         self.latency_histogram.get_or_init(histogram);

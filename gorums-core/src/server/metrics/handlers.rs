@@ -2,11 +2,12 @@
 
 use std::sync::{Arc, OnceLock};
 
+use dashmap::DashMap;
 use metrics::{Counter, Histogram, SharedString, counter, histogram};
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
-use crate::observe::metrics::{ByMethod, describe, of_method, sampled_start};
+use crate::observe::metrics::{describe, sampled_start};
 use crate::server::handler::Handler;
 use crate::server::handler::interceptor::{Interceptor, Next, Reply, ServerCall};
 use crate::server::handler::memory::Running;
@@ -33,7 +34,7 @@ const CODES: usize = Code::Unauthenticated as usize + 1;
 #[derive(Debug)]
 pub struct MeasureHandlers {
     name: SharedString,
-    methods: ByMethod<HandlerMetrics>,
+    methods: DashMap<&'static str, Arc<HandlerMetrics>, foldhash::fast::RandomState>,
 }
 
 #[derive(Debug)]
@@ -48,16 +49,20 @@ impl MeasureHandlers {
     /// Measures handlers, with `name` as the label `server`.
     pub fn new(name: impl Into<String>) -> Self {
         describe();
-        Self { name: name.into().into(), methods: ByMethod::default() }
+        Self { name: name.into().into(), methods: DashMap::default() }
     }
 
     fn method(&self, method: &'static str) -> Arc<HandlerMetrics> {
-        of_method(&self.methods, method, || HandlerMetrics {
+        if let Some(known) = self.methods.get(method) {
+            return known.clone();
+        }
+        let make = || HandlerMetrics {
             server: self.name.clone(),
             method,
             requests: [const { OnceLock::new() }; CODES],
             duration: OnceLock::new(),
-        })
+        };
+        self.methods.entry(method).or_insert_with(|| Arc::new(make())).clone()
     }
 
     /// Measures a handler that has no other interceptor. A chain would allocate, and copy the reply, only to be measured.

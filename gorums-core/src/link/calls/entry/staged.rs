@@ -6,6 +6,7 @@ use tonic::Code;
 use super::{AmbiguityCause, Entry, EntryUpdate, Progress};
 use crate::error::{Fault, NodeErrorKind};
 use crate::link::ids::{Ordinal, Target};
+use crate::link::node::stats::RequestStart;
 
 /// When a call started and when it asked each later node, for measuring the nodes' latencies.
 #[derive(Clone, Debug)]
@@ -16,6 +17,8 @@ pub(crate) struct StartTimes {
     is_staged: bool,
     /// Whether the replies to this call update the latency averages of their nodes.
     pub(super) measures_latency: bool,
+    /// Whether they also go into the histograms of their nodes.
+    is_sampled: bool,
 }
 
 impl StartTimes {
@@ -26,14 +29,20 @@ impl StartTimes {
             later_request_times: Vec::new(),
             is_staged: false,
             measures_latency: true,
+            is_sampled: false,
         }
     }
 
     /// When the node with this ordinal was asked.
     #[inline]
-    pub(crate) fn asked_at(&self, ordinal: Ordinal) -> Instant {
+    fn asked_at(&self, ordinal: Ordinal) -> Instant {
         let later = self.later_request_times.iter().find(|(later, _)| *later == ordinal);
         later.map_or(self.call_started_at, |&(_, at)| at)
+    }
+
+    #[inline]
+    pub(crate) fn of_request(&self, ordinal: Ordinal) -> RequestStart {
+        RequestStart { at: self.asked_at(ordinal), is_sampled: self.is_sampled }
     }
 }
 
@@ -102,6 +111,11 @@ impl Entry {
     /// nodes by latency.
     pub(crate) fn skip_latency_unless_staged(&mut self) {
         self.start_times.measures_latency &= self.start_times.is_staged;
+    }
+
+    /// Includes this call in the histograms of its nodes.
+    pub(crate) fn sample_latency(&mut self) {
+        self.start_times.is_sampled = true;
     }
 
     pub(crate) fn is_staged(&self) -> bool {
