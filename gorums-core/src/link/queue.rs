@@ -130,6 +130,12 @@ impl Queue {
         self.backlog.work.has_room_to_detach(request.memory_size())
     }
 
+    #[cold]
+    fn fits_after_expiry(&mut self, request: &Outgoing, now: Instant) -> bool {
+        self.expire(now);
+        self.fits(request)
+    }
+
     #[inline(always)]
     fn append(&mut self, request: &mut Outgoing, now: Instant) -> Option<Waker> {
         let is_held =
@@ -162,10 +168,7 @@ impl Queue {
         if self.backlog.work.is_empty() {
             self.non_empty_since = Some(now);
         }
-        if !self.fits(request) {
-            self.expire(now);
-        }
-        if self.fits(request) {
+        if self.fits(request) || self.fits_after_expiry(request, now) {
             return Push::Queued(self.append(request, now));
         }
         match request.overflow {
