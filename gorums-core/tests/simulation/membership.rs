@@ -161,6 +161,11 @@ impl Shared {
         format!("node{id}:{}", self.port(id).get())
     }
 
+    /// Whether all other founders have moved. If this one did too, a caller that has missed the moves would know no address at all.
+    fn is_last_seed(&self, id: u32) -> bool {
+        (1..=FOUNDERS).filter(|founder| self.port(*founder).get() == FIRST_PORT).eq([id])
+    }
+
     /// The members, as a host calls them. Checks that all hosts learn the same view for each epoch.
     fn members(&self, host: &Host) -> sim::Result<Members> {
         let builder = Configuration::builder().node_map(founders()).connector(host.clone());
@@ -262,7 +267,7 @@ impl Shared {
                 Some(Change::join(id, self.address(id)))
             }
             _ if members.len() > 4 || members.len() == 4 && administrator == 1 => Some(Change::leave(member)),
-            (_, 0) if administrator == 1 && sim::elapsed() < BUSY => {
+            (_, 0) if administrator == 1 && sim::elapsed() < BUSY && !self.is_last_seed(member) => {
                 sim::reached("a node moved");
                 self.moved.set(Some(member));
                 self.node(member).crash();
