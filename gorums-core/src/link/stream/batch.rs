@@ -27,6 +27,8 @@ pub(crate) struct Batch {
     /// Scratch space for the requests that were just taken from the queue. It is a field so that its allocation is
     /// reused.
     dequeued_requests: VecDeque<Outgoing>,
+    /// Empty between batches, and a field for the same reason.
+    contiguous_requests: ContiguousRequests,
     resend_buffer: ResendBuffer,
     sent_calls: SentCalls,
 }
@@ -38,6 +40,7 @@ impl Batch {
             pieces: VecDeque::new(),
             len: 0,
             dequeued_requests: VecDeque::new(),
+            contiguous_requests: ContiguousRequests::default(),
             resend_buffer: ResendBuffer::default(),
             sent_calls: SentCalls::default(),
         }
@@ -97,18 +100,25 @@ impl Batch {
         }
     }
 
+    /// Like [`Channel::mark_sent`], and also remembers the call.
+    #[inline(always)]
+    fn mark_sent(&mut self, request: &Outgoing, channel: &Channel) -> Option<bool> {
+        let is_awaited = channel.mark_sent(request, self.epoch)?;
+        if is_awaited {
+            self.sent_calls.add(request.id);
+        }
+        Some(is_awaited)
+    }
+
     fn add_dequeued_requests(&mut self, channel: &Channel, copied: &mut BytesMut) {
-        let mut run = ContiguousRequests::default();
+        let mut run = std::mem::take(&mut self.contiguous_requests);
         let mut taken = std::mem::take(&mut self.dequeued_requests);
         for request in &taken {
-            let Some(awaited) = channel.mark_sent(request, self.epoch) else {
+            let Some(awaited) = self.mark_sent(request, channel) else {
                 self.flush_contiguous_requests(&mut run, copied, channel);
                 copied.advance(request.copied_len());
                 continue;
             };
-            if awaited {
-                self.sent_calls.add(request.id);
-            }
             let resent = awaited && resend::is_resendable(request);
             if let Body::Shared(message) = &request.body {
                 self.flush_contiguous_requests(&mut run, copied, channel);
@@ -123,6 +133,7 @@ impl Batch {
         taken.clear();
         self.dequeued_requests = taken;
         self.flush_contiguous_requests(&mut run, copied, channel);
+        self.contiguous_requests = run;
     }
 
     /// Like [`Self::add_dequeued_requests`], but rewrites the timeout in each message to the time that is left `now`.
@@ -134,10 +145,7 @@ impl Batch {
                 Body::Shared(message) => message.clone(),
                 _ => copied.split_to(request.copied_len()).freeze(),
             };
-            let Some(awaited) = channel.mark_sent(&request, self.epoch) else { continue };
-            if awaited {
-                self.sent_calls.add(request.id);
-            }
+            let Some(awaited) = self.mark_sent(&request, channel) else { continue };
             // The new timeout may have more digits. Keep the old one if the message could otherwise exceed
             // `max_message_size`.
             let has_room = message.len() + MAX_EXTRA_TIMEOUT_DIGITS
@@ -173,10 +181,10 @@ impl Batch {
         if run.len == 0 {
             return;
         }
-        let ContiguousRequests { len, resendable_requests: resent } = std::mem::take(run);
+        let (len, resent) = (std::mem::take(&mut run.len), &mut run.resendable_requests);
         let bytes = copied.split_to(len).freeze();
         if !resent.is_empty() {
-            let requests = resent.into_iter().map(|(request, range)| {
+            let requests = resent.drain(..).map(|(request, range)| {
                 let body = Body::Shared(bytes.slice(range));
                 Outgoing { body, ..request }
             });
@@ -189,6 +197,7 @@ impl Batch {
     pub(crate) fn trim(&mut self, channel: &Channel) -> bool {
         self.pieces.shrink_to_fit();
         self.dequeued_requests.shrink_to_fit();
+        self.contiguous_requests = ContiguousRequests::default();
         self.sent_calls.prune(channel.pool().pending(), channel.ordinal(), self.epoch);
         self.resend_buffer.trim(channel)
     }
