@@ -137,7 +137,7 @@ impl Causes<'_> {
         exceeds(self.earlier().filter(shares_queue).map(bytes), times * plan.swarm.limits.queue)
     }
 
-    /// An overload begins only after requests have missed their deadlines.
+    /// An overload begins after requests have missed their deadlines, or when a queue is so long that they are bound to.
     fn can_be_overloaded(&self) -> bool {
         let Case { call, plan, .. } = self.case;
         let can_have_expired = |other: &Case<'_>| {
@@ -149,6 +149,17 @@ impl Causes<'_> {
         };
         !plan.swarm.limits.clients_have(ConfigurationSetting::AdmissionControl)
             && !call.options.is_essential
-            && self.earlier().any(can_have_expired)
+            && self.earlier().any(|other| can_have_expired(other) || self.expires_in_queue(other))
+    }
+
+    /// Whether `other` is under way now, and then waits in vain until its deadline for its turn at a node of this call.
+    fn expires_in_queue(&self, other: &Case<'_>) -> bool {
+        let Some(timeout) = other.call.timeout() else { return false };
+        let deadline = other.started.time + timeout;
+        let has_waited = other.called.ended.is_some_and(|ended| ended.time + SLACK >= deadline);
+        has_waited
+            && other.called.nodes.keys().any(|&node| {
+                self.case.call.may_reach(node) && other.runs_at(node).all(|run| run.started.time >= deadline)
+            })
     }
 }
