@@ -197,7 +197,7 @@ async fn a_burst_of_requests_gives_way_to_the_task_that_its_handlers_wait_for() 
         }
         longest_queue
     });
-    assert_eq!(try_join_all(send(&node, 0..1_000)).await.unwrap(), Vec::from_iter(0..1_000));
+    assert_eq!(try_join_all(send(&node, 0..1_000)).await.unwrap(), (0..1_000).collect::<Vec<_>>());
     let longest_queue = actor.await.unwrap();
     assert!(longest_queue < 64, "{longest_queue} handlers have started before the first could finish");
 }
