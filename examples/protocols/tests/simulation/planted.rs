@@ -61,6 +61,7 @@ fn the_registers_pass_without_their_bugs() {
 
 #[test]
 fn a_missing_sync_is_found() {
+    assert_eq!(missed(&[caspaxos::Bug::AcceptNotSynced], caspaxos::script), []);
     assert_eq!(missed(&[commit::Bug::VoteBeforeSync], commit::script), []);
 }
 
