@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tokio::sync::Mutex;
+use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 pub use self::client::Client;
@@ -115,8 +115,8 @@ struct Shared<M: Model> {
     workload: Workload<M>,
     history: History<M>,
     is_calm: Cell<bool>,
-    /// Held during an operation, in the seeds in which the clients take turns.
-    turn: Mutex<()>,
+    /// Its one permit is held during an operation, in the seeds in which the clients take turns.
+    turn: Semaphore,
     last_client_id: Cell<u32>,
     /// By the index of the client.
     progress: RefCell<Vec<Progress>>,
@@ -158,7 +158,7 @@ impl Sim {
             workload,
             history: self.history(),
             is_calm: Cell::new(false),
-            turn: Mutex::new(()),
+            turn: Semaphore::new(1),
             last_client_id: Cell::new(0),
             progress: RefCell::new(vec![Progress::default(); count]),
         });

@@ -117,7 +117,7 @@ impl<M: Model> Client<M> {
         let (world, mut operation) = (&self.host.world, pin!(operation));
         let has_gaps = world.state.lock().has_gaps;
         if has_gaps && !world.nodes_talk() {
-            let _turn = self.host.doze(LONGEST_WAIT, self.shared.turn.lock()).await;
+            let _turn = self.host.doze(LONGEST_WAIT, self.shared.turn.acquire()).await;
             if let Ok(output) = timeout(LONGEST_TURN, &mut operation).await {
                 return output;
             }
