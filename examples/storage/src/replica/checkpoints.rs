@@ -24,7 +24,7 @@ const INTERVAL: Duration = Duration::from_millis(250);
 /// How long a node waits for the answer of a peer. A hung peer delays its start by this much.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// What this node knows about its own checkpoints and those of the other members.
+/// The highest known checkpoint of each member, and whether this node runs on an old copy.
 #[derive(Debug)]
 pub(crate) struct Checkpoints {
     /// The checkpoint on the disk at the start, with the `run` of this start.
