@@ -72,7 +72,7 @@ impl<Req, Resp> Description<Req, Resp> {
     /// Marks the call as sent eagerly by `send()`. It may never be awaited, so a full queue fails its request instead
     /// of making it wait.
     #[inline]
-    pub(crate) fn with_eager_send(mut self) -> Self {
+    pub(crate) fn with_eager_send(&mut self) -> &mut Self {
         self.is_sent_eagerly = true;
         self
     }

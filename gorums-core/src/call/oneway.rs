@@ -224,8 +224,8 @@ impl<Req> Unicast<Req> {
     ///
     /// The message was not queued: the queue is full, or the node is down or closed. If the connection breaks
     /// later, you get no error.
-    pub fn send(self) -> Result<(), NodeError> {
-        let mut description = self.description.with_eager_send();
+    pub fn send(mut self) -> Result<(), NodeError> {
+        let description = self.description.with_eager_send();
         description.send(Quorum::All).map_err(|error| single_node_error(error, description.targets.get(0)))
     }
 
@@ -356,7 +356,7 @@ impl<Req> Multicast<Req> {
     ///
     /// [`QuorumErrorKind::SendFailure`] if the message could not be queued for as many nodes as the call needs. It
     /// still goes to the others. If a connection breaks later, you get no error.
-    pub fn send(self) -> Result<(), QuorumError> {
+    pub fn send(mut self) -> Result<(), QuorumError> {
         self.description.with_eager_send().send(self.default_quorum)
     }
 

@@ -204,7 +204,7 @@ impl<Req, Resp, Q> QuorumCall<Req, Resp, Q> {
     /// # Ok(()) }
     /// ```
     #[inline]
-    pub fn send(self) -> Replies<Resp> {
+    pub fn send(mut self) -> Replies<Resp> {
         Replies::new(self.description.with_eager_send().start_unary())
     }
 

@@ -82,7 +82,7 @@ impl<Req, Resp> Rpc<Req, Resp> {
     /// node.
     pub fn send(self) -> RpcFuture<Resp> {
         match self.call {
-            Lazy::Described(description) => RpcFuture::new(&mut description.with_eager_send()),
+            Lazy::Described(mut description) => RpcFuture::new(description.with_eager_send()),
             Lazy::Started(call) => call,
         }
     }

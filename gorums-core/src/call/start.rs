@@ -71,7 +71,8 @@ impl<Req, Resp> Description<Req, Resp> {
             let (selection, hedge) = self
                 .targets
                 .with_ids(|ids| stage.select_first_stage(ids, &ranks, has_request, (quorum, rule)));
-            let mut call = self.register(Kind::Unary, Mode::Each, Instant::now(), |entry| {
+            let mut call = self.unregistered_call(Kind::Unary, Instant::now());
+            self.register(&mut call.flight, Mode::Each, |entry| {
                 entry.hold_for_later_stage(
                     selection.first_and_later_stages().1.iter().copied().map(Target::at),
                 );
@@ -95,7 +96,7 @@ impl<Req, Resp> Description<Req, Resp> {
     }
 
     /// Starts a call with any number of replies from each node.
-    pub(crate) fn start_streaming(mut self) -> Call<Resp> {
+    pub(crate) fn start_streaming(&mut self) -> Call<Resp> {
         let overrides = self.prepare();
         self.start(Kind::Streaming, Mode::Streaming { mailbox: self.options.mailbox }, &overrides)
     }
@@ -123,9 +124,9 @@ impl<Req, Resp> Description<Req, Resp> {
             Mode::Counted(tally) => self.lagging_nodes_to_skip(tally.needed(), overrides, now),
             Mode::Each | Mode::Handover(_) | Mode::Streaming { .. } => SmallVec::new(),
         };
-        let mut call = self
-            .register(kind, mode, now, |entry| omitted.iter().for_each(|target| entry.skip_lagging(*target)));
+        let mut call = self.unregistered_call(kind, now);
         let flight = &mut call.flight;
+        self.register(flight, mode, |entry| omitted.iter().for_each(|target| entry.skip_lagging(*target)));
         if let Some(id) = flight.id() {
             let recipients = Recipients { targets: &flight.targets, overrides, lagging_targets: &omitted };
             let on_refusal = |node: &Node, fault| node.channel().fail(id, fault);
@@ -184,17 +185,11 @@ impl<Req, Resp> Description<Req, Resp> {
         }
     }
 
-    /// Creates the call and its entry, without sending anything. The call takes the targets, and `init_entry` can adjust the entry.
+    /// Creates the call, which takes the targets. It has yet to be [registered](Self::register).
     #[inline]
-    pub(super) fn register(
-        &mut self,
-        kind: Kind,
-        mode: Mode,
-        now: Instant,
-        init_entry: impl FnOnce(&mut Entry),
-    ) -> Call<Resp> {
+    pub(super) fn unregistered_call(&mut self, kind: Kind, now: Instant) -> Call<Resp> {
         let chain = self.interceptors.take().filter(|chain| chain.intercepts_replies());
-        let mut call = Call {
+        Call {
             flight: Flight {
                 phase: Phase::Finished,
                 #[cfg(feature = "testing")]
@@ -214,9 +209,13 @@ impl<Req, Resp> Description<Req, Resp> {
             decode_reply: self.method.response.open,
             interceptors: chain.map(|chain| chain as Box<dyn ReplyChain<Resp>>),
             schedule: None,
-        };
-        call.flight.register_or_refuse(mode, self.options.essential == Some(true), init_entry);
-        call
+        }
+    }
+
+    /// Gives the call its entry in the table of calls, without sending anything. `init_entry` can adjust the entry.
+    #[inline]
+    pub(super) fn register(&self, flight: &mut Flight, mode: Mode, init_entry: impl FnOnce(&mut Entry)) {
+        flight.register_or_refuse(mode, self.options.essential == Some(true), init_entry);
     }
 
     /// Offers the request to its recipients. Returns its places in their queues. Nodes without an override share one encoding.

@@ -54,7 +54,7 @@ impl<Req, Resp> StreamingCall<Req, Resp> {
 
     /// Sends the request now. Read the replies as a stream, or use a terminal such as `majority()`, which
     /// counts the first reply of each node.
-    pub fn send(self) -> Replies<Resp> {
+    pub fn send(mut self) -> Replies<Resp> {
         Replies::new(self.description.with_eager_send().start_streaming())
     }
 

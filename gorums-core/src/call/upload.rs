@@ -211,7 +211,8 @@ impl<Resp> UnstartedUpload<Resp> {
         let overrides = self.description.prepare();
         let has_local = self.description.targets.has_local_node();
         let (requests, now) = (self.description.prepare_requests(has_local, &overrides), Instant::now());
-        let mut call = self.description.register(Kind::Upload, Mode::Each, now, |_| {});
+        let mut call = self.description.unregistered_call(Kind::Upload, now);
+        self.description.register(&mut call.flight, Mode::Each, |_| {});
         if let Some((id, chunks)) = call.flight.id().zip(self.chunks.take()) {
             for target in Target::all(call.flight.node_count()) {
                 let node = call.flight.node(target);

@@ -14,7 +14,7 @@ pub(super) fn read(message: &mut Message<'_>) -> Option<()> {
     message.id = id;
     if let [0x12, len @ ..0x80, name @ ..] = rest {
         (message.method, rest) = name.split_at_checked(usize::from(*len))?;
-        if !message.method.is_ascii() {
+        if !is_ascii(message.method) {
             return None;
         }
     }
@@ -37,6 +37,14 @@ pub(super) fn read(message: &mut Message<'_>) -> Option<()> {
     let (len, payload) = number(content)?;
     message.payload = payload;
     (len == payload.len() as u64).then_some(())
+}
+
+/// The same as `<[u8]>::is_ascii`, which looks at a slice as short as a method's name byte by byte.
+#[inline(always)]
+fn is_ascii(bytes: &[u8]) -> bool {
+    let Some(last) = bytes.last_chunk() else { return bytes.is_ascii() };
+    let words = bytes.as_chunks().0.iter().map(|word| u64::from_ne_bytes(*word));
+    words.fold(u64::from_ne_bytes(*last), |all, word| all | word) & u64::from_ne_bytes([0x80; 8]) == 0
 }
 
 /// Counts an entry other than the deadline. Returns the bytes behind it.
