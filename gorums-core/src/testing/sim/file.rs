@@ -11,7 +11,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::activity::Action;
 use super::host::Host;
-use super::world::World;
+use super::world::{Command, World};
 
 /// A disk writes so many bytes entirely or not at all.
 const SECTOR: usize = 512;
@@ -118,8 +118,13 @@ impl File {
     /// If the future is dropped, nothing is synced.
     pub async fn sync(&self) -> io::Result<()> {
         let changes = self.open()?.changes();
-        if let Some(millis) = World::current().map(|world| world.draw(|rng| rng.u64(SYNC_TIME))) {
-            tokio::time::sleep(Duration::from_millis(millis)).await;
+        if let Some(world) = World::current() {
+            let time = Duration::from_millis(world.draw(|rng| rng.u64(SYNC_TIME)));
+            let end = world.now() + time;
+            let running = world.trace.lock().running;
+            world.state.lock().commands.extend(running.map(|host| Command::AwaitSync(host, end)));
+            drop(world);
+            tokio::time::sleep(time).await;
         }
         self.sync_first(changes)
     }

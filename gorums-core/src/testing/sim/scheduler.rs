@@ -20,6 +20,8 @@ use super::world::{Command, Problem, Role, World, derive_seed};
 const SHORTEST_STEP: Duration = Duration::from_millis(1);
 /// Bounds how late a host notices a message. See [`Scheduler::advance`].
 const LONGEST_STEP: Duration = Duration::from_millis(32);
+/// How late the timers of a [dozing](Host::doze) client may be. A node dozes for only one step at a time.
+const LONGEST_LAG: Duration = Duration::from_millis(128);
 /// The steps of a host grow to this part of the time for which it has heard nothing.
 const STEPS_PER_QUIET_PERIOD: u32 = 16;
 
@@ -32,6 +34,8 @@ pub(super) struct Scheduler {
     now: Duration,
     /// The step of a busy host. It adds less to the time of a message than its latency varies anyway.
     base_step: Duration,
+    /// Whether only the clients of a workload make calls. Messages then drive the nodes, which may [doze](Host::doze) between them.
+    nodes_only_answer: bool,
 }
 
 /// A runtime, and the program that runs on it.
@@ -42,6 +46,8 @@ struct Process {
     is_paused: bool,
     /// Until this time, it [dozes](Host::doze), and its clock may lag behind.
     dozes_until: Duration,
+    /// Until this time, it waits for its disk, and the scheduler does not let it doze.
+    syncs_until: Duration,
     /// When another runtime last woke it, as each message does.
     last_woken: Duration,
     /// The state of `fastrand`'s global generator, from which gorums draws its jitter.
@@ -63,7 +69,7 @@ impl Scheduler {
         };
         let script = Process::new(&sim.world, stepper, main, derive_seed(sim.seed(), "jitter"));
         let base_step = latency.end().saturating_sub(*latency.start()) / 2;
-        Self { sim, script, hosts: Vec::new(), now: Duration::ZERO, base_step }
+        Self { sim, script, hosts: Vec::new(), now: Duration::ZERO, base_step, nodes_only_answer: false }
     }
 
     /// Runs until the script has ended, the run has failed, or the time is up. Publishes the time in `progress`, in
@@ -131,6 +137,11 @@ impl Scheduler {
             }
             Command::Pause(id) => self.hosts[id.0].iter_mut().for_each(|host| host.is_paused = true),
             Command::Doze(id, until) => self.hosts[id.0].iter_mut().for_each(|host| host.dozes_until = until),
+            Command::AwaitSync(id, until) => {
+                if let Some(host) = &mut self.hosts[id.0] {
+                    (host.dozes_until, host.syncs_until) = (Duration::ZERO, host.syncs_until.max(until));
+                }
+            }
             Command::Resume(id) => {
                 if let Some(host) = &mut self.hosts[id.0] {
                     host.is_paused = false;
@@ -169,8 +180,19 @@ impl Scheduler {
     /// reach it meanwhile. Short steps keep that delay small, and long ones make quiet periods cheap.
     fn advance(&mut self) {
         let mut next = end_of_step(self.now, LONGEST_STEP);
-        let lull = self.end_of_lull().min(next);
+        // This is slow to find out, and seldom changes.
+        if self.now + LONGEST_STEP == next {
+            let has_workload = self.sim.world.state.lock().coverage.returned_under_faults.is_some();
+            self.nodes_only_answer = has_workload && !self.sim.world.nodes_talk();
+        }
         for host in self.hosts.iter_mut().flatten().filter(|host| !host.is_paused) {
+            if self.nodes_only_answer
+                && !host.is_client
+                && host.stepper.clock() == self.now
+                && self.now > host.syncs_until
+            {
+                host.dozes_until = end_of_step(self.now, LONGEST_STEP);
+            }
             if self.now < host.dozes_until {
                 next = next.min(host.dozes_until);
                 continue;
@@ -178,21 +200,13 @@ impl Scheduler {
             if host.stepper.clock() <= self.now {
                 let quiet = self.now.saturating_sub(host.last_woken);
                 let step = self.base_step.max(quiet / STEPS_PER_QUIET_PERIOD);
-                host.stepper.advance_to_next_timer(end_of_step(self.now, step).max(lull));
+                host.stepper.advance_to_next_timer(end_of_step(self.now, step));
             }
             next = next.min(host.stepper.clock());
         }
         self.script.stepper.advance_to_next_timer(next);
         self.now = self.script.stepper.clock();
         self.sim.world.trace.lock().now = self.now;
-    }
-
-    /// While all clients doze, and nobody else makes calls, nodes need no short steps. Returns the time when the first client wakes
-    /// up, or an earlier one if there is no such lull.
-    fn end_of_lull(&self) -> Duration {
-        let clients = self.hosts.iter().flatten().filter(|host| host.is_client);
-        let end = clients.map(|client| client.dozes_until).min();
-        end.filter(|end| *end > self.now && !self.sim.world.nodes_talk()).unwrap_or_default()
     }
 
     fn out_of_time(&self, limit: Duration) -> Problem {
@@ -239,8 +253,16 @@ impl Process {
                 world.fail(Problem::new("panic", format!("panicked: {text}")));
             }
         });
-        let (main, dozes_until) = (Some(main.boxed_local()), Duration::ZERO);
-        Self { stepper, main, is_client: false, is_paused: false, dozes_until, last_woken, jitter_seed: seed }
+        Self {
+            stepper,
+            main: Some(main.boxed_local()),
+            is_client: false,
+            is_paused: false,
+            dozes_until: Duration::ZERO,
+            syncs_until: Duration::ZERO,
+            last_woken,
+            jitter_seed: seed,
+        }
     }
 
     /// Returns whether the host has tasks to run now. If it dozes and has to wake up, its clock catches up first.
@@ -253,7 +275,7 @@ impl Process {
         if is_woken {
             self.last_woken = now;
         }
-        if clock < now && (is_woken || now >= self.dozes_until || now >= end_of_step(clock, LONGEST_STEP)) {
+        if clock < now && (is_woken || now >= self.dozes_until || now >= clock + LONGEST_LAG) {
             self.stepper.jump_to(now);
         }
         is_woken || self.stepper.has_due_tasks()

@@ -18,8 +18,8 @@ use super::nemesis::Nemesis;
 use super::script::Sim;
 use super::world::Problem;
 
-/// Time for about twenty bursts of faults, and for single faults that outlast the default timeout of a call.
-const DEFAULT_FAULTY_TIME: Duration = Duration::from_secs(15);
+/// Time for over a dozen bursts of faults, and for single faults that outlast the default timeout of a call.
+const DEFAULT_FAULTY_TIME: Duration = Duration::from_secs(12);
 /// With default settings, this is ample time to notice a dead connection, to back off, and to connect again.
 const DEFAULT_RECOVERY_TIME: Duration = Duration::from_secs(60);
 
@@ -58,7 +58,7 @@ pub struct Workload<M: Model> {
 type Generator<M> = Box<dyn Fn(u64) -> <M as Model>::Op>;
 
 impl<M: Model> Workload<M> {
-    /// Makes a workload of six clients, under all faults for 15 s. Add at least one kind of operation.
+    /// Makes a workload of six clients, under all faults for 12 s. Add at least one kind of operation.
     pub fn new() -> Self {
         Self {
             reads: Vec::new(),

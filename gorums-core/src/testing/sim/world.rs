@@ -136,6 +136,8 @@ pub(super) enum Command {
     /// The host dozes until this time.
     #[cfg_attr(not(feature = "linearizability"), allow(dead_code, reason = "only workloads let hosts doze"))]
     Doze(HostId, Duration),
+    /// A sync of the host ends at this time, which it has to notice exactly.
+    AwaitSync(HostId, Duration),
 }
 
 /// Why a run has failed.
