@@ -1,9 +1,10 @@
 //! A workload fails a service that is dead, and other tests get a warning.
 
 use std::cell::RefCell;
+use std::time::Duration;
 
 use gorums::testing::sim::{self, Failure, Model, Nemesis, Report, Simulation, Workload};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::machines::idle_node;
 use crate::register::{Bug, OneCopy, Op, add_node, execute};
@@ -63,6 +64,29 @@ fn each_kind_of_operation_has_to_succeed_after_the_faults() {
         behind(async move |_| refuse_if(sim::elapsed() < 3 * SECOND)),
         "no operation has returned while",
     );
+}
+
+#[test]
+fn a_node_that_only_answers_has_exact_syncs_and_timers_at_most_32_ms_late() {
+    one_seed().must_reach(["a sync"]).run(async |sim| {
+        sim.node(1, async |host| {
+            let file = host.file("log");
+            loop {
+                let start = Instant::now();
+                sleep(Duration::from_millis(70)).await;
+                let woken = Instant::now();
+                file.sync().await?;
+                assert!((70..=102).contains(&(woken - start).as_millis()), "slept {:?}", woken - start);
+                assert!(woken.elapsed().as_millis() <= 15, "synced in {:?}", woken.elapsed());
+                sim::reached("a sync");
+            }
+        });
+        let (register, no_faults) = (RefCell::new(OneCopy::default()), Nemesis::during(2 * SECOND).only([]));
+        sim.workload(workload().nemesis(no_faults), async move |client| {
+            client.run(async |op| sim::Result::Ok(register.borrow_mut().apply(&op))).await
+        })
+        .await;
+    });
 }
 
 #[test]

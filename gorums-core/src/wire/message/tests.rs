@@ -46,6 +46,16 @@ fn compare(bytes: &Bytes) -> Result<(), TestCaseError> {
 }
 
 #[test]
+fn a_method_name_is_refused_wherever_it_has_an_invalid_byte() {
+    for (len, at) in (1..26).flat_map(|len| (0..len).map(move |at| (len, at))) {
+        let mut method = vec![b'm'; len];
+        method[at] = 0x80;
+        let whole = Envelope { message_seq_no: 1, method: method.into(), ..Envelope::default() };
+        assert!(Message::parse(&whole.encode_to_vec().into()).is_err(), "byte {at} of {len}");
+    }
+}
+
+#[test]
 fn a_message_is_not_copied() {
     let whole = Envelope { payload: Bytes::from(vec![7; 100]), ..Envelope::default() };
     let bytes = Bytes::from(whole.encode_to_vec());
