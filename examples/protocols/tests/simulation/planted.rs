@@ -3,6 +3,7 @@
 mod abd;
 mod caspaxos;
 mod commit;
+mod primary_backup;
 
 use std::fmt::Debug;
 
@@ -57,6 +58,7 @@ fn the_registers_pass_without_their_bugs() {
     Simulation::new().seeds(1).run(async |sim| abd::script(sim, None).await);
     Simulation::new().seeds(1).run(async |sim| caspaxos::script(sim, None).await);
     Simulation::new().seeds(1).run(async |sim| commit::script(sim, None).await);
+    Simulation::new().seeds(1).run(async |sim| primary_backup::script(sim, None).await);
 }
 
 #[test]
@@ -74,8 +76,13 @@ fn all_but_the_hard_bugs_are_found() {
     assert_eq!(missed(abd::BUGS, abd::script), []);
     assert_eq!(missed(caspaxos::BUGS, caspaxos::script), []);
     assert_eq!(missed(commit::BUGS, commit::script), []);
+    assert_eq!(missed(primary_backup::BUGS, primary_backup::script), []);
     eprintln!(
         "missed: {:?}",
-        (missed(abd::HARD_BUGS, abd::script), missed(caspaxos::HARD_BUGS, caspaxos::script))
+        (
+            missed(abd::HARD_BUGS, abd::script),
+            missed(caspaxos::HARD_BUGS, caspaxos::script),
+            missed(primary_backup::HARD_BUGS, primary_backup::script)
+        )
     );
 }
