@@ -196,6 +196,23 @@ fn a_crash_keeps_synced_writes_and_loses_or_tears_the_others_by_sectors() {
 }
 
 #[test]
+fn the_trace_names_the_files_that_a_crash_finds_unsynced() {
+    let result = Simulation::new().fixed_seeds(1..2).try_run(async |sim| {
+        let node = idle_node(&sim, 1);
+        node.file("log").append(b"x").unwrap();
+        node.file("vote").append(b"x").unwrap();
+        node.file("log").sync().await.unwrap();
+        node.crash();
+        panic!("to get the trace");
+    });
+    let trace = result.unwrap_err().trace().to_string();
+    assert!(
+        trace.contains(r#"node1 has not synced the file "vote""#) && !trace.contains(r#""log""#),
+        "{trace}"
+    );
+}
+
+#[test]
 fn a_file_refuses_offsets_beyond_its_limits() {
     let file = File::with_bytes(b"abc".to_vec());
     assert!(file.read_at(2, &mut [0; 2]).is_err());

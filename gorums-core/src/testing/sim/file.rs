@@ -147,6 +147,10 @@ impl File {
         content.generation += 1;
     }
 
+    pub(super) fn has_unsynced_changes(&self) -> bool {
+        !self.content.lock().unsynced.is_empty()
+    }
+
     fn sync_first(&self, changes: usize) -> io::Result<()> {
         self.open()?.sync_first(changes);
         publish_work();

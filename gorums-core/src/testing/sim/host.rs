@@ -8,9 +8,8 @@ use std::{fmt, io};
 use futures_util::future::BoxFuture;
 use tokio::task::JoinHandle;
 
-use super::file::File;
 use super::stepper::Stepper;
-use super::trace::HostId;
+use super::trace::{EventKind, HostId};
 use super::world::{Command, HostState, Role, Status, World, derive_seed};
 use crate::configuration::{Configuration, ConfigurationBuilder};
 use crate::error::SystemError;
@@ -178,7 +177,15 @@ impl Host {
         for hook in self.with_state(|host| std::mem::take(&mut host.crash_hooks)) {
             hook();
         }
-        self.with_state(|host| host.files.clone()).values().for_each(File::crash);
+        for (name, file) in self.with_state(|host| host.files.clone()) {
+            if file.has_unsynced_changes() {
+                self.world
+                    .trace
+                    .lock()
+                    .push(EventKind::Fault(format!("{self} has not synced the file {name:?}")));
+            }
+            file.crash();
+        }
     }
 
     /// Runs the program again from its beginning. It keeps what its closure has captured. Does nothing if the host is up.
