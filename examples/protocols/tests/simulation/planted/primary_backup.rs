@@ -56,6 +56,7 @@ pub const BUGS: &[Bug] = &[
     Bug::PrimaryAfterRestart,
     Bug::ViewNumberShared,
 ];
+/// Each takes several faults in one order. The first usually just lets an ambiguous write take effect late, which is linearizable.
 pub const HARD_BUGS: &[Bug] = &[Bug::NewestByOpNumber, Bug::ServesBeforeInstall];
 
 pub async fn script(sim: Sim, bug: Option<Bug>) {
