@@ -38,6 +38,8 @@ pub(crate) struct Attempts<'d> {
     forward: bool,
     /// The node that has named the leader: it may reach one that does not answer here.
     informant: Option<Node>,
+    /// The node that has forwarded an earlier call. It is tried once, before the others.
+    relay: Option<Node>,
 }
 
 impl<'d> Attempts<'d> {
@@ -50,6 +52,7 @@ impl<'d> Attempts<'d> {
             ambiguous: false,
             forward: false,
             informant: None,
+            relay: directory.relay(),
         }
     }
 
@@ -67,7 +70,12 @@ impl<'d> Attempts<'d> {
             let left = self.deadline.saturating_duration_since(Instant::now());
             let time = if self.kind == Kind::Change { left } else { (left / 2).max(LEAST_TIME).min(left) };
             let error = match make(&node, routing, time).await {
-                Ok(done) => return Ok(done),
+                Ok(done) => {
+                    if routing == Routing::Forward {
+                        self.directory.remember_relay(node);
+                    }
+                    return Ok(done);
+                }
                 Err(error) => Error::of_call(error),
             };
             self.ambiguous |= self.kind != Kind::Read && error.is_ambiguous();
@@ -93,7 +101,7 @@ impl<'d> Attempts<'d> {
         } else {
             (self.directory.leader(), Routing::Redirect)
         };
-        (node.unwrap_or_else(|| self.directory.next()), routing)
+        (node.or_else(|| self.relay.take()).unwrap_or_else(|| self.directory.next()), routing)
     }
 
     /// Whether another attempt may help, and what was learnt for it.

@@ -34,6 +34,8 @@ struct Known {
     term: u64,
     /// The last leader that did not answer, and when that was.
     silent: Option<(Node, Instant)>,
+    /// The last node that has forwarded a call. In a partition, it may be the only one that reaches the leader.
+    relay: Option<Node>,
 }
 
 impl Directory {
@@ -44,7 +46,7 @@ impl Directory {
         Self {
             binding,
             chance,
-            known: Mutex::new(Known { configuration, leader: None, term: 0, silent: None }),
+            known: Mutex::new(Known { configuration, leader: None, term: 0, silent: None, relay: None }),
             next,
         }
     }
@@ -77,9 +79,19 @@ impl Directory {
         is_new && known.leader.is_some()
     }
 
-    /// Does not go to this node as the leader any more, until a hint says so again.
+    /// The last node that has forwarded a call, unless it has failed since.
+    pub(crate) fn relay(&self) -> Option<Node> {
+        self.known().relay.clone()
+    }
+
+    pub(crate) fn remember_relay(&self, node: Node) {
+        self.known().relay = Some(node);
+    }
+
+    /// Does not go to this node as the leader or the relay any more, until a hint or a success says so again.
     pub(crate) fn forget(&self, node: &Node) {
         let mut known = self.known();
+        known.relay.take_if(|relay| relay == node);
         if known.leader.as_ref() == Some(node) {
             known.silent = known.leader.take().map(|leader| (leader, Instant::now()));
         }

@@ -265,6 +265,35 @@ async fn writes_resume_although_the_old_leader_still_reaches_one_of_the_majority
     }
 }
 
+/// The leader keeps its quorum, but only one node reaches both it and the client.
+#[tokio::test(start_paused = true)]
+async fn a_client_stays_with_the_only_node_that_can_forward_its_calls() {
+    let cluster = Cluster::builder(5).start().await;
+    let leader = cluster.leader().await;
+    let others: Vec<_> = (1..=5).filter(|id| *id != leader).collect();
+    let [beside_leader, _bridge, first, second] = others[..] else { unreachable!() };
+    let client = cluster.client();
+    client.put("k", "before").await.unwrap();
+    for (far, near) in
+        [leader, beside_leader].into_iter().flat_map(|far| [0, first, second].map(|near| (far, near)))
+    {
+        cluster.links().set_one_way(far, near, Traffic::Drop);
+        cluster.links().set_one_way(near, far, Traffic::Drop);
+    }
+
+    let cut = Instant::now();
+    while client.put("k", "found").await.is_err() {
+        assert!(cut.elapsed() < 60 * SECOND, "no write for a minute");
+    }
+    let found = Instant::now();
+    while found.elapsed() < 20 * SECOND {
+        client.put("k", "after").await.unwrap();
+        sleep(200 * MS).await;
+    }
+    assert_eq!(cluster.leader().await, leader);
+    cluster.finish().await;
+}
+
 /// Such a leader still answers its clients, but only that it cannot serve them.
 #[tokio::test(start_paused = true)]
 async fn clients_leave_a_leader_that_is_cut_off_from_the_other_nodes() {
