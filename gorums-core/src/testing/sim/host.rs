@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 use tokio::task::JoinHandle;
 
 use super::stepper::Stepper;
-use super::trace::{EventKind, HostId};
+use super::trace::HostId;
 use super::world::{Command, HostState, Role, Status, World, derive_seed};
 use crate::configuration::{Configuration, ConfigurationBuilder};
 use crate::error::SystemError;
@@ -179,10 +179,7 @@ impl Host {
         }
         for (name, file) in self.with_state(|host| host.files.clone()) {
             if file.has_unsynced_changes() {
-                self.world
-                    .trace
-                    .lock()
-                    .push(EventKind::Fault(format!("{self} has not synced the file {name:?}")));
+                self.world.announce(format_args!("{self} has not synced the file {name:?}"));
             }
             file.crash();
         }
