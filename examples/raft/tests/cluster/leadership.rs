@@ -274,11 +274,13 @@ async fn a_client_stays_with_the_only_node_that_can_forward_its_calls() {
     let [beside_leader, _bridge, first, second] = others[..] else { unreachable!() };
     let client = cluster.client();
     client.put("k", "before").await.unwrap();
-    for (far, near) in
-        [leader, beside_leader].into_iter().flat_map(|far| [0, first, second].map(|near| (far, near)))
-    {
-        cluster.links().set_one_way(far, near, Traffic::Drop);
-        cluster.links().set_one_way(near, far, Traffic::Drop);
+    // In the links, this id stands for all clients.
+    let clients = 0;
+    for far in [leader, beside_leader] {
+        for near in [clients, first, second] {
+            cluster.links().set_one_way(far, near, Traffic::Drop);
+            cluster.links().set_one_way(near, far, Traffic::Drop);
+        }
     }
 
     let cut = Instant::now();

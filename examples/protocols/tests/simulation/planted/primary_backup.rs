@@ -15,7 +15,7 @@ use super::{load, save, workload};
 use crate::abd::Op;
 
 const NODES: u32 = 3;
-/// So many other nodes make a majority with the one that calls them.
+/// The number of replies that a node needs from the other nodes. With the node itself, they are a majority.
 const OTHERS_NEEDED: usize = NODES as usize / 2;
 /// The pause between two heartbeats. Several fit into `TIMEOUT`, so that a late one starts no view change.
 const HEARTBEAT: Duration = Duration::from_millis(100);
