@@ -182,7 +182,7 @@ impl Scheduler {
         let mut next = end_of_step(self.now, LONGEST_STEP);
         // This is slow to find out, and seldom changes.
         if self.now + LONGEST_STEP == next {
-            let has_workload = self.sim.world.state.lock().coverage.returned_under_faults.is_some();
+            let has_workload = self.sim.world.state.lock().coverage.has_workload();
             self.nodes_only_answer = has_workload && !self.sim.world.nodes_talk();
         }
         for host in self.hosts.iter_mut().flatten().filter(|host| !host.is_paused) {
