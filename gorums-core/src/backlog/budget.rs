@@ -42,7 +42,7 @@ const LONG_BACKLOG_DIVISOR: usize = 8;
 const REFILL_DIVISOR: u32 = 8;
 /// The shortest time for which a node stays marked as lagging, so that its state does not flap.
 const MIN_LAG_DURATION: Duration = Duration::from_millis(500);
-/// The budget is checked in multiples of this time. It is also the least time that calls wait before a node lags.
+/// The budget is checked in multiples of this time, and when it runs out. It is also the least time that calls wait before a node lags.
 pub(crate) const MIN_CHECK_DELAY: Duration = Duration::from_millis(20);
 
 /// The current state of a backlog. Sizes are in any one unit, such as bytes.
@@ -260,7 +260,7 @@ impl WaitBudget {
             Some(lag) => lag.is_caught_up(self.load).then_some(lag.since + MIN_LAG_DURATION),
             None if !self.load.has_blocked_calls => None,
             None if self.time_left().is_zero() => (!self.load.is_paid_by_patience).then_some(now),
-            None => Some(now + check_delay(self.time_left())),
+            None => Some(now + check_delay(self.time_left()).min(self.time_left())),
         }
     }
 
@@ -395,6 +395,23 @@ mod tests {
         model.backlog = LIMIT;
         let (calls, _) = model.run(200, 0);
         assert!(calls >= 179, "{calls}");
+    }
+
+    #[test]
+    fn a_hung_node_lags_as_soon_as_its_budget_is_spent() {
+        for round_trip in 0..20 {
+            let mut model = Model::new();
+            model.budget.set_round_trip(round_trip * MS);
+            model.backlog = LIMIT + 1;
+            model.update(Event::Other);
+            let blocked_at = model.now;
+            while let Some(due) = model.budget.next_check(model.now).filter(|_| !model.budget.is_lagging()) {
+                model.now = due;
+                model.update(Event::Other);
+                model.budget.try_begin_lag(due);
+            }
+            assert_eq!(model.now - blocked_at, (150 + 6 * round_trip) * MS);
+        }
     }
 
     #[test]
