@@ -114,11 +114,13 @@ impl Stage {
     }
 
     /// Chooses the nodes to ask first. Returns that selection, and when the other nodes are asked.
+    ///
+    /// It is not generic, so that a program does not compile these sorts again for each of its methods.
     pub(super) fn select_first_stage(
         self,
         ids: &[NodeId],
         ranks: &[Rank],
-        has_request: impl Fn(usize) -> bool,
+        has_request: &dyn Fn(usize) -> bool,
         (quorum, rule): (Option<Quorum>, WouldDecide<'_>),
     ) -> (Selection, Hedge) {
         let mut order: Order = (0..ids.len()).filter(|target| has_request(*target)).collect();

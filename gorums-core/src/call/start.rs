@@ -70,7 +70,7 @@ impl<Req, Resp> Description<Req, Resp> {
             let has_request = |index| requests.has_request_for(Target::at(index));
             let (selection, hedge) = self
                 .targets
-                .with_ids(|ids| stage.select_first_stage(ids, &ranks, has_request, (quorum, rule)));
+                .with_ids(|ids| stage.select_first_stage(ids, &ranks, &has_request, (quorum, rule)));
             let mut call = self.unregistered_call(Kind::Unary, Instant::now());
             self.register(&mut call.flight, Mode::Each, |entry| {
                 entry.hold_for_later_stage(

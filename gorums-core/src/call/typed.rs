@@ -86,7 +86,8 @@ impl<Resp> Call<Resp> {
 
     /// Takes an error for each node that had not answered when the call was closed for the reason `kind`.
     pub(super) fn take_unanswered_errors(&mut self, kind: &NodeErrorKind) -> Vec<(Target, NodeError)> {
-        self.flight.take_unanswered_errors(kind, |target| self.schedule.as_ref()?.last_fault(target).cloned())
+        self.flight
+            .take_unanswered_errors(kind, &|target| self.schedule.as_ref()?.last_fault(target).cloned())
     }
 
     /// Returns flow-control credit to a node once the caller has read its streamed reply. After an overrun error,

@@ -9,6 +9,7 @@ use crate::error::NodeErrorKind;
 use crate::link::calls::entry::{Entry, Mode};
 use crate::link::channel::quorum_queue_delay;
 use crate::link::ids::Target;
+use crate::link::node::roster::Roster;
 use crate::overload::admission::{CallEnding, Candidate, Ticket};
 
 impl Flight {
@@ -21,25 +22,14 @@ impl Flight {
         is_essential: bool,
         init_entry: impl FnOnce(&mut Entry),
     ) {
-        let Some(pool) = self.targets.iter().next().map(|node| node.channel().pool()) else { return };
         let (roster, now, deadline) = (self.targets.roster(), self.started, self.deadline());
-        let is_controlled = match self.kind {
-            Kind::Unary => pool.options().admission_control,
-            // The duration of these calls depends on their size or on the caller, so it cannot show overload.
-            Kind::Streaming | Kind::Upload | Kind::OneWay => false,
-        };
-        if let (true, Some(roster), Some(deadline)) = (is_controlled, &roster, deadline) {
-            // The quorum size is known only for rules that count replies. For other rules, assume that one node is
-            // enough.
-            let needed = if let Mode::Counted(tally) = &mode { tally.needed() } else { 1 };
-            let (method, channels) = (self.method, self.targets.iter().map(|node| &**node.channel()));
-            let reported_wait = quorum_queue_delay(channels, Some(method), needed);
-            let call = Candidate { method, now, deadline, reported_queue_delay: reported_wait, is_essential };
-            if self.admission_ticket.insert(roster.admit(&pool.admission_gates, &call)).is_refused() {
-                self.targets.iter().for_each(|node| node.counters().record_refusal());
-                return self.refuse(NodeErrorKind::Overloaded, Some(Ticket::refusal_delay(deadline - now)));
-            }
+        if let (Some(roster), Some(deadline)) = (&roster, deadline)
+            && !self.ask_admission(roster, &mode, deadline, is_essential)
+        {
+            self.targets.iter().for_each(|node| node.counters().record_refusal());
+            return self.refuse(NodeErrorKind::Overloaded, Some(Ticket::refusal_delay(deadline - now)));
         }
+        let Some(pool) = self.targets.iter().next().map(|node| node.channel().pool()) else { return };
         let registered = pool.pending().register(|entry| {
             entry.begin(roster, mode, now);
             entry.set_deadline(deadline);
@@ -53,6 +43,26 @@ impl Flight {
             Some(id) => self.phase = Phase::Running(id),
             None => self.refuse(NodeErrorKind::QueueFull, None),
         }
+    }
+
+    /// Returns whether admission control lets the call begin, and keeps its ticket.
+    #[inline]
+    fn ask_admission(&mut self, roster: &Roster, mode: &Mode, deadline: Instant, is_essential: bool) -> bool {
+        let Some(pool) = self.targets.iter().next().map(|node| node.channel().pool()) else { return true };
+        let is_controlled = match self.kind {
+            Kind::Unary => pool.options().admission_control,
+            // The duration of these calls depends on their size or on the caller, so it cannot show overload.
+            Kind::Streaming | Kind::Upload | Kind::OneWay => false,
+        };
+        if !is_controlled {
+            return true;
+        }
+        // The quorum size is known only for rules that count replies. For other rules, assume that one node is enough.
+        let needed = if let Mode::Counted(tally) = mode { tally.needed() } else { 1 };
+        let (method, channels) = (self.method, self.targets.iter().map(|node| &**node.channel()));
+        let reported_queue_delay = quorum_queue_delay(channels, Some(method), needed);
+        let call = Candidate { method, now: self.started, deadline, reported_queue_delay, is_essential };
+        !self.admission_ticket.insert(roster.admit(&pool.admission_gates, &call)).is_refused()
     }
 
     /// Fails the call at every node, after a pause if one is given.

@@ -251,7 +251,7 @@ impl Flight {
     pub(in crate::call) fn take_unanswered_errors(
         &mut self,
         kind: &NodeErrorKind,
-        last_fault: impl Fn(Target) -> Option<Fault>,
+        last_fault: &dyn Fn(Target) -> Option<Fault>,
     ) -> Vec<(Target, NodeError)> {
         let mut errors = self.take_errors_of_unasked_nodes();
         let Phase::Closed(summary) = &mut self.phase else { return errors };
