@@ -25,6 +25,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use common::monitor::Monitor;
+use futures_util::future::BoxFuture;
 use gorums::{ClusterId, NodeId, ServerBuilder};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::storage::RaftLogReader;
@@ -113,12 +114,30 @@ impl Node {
         connect: impl Fn(gorums::ConfigurationBuilder) -> gorums::ConfigurationBuilder + Send + Sync + 'static,
         application: impl Application,
     ) -> Result<Self, Error> {
+        Self::start_boxed(options, storage, Arc::new(connect), Arc::new(application)).await
+    }
+
+    /// Rust compiles a future in each crate that awaits it. The box keeps this one, and thus all of openraft, in this crate.
+    fn start_boxed(
+        options: Options,
+        storage: Storage,
+        connect: Connect,
+        application: Arc<dyn Application>,
+    ) -> BoxFuture<'static, Result<Self, Error>> {
+        Box::pin(Self::open_and_run(options, storage, connect, application))
+    }
+
+    async fn open_and_run(
+        options: Options,
+        storage: Storage,
+        connect: Connect,
+        application: Arc<dyn Application>,
+    ) -> Result<Self, Error> {
         let config = config(&options).validate().map_err(|error| Error::Invalid(error.to_string()))?;
         let storage = if options.has(Defect::UnsyncedLog) { storage.unsynced() } else { storage };
         let monitor = storage.monitor.clone();
-        let (mut log, machine) = storage
-            .open(options.id, Arc::new(application))
-            .map_err(|error| Error::Invalid(error.to_string()))?;
+        let (mut log, machine) =
+            storage.open(options.id, application).map_err(|error| Error::Invalid(error.to_string()))?;
         if let Some(entry) = log.lost_entry()? {
             return Err(Error::Invalid(rollback::explain(options.id, entry)));
         }
@@ -128,7 +147,6 @@ impl Node {
         let (summary, disks) = (log.summary()?, log.open_disks().await?);
         let (roster, requests) = mpsc::channel(1);
         let votes_from = Instant::now() + if is_new { Duration::ZERO } else { options.election_timeout };
-        let connect: Connect = Arc::new(connect);
         let peers = Arc::new(Peers::new(options.id, connect, options.heartbeat_interval, knowledge.clone()));
         let (observed, leadership) = watch::channel(Leadership::Following { leader: None, term: 0 });
         let network = network(peers.clone(), leadership.clone(), &options);
