@@ -112,7 +112,8 @@ impl World {
         [false, true].into_iter().map(move |is_mounted| Self::start(is_mounted, &options))
     }
 
-    fn start(is_mounted: bool, options: impl Fn(ServerBuilder) -> ServerBuilder) -> Self {
+    /// It is not generic, because each copy would compile all of tonic's server again.
+    fn start(is_mounted: bool, options: &dyn Fn(ServerBuilder) -> ServerBuilder) -> Self {
         eprintln!("mounted: {is_mounted}");
         let (network, desk) = (Network::new(), Desk::default());
         let builder = options(Server::builder().add_service(desk.clone()).plain_grpc(true));

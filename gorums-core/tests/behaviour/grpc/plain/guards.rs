@@ -16,7 +16,7 @@ async fn it_is_off_by_default() {
 
 #[tokio::test(start_paused = true)]
 async fn a_grpc_service_of_the_same_name_wins() {
-    let world = World::start(false, |server| server.health(&Health::new()));
+    let world = World::start(false, &|server| server.health(&Health::new()));
     assert_eq!(world.code("/grpc.health.v1.Health/Check", &[], order("x")).await, Code::NotFound);
     assert_eq!(world.code("/grpc.health.v1/Health.Check", &[], order("x")).await, Code::Unimplemented);
     assert!(world.take_log().is_empty());
