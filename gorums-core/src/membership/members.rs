@@ -198,7 +198,8 @@ impl Members {
         let addresses: BTreeSet<&str> = strangers.map(String::as_str).chain(replaced).collect();
         let is_due = view.epoch > 0 && !addresses.is_empty() && self.shared.probes_seeds.lock().try_begin();
         if is_due {
-            for found in probe(&nodes, addresses, deadline).await {
+            // Each failed call gets here, and few probe. The box keeps the future of the others small.
+            for found in Box::pin(probe(&nodes, addresses, deadline)).await {
                 // A view of another cluster changes nothing.
                 let _ = self.adopt(&found);
             }
