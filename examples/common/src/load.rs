@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::value_parser;
-use tokio::task::JoinSet;
+use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, interval_at, sleep_until};
 
 use crate::options::duration;
@@ -109,11 +109,12 @@ impl Load {
                     notice(&format!("{:>3.0} s  {:>8} calls/s", begun.elapsed().as_secs_f64(), now - last));
                     last = now;
                 }
-                Some(ended) = running.join_next() => match ended {
-                    Ok(more) => seen.add(more),
-                    Err(error) => notice(&format!("a caller has stopped: {error}")),
-                },
+                Some(ended) = running.join_next(), if due(started).is_none() => seen.add(ended),
                 () = sleep_until(begun + due(started).unwrap_or_default()), if due(started).is_some() => {
+                    // Waking this thread for each call that ends would take CPU time from the nodes that are measured.
+                    while let Some(ended) = running.try_join_next() {
+                        seen.add(ended);
+                    }
                     let now = begun.elapsed();
                     while let Some(after) = due(started).filter(|after| *after <= now) {
                         running.spawn(caller(started * 7_919, begun + after));
@@ -131,7 +132,12 @@ fn micros(since: Instant) -> u32 {
 }
 
 impl Seen {
-    fn add(&mut self, other: Self) {
+    /// Adds what a caller that has ended has seen.
+    fn add(&mut self, ended: Result<Self, JoinError>) {
+        let other = match ended {
+            Ok(other) => other,
+            Err(error) => return notice(&format!("a caller has stopped: {error}")),
+        };
         for (kind, times) in other.times {
             self.times.entry(kind).or_default().extend(times);
         }
