@@ -21,6 +21,8 @@ const ZSTD_LIMIT: usize = 4 * MIB;
 const QUEUE_OVERHEAD: usize = KIB;
 /// The requests of two-way calls that `send()` has started may take so many times the `queue_limit`.
 const QUEUES_FOR_SEND: usize = 16;
+/// Admission control refuses every call that it expects to wait for this share of its timeout.
+const HOPELESS_WAIT_SHARE: f64 = 0.9;
 
 pub fn judge(case: &Case<'_>, cases: &[Case<'_>], load: &Load<'_>, verdict: &mut Verdict) {
     let ended = case.called.ended.map_or(Duration::MAX, |ended| ended.time);
@@ -152,14 +154,15 @@ impl Causes<'_> {
             && self.earlier().any(|other| can_have_expired(other) || self.expires_in_queue(other))
     }
 
-    /// Whether `other` is under way now, and then waits in vain until its deadline for its turn at a node of this call.
+    /// Whether `other` is under way now, and then misses its deadline because it gets its turn at a node of this call too late.
     fn expires_in_queue(&self, other: &Case<'_>) -> bool {
         let Some(timeout) = other.call.timeout() else { return false };
         let deadline = other.started.time + timeout;
         let has_waited = other.called.ended.is_some_and(|ended| ended.time + SLACK >= deadline);
+        let too_late = other.started.time + timeout.mul_f64(HOPELESS_WAIT_SHARE);
         has_waited
             && other.called.nodes.keys().any(|&node| {
-                self.case.call.may_reach(node) && other.runs_at(node).all(|run| run.started.time >= deadline)
+                self.case.call.may_reach(node) && other.runs_at(node).all(|run| run.started.time >= too_late)
             })
     }
 }
