@@ -81,6 +81,8 @@ pub(super) struct Refusal {
     pub(super) error_kind: NodeErrorKind,
     /// Delays the error, so that callers which retry at once do not spin.
     pub(super) error_delay: Option<Pin<Box<Sleep>>>,
+    /// Whether every node has missed the call if it is ended as a success all the same, as by `detach`.
+    pub(super) counts_missed_on_success: bool,
 }
 
 /// The final state of each request of a call that has ended.

@@ -77,6 +77,7 @@ impl<Req, Resp> Description<Req, Resp> {
                     selection.first_and_later_stages().1.iter().copied().map(Target::at),
                 );
             });
+            call.flight.mark_refusal_as_staged();
             let scheduler = Scheduler::staged(selection, hedge, call.flight.started, call.flight.deadline());
             let attempts = Attempts::staged(scheduler, requests, &mut call.flight);
             call.schedule = Some(Box::new(Schedule::Attempts(attempts)));

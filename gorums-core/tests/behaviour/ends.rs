@@ -307,6 +307,26 @@ async fn a_node_misses_only_calls_that_succeed() {
     assert_eq!(node.stats().missed, 1);
 }
 
+/// A caller that detaches a call may have read no error, so only the counter can show that the write is lost.
+#[tokio::test(start_paused = true)]
+async fn a_call_that_is_refused_as_overloaded_and_then_detached_is_missed() {
+    let (mut cluster, _) = crate::common::faulty(crate::common::Transport::Memory, 1).await;
+    let configuration = cluster.configuration();
+    let node = configuration.node(1).unwrap();
+    let call = || configuration.quorum_call(&ECHO, text("sleep:5"));
+    // Five times what the node can handle.
+    for _ in 0..3_000 {
+        tokio::spawn(call().all());
+        tokio::time::sleep(SECOND / 1_000).await;
+    }
+    let before = node.stats();
+    let hurried = || call().timeout(SHORT);
+    hurried().staged(gorums_core::Stage::after(SECOND)).send().detach().await;
+    assert_eq!((node.stats().refused, node.stats().missed), (before.refused + 1, before.missed));
+    hurried().send().detach().await;
+    assert_eq!((node.stats().refused, node.stats().missed), (before.refused + 2, before.missed + 1));
+}
+
 /// A node has missed each call that succeeded without it, once, and nothing else.
 #[tokio::test(start_paused = true)]
 async fn a_node_that_is_down_misses_the_calls_that_succeed_without_it() {

@@ -74,7 +74,15 @@ impl Flight {
         self.phase = Phase::Refused(Box::new(Refusal {
             error_kind: kind,
             error_delay: error_delay.map(sleep).map(Box::pin),
+            counts_missed_on_success: self.kind.reaches_stragglers_after_success(),
         }));
+    }
+
+    /// Tells a refused call that it is staged, so that no node misses it. For any other call, its entry knows that.
+    pub(in crate::call) fn mark_refusal_as_staged(&mut self) {
+        if let Phase::Refused(refusal) = &mut self.phase {
+            refusal.counts_missed_on_success = false;
+        }
     }
 
     /// Reports the end of the call to admission control. `last_answer_at` is the time of its last reply. `is_complete` is

@@ -3,7 +3,7 @@
 //! | the request is | after success | otherwise |
 //! |---|---|---|
 //! | replied or skipped | nothing | nothing |
-//! | failed, undelivered, or held for a retry | counted as missed | nothing |
+//! | failed, undelivered, refused, or held for a retry | counted as missed | nothing |
 //! | queued | moves to the node's [ledger](crate::link::node::ledger), and is detached | withdrawn |
 //! | sent | moves to the ledger; the rest of an upload is detached | cancelled |
 //!
@@ -68,6 +68,11 @@ impl Flight {
                 let records = summary.records.clone();
                 progress_by_target(&records)
                     .for_each(|(target, progress)| self.count_if_missed(target, progress));
+            }
+            Phase::Refused(refusal) if refusal.counts_missed_on_success => {
+                refusal.counts_missed_on_success = false;
+                Target::all(self.node_count())
+                    .for_each(|target| self.count_if_missed(target, Progress::Undelivered));
             }
             Phase::Succeeded(_) | Phase::Closed(_) | Phase::Refused(_) | Phase::Finished => {}
         }
