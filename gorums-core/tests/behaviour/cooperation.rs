@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use futures_util::StreamExt;
+use futures_util::{FutureExt, StreamExt};
 use gorums_core::testing::Network;
 use gorums_core::{Configuration, Server};
 
@@ -42,6 +42,7 @@ async fn every_kind_of_call_that_fails_at_once_gives_way() {
             ("too few nodes", gives_way(async || call().threshold(2).await.is_err()).await),
             ("stream", gives_way(async || stream().successes().count().await == 0).await),
             ("correctable", gives_way(async || call().send().correctable(2).done().await.is_err()).await),
+            ("detached", gives_way(async || call().send().detach().map(|()| true).await).await),
             ("each", gives_way(async || each().majority().await.is_err()).await),
             ("each of too few", gives_way(async || each().threshold(2).await.is_err()).await),
         ];
