@@ -260,7 +260,7 @@ impl WaitBudget {
             Some(lag) => lag.is_caught_up(self.load).then_some(lag.since + MIN_LAG_DURATION),
             None if !self.load.has_blocked_calls => None,
             None if self.time_left().is_zero() => (!self.load.is_paid_by_patience).then_some(now),
-            None => Some(now + check_delay(self.time_left()).min(self.time_left())),
+            None => Some(now + check_delay(self.time_left())),
         }
     }
 
@@ -289,10 +289,10 @@ impl WaitBudget {
 }
 
 /// When to check a budget of which `time_left` is being spent: after half of it, so that a pause of this process can be
-/// [noticed](without_own_pause) before it has used up the rest.
+/// [noticed](without_own_pause) before it has used up the rest. Never later than the budget runs out.
 pub(crate) fn check_delay(time_left: Duration) -> Duration {
     let steps = (time_left / 2).as_millis() / MIN_CHECK_DELAY.as_millis();
-    MIN_CHECK_DELAY * u32::try_from(steps).unwrap_or(u32::MAX).max(1)
+    (MIN_CHECK_DELAY * u32::try_from(steps).unwrap_or(u32::MAX).max(1)).min(time_left)
 }
 
 /// The part of the time since the last update for which a node has blocked calls. If that update is later than its check was
@@ -411,6 +411,18 @@ mod tests {
                 model.budget.try_begin_lag(due);
             }
             assert_eq!(model.now - blocked_at, (150 + 6 * round_trip) * MS);
+        }
+    }
+
+    /// The patience of uploads is checked with the same delays.
+    #[test]
+    fn checks_end_exactly_when_the_time_is_up() {
+        for total in [1, 19, 21, 150, 1_999] {
+            let mut waited = Duration::ZERO;
+            while let Some(left) = (total * MS).checked_sub(waited).filter(|left| !left.is_zero()) {
+                waited += check_delay(left);
+            }
+            assert_eq!(waited, total * MS);
         }
     }
 
