@@ -24,7 +24,6 @@ use crate::link::calls::handling;
 use crate::link::ids::{Place, Target};
 use crate::link::node::Node;
 use crate::link::node::members::Targets;
-use crate::link::pool::Pool;
 use crate::link::queue::Awaits;
 use crate::observe::CallOutcome;
 use crate::overload::admission::Ticket;
@@ -81,8 +80,8 @@ pub(super) struct Refusal {
     pub(super) error_kind: NodeErrorKind,
     /// Delays the error, so that callers which retry at once do not spin.
     pub(super) error_delay: Option<Pin<Box<Sleep>>>,
-    /// Whether every node has missed the call if it is ended as a success all the same, as by `detach`.
-    pub(super) counts_missed_on_success: bool,
+    /// The nodes that have missed the call if it is ended as a success all the same, as by `detach`.
+    pub(super) missed_on_success: Vec<Target>,
 }
 
 /// The final state of each request of a call that has ended.
@@ -146,11 +145,6 @@ impl Flight {
     }
 
     #[inline]
-    fn pool(&self) -> Option<&Arc<Pool>> {
-        self.targets.iter().next().map(|node| node.channel().pool())
-    }
-
-    #[inline]
     pub(crate) fn node_count(&self) -> usize {
         self.targets.len()
     }
@@ -207,7 +201,7 @@ impl Flight {
 
     /// Runs `change` on the entry of the call; `None` if it has none.
     pub(crate) fn with_entry<T>(&self, change: impl FnOnce(&mut Entry) -> T) -> Option<T> {
-        self.pool()?.pending().with_entry(self.id()?, change)
+        self.targets.pool()?.pending().with_entry(self.id()?, change)
     }
 
     /// Whether any request of this call is still held back, queued, or waiting for its reply.
@@ -218,7 +212,7 @@ impl Flight {
     /// Takes the next reply, or registers `waker` for it.
     #[inline(always)]
     pub(super) fn poll_reply(&mut self, waker: &Waker) -> ReplyPoll {
-        let (Some(id), Some(pool)) = (self.id(), self.pool()) else {
+        let (Some(id), Some(pool)) = (self.id(), self.targets.pool()) else {
             return self.poll_reply_without_entry(waker);
         };
         match pool.pending().poll_reply(id, waker) {

@@ -8,7 +8,7 @@ use std::task::{Context, Poll, ready};
 
 use futures_util::Stream;
 use futures_util::stream::{FusedStream, StreamExt};
-use tokio::task::coop::{consume_budget, poll_proceed};
+use tokio::task::coop::poll_proceed;
 
 use crate::call::correctable::Correctable;
 use crate::call::decision::{NodeResult, Results};
@@ -129,7 +129,7 @@ impl<Resp> Replies<Resp> {
     pub async fn detach(mut self) {
         poll_fn(|cx| self.call.flight.poll_succeed(cx)).await;
         // A call that reaches no node fills no queue. Without this, a caller that repeats it would starve the other tasks.
-        consume_budget().await;
+        poll_fn(|cx| self.poll_yield_once(cx)).await;
     }
 
     /// Only the successful replies, in order of arrival.

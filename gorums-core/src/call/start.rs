@@ -77,7 +77,6 @@ impl<Req, Resp> Description<Req, Resp> {
                     selection.first_and_later_stages().1.iter().copied().map(Target::at),
                 );
             });
-            call.flight.mark_refusal_as_staged();
             let scheduler = Scheduler::staged(selection, hedge, call.flight.started, call.flight.deadline());
             let attempts = Attempts::staged(scheduler, requests, &mut call.flight);
             call.schedule = Some(Box::new(Schedule::Attempts(attempts)));
@@ -139,6 +138,8 @@ impl<Req, Resp> Description<Req, Resp> {
             };
             flight.queue_places = self.offer(id, kind.awaits(), timing, recipients, on_refusal);
             flight.unasked_targets = omitted;
+        } else {
+            flight.set_recipients_of_refused(&|target| !is_skipped(overrides, target.index()));
         }
         call
     }
@@ -156,7 +157,7 @@ impl<Req, Resp> Description<Req, Resp> {
             return lagging;
         }
         for (index, node) in self.targets.iter().enumerate() {
-            if overrides.get(index).is_some_and(|node_override| node_override.skipped) {
+            if is_skipped(overrides, index) {
                 continue;
             }
             if node.channel().is_lagging() {
@@ -265,6 +266,12 @@ impl<Req, Resp> Description<Req, Resp> {
         }
         places
     }
+}
+
+/// Whether an interceptor has decided that the node at `index` gets no request.
+#[inline]
+fn is_skipped<Req>(overrides: &[Override<Req>], index: usize) -> bool {
+    overrides.get(index).is_some_and(|node_override| node_override.skipped)
 }
 
 /// The nodes to which a request is offered.

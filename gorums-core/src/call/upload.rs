@@ -225,6 +225,8 @@ impl<Resp> UnstartedUpload<Resp> {
                 requests.offer(&mut call.flight, target, now);
             }
             call.schedule = Some(Box::new(Schedule::Upload(Feed::new(chunks, patience, now))));
+        } else {
+            call.flight.set_recipients_of_refused(&|target| requests.has_request_for(target));
         }
         Replies::new(call)
     }

@@ -323,8 +323,10 @@ async fn a_call_that_is_refused_as_overloaded_and_then_detached_is_missed() {
     let hurried = || call().timeout(SHORT);
     hurried().staged(gorums_core::Stage::after(SECOND)).send().detach().await;
     assert_eq!((node.stats().refused, node.stats().missed), (before.refused + 1, before.missed));
+    hurried().map_request(|_, _| None).send().detach().await;
+    assert_eq!((node.stats().refused, node.stats().missed), (before.refused + 2, before.missed), "skipped");
     hurried().send().detach().await;
-    assert_eq!((node.stats().refused, node.stats().missed), (before.refused + 2, before.missed + 1));
+    assert_eq!((node.stats().refused, node.stats().missed), (before.refused + 3, before.missed + 1));
 }
 
 /// A node has missed each call that succeeded without it, once, and nothing else.

@@ -9,7 +9,7 @@ use crate::error::NodeErrorKind;
 use crate::link::calls::entry::{Entry, Mode};
 use crate::link::channel::quorum_queue_delay;
 use crate::link::ids::Target;
-use crate::link::node::roster::Roster;
+use crate::link::pool::Pool;
 use crate::overload::admission::{CallEnding, Candidate, Ticket};
 
 impl Flight {
@@ -23,13 +23,16 @@ impl Flight {
         init_entry: impl FnOnce(&mut Entry),
     ) {
         let (roster, now, deadline) = (self.targets.roster(), self.started, self.deadline());
+        let Some(pool) = self.targets.pool() else { return };
         if let (Some(roster), Some(deadline)) = (&roster, deadline)
-            && !self.ask_admission(roster, &mode, deadline, is_essential)
+            && self.is_subject_to_admission(pool)
         {
-            self.targets.iter().for_each(|node| node.counters().record_refusal());
-            return self.refuse(NodeErrorKind::Overloaded, Some(Ticket::refusal_delay(deadline - now)));
+            let ticket = roster.admit(&pool.admission_gates, &self.candidate(&mode, deadline, is_essential));
+            if self.admission_ticket.insert(ticket).is_refused() {
+                self.targets.iter().for_each(|node| node.counters().record_refusal());
+                return self.refuse(NodeErrorKind::Overloaded, Some(Ticket::refusal_delay(deadline - now)));
+            }
         }
-        let Some(pool) = self.targets.iter().next().map(|node| node.channel().pool()) else { return };
         let registered = pool.pending().register(|entry| {
             entry.begin(roster, mode, now);
             entry.set_deadline(deadline);
@@ -45,24 +48,23 @@ impl Flight {
         }
     }
 
-    /// Returns whether admission control lets the call begin, and keeps its ticket.
     #[inline]
-    fn ask_admission(&mut self, roster: &Roster, mode: &Mode, deadline: Instant, is_essential: bool) -> bool {
-        let Some(pool) = self.targets.iter().next().map(|node| node.channel().pool()) else { return true };
-        let is_controlled = match self.kind {
+    fn is_subject_to_admission(&self, pool: &Pool) -> bool {
+        match self.kind {
             Kind::Unary => pool.options().admission_control,
             // The duration of these calls depends on their size or on the caller, so it cannot show overload.
             Kind::Streaming | Kind::Upload | Kind::OneWay => false,
-        };
-        if !is_controlled {
-            return true;
         }
+    }
+
+    /// Describes the call to admission control.
+    #[inline]
+    fn candidate(&self, mode: &Mode, deadline: Instant, is_essential: bool) -> Candidate {
         // The quorum size is known only for rules that count replies. For other rules, assume that one node is enough.
         let needed = if let Mode::Counted(tally) = mode { tally.needed() } else { 1 };
         let (method, channels) = (self.method, self.targets.iter().map(|node| &**node.channel()));
         let reported_queue_delay = quorum_queue_delay(channels, Some(method), needed);
-        let call = Candidate { method, now: self.started, deadline, reported_queue_delay, is_essential };
-        !self.admission_ticket.insert(roster.admit(&pool.admission_gates, &call)).is_refused()
+        Candidate { method, now: self.started, deadline, reported_queue_delay, is_essential }
     }
 
     /// Fails the call at every node, after a pause if one is given.
@@ -74,14 +76,18 @@ impl Flight {
         self.phase = Phase::Refused(Box::new(Refusal {
             error_kind: kind,
             error_delay: error_delay.map(sleep).map(Box::pin),
-            counts_missed_on_success: self.kind.reaches_stragglers_after_success(),
+            missed_on_success: Vec::new(),
         }));
     }
 
-    /// Tells a refused call that it is staged, so that no node misses it. For any other call, its entry knows that.
-    pub(in crate::call) fn mark_refusal_as_staged(&mut self) {
-        if let Phase::Refused(refusal) = &mut self.phase {
-            refusal.counts_missed_on_success = false;
+    /// Tells a refused call which of its nodes would have got the request. They have missed it if the call is detached.
+    #[cold]
+    pub(in crate::call) fn set_recipients_of_refused(&mut self, is_recipient: &dyn Fn(Target) -> bool) {
+        if let Phase::Refused(refusal) = &mut self.phase
+            && self.kind.reaches_stragglers_after_success()
+        {
+            refusal.missed_on_success =
+                Target::all(self.targets.len()).filter(|target| is_recipient(*target)).collect();
         }
     }
 

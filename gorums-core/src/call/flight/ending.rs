@@ -69,12 +69,12 @@ impl Flight {
                 progress_by_target(&records)
                     .for_each(|(target, progress)| self.count_if_missed(target, progress));
             }
-            Phase::Refused(refusal) if refusal.counts_missed_on_success => {
-                refusal.counts_missed_on_success = false;
-                Target::all(self.node_count())
-                    .for_each(|target| self.count_if_missed(target, Progress::Undelivered));
+            Phase::Refused(refusal) => {
+                for target in std::mem::take(&mut refusal.missed_on_success) {
+                    self.count_if_missed(target, Progress::Undelivered);
+                }
             }
-            Phase::Succeeded(_) | Phase::Closed(_) | Phase::Refused(_) | Phase::Finished => {}
+            Phase::Succeeded(_) | Phase::Closed(_) | Phase::Finished => {}
         }
     }
 
@@ -139,7 +139,7 @@ impl Flight {
                 Some((Records::from_slice(entry.records()), entry.is_staged(), entry.is_mailbox_overrun())),
             )
         };
-        let removed = self.pool().and_then(|pool| pool.pending().end(id, summarize));
+        let removed = self.targets.pool().and_then(|pool| pool.pending().end(id, summarize));
         debug_assert!(removed.is_some(), "only its flight removes the entry of a call");
         self.phase = Phase::Finished;
         let Some((answered, unsettled)) = removed else { return };

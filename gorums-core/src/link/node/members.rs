@@ -136,6 +136,12 @@ impl Targets {
         }
     }
 
+    /// The pool that all of the nodes belong to; `None` if there is no node.
+    #[inline]
+    pub(crate) fn pool(&self) -> Option<&Arc<Pool>> {
+        self.nodes().first().map(|node| node.channel().pool())
+    }
+
     /// Whether one of the nodes is this process itself.
     pub(crate) fn has_local_node(&self) -> bool {
         self.iter().any(|node| node.channel().is_local())
