@@ -31,7 +31,7 @@ const ROUND: Duration = Duration::from_millis(50);
 #[derive(Parser)]
 struct Args {
     /// How often each server is measured under each load. The table shows medians.
-    #[arg(long, default_value_t = 41, value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(long, default_value_t = 101, value_parser = clap::value_parser!(u16).range(1..))]
     rounds: u16,
 }
 

@@ -44,7 +44,7 @@ pub(super) struct Accounts {
 struct Account {
     /// The streams that were not revoked, by their numbers.
     streams: BTreeMap<u64, Stream>,
-    /// How many of these streams each accepted connection has.
+    /// How many of these streams each accepted connection has. Empty unless connections are limited.
     connections: BTreeMap<ConnectionId, usize>,
     /// The bytes of memory that the peer's streams and running handlers hold.
     memory_bytes: usize,
@@ -102,6 +102,7 @@ impl Accounts {
     ) -> Result<(StreamId, Revocation), Status> {
         self.check_peer_allowed(peer, now)?;
         self.prune_if_doubled(now);
+        let connection = connection.filter(|_| self.limits.per_peer.connections.is_some());
         if let Some((limit, connection)) = self.limits.per_peer.connections.zip(connection)
             && let Some(Account { connections, .. }) = self.peers.get(&peer).map(Box::as_ref)
             && connections.len() >= limit
