@@ -199,7 +199,7 @@ pub(crate) fn announces(headers: &HeaderMap, feature: &str) -> bool {
 }
 
 /// Whether a header with items that are separated by commas has this item.
-pub(crate) fn lists(headers: &HeaderMap, name: &str, item: &str) -> bool {
+pub(crate) fn lists(headers: &HeaderMap, name: impl http::header::AsHeaderName, item: &str) -> bool {
     let lists = headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
     lists.flat_map(|list| list.split(',')).any(|listed| listed.trim() == item)
 }

@@ -19,26 +19,32 @@ const MAX_HEADER_LIST_SIZE: u16 = 6;
 /// No more settings than these are read.
 const MAX_LEN: usize = 16 * SETTING.len();
 
-/// The other end of a connection. All answers are false before its first frame.
+/// The other end of a connection. All answers are false before its first frame, and always for the default.
 #[derive(Clone, Default)]
-pub(crate) struct Hop(Arc<OnceLock<Vec<u8>>>);
+pub(crate) struct Hop(Option<Arc<OnceLock<Vec<u8>>>>);
 
 impl Hop {
     /// Reads along on a byte stream whose first frame follows a preface of this length.
     pub(super) fn of(io: BoxedIo, preface: usize) -> (Self, BoxedIo) {
-        let hop = Self::default();
-        (hop.clone(), Box::new(Reader { io, hop: Some(hop), preface, read: Vec::new() }))
+        let settings = Some(Arc::default());
+        (Self(settings.clone()), Box::new(Reader { io, settings, preface, read: Vec::new() }))
+    }
+
+    fn settings(&self) -> Option<&Vec<u8>> {
+        self.0.as_ref()?.get()
     }
 
     fn setting(&self, id: u16) -> Option<u32> {
-        let found =
-            self.0.get()?.chunks_exact(SETTING.len()).rfind(|setting| setting.starts_with(&id.to_be_bytes()));
+        let found = self
+            .settings()?
+            .chunks_exact(SETTING.len())
+            .rfind(|setting| setting.starts_with(&id.to_be_bytes()));
         Some(u32::from_be_bytes(*found?.last_chunk()?))
     }
 
     /// Whether it is a Rust node itself: no proxy offers lean frames.
     pub(crate) fn is_rust_node(&self) -> bool {
-        self.0.get().is_some_and(|settings| settings.starts_with(&SETTING))
+        self.settings().is_some_and(|settings| settings.starts_with(&SETTING))
     }
 
     /// Whether it is a Go node itself: grpc-go states the default frame size, and unlike proxies, it does not limit streams.
@@ -58,8 +64,8 @@ impl Hop {
 
 struct Reader {
     io: BoxedIo,
-    /// Absent once the settings are known.
-    hop: Option<Hop>,
+    /// Where the settings go. Absent once they are known.
+    settings: Option<Arc<OnceLock<Vec<u8>>>>,
     preface: usize,
     read: Vec<u8>,
 }
@@ -73,9 +79,9 @@ impl Reader {
         let frame = self.read.get(self.preface..).unwrap_or_default();
         if let Some(settings) =
             Head::parse(frame).and_then(|head| frame.get(HEAD..HEAD + head.len.min(MAX_LEN)))
-            && let Some(hop) = self.hop.take()
+            && let Some(known) = self.settings.take()
         {
-            hop.0.get_or_init(|| settings.to_vec());
+            known.get_or_init(|| settings.to_vec());
         }
         Poll::Ready(Ok(()))
     }
@@ -87,7 +93,7 @@ impl AsyncRead for Reader {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.hop.is_some() {
+        if self.settings.is_some() {
             self.poll_read_along(cx, buf)
         } else {
             Pin::new(&mut self.io).poll_read(cx, buf)

@@ -21,7 +21,7 @@ use crate::server::accept::opening;
 use crate::server::accept::stream::NodeStream;
 #[cfg(feature = "grpc")]
 use crate::server::grpc;
-use crate::server::peers::origin::Origin;
+use crate::server::peers::origin::{Origin, OwnConnection};
 use crate::server::peers::refusal;
 use crate::server::tasks::Counted;
 use crate::server::{Incoming, Serving};
@@ -67,10 +67,11 @@ pub(crate) async fn serve(server: Arc<Serving>, incoming: Incoming, id: Connecti
 async fn run(
     server: &Arc<Serving>,
     mut connection: Box<ServerConnection>,
-    origin: Origin,
+    mut origin: Origin,
 ) -> Result<(), TransportError> {
+    let own: Arc<OwnConnection> = origin.own.insert(Arc::default()).clone();
     let mut unwelcome = pin!(async {
-        origin.unwelcome.cancelled().await;
+        own.unwelcome.cancelled().await;
         sleep(HANG_UP_DELAY).await;
     });
     let streams = TaskTracker::new();

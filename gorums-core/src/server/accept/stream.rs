@@ -70,8 +70,8 @@ impl NodeStream {
         let caller = main.unwrap_or_else(|| Caller { claim, node: registration.node().cloned() });
         // Before the response, after which the client may open further streams.
         fence.set_caller(caller.clone());
-        if origin.hop.is_rust_node() {
-            let _ = origin.first.set(caller.clone());
+        if let Some(first) = origin.first_caller() {
+            let _ = first.set(caller.clone());
         }
         let (load, _) = server.services.overloads().report(Instant::now());
         let duplex = respond(opening::accepted(&headers, &origin.hop, server.registry.identity(), &load))?;

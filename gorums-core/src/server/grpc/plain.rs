@@ -20,6 +20,7 @@ use futures_util::future::OptionFuture;
 use http::header::CONTENT_TYPE;
 use http::request::Parts;
 use http::{HeaderMap, Response};
+use smallvec::SmallVec;
 use tokio::time::Instant;
 use tonic::Status;
 use tonic::body::Body;
@@ -44,6 +45,9 @@ use crate::server::peers::origin::Origin;
 use crate::server::peers::refusal::Admitted;
 use crate::server::{ServerBuilder, Serving};
 use crate::wire;
+
+/// Most names of methods are shorter, and are then looked up without an allocation.
+const INLINE_NAME_BYTES: usize = 64;
 
 impl ServerBuilder {
     /// Sets whether ordinary gRPC clients can call the gorums services of this server; they cannot by default.
@@ -182,10 +186,8 @@ async fn offered_methods(server: &Serving) -> Result<Arc<Methods>, Status> {
 }
 
 fn find<'a>(methods: &'a Methods, path: &str) -> Result<&'a Handler, Status> {
-    let handler = (path.strip_prefix('/').and_then(|path| path.split_once('/')))
-        // A method must have only one path, because hooks and proxies grant access by paths.
-        .filter(|(_, method)| !method.contains('.'))
-        .and_then(|(service, method)| methods.get(&[service, method].join(".")))
+    let handler = method_name(path)
+        .and_then(|name| methods.get(str::from_utf8(&name).ok()?))
         .filter(|handler| !handler.name().as_bytes().starts_with(wire::CONTROL));
     match handler {
         Some(handler) if handler.is_protobuf => Ok(handler),
@@ -194,6 +196,18 @@ fn find<'a>(methods: &'a Methods, path: &str) -> Result<&'a Handler, Status> {
         ))),
         None => Err(Status::unimplemented(format!("this server has no method {path}"))),
     }
+}
+
+/// Turns the path `/storage.Storage/Read` into the name `storage.Storage.Read`.
+fn method_name(path: &str) -> Option<SmallVec<[u8; INLINE_NAME_BYTES]>> {
+    let mut name = SmallVec::from_slice(path.strip_prefix('/')?.as_bytes());
+    let slash = name.iter().position(|byte| *byte == b'/')?;
+    // A method must have only one path, because hooks and proxies grant access by paths.
+    if name[slash..].contains(&b'.') {
+        return None;
+    }
+    name[slash] = b'.';
+    Some(name)
 }
 
 fn check_headers(headers: &HeaderMap, max_metadata_size: usize) -> Result<(), Status> {

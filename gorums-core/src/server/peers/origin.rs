@@ -22,20 +22,32 @@ pub(crate) struct Origin {
     pub(crate) is_pinned: bool,
     /// Absent if the host of a mounted server does not tell its connections apart.
     pub(crate) connection: Option<ConnectionId>,
-    /// Cancelled to close the connection.
-    pub(crate) unwelcome: CancellationToken,
+    /// Absent if the connection belongs to the host of a mounted server.
+    pub(crate) own: Option<Arc<OwnConnection>>,
     pub(crate) hop: Hop,
-    /// Who opened the first stream, if no proxy is in between. Older clients do not name their main stream.
-    pub(crate) first: Arc<SetOnce<Caller>>,
     /// What the layers of a host have added to the request.
     #[cfg(feature = "mount")]
     pub(crate) extensions: http::Extensions,
 }
 
+/// What the streams share on a connection that the server has accepted itself.
+#[derive(Default)]
+pub(crate) struct OwnConnection {
+    /// Cancelled to close the connection.
+    pub(crate) unwelcome: CancellationToken,
+    /// Who opened the first stream. Older clients do not name their main stream.
+    first_caller: SetOnce<Caller>,
+}
+
 impl Origin {
+    /// Who opened the first stream of the connection; `None` if a proxy may have put other clients on it.
+    pub(crate) fn first_caller(&self) -> Option<&SetOnce<Caller>> {
+        self.own.as_ref().filter(|_| self.hop.is_rust_node()).map(|own| &own.first_caller)
+    }
+
     /// The token that closes the connection; `None` if a proxy may have put other clients on it.
     pub(crate) fn closer(&self) -> Option<&CancellationToken> {
-        (self.is_pinned || self.hop.is_rust_node()).then_some(&self.unwelcome)
+        self.own.as_ref().filter(|_| self.is_pinned || self.hop.is_rust_node()).map(|own| &own.unwelcome)
     }
 
     /// Closes the connection of a client that was shut out, unless others may share it.

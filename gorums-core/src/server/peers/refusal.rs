@@ -104,12 +104,12 @@ async fn main_stream(
     headers: &HeaderMap,
     origin: &Origin,
 ) -> Result<Option<Caller>, Status> {
-    let main = match headers.get(wire::MAIN_STREAM) {
-        Some(name) => name.to_str().ok().and_then(|name| server.fences.caller(name)),
-        None if headers.contains_key(wire::ORDER_KEY) && origin.hop.is_rust_node() && !origin.is_pinned => {
-            timeout(server.options.handshake_timeout, origin.first.wait()).await.ok().cloned()
+    let main = match (headers.get(wire::MAIN_STREAM), origin.first_caller()) {
+        (Some(name), _) => name.to_str().ok().and_then(|name| server.fences.caller(name)),
+        (None, Some(first)) if headers.contains_key(wire::ORDER_KEY) && !origin.is_pinned => {
+            timeout(server.options.handshake_timeout, first.wait()).await.ok().cloned()
         }
-        None => return Ok(None),
+        (None, _) => return Ok(None),
     };
     let lacks =
         "this server does not have the client's main stream; does one address lead to several servers?";

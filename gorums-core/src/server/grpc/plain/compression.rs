@@ -1,7 +1,7 @@
 //! The compression of gRPC messages: gzip with the feature `gzip`, and otherwise none.
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue};
+use http::{HeaderMap, HeaderName, HeaderValue};
 use tonic::Status;
 
 use crate::transport::lists;
@@ -14,7 +14,9 @@ pub(super) const ACCEPTED: &str = if cfg!(feature = "gzip") { "gzip,identity" } 
 
 /// Whether replies to a request with these headers may be compressed.
 pub(super) fn can_compress(headers: &HeaderMap) -> bool {
-    cfg!(feature = "gzip") && lists(headers, ACCEPT_ENCODING, GZIP)
+    // A name that is given as text would be parsed for each call.
+    static NAME: HeaderName = HeaderName::from_static(ACCEPT_ENCODING);
+    cfg!(feature = "gzip") && lists(headers, &NAME, GZIP)
 }
 
 /// Compresses a reply; `None` if it has to be sent as it is.
