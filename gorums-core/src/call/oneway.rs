@@ -97,9 +97,6 @@ impl<Req> Description<Req, ()> {
             return self.check_quorum_queued(quorum, offered);
         };
         let (needed, tally) = (quorum.needed(self.node_count()), Tally::new(quorum, self.node_count()));
-        if let Some(node) = self.targets.iter().next() {
-            node.channel().pool().record_awaited_one_way_method(self.method.name());
-        }
         let mut replies = Replies::new(self.start(Kind::OneWay, Mode::Handover(tally), &overrides));
         drop((self, overrides));
         let (mut handed_over, mut errors) = (0, Vec::new());

@@ -2,7 +2,6 @@
 
 mod clock;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -21,7 +20,6 @@ use crate::link::queue::spares::SpareBuffers;
 use crate::observe::Propagator;
 use crate::overload::admission::Gates;
 use crate::peer::access::Access;
-use crate::sync::Mutex;
 use crate::transport::{ClientSecurity, TransportOptions};
 
 /// The settings that all nodes of a pool share, including the defaults for calls.
@@ -82,8 +80,6 @@ pub(crate) struct Pool {
     options: PoolOptions,
     pub(crate) admission_gates: Gates,
     next_ordinal: AtomicU32,
-    /// The one-way methods whose calls have had entries in the table of calls. Their ids look like those of other calls.
-    awaited_one_way_methods: Mutex<BTreeSet<&'static str>>,
     tasks: TaskTracker,
     /// The id of the Tokio runtime on which the pool's [clock] task runs; 0 if the task is not running.
     clock_runtime_id: AtomicU64,
@@ -112,7 +108,6 @@ impl Pool {
             options,
             admission_gates: Gates::default(),
             next_ordinal: AtomicU32::new(0),
-            awaited_one_way_methods: Mutex::default(),
             tasks: TaskTracker::new(),
             clock_runtime_id: AtomicU64::new(0),
             spare_buffers: SpareBuffers::default(),
@@ -125,14 +120,6 @@ impl Pool {
     #[cfg(any(test, feature = "bench"))]
     pub(crate) fn for_tests() -> Arc<Self> {
         Self::new(Initiator::Client, PoolOptions::default())
-    }
-
-    pub(crate) fn record_awaited_one_way_method(&self, method: &'static str) {
-        self.awaited_one_way_methods.lock().insert(method);
-    }
-
-    pub(crate) fn is_awaited_one_way_method(&self, method: &str) -> bool {
-        self.awaited_one_way_methods.lock().contains(method)
     }
 
     /// Whether this pool belongs to a server, so that its nodes are clients that have dialled this process.

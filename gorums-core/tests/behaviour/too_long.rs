@@ -35,6 +35,31 @@ async fn a_request_that_the_node_does_not_take() {
     cluster.finish().await;
 }
 
+/// G5: such a refusal names no method, and by the time it arrives, the caller may have made many other calls.
+#[tokio::test(start_paused = true)]
+async fn a_late_refusal_counts_as_missed_only_for_a_one_way_message() {
+    let server = |_| Server::builder().max_message_size(KIB).add_service(Test::new(1));
+    let mut cluster = Cluster::in_memory(2, server).await;
+    let configuration = cluster.configuration();
+    let [slow, other] = [1, 2].map(|id| configuration.node(id).unwrap());
+    let long = || text(&"x".repeat(2 * KIB));
+    configuration.multicast(&NOTE, text("x")).await.unwrap();
+    for is_one_way in [false, true] {
+        cluster.faults(1).set(Direction::ToClient, Traffic::StopReading);
+        if is_one_way {
+            slow.unicast(&NOTE, long()).await.unwrap();
+        } else {
+            slow.rpc(&ECHO, long()).timeout(Duration::from_millis(100)).await.unwrap_err();
+        }
+        for _ in 0..100 {
+            other.rpc(&ECHO, text("x")).await.unwrap();
+        }
+        cluster.faults(1).set(Direction::ToClient, Traffic::Forward);
+        slow.rpc(&ECHO, text("after the refusal")).await.unwrap();
+        assert_eq!(slow.stats().missed, u64::from(is_one_way));
+    }
+}
+
 /// Replies with a text of the length that it is asked for.
 struct Long;
 

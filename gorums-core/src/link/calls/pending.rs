@@ -3,6 +3,7 @@
 //! Ids are slots with a generation: `generation << 20 | slot`. A slot may be reused at once, and a reply that
 //! comes late meets a newer generation and finds nothing, so no entry outlives its call (I1, G4). The first slots
 //! lie in segments that are never freed, each behind a lock of its own that is held for a few statements. The others lie in [`pages`].
+//! The id also tells [whether its call was one-way](PendingTable::is_one_way), however late an answer comes.
 //! Lock order: one slot, or the free slots, never both.
 
 mod free;
@@ -33,6 +34,8 @@ const SLOT_BITS: u32 = 20;
 const MAX_SLOTS: u32 = (1 << SLOT_BITS) - 1;
 /// A reserved slot number for the ids of one-way messages that have no entry in the table.
 const NO_SLOT: u64 = MAX_SLOTS as u64;
+/// The highest bit of a generation. It is set while the slot has a one-way call.
+const ONE_WAY: u64 = 1 << (u64::BITS - 2 - SLOT_BITS);
 /// The number of slots in a segment. Loom models use a single slot, so that they have fewer states to
 /// explore.
 const SEGMENT_SLOTS: u32 = if cfg!(gorums_model) { 1 } else { 64 };
@@ -69,9 +72,6 @@ struct Slot {
     entry: Entry,
     /// When the previous call in this slot started. It is kept to measure the latency of that call's late replies.
     previous_call_start: Option<StartTimes>,
-    /// A bit mask of which earlier calls in this slot were one-way, so that a late refusal can be counted as a miss.
-    /// Bit 0 is the previous call; the highest bit covers all calls too old for a bit of their own.
-    one_way_history_bits: u64,
 }
 
 /// An answer that no call has accepted: its call has ended, or was never made.
@@ -80,23 +80,6 @@ pub(crate) struct LateAnswer {
     /// When the request was sent, for measuring latency. `None` unless its call was sampled for latency and no later
     /// call has ended in the same slot of the table.
     pub(crate) request_start: Option<RequestStart>,
-    pub(crate) one_way: OneWay,
-}
-
-/// Whether an answer belongs to a one-way message, which a node answers only to refuse it.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) enum OneWay {
-    #[default]
-    No,
-    Yes,
-    /// The call is too old to tell, and its slot of the table has had one-way calls.
-    Perhaps,
-}
-
-impl From<bool> for OneWay {
-    fn from(is_one_way: bool) -> Self {
-        if is_one_way { Self::Yes } else { Self::No }
-    }
 }
 
 impl PendingTable {
@@ -143,6 +126,9 @@ impl PendingTable {
             slot.entry.skip_latency_unless_staged();
         }
         slot.is_occupied = true;
+        if slot.entry.is_one_way() {
+            slot.generation |= ONE_WAY;
+        }
         Some(MessageId::new(self.initiator, slot.generation << SLOT_BITS | u64::from(index)))
     }
 
@@ -152,18 +138,20 @@ impl PendingTable {
         MessageId::new(self.initiator, generation << SLOT_BITS | NO_SLOT)
     }
 
+    /// Whether a table has given this id to a one-way call.
+    pub(crate) fn is_one_way(id: MessageId) -> bool {
+        u64::from(Self::slot_index(id)) == NO_SLOT || Self::generation(id) & ONE_WAY != 0
+    }
+
     /// Removes the entry of a call. Just before that, it runs `before_removal` on the entry, under the entry's lock.
     #[inline]
     pub(crate) fn end<T>(&self, id: MessageId, before_removal: impl FnOnce(&mut Entry) -> T) -> Option<T> {
         let mut slot = self.lock_call_slot(id)?;
         let result = before_removal(&mut slot.entry);
         slot.previous_call_start = slot.entry.take_start_times();
-        let oldest = slot.one_way_history_bits & (1 << (u64::BITS - 1));
-        slot.one_way_history_bits =
-            oldest | slot.one_way_history_bits << 1 | u64::from(slot.entry.is_one_way());
         let kept = slot.entry.clear();
         slot.is_occupied = false;
-        slot.generation += 1;
+        slot.generation = (slot.generation & !ONE_WAY) + 1;
         self.unlock_changed(slot);
         // Dropping these values may run user code, so no lock may be held.
         drop(kept);
@@ -209,33 +197,16 @@ impl PendingTable {
         incoming: impl FnOnce() -> Incoming,
         now: Instant,
     ) -> Result<(), LateAnswer> {
-        let Some(mut slot) = self.lock_slot_of(id) else {
-            let one_way = match Self::slot_index(id) {
-                ..PERMANENT_SLOTS => OneWay::No,
-                PERMANENT_SLOTS..MAX_SLOTS => OneWay::Perhaps,
-                MAX_SLOTS.. => OneWay::Yes,
-            };
-            return Err(LateAnswer { request_start: None, one_way });
-        };
-        let age = slot.generation.wrapping_sub(id.sequence() >> SLOT_BITS);
-        if age != 0 || !slot.is_occupied {
-            let asked = slot
-                .previous_call_start
-                .as_ref()
-                .filter(|_| age == 1)
-                .map(|started| started.of_request(ordinal));
-            let bit = age.wrapping_sub(1).min(u64::from(u64::BITS - 1));
-            let one_way = match slot.one_way_history_bits >> bit & 1 {
-                0 => OneWay::No,
-                _ if bit == u64::from(u64::BITS - 1) => OneWay::Perhaps,
-                _ => OneWay::Yes,
-            };
-            return Err(LateAnswer { request_start: asked, one_way });
+        let Some(mut slot) = self.lock_slot_of(id) else { return Err(LateAnswer::default()) };
+        if slot.generation != Self::generation(id) || !slot.is_occupied {
+            let is_previous = slot.generation & !ONE_WAY == (Self::generation(id) & !ONE_WAY) + 1;
+            let started = slot.previous_call_start.as_ref().filter(|_| is_previous);
+            return Err(LateAnswer { request_start: started.map(|started| started.of_request(ordinal)) });
         }
         let Some(target) = slot.target_of(ordinal) else { return Err(LateAnswer::default()) };
         let effect = slot.entry.deliver(target, incoming(), now);
         if !effect.was_applied {
-            return Err(LateAnswer { request_start: None, one_way: slot.entry.is_one_way().into() });
+            return Err(LateAnswer::default());
         }
         self.unlock_changed(slot);
         wake(effect);
@@ -371,11 +342,16 @@ impl PendingTable {
         (id.sequence() & u64::from(MAX_SLOTS)) as u32
     }
 
+    #[inline(always)]
+    fn generation(id: MessageId) -> u64 {
+        id.sequence() >> SLOT_BITS
+    }
+
     /// The slot of a call, if it is still in flight.
     #[inline]
     fn lock_call_slot(&self, id: MessageId) -> Option<MappedMutexGuard<'_, Slot>> {
         let slot = self.lock_slot_of(id)?;
-        (slot.generation == id.sequence() >> SLOT_BITS && slot.is_occupied).then_some(slot)
+        (slot.generation == Self::generation(id) && slot.is_occupied).then_some(slot)
     }
 
     /// The slot to which a message id points, even if its call has ended; `None` if this table has no such slot.
@@ -423,14 +399,12 @@ impl Slot {
             is_watched: false,
             entry: Entry::vacant(),
             previous_call_start: None,
-            one_way_history_bits: 0,
         }
     }
 
-    /// Replaces a freed slot. Its ids are new, and all earlier calls count as too old to tell whether they were one-way.
+    /// Replaces a freed slot, and gives none of its ids again.
     fn after(last_generation: u64) -> Self {
-        let generation = last_generation + u64::from(u64::BITS);
-        Self { generation, one_way_history_bits: 1 << (u64::BITS - 1), ..Self::new() }
+        Self { generation: last_generation + 1, ..Self::new() }
     }
 
     /// The target of this slot's call that uses the channel `ordinal`; `None` if there is no such call or target.

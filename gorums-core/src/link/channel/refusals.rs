@@ -7,7 +7,8 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use super::Channel;
-use crate::link::calls::pending::OneWay;
+use crate::id::MessageId;
+use crate::link::calls::pending::PendingTable;
 
 /// A channel warns of refused messages at most this often.
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
@@ -17,17 +18,12 @@ impl Channel {
     #[cold]
     pub(super) fn record_if_refused_one_way(
         &self,
-        one_way: OneWay,
+        id: MessageId,
         method: &str,
         status: &Status,
         now: Instant,
     ) {
-        let is_one_way = match one_way {
-            OneWay::No => false,
-            OneWay::Yes => true,
-            OneWay::Perhaps => method.is_empty() || self.pool.is_awaited_one_way_method(method),
-        };
-        if !is_one_way {
+        if !PendingTable::is_one_way(id) {
             return;
         }
         self.record_missed(&"it refused a one-way message");

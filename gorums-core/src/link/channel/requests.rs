@@ -143,7 +143,7 @@ impl Channel {
             && !self.record_straggler_missed(id, &fault.kind)
             && let NodeErrorKind::Status(status) = &fault.kind
         {
-            self.record_if_refused_one_way(late.one_way, method, status, now);
+            self.record_if_refused_one_way(id, method, status, now);
         }
         self.record_late_answer(id, &late, fault.as_ref(), now);
         false

@@ -57,6 +57,7 @@ fn ids_that_were_never_given_find_nothing() {
         MessageId::from_wire(0),
         MessageId::from_wire(u64::MAX),
         MessageId::from_wire(id.to_wire() + 1),
+        MessageId::from_wire(id.to_wire() | ONE_WAY << SLOT_BITS),
         MessageId::new(Initiator::Server, id.sequence()),
         table.next_one_way_id(),
     ] {
