@@ -1,7 +1,7 @@
 //! Two clusters whose nodes swap, share and reuse addresses, from their founding on: no reply counts for another node, and
 //! no request or view crosses to the other cluster.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures_util::stream::select_all;
@@ -263,12 +263,28 @@ impl World {
             .hosts
             .iter()
             .filter(|host| host.saved().epoch() > 0 && !host.places.is_disjoint(&list.into()));
-        let is_mixed = listed.map(|host| host.cluster).collect::<BTreeSet<_>>().len() == 2;
+        let is_mixed = listed.clone().map(|host| host.cluster).collect::<BTreeSet<_>>().len() == 2;
+        // A lone answer is not believed if its view has the two silent seeds at other addresses.
+        let is_doubtful = listed.clone().any(|host| {
+            let view = host.saved();
+            let members: BTreeMap<_, _> =
+                view.members().chain(view.next_members()).map(|(id, address)| (id.get(), address)).collect();
+            let is_elsewhere = |(id, place): &(u32, u32)| {
+                listed.clone().all(|host| !host.places.contains(place))
+                    && members.contains_key(id)
+                    && members.values().all(|known| *known != address(*place))
+            };
+            (1..).zip(list).filter(is_elsewhere).count() == 2
+        });
         let result = self.members(list).refresh().await;
         let is_refused = result
             .as_ref()
             .is_err_and(|error| matches!(error.reason(), Some(gorums::quorum::Reason::Other(_))));
-        expect(is_refused == is_mixed, &format!("exactly the mixed lists are refused: {result:?}"));
+        expect(
+            is_refused == (is_mixed || is_doubtful),
+            &format!("exactly the mixed and the doubtful lists are refused: {result:?}"),
+        );
+        sim::count("doubtful list", is_doubtful.into());
         if is_mixed {
             sim::reached("mixed list");
         }
