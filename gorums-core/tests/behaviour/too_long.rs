@@ -35,7 +35,7 @@ async fn a_request_that_the_node_does_not_take() {
     cluster.finish().await;
 }
 
-/// G5: such a refusal names no method, and by the time it arrives, the caller may have made many other calls.
+/// G5: the refusal of a message that is too long names no method, and may arrive after many later calls have ended.
 #[tokio::test(start_paused = true)]
 async fn a_late_refusal_counts_as_missed_only_for_a_one_way_message() {
     let server = |_| Server::builder().max_message_size(KIB).add_service(Test::new(1));

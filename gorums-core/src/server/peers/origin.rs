@@ -30,17 +30,18 @@ pub(crate) struct Origin {
     pub(crate) extensions: http::Extensions,
 }
 
-/// What the streams share on a connection that the server has accepted itself.
+/// The state of a connection that the server has accepted itself, shared by all of its streams.
 #[derive(Default)]
 pub(crate) struct OwnConnection {
     /// Cancelled to close the connection.
     pub(crate) unwelcome: CancellationToken,
-    /// Who opened the first stream. Older clients do not name their main stream.
+    /// The caller of the first stream. For an older client, which does not name its main stream, the streams of order keys
+    /// belong to this caller.
     first_caller: SetOnce<Caller>,
 }
 
 impl Origin {
-    /// Who opened the first stream of the connection; `None` if a proxy may have put other clients on it.
+    /// The caller of the connection's first stream; `None` if a proxy may have put other clients on the connection.
     pub(crate) fn first_caller(&self) -> Option<&SetOnce<Caller>> {
         self.own.as_ref().filter(|_| self.hop.is_rust_node()).map(|own| &own.first_caller)
     }
