@@ -138,6 +138,8 @@ pub(crate) fn compression(headers: &http::HeaderMap) -> Option<&http::HeaderValu
 pub(crate) mod header {
     use http::HeaderName;
 
+    #[cfg(feature = "grpc")]
+    pub(crate) static ACCEPT_ENCODING: HeaderName = HeaderName::from_static("grpc-accept-encoding");
     pub(super) static ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
     pub(crate) static NODE_ID: HeaderName = HeaderName::from_static(super::NODE_ID);
     #[cfg(feature = "grpc")]

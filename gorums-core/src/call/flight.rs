@@ -75,13 +75,16 @@ pub(super) enum Phase {
     Finished,
 }
 
+/// Refusals are frequent under overload. Those of calls to up to this many nodes need no allocation for their recipients.
+const INLINE_RECIPIENTS: usize = 8;
+
 pub(super) struct Refusal {
     /// The kind of error that the refused call reports for each of its nodes.
     pub(super) error_kind: NodeErrorKind,
     /// Delays the error, so that callers which retry at once do not spin.
     pub(super) error_delay: Option<Pin<Box<Sleep>>>,
     /// The nodes that have missed the call if it is ended as a success all the same, as by `detach`.
-    pub(super) missed_on_success: Vec<Target>,
+    pub(super) missed_on_success: SmallVec<[Target; INLINE_RECIPIENTS]>,
 }
 
 /// The final state of each request of a call that has ended.
@@ -237,11 +240,10 @@ impl Flight {
     #[inline]
     pub(super) fn poll_expiry(&mut self, cx: &mut Context<'_>) -> Poll<QuorumErrorKind> {
         // A refused call needs no deadline timer: it fails after its error delay, which is shorter than its timeout.
-        let Some(node) = self.targets.iter().next().filter(|_| !matches!(self.phase, Phase::Refused(_)))
-        else {
+        let Some(pool) = self.targets.pool().filter(|_| !matches!(self.phase, Phase::Refused(_))) else {
             return Poll::Pending;
         };
-        self.expiry.poll(Some(node.channel().pool()), cx)
+        self.expiry.poll(Some(pool), cx)
     }
 
     /// Breaks a deadlock: the call only waits for this process's own node, which cannot start the request before the calling

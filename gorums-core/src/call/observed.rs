@@ -38,8 +38,7 @@ impl CallTelemetry {
         let is_traced = tracing::enabled!(target: TRACING_TARGET, Level::DEBUG);
         let is_observed = is_traced;
         #[cfg(feature = "metrics")]
-        let is_observed = is_observed
-            || targets.iter().next().is_some_and(|node| node.channel().pool().metrics().is_some());
+        let is_observed = is_observed || targets.pool().is_some_and(|pool| pool.metrics().is_some());
         is_observed.then(|| Box::new(Self::new(targets, method.name(), method.call_type(), is_traced)))
     }
 
@@ -52,8 +51,8 @@ impl CallTelemetry {
             failures: 0,
             has_ended: false,
             #[cfg(feature = "metrics")]
-            metrics: targets.iter().next().and_then(|node| {
-                let metrics = node.channel().pool().metrics()?.for_method(method, call_type);
+            metrics: targets.pool().and_then(|pool| {
+                let metrics = pool.metrics()?.for_method(method, call_type);
                 Some((metrics, crate::observe::metrics::sampled_start()))
             }),
         }
@@ -168,8 +167,7 @@ pub(crate) fn inject_trace_context(
             }
         }
     });
-    let first = targets.iter().next();
-    if let Some(propagator) = first.and_then(|node| node.channel().pool().options().propagator.as_ref()) {
+    if let Some(propagator) = targets.pool().and_then(|pool| pool.options().propagator.as_ref()) {
         let metadata = metadata.get_or_insert_default();
         match telemetry.map(CallTelemetry::span).filter(|span| !span.is_disabled()) {
             Some(span) => propagator.inject(span, metadata),

@@ -59,7 +59,7 @@ impl<Req> Description<Req, ()> {
     fn offer_unregistered(&mut self, overrides: &[Override<Req>]) -> OfferedMessage {
         let now = Instant::now();
         let (timing, mut errors) = (Timing::new(self.deadline_from_options(now), now), Vec::new());
-        let id = self.targets.iter().next().map(|node| node.channel().pool().pending().next_one_way_id());
+        let id = self.targets.pool().map(|pool| pool.pending().next_one_way_id());
         let recipients = Recipients { targets: &self.targets, overrides, lagging_targets: &[] };
         let on_refusal = |node: &Node, fault: Fault| errors.push(fault.into_node_error(node));
         let places =

@@ -178,10 +178,7 @@ impl<Req, Resp> Description<Req, Resp> {
     #[inline]
     fn timeout(&self) -> Option<Duration> {
         match self.options.timeout {
-            None => {
-                let node = self.targets.iter().next();
-                Some(node.map_or(Duration::ZERO, |node| node.channel().pool().options().timeout))
-            }
+            None => Some(self.targets.pool().map_or(Duration::ZERO, |pool| pool.options().timeout)),
             Some(Timeout::After(timeout)) => Some(timeout),
             Some(Timeout::Never) => None,
         }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use smallvec::SmallVec;
 use tokio::time::{Instant, sleep};
 
 use super::{CLOCK_TOLERANCE, Flight, Kind, Phase, Refusal};
@@ -76,7 +77,7 @@ impl Flight {
         self.phase = Phase::Refused(Box::new(Refusal {
             error_kind: kind,
             error_delay: error_delay.map(sleep).map(Box::pin),
-            missed_on_success: Vec::new(),
+            missed_on_success: SmallVec::new(),
         }));
     }
 

@@ -1,10 +1,11 @@
 //! The compression of gRPC messages: gzip with the feature `gzip`, and otherwise none.
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderName, HeaderValue};
+use http::{HeaderMap, HeaderValue};
 use tonic::Status;
 
 use crate::transport::lists;
+use crate::wire::header;
 
 pub(super) const ENCODING: &str = "grpc-encoding";
 pub(super) const ACCEPT_ENCODING: &str = "grpc-accept-encoding";
@@ -14,9 +15,7 @@ pub(super) const ACCEPTED: &str = if cfg!(feature = "gzip") { "gzip,identity" } 
 
 /// Whether replies to a request with these headers may be compressed.
 pub(super) fn can_compress(headers: &HeaderMap) -> bool {
-    // A name that is given as text would be parsed for each call.
-    static NAME: HeaderName = HeaderName::from_static(ACCEPT_ENCODING);
-    cfg!(feature = "gzip") && lists(headers, &NAME, GZIP)
+    cfg!(feature = "gzip") && lists(headers, &header::ACCEPT_ENCODING, GZIP)
 }
 
 /// Compresses a reply; `None` if it has to be sent as it is.
