@@ -1,5 +1,4 @@
 //! A file of an edition behaves as its proto3 or proto2 form: the same presence, the same bytes, both ways.
-#![allow(clippy::unwrap_used, missing_docs)]
 
 use std::collections::HashMap;
 use std::fmt::Debug;

@@ -1,5 +1,4 @@
 //! A streaming rpc from a `.proto` file, which fails with a message of that file.
-#![allow(clippy::unwrap_used, missing_docs, reason = "only tests use this")]
 
 use generated::own::tail::{Compacted, Journal, JournalNodeClient, JournalServer, Position};
 use gorums::testing::Cluster;

@@ -1,5 +1,4 @@
 //! Services of many files and packages, with messages of each other and of Google, on one server.
-#![allow(clippy::unwrap_used, missing_docs)]
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};

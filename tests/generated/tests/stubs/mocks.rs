@@ -1,5 +1,4 @@
 //! The mocks that are generated of a `.proto` file, for every call type.
-#![allow(clippy::unwrap_used, missing_docs)]
 
 use futures_util::StreamExt;
 use generated::own::acme::AdminMock;

@@ -1,5 +1,4 @@
 //! Streams of requests, from a `.proto` file and from a trait, with their mocks.
-#![allow(clippy::unwrap_used, missing_docs, reason = "only tests use this")]
 
 use futures_util::stream::iter;
 use generated::own::uploads::{Chunk, FilesClient, FilesMock, FilesNodeClient};

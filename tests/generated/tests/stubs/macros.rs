@@ -1,5 +1,4 @@
 //! A service from a trait, with messages of plain serde types, and its mocks.
-#![allow(clippy::unwrap_used, missing_docs)]
 
 use futures_util::StreamExt;
 use gorums::testing::Cluster;
