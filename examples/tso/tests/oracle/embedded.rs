@@ -9,7 +9,7 @@ use raft::Storage;
 use raft::testing::{Disk, Links};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
-use tso::{Client, Options, Phase, TsoNode};
+use tso::{Client, ClientBuilder, Options, Phase, TsoNode};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -80,10 +80,15 @@ impl Cluster {
         node.shutdown().await;
     }
 
+    /// A client that is patient enough for several elections.
     pub(crate) fn client(&self) -> Client {
+        self.client_builder().timeout(20 * SECOND).build().unwrap()
+    }
+
+    fn client_builder(&self) -> ClientBuilder {
         let connections = Configuration::builder().connector(self.links.from(0)).jitter_seed(self.seed);
         let nodes = (1..=3).map(|id| (id, Links::address(id)));
-        Client::builder().nodes(nodes).timeout(20 * SECOND).connections(connections).build().unwrap()
+        Client::builder().nodes(nodes).connections(connections)
     }
 
     pub(crate) async fn leader(&self) -> u32 {
@@ -122,7 +127,7 @@ async fn nothing_is_granted_once_a_majority_has_lost_its_files() {
     // The nodes are counted from the leader.
     for (deleted, serves) in [(&[0][..], true), (&[1], true), (&[0, 1], false), (&[1, 2], false)] {
         let cluster = Cluster::start(5).await;
-        let (client, leader) = (cluster.client(), cluster.leader().await as usize);
+        let (client, leader) = (cluster.client_builder().build().unwrap(), cluster.leader().await as usize);
         let nodes: Vec<_> = cluster.running.iter().flatten().map(|running| &running.node).collect();
         for offset in deleted {
             nodes[(leader - 1 + offset) % 3].raft().disk().pretend_deleted();
