@@ -14,6 +14,8 @@ mod pinned;
 mod proofs;
 mod rates;
 mod resumption;
+#[path = "../common/seeds.rs"]
+mod seeds;
 mod service;
 mod world;
 

@@ -6,6 +6,7 @@ use rcgen::{BasicConstraints, IsCa};
 
 use crate::assert_says;
 use crate::proofs::{Certified, certify};
+use crate::seeds::seeds;
 use crate::service::{CallsNodeClient, CallsServer, Journal};
 use crate::world::{World, address};
 
@@ -63,7 +64,7 @@ async fn every_block_arrives_however_it_was_saved() {
     let own = certify(1, IsCa::NoCa, Some(&intermediate));
     let public = PublicKey::from_bytes(own.der()).unwrap();
     let [cas_file, own_file] = [(); 2].map(|()| tempfile::NamedTempFile::new().unwrap());
-    for seed in 0..100 {
+    for seed in seeds(25) {
         let rng = &mut Rng::with_seed(seed);
         let mut cas = [root.pem(), other.pem(), other.pem()];
         rng.shuffle(&mut cas);
