@@ -83,7 +83,7 @@ async fn after_an_impossible_quorum() {
     nothing_is_left(&configuration).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn after_a_full_queue() {
     let (_cluster, configuration) = with_one_down().await;
     let (down, _) = full(&configuration, SHORT);
@@ -96,11 +96,13 @@ async fn after_a_full_queue() {
     assert_eq!(down.nodes()[0].stats().queue.dropped, 2);
     let waited = within("its deadline", note().timeout(SHORT).all()).await.unwrap_err();
     assert_eq!(waited.kind(), QuorumErrorKind::DeadlineExceeded, "{waited}");
+    // This check spins, so a paused clock would never advance.
+    tokio::time::resume();
     nothing_is_left(&configuration).await;
 }
 
 /// A message that is only to be queued waits for room, and neither for the hand-over nor beyond its deadline.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn queued_messages_wait_for_room_only() {
     let (_cluster, configuration) = with_one_down().await;
     let (down, taken) = full(&configuration, 2 * SHORT);
@@ -109,14 +111,12 @@ async fn queued_messages_wait_for_room_only() {
     assert_eq!(late.kind(), QuorumErrorKind::SendFailure);
     assert!(matches!(late.nodes()[0].kind(), NodeErrorKind::DeadlineExceeded), "{late}");
     // That it is too late may be noticed by the queue first: another call looks for room.
-    tokio::time::pause();
     let mut waits = Box::pin(note().timeout(SHORT / 4).queued());
     assert!(waits.as_mut().now_or_never().is_none(), "there is no room");
     tokio::time::advance(SHORT / 2).await;
     note().overflow(Overflow::Fail).send().unwrap_err();
     let late = waits.await.unwrap_err();
     assert!(matches!(late.nodes()[0].kind(), NodeErrorKind::DeadlineExceeded), "{late}");
-    tokio::time::resume();
     let full = note().overflow(Overflow::Fail).queued().await.unwrap_err();
     assert!(matches!(full.nodes()[0].kind(), NodeErrorKind::QueueFull), "{full}");
     // The passed deadlines of the others make room.
@@ -124,6 +124,8 @@ async fn queued_messages_wait_for_room_only() {
     for _ in 1..taken {
         note().timeout(SHORT).queued().await.expect("there is room");
     }
+    // This check spins, so a paused clock would never advance.
+    tokio::time::resume();
     nothing_is_left(&configuration).await;
 }
 
