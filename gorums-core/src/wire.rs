@@ -115,6 +115,12 @@ pub const MAIN_STREAM: &str = "gorums-main-stream";
 /// The header with which a client opens a further stream, for the requests with this order key.
 pub const ORDER_KEY: &str = "gorums-order-key";
 
+/// The header in which gRPC names the algorithm that compresses the sender's messages.
+pub(crate) const ENCODING: &str = "grpc-encoding";
+
+/// The header in which gRPC lists the algorithms that the sender can read.
+pub(crate) const ACCEPT_ENCODING: &str = "grpc-accept-encoding";
+
 /// The method of a cancellation message.
 pub const CANCEL: &str = "gorums.Cancel";
 
@@ -139,8 +145,8 @@ pub(crate) mod header {
     use http::HeaderName;
 
     #[cfg(feature = "grpc")]
-    pub(crate) static ACCEPT_ENCODING: HeaderName = HeaderName::from_static("grpc-accept-encoding");
-    pub(super) static ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
+    pub(crate) static ACCEPT_ENCODING: HeaderName = HeaderName::from_static(super::ACCEPT_ENCODING);
+    pub(super) static ENCODING: HeaderName = HeaderName::from_static(super::ENCODING);
     pub(crate) static NODE_ID: HeaderName = HeaderName::from_static(super::NODE_ID);
     #[cfg(feature = "grpc")]
     pub(crate) static TIMEOUT: HeaderName = HeaderName::from_static(super::TIMEOUT);

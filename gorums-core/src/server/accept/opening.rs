@@ -25,7 +25,7 @@ pub(crate) fn accepted(
     }
     // The stream is accepted, because such a client may still send its messages uncompressed.
     if wire::compression(request).is_some() {
-        headers.insert("grpc-accept-encoding", HeaderValue::from_static("identity"));
+        headers.insert(wire::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
     }
     response
 }

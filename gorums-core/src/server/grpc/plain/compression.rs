@@ -7,8 +7,6 @@ use tonic::Status;
 use crate::transport::lists;
 use crate::wire::header;
 
-pub(super) const ENCODING: &str = "grpc-encoding";
-pub(super) const ACCEPT_ENCODING: &str = "grpc-accept-encoding";
 pub(super) const GZIP: &str = "gzip";
 /// The algorithms that this server can read.
 pub(super) const ACCEPTED: &str = if cfg!(feature = "gzip") { "gzip,identity" } else { "identity" };

@@ -13,14 +13,14 @@ use http_body::Frame;
 use tonic::Status;
 use tonic::body::Body;
 
-use super::compression::{self, ACCEPT_ENCODING, ACCEPTED, ENCODING, GZIP};
+use super::compression::{self, ACCEPTED, GZIP};
 use super::{GrpcContext, handler};
 use crate::error::NodeErrorKind;
 use crate::method::CallType;
 use crate::peer::access::{Charge, MemoryHolder};
 use crate::server::handler::active::Active;
 use crate::transport::{grpc_response, write_status_within};
-use crate::wire::{self, Message, Messages};
+use crate::wire::{self, ACCEPT_ENCODING, ENCODING, Message, Messages};
 
 /// The largest metadata or status in a response. gRPC's clients accept 8 KiB by default, including the standard headers.
 pub(super) const MAX_HEADERS: usize = 7 << 10;
