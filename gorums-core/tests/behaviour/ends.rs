@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::common::{Cluster, ECHO, NOTE, OnConfiguration, OnNode, eventually, text, within};
+use crate::common::{Cluster, ECHO, NOTE, OnConfiguration, OnNode, eventually, soon, text, within};
 use futures_util::FutureExt;
 use gorums_core::testing::Traffic;
 use gorums_core::{Backoff, CallOptions, Configuration, NodeErrorKind, Overflow, QuorumErrorKind, Retry};
@@ -36,7 +36,7 @@ async fn nothing_is_left(configuration: &Configuration) {
         assert_eq!(node.pending(), 0, "{node}");
     }
     let queued = || configuration.iter().map(|node| node.stats().queue.queued).sum::<u64>();
-    eventually("queues are empty", || queued() == 0).await;
+    soon("queues are empty", 30 * SECOND, || queued() == 0).await;
     for node in configuration {
         let counts = node.stats().queue;
         assert_eq!(counts.offered, counts.sent + counts.dropped + counts.failed + counts.queued, "{node}");
@@ -96,8 +96,6 @@ async fn after_a_full_queue() {
     assert_eq!(down.nodes()[0].stats().queue.dropped, 2);
     let waited = within("its deadline", note().timeout(SHORT).all()).await.unwrap_err();
     assert_eq!(waited.kind(), QuorumErrorKind::DeadlineExceeded, "{waited}");
-    // This check spins, so a paused clock would never advance.
-    tokio::time::resume();
     nothing_is_left(&configuration).await;
 }
 
@@ -124,8 +122,6 @@ async fn queued_messages_wait_for_room_only() {
     for _ in 1..taken {
         note().timeout(SHORT).queued().await.expect("there is room");
     }
-    // This check spins, so a paused clock would never advance.
-    tokio::time::resume();
     nothing_is_left(&configuration).await;
 }
 
@@ -213,7 +209,7 @@ async fn a_call_with_replies_has_room_where_the_queue_is_full() {
 }
 
 /// What is sent before anybody waits for it has a limit.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn calls_that_are_sent_ahead_take_sixteen_times_the_limit() {
     let (_cluster, configuration) = with_one_down().await;
     let node = configuration.node(3).unwrap();
