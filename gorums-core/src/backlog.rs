@@ -46,8 +46,12 @@ pub(crate) trait Work {
     fn load(&self) -> Load;
 
     /// Takes work over from its call. Returns false if there is no room for it, and true also if it is gone.
-    /// A long queue has no room beyond `max_requests`.
-    fn try_detach(&mut self, key: Self::Key, max_requests: usize) -> bool;
+    fn try_detach(&mut self, key: Self::Key) -> bool;
+
+    /// The number of queued requests. It is zero for other kinds of work.
+    fn request_count(&self) -> usize {
+        0
+    }
 
     /// The earliest time at which some work may expire.
     fn next_expiry(&self) -> Option<Instant> {
@@ -128,9 +132,13 @@ impl<W: Work> Backlog<W> {
             waits != Waits::Always && self.budget.is_lagging() && !self.budget.try_end_lag(now);
         if (!is_left_behind || self.has_patience())
             && self.blocked_calls.is_empty()
-            && self.try_admit(key, waits)
+            && self.work.try_detach(key)
         {
-            self.update(event, now);
+            if waits == Waits::UnlessLagging && self.work.request_count() > self.budget.max_requests() {
+                self.record_excess_request(event, now);
+            } else {
+                self.update(event, now);
+            }
             return Detach::Accepted;
         }
         if is_left_behind || waits == Waits::Never {
@@ -153,6 +161,17 @@ impl<W: Work> Backlog<W> {
     #[cold]
     fn record_blocked_call(&mut self, event: Event, now: Instant) {
         self.update(event, now);
+        self.budget.try_begin_lag(now);
+        self.needs_settling = true;
+    }
+
+    /// Charges the node for a request beyond its `max_requests`, as if the call were blocked. The call need not wait, because
+    /// the queue has room. If the node takes too little, it lags after the same time.
+    #[cold]
+    fn record_excess_request(&mut self, event: Event, now: Instant) {
+        let load = self.load();
+        // The budget is spent only on a long backlog.
+        self.update_with_load(event, Load { has_blocked_calls: load.is_backlog_long(), ..load }, now);
         self.budget.try_begin_lag(now);
         self.needs_settling = true;
     }
@@ -184,7 +203,11 @@ impl<W: Work> Backlog<W> {
     /// Records an event in the budget, together with the load that results from it.
     #[inline]
     pub(crate) fn update(&mut self, event: Event, now: Instant) {
-        let load = self.load();
+        self.update_with_load(event, self.load(), now);
+    }
+
+    #[inline]
+    fn update_with_load(&mut self, event: Event, load: Load, now: Instant) {
         if let Some(patience) = &mut self.patience {
             patience.update(load, now, &self.budget);
         }
@@ -208,20 +231,14 @@ impl<W: Work> Backlog<W> {
 
     #[cold]
     fn admit_blocked_calls(&mut self, now: Instant) -> Vec<Waker> {
-        while let Some((&key, &(waits, _))) = self.blocked_calls.first_key_value()
-            && self.try_admit(key, waits)
+        while let Some((&key, _)) = self.blocked_calls.first_key_value()
+            && self.work.try_detach(key)
         {
             self.stop_waiting(key);
         }
         self.update(Event::Other, now);
         self.adjust_timer(now);
         mem::take(&mut self.woken)
-    }
-
-    #[inline]
-    fn try_admit(&mut self, key: W::Key, waits: Waits) -> bool {
-        self.work
-            .try_detach(key, if waits == Waits::Always { usize::MAX } else { self.budget.max_requests() })
     }
 
     #[inline]

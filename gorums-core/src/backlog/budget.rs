@@ -130,7 +130,7 @@ impl WaitBudget {
         if self.is_on_probation { self.tolerance.on_probation() } else { self.tolerance }
     }
 
-    /// The number of requests at which a long queue counts as full.
+    /// The number of requests beyond which a long queue costs the node its budget as if it were full.
     #[inline]
     pub(crate) fn max_requests(&self) -> usize {
         self.tolerance().max_requests

@@ -66,7 +66,7 @@ impl Work for Functions {
         Load { backlog: self.detached, backlog_limit: self.limit, ..Load::default() }
     }
 
-    fn try_detach(&mut self, id: FunctionId, _: usize) -> bool {
+    fn try_detach(&mut self, id: FunctionId) -> bool {
         let has_room = self.detached < self.limit;
         if has_room {
             self.detached += 1;

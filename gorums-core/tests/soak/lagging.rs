@@ -67,8 +67,8 @@ async fn a_node_that_is_always_too_slow_costs_next_to_nothing() {
     .await;
     for _ in 0..runs {
         // Short blocks in turns, because the speed of a machine changes within a second. Sums, so that each pause counts.
-        // The slow node is tried again twice per timeout, and all of those pauses fall into half of the blocks. So they weigh twice
-        // as much here as under a steady load.
+        // The slow node is tried again whenever its requests have expired. All of those trials fall into half of the blocks, so
+        // they weigh twice as much here as under a steady load.
         let (mut with_slow, mut without) = (0, 0);
         for _ in 0..blocks {
             with_slow += write(&all, 2, len, block).await.0;

@@ -20,7 +20,7 @@ pub(crate) struct Tolerance {
     pub(super) min_wait_round_trips: u32,
     /// The most of its budget that the node has left when it begins to block calls.
     pub(super) max_wait: Duration,
-    /// The number of requests at which a long queue counts as full.
+    /// The number of requests beyond which a long queue costs the node its budget as if it were full.
     pub(super) max_requests: usize,
     /// Whether a short backlog shows that the node is fast. If so, the work that it takes earns time, and the part of the
     /// budget that depends on the load is restored at once.

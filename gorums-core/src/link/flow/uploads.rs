@@ -347,7 +347,7 @@ impl Work for UploadTable {
     }
 
     /// There is room for an upload if it is the only detached one, or all of them fit within the limit.
-    fn try_detach(&mut self, (_, id): Self::Key, _: usize) -> bool {
+    fn try_detach(&mut self, (_, id): Self::Key) -> bool {
         let Some(lane) = self.lanes.get(id).filter(|lane| !lane.has_expired) else { return true };
         let held = self.lanes.summary().detached_bytes;
         (held == 0 || held + lane.backlog_with_overhead() <= self.queue_limit)

@@ -332,15 +332,14 @@ impl Work for RequestList {
     }
 
     #[inline]
-    fn try_detach(&mut self, place: Option<Place>, max_requests: usize) -> bool {
+    fn try_detach(&mut self, place: Option<Place>) -> bool {
         let index = self.first_index_at_or_after(place);
         let is_blocked =
             |request: &&Outgoing| request.place == place && request.holder == Holder::BlockedCall;
         let Some(size) = self.requests.get(index).filter(is_blocked).map(Outgoing::memory_size) else {
             return true;
         };
-        // The budget is spent only on a long backlog, so a short one must not block calls.
-        if !self.has_room_to_detach(size) || index >= max_requests && self.load().is_backlog_long() {
+        if !self.has_room_to_detach(size) {
             return false;
         }
         let request = &mut self.requests[index];
@@ -350,6 +349,11 @@ impl Work for RequestList {
             self.droppable_search_start = self.droppable_search_start.min(place);
         }
         true
+    }
+
+    #[inline]
+    fn request_count(&self) -> usize {
+        self.len()
     }
 
     fn next_expiry(&self) -> Option<Instant> {

@@ -166,22 +166,32 @@ fn a_node_that_lags_is_left_behind() {
 }
 
 #[test]
-fn a_node_that_has_just_lagged_gets_a_shorter_backlog_of_small_requests() {
+fn a_node_that_has_just_lagged_lags_again_before_small_requests_block_a_call() {
+    const TIME_PER_CALL: Duration = Duration::from_micros(10);
     let (mut queue, mut next_id) = (room_for(20_000), 0..);
-    let start = Instant::now();
-    let mut fill = |queue: &mut Queue| {
-        let fits = |id: &u64| {
-            push(queue, call(*id))
-                && queue.detach(unsent(*id, false), Waker::noop(), start) == Detach::Accepted
-        };
-        next_id.by_ref().take_while(fits).count()
+    // Makes calls until one is not accepted. Returns how many were, what became of that one, and when.
+    let mut fill = |queue: &mut Queue, mut now: Instant| {
+        for (accepted, id) in next_id.by_ref().enumerate() {
+            assert!(push(queue, Outgoing { deadline: None, ..call(id) }));
+            let request = UnsentRequest { started: now, ..unsent(id, false) };
+            now += TIME_PER_CALL;
+            match queue.detach(request, Waker::noop(), now) {
+                Detach::Accepted => _ = queue.backlog.settle(|| now),
+                outcome => return (accepted, outcome, now),
+            }
+        }
+        unreachable!()
     };
-    assert_eq!(fill(&mut queue), 20_000);
-    let (since, _) = wait_until_lagging(&mut queue, start);
+    let (accepted, outcome, now) = fill(&mut queue, Instant::now());
+    assert_eq!((accepted, outcome), (20_000, Detach::Blocked));
+    let (since, _) = wait_until_lagging(&mut queue, now);
     ids(&mut queue);
     queue.unblock_calls();
-    assert!(has_caught_up(&mut queue, since + Duration::from_secs(1)));
-    assert_eq!(fill(&mut queue), 16_384);
+    let now = since + Duration::from_secs(1);
+    assert!(has_caught_up(&mut queue, now));
+    // The first request beyond 16,384 starts the node's last 20 ms, in which 2,000 more calls are made.
+    let (accepted, outcome, _) = fill(&mut queue, now);
+    assert_eq!((accepted, outcome), (16_384 + 1 + 2_000, Detach::Dropped));
 }
 
 /// A node that stops taking requests right after it has made room for some of those that wait.
