@@ -1,5 +1,7 @@
 //! Handlers that go on after an await: they use all threads, and hold up neither their stream nor finished replies.
 
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
@@ -70,6 +72,21 @@ impl Latch {
     }
 }
 
+/// Sleeps so that the handler is really suspended. On a busy machine, a short timer can expire before its first poll, and the
+/// handler would then go on in the task of its stream.
+async fn suspend() {
+    let mut was_suspended = false;
+    while !was_suspended {
+        let mut timer = pin!(sleep(Duration::from_millis(1)));
+        poll_fn(|cx| {
+            let poll = timer.as_mut().poll(cx);
+            was_suspended |= poll.is_pending();
+            poll
+        })
+        .await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn handlers_of_one_client_compute_on_several_threads() {
     let latch = Arc::<Latch>::default();
@@ -77,7 +94,7 @@ async fn handlers_of_one_client_compute_on_several_threads() {
         let latch = latch.clone();
         async move {
             ctx.release();
-            sleep(Duration::from_millis(1)).await;
+            suspend().await;
             latch.count_up();
             latch.block_until(2 * round);
         }
@@ -100,9 +117,11 @@ async fn a_handler_that_blocks_after_an_await_holds_up_no_other_reply() {
                 if is_concurrent {
                     ctx.release();
                 }
-                sleep(Duration::from_millis(u64::from(value == MANY))).await;
                 if value == MANY {
+                    suspend().await;
                     latch.block_until(1);
+                } else {
+                    sleep(Duration::ZERO).await;
                 }
             }
         }))
