@@ -6,7 +6,7 @@ use std::io::{BufRead, BufReader, Write, copy, sink};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, ExitStatus, Output, Stdio};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ::common::testing::{limited, without_environment};
 use gorums::membership::Members;
@@ -30,6 +30,15 @@ pub struct Run {
 #[track_caller]
 pub fn refused(run: &Run, reason: &str) {
     assert!(run.code == Some(1) && run.err.contains(reason), "{run:?}");
+}
+
+#[track_caller]
+pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
+    let begun = Instant::now();
+    while !holds() {
+        assert!(begun.elapsed() < Duration::from_secs(30), "{what}");
+        thread::sleep(Duration::from_millis(20));
+    }
 }
 
 impl From<Output> for Run {

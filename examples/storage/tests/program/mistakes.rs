@@ -7,7 +7,7 @@ use gorums::membership::Change;
 use storage::Options;
 use tokio::time::{sleep, timeout};
 
-use crate::common::{Cluster, Run, Server, free_addresses, program, refused, run, script, store};
+use crate::common::{Cluster, Run, Server, eventually, free_addresses, program, refused, run, script, store};
 use crate::world::{SECOND, World, address};
 
 fn start(cluster: &Cluster) -> [Server; 3] {
@@ -32,10 +32,13 @@ fn a_node_of_another_store_at_a_members_address_counts_for_nothing() {
     }
     drop(first);
     let on_ours = |command| run(&["--nodes", &second.address, "-t", "20s", "-e", command]);
-    let id = |status: &str| {
-        serde_json::from_str::<serde_json::Value>(status).unwrap()["cluster"].as_str().unwrap().to_owned()
-    };
-    refused(&on_ours("get owner"), &id(&theirs.ok(&["status", "--json"])));
+    // A new store agrees on its id in the background, and its nodes learn it one after the other.
+    eventually("the error names the id of their store", || {
+        let status: serde_json::Value = serde_json::from_str(&theirs.ok(&["status", "--json"])).unwrap();
+        let run = on_ours("get owner");
+        refused(&run, "node 3 of ");
+        status["cluster"].as_str().is_some_and(|id| run.err.contains(id))
+    });
     let _first = ours.start(1, "true");
     assert_eq!(on_ours("put secret ours; scan").out, "OK\nowner = we\nsecret = ours\n");
     assert_eq!(theirs.ok(&["--read-quorum", "all", "scan"]), "owner = they\n");

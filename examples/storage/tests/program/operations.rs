@@ -3,29 +3,20 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::slice::from_ref;
-use std::thread::{self, sleep};
-use std::time::{Duration, Instant};
+use std::thread;
 
 use ::common::testing::http;
 use gorums::membership::View;
 use gorums::{Next, ServerCall, Status, System};
 use storage::{Disk, Node, Options};
 
-use crate::common::{Cluster, Process, Run, Server, free_addresses, on, program, run, store};
+use crate::common::{Cluster, Process, Run, Server, eventually, free_addresses, on, program, run, store};
 
 /// An empty directory.
 fn directory(name: &str) -> PathBuf {
     let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     let _ = fs::remove_dir_all(&directory);
     directory
-}
-
-fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let begun = Instant::now();
-    while !holds() {
-        assert!(begun.elapsed() < Duration::from_secs(30), "{what}");
-        sleep(Duration::from_millis(20));
-    }
 }
 
 #[test]
