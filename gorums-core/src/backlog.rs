@@ -134,10 +134,15 @@ impl<W: Work> Backlog<W> {
             && self.blocked_calls.is_empty()
             && self.work.try_detach(key)
         {
-            if waits == Waits::UnlessLagging && self.work.request_count() > self.budget.max_requests() {
-                self.record_excess_request(event, now);
+            let load = self.load();
+            // Too many requests cost the node its budget as if the call were blocked, but the call goes on.
+            if self.work.request_count() > self.budget.max_requests()
+                && waits == Waits::UnlessLagging
+                && load.is_backlog_long()
+            {
+                self.record_blocked_call(event, Load { has_blocked_calls: true, ..load }, now);
             } else {
-                self.update(event, now);
+                self.update_with_load(event, load, now);
             }
             return Detach::Accepted;
         }
@@ -148,30 +153,19 @@ impl<W: Work> Backlog<W> {
         if self.blocked_calls.insert(key, (waits, caller.clone())).is_none() {
             self.optional_waits += usize::from(waits == Waits::UnlessLagging);
         }
-        self.record_blocked_call(event, now);
+        self.record_blocked_call(event, self.load(), now);
         Detach::Blocked
     }
 
     /// Records that a running call is stalled by the node. Returns whether it should go on without the node.
     pub(crate) fn record_stall(&mut self, now: Instant) -> bool {
-        self.record_blocked_call(Event::Other, now);
+        self.record_blocked_call(Event::Other, self.load(), now);
         self.budget.is_lagging() && !self.has_patience()
     }
 
     #[cold]
-    fn record_blocked_call(&mut self, event: Event, now: Instant) {
-        self.update(event, now);
-        self.budget.try_begin_lag(now);
-        self.needs_settling = true;
-    }
-
-    /// Charges the node for a request beyond its `max_requests`, as if the call were blocked. The call need not wait, because
-    /// the queue has room. If the node takes too little, it lags after the same time.
-    #[cold]
-    fn record_excess_request(&mut self, event: Event, now: Instant) {
-        let load = self.load();
-        // The budget is spent only on a long backlog.
-        self.update_with_load(event, Load { has_blocked_calls: load.is_backlog_long(), ..load }, now);
+    fn record_blocked_call(&mut self, event: Event, load: Load, now: Instant) {
+        self.update_with_load(event, load, now);
         self.budget.try_begin_lag(now);
         self.needs_settling = true;
     }

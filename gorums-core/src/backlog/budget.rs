@@ -9,7 +9,7 @@
 //! So a node that nearly keeps up never runs out. A node that does run out *lags*: calls go on without it until it has worked
 //! off its backlog. The budget is already spent while the backlog grows, so a slow node is mostly found out before any call waits.
 //!
-//! After a lag, the node is [on probation](Tolerance::on_probation) until its budget is full again.
+//! After a lag, the node is [on probation](Tolerance::on_probation) for [`MIN_PROBATION`], and until its budget is full again.
 //!
 //! Pure: no lock and no clock.
 
@@ -42,6 +42,9 @@ const LONG_BACKLOG_DIVISOR: usize = 8;
 const REFILL_DIVISOR: u32 = 8;
 /// The shortest time for which a node stays marked as lagging, so that its state does not flap.
 const MIN_LAG_DURATION: Duration = Duration::from_millis(500);
+/// The shortest probation, which is the time in which an empty budget refills. A node cannot shorten it by taking work: when a
+/// slow node discards expired requests, it takes many new ones at once.
+const MIN_PROBATION: Duration = BASE_BUDGET.saturating_mul(REFILL_DIVISOR);
 /// The budget is checked in multiples of this time, and when it runs out. It is also the least time that calls wait before a node lags.
 pub(crate) const MIN_CHECK_DELAY: Duration = Duration::from_millis(20);
 
@@ -50,7 +53,8 @@ pub(crate) const MIN_CHECK_DELAY: Duration = Duration::from_millis(20);
 pub(crate) struct Load {
     pub(crate) backlog: usize,
     pub(crate) backlog_limit: usize,
-    /// Whether a call that does not need this node is waiting for room in this backlog.
+    /// Whether a call that does not need this node is waiting for room in this backlog. A call that has just exceeded
+    /// [`max_requests`](WaitBudget::max_requests) counts as such a call.
     pub(crate) has_blocked_calls: bool,
     /// Whether the node's [`Patience`] pays for the time beyond the budget, so that the node does not lag.
     pub(crate) is_paid_by_patience: bool,
@@ -92,8 +96,8 @@ pub(crate) struct WaitBudget {
     last_added_work: usize,
     round_trip: Duration,
     lag: Option<Lag>,
-    /// Set from the start of a lag until the budget is full again.
-    is_on_probation: bool,
+    /// The earliest end of the node's probation. It is set from the start of a lag until the probation has ended.
+    probation_until: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -127,7 +131,7 @@ impl WaitBudget {
     /// The tolerance that applies now.
     #[inline]
     fn tolerance(&self) -> Tolerance {
-        if self.is_on_probation { self.tolerance.on_probation() } else { self.tolerance }
+        if self.probation_until.is_some() { self.tolerance.on_probation() } else { self.tolerance }
     }
 
     /// The number of requests beyond which a long queue costs the node its budget as if it were full.
@@ -179,7 +183,7 @@ impl WaitBudget {
             Event::Taken(_) if !self.tolerance().trusts_short_backlog && !self.load.is_backlog_long() => {}
             Event::Taken(work) => self.earn(work),
         }
-        self.is_on_probation &= !self.spent.is_zero();
+        self.probation_until.take_if(|until| self.spent.is_zero() && now >= *until);
         self.set_load(load);
     }
 
@@ -268,7 +272,7 @@ impl WaitBudget {
     pub(crate) fn try_begin_lag(&mut self, now: Instant) {
         if self.lag.is_none() && self.next_check(now) == Some(now) {
             self.lag = Some(Lag { since: now, work_to_catch_up: self.load.backlog });
-            (self.is_on_probation, self.savings) = (true, Duration::ZERO);
+            (self.probation_until, self.savings) = (Some(now), Duration::ZERO);
         }
     }
 
@@ -282,6 +286,7 @@ impl WaitBudget {
             // If the backlog has been short since the last update, that time refills the budget.
             let ended = if is_short { lag.since + MIN_LAG_DURATION } else { now };
             (self.updated_at, self.throttled_since) = (self.updated_at.max(Some(ended)), None);
+            self.probation_until = self.updated_at.map(|ended| ended + MIN_PROBATION);
             self.caller_pace.ignore_time_since_last_call();
         }
         ends.is_some()
@@ -395,6 +400,21 @@ mod tests {
         model.backlog = LIMIT;
         let (calls, _) = model.run(200, 0);
         assert!(calls >= 179, "{calls}");
+    }
+
+    #[test]
+    fn taking_one_large_batch_does_not_end_a_probation() {
+        for (healthy_millis, waited) in [(0, 0..=25), (1_300, 100..=200)] {
+            let mut model = Model::with(Tolerance::REQUESTS);
+            assert!(model.run(1_000, 0).1 > 0);
+            // The node discards its backlog, and then another one that is nearly full.
+            model.run(1, 2 * LIMIT);
+            assert_eq!(model.run(90, 0), (90, 0));
+            model.run(1, 2 * LIMIT);
+            model.run(healthy_millis, 100);
+            let (calls, _) = model.run(1_000, 0);
+            assert!(waited.contains(&(1_000 - calls)), "{healthy_millis}: {calls}");
+        }
     }
 
     #[test]
