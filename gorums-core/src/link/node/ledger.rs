@@ -5,12 +5,13 @@
 //!
 //! Pure: no lock and no clock. The [endpoint](crate::link::node::endpoint) keeps it behind a lock.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
-use foldhash::HashMap;
 use tokio::time::Instant;
 
 use crate::id::MessageId;
+use crate::link::calls::pending::NearbyIds;
 use crate::link::ids::{Epoch, Ordinal};
 
 /// How long after its deadline the reply to a sent request may still arrive. The node measures the timeout from the
@@ -23,7 +24,7 @@ const SMALL_LEDGER_LEN: usize = 1 << 10;
 
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
-    stragglers: HashMap<MessageId, Straggler>,
+    stragglers: HashMap<MessageId, Straggler, NearbyIds>,
     /// How many stragglers were left after the last search for expired ones.
     len_after_expiry_scan: usize,
     missed_count: u64,
