@@ -15,7 +15,6 @@ use tonic::Status;
 use crate::codec::payload::Payload;
 use crate::error::{Fault, NodeErrorKind};
 use crate::id::{Initiator, MessageId};
-use crate::link::calls::entry::Incoming;
 use crate::link::channel::Channel;
 use crate::link::flow::requests::{RequestCredit, RequestWindow};
 use crate::link::stream::outbox::Outbox;
@@ -212,7 +211,12 @@ impl MessageRouter {
         } else if self.outbox.len() < MAX_REPLY_BYTES {
             let Request { id, content, .. } = request;
             let encode = |buf: &mut _| {
-                wire::encode_status(buf, id.to_wire(), content.method(), &content.refusal());
+                wire::encode_status(
+                    buf,
+                    id.to_wire(),
+                    content.method(),
+                    &wire::ErrorReply::new(&content.refusal()),
+                );
             };
             self.outbox.push(encode);
         }
@@ -247,8 +251,8 @@ impl MessageRouter {
         let peer = self.channel.address();
         tracing::debug!(%peer, %error, "skipped a message");
         if id.initiator() == self.local_end {
-            let failure = Incoming::Failure(Fault::sent(NodeErrorKind::Decode, Some(Arc::new(error))));
-            if self.channel.deliver(id, failure, now) {
+            let fault = || Fault::sent(NodeErrorKind::Decode, Some(Arc::new(error)));
+            if self.channel.deliver_fault(id, "", fault, now) {
                 // Cancel the failed request, so that a node which streams its replies stops sending.
                 self.channel.cancel(id);
             }
@@ -275,24 +279,22 @@ impl MessageRouter {
 
     #[inline(always)]
     fn route_reply(&self, id: MessageId, message: &Message<'_>, now: Instant) {
-        match message.status() {
+        match message.status_code() {
             // No call has the sequence number 0, so this status answers a probe of the stream and can be ignored.
             Some(_) if id.sequence() == 0 => false,
-            Some(status) => self.channel.deliver_for_method(
-                id,
-                message.method(),
-                Incoming::from_status(self.status_with_metadata(status, message)),
-                now,
-            ),
+            Some(code) => {
+                self.channel.deliver_status(id, message.method(), code, || self.status_of(message), now)
+            }
             None => self.channel.deliver_reply(id, || Payload::Encoded(message.payload()), now),
         };
     }
 
+    /// The status of an error reply, with its metadata.
     #[cold]
-    fn status_with_metadata(&self, status: wire::RpcStatus, message: &Message<'_>) -> Status {
+    fn status_of(&self, message: &Message<'_>) -> Status {
         let fits = message.metadata_size() <= self.max_metadata_size.max(wire::MAX_STATUS_METADATA);
         let metadata = message.with_metadata().filter(|_| fits).map(|message| Message::metadata(&message));
-        status.join(metadata.unwrap_or_default())
+        message.status().unwrap_or_default().join(metadata.unwrap_or_default())
     }
 
     /// Enables the protocol features that the peer has announced in its headers.

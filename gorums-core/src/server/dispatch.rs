@@ -36,7 +36,7 @@ use crate::method::CallType;
 use crate::peer::access::{MemoryHolder, REQUEST_OVERHEAD};
 use crate::server::dispatch::delay::Delay;
 use crate::server::dispatch::fence::ExpiredRequests;
-use crate::server::dispatch::session::Session;
+use crate::server::dispatch::session::{RepeatedStatus, Session};
 use crate::server::dispatch::time_slice::TimeSlice;
 use crate::server::dispatch::turn_queue::TurnQueue;
 use crate::server::dispatch::watches::Watches;
@@ -72,7 +72,7 @@ pub(crate) struct Dispatcher {
     /// The method of the last request that was started.
     last: Option<usize>,
     /// The answer to requests that have expired behind it. On a slow node, thousands do so at once.
-    expired: Option<Status>,
+    expired: Option<Box<RepeatedStatus>>,
     /// Memory for the next request and its handler.
     memory: Memory,
     workers: Workers,
@@ -226,7 +226,8 @@ impl Dispatcher {
                 self.expired_requests.record(id);
             }
             let last = self.last.map(|last| methods.handler(last).name());
-            return self.session.reply_status(id, method, self.expired.get_or_insert_with(|| expired(last)));
+            let answer = self.expired.get_or_insert_with(|| Box::new(RepeatedStatus::new(expired(last))));
+            return self.session.reply_repeated(id, method, answer);
         }
         // A request that the caller will send again starts anyway. Otherwise, it would run after the one-way requests that
         // follow it (G1).

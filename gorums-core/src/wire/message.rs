@@ -12,6 +12,7 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use prost::encoding::{DecodeContext, WireType, check_wire_type, decode_key, decode_varint, skip_field};
 use prost::{DecodeError as Malformed, Message as _};
 use tokio::time::Instant;
+use tonic::Code;
 use tonic::metadata::MetadataMap;
 
 use super::envelope::{self, DecodeError, Envelope};
@@ -40,7 +41,7 @@ pub(crate) struct Message<'a> {
     id: u64,
     method: &'a [u8],
     payload: &'a [u8],
-    has_status: bool,
+    status_code: Option<i32>,
     timeout: Option<Duration>,
     /// There are entries other than the timeout.
     has_metadata: bool,
@@ -64,7 +65,7 @@ impl<'a> Message<'a> {
             id: 0,
             method: &[],
             payload: &[],
-            has_status: false,
+            status_code: None,
             timeout: None,
             has_metadata: false,
             metadata_size: 0,
@@ -132,7 +133,13 @@ impl<'a> Message<'a> {
     /// The status of an error reply, or of the end of a streaming call.
     #[inline]
     pub(crate) fn status(&self) -> Option<RpcStatus> {
-        if self.has_status { self.decode_status() } else { None }
+        self.status_code.and_then(|_| self.decode_status())
+    }
+
+    /// The code of the [status](Self::status), which costs nothing to read.
+    #[inline]
+    pub(crate) fn status_code(&self) -> Option<Code> {
+        self.status_code.map(Code::from_i32)
     }
 
     #[cold]
@@ -204,8 +211,11 @@ impl<'a> Message<'a> {
                 field::PAYLOAD => message.payload = fields.content(tag, wire_type)?,
                 field::STATUS => {
                     let content = fields.content(tag, wire_type)?;
-                    RpcStatus::decode(data.slice_ref(content))?;
-                    message.has_status = true;
+                    // If the field is repeated, its parts are merged.
+                    let code = message.status_code.unwrap_or_default();
+                    let mut status = RpcStatus { code, ..RpcStatus::default() };
+                    status.merge(data.slice_ref(content))?;
+                    message.status_code = Some(status.code);
                 }
                 field::ENTRY => {
                     let content = fields.content(tag, wire_type)?;

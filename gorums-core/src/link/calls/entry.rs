@@ -12,7 +12,6 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use tokio::time::Instant;
-use tonic::{Code, Status};
 
 pub(crate) use self::record::{AmbiguityCause, Progress, Record, Records};
 pub(crate) use self::staged::StartTimes;
@@ -58,17 +57,6 @@ pub(crate) enum Incoming {
     Failure(Fault),
     /// The node has ended its stream of replies without an error.
     End,
-}
-
-impl Incoming {
-    /// The answer for a status that a node has sent.
-    pub(crate) fn from_status(status: Status) -> Self {
-        if status.code() == Code::Ok {
-            Self::End
-        } else {
-            Self::Failure(Fault::sent(NodeErrorKind::Status(status), None))
-        }
-    }
 }
 
 /// The result of a change to an entry.

@@ -82,6 +82,7 @@ impl Channel {
     }
 
     /// Whether the node is connected, does not lag, and is local or has recently sent data.
+    #[inline]
     pub(crate) fn is_responsive(&self, now: Instant) -> bool {
         let until = self.liveness.created
             + (Duration::from_millis(self.liveness.last_received_millis.load(Relaxed))

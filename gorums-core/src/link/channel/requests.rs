@@ -3,10 +3,12 @@
 //! Each step updates the record of the request. That record is in the entry of its call or, if the call has already succeeded,
 //! in the [ledger](crate::link::node::ledger) of the node. Always look in this order, because records move from the first to the second.
 
+use std::cell::LazyCell;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::time::Instant;
+use tonic::{Code, Status};
 
 use super::{Channel, drops, wake};
 use crate::codec::payload::Payload;
@@ -83,7 +85,7 @@ impl Channel {
     /// Tells the node to stop working on a request. Streams that have not carried the request ignore this.
     pub(crate) fn cancel(&self, id: MessageId) {
         self.uploads.remove(id);
-        self.record_straggler_missed(id, &"it was cancelled");
+        self.record_straggler_missed(id, || "it was cancelled");
         self.stream_outboxes().for_each(|stream| stream.cancel(id));
         if self.is_closed() {
             // The stream may have stayed open only for this request.
@@ -102,7 +104,7 @@ impl Channel {
         self.uploads.remove(id);
         let is_withdrawn = self.make_room(|queue| queue.withdraw(id, place));
         if is_withdrawn {
-            self.record_straggler_missed(id, &"it was withdrawn");
+            self.record_straggler_missed(id, || "it was withdrawn");
         }
         is_withdrawn
     }
@@ -119,34 +121,54 @@ impl Channel {
         self.make_room(|queue| queue.expire(now));
     }
 
-    /// Delivers a reply or failure from the node. Returns false if no call waits for it.
+    /// Delivers a streamed reply from the node, or the end of its stream. Returns false if no call waits for it.
     pub(crate) fn deliver(&self, id: MessageId, incoming: Incoming, now: Instant) -> bool {
-        self.deliver_for_method(id, "", incoming, now)
+        debug_assert!(!matches!(incoming, Incoming::Failure(_)), "failures go through `deliver_fault`");
+        let delivered = self.pool.pending().deliver(id, self.ordinal, || incoming, now);
+        delivered.map_err(|late| self.record_late_reply(id, &late, now)).is_ok()
     }
 
-    /// Like [`deliver`](Self::deliver), for an answer that names its method.
-    pub(crate) fn deliver_for_method(
+    /// Like [`deliver`](Self::deliver) for a failure. `method` is empty if it is not known.
+    ///
+    /// The fault is only made if somebody looks at it, because a slow node fails thousands of stragglers at once.
+    pub(crate) fn deliver_fault(
         &self,
         id: MessageId,
         method: &str,
-        incoming: Incoming,
+        make_fault: impl Fn() -> Fault,
         now: Instant,
     ) -> bool {
-        let fault = if let Incoming::Failure(fault) = &incoming { Some(fault.clone()) } else { None };
-        if fault.is_some() {
-            self.uploads.remove(id);
-        }
-        let delivered = self.pool.pending().deliver(id, self.ordinal, || incoming, now);
+        self.uploads.remove(id);
+        let delivered =
+            self.pool.pending().deliver(id, self.ordinal, || Incoming::Failure(make_fault()), now);
         let Err(late) = delivered else { return true };
+        let fault = LazyCell::new(make_fault);
         // The ledger forgets a one-way message once it is sent, so its refusal is no straggler's.
-        if let Some(fault) = &fault
-            && !self.record_straggler_missed(id, &fault.kind)
+        if !self.record_straggler_missed(id, || &fault.kind)
             && let NodeErrorKind::Status(status) = &fault.kind
         {
             self.record_if_refused_one_way(id, method, status, now);
         }
-        self.record_late_answer(id, &late, fault.as_ref(), now);
+        self.counters().record_late_reply();
+        if let Some(request) = late.request_start.filter(|_| !fault.is_unhandled()) {
+            self.counters().record_reply(request, now);
+        }
         false
+    }
+
+    /// Like [`deliver`](Self::deliver) for a status with this `code`. `OK` ends a stream of replies.
+    pub(crate) fn deliver_status(
+        &self,
+        id: MessageId,
+        method: &str,
+        code: Code,
+        make_status: impl Fn() -> Status,
+        now: Instant,
+    ) -> bool {
+        if code == Code::Ok {
+            return self.deliver(id, Incoming::End, now);
+        }
+        self.deliver_fault(id, method, || Fault::sent(NodeErrorKind::Status(make_status()), None), now)
     }
 
     /// Like [`deliver`](Self::deliver) for a reply. `make_payload` is only called if a call waits for it.
@@ -164,17 +186,15 @@ impl Channel {
             || Incoming::Reply(make_payload()),
             now,
         );
-        delivered.map_err(|late| self.record_late_answer(id, &late, None, now)).is_ok()
+        delivered.map_err(|late| self.record_late_reply(id, &late, now)).is_ok()
     }
 
-    /// Accounts for a reply, or for a `fault`, that has arrived after the end of its call.
+    /// Accounts for a reply that has arrived after the end of its call.
     #[inline(always)]
-    fn record_late_answer(&self, id: MessageId, late: &LateAnswer, fault: Option<&Fault>, now: Instant) {
+    fn record_late_reply(&self, id: MessageId, late: &LateAnswer, now: Instant) {
         self.counters().record_late_reply();
-        if fault.is_none() {
-            self.endpoint.ledger().remove_completed(id);
-        }
-        if let Some(request) = late.request_start.filter(|_| !fault.is_some_and(Fault::is_unhandled)) {
+        self.endpoint.ledger().remove_completed(id);
+        if let Some(request) = late.request_start {
             self.counters().record_reply(request, now);
         }
     }
@@ -184,7 +204,7 @@ impl Channel {
         self.uploads.remove(id);
         let kind = fault.kind.clone();
         if !self.pool.pending().fail(id, self.ordinal, fault) {
-            self.record_straggler_missed(id, &kind);
+            self.record_straggler_missed(id, || &kind);
         }
     }
 
@@ -222,10 +242,10 @@ impl Channel {
 
     /// Counts a request as missed if it is in the ledger. Returns whether it was.
     #[cold]
-    fn record_straggler_missed(&self, id: MessageId, cause: &dyn std::fmt::Display) -> bool {
+    fn record_straggler_missed<C: std::fmt::Display>(&self, id: MessageId, cause: impl Fn() -> C) -> bool {
         let is_straggler = self.endpoint.ledger().record_missed(id);
         if is_straggler {
-            tracing::debug!(node = %self.id(), %id, %cause, "node missed a request");
+            tracing::debug!(node = %self.id(), %id, cause = %cause(), "node missed a request");
         }
         is_straggler
     }

@@ -193,6 +193,7 @@ impl Counters {
     }
 
     /// Whether a call or a connection has failed at the node in the last seconds.
+    #[inline]
     pub(crate) fn has_failed_lately(&self, now: Instant) -> bool {
         if !self.may_have_recent_error.load(Relaxed) {
             return false;

@@ -18,7 +18,6 @@ use tonic::metadata::MetadataMap;
 use crate::codec::payload::Payload;
 use crate::error::for_remote_caller;
 use crate::id::MessageId;
-use crate::link::calls::entry::Incoming;
 use crate::link::channel::Channel;
 use crate::link::node::Node;
 use crate::link::stream::outbox::Outbox;
@@ -32,6 +31,18 @@ use crate::server::tasks::{Counted, Tasks};
 use crate::sync::Mutex;
 use crate::transport::{PeerCertificates, announces};
 use crate::wire::{self, LoadReport};
+
+/// A status that answers many requests, such as all that have expired behind a slow handler.
+pub(super) struct RepeatedStatus {
+    pub(super) status: Status,
+    on_wire: wire::ErrorReply,
+}
+
+impl RepeatedStatus {
+    pub(super) fn new(status: Status) -> Self {
+        Self { on_wire: wire::ErrorReply::new(&for_remote_caller(&status)), status }
+    }
+}
 
 /// Who is at the other end of a stream.
 #[derive(Clone, Debug, Default)]
@@ -329,16 +340,23 @@ impl Session {
     /// Sends an error reply.
     pub(crate) fn reply_status(&self, id: MessageId, method: &str, status: &Status) {
         if self.is_local() {
-            self.channel.deliver_for_method(
-                id,
-                method,
-                Incoming::from_status(status.clone()),
-                Instant::now(),
-            );
+            self.channel.deliver_status(id, method, status.code(), || status.clone(), Instant::now());
         } else {
-            let status = for_remote_caller(status);
-            self.outbox.push(|buf| wire::encode_status(buf, id.to_wire(), method, &status));
+            self.push_error(id, method, &wire::ErrorReply::new(&for_remote_caller(status)));
         }
+    }
+
+    /// Like [`reply_status`](Self::reply_status), without converting the status again.
+    pub(super) fn reply_repeated(&self, id: MessageId, method: &str, repeated: &RepeatedStatus) {
+        if self.is_local() {
+            self.reply_status(id, method, &repeated.status);
+        } else {
+            self.push_error(id, method, &repeated.on_wire);
+        }
+    }
+
+    fn push_error(&self, id: MessageId, method: &str, reply: &wire::ErrorReply) {
+        self.outbox.push(|buf| wire::encode_status(buf, id.to_wire(), method, reply));
     }
 
     /// Whether the caller is there, and understands reports.

@@ -11,6 +11,7 @@ use super::{Dispatcher, EXPIRED, expired};
 use crate::error::never_started;
 use crate::link::stream::serving::MAX_REPLY_BYTES;
 use crate::server::dispatch::delay::Delay;
+use crate::server::dispatch::session::RepeatedStatus;
 use crate::server::handler::Handler;
 
 /// A handler that keeps requests waiting for this long after its deadline is taken to hang. It is the default timeout of calls.
@@ -88,13 +89,14 @@ impl Dispatcher {
 
     /// Drops and answers the waiting requests whose deadlines have passed, so that their sender may send others.
     fn drop_expired(&mut self, now: Instant) {
-        let (session, status, mut count) = (&self.session, self.expiry_status(), 0_usize);
+        let (session, answer, mut count) =
+            (&self.session, RepeatedStatus::new(self.expiry_status()), 0_usize);
         let waiting = self.waiting.len();
         self.waiting.expire(now, |request| {
             // The answers to a caller that does not read must not pile up.
             let has_room = session.reply_bytes() < MAX_REPLY_BYTES;
             if has_room {
-                session.reply_status(request.id, request.content.method(), &status);
+                session.reply_repeated(request.id, request.content.method(), &answer);
                 if session.is_closed() {
                     self.expired_requests.record(request.id);
                 }
@@ -104,7 +106,7 @@ impl Dispatcher {
             has_room
         });
         if count > 0 {
-            let (peer, reason) = (session.channel().address(), status.message());
+            let (peer, reason) = (session.channel().address(), answer.status.message());
             tracing::debug!(%peer, count, reason, "dropped waiting requests");
         }
     }

@@ -71,8 +71,10 @@ impl TurnQueue {
 
     /// Whether a request has waited for half of its timeout. If so, the others need not be watched for that.
     pub(crate) fn find_long_wait(&mut self, now: Instant) -> bool {
-        self.earliest_half_time = self.requests.iter().filter_map(half_time).min();
-        self.earliest_half_time.take_if(|half_time| now >= *half_time).is_some()
+        let half_times = self.requests.iter().filter_map(half_time);
+        let has_long_wait = half_times.clone().any(|half_time| now >= half_time);
+        self.earliest_half_time = if has_long_wait { None } else { half_times.min() };
+        has_long_wait
     }
 
     /// Whether further requests should wait elsewhere, if they can.
@@ -138,15 +140,18 @@ impl TurnQueue {
 
     /// Removes the requests whose deadlines have passed by `now`, except those for which `answer` returns false.
     pub(crate) fn expire(&mut self, now: Instant, mut answer: impl FnMut(&Request) -> bool) {
-        let mut freed = 0;
+        let (mut freed, mut earliest) = (0, None::<Instant>);
         for request in &mut self.requests {
-            if request.deadline.is_some_and(|deadline| deadline <= now) && answer(request) {
+            let Some(deadline) = request.deadline else { continue };
+            if deadline <= now && answer(request) {
                 freed += vacate(request);
                 self.cancelled += 1;
+            } else if earliest.is_none_or(|earliest| deadline < earliest) {
+                earliest = Some(deadline);
             }
         }
         self.bytes -= freed;
-        self.earliest_deadline = self.requests.iter().filter_map(|request| request.deadline).min();
+        self.earliest_deadline = earliest;
         self.record_non_request_bytes(freed);
     }
 

@@ -41,6 +41,7 @@ fn compare(bytes: &Bytes) -> Result<(), TestCaseError> {
     prop_assert!(parsed.with_metadata().is_some() || metadata.is_empty());
     prop_assert_eq!(&parsed.to_bytes(), bytes);
     prop_assert_eq!(&parsed.status(), &decoded.status);
+    prop_assert_eq!(parsed.status_code(), decoded.status.as_ref().map(|status| status.code.into()));
     prop_assert_eq!(parsed.payload(), decoded.payload);
     Ok(())
 }
