@@ -42,6 +42,7 @@ mod pages {
         identity: "identity.md"
         security: "security.md"
         committees: "committees.md"
+        troubleshooting: "troubleshooting.md"
         operations: "operations.md"
         upgrading: "upgrading.md"
         proxies: "proxies.md"

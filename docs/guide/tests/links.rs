@@ -1,6 +1,11 @@
 //! The book holds together: its pages are in the summary and in the doctests, its links lead somewhere, and its pictures are
-//! there, are XML, and say in words what they show.
+//! there, are XML, and say in words what they show. The modules check that what the pages quote agrees with the code.
 #![allow(clippy::unwrap_used, reason = "a test")]
+
+#[path = "links/messages.rs"]
+mod messages;
+#[path = "links/source.rs"]
+mod source;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

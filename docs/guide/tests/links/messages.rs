@@ -1,0 +1,37 @@
+//! Each message that the page "What is wrong?" quotes is one that the code prints.
+
+use crate::source::{code, code_spans, files, rows, runtime};
+
+/// The quoted part of each line of this code, with `..` in place of each placeholder.
+fn templates(code: &str) -> Vec<String> {
+    let joined = code.replace("\\\n", "");
+    let quoted = joined.lines().filter_map(|line| Some(line.split_once('"')?.1.rsplit_once('"')?.0));
+    quoted.map(mask_placeholders).collect()
+}
+
+fn mask_placeholders(template: &str) -> String {
+    let mut pieces = template.split('{');
+    let start = pieces.next().unwrap().to_owned();
+    pieces.fold(start, |text, piece| text + ".." + piece.split_once('}').map_or(piece, |(_, rest)| rest))
+}
+
+#[test]
+fn every_quoted_message_is_in_the_code() {
+    let printed: Vec<_> = files(&runtime()).iter().flat_map(|file| templates(&code(file))).collect();
+    let rows = rows("troubleshooting.md", "message");
+    assert!(!rows.is_empty(), "the page has no table of messages");
+    let mut unknown = Vec::new();
+    for row in rows {
+        let messages = code_spans(&row[0]);
+        assert!(!messages.is_empty(), "this row quotes no message: {row:?}");
+        let is_printed = |message: &String| printed.iter().any(|template| template.contains(message));
+        unknown.extend(messages.into_iter().filter(|message| !is_printed(message)));
+    }
+    assert!(unknown.is_empty(), "troubleshooting.md quotes messages that the code lacks: {unknown:#?}");
+}
+
+#[test]
+fn a_template_may_span_lines_and_have_placeholders() {
+    let code = "let limit = 1;\nwarn!(\"node {id} is \\\nover {:?}\", limit);";
+    assert_eq!(templates(code), ["node .. is over .."]);
+}
