@@ -21,6 +21,7 @@ mod pages {
 
     pages! {
         introduction: "introduction.md"
+        fit: "fit.md"
         quick_start: "quick-start.md"
         traits: "traits.md"
         proto: "proto.md"
