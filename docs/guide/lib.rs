@@ -61,6 +61,7 @@ mod pages {
         from_go: "from-go.md"
         from_tonic: "from-tonic.md"
         design: "design.md"
+        glossary: "glossary.md"
     }
 }
 
