@@ -56,6 +56,7 @@ mod pages {
         simulated_faults: "simulated-faults.md"
         load: "load.md"
         tuning: "tuning.md"
+        limits: "limits.md"
         protocols: "protocols.md"
         python: "python.md"
         from_go: "from-go.md"
