@@ -21,6 +21,7 @@ mod pages {
 
     pages! {
         introduction: "introduction.md"
+        fit: "fit.md"
         quick_start: "quick-start.md"
         traits: "traits.md"
         proto: "proto.md"
@@ -42,6 +43,7 @@ mod pages {
         identity: "identity.md"
         security: "security.md"
         committees: "committees.md"
+        troubleshooting: "troubleshooting.md"
         operations: "operations.md"
         upgrading: "upgrading.md"
         proxies: "proxies.md"
@@ -54,11 +56,13 @@ mod pages {
         simulated_faults: "simulated-faults.md"
         load: "load.md"
         tuning: "tuning.md"
+        limits: "limits.md"
         protocols: "protocols.md"
         python: "python.md"
         from_go: "from-go.md"
         from_tonic: "from-tonic.md"
         design: "design.md"
+        glossary: "glossary.md"
     }
 }
 
