@@ -1,4 +1,4 @@
-//! The reference shows no name that only the glob in `lib.rs` exports, so each has to be in a topic.
+//! The reference shows no name that only the glob in `lib.rs` exports, so each has to be in a topic. The topics are fixed.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -79,4 +79,26 @@ fn each_public_name_of_the_runtime_is_in_one_topic() {
         }
     }
     assert!(runtime.items.is_empty(), "add {:?} to the module of a topic in src/", runtime.items);
+}
+
+/// `use gorums::*` imports each module at the root, which then hides a user's crate of the same name.
+#[test]
+fn the_root_gets_no_new_module() {
+    const RELEASED: &str = "call codec codegen compat configuration error interceptor membership method \
+        observability quorum server testing tls transport wire";
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let mut modules = BTreeSet::new();
+    for file in ["src/lib.rs", "gorums-core/src/lib.rs"] {
+        for item in syn::parse_file(&fs::read_to_string(root.join(file)).unwrap()).unwrap().items {
+            if let Item::Mod(item) = item
+                && matches!(item.vis, Visibility::Public(_))
+            {
+                modules.insert(item.ident.to_string());
+            }
+        }
+    }
+    // Only this project's benchmarks turn on its feature.
+    modules.remove("bench");
+    let released: BTreeSet<_> = RELEASED.split(' ').map(String::from).collect();
+    assert_eq!(modules, released, "put new names into one of the existing modules");
 }
