@@ -5,7 +5,7 @@ use std::marker::PhantomData;
 use bytes::Bytes;
 use prost::Message;
 
-use crate::codec::custom::{Codec, CodecError, custom};
+use crate::codec::custom::{Codec, CodecError, custom, describe};
 use crate::codec::fields::{FieldList, Fields};
 use crate::codec::payload::{Payload, Typed};
 use crate::codec::{Encoding, Format, MessageError};
@@ -30,10 +30,32 @@ pub const fn prost_arguments<T: FieldList<Labels>, Labels>() -> Format<T> {
 /// The format of a tuple of arguments that the codec `C` encodes.
 pub const fn custom_arguments<C, T, Form>() -> Format<T>
 where
-    T: Arguments<C, Form> + Clone + Send + Sync + 'static,
+    T: Arguments<C, Form> + Tuple + Clone + Send + Sync + 'static,
 {
-    custom::<T::Codec, T>()
+    let mut format = custom::<T::Codec, T>();
+    format.open = |payload| {
+        payload.open(|bytes| T::Codec::decode_argument_tuple(bytes, T::LEN).map_err(describe::<T::Codec, T>))
+    };
+    format
 }
+
+/// A tuple of several arguments.
+pub trait Tuple {
+    const LEN: usize;
+}
+
+/// Implements [`Tuple`] for the tuple of all these types, and for each shorter one down to a pair.
+macro_rules! tuples {
+    ($last:ident) => {};
+    ($first:ident $($rest:ident)+) => {
+        impl<$first, $($rest),+> Tuple for ($first, $($rest),+) {
+            const LEN: usize = [stringify!($first), $(stringify!($rest)),+].len();
+        }
+        tuples!($($rest)+);
+    };
+}
+
+tuples!(A B C D E F G H I J K L);
 
 /// A tuple that the codec `C` can encode: as it is, or, if `C` only takes protobuf messages, as its [`Fields`]. `Form` only keeps
 /// the two implementations apart, and the compiler infers it.

@@ -1,7 +1,10 @@
 //! Plain serde types, encoded as CBOR (RFC 8949).
 
+mod arguments;
+
 use std::io::{self, Write};
 
+use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -44,6 +47,16 @@ impl<T: Serialize + DeserializeOwned> Codec<T> for Cbor {
             return Ok(other);
         }
         Ok(message)
+    }
+
+    fn decode_argument_tuple(bytes: Bytes, count: usize) -> Result<T, CodecError> {
+        let Some(sent) = arguments::count(&bytes).filter(|sent| *sent != count) else {
+            return Self::decode(&bytes);
+        };
+        arguments::resize(&bytes, sent, count).and_then(|resized| Self::decode(&resized)).map_err(|error| {
+            let rule = "a method can gain arguments only at its end, and each has to be an `Option`";
+            format!("it has {sent} arguments, and this node takes {count}; {rule}: {error}").into()
+        })
     }
 
     fn encoded_len(message: &T) -> Result<usize, CodecError> {

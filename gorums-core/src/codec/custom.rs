@@ -61,6 +61,12 @@ pub trait Codec<T> {
     fn decode_shared(bytes: Bytes) -> Result<T, CodecError> {
         Self::decode(&bytes)
     }
+
+    /// Decodes the tuple of a method's `count` arguments, of which the sender's version of the method may have more or fewer.
+    #[doc(hidden)]
+    fn decode_argument_tuple(bytes: Bytes, _count: usize) -> Result<T, CodecError> {
+        Self::decode_shared(bytes)
+    }
 }
 
 /// Any error of a [`Codec`]. gorums adds the names of the method, the message type and the codec.
@@ -106,7 +112,7 @@ pub const fn custom<C: Codec<T>, T: Clone + Send + Sync + 'static>() -> Format<T
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "it is an argument of `map_err`")]
-fn describe<C, T>(error: CodecError) -> MessageError {
+pub(super) fn describe<C, T>(error: CodecError) -> MessageError {
     let reason = error.to_string();
     MessageError(format!("`{}` as `{}`: {reason:.MAX_REASON$}", type_name::<T>(), type_name::<C>()))
 }

@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::marker::PhantomData;
 
+use bytes::Bytes;
 use zstd::bulk::{Compressor, Decompressor};
 use zstd::zstd_safe::get_frame_content_size;
 
@@ -71,6 +72,10 @@ impl<T, C: Codec<T>, const LIMIT: usize> Codec<T> for Zstd<C, LIMIT> {
 
     fn decode(bytes: &[u8]) -> Result<T, CodecError> {
         C::decode_shared(Self::decompress(bytes)?.into())
+    }
+
+    fn decode_argument_tuple(bytes: Bytes, count: usize) -> Result<T, CodecError> {
+        C::decode_argument_tuple(Self::decompress(&bytes)?.into(), count)
     }
 
     /// The uncompressed length, because a message within a process is not compressed.

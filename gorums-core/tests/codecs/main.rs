@@ -3,6 +3,7 @@
 
 extern crate gorums_core as gorums;
 
+mod arguments;
 mod calls;
 mod forwarding;
 mod law;

@@ -1,0 +1,66 @@
+//! Fits the arguments that another version of a method has sent to the number that this one takes. They are a CBOR array.
+
+use serde::de::IgnoredAny;
+
+use crate::codec::custom::CodecError;
+
+/// The first byte of an array is this plus its length, up to [`MAX_SHORT_LEN`] (RFC 8949, section 3).
+const ARRAY: u8 = 0x80;
+const MAX_SHORT_LEN: usize = 23;
+/// The encoding of `None`.
+const NULL: u8 = 0xf6;
+
+/// How many arguments a request has; `None` unless it has several. A lone argument is not sent as an array of one.
+pub(super) fn count(request: &[u8]) -> Option<usize> {
+    let len = usize::from(request.first()?.checked_sub(ARRAY)?);
+    (2..=MAX_SHORT_LEN).contains(&len).then_some(len)
+}
+
+/// Turns a request with `sent` arguments into one with `wanted`: it drops the last ones, or adds `None`s.
+pub(super) fn resize(request: &[u8], sent: usize, wanted: usize) -> Result<Vec<u8>, CodecError> {
+    let arguments = request.get(1..).unwrap_or_default();
+    let dropped = skip(arguments, sent.min(wanted))?;
+    let left_over = skip(dropped, sent.saturating_sub(wanted))?;
+    if !left_over.is_empty() {
+        return Err(format!("{} of {} bytes are left over", left_over.len(), request.len()).into());
+    }
+    let mut resized = vec![ARRAY + wanted as u8];
+    resized.extend(&arguments[..arguments.len() - dropped.len()]);
+    resized.extend(std::iter::repeat_n(NULL, wanted.saturating_sub(sent)));
+    Ok(resized)
+}
+
+/// The bytes that follow the first `count` values.
+fn skip(mut bytes: &[u8], count: usize) -> Result<&[u8], CodecError> {
+    for _ in 0..count {
+        let IgnoredAny = ciborium::from_reader(&mut bytes)?;
+    }
+    Ok(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn broken_requests_are_refused_even_in_the_dropped_arguments() {
+        assert_eq!(resize(&[0x83, 1, 2, 3], 3, 2).unwrap(), [0x82, 1, 2]);
+        let nested = [&[0x83, 1, 2][..], &[0x81; 100_000]].concat();
+        let announces_much = [0x83, 1, 2, 0x5b, 0x7f, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff];
+        for request in [&[0x83, 1, 2][..], &[0x83, 1, 2, 3, 4], &nested, &announces_much] {
+            assert!(resize(request, 3, 2).is_err());
+            assert!(resize(request, 3, 4).is_err());
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn any_bytes_give_an_error_or_the_wanted_count(bytes: Vec<u8>, sent in 2..6_usize, wanted in 2..=12_usize) {
+            if let Ok(resized) = resize(&bytes, sent, wanted) {
+                prop_assert_eq!(count(&resized), Some(wanted));
+            }
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! With CBOR, a method with several arguments can gain optional ones while old nodes run.
+
+use gorums::testing::Cluster;
+use gorums::{Cbor, Codec, Configuration, Server, Service, Status, Zstd};
+
+/// A version of the service, with each codec. Its methods return their arguments as text.
+macro_rules! version {
+    ($module:ident, $($name:ident: $type:ty),+) => {
+        mod $module {
+            use super::{Cbor, Status, Zstd};
+
+            #[gorums_macros::service(package = "kv", codec = "cbor")]
+            pub(super) trait Kv {
+                #[quorumcall]
+                async fn put(&self, $($name: $type),+) -> Result<String, Status>;
+                #[quorumcall(codec = Zstd<Cbor>)]
+                async fn pack(&self, $($name: $type),+) -> Result<String, Status>;
+            }
+
+            impl Kv for () {
+                async fn put(&self, $($name: $type),+) -> Result<String, Status> {
+                    Ok(format!("{:?}", ($($name,)+)))
+                }
+
+                async fn pack(&self, $($name: $type),+) -> Result<String, Status> {
+                    Kv::put(self, $($name),+).await
+                }
+            }
+        }
+    };
+}
+
+version!(two, key: u64, value: (u8, u8));
+version!(three, key: u64, value: (u8, u8), note: Option<String>);
+version!(four, key: u64, value: (u8, u8), note: Option<String>, ids: Option<Vec<u128>>);
+version!(required, key: u64, value: (u8, u8), lease: u64);
+version!(longer_tuple, key: u64, value: (u8, u8, Option<u8>));
+version!(lone_tuple, request: (u64, (u8, u8)));
+
+async fn serve<S: Service>(service: fn(()) -> S) -> (Cluster, Configuration)
+where
+    S: 'static,
+{
+    let mut cluster = Cluster::in_memory(1, move |_| Server::builder().add_service(service(()))).await;
+    let nodes = cluster.configuration();
+    (cluster, nodes)
+}
+
+/// What a node of one version sees of a call from another, which has to be the same with both codecs.
+macro_rules! seen {
+    ($caller:ident($($value:expr),+) by $node:ident) => {{
+        let (_cluster, nodes) = serve($node::KvServer::new).await;
+        let put = $caller::KvClient::put(&nodes, $($value),+).all().await;
+        let pack = $caller::KvClient::pack(&nodes, $($value),+).all().await;
+        assert_eq!(put.as_ref().ok(), pack.as_ref().ok());
+        put.map_err(|error| error.to_string())
+    }};
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_node_gets_none_for_missing_arguments() {
+    assert_eq!(seen!(two(1, (2, 3)) by three).unwrap(), "(1, (2, 3), None)");
+    assert_eq!(seen!(two(1, (2, 3)) by four).unwrap(), "(1, (2, 3), None, None)");
+    assert_eq!(seen!(three(1, (2, 3), Some("a".into())) by four).unwrap(), r#"(1, (2, 3), Some("a"), None)"#);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_old_node_ignores_further_arguments() {
+    assert_eq!(seen!(three(1, (2, 3), None) by two).unwrap(), "(1, (2, 3))");
+    let long = || Some("ü".repeat(10_000));
+    assert_eq!(seen!(four(1, (2, 3), long(), Some(vec![u128::MAX])) by two).unwrap(), "(1, (2, 3))");
+    let seen = seen!(four(1, (2, 3), long(), None) by three).unwrap();
+    assert_eq!(seen, format!("(1, (2, 3), {:?})", long()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn required_arguments_and_other_tuples_keep_their_length() {
+    let error = seen!(two(1, (2, 3)) by required).unwrap_err();
+    assert!(error.contains("2 arguments") && error.contains("`Option`"), "{error}");
+    seen!(two(1, (2, 3)) by longer_tuple).unwrap_err();
+    seen!(longer_tuple(1, (2, 3, None)) by two).unwrap_err();
+    seen!(three(1, (2, 3), None) by lone_tuple).unwrap_err();
+    assert_eq!(seen!(lone_tuple((1, (2, 3))) by two).unwrap(), "(1, (2, 3))");
+    let bytes = Cbor::encode(&(1, 2, 3)).unwrap();
+    assert!(<Cbor as Codec<(u8, u8)>>::decode(&bytes).is_err());
+}
