@@ -12,7 +12,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
 
 use self::lookup::Lookup;
@@ -180,8 +180,7 @@ async fn connect_to_any(
     let (mut addresses, mut attempts) = (addresses.iter().copied().peekable(), FuturesUnordered::new());
     let mut failure = io::Error::new(io::ErrorKind::NotFound, "the host has no address");
     loop {
-        attempts
-            .extend(addresses.next().map(async |address| Ok((address, TcpStream::connect(address).await?))));
+        attempts.extend(addresses.next().map(async |address| Ok((address, connect_to(address).await?))));
         let is_suspect_next = addresses.peek().is_some_and(|next| suspects.contains(next));
         match timeout(if is_suspect_next { HEAD_START_OVER_SUSPECT } else { HEAD_START }, attempts.next())
             .await
@@ -192,6 +191,29 @@ async fn connect_to_any(
             Err(_) => {}
         }
     }
+}
+
+/// Connects without keeping a node on this host from its port. The kernel chooses the local port, and may choose that of a node
+/// which is restarting.
+async fn connect_to(address: SocketAddr) -> io::Result<TcpStream> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    // A listener may then bind the local port of this connection. On Windows, the option means something else.
+    #[cfg(unix)]
+    socket.set_reuseaddr(true)?;
+    refuse_self_connection(socket.connect(address).await?)
+}
+
+/// If the local port is the one that was dialled, nobody listens there, and TCP has connected the socket to itself.
+fn refuse_self_connection(stream: TcpStream) -> io::Result<TcpStream> {
+    if stream.local_addr()? != stream.peer_addr()? {
+        return Ok(stream);
+    }
+    // A regular close would keep the port for a minute, in the state TIME_WAIT.
+    SockRef::from(&stream).set_linger(Some(Duration::ZERO))?;
+    Err(io::Error::new(
+        io::ErrorKind::ConnectionRefused,
+        "nobody listens: the socket has connected to itself",
+    ))
 }
 
 /// How much the kernel keeps that it cannot send yet, in bytes. Requests of one order key wait for what others have there.
@@ -259,6 +281,16 @@ mod tests {
         assert_eq!(stream.peer_addr().unwrap(), live.1);
         let error = connect_to_any(&[refused], &[]).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
+    }
+
+    #[tokio::test]
+    async fn a_connection_to_itself_is_refused_and_frees_its_port() {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let own = socket.local_addr().unwrap();
+        let error = refuse_self_connection(socket.connect(own).await.unwrap()).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
+        TcpSocket::new_v4().unwrap().bind(own).unwrap();
     }
 
     #[tokio::test]
