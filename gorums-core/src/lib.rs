@@ -19,6 +19,7 @@ mod codec;
 pub mod codegen;
 mod compat;
 mod configuration;
+mod cooperation;
 mod error;
 mod essential;
 mod id;

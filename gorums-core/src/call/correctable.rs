@@ -14,6 +14,7 @@ use tokio::task::coop::unconstrained;
 use crate::call::decision::Results;
 use crate::call::replies::Replies;
 use crate::call::stage::NO_RULE;
+use crate::cooperation::cooperate;
 use crate::error::{NodeError, QuorumError};
 
 /// A call whose result improves with each reply. The *level* is the number of successful replies so far, and
@@ -91,6 +92,7 @@ impl<Resp> Correctable<Resp> {
     pub async fn wait_for(&mut self, level: usize) -> Result<&Resp, QuorumError> {
         let level = level.max(1);
         poll_fn(|cx| self.poll_until_level(cx, Some(level))).await;
+        cooperate().await;
         match (&self.latest_reply, &self.error) {
             (Some(latest), _) if self.level >= level => Ok(latest),
             (_, Some(error)) => Err(error.clone()),

@@ -22,7 +22,7 @@ pub(super) trait Results<T> {
     /// Lets a staged call ask other nodes instead of the `failed` ones.
     fn replace_failed(&mut self, failed: &[NodeError], rule: WouldDecide<'_>);
 
-    /// Lets other tasks run before a call fails. Otherwise, a caller that repeats it at once could starve them.
+    /// Lets other tasks run before a call ends without having waited. Otherwise, a caller that repeats it at once could starve them.
     fn poll_yield_once(&mut self, cx: &mut Context<'_>) -> Poll<()>;
 
     /// Called when the rule has decided and its grace period is running. Returns whether more results can still arrive.
@@ -64,7 +64,7 @@ impl Decision {
                         || !results.may_get_more_results_in_grace()
                         || self.poll_grace_period_over(cx).is_ready()
                     {
-                        return Poll::Ready(());
+                        return results.poll_yield_once(cx);
                     }
                 }
                 Some(Verdict::Undecided) | None => {}

@@ -4,10 +4,10 @@ use std::fmt::Debug;
 use std::future::{IntoFuture, poll_fn};
 
 use futures_util::future::BoxFuture;
-use tokio::task::coop::consume_budget;
 use tokio::time::Instant;
 
 use crate::backlog::Detach;
+use crate::call::decision::Results;
 use crate::call::description::Description;
 use crate::call::detach::{PendingDetach, UnsentWork};
 use crate::call::flight::{Kind, Places};
@@ -17,6 +17,7 @@ use crate::call::replies::Replies;
 use crate::call::request::Timing;
 use crate::call::stage::NO_RULE;
 use crate::call::start::Recipients;
+use crate::cooperation::cooperate;
 use crate::error::{Fault, NodeError, NodeErrorKind, QuorumError, QuorumErrorKind};
 use crate::id::MessageId;
 use crate::link::calls::entry::Mode;
@@ -94,6 +95,8 @@ impl<Req> Description<Req, ()> {
         let overrides = self.prepare();
         let Some(quorum) = quorum_without_skipped_nodes(quorum, &overrides) else {
             let offered = self.offer_unregistered(&overrides);
+            drop(overrides);
+            cooperate().await;
             return self.check_quorum_queued(quorum, offered);
         };
         let (needed, tally) = (quorum.needed(self.node_count()), Tally::new(quorum, self.node_count()));
@@ -108,6 +111,7 @@ impl<Req> Description<Req, ()> {
             }
         }
         poll_fn(|cx| replies.flight_mut().poll_succeed(cx)).await;
+        poll_fn(|cx| replies.poll_yield_once(cx)).await;
         Ok(())
     }
 }
@@ -126,7 +130,8 @@ impl OfferedMessage {
     /// Waits until the message fits within the limit of each node's queue. Records an error for each node that drops
     /// it or has no room by the deadline.
     async fn wait_for_room(&mut self, targets: &Targets) {
-        let (Some(id), Timing { deadline, now: started, .. }) = (self.id, self.timing) else { return };
+        let Timing { deadline, now: started, .. } = self.timing;
+        let Some(id) = self.id else { return cooperate().await };
         let mut detaching = None;
         for (node, &place) in targets.iter().zip(&self.queue_places).filter(|(_, place)| place.is_some()) {
             let unsent = UnsentRequest { id, place, awaits: Awaits::Nothing, call_needs_node: true, started };
@@ -138,7 +143,7 @@ impl OfferedMessage {
         }
         // Yield now and then. Otherwise, a caller that always finds room in the queues would starve the tasks that send
         // the messages.
-        consume_budget().await;
+        cooperate().await;
         let Some(mut detaching) = detaching else { return };
         poll_fn(|cx| detaching.poll(cx)).await;
         let late = |node: &Node| Fault::unsent(NodeErrorKind::DeadlineExceeded, None).into_node_error(node);

@@ -8,7 +8,6 @@ use std::task::{Context, Poll, ready};
 
 use futures_util::Stream;
 use futures_util::stream::{FusedStream, StreamExt};
-use tokio::task::coop::poll_proceed;
 
 use crate::call::correctable::Correctable;
 use crate::call::decision::{NodeResult, Results};
@@ -17,6 +16,7 @@ use crate::call::future::QuorumFuture;
 use crate::call::stage::{NO_RULE, WouldDecide};
 use crate::call::terminal::terminals;
 use crate::call::typed::Call;
+use crate::cooperation::Cooperation;
 use crate::error::{NodeError, QuorumError, QuorumErrorKind};
 use crate::id::{AsNodeId, NodeId};
 use crate::link::calls::entry::{Entry, ReplyPoll};
@@ -72,9 +72,8 @@ pub struct Replies<Resp> {
     expiry_reason: Option<QuorumErrorKind>,
     /// Whether the call has ended, so that only the results in `buffered_results` are left to yield.
     has_call_ended: bool,
-    /// Whether the call has already returned `Pending` or used Tokio's cooperative budget. A failing call does so once,
-    /// so that retry loops cannot starve other tasks.
-    has_yielded_to_runtime: bool,
+    /// Keeps a loop over calls or replies that are ready at once from starving other tasks.
+    cooperation: Cooperation,
 }
 
 impl<Resp> Replies<Resp> {
@@ -89,7 +88,7 @@ impl<Resp> Replies<Resp> {
             replaced_reply_count: 0,
             expiry_reason: None,
             has_call_ended: false,
-            has_yielded_to_runtime: false,
+            cooperation: Cooperation::default(),
         }
     }
 
@@ -290,10 +289,11 @@ impl<Resp> Replies<Resp> {
         cx: &mut Context<'_>,
     ) -> Poll<Option<NodeResult<Resp>>> {
         let Poll::Ready(next) = self.poll_buffered_or_new_result(rule, cx) else {
-            self.has_yielded_to_runtime = true;
+            self.cooperation.record_wait();
             return Poll::Pending;
         };
-        if !matches!(next, Some((_, Ok(_)))) && self.poll_yield_once(cx).is_pending() {
+        // A stream has paid before it took the result.
+        if !self.has_unbounded_results() && self.poll_yield_once(cx).is_pending() {
             self.buffered_results =
                 next.into_iter().chain(mem::take(&mut self.buffered_results)).collect::<Vec<_>>().into_iter();
             return Poll::Pending;
@@ -308,6 +308,9 @@ impl<Resp> Replies<Resp> {
         cx: &mut Context<'_>,
     ) -> Poll<Option<NodeResult<Resp>>> {
         loop {
+            if self.has_unbounded_results() {
+                ready!(self.cooperation.poll_spend_for_item(cx));
+            }
             if let Some(next) = self.buffered_results.next() {
                 return Poll::Ready(Some(next));
             }
@@ -347,6 +350,13 @@ impl<Resp> Replies<Resp> {
                 }
             }
         }
+    }
+
+    /// Whether each result costs a unit of the task's budget, because a reader may take any number of them: the replies of a
+    /// streaming call, or the end of any call. Otherwise, the whole call costs one.
+    #[inline]
+    fn has_unbounded_results(&self) -> bool {
+        self.has_call_ended || self.flight().is_streaming()
     }
 
     /// Ends a call whose time is up. Replies that have already arrived still count, so that none is lost between two
@@ -426,10 +436,7 @@ impl<Resp> Results<Resp> for Replies<Resp> {
     }
 
     fn poll_yield_once(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        if !mem::replace(&mut self.has_yielded_to_runtime, true) {
-            ready!(poll_proceed(cx)).made_progress();
-        }
-        Poll::Ready(())
+        self.cooperation.poll_spend(cx)
     }
 
     fn may_get_more_results_in_grace(&mut self) -> bool {

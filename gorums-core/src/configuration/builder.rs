@@ -10,6 +10,7 @@ use tokio::sync::watch;
 use tonic::metadata::MetadataMap;
 
 use crate::configuration::{Committee, Configuration};
+use crate::cooperation::cooperate;
 use crate::error::{ConfigError, Fault, NodeError, NodeErrorKind};
 use crate::id::{AsNodeId, Initiator, NodeId};
 use crate::link::calls::options::CallOptions;
@@ -275,7 +276,8 @@ impl ConfigurationBuilder {
     }
 
     /// Takes the [metadata](Self::metadata) from a channel, for a token that has to be renewed. Each new stream sends the latest
-    /// value. Streams that are open go on, and their handlers still see the value with which they were opened.
+    /// value. Streams that are open go on, and their handlers still see the value with which they were opened. A node
+    /// that has refused a stream is dialled again as soon as there is a new value, and calls wait for that.
     pub fn metadata_from(mut self, metadata: watch::Receiver<MetadataMap>) -> Self {
         self.options.headers = metadata;
         self
@@ -533,6 +535,7 @@ fn check_address(address: &str) -> Result<(), ConfigError> {
 /// Waits until each node is connected or known not to be.
 pub(crate) async fn wait_connected(nodes: &[Node]) -> Result<(), ConfigError> {
     let errors: Vec<NodeError> = join_all(nodes.iter().map(wait_one)).await.into_iter().flatten().collect();
+    cooperate().await;
     if errors.is_empty() { Ok(()) } else { Err(ConfigError::Connect(errors)) }
 }
 

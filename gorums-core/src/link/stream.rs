@@ -3,6 +3,7 @@
 mod batch;
 mod delay;
 pub(crate) mod driver;
+mod hold;
 pub(crate) mod loopback;
 pub(crate) mod network;
 pub(crate) mod outbox;

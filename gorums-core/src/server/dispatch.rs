@@ -43,6 +43,7 @@ use crate::server::dispatch::watches::Watches;
 use crate::server::dispatch::worker::{Job, Memory, Registration, Workers};
 use crate::server::handler::active::{Active, Facts, Metadata};
 use crate::server::handler::context::ServerContext;
+use crate::server::handler::limit::copy_if_small;
 use crate::server::handler::memory::Running;
 use crate::server::handler::replier::Replier;
 use crate::server::handler::services::Services;
@@ -193,10 +194,10 @@ impl Dispatcher {
                 }
             }
             Content::Local(request) => {
-                let LocalRequest { method, payload, metadata, .. } = *request;
+                let LocalRequest { method, payload, metadata, len: size, .. } = *request;
                 let metadata = metadata.map_or(Metadata::None, Metadata::Local);
                 self.start_handler(
-                    Opened { id, method: method.as_bytes(), payload, size: 0, received, deadline, metadata },
+                    Opened { id, method: method.as_bytes(), payload, size, received, deadline, metadata },
                     now,
                     cx,
                 );
@@ -235,7 +236,12 @@ impl Dispatcher {
             let gone = Status::cancelled("the caller disconnected before the handler could start");
             return self.session.reply_status(id, method, &gone);
         }
-        let facts = Facts { id, turn, method, call_type, deadline, metadata };
+        let (payload, metadata) = if handler.reached_limit().is_some() {
+            copy_if_small(payload, metadata, size)
+        } else {
+            (payload, metadata)
+        };
+        let facts = Facts { id, turn, method, call_type, deadline, metadata, size };
         let request = self.memory.request.start(&self.session, facts);
         let replier = Replier::new(request.clone());
         self.next += 1;
@@ -254,7 +260,7 @@ impl Dispatcher {
             || (handler.start)(context, payload, replier, &mut self.memory.handler, cx),
         );
         match running {
-            Some(running) => self.hand_to_worker(found, request, size, received, running),
+            Some(running) => self.hand_to_worker(found, request, received, running),
             None => self.memory.request.end(request),
         }
         self.slice.ran(now);
@@ -262,16 +268,9 @@ impl Dispatcher {
 
     /// Lets a handler of the method at `place` go on in the task of a worker.
     #[inline(never)]
-    fn hand_to_worker(
-        &mut self,
-        place: usize,
-        request: Arc<Active>,
-        size: usize,
-        received: Instant,
-        handler: Running,
-    ) {
+    fn hand_to_worker(&mut self, place: usize, request: Arc<Active>, received: Instant, handler: Running) {
         let facts = request.facts();
-        self.session.handler_begins();
+        self.session.handler_begins(facts.call_type);
         let is_only_attempt = self.session.cancellations().insert(facts.id, facts.turn);
         // Each call is measured once.
         let load = self.methods.as_ref().and_then(|methods| methods.handler(place).load());
@@ -286,8 +285,8 @@ impl Dispatcher {
             self.watches.add(&request);
         }
         let permit = self.session.peer().permit.as_ref();
-        let charge =
-            permit.and_then(|permit| permit.charge_memory(MemoryHolder::ByHandler, size + REQUEST_OVERHEAD));
+        let charge = permit
+            .and_then(|permit| permit.charge_memory(MemoryHolder::ByHandler, facts.size + REQUEST_OVERHEAD));
         self.memory =
             self.workers.run(Job { handler, registration: Registration { request, measurement, charge } });
     }
@@ -386,7 +385,7 @@ impl Dispatch for Dispatcher {
     }
 
     fn replies_to_come(&self) -> usize {
-        let running = self.session.running();
+        let running = self.session.handlers_that_may_reply();
         // If a handler blocks the thread of its worker, another thread has to write the replies that have waited for it.
         let has_second_thread =
             || Handle::try_current().is_ok_and(|runtime| runtime.metrics().num_workers() > 1);

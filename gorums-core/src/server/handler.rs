@@ -90,6 +90,7 @@ impl Handler {
         self.load.as_ref()
     }
 
+    #[inline]
     pub(super) fn reached_limit(&self) -> Option<Delay> {
         self.limit.as_ref()?.reached()
     }
@@ -239,6 +240,10 @@ impl Methods {
         if let [outermost, inner @ ..] = &*std::mem::take(&mut self.interceptors) {
             let wrap = |handler| outermost.clone().wrap(inner, handler);
             self.table = self.table.into_iter().map(wrap).collect();
+            if self.drops_abandoned_handlers {
+                // The interceptors themselves may be what waits.
+                self.table = self.table.into_iter().map(dropped_when_abandoned).collect();
+            }
         }
         Arc::new(self)
     }

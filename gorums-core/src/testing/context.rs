@@ -122,6 +122,7 @@ impl TestContext {
             call_type: CallType::Rpc,
             deadline: settings.deadline,
             metadata: Metadata::Local(Arc::new(settings.metadata.clone())),
+            size: 0,
         };
         let context = ServerContext::new(RequestSlot::default().start(&session, facts));
         Self { context, settings, _sender: sender }

@@ -13,6 +13,7 @@
 mod common;
 mod vectors;
 
+mod abandoned;
 mod attempts;
 mod callbacks;
 mod calls;
@@ -32,10 +33,12 @@ mod from_drpc;
 mod from_gorums;
 mod go_peer;
 mod grpc;
+mod held_replies;
 mod identity;
 mod interceptors;
 mod lagging;
 mod lean;
+mod limit_memory;
 mod local;
 mod many_replies;
 mod membership;
@@ -47,6 +50,7 @@ mod node_state;
 mod observability;
 mod policies;
 mod postcard;
+mod ready_loops;
 mod reasons;
 mod regressions;
 mod regressions_calls;

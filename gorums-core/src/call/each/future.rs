@@ -120,6 +120,7 @@ impl<T> Stream for Stragglers<'_, T> {
     type Item = NodeReply<T>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        ready!(self.0.cooperation.poll_spend_for_item(cx));
         let reply = ready!(self.0.poll_next(cx));
         #[cfg(feature = "testing")]
         reply.iter().for_each(crate::call::blame::report_reply);

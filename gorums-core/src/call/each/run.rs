@@ -10,7 +10,6 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use smallvec::SmallVec;
-use tokio::task::coop::poll_proceed;
 use tokio::time::Instant;
 
 use crate::call::decision::{NodeResult, Results};
@@ -22,6 +21,7 @@ use crate::call::each::{Function, Peers};
 use crate::call::expiry::Expiry;
 use crate::call::scheduler::{CallState, Scheduler};
 use crate::call::stage::{Stage, WouldDecide};
+use crate::cooperation::Cooperation;
 use crate::error::{Fault, NodeError, NodeErrorKind, QuorumError, QuorumErrorKind};
 use crate::id::NodeId;
 use crate::link::calls::options::Retry;
@@ -61,6 +61,7 @@ pub(crate) struct Run<'a, T: 'static> {
     admission: Option<Admission>,
     /// Set if the call was refused as overloaded: when it reports that.
     refused_until: Option<Instant>,
+    pub(super) cooperation: Cooperation,
 }
 
 /// The state of the function for one node.
@@ -121,6 +122,7 @@ impl<'a, T> Run<'a, T> {
             has_succeeded: false,
             admission,
             refused_until: None,
+            cooperation: Cooperation::default(),
         }
     }
 
@@ -303,7 +305,11 @@ impl<'a, T> Run<'a, T> {
 
 impl<T> Results<T> for Run<'_, T> {
     fn poll_result(&mut self, _: WouldDecide<'_>, cx: &mut Context<'_>) -> Poll<Option<NodeResult<T>>> {
-        self.poll_next(cx).map(|next| next.map(|reply| (reply.node, reply.result)))
+        let Poll::Ready(next) = self.poll_next(cx) else {
+            self.cooperation.record_wait();
+            return Poll::Pending;
+        };
+        Poll::Ready(next.map(|reply| (reply.node, reply.result)))
     }
 
     fn replace_failed(&mut self, failed: &[NodeError], rule: WouldDecide<'_>) {
@@ -313,7 +319,7 @@ impl<T> Results<T> for Run<'_, T> {
     }
 
     fn poll_yield_once(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        poll_proceed(cx).map(|budget| budget.made_progress())
+        self.cooperation.poll_spend(cx)
     }
 
     fn may_get_more_results_in_grace(&mut self) -> bool {

@@ -5,7 +5,8 @@
 //! take microseconds.
 //!
 //! Replies wait in the same way for handlers that are about to finish, but only while each round adds a reply. So they do not wait
-//! for a slow handler.
+//! for a slow handler. A [hold](super::hold) ends a round that takes too long. And replies wait only on a stream that writes them
+//! in quick succession: on any other, a write more costs little, and the running handlers may be idle.
 
 use std::time::Duration;
 
@@ -18,6 +19,10 @@ const ENOUGH: usize = 64 << 10;
 const MAX_ROUNDS: u8 = 5;
 /// No further round begins after this time: on a busy runtime, rounds are long.
 const MAX_DELAY: Duration = Duration::from_micros(500);
+/// Replies wait only after this many writes of replies in a row. A burst of a few calls stays below it.
+const MIN_STREAK: u8 = 8;
+/// A longer pause between two writes ends the streak. So does a round that a busy runtime has made as long.
+const MAX_PAUSE_IN_STREAK: Duration = Duration::from_millis(10);
 
 /// What waits to be written.
 #[derive(Clone, Copy, Default)]
@@ -34,6 +39,8 @@ pub(super) enum Round {
     Tasks,
     /// These, and a look of the runtime at its sockets.
     Sockets,
+    /// The tasks that are ready to run, but not the handlers among them that would begin after this time.
+    Handlers { until: Instant },
 }
 
 /// How many more messages a batch may get soon.
@@ -45,9 +52,14 @@ pub(super) struct Outlook {
     pub(super) replies: usize,
 }
 
-/// The wait of the next batch, if it has begun.
 #[derive(Default)]
-pub(super) struct Delay(Option<Wait>);
+pub(super) struct Delay {
+    /// The wait of the next batch, if it has begun.
+    wait: Option<Wait>,
+    /// How many batches of replies have begun in quick succession, and when the last one did.
+    streak: u8,
+    last_replies_at: Option<Instant>,
+}
 
 #[derive(Clone, Copy)]
 struct Wait {
@@ -65,19 +77,33 @@ impl Delay {
         outlook: Outlook,
         now: impl FnOnce() -> Instant,
     ) -> Option<Round> {
-        let Some(Wait { since, rounds, bytes }) = self.0.take() else {
+        let Some(Wait { since, rounds, bytes }) = self.wait.take() else {
             let is_busy = outlook.calls.max(outlook.replies) > FEW_CALLS;
-            self.0 = is_busy.then(|| Wait { since: now(), rounds: 1, bytes: load.bytes });
-            return self.0.map(|_| Round::Tasks);
+            return if is_busy { self.begin(load, outlook, now()) } else { None };
         };
+        let until = since + MAX_DELAY;
         let (round, may_grow) = if load.has_replies {
-            (Round::Tasks, outlook.replies > 0 && load.bytes > bytes)
+            (Round::Handlers { until }, self.streak > MIN_STREAK && outlook.replies > 0 && load.bytes > bytes)
         } else {
             (Round::Sockets, rounds < MAX_ROUNDS && 4 * load.requests < 3 * outlook.calls)
         };
-        let waits = may_grow && load.bytes < ENOUGH && now() < since + MAX_DELAY;
-        self.0 = waits.then_some(Wait { since, rounds: rounds.saturating_add(1), bytes: load.bytes });
+        let waits = may_grow && load.bytes < ENOUGH && now() < until;
+        self.wait = waits.then_some(Wait { since, rounds: rounds.saturating_add(1), bytes: load.bytes });
         waits.then_some(round)
+    }
+
+    /// The first round of a batch on a busy stream.
+    fn begin(&mut self, load: Load, outlook: Outlook, now: Instant) -> Option<Round> {
+        let round = if outlook.replies > 0 {
+            let is_quick = self.last_replies_at.replace(now).is_some_and(|at| now < at + MAX_PAUSE_IN_STREAK);
+            self.streak = if is_quick { self.streak.saturating_add(1) } else { 1 };
+            let waits = self.streak > MIN_STREAK || outlook.calls > FEW_CALLS;
+            waits.then_some(Round::Handlers { until: now + MAX_DELAY })
+        } else {
+            Some(Round::Tasks)
+        };
+        self.wait = round.map(|_| Wait { since: now, rounds: 1, bytes: load.bytes });
+        round
     }
 }
 
@@ -117,13 +143,30 @@ mod tests {
         for (replies, bytes, micros, rounds) in
             [(64, 30, 10, 50), (64, 0, 10, 1), (64, 32 << 10, 10, 2), (20, 30, 10, 20), (8, 30, 10, 0)]
         {
-            let (mut delay, start) = (Delay::default(), Instant::now());
+            let start = Instant::now();
+            let mut delay = Delay { wait: None, streak: MIN_STREAK, last_replies_at: Some(start) };
             let waits = |&round: &usize| {
                 let load = Load { bytes: 30 + round * bytes, requests: 0, has_replies: true };
                 let outlook = Outlook { calls: 0, replies: replies - round };
                 delay.next(load, outlook, || start + Duration::from_micros(round as u64 * micros)).is_some()
             };
             assert_eq!((0..100).take_while(waits).count(), rounds);
+        }
+    }
+
+    #[test]
+    fn replies_wait_only_after_a_streak_of_writes() {
+        let (mut delay, mut now) = (Delay::default(), Instant::now());
+        let (load, outlook) =
+            (Load { bytes: 30, requests: 0, has_replies: true }, Outlook { calls: 0, replies: 64 });
+        for _ in 0..2 {
+            for _ in 0..MIN_STREAK {
+                now += MAX_PAUSE_IN_STREAK / 2;
+                assert_eq!(delay.next(load, outlook, || now), None);
+            }
+            assert_eq!(delay.next(load, outlook, || now), Some(Round::Handlers { until: now + MAX_DELAY }));
+            assert_eq!(delay.next(load, outlook, || now), None);
+            now += MAX_PAUSE_IN_STREAK;
         }
     }
 }

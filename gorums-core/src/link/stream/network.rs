@@ -310,12 +310,21 @@ impl Network {
         }
     }
 
+    fn hold_replies(&self, router: &MessageRouter, until: Instant, cx: &Context<'_>) -> NextPass {
+        if router.outbox().hold().begin(cx.waker(), until) {
+            let outbox = router.outbox().clone();
+            self.channel.pool().spawn(async move { outbox.hold().run_marker().await });
+        }
+        NextPass::AfterHold
+    }
+
     fn write(
         &mut self,
         router: &mut MessageRouter,
         cx: &mut Context<'_>,
     ) -> Result<NextPass, TransportError> {
         self.return_window_and_credit(router);
+        let mut has_written = false;
         while !self.ended_directions.output {
             let replies = router.outbox().len();
             let Some(load) = self.poll_pending_writes(router, replies, cx) else {
@@ -339,8 +348,13 @@ impl Network {
             if self.outgoing_batch.is_empty() {
                 let calls =
                     if load.requests > 0 { self.channel.pool().pending().calls_in_flight() } else { 0 };
-                let replies = if load.has_replies { router.replies_to_come() } else { 0 };
+                if router.outbox().hold().lasts() {
+                    return Ok(NextPass::AfterHold);
+                }
+                // The marker of a hold would push the connection, which has just been woken, to the back of the run queue.
+                let replies = if load.has_replies && !has_written { router.replies_to_come() } else { 0 };
                 match self.write_delay.next(load, Outlook { calls, replies }, Instant::now) {
+                    Some(Round::Handlers { until }) => return Ok(self.hold_replies(router, until, cx)),
                     Some(Round::Tasks) => return Ok(NextPass::AfterOtherTasks),
                     Some(Round::Sockets) => {
                         // Polling `yield_now` schedules a wake-up for after the runtime has polled its sockets. Waking
@@ -376,6 +390,7 @@ impl Network {
                 }
             }
             if !self.outgoing_batch.is_empty() {
+                has_written = true;
                 self.duplex.send(&self.outgoing_batch.take_frame(room.min(self.duplex.max_frame())))?;
                 if let Some(window) = self.duplex.take_grown_window() {
                     self.channel.counters().set_granted_window(window);

@@ -14,6 +14,7 @@ use crate::id::MessageId;
 use crate::link::flow::handlers::Flows;
 use crate::link::ids::Epoch;
 use crate::link::queue::Buffer;
+use crate::link::stream::hold::Hold;
 use crate::sync::Mutex;
 use crate::wire;
 use crate::wire::signal::Signal;
@@ -35,7 +36,10 @@ pub(crate) struct Outbox {
     supports_credit: AtomicBool,
     /// Whether an upload has data ready to send on this stream. Written under the lock of the channel's uploads.
     has_sendable_upload: AtomicBool,
+    /// Whether a streaming handler has added a reply since the messages were last taken.
+    has_streamed_reply: AtomicBool,
     flows: Flows,
+    hold: Hold,
 }
 
 #[derive(Default)]
@@ -88,6 +92,19 @@ impl Outbox {
 
     pub(crate) fn flows(&self) -> &Flows {
         &self.flows
+    }
+
+    #[inline]
+    pub(crate) fn hold(&self) -> &Hold {
+        &self.hold
+    }
+
+    pub(crate) fn record_streamed_reply(&self) {
+        self.has_streamed_reply.store(true, Relaxed);
+    }
+
+    pub(crate) fn has_streamed_reply(&self) -> bool {
+        self.has_streamed_reply.load(Relaxed)
     }
 
     pub(crate) fn set_has_uploads(&self, has_uploads: bool) {
@@ -160,6 +177,7 @@ impl Outbox {
         }
         let mut state = self.state.lock();
         let messages = state.messages.take();
+        self.has_streamed_reply.store(false, Relaxed);
         self.queued_bytes.store(0, Relaxed);
         drop(state);
         self.room_freed.notify_waiters();

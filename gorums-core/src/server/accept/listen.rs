@@ -21,6 +21,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 use crate::configuration::Configuration;
+use crate::cooperation::cooperate;
 use crate::error::ServerError;
 use crate::id::NodeId;
 use crate::link::channel::Channel;
@@ -413,6 +414,8 @@ impl ServerHandle {
         group: Group,
         mut enough: impl FnMut(&Configuration) -> bool,
     ) -> Option<Configuration> {
+        // A server that has shut down answers at once.
+        cooperate().await;
         let mut changes = self.shared.registry.changes(group);
         loop {
             let nodes = self.shared.pool.closing().run_until_cancelled(changes.next()).await??;

@@ -11,6 +11,7 @@ use std::task::Waker;
 use bytes::BytesMut;
 use futures_util::task::AtomicWaker;
 use http::HeaderMap;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
@@ -22,6 +23,7 @@ use crate::link::channel::Channel;
 use crate::link::node::Node;
 use crate::link::stream::outbox::Outbox;
 use crate::link::stream::serving::MAX_REPLY_BYTES;
+use crate::method::CallType;
 use crate::peer::access::Permit;
 use crate::server::dispatch::cancellations::Cancellations;
 use crate::server::dispatch::delay::Delay;
@@ -66,6 +68,9 @@ pub(crate) struct Peer {
 /// Handlers that wait for calls of their own do not count as running. Including them, there may be this many times the
 /// limit.
 const MAX_NESTED: usize = 16;
+/// The most bytes that a stream's requests may hold while they wait for `max_concurrent_handlers` without counting as running.
+/// It is the least credit for requests, so these at most double the memory of a stream's waiting requests.
+const MAX_UNCOUNTED_BYTES: u32 = 4 << 20;
 
 /// A stream, as its handlers see it.
 pub(crate) struct Session {
@@ -85,8 +90,12 @@ pub(crate) struct Session {
     /// The turn of the request that may start.
     turn: AtomicU64,
     running: AtomicUsize,
+    /// The running handlers of streaming calls.
+    streaming: AtomicUsize,
     /// Handlers that wait for calls of their own.
     waiting: AtomicUsize,
+    /// What is left of [`MAX_UNCOUNTED_BYTES`].
+    uncounted_bytes: Semaphore,
     /// How many requests have waited for half of their time for `max_concurrent_handlers`, and the limit of the latest.
     long_waits_for_limit: AtomicUsize,
     last_reached_limit: Mutex<Option<Delay>>,
@@ -125,7 +134,9 @@ impl Session {
             registry,
             turn: AtomicU64::new(0),
             running: AtomicUsize::new(0),
+            streaming: AtomicUsize::new(0),
             waiting: AtomicUsize::new(0),
+            uncounted_bytes: Semaphore::new(MAX_UNCOUNTED_BYTES as usize),
             long_waits_for_limit: AtomicUsize::new(0),
             last_reached_limit: Mutex::default(),
             is_closed: AtomicBool::new(false),
@@ -212,6 +223,13 @@ impl Session {
         self.running.load(Acquire)
     }
 
+    /// How many running handlers may soon add to the replies in the outbox. Streams are often idle, so they count only if one of
+    /// them has sent some of those replies.
+    pub(crate) fn handlers_that_may_reply(&self) -> usize {
+        let idle = if self.outbox.has_streamed_reply() { 0 } else { self.streaming.load(Relaxed) };
+        self.running().saturating_sub(idle)
+    }
+
     #[inline]
     pub(crate) fn handler_limit(&self) -> usize {
         self.handler_limit
@@ -238,6 +256,12 @@ impl Session {
     pub(crate) fn handler_goes_on(&self) {
         let before = self.waiting.fetch_sub(1, AcqRel);
         debug_assert!(before > 0, "no handler was waiting");
+    }
+
+    /// Waits until a request of this many bytes need not count as running. `None` if it is too large for that.
+    pub(crate) async fn reserve_uncounted_bytes(&self, bytes: usize) -> Option<SemaphorePermit<'_>> {
+        let bytes = u32::try_from(bytes).ok().filter(|bytes| *bytes <= MAX_UNCOUNTED_BYTES)?;
+        self.uncounted_bytes.acquire_many(bytes).await.ok()
     }
 
     /// Tells the caller that a request waits for this limit, until the returned guard is dropped.
@@ -267,12 +291,18 @@ impl Session {
     }
 
     /// Counts a handler that did not finish at once as running.
-    pub(crate) fn handler_begins(&self) {
+    pub(crate) fn handler_begins(&self, call_type: CallType) {
+        if call_type == CallType::StreamingQuorumCall {
+            self.streaming.fetch_add(1, Relaxed);
+        }
         self.running.fetch_add(1, AcqRel);
         self.tasks.count_up(Counted::Handler);
     }
 
-    pub(crate) fn handler_ends(&self) {
+    pub(crate) fn handler_ends(&self, call_type: CallType) {
+        if call_type == CallType::StreamingQuorumCall {
+            self.streaming.fetch_sub(1, Relaxed);
+        }
         self.tasks.count_down(Counted::Handler);
         let before = self.running.fetch_sub(1, AcqRel);
         debug_assert!(before > 0, "no handler was running");

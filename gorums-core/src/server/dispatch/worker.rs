@@ -42,7 +42,7 @@ impl Drop for Registration {
         if let Some(measurement) = self.measurement.take() {
             measurement.end(&self.request, attempt);
         }
-        session.handler_ends();
+        session.handler_ends(facts.call_type);
     }
 }
 
@@ -170,7 +170,12 @@ async fn work(mut job: Job, returned: Arc<Returned>, max_idle: usize) {
     loop {
         // In this order, an abort drops the handler while it still counts as running.
         let Job { registration, mut handler } = job;
-        poll_fn(|cx| run_with_current_request(&registration.request, || handler.poll(cx))).await;
+        poll_fn(|cx| {
+            let polled = run_with_current_request(&registration.request, || handler.poll(cx));
+            registration.request.session().outbox().hold().end_if_overdue();
+            polled
+        })
+        .await;
         let request = registration.request.clone();
         drop(registration);
         let mut memory = Memory { request: RequestSlot::default(), handler: handler.into() };

@@ -136,6 +136,7 @@ impl PlainGrpc {
             call_type: handler.call_type(),
             deadline,
             metadata: Metadata::OfConnection,
+            size: 0,
         };
         let peer = Peer {
             address: origin.address,

@@ -1,9 +1,12 @@
 //! Drops handlers whose callers no longer wait for them, if the server asks for that.
 
-use std::future::{pending, poll_fn};
+use std::future::poll_fn;
+use std::mem;
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::Poll;
 
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 use tonic::Status;
 
 use crate::link::calls::handling::CurrentRequest;
@@ -29,29 +32,38 @@ pub(crate) fn dropped_when_abandoned(handler: Handler) -> Handler {
     })
 }
 
+/// Continues a handler that has just been polled for the first time.
 async fn run_until_abandoned(mut running: Running, replier: Replier, outlives_stream: bool) {
     let request = replier.request();
-    tokio::select! {
-        biased;
-        () = poll_fn(|cx| running.poll(cx)) => return,
-        () = abandoned(request, outlives_stream) => drop(running),
+    let mut abandoned = pin!(abandoned(request, outlives_stream));
+    let mut has_just_run = true;
+    let has_finished = poll_fn(|cx| {
+        // In this order, a handler inside interceptors is dropped before they are, and they get to see its error.
+        let is_abandoned = abandoned.as_mut().poll(cx).is_ready();
+        // A second poll at the start would let the handler go on in the task of its stream.
+        if (!mem::take(&mut has_just_run) || is_abandoned) && running.poll(cx).is_ready() {
+            return Poll::Ready(true);
+        }
+        if is_abandoned { Poll::Ready(false) } else { Poll::Pending }
+    });
+    if has_finished.await {
+        return;
     }
+    drop(running);
     let reason =
         format!("the handler of {} was dropped, because its caller no longer waits", request.method());
     let is_late = request.deadline().is_some_and(|deadline| Instant::now() >= deadline);
     replier.refuse(&if is_late { Status::deadline_exceeded(reason) } else { Status::cancelled(reason) });
+    // Interceptors hold the turn until they have answered, which dropped ones never do.
+    if !replier.is_intercepted() {
+        request.release();
+    }
 }
 
 /// Resolves at the deadline, or when the caller cancels. The end of the stream counts too, unless the request `outlives_stream`.
 pub(crate) async fn abandoned(request: &Arc<Active>, outlives_stream: bool) {
-    let late = || async {
-        match request.deadline() {
-            Some(deadline) => sleep_until(deadline).await,
-            None => pending().await,
-        }
-    };
-    request.cancellation().run_until_cancelled(late()).await;
+    request.cancellation().run_until_cancelled(request.expired()).await;
     if outlives_stream && request.session().is_closed() {
-        late().await;
+        request.expired().await;
     }
 }

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicUsize, Ordering::Relaxed};
 
 use bytes::Bytes;
-use tokio::time::Instant;
+use tokio::task::coop::unconstrained;
+use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
@@ -56,6 +57,8 @@ pub(crate) struct Facts {
     pub(crate) call_type: CallType,
     pub(crate) deadline: Option<Instant>,
     pub(crate) metadata: Metadata,
+    /// Its length on a node stream, in bytes; 0 for a plain gRPC call.
+    pub(crate) size: usize,
 }
 
 /// The metadata of a request, which few handlers look at.
@@ -114,6 +117,14 @@ impl Active {
     #[inline]
     pub(crate) fn release(&self) {
         self.session.pass(self.facts.turn);
+    }
+
+    /// Resolves at the deadline, even if a busy handler uses up Tokio's budget for its task in every poll.
+    pub(crate) async fn expired(&self) {
+        match self.facts.deadline {
+            Some(deadline) => unconstrained(sleep_until(deadline)).await,
+            None => pending().await,
+        }
     }
 
     /// Resolves when this end of the link closes, if the request is for a stream of replies: such a handler may have no end

@@ -1,15 +1,17 @@
 //! What a handler knows about its request.
 
-use std::future::pending;
 use std::net::SocketAddr;
 use std::panic::resume_unwind;
+use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep_until, timeout};
+use futures_util::future::select;
+use tokio::time::{Instant, timeout};
 use tonic::metadata::MetadataMap;
 
 use crate::configuration::Configuration;
+use crate::cooperation::cooperate;
 use crate::id::NodeId;
 use crate::link::calls::handling::CurrentRequest;
 use crate::link::node::Node;
@@ -225,18 +227,10 @@ impl ServerContext {
     /// You can drop the future and call this again.
     pub async fn cancelled(&self) {
         let token = self.request.cancellation();
-        let late = async {
-            match self.deadline() {
-                Some(deadline) => sleep_until(deadline).await,
-                None => pending().await,
-            }
-        };
-        tokio::select! {
-            biased;
-            () = token.cancelled() => {}
-            () = late => {}
-            () = self.request.cut_short() => {}
-        }
+        // Unlike `select!`, this also looks at its futures when the task has used up its budget.
+        let (expired, cut_short) = (pin!(self.request.expired()), pin!(self.request.cut_short()));
+        token.run_until_cancelled(select(expired, cut_short)).await;
+        cooperate().await;
     }
 }
 

@@ -67,11 +67,11 @@ impl<Req> Requests<Req> {
     ///
     /// You can drop the future and call this again; no request is lost.
     pub async fn message(&mut self) -> Result<Option<Req>, Status> {
+        self.handle.request.release();
+        consume_budget().await;
         if let Some(end) = self.handle.flow.state.lock().final_read_result.clone() {
             return end.map(|()| None);
         }
-        self.handle.request.release();
-        consume_budget().await;
         let next = self.receive().await;
         if !matches!(next, Ok(Some(_))) {
             self.handle.flow.state.lock().final_read_result =

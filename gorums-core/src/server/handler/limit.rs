@@ -3,6 +3,7 @@
 use std::future::pending;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use tokio::sync::Semaphore;
 use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, sleep};
@@ -10,12 +11,17 @@ use tokio::time::{Instant, sleep};
 use crate::codec::payload::Payload;
 use crate::error::never_started;
 use crate::link::calls::handling::NestedCallGuard;
+use crate::peer::access::REQUEST_OVERHEAD;
 use crate::server::dispatch::delay::Delay;
 use crate::server::handler::abandon::abandoned;
+use crate::server::handler::active::{Active, Metadata};
 use crate::server::handler::context::ServerContext;
 use crate::server::handler::memory::run_inner;
 use crate::server::handler::replier::Replier;
 use crate::server::handler::{Handler, Start};
+
+/// A larger request fills a good part of its receive buffer, so a copy would free little.
+const MAX_COPIED_SIZE: usize = 64 << 10;
 
 /// The places for the handlers of one method.
 pub(crate) struct Limit {
@@ -48,6 +54,24 @@ pub(crate) fn limited(mut handler: Handler, limit: usize) -> Handler {
     })
 }
 
+/// Copies a request that is about to wait out of the receive buffer, all of which it would otherwise keep in memory.
+#[cold]
+pub(crate) fn copy_if_small(
+    mut payload: Payload,
+    mut metadata: Metadata,
+    size: usize,
+) -> (Payload, Metadata) {
+    if size <= MAX_COPIED_SIZE {
+        if let Payload::Encoded(bytes) = &mut payload {
+            *bytes = Bytes::copy_from_slice(bytes);
+        }
+        if let Metadata::Encoded(message) = &mut metadata {
+            *message = Bytes::copy_from_slice(message);
+        }
+    }
+    (payload, metadata)
+}
+
 impl Limited {
     async fn run(self: Arc<Self>, context: ServerContext, payload: Payload, replier: Replier) {
         // Unconstrained, so that the request takes its place in the line at the first poll.
@@ -57,6 +81,7 @@ impl Limited {
             // The end of the stream is no reason to drop a request: one-way messages are still handled after it.
             () = abandoned(context.request(), true) => None,
             () = context.request().cut_short() => None,
+            () = leave_room(context.request()) => None,
             () = show_wait(&context, self.limit.delay) => None,
         };
         if permit.is_none()
@@ -72,10 +97,16 @@ impl Limited {
     }
 }
 
-/// Marks a request as waiting for a place, until this future is dropped. It never resolves.
+/// Keeps a waiting request from counting towards `max_concurrent_requests`, until this future is dropped. That leaves room for the
+/// calls that the running handlers wait for. The limit also bounds memory, so only a few MiB of requests are exempt at once.
+async fn leave_room(request: &Arc<Active>) {
+    let reserved = request.session().reserve_uncounted_bytes(request.facts().size + REQUEST_OVERHEAD).await;
+    let _uncounted = reserved.is_some().then(|| NestedCallGuard::new(request.clone()));
+    pending::<()>().await;
+}
+
+/// Reports a long wait for a place to the caller, until this future is dropped. It never resolves.
 async fn show_wait(context: &ServerContext, delay: Delay) {
-    // Waiting requests must leave room within `max_concurrent_requests` for the calls that the running handlers wait for.
-    let _waiting = NestedCallGuard::new(context.request().clone());
     if let Some(deadline) = context.deadline() {
         sleep((deadline - Instant::now()) / 2).await;
     }

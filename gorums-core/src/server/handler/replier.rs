@@ -44,6 +44,10 @@ impl Replier {
         self.request.scratch.lock().outcome.get_or_insert(outcome);
     }
 
+    pub(crate) fn is_intercepted(&self) -> bool {
+        self.is_intercepted
+    }
+
     /// A replier that bypasses the interceptors.
     pub(crate) fn to_caller(&self) -> Self {
         Self { is_intercepted: false, ..self.clone() }
@@ -106,6 +110,7 @@ impl Replier {
                     .then_some(len)
             })
         } else {
+            self.session().outbox().record_streamed_reply();
             codec
                 .prepare(&response)
                 .map(|reply| self.send(reply.len(), |buf| reply.write(buf)).then(|| reply.len()))

@@ -20,6 +20,8 @@ const REPORTS_PER_TIMEOUT: u32 = 16;
 const MIN_INTERVAL: Duration = Duration::from_millis(1);
 /// A caller that sends nothing gets reports less and less often: this many in the time for which it has been idle.
 const REPORTS_PER_IDLE_TIME: u32 = 8;
+/// But no less often than it is pinged. A caller that refuses all its calls is idle too, until it hears that the overload is over (G12).
+const MAX_IDLE_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(crate) struct Reporter {
     overloads: Arc<Overloads>,
@@ -166,8 +168,8 @@ impl Reporter {
     fn next(&self, timeout: Duration, started: u64, now: Instant, cx: &mut Context<'_>) -> Schedule {
         let last = self.schedule.as_ref().filter(|last| last.started == started);
         let idle_since = last.map_or(now, |last| last.idle_since);
-        let (usual, idle) =
-            ((timeout / REPORTS_PER_TIMEOUT).max(MIN_INTERVAL), (now - idle_since) / REPORTS_PER_IDLE_TIME);
+        let usual = (timeout / REPORTS_PER_TIMEOUT).max(MIN_INTERVAL);
+        let idle = ((now - idle_since) / REPORTS_PER_IDLE_TIME).min(MAX_IDLE_INTERVAL);
         let mut timer = Box::pin(sleep(usual.max(idle)));
         if timer.as_mut().poll(cx).is_ready() {
             cx.waker().wake_by_ref();

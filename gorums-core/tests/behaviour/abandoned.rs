@@ -1,0 +1,121 @@
+//! `drop_abandoned_handlers` reaches a handler wherever it waits, and changes nothing else.
+
+use std::future::pending;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use gorums_core::testing::Cluster;
+use gorums_core::{Code, Next, Reply, Server, ServerBuilder, ServerCall, ServerContext, Status};
+use tokio::task;
+
+use crate::common::within;
+
+const TIMEOUT: Duration = Duration::from_millis(50);
+
+#[gorums_macros::service(crate = "::gorums_core")]
+trait Jobs {
+    #[rpc]
+    async fn run(&self, ctx: &ServerContext, how: String) -> Result<(), Status>;
+}
+
+impl Jobs for () {
+    async fn run(&self, ctx: &ServerContext, how: String) -> Result<(), Status> {
+        match how.as_str() {
+            "hangs" => pending().await,
+            "is busy" => busy().await,
+            "is busy until it is told" => tokio::select! {
+                biased;
+                () = busy() => {}
+                () = ctx.cancelled() => {}
+            },
+            "moves" => {
+                let stream_task = task::id();
+                task::yield_now().await;
+                if task::id() == stream_task {
+                    return Err(Status::aborted("the handler has gone on in the task of its stream"));
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+/// Uses up the budget of its task in every poll.
+async fn busy() {
+    loop {
+        task::coop::consume_budget().await;
+    }
+}
+
+async fn stall(call: ServerCall, next: Next) -> Result<Reply, Status> {
+    let how = call.message::<String>().unwrap();
+    match how.as_str() {
+        "hangs before" => pending().await,
+        "is busy before" => busy().await,
+        _ => {}
+    }
+    let reply = next.run(call).await;
+    if how == "hangs after" { pending().await } else { reply }
+}
+
+async fn serve(
+    configure: impl Fn(ServerBuilder) -> ServerBuilder + Send + Sync + 'static,
+) -> (Cluster, gorums_core::Node) {
+    let server = move |_| configure(Server::builder().add_service(JobsServer::new(())));
+    let mut cluster = Cluster::in_memory(1, server).await;
+    let node = cluster.configuration().nodes()[0].clone();
+    node.run(String::new()).await.unwrap();
+    (cluster, node)
+}
+
+/// Lets the deadline of a call pass without a cancellation: a call that is not polled sends none.
+async fn assert_frees_its_turn(node: &gorums_core::Node, how: &str) {
+    let _abandoned = node.run(how.to_owned()).timeout(TIMEOUT).send();
+    within(how, node.run(String::new()).no_timeout()).await.unwrap();
+}
+
+// Busy handlers keep a paused clock from advancing.
+#[tokio::test]
+async fn a_handler_is_dropped_at_its_deadline_wherever_it_waits() {
+    let (_cluster, plain) = serve(|server| server.drop_abandoned_handlers(true)).await;
+    let (_cluster, intercepted) =
+        serve(|server| server.drop_abandoned_handlers(true).interceptor(stall)).await;
+    for how in ["hangs", "is busy"] {
+        assert_frees_its_turn(&plain, how).await;
+    }
+    for how in ["hangs", "is busy", "hangs before", "is busy before", "hangs after"] {
+        assert_frees_its_turn(&intercepted, how).await;
+    }
+}
+
+#[tokio::test]
+async fn a_busy_handler_is_told_of_its_deadline() {
+    let (_cluster, node) = serve(|server| server).await;
+    assert_frees_its_turn(&node, "is busy until it is told").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_interceptor_sees_the_error_of_a_dropped_handler() {
+    let seen = Arc::new(Mutex::new(Vec::new()));
+    let codes = seen.clone();
+    let record = move |call: ServerCall, next: Next| {
+        let codes = codes.clone();
+        async move { next.run(call).await.inspect_err(|status| codes.lock().unwrap().push(status.code())) }
+    };
+    let (_cluster, node) =
+        serve(move |server| server.drop_abandoned_handlers(true).interceptor(record.clone())).await;
+    assert_frees_its_turn(&node, "hangs").await;
+    assert_eq!(*seen.lock().unwrap(), [Code::DeadlineExceeded]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_handler_leaves_the_task_of_its_stream_at_its_first_await() {
+    for drops in [false, true] {
+        let (_cluster, plain) = serve(move |server| server.drop_abandoned_handlers(drops)).await;
+        plain.run("moves".into()).await.unwrap();
+        let (_cluster, intercepted) =
+            serve(move |server| server.drop_abandoned_handlers(drops).interceptor(stall)).await;
+        intercepted.run("moves".into()).await.unwrap();
+    }
+}

@@ -1,0 +1,160 @@
+//! A finished reply waits for others to share its write, but not behind handlers that compute.
+//!
+//! The handlers here block their threads until earlier replies have arrived. So a reply that waits behind them never does.
+
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::sync::{Arc, Condvar, Mutex};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use gorums_core::{Configuration, Server, Status, Updates};
+use tokio::runtime::{Builder, Runtime};
+use tokio::sync::{Notify, watch};
+
+use crate::common::soon;
+
+const CALLS: usize = 48;
+/// How many finished replies may be on their way when a further handler computes.
+const REPLIES_ON_THEIR_WAY: usize = 8;
+const PATIENCE: Duration = Duration::from_secs(20);
+
+#[gorums_macros::service(crate = "::gorums_core")]
+trait Ledger {
+    /// Waits for the commit, and computes. It returns once all but `lead` of the handlers before it have been answered.
+    #[rpc(concurrent)]
+    async fn verify(&self, lead: u64) -> Result<(), Status>;
+    #[rpc(concurrent)]
+    async fn commit(&self) -> Result<(), Status>;
+    #[rpc(concurrent)]
+    async fn long_poll(&self) -> Result<(), Status>;
+    #[rpc(stream, concurrent)]
+    async fn watch(&self, updates: Updates<u64>) -> Result<(), Status>;
+}
+
+#[derive(Default)]
+struct Node {
+    committed: watch::Sender<bool>,
+    may_commit: Notify,
+    started: AtomicUsize,
+    computed: AtomicUsize,
+    /// The replies that the client has got.
+    answered: (Mutex<usize>, Condvar),
+}
+
+impl Node {
+    fn record_answer(&self, count: usize) {
+        *self.answered.0.lock().unwrap() += count;
+        self.answered.1.notify_all();
+    }
+}
+
+impl Ledger for Node {
+    async fn verify(&self, lead: u64) -> Result<(), Status> {
+        self.started.fetch_add(1, SeqCst);
+        self.committed.subscribe().wait_for(|is_done| *is_done).await.unwrap();
+        std::thread::sleep(Duration::from_millis(1));
+        let needed = (self.computed.fetch_add(1, SeqCst) + 1).saturating_sub(lead as usize);
+        let (answered, changed) = &self.answered;
+        let waited = changed.wait_timeout_while(answered.lock().unwrap(), PATIENCE, |count| *count < needed);
+        if waited.unwrap().1.timed_out() {
+            // The other handlers need not wait as long.
+            self.record_answer(CALLS);
+            return Err(Status::aborted("finished replies were held back"));
+        }
+        Ok(())
+    }
+
+    async fn commit(&self) -> Result<(), Status> {
+        self.started.fetch_add(1, SeqCst);
+        self.may_commit.notified().await;
+        self.committed.send_replace(true);
+        Ok(())
+    }
+
+    async fn long_poll(&self) -> Result<(), Status> {
+        self.started.fetch_add(1, SeqCst);
+        std::future::pending().await
+    }
+
+    async fn watch(&self, _: Updates<u64>) -> Result<(), Status> {
+        self.long_poll().await
+    }
+}
+
+/// A server on two threads, with clients on another one.
+struct Setup {
+    node: Arc<Node>,
+    server: Option<Runtime>,
+    address: std::net::SocketAddr,
+}
+
+impl Setup {
+    async fn new() -> Self {
+        let server = Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+        let node = Arc::<Node>::default();
+        let builder = Server::builder().add_service(LedgerServer::from_arc(node.clone()));
+        let bound = server.spawn(builder.bind("127.0.0.1:0")).await.unwrap().unwrap();
+        let address = bound.local_addr();
+        server.spawn(bound.serve());
+        Self { node, server: Some(server), address }
+    }
+
+    async fn connect(&self) -> gorums_core::Node {
+        let builder = Configuration::builder().nodes([self.address]).timeout(3 * PATIENCE);
+        builder.connect().await.unwrap().nodes()[0].clone()
+    }
+
+    /// Waits until this many handlers have started, and both threads of the server sleep.
+    async fn settled(&self, handlers: usize) {
+        let metrics = self.server.as_ref().unwrap().metrics();
+        let sleeps = |worker| metrics.worker_park_unpark_count(worker) % 2 == 1;
+        let is_settled = || self.node.started.load(SeqCst) == handlers && (0..2).all(sleeps);
+        soon("all handlers wait", PATIENCE, is_settled).await;
+    }
+}
+
+impl Drop for Setup {
+    fn drop(&mut self) {
+        self.server.take().unwrap().shutdown_background();
+    }
+}
+
+#[tokio::test]
+async fn replies_leave_while_other_handlers_of_their_client_compute() {
+    for watches in [0, 16] {
+        let setup = Setup::new().await;
+        let client = setup.connect().await;
+        let _watches: Vec<_> = (0..watches).map(|_| client.watch().send()).collect();
+        let calls: Vec<_> = (0..CALLS).map(|_| client.verify(REPLIES_ON_THEIR_WAY as u64).send()).collect();
+        setup.settled(CALLS + watches).await;
+        let node = setup.node.clone();
+        setup.server.as_ref().unwrap().spawn(async move { node.committed.send_replace(true) });
+        let count = async |call| {
+            let result: Result<(), _> = call.await;
+            setup.node.record_answer(1);
+            result
+        };
+        for result in join_all(calls.into_iter().map(|call: gorums_core::RpcFuture<()>| count(call))).await {
+            result.unwrap();
+        }
+    }
+}
+
+#[tokio::test]
+async fn open_watches_and_long_polls_keep_no_reply_behind_the_handlers_of_other_clients() {
+    for is_long_poll in [false, true] {
+        let setup = Setup::new().await;
+        let (client, other) = (setup.connect().await, setup.connect().await);
+        let idle = || if is_long_poll { Ok(client.long_poll().send()) } else { Err(client.watch().send()) };
+        let _idle: Vec<_> = (0..16).map(|_| idle()).collect();
+        let busy: Vec<_> = (0..CALLS).map(|_| other.verify(0).send()).collect();
+        let commit = client.commit().send();
+        setup.settled(CALLS + 17).await;
+        setup.node.may_commit.notify_one();
+        commit.await.unwrap();
+        setup.node.record_answer(CALLS);
+        for result in join_all(busy).await {
+            result.unwrap();
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! A loop lets other tasks run although each of its awaits is ready at once. `cooperation` has the calls that fail.
+
+use std::cell::RefCell;
+use std::time::Duration;
+
+use futures_util::{FutureExt, StreamExt};
+use gorums_core::testing::Cluster;
+use gorums_core::{Configuration, Node, Requests, Server, ServerContext, Status, Updates};
+use tokio::time::sleep;
+
+/// Several times the budget that Tokio gives a task.
+const ROUNDS: usize = 600;
+
+#[gorums_macros::service(crate = "::gorums_core")]
+trait Feed {
+    #[quorumcall]
+    async fn ping(&self) -> Result<(), Status>;
+    #[multicast]
+    async fn note(&self);
+    #[quorumcall(stream)]
+    async fn count(&self, updates: Updates<u64>) -> Result<(), Status>;
+    /// Returns whether a loop gives way: one that reads on after the end, or one that waits for a past cancellation.
+    #[quorumcall(upload)]
+    async fn read_on(&self, chunks: Requests<u64>) -> Result<bool, Status>;
+}
+
+impl Feed for () {
+    async fn ping(&self) -> Result<(), Status> {
+        Ok(())
+    }
+
+    async fn note(&self) {}
+
+    async fn count(&self, mut updates: Updates<u64>) -> Result<(), Status> {
+        for number in 0..ROUNDS as u64 {
+            updates.send(number).await?;
+        }
+        Ok(())
+    }
+
+    async fn read_on(&self, mut chunks: Requests<u64>) -> Result<bool, Status> {
+        chunks.message().await?;
+        let other = tokio::spawn(async {});
+        for _ in 0..ROUNDS {
+            chunks.message().await?;
+        }
+        Ok(other.is_finished())
+    }
+}
+
+/// Whether another task on this thread gets to run during `work`.
+async fn gives_way<T>(work: impl IntoFuture<Output = T>) -> bool {
+    let other = tokio::spawn(async {});
+    work.await;
+    other.is_finished()
+}
+
+async fn repeat<T>(mut round: impl AsyncFnMut() -> T) -> bool {
+    gives_way(async {
+        for _ in 0..ROUNDS {
+            round().await;
+        }
+    })
+    .await
+}
+
+/// Returns what was sent, once its replies have arrived.
+async fn answered<T>(sent: T) -> T {
+    sleep(Duration::from_secs(1)).await;
+    sent
+}
+
+fn assert_all(loops: &[(&str, bool)]) {
+    let greedy: Vec<_> = loops.iter().filter(|(_, gives_way)| !gives_way).map(|(name, _)| name).collect();
+    assert!(greedy.is_empty(), "these loops keep their thread: {greedy:?}");
+}
+
+async fn serve() -> (Cluster, Configuration) {
+    let mut cluster = Cluster::in_memory(1, |_| Server::builder().add_service(FeedServer::new(()))).await;
+    let nodes = cluster.configuration();
+    nodes.ping().all().await.unwrap();
+    (cluster, nodes)
+}
+
+#[tokio::test(start_paused = true)]
+async fn reading_replies_that_have_arrived_gives_way() {
+    let (_cluster, nodes) = serve().await;
+    let stream = || FeedClient::count(&nodes);
+    let node = &nodes.nodes()[0];
+    let rpcs = RefCell::new(answered((0..ROUNDS).map(|_| node.ping().send()).collect::<Vec<_>>()).await);
+    let calls = RefCell::new(answered((0..ROUNDS).map(|_| nodes.ping().send()).collect::<Vec<_>>()).await);
+    let (next_rpc, next_call) = (|| rpcs.borrow_mut().pop().unwrap(), || calls.borrow_mut().pop().unwrap());
+    assert_all(&[
+        ("rpcs", repeat(async || next_rpc().await.unwrap()).await),
+        ("quorum calls", repeat(async || next_call().all().await.unwrap()).await),
+        ("stream", gives_way(answered(stream().send()).await.count()).await),
+        ("successes", gives_way(answered(stream().send()).await.successes().count()).await),
+        ("first_n", gives_way(answered(stream().send()).await.first_n(ROUNDS)).await),
+        ("correctable", gives_way(answered(stream().send()).await.correctable(ROUNDS).done()).await),
+    ]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn awaiting_what_is_settled_gives_way() {
+    let (cluster, nodes) = serve().await;
+    let (none, server) = (nodes.take(0), cluster.server(1).unwrap());
+    let mut correctable = nodes.ping().send().correctable(1);
+    correctable.done().await.unwrap();
+    let mut ended = nodes.ping().send();
+    (&mut ended).count().await;
+    let each = || nodes.each(|_: Node| async { Ok::<_, Status>(()) });
+    let (_, mut stragglers) = each().all().with_stragglers().await.unwrap();
+    let context = gorums_core::testing::TestContext::new();
+    context.cancel();
+    assert_all(&[
+        ("a quorum of none", repeat(async || nodes.ping().threshold(0).await).await),
+        ("a multicast to none", repeat(async || none.note().all().await).await),
+        ("queued for none", repeat(async || none.note().queued().await).await),
+        ("a skipped multicast", repeat(async || nodes.note().map_request(|(), _| None).all().await).await),
+        ("each", repeat(async || each().all().await.unwrap()).await),
+        ("its stragglers", repeat(async || stragglers.next().await).await),
+        ("a reached level", repeat(async || correctable.done().await.is_ok()).await),
+        ("ended replies", repeat(async || ended.next().await).await),
+        ("ended requests", nodes.read_on(futures_util::stream::empty::<u64>()).all().await.unwrap()),
+        ("a past cancellation", repeat(async || ServerContext::cancelled(&context).await).await),
+        ("wait_connected", repeat(async || nodes.wait_connected().await).await),
+        ("wait_for_peers", repeat(async || server.wait_for_peers(|_| true).await).await),
+        ("states", repeat(async || nodes.nodes()[0].states().next().await).await),
+    ]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_busy_neighbour_in_the_same_task_starves_no_call() {
+    let (_cluster, nodes) = serve().await;
+    let mut replies = answered(FeedClient::count(&nodes).send()).await;
+    let mut read = std::pin::pin!(async {
+        while replies.next().await.is_some() {}
+        nodes.each(|_: Node| async { Ok::<_, Status>(()) }).all().await.unwrap();
+    });
+    for _ in 0..4 * ROUNDS {
+        while tokio::task::coop::consume_budget().now_or_never().is_some() {}
+        if (&mut read).now_or_never().is_some() {
+            return;
+        }
+    }
+    panic!("without a budget, the calls get nowhere");
+}
