@@ -48,17 +48,31 @@ pub(crate) struct Check {
 type CheckOwner<O> = fn(&Arc<O>, &Waker) -> Check;
 
 impl<W: Work> Backlog<W> {
-    /// Starts the timer if the backlog needs one, and has none on this runtime. Does nothing outside of a runtime.
+    /// Starts the timers that the backlog needs: one on the current runtime, and one on its owner's `home`. Blocked calls need the
+    /// first, because the home runtime may not be running. A lag needs the second, because it may outlast the caller's runtime.
     #[inline]
     pub(crate) fn start_timer<O: Send + Sync + 'static>(
         &mut self,
         owner: &Arc<O>,
         check: CheckOwner<O>,
+        home: Option<&Handle>,
         now: Instant,
     ) {
-        if (self.needs_settling || self.work.load().is_backlog_long())
-            && let Ok(runtime) = Handle::try_current()
-            && self.timers.iter().all(|timer| timer.runtime != runtime.id() || timer.task.is_finished())
+        if self.needs_settling || self.work.load().is_backlog_long() {
+            for runtime in Handle::try_current().iter().chain(home) {
+                self.start_timer_on(runtime, owner, check, now);
+            }
+        }
+    }
+
+    fn start_timer_on<O: Send + Sync + 'static>(
+        &mut self,
+        runtime: &Handle,
+        owner: &Arc<O>,
+        check: CheckOwner<O>,
+        now: Instant,
+    ) {
+        if self.timers.iter().all(|timer| timer.runtime != runtime.id() || timer.task.is_finished())
             && (self.is_eventful() || self.next_check(now).is_some())
         {
             let task = AbortOnDropHandle::new(runtime.spawn(run(Arc::downgrade(owner), check, W::NAME)));
@@ -190,7 +204,8 @@ impl<W: Work<Key: Send> + Send + 'static> SharedBacklog<W> {
         backlog.work.expire(now);
         let output = change(&mut backlog, now);
         let woken = backlog.settle(|| now);
-        backlog.start_timer(&self.0, Self::check, now);
+        // This lag is not part of the node's state, and the next change ends it. So it needs no timer that outlasts its callers.
+        backlog.start_timer(&self.0, Self::check, None, now);
         drop(backlog);
         wake_all(&woken);
         output

@@ -13,7 +13,7 @@ use crate::call::description::Description;
 use crate::call::future::Lazy;
 use crate::call::intercept::call_interceptors;
 use crate::call::replies::Replies;
-use crate::call::stage::{NO_RULE, Stage, indices_by_rank};
+use crate::call::stage::{NO_RULE, Stage, failover_order};
 use crate::error::{NodeError, never_sent};
 use crate::link::calls::options::{common_options, single_reply_options};
 use crate::link::node::Node;
@@ -102,8 +102,8 @@ impl<Req, Resp> Rpc<Req, Resp> {
         self.configure_call(|description| {
             let first = description.targets.get(0).clone();
             description.options.order_key = description.options.order_key.or(first.order_key());
-            let others = indices_by_rank(nodes.nodes()).into_iter().map(|index| &nodes.nodes()[index]);
-            let others = others.filter(|node| **node != first).cloned();
+            let others =
+                failover_order(nodes.nodes(), &first).into_iter().map(|index| nodes.nodes()[index].clone());
             let all = iter::once(first.clone()).chain(others).collect();
             description.targets = Targets::Many(Arc::new(nodes.with_nodes(all, None)));
             description.stage = Some(Box::new(Stage::failover(description.method.is_idempotent())));

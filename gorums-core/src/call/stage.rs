@@ -4,20 +4,20 @@
 //! on the speculative retry of Apache Cassandra. Sending reads to the nearest quorum first is from Garage's
 //! `rpc_helper`.
 
+mod rank;
 mod selection;
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use tokio::time::Instant;
+
+pub(super) use self::rank::{Rank, failover_order};
 use self::selection::Order;
 pub(crate) use self::selection::WouldDecide;
 pub(super) use self::selection::{NO_RULE, Selection};
 use crate::call::scheduler::Hedge;
-use crate::error::NodeErrorKind;
 use crate::id::NodeId;
-use crate::link::node::Node;
-use crate::link::node::state::NodeState;
-use crate::link::node::stats::Counters;
 use crate::quorum::tally::Quorum;
 
 /// Which nodes a [staged](crate::QuorumCall::staged) call asks first, and when it asks the others.
@@ -49,6 +49,12 @@ use crate::quorum::tally::Quorum;
 ///
 /// The other nodes are asked after a delay. This delay is at most half of the call's timeout, so that the other nodes
 /// have time to answer.
+///
+/// # Trials
+///
+/// A node that is never asked cannot show that it has become faster. So now and then, a call asks the other nodes without a delay,
+/// and still ends at its quorum. This happens once a node has been left out by four calls, and at most every 10 s.
+/// A stage [`in_order`](Self::in_order) makes no trials.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stage {
     delay: Delay,
@@ -119,15 +125,16 @@ impl Stage {
     pub(super) fn select_first_stage(
         self,
         ids: &[NodeId],
-        ranks: &[Rank],
+        ranks: &[Rank<'_>],
         has_request: &dyn Fn(usize) -> bool,
         (quorum, rule): (Option<Quorum>, WouldDecide<'_>),
+        now: Instant,
     ) -> (Selection, Hedge) {
         let mut order: Order = (0..ids.len()).filter(|target| has_request(*target)).collect();
         match (self.delay, self.in_order) {
             (Delay::Failover { .. }, _) => {}
             (_, true) => order.sort_by_key(|target| ranks[*target].is_unusable),
-            (_, false) => order.sort_by_key(|target| ranks[*target]),
+            (_, false) => order.sort_by_key(|target| ranks[*target].key()),
         }
         let width = self.first_stage_size(quorum, ids.len());
         let mut selection = Selection::new(order, ids.len(), width, self.size.unwrap_or(0).min(ids.len()));
@@ -136,7 +143,7 @@ impl Stage {
         let delay = self.second_stage_delay(
             selection.first_and_later_stages().0.iter().map(|target| ranks[*target].latency),
         );
-        if delay.is_zero() {
+        if delay.is_zero() || !self.in_order && begin_trial_if_due(&selection, ranks, now) {
             selection.raise_wanted_node_count(usize::MAX);
         }
         let hedge = match self.delay {
@@ -171,76 +178,22 @@ impl Stage {
     }
 }
 
-/// The rank of a node for stages. Lower ranks are asked first.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Rank {
-    is_unusable: bool,
-    has_failed_without_reply: bool,
-    latency: Option<Duration>,
-}
-
-impl Rank {
-    pub(super) fn of(node: &Node) -> Self {
-        Self::new(matches!(node.state(), NodeState::Idle | NodeState::Connected), node.counters())
+/// Returns whether a call has to ask all nodes at once, because one that it would leave out is due for a trial.
+fn begin_trial_if_due(selection: &Selection, ranks: &[Rank<'_>], now: Instant) -> bool {
+    let (first, later) = selection.first_and_later_stages();
+    let is_due = later.iter().filter(|target| ranks[**target].record_passed_over(now)).count() > 0;
+    if is_due {
+        // The first stage takes part too. If its averages were outdated, it would lose its place to slower nodes.
+        first.iter().chain(later).for_each(|target| ranks[*target].begin_trial(now));
     }
-
-    pub(super) fn new(is_usable: bool, counters: &Counters) -> Self {
-        // Ignore `Unavailable` errors: they say nothing about how the node performs once it is connected.
-        let has_failed =
-            || counters.last_error().is_some_and(|error| !matches!(error, NodeErrorKind::Unavailable));
-        let latency = counters.latency();
-        Self { is_unusable: !is_usable, has_failed_without_reply: latency.is_none() && has_failed(), latency }
-    }
-}
-
-/// The indices of nodes in the order in which a staged call asks them.
-pub(crate) fn indices_by_rank(nodes: &[Node]) -> Order {
-    let mut order: Order = (0..nodes.len()).collect();
-    order.sort_by_cached_key(|index| Rank::of(&nodes[*index]));
-    order
+    is_due
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::*;
-    use crate::link::node::state::Connectivity;
 
     const MS: Duration = Duration::from_millis(1);
-
-    #[test]
-    fn the_unmeasured_are_asked_first_and_the_unreachable_last() {
-        let nodes = Node::detached(6);
-        for (index, latency) in [(0, 30 * MS), (1, 10 * MS), (3, 10 * MS)] {
-            nodes.nodes()[index].counters().record_latency(latency);
-        }
-        let refused = Arc::new(std::io::Error::other("refused"));
-        for (index, state) in
-            [(0, Connectivity::Up), (2, Connectivity::Down(refused)), (4, Connectivity::Closed)]
-        {
-            nodes.nodes()[index].channel().set_connectivity(state);
-        }
-        assert_eq!(indices_by_rank(nodes.nodes()).to_vec(), [5, 1, 3, 0, 2, 4]);
-    }
-
-    /// A node that always fails has no latency, and would otherwise always be asked first.
-    #[test]
-    fn whoever_only_fails_is_asked_behind_those_that_answer() {
-        let nodes = Node::detached(6);
-        let fail = |index: usize, kind| nodes.nodes()[index].counters().record_failure(kind);
-        let refused = || NodeErrorKind::Status(tonic::Status::failed_precondition("no"));
-        fail(0, refused());
-        for (index, latency) in [(1, 30 * MS), (2, 10 * MS)] {
-            nodes.nodes()[index].counters().record_latency(latency);
-        }
-        fail(2, refused());
-        fail(3, NodeErrorKind::Unavailable);
-        nodes.nodes()[4].channel().set_connectivity(Connectivity::Closed);
-        assert_eq!(indices_by_rank(nodes.nodes()).to_vec(), [3, 5, 2, 1, 0, 4]);
-        nodes.nodes()[0].counters().record_latency(MS);
-        assert_eq!(indices_by_rank(nodes.nodes()).to_vec(), [3, 5, 0, 2, 1, 4]);
-    }
 
     #[test]
     fn a_first_stage_is_never_smaller_than_the_quorum_nor_larger_than_the_configuration() {

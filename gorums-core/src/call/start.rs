@@ -68,10 +68,12 @@ impl<Req, Resp> Description<Req, Resp> {
             let requests = self.prepare_requests(self.targets.has_local_node(), overrides);
             let ranks: SmallVec<[_; 8]> = self.targets.iter().map(Rank::of).collect();
             let has_request = |index| requests.has_request_for(Target::at(index));
+            let now = Instant::now();
             let (selection, hedge) = self
                 .targets
-                .with_ids(|ids| stage.select_first_stage(ids, &ranks, &has_request, (quorum, rule)));
-            let mut call = self.unregistered_call(Kind::Unary, Instant::now());
+                .with_ids(|ids| stage.select_first_stage(ids, &ranks, &has_request, (quorum, rule), now));
+            drop(ranks);
+            let mut call = self.unregistered_call(Kind::Unary, now);
             self.register(&mut call.flight, Mode::Each, |entry| {
                 entry.hold_for_later_stage(
                     selection.first_and_later_stages().1.iter().copied().map(Target::at),

@@ -15,7 +15,8 @@ impl<Req, Resp> Rpc<Req, Resp> {
     /// ```
     ///
     /// The other nodes are tried in the order that a [`Stage`](crate::Stage) describes, the fastest first. The
-    /// deadline is that of the whole call.
+    /// deadline is that of the whole call. A node that was slow gets a [trial](crate::Stage#trials) now and then: one call
+    /// asks it before the fastest node, unless its ping shows that it is too far away to be faster.
     ///
     /// A reply counts as an answer. So does a status of the class [`Permanent`](crate::ErrorClass::Permanent), such as
     /// `NOT_FOUND`, because other nodes would return it, too. After every other failure, the call asks the next node at

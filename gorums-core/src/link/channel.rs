@@ -12,6 +12,7 @@ mod connectivity;
 mod drops;
 mod load;
 mod refusals;
+mod renewal;
 mod requests;
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed};
@@ -25,6 +26,7 @@ pub(crate) use self::closing::{KeepOpenGuard, NEVER};
 use self::drops::DropLog;
 use self::load::ReportedLoad;
 pub(crate) use self::load::quorum_queue_delay;
+pub(crate) use self::renewal::SentMetadata;
 use crate::id::NodeId;
 use crate::link::flow::uploads::Uploads;
 use crate::link::ids::{Epoch, Ordinal};
@@ -76,6 +78,8 @@ struct Liveness {
     is_connection_requested: AtomicBool,
     /// Whether the dialler should skip its back-off and reconnect at once.
     is_redial_requested: AtomicBool,
+    /// The metadata that the node has refused, if that is why there is no stream.
+    refused_metadata: Mutex<Option<SentMetadata>>,
 }
 
 impl Channel {
@@ -107,6 +111,7 @@ impl Channel {
             last_received_millis: AtomicU64::new(0),
             is_connection_requested: AtomicBool::new(false),
             is_redial_requested: AtomicBool::new(false),
+            refused_metadata: Mutex::default(),
         };
         Self {
             pool,

@@ -21,7 +21,7 @@ use self::connection::MainConnection;
 use self::open::{DialledNode, Opener};
 use self::stream::DialledStream;
 use crate::error::NodeErrorKind;
-use crate::link::channel::{Channel, NEVER};
+use crate::link::channel::{Channel, NEVER, SentMetadata};
 use crate::link::dial::claims::Listing;
 use crate::link::dial::redial::{Redial, RedialState};
 use crate::link::queue::Queue;
@@ -71,6 +71,8 @@ struct Dialler {
     redial_state: RedialState,
     /// Whether calls have cut the last pause of the current outage short.
     has_dialled_on_demand: bool,
+    /// Whether the last dial was refused with metadata that was outdated by then.
+    was_refusal_outdated: bool,
     /// A seeded generator for reproducible back-off jitter; `None` to use the thread's generator.
     jitter_rng: Option<fastrand::Rng>,
     /// The tasks that run retired streams and old connections until their remaining calls have ended.
@@ -87,6 +89,7 @@ impl Dialler {
             opener: Opener::new(channel.clone(), node.clone()),
             redial_state: RedialState::new(options.backoff.unwrap_or_default()),
             has_dialled_on_demand: false,
+            was_refusal_outdated: false,
             jitter_rng: seed.map(fastrand::Rng::with_seed),
             drain_tasks: TaskTracker::new(),
             keep_retired_stream_open: None,
@@ -141,6 +144,7 @@ impl Dialler {
         let (node, key, epoch) = (self.channel.id(), self.channel.order_key(), stream.driver.epoch().0);
         tracing::debug!(%node, key, epoch, "stream accepted");
         self.has_dialled_on_demand = false;
+        self.channel.set_refused_metadata(None);
         self.redial_state.record_connected(Instant::now());
         let mut served = stream.serve().await;
         self.publish_main_connection(MainConnection::Dialling);
@@ -188,8 +192,8 @@ impl Dialler {
         }
     }
 
-    /// Waits before the next dial. The wait ends early if the channel has drained, calls ask for the node, a redial is requested, or the main
-    /// channel's connection changes.
+    /// Waits before the next dial. The wait ends early if the channel has drained, calls ask for the node, a redial is requested, refused
+    /// metadata is renewed, or the main channel's connection changes.
     async fn wait_before_redial(&mut self, pause: Duration, jitter: f64) {
         let pause_on_demand = PAUSE_ON_DEMAND + JITTER_ON_DEMAND.mul_f64(jitter);
         // Dials on demand replace those of the back-off, so that their rates do not add up.
@@ -204,13 +208,17 @@ impl Dialler {
         let main_connection = &mut self.opener.main_connection;
         let is_back = tokio::select! {
             biased;
+            () = self.channel.metadata_renewed() => true,
+            () = poll_fn(|cx| self.channel.poll_redial_requested(cx)) => true,
             () = demanded, if self.channel.pool().options().backoff.is_none() => false,
             () = sleep(pause) => false,
             () = self.channel.drained() => false,
             _ = main_connection.changed(), if !self.channel.is_main() => !matches!(*main_connection.borrow(), MainConnection::Down { .. }),
-            () = poll_fn(|cx| self.channel.poll_redial_requested(cx)) => true,
         };
         if is_back {
+            // Both reasons may hold, and one dial serves them.
+            self.channel.set_refused_metadata(None);
+            self.channel.take_redial_request();
             self.redial_state.reset_backoff();
             self.channel.with_queue(Queue::resume_accepting);
             self.publish_main_connection(MainConnection::Dialling);
@@ -228,18 +236,35 @@ impl Dialler {
         let lost = if channel.is_up() { NodeErrorKind::ConnectionLost } else { NodeErrorKind::Unavailable };
         channel.counters().record_failure(lost);
         let mut redial = self.redial_state.record_failure(now, jitter);
+        let mut refused_metadata = self.opener.sent_metadata.take().filter(|_| error.is_refusal());
         if let TransportError::Unconnected(_) = error {
             // This channel shares the main channel's connection, which is down. Wait until the main channel reconnects,
             // and copy its decision on whether requests fail at once.
-            let fail_fast =
-                matches!(*self.opener.main_connection.borrow(), MainConnection::Down { fail_fast: true, .. });
-            redial = Redial { delay: NEVER, fail_fast };
+            redial = Redial { delay: NEVER, fail_fast: false };
+            if let MainConnection::Down { fail_fast, refused_metadata: of_main, .. } =
+                &*self.opener.main_connection.borrow()
+            {
+                (redial.fail_fast, refused_metadata) = (*fail_fast, of_main.clone());
+            }
         }
+        // Requests that were queued after a renewal wait for the next dial. That happens only once in a row, because the
+        // metadata may keep changing.
+        let is_outdated = refused_metadata.as_ref().is_some_and(SentMetadata::is_outdated);
+        self.was_refusal_outdated = is_outdated && !self.was_refusal_outdated;
+        redial.fail_fast &= !self.was_refusal_outdated;
+        if is_outdated && !self.was_refusal_outdated {
+            refused_metadata = Some(SentMetadata::latest(&channel.pool().options().headers).1);
+        }
+        channel.set_refused_metadata(refused_metadata.clone());
         let (node, address, key) = (channel.id(), channel.address(), channel.order_key());
         tracing::debug!(%node, %address, key, %error, retry_in = ?redial.delay, "no connection");
         let source = error.into_source();
         channel.mark_disconnected(source.clone(), redial.fail_fast);
-        self.publish_main_connection(MainConnection::Down { source, fail_fast: redial.fail_fast });
+        self.publish_main_connection(MainConnection::Down {
+            source,
+            fail_fast: redial.fail_fast,
+            refused_metadata,
+        });
         redial.delay
     }
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod directory;
 pub(crate) mod endpoint;
+pub(crate) mod latency;
 pub(crate) mod ledger;
 pub(crate) mod members;
 #[cfg(feature = "metrics")]
@@ -218,7 +219,8 @@ impl Node {
     /// The moving average of the time from a call to the reply of this node; `None` before the first reply.
     ///
     /// A [staged](crate::QuorumCall::staged) call may end before this node has replied. Then the time that the call
-    /// waited for this node counts, if that time is longer than the average.
+    /// waited for this node counts, if that time is longer than the average. The reply to a [trial](crate::Stage#trials)
+    /// replaces a higher average.
     pub fn latency(&self) -> Option<Duration> {
         self.counters().latency()
     }

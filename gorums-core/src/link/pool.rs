@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
+use tokio::runtime::{EnterGuard, Handle};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::metadata::MetadataMap;
@@ -81,6 +82,8 @@ pub(crate) struct Pool {
     pub(crate) admission_gates: Gates,
     next_ordinal: AtomicU32,
     tasks: TaskTracker,
+    /// The runtime on which the pool was made. Callers may use others, which end long before the pool does.
+    home_runtime: Option<Handle>,
     /// The id of the Tokio runtime on which the pool's [clock] task runs; 0 if the task is not running.
     clock_runtime_id: AtomicU64,
     /// Reusable buffers for large requests. They are kept only while the clock task runs, because that task frees the
@@ -109,6 +112,7 @@ impl Pool {
             admission_gates: Gates::default(),
             next_ordinal: AtomicU32::new(0),
             tasks: TaskTracker::new(),
+            home_runtime: Handle::try_current().ok(),
             clock_runtime_id: AtomicU64::new(0),
             spare_buffers: SpareBuffers::default(),
             close_token: CancellationToken::new(),
@@ -147,6 +151,15 @@ impl Pool {
 
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.tasks.spawn(task);
+    }
+
+    pub(crate) fn home_runtime(&self) -> Option<&Handle> {
+        self.home_runtime.as_ref()
+    }
+
+    /// Lets new tasks run on the pool's own runtime, until the guard is dropped. It is for work that has to outlive a call.
+    pub(crate) fn enter_home_runtime(&self) -> Option<EnterGuard<'_>> {
+        self.home_runtime().map(Handle::enter)
     }
 
     /// How many of the pool's background tasks are running.

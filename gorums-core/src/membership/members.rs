@@ -211,7 +211,7 @@ impl Members {
     pub(super) fn look_for_id(&self) {
         if !self.shared.is_of_member.load(Relaxed)
             && self.shared.asks_for_id.lock().try_begin()
-            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+            && let Some(runtime) = self.configuration().pool().home_runtime()
         {
             let members = self.clone();
             runtime.spawn(async move { members.refresh().await.is_ok() });
@@ -375,7 +375,11 @@ impl Members {
             }
             let Some(view) = before.view.merged(view) else { return Ok(true) };
             let (is_newer, cluster) = (view.epoch > before.view.epoch, view.cluster_id());
-            let nodes = before.nodes.with_members(&view.nodes())?;
+            let nodes = {
+                // The connections to new members have to outlive the runtime of the call that has learned of them.
+                let _runtime = before.nodes.pool().enter_home_runtime();
+                before.nodes.with_members(&view.nodes())?
+            };
             let (mut after, mut is_adopted) = (Current::new(view, &nodes), false);
             self.current.send_if_modified(|current| {
                 is_adopted = Arc::ptr_eq(&current.view, &before.view);

@@ -214,6 +214,7 @@ impl Duplex {
         self.source = Source::Open(body);
         self.traffic.received += 1;
         self.traffic.announced = head.headers.contains_key(wire::FEATURES);
+        self.traffic.is_direct = self.hop.is_rust_node();
         Poll::Ready(Ok(Some(head.headers)))
     }
 

@@ -52,6 +52,7 @@ mod policies;
 mod postcard;
 mod ready_loops;
 mod reasons;
+mod recovery;
 mod regressions;
 mod regressions_calls;
 mod regressions_transport;

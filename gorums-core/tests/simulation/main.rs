@@ -1,6 +1,6 @@
 //! Random programs under random faults, judged by the guarantees of `docs/guarantees.md`. Everything is drawn from a seed.
 //!
-//! `cargo test` runs a few seeds of `mixed`, and `--include-ignored` adds the other simulations.
+//! `cargo test` runs a few seeds of `mixed` and `recovery`, and `--include-ignored` adds the other simulations.
 //! `GORUMS_SEEDS=2000` runs more seeds, and a failure prints the command that repeats it. With `GORUMS_SURVEY=1`, a sweep
 //! prints all violations and goes on.
 #![allow(missing_docs, unreachable_pub, clippy::unwrap_used)]
@@ -23,6 +23,7 @@ mod pace;
 mod plain;
 mod plan;
 mod record;
+mod recovery;
 mod service;
 #[path = "../common/tonic_client.rs"]
 mod tonic_client;

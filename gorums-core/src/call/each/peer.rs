@@ -35,7 +35,7 @@ impl Peer {
         }
     }
 
-    pub(super) fn rank(&self) -> Rank {
+    pub(super) fn rank(&self) -> Rank<'_> {
         match self {
             Self::Node(node) => Rank::of(node),
             Self::Client(_, counters) => {
@@ -60,7 +60,7 @@ impl Peer {
     pub(super) fn record_client_result(&self, fault: Option<&Fault>, started: Instant) {
         match (self, fault) {
             (Self::Node(_), _) => {}
-            (Self::Client(_, counters), None) => counters.record_latency(started.elapsed()),
+            (Self::Client(_, counters), None) => counters.latency.record_success(started.elapsed()),
             (Self::Client(_, counters), Some(fault)) => counters.record_failure(fault.kind.clone()),
         }
     }

@@ -140,7 +140,7 @@ impl<'a, T> Run<'a, T> {
         } else if let Some(stage) = self.options.stage {
             let ranks: Vec<_> = self.nodes.iter().map(|target| target.peer.rank()).collect();
             let (selection, hedge) =
-                stage.select_first_stage(&self.node_ids, &ranks, &|_| true, (quorum, rule));
+                stage.select_first_stage(&self.node_ids, &ranks, &|_| true, (quorum, rule), now);
             self.scheduler = Some(Box::new(Scheduler::staged(selection, hedge, now, deadline)));
         } else {
             let seed = || self.first_channel()?.pool().options().jitter_seed;

@@ -26,7 +26,7 @@ impl Channel {
     pub(super) fn change_queue<T>(self: &Arc<Self>, now: Instant, change: impl FnOnce(&mut Queue) -> T) -> T {
         let mut queue = self.queue.lock();
         let (output, woken) = (change(&mut queue), queue.backlog.settle(|| now));
-        queue.backlog.start_timer(self, Self::check_queue, now);
+        queue.backlog.start_timer(self, Self::check_queue, self.pool.home_runtime(), now);
         drop(queue);
         wake_all(&woken);
         output

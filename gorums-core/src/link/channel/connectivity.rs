@@ -64,6 +64,7 @@ impl Channel {
         }
     }
 
+    #[inline]
     pub(crate) fn is_up(&self) -> bool {
         let state = self.liveness.state.load(Relaxed);
         state == NodeState::Connected as u8 || state == NodeState::Lagging as u8
@@ -141,7 +142,7 @@ impl Channel {
     }
 
     /// Returns whether a redial was requested, and clears the request.
-    fn take_redial_request(&self) -> bool {
+    pub(crate) fn take_redial_request(&self) -> bool {
         self.liveness.is_redial_requested.swap(false, Relaxed)
     }
 

@@ -28,6 +28,7 @@ pub(crate) fn on_message_dropped(channel: &Arc<Channel>) {
     let is_log_task_running = &channel.drop_log.is_log_task_running;
     if !is_log_task_running.load(SeqCst) && !is_log_task_running.swap(true, SeqCst) {
         log_new_drops(channel);
+        let _runtime = channel.pool().enter_home_runtime();
         channel
             .pool()
             .spawn(log_drops_periodically(Arc::downgrade(channel), channel.endpoint.connectivity()));

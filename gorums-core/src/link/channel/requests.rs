@@ -25,6 +25,9 @@ impl Channel {
     /// Offers a request to the queue, without waiting.
     #[inline(always)]
     pub(crate) fn offer(self: &Arc<Self>, request: &mut Outgoing, now: Instant) -> Result<(), Fault> {
+        if !self.is_up() {
+            self.redial_if_metadata_is_renewed();
+        }
         let pushed = self.queue.lock().push(request, now);
         match pushed {
             Push::Queued(waker) => wake(waker),
@@ -151,7 +154,7 @@ impl Channel {
         }
         self.counters().record_late_reply();
         if let Some(request) = late.request_start.filter(|_| !fault.is_unhandled()) {
-            self.counters().record_reply(request, now);
+            self.counters().record_error_reply(request, now);
         }
         false
     }

@@ -63,7 +63,8 @@ async fn wait_for_headers(
     poll_fn(|cx| {
         // Rust nodes do not limit pings, so keep pinging them to detect a connection that dies before the headers
         // arrive.
-        let traffic = Traffic { announced: duplex.hop().is_rust_node(), ..duplex.traffic() };
+        let is_direct = duplex.hop().is_rust_node();
+        let traffic = Traffic { announced: is_direct, is_direct, ..duplex.traffic() };
         let has_pong = connection.as_mut().is_some_and(|connection| {
             connection.poll(traffic, cx).is_pending() && connection.ping_round_trip().is_some()
         });

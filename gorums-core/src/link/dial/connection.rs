@@ -12,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::error::Source;
+use crate::link::channel::SentMetadata;
 use crate::link::dial::claims::Claim;
 use crate::transport::{ClientConnection, PeerCertificates, Streams, Traffic, TransportError};
 
@@ -20,7 +21,12 @@ use crate::transport::{ClientConnection, PeerCertificates, Streams, Traffic, Tra
 pub(super) enum MainConnection {
     Dialling,
     Up(Streams, Arc<SharedConnectionState>),
-    Down { source: Source, fail_fast: bool },
+    Down {
+        source: Source,
+        fail_fast: bool,
+        /// The metadata that the node has refused, if that is why the dial has failed.
+        refused_metadata: Option<SentMetadata>,
+    },
 }
 
 /// The state that the streams of all order keys on one connection share.

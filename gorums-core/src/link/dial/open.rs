@@ -5,7 +5,7 @@ use std::sync::Arc;
 use http::HeaderMap;
 use tokio::time::timeout;
 
-use crate::link::channel::Channel;
+use crate::link::channel::{Channel, SentMetadata};
 use crate::link::dial::DialSettings;
 use crate::link::dial::accept::accepted;
 use crate::link::dial::claims::Listing;
@@ -43,6 +43,8 @@ pub(super) struct Opener {
     /// The attempt number of a retired stream that is still draining. The next stream sends it, so that the server
     /// keeps the retired stream open.
     draining_stream_number: Option<u64>,
+    /// The metadata with which the last stream was opened.
+    pub(super) sent_metadata: Option<SentMetadata>,
     pub(super) tcp_dialler: TcpDialler,
     pub(super) ping_policy: PingPolicy,
     pub(super) main_connection: watch::Receiver<MainConnection>,
@@ -57,6 +59,7 @@ impl Opener {
             channel_token: if channel.is_main() { node.main_channel_token } else { Token::random() },
             open_attempts: 0,
             draining_stream_number: None,
+            sent_metadata: None,
             tcp_dialler: TcpDialler::default(),
             ping_policy: PingPolicy::default(),
             main_connection: node.main_connection.subscribe(),
@@ -84,7 +87,7 @@ impl Opener {
     }
 
     async fn open_main_stream(&mut self) -> Result<Box<DialledStream>, TransportError> {
-        let channel = &self.channel;
+        let channel = &self.channel.clone();
         let (options, address) = (channel.pool().options(), channel.address());
         options.access.check_peer_allowed(channel.id().into()).map_err(TransportError::Revoked)?;
         let connecting = async {
@@ -141,6 +144,8 @@ impl Opener {
                 MainConnection::Up(streams, shared) if !shared.retire_signal.is_cancelled() => {
                     break (streams.clone(), shared.clone());
                 }
+                // The main channel is about to dial again.
+                MainConnection::Down { refused_metadata: Some(sent), .. } if sent.is_outdated() => {}
                 MainConnection::Down { source, .. } => {
                     return Err(TransportError::Unconnected(source.clone()));
                 }
@@ -150,7 +155,8 @@ impl Opener {
         };
         let role = Role::Secondary { _token: shared.secondary_streams.token() };
         let limit = self.channel.pool().options().connect_timeout;
-        let mut duplex = self.send_open_request(&mut streams, self.node.listing.expected_server_name())?;
+        let asked = self.node.listing.expected_server_name();
+        let mut duplex = self.send_open_request(&mut streams, asked)?;
         timeout(limit, streams.ready()).await.map_err(|_| TransportError::NoMoreStreams(limit))??;
         let headers = accepted(&mut duplex, None, limit).await?;
         Ok(self.start_driver(duplex, headers, self.acquire_permit(&shared)?, shared, role))
@@ -168,13 +174,15 @@ impl Opener {
     /// Sends the HTTP/2 request that opens a stream. Each stream repeats all headers, because a proxy may move it to
     /// another connection.
     fn send_open_request(
-        &self,
+        &mut self,
         streams: &mut Streams,
         expected_server: NodeName,
     ) -> Result<Duplex, TransportError> {
         let Self { channel, node, channel_token: name, open_attempts: dials, .. } = self;
         let options = channel.pool().options();
-        let mut headers = options.headers.borrow().clone().into_headers();
+        let (metadata, sent) = SentMetadata::latest(&options.headers);
+        self.sent_metadata = Some(sent);
+        let mut headers = metadata.into_headers();
         expected_server.write(&mut headers);
         set_header(&mut headers, wire::CLIENT, Some(format!("{name}-{dials}")));
         set_header(&mut headers, wire::STREAM, Some(format!("{name}.{dials}")));

@@ -7,6 +7,7 @@ use tokio::time::Instant;
 
 use crate::backlog::functions::EachStragglers;
 use crate::error::NodeErrorKind;
+use crate::link::node::latency::Latency;
 use crate::link::queue::QueueCounts;
 use crate::sync::{CachePadded, Mutex};
 
@@ -82,8 +83,7 @@ pub(crate) struct Counters {
     granted_window_bytes: AtomicU64,
     /// The shortest ping of the connection, in nanoseconds.
     min_ping_nanos: AtomicU64,
-    /// The moving average of the reply latency in nanoseconds, or 0 before the first reply.
-    average_latency_nanos: AtomicU64,
+    pub(crate) latency: Latency,
     /// The round-trip time of the last ping in nanoseconds, or 0 before the first answer.
     last_ping_nanos: AtomicU64,
     last_error: Mutex<Option<(NodeErrorKind, Instant)>>,
@@ -93,9 +93,6 @@ pub(crate) struct Counters {
     latency_histogram: std::sync::OnceLock<metrics::Histogram>,
 }
 
-/// Each reply moves the average latency by its difference divided by this number, as in TCP's smoothed round-trip time
-/// (RFC 6298).
-const LATENCY_SMOOTHING_DIVISOR: u64 = 8;
 /// For this long after a failure, a node does not count as one of the healthy nodes that allow a call to skip a lagging
 /// node.
 const RECENT_FAILURE_PERIOD: Duration = Duration::from_secs(10);
@@ -132,28 +129,31 @@ impl Counters {
         self.connections_made.fetch_add(1, Relaxed);
     }
 
-    /// Records the latency of a reply that has arrived `now`.
+    /// Records the latency of a successful reply that has arrived `now`.
     #[inline]
     pub(crate) fn record_reply(&self, request: RequestStart, now: Instant) {
+        self.latency.record_success(self.measure(request, now));
+    }
+
+    /// Records the latency of an error. It does not show that the node has recovered: the handler may just have been cancelled.
+    pub(crate) fn record_error_reply(&self, request: RequestStart, now: Instant) {
+        self.record_latency(self.measure(request, now));
+    }
+
+    /// Returns the latency of a request, and adds it to the histogram if it is sampled.
+    #[inline]
+    #[cfg_attr(not(feature = "metrics"), expect(clippy::unused_self, reason = "there are no histograms"))]
+    fn measure(&self, request: RequestStart, now: Instant) -> Duration {
         let latency = now - request.at;
         #[cfg(feature = "metrics")]
         if let Some(histogram) = self.latency_histogram.get().filter(|_| request.is_sampled) {
             histogram.record(latency);
         }
-        self.record_latency(latency);
+        latency
     }
 
-    /// Updates the average latency. Of two concurrent updates, one may be lost, which does no harm to an average.
-    #[inline]
     pub(crate) fn record_latency(&self, latency: Duration) {
-        let sample = u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX).max(1);
-        let average = match self.average_latency_nanos.load(Relaxed) {
-            0 => sample,
-            old => (old - old / LATENCY_SMOOTHING_DIVISOR)
-                .saturating_add(sample / LATENCY_SMOOTHING_DIVISOR)
-                .max(1),
-        };
-        self.average_latency_nanos.store(average, Relaxed);
+        self.latency.record(latency);
     }
 
     /// Records that a request is still unanswered after `time`. This can only raise the average latency.
@@ -185,7 +185,7 @@ impl Counters {
     }
 
     pub(crate) fn latency(&self) -> Option<Duration> {
-        load_duration(&self.average_latency_nanos)
+        self.latency.average()
     }
 
     pub(crate) fn last_error(&self) -> Option<NodeErrorKind> {

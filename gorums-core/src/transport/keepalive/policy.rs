@@ -17,6 +17,8 @@ const MIN_TIME: Duration = Duration::from_secs(310);
 pub(crate) struct Traffic {
     /// The peer has announced that it is one of ours.
     pub(crate) announced: bool,
+    /// No proxy is in between, so the peer itself gets the pings.
+    pub(crate) is_direct: bool,
     /// How often something was sent, and received.
     pub(crate) sent: u64,
     pub(crate) received: u64,
@@ -27,7 +29,7 @@ pub(crate) struct Traffic {
 pub(crate) struct PingPolicy {
     /// Pings that are so far apart are no strikes.
     min_time: Duration,
-    /// Peers that have announced themselves are pinged as often as is wanted.
+    /// Peers that have announced themselves are pinged as often as is wanted, even through a proxy.
     trusts: bool,
     last: Option<Instant>,
     /// What had happened when the last ping was sent.
@@ -56,7 +58,7 @@ impl PingPolicy {
         let asked = traffic.sent > self.traffic.sent;
         self.has_strike &= !heard;
         let is_free = heard
-            || self.trusts && traffic.announced
+            || traffic.announced && (self.trusts || traffic.is_direct)
             || self.last.is_none_or(|last| now.duration_since(last) >= self.min_time);
         let allowed = is_free || asked && !self.has_strike;
         if allowed {
@@ -72,7 +74,7 @@ mod tests {
     use super::*;
 
     const fn traffic(sent: u64, received: u64) -> Traffic {
-        Traffic { announced: false, sent, received }
+        Traffic { announced: false, is_direct: false, sent, received }
     }
 
     /// Asks every ten seconds, and gives the seconds at which a ping was sent.
@@ -109,5 +111,14 @@ mod tests {
         let mut policy = PingPolicy::default();
         policy.complained();
         assert_eq!(pings(&mut policy, 700, ours), [0, 620]);
+    }
+
+    /// G12: it was a proxy or another server that complained.
+    #[test]
+    fn a_past_complaint_does_not_apply_to_a_direct_connection_to_a_server_of_ours() {
+        let mut policy = PingPolicy::default();
+        policy.complained();
+        let direct = |_| Traffic { announced: true, is_direct: true, ..Traffic::default() };
+        assert_eq!(pings(&mut policy, 30, direct), [0, 10, 20, 30]);
     }
 }

@@ -1,0 +1,116 @@
+//! The order in which staged calls and failovers prefer their nodes, and the [trials](crate::link::node::latency) that renew it.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::selection::Order;
+use crate::error::NodeErrorKind;
+use crate::link::node::Node;
+use crate::link::node::state::NodeState;
+use crate::link::node::stats::Counters;
+
+/// What a call knows of a node when it starts.
+pub(in crate::call) struct Rank<'a> {
+    pub(super) is_unusable: bool,
+    has_failed_without_reply: bool,
+    pub(super) latency: Option<Duration>,
+    counters: &'a Counters,
+}
+
+impl<'a> Rank<'a> {
+    pub(in crate::call) fn of(node: &'a Node) -> Self {
+        Self::new(matches!(node.state(), NodeState::Idle | NodeState::Connected), node.counters())
+    }
+
+    pub(in crate::call) fn new(is_usable: bool, counters: &'a Counters) -> Self {
+        // Ignore `Unavailable` errors: they say nothing about how the node performs once it is connected.
+        let has_failed =
+            || counters.last_error().is_some_and(|error| !matches!(error, NodeErrorKind::Unavailable));
+        let latency = counters.latency();
+        let has_failed_without_reply = latency.is_none() && has_failed();
+        Self { is_unusable: !is_usable, has_failed_without_reply, latency, counters }
+    }
+
+    /// Nodes with lower keys are asked first.
+    pub(super) fn key(&self) -> (bool, bool, Option<Duration>) {
+        (self.is_unusable, self.has_failed_without_reply, self.latency)
+    }
+
+    /// Records that a call prefers other nodes. Returns whether this one is due for a trial.
+    pub(super) fn record_passed_over(&self, now: Instant) -> bool {
+        !self.is_unusable && self.counters.latency.record_passed_over(now)
+    }
+
+    pub(super) fn begin_trial(&self, now: Instant) {
+        self.counters.latency.begin_trial(now);
+    }
+}
+
+/// The indices of the nodes other than `first`, in the order in which a failover asks them.
+///
+/// A failover asks one node at a time, so a trial delays it. Only a node that is near enough to be the fastest gets one.
+pub(in crate::call) fn failover_order(nodes: &[Node], first: &Node) -> Order {
+    let (mut order, now) = (indices_by_rank(nodes), Instant::now());
+    order.retain(|index| nodes[*index] != *first);
+    let Some(fastest) = order.first().and_then(|index| nodes[*index].latency()) else { return order };
+    let mut tried = None;
+    for (position, node) in order.iter().map(|index| &nodes[*index]).enumerate().skip(1) {
+        let rank = Rank::of(node);
+        if node.counters().round_trip() < fastest && rank.record_passed_over(now) && tried.is_none() {
+            rank.begin_trial(now);
+            tried = Some(position);
+        }
+    }
+    order[..=tried.unwrap_or(0)].rotate_right(1);
+    order
+}
+
+fn indices_by_rank(nodes: &[Node]) -> Order {
+    let mut order: Order = (0..nodes.len()).collect();
+    order.sort_by_cached_key(|index| Rank::of(&nodes[*index]).key());
+    order
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::link::node::state::Connectivity;
+
+    const MS: Duration = Duration::from_millis(1);
+
+    #[test]
+    fn the_unmeasured_are_asked_first_and_the_unreachable_last() {
+        let nodes = Node::detached(6);
+        for (index, latency) in [(0, 30 * MS), (1, 10 * MS), (3, 10 * MS)] {
+            nodes.nodes()[index].counters().record_latency(latency);
+        }
+        let refused = Arc::new(std::io::Error::other("refused"));
+        for (index, state) in
+            [(0, Connectivity::Up), (2, Connectivity::Down(refused)), (4, Connectivity::Closed)]
+        {
+            nodes.nodes()[index].channel().set_connectivity(state);
+        }
+        assert_eq!(indices_by_rank(nodes.nodes()).to_vec(), [5, 1, 3, 0, 2, 4]);
+    }
+
+    /// A node that always fails has no latency, and would otherwise always be asked first.
+    #[test]
+    fn whoever_only_fails_is_asked_behind_those_that_answer() {
+        let nodes = Node::detached(6);
+        let fail = |index: usize, kind| nodes.nodes()[index].counters().record_failure(kind);
+        let refused = || NodeErrorKind::Status(tonic::Status::failed_precondition("no"));
+        fail(0, refused());
+        for (index, latency) in [(1, 30 * MS), (2, 10 * MS)] {
+            nodes.nodes()[index].counters().record_latency(latency);
+        }
+        fail(2, refused());
+        fail(3, NodeErrorKind::Unavailable);
+        nodes.nodes()[4].channel().set_connectivity(Connectivity::Closed);
+        assert_eq!(indices_by_rank(nodes.nodes()).to_vec(), [3, 5, 2, 1, 0, 4]);
+        nodes.nodes()[0].counters().record_latency(MS);
+        assert_eq!(indices_by_rank(nodes.nodes()).to_vec(), [3, 5, 0, 2, 1, 4]);
+    }
+}

@@ -1,0 +1,97 @@
+//! The average latency of a node, by which staged calls and failovers choose their nodes.
+//!
+//! Only requests renew the average, and a node that seems slow gets none. So these calls also give such a node a *trial* now and then (G12).
+
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// Each reply moves the average by its difference divided by this number, as in TCP's smoothed round-trip time (RFC 6298).
+const SMOOTHING_DIVISOR: u64 = 8;
+/// The least time between two trials of a node. Keepalive pings come as often.
+const TRIAL_INTERVAL: Duration = Duration::from_secs(10);
+/// The least number of calls that pass a node over between two trials. Otherwise, every call of a slow caller would be a trial.
+const CALLS_BETWEEN_TRIALS: u8 = 4;
+
+pub(crate) struct Latency {
+    /// In nanoseconds, or 0 before the first reply.
+    average: AtomicU64,
+    /// Whether the next reply replaces a higher average. Smoothing would need dozens of trials to forget a past fault.
+    is_on_trial: AtomicBool,
+    created: Instant,
+    /// When the last trial began, in milliseconds after `created`.
+    last_trial_millis: AtomicU64,
+    /// How many calls have passed the node over since then, as far as that matters.
+    times_passed_over: AtomicU8,
+}
+
+impl Default for Latency {
+    fn default() -> Self {
+        let (average, is_on_trial, last_trial_millis, times_passed_over) = Default::default();
+        Self { average, is_on_trial, created: Instant::now(), last_trial_millis, times_passed_over }
+    }
+}
+
+impl Latency {
+    pub(crate) fn average(&self) -> Option<Duration> {
+        Some(self.average.load(Relaxed)).filter(|nanos| *nanos > 0).map(Duration::from_nanos)
+    }
+
+    /// Records the latency of a successful reply.
+    #[inline]
+    pub(crate) fn record_success(&self, latency: Duration) {
+        if self.is_on_trial.load(Relaxed) {
+            self.is_on_trial.store(false, Relaxed);
+            if self.average().is_some_and(|average| latency < average) {
+                self.average.store(0, Relaxed);
+            }
+        }
+        self.record(latency);
+    }
+
+    /// Updates the average. Of two concurrent updates, one may be lost, which does no harm to an average.
+    #[inline]
+    pub(crate) fn record(&self, latency: Duration) {
+        let sample = u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX).max(1);
+        let average = match self.average.load(Relaxed) {
+            0 => sample,
+            old => (old - old / SMOOTHING_DIVISOR).saturating_add(sample / SMOOTHING_DIVISOR).max(1),
+        };
+        self.average.store(average, Relaxed);
+    }
+
+    /// Records that a call prefers other nodes. Returns whether it should give this one a [trial](Self::begin_trial) instead.
+    pub(crate) fn record_passed_over(&self, now: Instant) -> bool {
+        let count_up = |times| (times < CALLS_BETWEEN_TRIALS).then(|| times + 1);
+        let last_trial = self.created + Duration::from_millis(self.last_trial_millis.load(Relaxed));
+        self.times_passed_over.fetch_update(Relaxed, Relaxed, count_up).is_err()
+            && now >= last_trial + TRIAL_INTERVAL
+    }
+
+    pub(crate) fn begin_trial(&self, now: Instant) {
+        self.last_trial_millis.store((now - self.created).as_millis() as u64, Relaxed);
+        self.times_passed_over.store(0, Relaxed);
+        self.is_on_trial.store(true, Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MS: Duration = Duration::from_millis(1);
+
+    #[test]
+    fn the_reply_to_a_trial_replaces_only_a_higher_average() {
+        for (reply, average) in [(8 * MS, 8 * MS), (160 * MS, 90 * MS)] {
+            let latency = Latency::default();
+            latency.record(80 * MS);
+            latency.begin_trial(Instant::now());
+            latency.record_success(reply);
+            assert_eq!(latency.average(), Some(average));
+            latency.record_success(Duration::ZERO);
+            assert_eq!(latency.average(), Some(average * 7 / 8));
+        }
+    }
+}

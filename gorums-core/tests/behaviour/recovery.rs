@@ -1,0 +1,174 @@
+//! G12: what gorums has learned during a fault does not outlive it. The simulation `recovery` draws many more faults.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::time::Duration;
+
+use gorums_core::membership::{Members, View};
+use gorums_core::testing::{Cluster, Traffic};
+use gorums_core::{
+    Backoff, CallOptions, Configuration, MetadataMap, NodeState, QuorumError, Server, Stage, Status,
+};
+use tokio::runtime::Builder;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use crate::common::{ECHO, OnConfiguration, OnNode, Test, Text, Transport, faulty, text};
+
+const MS: Duration = Duration::from_millis(1);
+const SECOND: Duration = Duration::from_secs(1);
+const NEAR: Duration = Duration::from_millis(2);
+const FAR: Duration = Duration::from_millis(80);
+const GIGABIT: u64 = 1_000_000_000;
+
+/// Two near nodes, and a far one.
+async fn near_and_far() -> (Cluster, Vec<Test>, Configuration) {
+    let (mut cluster, services) = faulty(Transport::Memory, 3).await;
+    for (id, round_trip) in [(1, NEAR), (2, NEAR), (3, FAR)] {
+        cluster.faults(id).set_link(round_trip, GIGABIT);
+    }
+    let nodes = cluster.configuration();
+    (cluster, services, nodes)
+}
+
+/// Makes a call after each `pause`, and returns their latencies.
+async fn time(calls: usize, pause: Duration, call: impl AsyncFn()) -> Vec<Duration> {
+    let mut latencies = Vec::new();
+    for _ in 0..calls {
+        sleep(pause).await;
+        let start = Instant::now();
+        call().await;
+        latencies.push(start.elapsed());
+    }
+    latencies
+}
+
+async fn staged_read(nodes: &Configuration) {
+    nodes.quorum_call(&ECHO, text("x")).staged(Stage::adaptive()).majority().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_return_to_a_near_node_that_was_slow() {
+    for kind in ["staged", "each", "failover"] {
+        let (cluster, _, nodes) = near_and_far().await;
+        let each = || nodes.each(|node| node.rpc(&ECHO, text("x"))).staged(Stage::adaptive());
+        let call = async || match kind {
+            "staged" => staged_read(&nodes).await,
+            "each" => drop(each().majority().await.unwrap()),
+            _ => drop(nodes.nodes()[0].rpc(&ECHO, text("fail:1")).failover(&nodes).await.unwrap()),
+        };
+        time(10, SECOND, call).await;
+        cluster.faults(2).set_both(Traffic::Delay(10 * FAR));
+        assert!(time(40, SECOND / 10, call).await.last() >= Some(&FAR), "{kind}");
+        cluster.faults(2).set_link(NEAR, GIGABIT);
+        time(30, SECOND, call).await;
+        let mut latencies = time(9, SECOND / 10, call).await;
+        latencies.sort();
+        assert!(latencies[4] < FAR / 4, "{kind}: {latencies:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn measuring_a_far_node_again_delays_no_staged_call_and_is_rare() {
+    // The pause between calls, and how many of 200 calls the far node may get.
+    for (pause, most) in [(SECOND / 4, 5), (60 * SECOND, 40)] {
+        let (_cluster, services, nodes) = near_and_far().await;
+        time(3, SECOND, async || staged_read(&nodes).await).await;
+        let far_requests = || services[2].seen.texts.lock().unwrap().len();
+        let before = far_requests();
+        let latencies = time(200, pause, async || staged_read(&nodes).await).await;
+        assert!(latencies.iter().all(|latency| *latency < FAR / 4), "{latencies:?}");
+        assert!(far_requests() - before <= most, "{}", far_requests() - before);
+    }
+}
+
+fn token(number: u64) -> MetadataMap {
+    let mut metadata = MetadataMap::new();
+    metadata.insert("token", number.into());
+    metadata
+}
+
+/// Nodes that accept only the token 2, and count the streams that they are asked for.
+async fn demanding_a_token() -> (Cluster, Arc<AtomicU64>) {
+    let checks = Arc::<AtomicU64>::default();
+    let counted = checks.clone();
+    let server = move |_| {
+        let counted = counted.clone();
+        Server::builder().add_service(Test::new(1)).on_connect(move |client| {
+            counted.fetch_add(1, SeqCst);
+            let is_valid = client.metadata().get("token") == token(2).get("token");
+            async move { is_valid.then_some(()).ok_or_else(|| Status::unauthenticated("old token")) }
+        })
+    };
+    (Cluster::in_memory(3, server).await, checks)
+}
+
+async fn echo(nodes: &Configuration, order_key: u8) -> Result<Text, QuorumError> {
+    nodes.with_options(CallOptions::new().order_key(order_key)).quorum_call(&ECHO, text("x")).all().await
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_next_call_uses_a_renewed_token() {
+    // With a round trip of 40 ms, some of these pauses renew the token during a dial.
+    for (pause, order_key) in (0..12).flat_map(|step| [0, 1].map(|key| (step * 30 * MS, key))) {
+        let (mut cluster, _) = demanding_a_token().await;
+        (1..=3).for_each(|id| cluster.faults(id).set_link(40 * MS, GIGABIT));
+        let tokens = watch::Sender::new(token(1));
+        let nodes = cluster.configure(|builder| builder.metadata_from(tokens.subscribe())).unwrap();
+        echo(&nodes, order_key).await.unwrap_err();
+        sleep(pause).await;
+        tokens.send_replace(token(2));
+        echo(&nodes, order_key).await.unwrap_or_else(|error| panic!("{pause:?}, {order_key}: {error}"));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_renewed_token_ends_the_back_off_and_a_wrong_one_costs_one_dial() {
+    let (mut cluster, checks) = demanding_a_token().await;
+    let tokens = watch::Sender::new(token(1));
+    let backoff = Backoff { initial: 3_600 * SECOND, max: 3_600 * SECOND };
+    let builder = |builder: gorums_core::ConfigurationBuilder| builder.backoff(backoff).jitter_seed(1);
+    let nodes = cluster.configure(|plain| builder(plain).metadata_from(tokens.subscribe())).unwrap();
+    echo(&nodes, 0).await.unwrap_err();
+    let before = checks.load(SeqCst);
+    tokens.send_replace(token(3));
+    sleep(SECOND).await;
+    assert_eq!(checks.load(SeqCst) - before, 3);
+    tokens.send_replace(token(2));
+    drop(tokens);
+    sleep(SECOND).await;
+    assert!(nodes.iter().all(|node| node.state() == NodeState::Connected));
+}
+
+/// Runs a call as synchronous code would: on a runtime that ends with the call.
+async fn on_own_runtime<T: Send + 'static>(call: impl Future<Output = T> + Send + 'static) -> T {
+    let run = || Builder::new_current_thread().enable_all().build().unwrap().block_on(call);
+    tokio::task::spawn_blocking(run).await.unwrap()
+}
+
+#[tokio::test]
+async fn a_lag_ends_although_the_runtimes_of_its_callers_have() {
+    let (mut cluster, _) = faulty(Transport::Memory, 3).await;
+    let nodes = cluster.configure(|builder| builder.queue_limit(1).timeout(60 * SECOND)).unwrap();
+    echo(&nodes, 0).await.unwrap();
+    cluster.faults(3).set_both(Traffic::Hold);
+    let slow = nodes.node(3).unwrap();
+    while slow.state() != NodeState::Lagging {
+        on_own_runtime(nodes.quorum_call(&ECHO, text(&"x".repeat(256 << 10))).majority()).await.unwrap();
+    }
+    tokio::time::pause();
+    cluster.faults(3).set_both(Traffic::Forward);
+    sleep(SECOND).await;
+    assert_eq!(slow.state(), NodeState::Connected);
+}
+
+#[tokio::test]
+async fn a_member_outlives_the_runtime_that_has_learned_of_it() {
+    let (mut cluster, _) = faulty(Transport::Memory, 3).await;
+    let addresses: Vec<_> = cluster.addresses().collect();
+    let members = Members::new(cluster.configuration().take(1));
+    let (learner, view) = (members.clone(), View::first(addresses));
+    assert!(on_own_runtime(async move { learner.adopt(&view).unwrap() }).await);
+    assert_eq!(members.configuration().len(), 3);
+    echo(&members.configuration(), 0).await.unwrap();
+}

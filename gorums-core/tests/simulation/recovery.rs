@@ -1,0 +1,230 @@
+//! G12: soon after its faults have ended, a configuration does as well as a new one.
+//!
+//! A client calls its nodes while they fail in random ways. Afterwards, it makes the same calls on its old configuration and on
+//! a fresh twin. Their results and latencies have to agree.
+
+mod calls;
+mod node;
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::future::join_all;
+use gorums::testing::Traffic;
+use gorums::testing::sim::{self, Host, Nemesis, Sim, Simulation};
+use gorums::{CallOptions, Configuration, ConfigurationBuilder, MetadataMap, NodeState};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use self::calls::Call;
+use self::node::{Ailment, Cluster, WorkClient};
+use crate::draw::{chance, millis, number, one_of};
+use crate::messages::padding;
+use crate::verdict::{Reach, Verdict};
+use crate::{KIB, MS, SECOND};
+
+const SAME_RESULTS: &str = "G12 the same results";
+const SAME_LATENCY: &str = "G12 the same latency";
+/// How soon G12 promises a recovery: in time, and for latencies also in calls.
+const SOON: Duration = Duration::from_secs(30);
+const SOON_IN_CALLS: usize = 10;
+/// The calls of each kind whose median latency is compared.
+const MEASURED_CALLS: usize = 5;
+/// The client's timeout is shorter than that of a flood, so an overload refuses all of its calls.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How the client uses its nodes. Most seeds have one kind of call, so that no other kind renews what it has learned.
+#[derive(Clone, Debug)]
+struct Plan {
+    calls: Vec<Call>,
+    order_key: u8,
+    pause_between_calls: Duration,
+    /// Whether the client stops calling when the faults end.
+    rests: bool,
+    /// The one-way delay to each node.
+    distances: Vec<Duration>,
+}
+
+impl Plan {
+    fn draw() -> Self {
+        Self {
+            calls: (0..one_of(&[1, 1, 1, 2])).map(|_| Call::draw()).collect(),
+            order_key: one_of(&[0, 0, 1]),
+            pause_between_calls: millis(100..=600),
+            rests: chance(0.4),
+            distances: (0..one_of(&[3, 3, 5])).map(|_| one_of(&[0, 0, 10, 40]) * MS).collect(),
+        }
+    }
+
+    fn configure(&self, host: &Host, token: &watch::Sender<MetadataMap>) -> ConfigurationBuilder {
+        let options = CallOptions::new().order_key(self.order_key).timeout(TIMEOUT);
+        // With a short queue, a few calls make a node lag.
+        host.configuration().metadata_from(token.subscribe()).call_options(options).queue_limit(64 * KIB)
+    }
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Phase {
+    Faults,
+    /// A node is paused, and the client writes until it lags.
+    Bulk,
+    Recovery,
+    Comparison,
+}
+
+#[test]
+fn a_configuration_with_a_past_does_as_well_as_a_new_one() {
+    let report = Simulation::new().seeds(4).latency(MS..=MS).time_limit(3_600 * SECOND).run(script);
+    let mut states: Vec<_> = Call::KINDS.iter().map(|kind| format!("{kind:?}")).collect();
+    states.extend(Ailment::ALL.map(|ailment| format!("{ailment:?}")));
+    states.extend(["a token was renewed", "a flood", "a node lagged"].map(String::from));
+    Reach { from_seeds: 300, states: &states, at_least: 1, rules: &[SAME_RESULTS, SAME_LATENCY] }
+        .check(&report);
+}
+
+async fn script(sim: Sim) {
+    let plan = Plan::draw();
+    sim::note(format_args!("{plan:?}"));
+    let cluster = Cluster::new(plan.distances.len());
+    let nodes = cluster.start(&sim);
+    let (phase, verdict) = (Rc::new(Cell::new(Phase::Faults)), Rc::new(Cell::new(Verdict::default())));
+    let client = sim.client("client", {
+        let (plan, cluster, phase, verdict) = (plan.clone(), cluster.clone(), phase.clone(), verdict.clone());
+        async move |host| {
+            verdict.set(run_client(&host, &plan, &cluster, &phase).await?);
+            Ok(())
+        }
+    });
+    for (node, distance) in nodes.iter().zip(&plan.distances).filter(|(_, distance)| !distance.is_zero()) {
+        sim.set_traffic(&client, node, Traffic::Delay(*distance));
+        sim.set_traffic(node, &client, Traffic::Delay(*distance));
+    }
+
+    sleep(millis(0..=3_000)).await;
+    sim.nemesis(nemesis(&cluster, &nodes)).await;
+    nodes.iter().for_each(Host::start);
+    if chance(0.2) {
+        let paused = one_of(&nodes);
+        paused.pause();
+        phase.set(Phase::Bulk);
+        sleep(millis(3_000..=10_000)).await;
+        paused.resume();
+        phase.set(Phase::Faults);
+    }
+    if chance(0.1) {
+        // A client that rests during the flood gets ever fewer reports of the load.
+        phase.set(Phase::Recovery);
+        flood(&sim, &cluster).await;
+    }
+    if chance(0.3) {
+        cluster.revoke_tokens();
+        nodes.iter().for_each(|node| sim.reset(&client, node));
+    }
+    phase.set(Phase::Recovery);
+    sleep(SOON).await;
+    phase.set(Phase::Comparison);
+    sim.join_clients().await;
+    verdict.take().deliver(&sim);
+}
+
+fn nemesis(cluster: &Arc<Cluster>, nodes: &[Host]) -> Nemesis {
+    let nemesis = Nemesis::during(20 * SECOND).among(nodes).longest(15 * SECOND);
+    Ailment::ALL.into_iter().fold(nemesis, |nemesis, ailment| {
+        let cluster = cluster.clone();
+        nemesis.custom(format!("{ailment:?}"), async move |host, lasts| {
+            sim::reached(&format!("{ailment:?}"));
+            cluster.afflict(host.id(), ailment, lasts).await;
+        })
+    })
+}
+
+/// Another client overloads all nodes, for seconds or for many minutes.
+async fn flood(sim: &Sim, cluster: &Arc<Cluster>) {
+    const TIME_PER_REQUEST: Duration = Duration::from_secs(2);
+    sim::reached("a flood");
+    let (cluster, requests) = (cluster.clone(), one_of(&[60, 600]));
+    let flooder = sim.client("flooder", async move |host| {
+        let nodes = host.configuration().metadata(cluster.token()).connect_lazy()?;
+        let call = async |number: u32| {
+            sleep(number * TIME_PER_REQUEST / 2).await;
+            let call = nodes.work(TIME_PER_REQUEST.as_millis() as u64, 0, padding(0));
+            call.timeout(10 * TIME_PER_REQUEST).majority().await
+        };
+        futures_util::stream::iter(0..requests).map(call).buffer_unordered(usize::MAX).count().await;
+        Ok(())
+    });
+    flooder.finished().await;
+}
+
+async fn run_client(
+    host: &Host,
+    plan: &Plan,
+    cluster: &Cluster,
+    phase: &Cell<Phase>,
+) -> Result<Verdict, gorums::ConfigError> {
+    let token = watch::Sender::new(cluster.token());
+    let old = plan.configure(host, &token).connect_lazy()?;
+    while phase.get() != Phase::Comparison {
+        if phase.get() == Phase::Bulk && !old.iter().any(|node| node.state() == NodeState::Lagging) {
+            join_all((0..8).map(|_| old.work(0, 0, padding(256 * KIB)).majority())).await;
+        } else if phase.get() != Phase::Recovery || !plan.rests {
+            let call = one_of(&plan.calls);
+            let burst = if chance(0.05) { number(2..=16) } else { 1 };
+            join_all((0..burst).map(|_| call.make(&old))).await;
+            sim::count("a node lagged", old.iter().any(|node| node.state() == NodeState::Lagging).into());
+        }
+        sleep(plan.pause_between_calls).await;
+    }
+    // A cause that the program itself removes gets no time to wear off.
+    if token.borrow().get(node::TOKEN) != cluster.token().get(node::TOKEN) {
+        sim::reached("a token was renewed");
+        token.send_replace(cluster.token());
+    }
+    let fresh = plan.configure(host, &token).connect_lazy()?;
+    let mut verdict = Verdict::default();
+    for call in &plan.calls {
+        compare(*call, &old, &fresh, &mut verdict).await;
+    }
+    Ok(verdict)
+}
+
+async fn compare(call: Call, old: &Configuration, fresh: &Configuration, verdict: &mut Verdict) {
+    sim::reached(&format!("{:?}", call.kind));
+    let (old, fresh) = (Observation::of(call, old).await, Observation::of(call, fresh).await);
+    // The twins share their servers. If those had not recovered, both would fail alike.
+    if !old.failures.is_empty() || !fresh.failures.is_empty() || old.missed > fresh.missed {
+        verdict.add(SAME_RESULTS, format_args!("{call:?}: old {old:?}, fresh {fresh:?}"));
+    } else if old.latency > fresh.latency + fresh.latency / 4 + 2 * MS {
+        verdict.add(SAME_LATENCY, format_args!("{call:?}: old {old:?}, fresh {fresh:?}"));
+    }
+}
+
+/// What a user sees of a series of calls.
+#[derive(Debug)]
+struct Observation {
+    failures: Vec<String>,
+    /// The requests that the nodes have missed.
+    missed: u64,
+    /// The median of the last calls.
+    latency: Duration,
+}
+
+impl Observation {
+    async fn of(call: Call, nodes: &Configuration) -> Self {
+        let missed = || nodes.iter().map(|node| node.stats().missed).sum::<u64>();
+        let (missed_before, mut failures, mut latencies) = (missed(), Vec::new(), Vec::new());
+        for number in 0..SOON_IN_CALLS + MEASURED_CALLS {
+            let start = Instant::now();
+            failures.extend(call.make(nodes).await.err().map(|error| format!("call {number}: {error}")));
+            latencies.push(start.elapsed());
+            sleep(100 * MS).await;
+        }
+        failures.truncate(1);
+        let measured = &mut latencies[SOON_IN_CALLS..];
+        measured.sort();
+        Self { failures, missed: missed() - missed_before, latency: measured[MEASURED_CALLS / 2] }
+    }
+}

@@ -1,0 +1,135 @@
+//! Nodes whose handlers can fall ill, and which demand a token.
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use gorums::testing::sim::{Host, Sim};
+use gorums::{MetadataMap, NodeId, Requests, Server, Status, Updates};
+use tokio::time::sleep;
+
+use crate::MS;
+
+/// The key of the token in the metadata.
+pub const TOKEN: &str = "token";
+const SLOW_HANDLER: Duration = Duration::from_millis(300);
+
+#[gorums_macros::service(package = "recovery")]
+pub trait Work {
+    /// The node with the id `follower` refuses the request.
+    #[quorumcall(concurrent)]
+    async fn work(&self, millis: u64, follower: u32, data: Bytes) -> Result<(), Status>;
+    #[multicast]
+    async fn note(&self, data: Bytes);
+    #[quorumcall(stream)]
+    async fn list(&self, millis: u64, updates: Updates<u64>) -> Result<(), Status>;
+    #[quorumcall(upload)]
+    async fn store(&self, chunks: Requests<Bytes>) -> Result<(), Status>;
+}
+
+/// A fault of a node's handlers, which leaves its connections healthy.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Ailment {
+    Slow,
+    Hangs,
+    Fails,
+}
+
+impl Ailment {
+    pub const ALL: [Self; 3] = [Self::Slow, Self::Hangs, Self::Fails];
+}
+
+pub struct Cluster {
+    ailments: Vec<Mutex<Option<Ailment>>>,
+    valid_token: AtomicU64,
+}
+
+impl Cluster {
+    pub fn new(size: usize) -> Arc<Self> {
+        let ailments = (0..size).map(|_| Mutex::new(None)).collect();
+        Arc::new(Self { ailments, valid_token: AtomicU64::new(1) })
+    }
+
+    pub fn start(self: &Arc<Self>, sim: &Sim) -> Vec<Host> {
+        let start = |id: u32| {
+            let cluster = self.clone();
+            sim.node(id, async move |host| {
+                let worker = Worker { id: host.id(), cluster: cluster.clone() };
+                let cluster = cluster.clone();
+                let server = Server::builder().add_service(WorkServer::new(worker)).on_connect(move |client| {
+                    let is_valid = client.metadata().get(TOKEN) == cluster.token().get(TOKEN);
+                    async move { is_valid.then_some(()).ok_or_else(|| Status::unauthenticated("old token")) }
+                });
+                host.serve(server.max_concurrent_handlers("recovery.Work.Work", 1)).await
+            })
+        };
+        (1..=self.ailments.len() as u32).map(start).collect()
+    }
+
+    pub fn token(&self) -> MetadataMap {
+        let mut metadata = MetadataMap::new();
+        metadata.insert(TOKEN, self.valid_token.load(Relaxed).into());
+        metadata
+    }
+
+    pub fn revoke_tokens(&self) {
+        self.valid_token.fetch_add(1, Relaxed);
+    }
+
+    pub async fn afflict(&self, node: NodeId, ailment: Ailment, lasts: Duration) {
+        *self.ailment(node).lock().unwrap() = Some(ailment);
+        sleep(lasts).await;
+        *self.ailment(node).lock().unwrap() = None;
+    }
+
+    fn ailment(&self, node: NodeId) -> &Mutex<Option<Ailment>> {
+        &self.ailments[node.get() as usize - 1]
+    }
+}
+
+struct Worker {
+    id: NodeId,
+    cluster: Arc<Cluster>,
+}
+
+impl Worker {
+    async fn handle(&self, millis: u64) -> Result<(), Status> {
+        let ailment = || *self.cluster.ailment(self.id).lock().unwrap();
+        while ailment() == Some(Ailment::Hangs) {
+            sleep(100 * MS).await;
+        }
+        match ailment() {
+            Some(Ailment::Fails) => return Err(Status::unavailable("the disk fails")),
+            Some(Ailment::Slow) => sleep(SLOW_HANDLER).await,
+            Some(Ailment::Hangs) | None => {}
+        }
+        sleep(Duration::from_millis(millis)).await;
+        Ok(())
+    }
+}
+
+impl Work for Worker {
+    async fn work(&self, millis: u64, follower: u32, _: Bytes) -> Result<(), Status> {
+        if follower == self.id.get() {
+            return Err(Status::failed_precondition("not the leader"));
+        }
+        self.handle(millis).await
+    }
+
+    async fn note(&self, _: Bytes) {
+        let _ = self.handle(0).await;
+    }
+
+    async fn list(&self, millis: u64, mut updates: Updates<u64>) -> Result<(), Status> {
+        self.handle(millis).await?;
+        updates.send(millis).await
+    }
+
+    async fn store(&self, mut chunks: Requests<Bytes>) -> Result<(), Status> {
+        while chunks.message().await?.is_some() {
+            self.handle(0).await?;
+        }
+        Ok(())
+    }
+}
