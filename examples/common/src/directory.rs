@@ -23,7 +23,7 @@ impl Directory {
                 std::env::temp_dir().join(format!("{program}-{:x}", RandomState::new().hash_one(program)))
             }
         };
-        Self { path: kept.unwrap_or_else(temporary), is_temporary }
+        Self { path: resolve(&kept.unwrap_or_else(temporary)), is_temporary }
     }
 
     /// Whether it is deleted at the end.
@@ -31,7 +31,7 @@ impl Directory {
         self.is_temporary
     }
 
-    /// The path of the directory.
+    /// The path of the directory. It does not depend on the working directory.
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -46,6 +46,18 @@ impl Drop for Directory {
             notice(&format!("cannot delete {}: {error}", self.path.display()));
         }
     }
+}
+
+/// Makes a path absolute, and resolves the links and `..` in the part of it that exists. The result stays valid if the working
+/// directory is removed.
+pub(crate) fn resolve(path: &Path) -> PathBuf {
+    let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    let resolved = path.ancestors().find_map(|known| {
+        let mut resolved = known.canonicalize().ok()?;
+        resolved.extend(path.strip_prefix(known).ok()?);
+        Some(resolved)
+    });
+    resolved.unwrap_or(path)
 }
 
 #[cfg(test)]

@@ -16,6 +16,7 @@ use tokio::time::sleep;
 
 use self::location::Location;
 use self::syncs::Syncs;
+use crate::directory::resolve;
 
 /// The size of the page cache of a database.
 pub(crate) const CACHE_BYTES: usize = 64 << 20;
@@ -70,7 +71,7 @@ pub struct Full {
 impl Monitor {
     /// Watches the space of a directory. The default monitor has none, and is never full.
     pub fn of(directory: &Path) -> Self {
-        Self(Arc::new(Shared { directory: Some(directory.to_owned()), ..Shared::default() }))
+        Self(Arc::new(Shared { directory: Some(resolve(directory)), ..Shared::default() }))
     }
 
     /// Checks the [monitored](crate::format::Unchecked::monitored) files until it is dropped. The disk counts as hung while a

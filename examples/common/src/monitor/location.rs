@@ -4,22 +4,27 @@ use std::fs::Metadata;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use crate::directory::resolve;
+
 /// The path of a file, and its identity when it was opened.
 #[derive(Debug)]
 pub(super) struct Location {
+    /// The path as it was given, which a restart would use.
     path: PathBuf,
+    /// The same without links and `..`. Those may lead through a directory that is removed later, such as an old release's.
+    resolved: PathBuf,
     inode: Option<u64>,
 }
 
 impl Location {
     pub(super) fn of(path: &Path) -> Self {
         let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-        Self { inode: path.metadata().ok().as_ref().map(inode), path }
+        Self { inode: path.metadata().ok().as_ref().map(inode), resolved: resolve(&path), path }
     }
 
-    /// The path, if it leads to no file or to another one.
+    /// The path, if it leads to another file, or if neither it nor the resolved path leads to the file.
     pub(super) fn missing_path(&self) -> Option<&Path> {
-        let is_missing = match self.path.metadata() {
+        let is_missing = match self.path.metadata().or_else(|_| self.resolved.metadata()) {
             Ok(file) => self.inode.is_some_and(|opened| opened != inode(&file)),
             Err(error) => matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory),
         };

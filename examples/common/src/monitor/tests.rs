@@ -68,6 +68,50 @@ async fn a_file_is_missing_until_the_same_one_is_back() {
     assert!(!is_missing().await);
 }
 
+#[tokio::test(start_paused = true)]
+#[cfg(unix)]
+async fn a_file_is_not_missing_if_only_the_way_to_it_is_gone() {
+    for way in ["release/../data", "release/link"] {
+        let root = tempfile::tempdir().unwrap();
+        let [release, data, given] = ["release", "data", way].map(|name| root.path().join(name));
+        std::fs::create_dir(&release).and_then(|()| std::fs::create_dir(&data)).unwrap();
+        std::os::unix::fs::symlink(&data, release.join("link")).unwrap();
+        let monitor = Monitor::of(&given);
+        let _open = crate::format::Unchecked::open(&given.join("file")).unwrap().monitored(&monitor);
+        tokio::spawn(monitor.clone().run(SECOND));
+        std::fs::remove_dir_all(release).unwrap();
+        sleep(SECOND).await;
+        assert_eq!(monitor.check(), Ok(()));
+        assert!(monitor.usage().is_some(), "{way}");
+        std::fs::remove_dir_all(data).unwrap();
+        sleep(SECOND).await;
+        assert!(monitor.check().is_err(), "{way}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[cfg(unix)]
+async fn a_link_may_follow_its_file_but_not_lead_to_a_copy() {
+    let root = tempfile::tempdir().unwrap();
+    let [link, first, moved, copy] = ["link", "first", "moved", "copy"].map(|name| root.path().join(name));
+    let point_at = |target| {
+        let _ = std::fs::remove_file(&link);
+        std::os::unix::fs::symlink(target, &link).unwrap();
+    };
+    point_at(&first);
+    let monitor = Monitor::default();
+    let _open = crate::format::Unchecked::open(&link).unwrap().monitored(&monitor);
+    tokio::spawn(monitor.clone().run(SECOND));
+    std::fs::copy(&first, &copy).unwrap();
+    point_at(&copy);
+    sleep(SECOND).await;
+    assert!(monitor.check().is_err(), "a restart would open the copy");
+    std::fs::rename(&first, &moved).unwrap();
+    point_at(&moved);
+    sleep(SECOND).await;
+    assert_eq!(monitor.check(), Ok(()));
+}
+
 #[test]
 fn a_lack_of_space_is_a_problem() {
     let monitor = Monitor::default();
