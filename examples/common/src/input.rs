@@ -1,4 +1,4 @@
-//! Values from files and stdin.
+//! Values from files and stdin, and lines from a prompt.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -22,4 +22,37 @@ pub fn read_value(file: &Path, limit_mib: u64) -> io::Result<Vec<u8>> {
         return Err(io::Error::other(format!("it is longer than {limit_mib} MiB, the limit for a value")));
     }
     Ok(value)
+}
+
+/// Splits what a prompt has read, which has several lines after a paste. A line goes on after a newline until it `is_complete`,
+/// as within quotes. Blank lines are left out.
+pub fn pasted_lines(text: &str, is_complete: impl Fn(&str) -> bool) -> Vec<&str> {
+    let (mut lines, mut start) = (Vec::new(), 0);
+    for (end, _) in text.match_indices('\n') {
+        if is_complete(&text[start..end]) {
+            lines.push(&text[start..end]);
+            start = end + 1;
+        }
+    }
+    lines.push(&text[start..]);
+    lines.retain(|line| !line.trim().is_empty());
+    lines
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_paste_is_split_outside_of_quotes() {
+        for (text, expected) in [
+            ("", &[][..]),
+            ("a", &["a"]),
+            ("a\n \n é\n", &["a", " é"]),
+            ("a 'b\n\nc'\nd", &["a 'b\n\nc'", "d"]),
+            ("a\n'b\nc\n", &["a", "'b\nc\n"]),
+        ] {
+            assert_eq!(pasted_lines(text, |line| line.matches('\'').count() % 2 == 0), expected);
+        }
+    }
 }

@@ -15,8 +15,13 @@ use crate::options::node_list;
 
 /// How long a node may take to stop.
 const PATIENCE: Duration = Duration::from_secs(10);
+/// The flag of `CreateProcess` with this name.
+#[cfg(windows)]
+const CREATE_NEW_PROCESS_GROUP: u32 = 0x200;
 
 /// A node that this process has started. It exits when this process does, even after a crash.
+///
+/// The node has a process group of its own, so Ctrl-C reaches only this process, which decides what it ends.
 #[derive(Debug)]
 pub struct Process {
     child: Child,
@@ -59,6 +64,10 @@ impl Process {
             .stdout(Stdio::piped())
             .stderr(if log { Stdio::inherit() } else { Stdio::null() })
             .kill_on_drop(true);
+        #[cfg(unix)]
+        command.process_group(0);
+        #[cfg(windows)]
+        command.creation_flags(CREATE_NEW_PROCESS_GROUP);
         let mut child = command.spawn().map_err(|error| error.to_string())?;
         let lifeline = child.stdin.take();
         let said = child.stdout.take().map(|stdout| BufReader::new(stdout).lines());
@@ -74,6 +83,11 @@ impl Process {
     /// The id of the process; `None` if it has exited.
     pub fn id(&self) -> Option<u32> {
         self.child.id()
+    }
+
+    /// Whether the node has not exited yet.
+    pub fn is_running(&mut self) -> bool {
+        matches!(self.child.try_wait(), Ok(None))
     }
 
     /// Waits until the node has exited, and returns its exit status.

@@ -12,6 +12,8 @@ mod served;
 #[cfg(target_os = "linux")]
 mod storm;
 #[cfg(unix)]
+mod terminal;
+#[cfg(unix)]
 pub mod troubles;
 pub mod upgrade;
 
@@ -26,6 +28,8 @@ pub use self::faults::{MachineFaults, exit_if_disk_failed};
 pub use self::served::Served;
 #[cfg(target_os = "linux")]
 pub use self::storm::{Figures, Storm};
+#[cfg(unix)]
+pub use self::terminal::Terminal;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, SanType};
 use tokio::sync::{Mutex, MutexGuard};
 

@@ -96,7 +96,7 @@ impl Local {
     pub(crate) async fn start(&mut self, id: u32) -> Result<(), Failure> {
         let failed = |reason: String| Failure::Spawn { id, reason };
         let index = self.index(id)?;
-        if self.running[index].is_some() {
+        if self.running[index].as_mut().is_some_and(Process::is_running) {
             return Err(failed("it is running".into()));
         }
         let mut arguments = processes::arguments(id, &self.nodes, &self.data);

@@ -2,14 +2,15 @@
 
 use clap::{Parser, Subcommand};
 use raft::Client;
-use rustyline::DefaultEditor;
 use rustyline::error::ReadlineError;
+use rustyline::{Config, DefaultEditor};
 use tokio::runtime::Runtime;
 
 use crate::cli::args::ClientCommand;
 use crate::cli::failure::Failure;
 use crate::cli::local::Local;
 use crate::cli::{commands, words};
+use common::input::pasted_lines;
 use common::output::notice;
 
 /// A line of the prompt.
@@ -38,6 +39,7 @@ enum LineCommand {
 pub(crate) enum Next {
     Done,
     Failed,
+    Interrupted,
     Exit,
 }
 
@@ -54,10 +56,19 @@ pub(crate) fn run(runtime: &Runtime, client: &Client, local: &mut Local) -> Resu
             }
             Err(error) => return Err(error.into()),
         };
-        // Only fails for a history in a database.
-        let _ = editor.add_history_entry(&text);
-        if line(runtime, client, local, &text) == Next::Exit {
-            return Ok(());
+        for text in pasted_lines(&text, words::is_complete) {
+            // Only fails for a history in a database.
+            let _ = editor.add_history_entry(text);
+            match line(runtime, client, local, text) {
+                Next::Done | Next::Failed => {}
+                Next::Interrupted => {
+                    // As in a shell, the lines that were pasted or typed ahead are dropped. The editor has some of them.
+                    let history = std::mem::take(editor.history_mut());
+                    editor = DefaultEditor::with_history(Config::default(), history)?;
+                    break;
+                }
+                Next::Exit => return Ok(()),
+            }
         }
     }
 }
@@ -94,7 +105,7 @@ pub(crate) fn line(runtime: &Runtime, client: &Client, local: &mut Local, text: 
     let ended = runtime.block_on(async {
         tokio::select! {
             ended = run => ended,
-            _ = tokio::signal::ctrl_c() => Ok(Next::Done),
+            _ = tokio::signal::ctrl_c() => Ok(Next::Interrupted),
         }
     });
     ended.unwrap_or_else(|failure| {

@@ -16,6 +16,11 @@ pub(crate) fn split(line: &str) -> Result<Vec<String>, &'static str> {
     shlex::split(line).ok_or("a quote is not closed")
 }
 
+/// Whether a line ends outside of quotes, and not with a backslash that escapes its newline.
+pub(crate) fn is_complete(line: &str) -> bool {
+    shlex::split(line).is_some()
+}
+
 /// Likely mistakes outside of quotes.
 #[derive(Debug, Default)]
 struct Slips {

@@ -1,6 +1,27 @@
 //! `raft local`.
 
-use crate::cluster::{program, run};
+use std::fs;
+use std::net::TcpStream;
+use std::path::Path;
+
+use ::common::testing::Terminal;
+
+use crate::cluster::{eventually, program, run};
+
+/// Starts one node and its prompt. `--data` is relative to `directory`.
+fn prompt(directory: &Path, data: &str) -> Terminal {
+    let mut local = program();
+    local.args(["local", "--size=1", "--data", data]).current_dir(directory);
+    Terminal::start(local)
+}
+
+/// A new directory for one test.
+fn directory(name: &str) -> std::path::PathBuf {
+    let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
+    let _ = fs::remove_dir_all(&path);
+    fs::create_dir_all(&path).unwrap();
+    path
+}
 
 #[test]
 fn three_nodes_and_a_prompt_in_one_command() {
@@ -57,4 +78,56 @@ fn values_are_stored_as_typed_or_with_a_warning() {
     assert_eq!(values, ["C:new (revision 1)", r"C:\old (revision 2)", r"a\xff\n (revision 3)"], "{run:?}");
     assert_eq!(run.err.matches("the backslash before").count(), 1, "{run:?}");
     assert!(run.err.contains("before `n`") && run.err.contains("lines end with CR"), "{run:?}");
+}
+
+#[test]
+fn all_pasted_lines_run() {
+    prompt(&directory("raft-pastes"), "data").check_pastes();
+}
+
+#[test]
+fn ctrl_c_ends_a_command_and_the_rest_of_its_paste_but_no_node() {
+    let mut terminal = prompt(&directory("raft-ctrl-c"), "data");
+    let lines = "watch\nput a skipped\n";
+    for (is_bracketed, revision) in [(true, 1), (false, 2)] {
+        if is_bracketed {
+            terminal.paste(lines);
+        } else {
+            terminal.press(lines);
+        }
+        terminal.wait_for("watching after");
+        terminal.interrupt();
+        terminal.wait_for_prompt();
+        terminal.press("put a 'it '\"runs\"\nget a\n");
+        terminal.wait_for(&format!("it runs (revision {revision})"));
+    }
+}
+
+#[test]
+fn no_node_outlives_the_prompt() {
+    // A terminal that is closed sends SIGHUP.
+    for end in ["exit\n", "-TERM", "-HUP", "-KILL"] {
+        let mut terminal = prompt(&directory("raft-outlived"), "data");
+        terminal.wait_for("--nodes 1=");
+        let address = terminal.wait_for("\r\n");
+        TcpStream::connect(&address).unwrap();
+        if end.starts_with('-') {
+            terminal.process.signal(end);
+        } else {
+            terminal.press(end);
+        }
+        eventually(end, || TcpStream::connect(&address).err());
+    }
+}
+
+#[test]
+fn a_node_starts_again_after_the_working_directory_is_gone() {
+    let release = directory("raft-relative").join("release");
+    fs::create_dir(&release).unwrap();
+    let mut terminal = prompt(&release, "../data");
+    terminal.paste("put a 'still '\"there\"");
+    terminal.wait_for("ok, revision 1");
+    fs::remove_dir(release).unwrap();
+    terminal.paste("kill 1\nstart 1\nget a");
+    terminal.wait_for("still there");
 }

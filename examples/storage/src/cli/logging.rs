@@ -1,15 +1,12 @@
 //! The log of the program.
 //!
-//! After `log on`, log lines are printed above the prompt. A separate thread does this, because printing there can block
-//! on the terminal, and logging must not block.
+//! Log lines are printed above the prompt. rustyline has a printer for that, but while one exists, the editor holds back keys
+//! that arrive together until the next key comes. Pasted lines would not run.
 
 use std::io::{self, IsTerminal, Write};
-use std::sync::mpsc::{self, Sender};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::thread;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use common::advice::LogWriter;
-use rustyline::ExternalPrinter;
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::prelude::*;
 use tracing_subscriber::{Registry, fmt, reload};
@@ -18,6 +15,13 @@ use tracing_subscriber::{Registry, fmt, reload};
 const ON: LevelFilter = LevelFilter::INFO;
 /// Logs only warnings and errors.
 const OFF: LevelFilter = LevelFilter::WARN;
+
+/// Makes a terminal erase the row of the cursor, and those below it.
+const ERASE_PROMPT: &str = "\r\x1b[J";
+/// Makes a terminal remember where the cursor is.
+const SAVE_CURSOR: &str = "\x1b7";
+/// Makes a terminal move the cursor back there.
+const RESTORE_CURSOR: &str = "\x1b8";
 
 /// The log of this process.
 #[derive(Clone, Debug)]
@@ -48,46 +52,41 @@ impl Logs {
         let _ = self.level.modify(|level| *level = if on { ON } else { OFF });
     }
 
-    /// Whether reads and writes are logged.
-    pub(crate) fn is_on(&self) -> bool {
-        self.level.clone_current().is_some_and(|level| level >= ON)
+    /// Prints above this prompt from now on. The user has typed `line`, and the cursor is at the byte `at` of it.
+    pub(crate) fn keep_prompt(&self, prompt: &str, line: &str, at: usize) {
+        if io::stderr().is_terminal()
+            && io::stdout().is_terminal()
+            && let Some((left, right)) = line.split_at_checked(at)
+        {
+            *self.target.prompt() = Some(format!("{prompt}{left}{SAVE_CURSOR}{right}{RESTORE_CURSOR}"));
+        }
     }
 
     /// Stops printing above the prompt.
-    pub(crate) fn print_to_stderr(&self) {
-        *self.target.prompt.lock().unwrap_or_else(PoisonError::into_inner) = None;
-    }
-
-    /// Prints above a prompt from now on.
-    pub(crate) fn print_above_prompt(&self, mut printer: impl ExternalPrinter + Send + 'static) {
-        let (lines, to_print) = mpsc::channel::<String>();
-        let printing = thread::Builder::new().name("log".to_owned()).spawn(move || {
-            for line in to_print {
-                if printer.print(line).is_err() {
-                    break;
-                }
-            }
-        });
-        if printing.is_ok() {
-            *self.target.prompt.lock().unwrap_or_else(PoisonError::into_inner) = Some(lines);
-        }
+    pub(crate) fn forget_prompt(&self) {
+        *self.target.prompt() = None;
     }
 }
 
-/// Where log lines go: above the prompt if there is one, else to stderr.
+/// Writes log lines to stderr, above the prompt if there is one.
 #[derive(Clone, Debug, Default)]
 struct Target {
-    prompt: Arc<Mutex<Option<Sender<String>>>>,
+    /// The text that draws the prompt again.
+    prompt: Arc<Mutex<Option<String>>>,
+}
+
+impl Target {
+    fn prompt(&self) -> MutexGuard<'_, Option<String>> {
+        self.prompt.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 /// Each call of `write` gets a whole line.
 impl Write for Target {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let prompt = self.prompt.lock().unwrap_or_else(PoisonError::into_inner);
-        match &*prompt {
-            Some(lines) if lines.send(String::from_utf8_lossy(line).into_owned()).is_ok() => Ok(line.len()),
-            _ => io::stderr().write(line),
-        }
+        let Some(prompt) = self.prompt().clone() else { return io::stderr().write(line) };
+        io::stderr().write_all(&[ERASE_PROMPT.as_bytes(), line, prompt.as_bytes()].concat())?;
+        Ok(line.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -21,6 +21,7 @@ mod operation;
 mod operations;
 mod power;
 mod processes;
+mod prompt;
 mod quorums;
 mod releases;
 mod repairs;

@@ -3,11 +3,12 @@
 use std::io;
 use std::path::Path;
 
+use common::input::pasted_lines;
 use gorums::NodeId;
 use gorums::membership::Members;
 use rustyline::completion::{Completer, Pair};
 use rustyline::error::ReadlineError;
-use rustyline::highlight::Highlighter;
+use rustyline::highlight::{CmdKind, Highlighter};
 use rustyline::hint::Hinter;
 use rustyline::history::DefaultHistory;
 use rustyline::validate::Validator;
@@ -15,11 +16,14 @@ use rustyline::{CompletionType, Config, Context, Editor, Helper};
 use tokio::runtime::Runtime;
 
 use crate::cli::client::complete::complete;
+use crate::cli::client::parser::Line;
 use crate::cli::client::run::Next;
 use crate::cli::client::session::{Session, Source};
 use crate::cli::failure::Failure;
 use crate::cli::logging::Logs;
 use crate::cli::output;
+
+const PROMPT: &str = "> ";
 
 /// Reads commands and runs them, until the user leaves.
 pub(crate) fn run(
@@ -28,7 +32,7 @@ pub(crate) fn run(
     logs: &Logs,
     history: Option<&Path>,
 ) -> Result<(), Failure> {
-    let mut editor = editor().map_err(Failure::Prompt)?;
+    let mut editor = config().and_then(Editor::with_config).map_err(Failure::Prompt)?;
     if let Some(path) = history {
         load(&mut editor, path);
     }
@@ -47,22 +51,15 @@ fn read(
     logs: &Logs,
     editor: &mut PromptEditor,
 ) -> Result<(), Failure> {
-    let mut was_on = false;
     loop {
-        // With a printer, rustyline holds back keys that arrive together until the next one comes. So there is a printer only
-        // while the log is on. Without one, the log goes to stderr.
-        if logs.is_on() != was_on {
-            was_on = !was_on;
-            match was_on.then(|| editor.create_external_printer()) {
-                Some(Ok(printer)) => logs.print_above_prompt(printer),
-                _ => logs.print_to_stderr(),
-            }
-        }
         // The last command may have started a node.
         let ids = session.runner.configuration().node_ids().map(NodeId::get).collect();
-        editor.set_helper(Some(PromptHelper { ids, members: session.runner.store().members().clone() }));
-        let line = match editor.readline("> ") {
-            Ok(line) => line,
+        let members = session.runner.store().members().clone();
+        editor.set_helper(Some(PromptHelper { ids, members, logs: logs.clone() }));
+        let text = editor.readline(PROMPT);
+        logs.forget_prompt();
+        let text = match text {
+            Ok(text) => text,
             Err(ReadlineError::Eof) => return Ok(()),
             Err(ReadlineError::Interrupted) => {
                 output::notice("(to leave, type `exit` or press Ctrl-D)");
@@ -70,12 +67,20 @@ fn read(
             }
             Err(error) => return Err(Failure::Prompt(error)),
         };
-        if !line.trim().is_empty() {
+        for line in pasted_lines(&text, |line| Line::cut(line).open.is_none()) {
             // This fails only for a history in a database.
-            let _ = editor.add_history_entry(&line);
-        }
-        if runtime.block_on(session.line(&line, Source::Prompt, interrupted)) == Next::Exit {
-            return Ok(());
+            let _ = editor.add_history_entry(line);
+            match runtime.block_on(session.line(line, Source::Prompt, interrupted)) {
+                Next::Continue => {}
+                Next::Interrupted => {
+                    // As in a shell, the lines that were pasted or typed ahead are dropped. The editor has some of them.
+                    let history = std::mem::take(editor.history_mut());
+                    let new = config().and_then(|config| Editor::with_history(config, history));
+                    *editor = new.map_err(Failure::Prompt)?;
+                    break;
+                }
+                Next::Exit => return Ok(()),
+            }
         }
     }
 }
@@ -89,13 +94,13 @@ async fn interrupted() {
 
 type PromptEditor = Editor<PromptHelper, DefaultHistory>;
 
-fn editor() -> rustyline::Result<PromptEditor> {
+fn config() -> rustyline::Result<Config> {
     let config = Config::builder()
         .completion_type(CompletionType::List)
         .history_ignore_space(true)
         .history_ignore_dups(true)?
         .build();
-    Editor::with_config(config)
+    Ok(config)
 }
 
 fn load(editor: &mut PromptEditor, path: &Path) {
@@ -106,10 +111,11 @@ fn load(editor: &mut PromptEditor, path: &Path) {
     }
 }
 
-/// Completes commands at the prompt.
+/// Completes commands at the prompt, and tells the log what the prompt shows.
 struct PromptHelper {
     ids: Vec<u32>,
     members: Members,
+    logs: Logs,
 }
 
 impl Completer for PromptHelper {
@@ -123,10 +129,22 @@ impl Completer for PromptHelper {
     }
 }
 
-impl Highlighter for PromptHelper {}
+impl Highlighter for PromptHelper {
+    /// The editor calls this when the cursor moves.
+    fn highlight_char(&self, line: &str, at: usize, _: CmdKind) -> bool {
+        self.logs.keep_prompt(PROMPT, line, at);
+        false
+    }
+}
 
 impl Hinter for PromptHelper {
     type Hint = String;
+
+    /// The editor calls this when the line changes.
+    fn hint(&self, line: &str, at: usize, _: &Context<'_>) -> Option<String> {
+        self.logs.keep_prompt(PROMPT, line, at);
+        None
+    }
 }
 
 impl Validator for PromptHelper {}

@@ -87,6 +87,8 @@ impl From<NodeError> for CallFailure {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Next {
     Continue,
+    /// Ctrl-C has ended the command, so those that came with it are skipped.
+    Interrupted,
     Exit,
 }
 

@@ -80,12 +80,12 @@ impl Session {
             match result {
                 Ok(Next::Continue) if changes_store => self.note_change(source),
                 Ok(Next::Continue) => {}
-                Ok(Next::Exit) => return Next::Exit,
+                Ok(next) => return next,
                 Err(failure) => {
                     report(source, &words.join(" "), &render::failure(&failure, &self.runner.view()));
                     self.set_code(failure.exit_code());
                     if matches!(failure, CallFailure::Interrupted) {
-                        return Next::Continue;
+                        return Next::Interrupted;
                     }
                 }
             }

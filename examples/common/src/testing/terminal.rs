@@ -1,0 +1,113 @@
+//! A program on a pseudo-terminal, and what every prompt has to do there.
+
+use std::fs::File;
+use std::io::{Read, Write};
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+use std::sync::mpsc::{self, Receiver};
+use std::thread;
+use std::time::Duration;
+
+use rustix::fs::{Mode, OFlags};
+use rustix::io::{FdFlags, fcntl_setfd};
+use rustix::process::{Pid, Signal, kill_process_group};
+use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
+
+use super::Process;
+
+/// How long a program may be silent before a test fails.
+const PATIENCE: Duration = Duration::from_secs(30);
+/// A prompt prints this to ask the terminal for bracketed paste.
+const ASKS_FOR_BRACKETS: &str = "\x1b[?2004h";
+
+/// A terminal with one program, which is killed when this is dropped.
+#[derive(Debug)]
+pub struct Terminal {
+    /// The program. It leads a process group, as a job of a shell does.
+    pub process: Process,
+    keyboard: File,
+    screen: Receiver<Vec<u8>>,
+    unread: String,
+}
+
+impl Terminal {
+    /// Starts the program.
+    pub fn start(mut program: Command) -> Self {
+        let master = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).unwrap();
+        fcntl_setfd(&master, FdFlags::CLOEXEC).unwrap();
+        grantpt(&master).and_then(|()| unlockpt(&master)).unwrap();
+        let (path, flags) = (ptsname(&master, []).unwrap(), OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC);
+        let open = || rustix::fs::open(&path, flags, Mode::empty()).unwrap();
+        program.env("TERM", "xterm").stdin(open()).stdout(open()).stderr(open()).process_group(0);
+        let (process, keyboard) = (Process(program.spawn().unwrap()), File::from(master));
+        let (mut output, (shown, screen)) = (keyboard.try_clone().unwrap(), mpsc::channel());
+        thread::spawn(move || {
+            let mut bytes = [0; 4096];
+            while let Ok(length @ 1..) = output.read(&mut bytes)
+                && shown.send(bytes[..length].to_vec()).is_ok()
+            {}
+        });
+        Self { process, keyboard, screen, unread: String::new() }
+    }
+
+    /// Sends these keys at once, with Enter for each newline. A plain paste does the same.
+    pub fn press(&mut self, keys: &str) {
+        self.keyboard.write_all(keys.replace('\n', "\r").as_bytes()).unwrap();
+    }
+
+    /// Waits for the next prompt, pastes a text between the marks of bracketed paste, and presses Enter.
+    pub fn paste(&mut self, text: &str) {
+        self.wait_for_prompt();
+        self.press(&format!("\x1b[200~{text}\x1b[201~\n"));
+    }
+
+    /// Sends SIGINT to the process group of the program, as Ctrl-C does while a command runs.
+    pub fn interrupt(&self) {
+        kill_process_group(Pid::from_child(&self.process.0), Signal::INT).unwrap();
+    }
+
+    /// Waits until the program reads the next line.
+    pub fn wait_for_prompt(&mut self) {
+        self.wait_for(ASKS_FOR_BRACKETS);
+    }
+
+    /// Waits until a text appears. Returns the output between the last such text and this one.
+    ///
+    /// # Panics
+    ///
+    /// If the program ends or falls silent first.
+    #[track_caller]
+    pub fn wait_for(&mut self, text: &str) -> String {
+        loop {
+            if let Some((before, after)) = self.unread.split_once(text) {
+                let before = before.to_owned();
+                self.unread = after.to_owned();
+                return before;
+            }
+            let Ok(bytes) = self.screen.recv_timeout(PATIENCE) else {
+                panic!("{text:?} did not appear in {:?}", self.unread)
+            };
+            self.unread += &String::from_utf8_lossy(&bytes);
+        }
+    }
+
+    /// Checks that the prompt of a store runs all lines that arrive together, in order. Call this before the first prompt.
+    ///
+    /// The commands have quotes within their values, so that their echo differs from the output of `get`.
+    pub fn check_pastes(&mut self) {
+        // The terminal edits and echoes these lines itself, as it does while a command runs.
+        self.press("put a 'typed '\"ahead\"\nget a\n");
+        self.wait_for("typed ahead");
+
+        // This is more than the buffers of the terminal and of the line editor hold.
+        let comment = "-".repeat(500);
+        let lines = (0..12).map(|number| format!("put b 'plain '{number}.{comment}\nget b\n"));
+        self.wait_for_prompt();
+        self.press(&lines.collect::<String>());
+        (0..12).for_each(|number| drop(self.wait_for(&format!("plain {number}."))));
+
+        self.paste("put c 'in '\"brackets\"\n\nno-such-command\nput d 'two\n'lines\nget c\nget d\n");
+        self.wait_for("in brackets");
+        assert!(self.wait_for("lines").contains("two"), "a newline within quotes belongs to the value");
+    }
+}
