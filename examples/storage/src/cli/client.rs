@@ -5,6 +5,7 @@ mod complete;
 mod faults;
 mod grammar;
 mod help;
+mod moves;
 mod parse_error;
 mod parser;
 mod prompt;
@@ -104,7 +105,7 @@ pub(crate) async fn operation(
     command: StoreCommand,
     json: bool,
 ) -> Result<ExitCode, Failure> {
-    with_store(connection, async |store| run::store(store, command, json).await).await
+    with_store(connection, async |store| run::store(store, connection, command, json).await).await
 }
 
 /// Sets a key to the bytes of a file, or of stdin.

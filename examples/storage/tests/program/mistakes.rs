@@ -126,6 +126,19 @@ fn a_member_cannot_leave_before_the_dead_one_is_replaced_at_its_address() {
 }
 
 #[test]
+fn a_member_is_not_moved_to_an_address_where_it_does_not_answer() {
+    let cluster = Cluster::new("misplaced");
+    let [_first, second, _third] = start(&cluster);
+    drop(second);
+    let stranger = Server::start(&["--id", "3", "--nodes", "3=127.0.0.1:0", "-q"]);
+    let newcomer = Server::start(&["--id", "4", "--listen", "127.0.0.1:0", "-q"]);
+    for wrong in [&free_addresses(1)[0], &stranger.address, &newcomer.address] {
+        refused(&cluster.run(&["join", &format!("3={wrong}")]), "node 3 does not answer at its new address");
+        cluster.ok(&["put", "k", "v"]);
+    }
+}
+
+#[test]
 fn a_change_without_a_majority_blames_only_the_nodes_that_are_down() {
     let cluster = Cluster::new("minority");
     let [_first, second, third] = start(&cluster);

@@ -157,6 +157,12 @@ pub(crate) fn failure(failure: &CallFailure, view: &View) -> String {
             let lines = error.nodes().iter().map(node_error);
             lines.fold("changing the members failed".to_owned(), |text, line| text + "\n  " + &line)
         }
+        CallFailure::NotMoved(error) => format!(
+            "node {} does not answer at its new address, so nothing was changed: check the address, and start the node there \
+             with its data\n  {}",
+            error.node(),
+            node_error(error)
+        ),
         CallFailure::NoAddress(id) => {
             format!("the address of node {id} is missing: write it as `{id}=host:port`")
         }

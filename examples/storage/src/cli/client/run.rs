@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use crate::cli::args::{Connection, NewNode, StoreCommand};
 use crate::cli::client::commands::{Command, QuorumOperation, Read, RpcOperation, Write};
-use crate::cli::client::{faults, help, render, status};
+use crate::cli::client::{faults, help, moves, render, status};
 use crate::cli::demo::proto::{ReadRequest, ReadResponse, StorageClient, StorageNodeClient, WriteRequest};
 use crate::cli::demo::quorum::{Taken, WriteOutcome, majority};
 use crate::cli::failure::Failure;
@@ -51,9 +51,11 @@ pub(crate) enum CallFailure {
     NoStatus,
     /// A change of the members failed, or did not finish.
     Change(QuorumError),
+    /// A member does not answer at the address to which it should move.
+    NotMoved(NodeError),
     /// The address of a node outside of this process is missing.
     NoAddress(u32),
-    /// A node in this process did not start.
+    /// A node in this process did not start, or an address cannot be used.
     Start(Failure),
     /// Ctrl-C.
     Interrupted,
@@ -98,7 +100,7 @@ pub(crate) struct Runner {
     store: Store,
     /// The nodes for the tour of the calls: the initial ones, and those that `join` and `replace` have started here.
     nodes: Configuration,
-    timeout: Duration,
+    connection: Connection,
     local: Option<LocalCluster>,
     logs: Logs,
     dialled: bool,
@@ -119,7 +121,7 @@ impl Runner {
         Self {
             store,
             nodes,
-            timeout: connection.timeout,
+            connection: connection.clone(),
             local,
             logs,
             dialled: false,
@@ -172,7 +174,7 @@ impl Runner {
         if !self.dialled {
             self.dialled = true;
             // Each node keeps its error.
-            let _ = timeout(self.timeout, self.configuration().wait_connected()).await;
+            let _ = timeout(self.connection.timeout, self.configuration().wait_connected()).await;
         }
     }
 
@@ -184,7 +186,7 @@ impl Runner {
                     self.start(new).await.map_err(CallFailure::Start)?;
                 }
                 let times = ReplyTimes::default();
-                store(&self.store.clone().timed(times.clone()), command, self.json).await?;
+                store(&self.store.clone().timed(times.clone()), &self.connection, command, self.json).await?;
                 let times = times.by_node();
                 if self.shows_replies && !times.is_empty() {
                     output::notice(&render::replies(&times, &self.view()));
@@ -240,7 +242,12 @@ impl Runner {
 }
 
 /// Runs an operation of the store.
-pub(crate) async fn store(store: &Store, command: StoreCommand, json: bool) -> Result<(), CallFailure> {
+pub(crate) async fn store(
+    store: &Store,
+    connection: &Connection,
+    command: StoreCommand,
+    json: bool,
+) -> Result<(), CallFailure> {
     match command {
         StoreCommand::Put { key, value } => {
             store.put(key, value).await?;
@@ -282,7 +289,10 @@ pub(crate) async fn store(store: &Store, command: StoreCommand, json: bool) -> R
                 return Err(CallFailure::NoStatus);
             }
         }
-        StoreCommand::Join { node } => change(store, Change::join(node.id, address(&node)?)).await?,
+        StoreCommand::Join { node } => {
+            moves::check(store, connection, node.id, address(&node)?).await?;
+            change(store, Change::join(node.id, address(&node)?)).await?;
+        }
         StoreCommand::Leave { node } => change(store, Change::leave(node)).await?,
         StoreCommand::Replace { old, new } => {
             change(store, Change::replace(old, new.id, address(&new)?)).await?;
