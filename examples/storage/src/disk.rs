@@ -67,6 +67,8 @@ pub struct DiskError {
 impl Disk {
     /// Opens the data of a node. Creates the directory if necessary. Reads all data to detect corruption.
     ///
+    /// A directory belongs to a node once it has been part of a store. Until then, any node may use it.
+    ///
     /// # Errors
     ///
     /// The directory cannot be used, belongs to another node or program, or is in use by another process, or the data is
@@ -79,9 +81,8 @@ impl Disk {
             .map_err(|error| DiskError { path: directory.to_owned(), reason: error.to_string() })?;
         let file = Unchecked::open(&path).map_err(|error| failed(reason(error)))?;
         if file.check(&tables::FORMAT).map_err(|error| failed(error.to_string()))? != Found::Empty {
-            let owner = read(file.database(), |disk| tables::number(disk, tables::NODE));
-            let owner = owner.map_err(|error| failed(error.to_string()))?;
-            if owner != u64::from(node.get()) {
+            let owner = read(file.database(), tables::owner).map_err(|error| failed(error.to_string()))?;
+            if let Some(owner) = owner.filter(|owner| *owner != u64::from(node.get())) {
                 return Err(failed(format!("this is the data of node {owner}, not of node {node}")));
             }
         }

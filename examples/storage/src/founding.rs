@@ -23,7 +23,7 @@ use tokio::time::sleep;
 use crate::disk::{Disk, lost_disk};
 use crate::proto::{Founder, Founders, NodeStatus, RegistersClient, RegistersNodeClient};
 use crate::replica::Replica;
-use crate::tables::{self, ALONE, FOUNDERS, MEMBERSHIP, READY};
+use crate::tables::{self, ALONE, FOUNDERS, MEMBERSHIP, NODE, READY};
 
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -104,24 +104,25 @@ impl Founders {
     }
 }
 
-/// Returns the founders on the disk. Until the store has started, those of `first` replace them, so that a wrong list does not
-/// stick.
+/// Returns the founders on the disk. Until the store has started, those of `first` replace them, so that neither a wrong list nor
+/// a wrong id sticks.
 pub(crate) fn choose_founders(disk: &Disk, own: u32, first: &View) -> Result<Founders, Status> {
     let mut founders = Founders::of(first, own);
     if let Some(known) = disk.read(|disk| tables::message::<Founders>(disk, FOUNDERS))? {
-        let has_view = disk.read(|disk| tables::message::<Vec<u8>>(disk, MEMBERSHIP))?.is_some();
-        let has_begun = known.missing().is_empty() && (has_view || !known.nodes.is_empty());
-        if has_begun || founders.nodes.is_empty() || known.view() == founders.view() {
+        let last_id = disk.read(|disk| tables::number(disk, NODE))?;
+        let has_same_list = founders.nodes.is_empty() || known.view() == founders.view();
+        if disk.read(tables::has_begun)? || last_id == u64::from(own) && has_same_list {
             return Ok(known);
         }
         // Others may know the number of this disk already.
-        for before in known.nodes.iter().filter(|node| node.id == own) {
+        for before in known.nodes.iter().filter(|node| u64::from(node.id) == last_id) {
             founders.nodes.iter_mut().filter(|node| node.id == own).for_each(|node| node.disk = before.disk);
         }
     }
     // A single founder need not wait for others.
     let is_alone = !founders.nodes.is_empty() && founders.missing().is_empty();
     disk.write_now(move |disk| {
+        tables::set(disk, NODE, own.into())?;
         tables::set_message(disk, FOUNDERS, &founders)?;
         tables::remove_message(disk, MEMBERSHIP)?;
         tables::set(disk, ALONE, is_alone.into())?;
@@ -177,22 +178,35 @@ pub(crate) async fn found(replica: Replica, nodes: Configuration) -> Result<(), 
             replica.set_ready(true);
             return Ok(());
         }
-        for other in others.iter().map(Founders::view).filter(|other| *other != alone.view()) {
+        for other in others.into_iter().filter(|other| other.view() != alone.view()) {
             if !strangers.contains(&other) {
-                let (theirs, ours) = (node_list(other.members()), node_list(alone.view().members()));
-                tracing::warn!(
-                    "node {own}: another node was started with {theirs}, not {ours}: restart the one whose --nodes is wrong"
-                );
+                warn_of_other_list(own, &alone, &other);
                 strangers.push(other);
             }
         }
         if founders.missing() != missing {
             missing = founders.missing();
-            tracing::info!("node {own}: waiting for nodes {missing:?} to start the store");
+            let view = alone.view();
+            let addresses = node_list(view.members().filter(|(id, _)| missing.contains(&id.get())));
+            tracing::info!("node {own}: waiting for nodes {missing:?} to start the store: {addresses}");
         }
         sleep(PAUSE).await;
     }
     Ok(())
+}
+
+fn warn_of_other_list(own: u32, founders: &Founders, other: &Founders) {
+    let (theirs, ours) = (node_list(other.view().members()), node_list(founders.view().members()));
+    // If all lists had the same wrong address for one node, only that node has reached all others.
+    let advice = if other.missing().is_empty() {
+        ". The other node has started a store, and keeps its list: if that list is wrong and the store has no data, stop that \
+         node, and start it on an empty directory"
+    } else {
+        ""
+    };
+    tracing::warn!(
+        "node {own}: another node was started with {theirs}, not {ours}: restart the one whose --nodes is wrong{advice}"
+    );
 }
 
 #[cfg(test)]

@@ -265,11 +265,15 @@ impl Storage for Replica {
             // A lone founder that has never voted can be a member beside others only if it has lost its disk.
             return Err(io::Error::other(self.fail_as_lost()));
         }
+        let is_change = !is_first && self.load()?.is_none_or(|saved| saved != state);
         let state = state.to_vec();
         let saved = self.disk().write_now(move |disk| {
             tables::set_message(disk, MEMBERSHIP, &state)?;
             if !is_first {
                 tables::set(disk, ALONE, 0)?;
+            }
+            if is_change {
+                tables::count_change(disk)?;
             }
             if is_out { tables::set(disk, READY, 0) } else { Ok(()) }
         });

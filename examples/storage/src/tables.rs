@@ -15,7 +15,7 @@ use redb::{
 };
 
 pub(crate) use self::values::Value;
-use crate::proto::{CollectReply, CollectRequest, Entry, Held, Part, Range, Version};
+use crate::proto::{CollectReply, CollectRequest, Entry, Founders, Held, Part, Range, Version};
 use crate::room::Room;
 
 /// Version 1, of release 0.1.1, has no mark. Version 2 has the cluster id in [`MEMBERSHIP`], and large [`values`] apart.
@@ -30,7 +30,7 @@ const MESSAGES: TableDefinition<&[u8], &[u8]> = TableDefinition::new("messages")
 
 /// The list of deleted keys that are not yet forgotten.
 pub(crate) const DELETED: &str = "deleted";
-/// The node that the data belongs to.
+/// The node that has last used the data: see [`owner`].
 pub(crate) const NODE: &str = "node";
 /// 1 once the node is ready.
 pub(crate) const READY: &str = "ready";
@@ -44,7 +44,7 @@ pub(crate) const MEMBERSHIP: &str = "membership";
 pub(crate) const GENERATION: &str = "generation";
 /// See [`checkpoints`](crate::replica::checkpoints). Releases up to 0.1.3 ignore this number and the next two.
 pub(crate) const CHECKPOINT: &str = "checkpoint";
-/// The random number of the directory, from its first checkpoint on.
+/// The random number of the directory, from the time that its node is first ready.
 pub(crate) const DIRECTORY: &str = "directory";
 /// 1 once a peer has shown that the directory lacks a checkpoint.
 pub(crate) const OLD_COPY: &str = "old copy";
@@ -65,6 +65,24 @@ pub(crate) fn create(transaction: &WriteTransaction, node: u32) -> Result<()> {
     set(transaction, NODE, node.into())
 }
 
+/// The node that the data belongs to. There is none until the node has started a store or begun to join one: before that, it
+/// has acknowledged nothing, and its id may have been a mistake.
+pub(crate) fn owner(transaction: &ReadTransaction) -> Result<Option<u64>> {
+    let is_used = has_begun(transaction)?
+        || number(transaction, READY)? > 0
+        || !transaction.open_table(ENTRIES)?.is_empty()?;
+    is_used.then(|| number(transaction, NODE)).transpose()
+}
+
+/// Whether the node knows the disks of all founders, or has saved the members of a store that it joins.
+pub(crate) fn has_begun(transaction: &ReadTransaction) -> Result<bool> {
+    let founders: Founders = message(transaction, FOUNDERS)?.unwrap_or_default();
+    if founders.nodes.is_empty() {
+        return Ok(message::<Vec<u8>>(transaction, MEMBERSHIP)?.is_some());
+    }
+    Ok(founders.missing().is_empty())
+}
+
 /// One of the numbers; 0 if it was never set.
 pub(crate) fn number(transaction: &ReadTransaction, name: &str) -> Result<u64> {
     let number = transaction.open_table(NUMBERS)?.get(name)?;
@@ -83,6 +101,14 @@ pub(crate) fn raise(transaction: &WriteTransaction, name: &str, to: u64) -> Resu
 
 pub(crate) fn set(transaction: &WriteTransaction, name: &str, to: u64) -> Result<()> {
     transaction.open_table(NUMBERS)?.insert(name, to)?;
+    Ok(())
+}
+
+/// Raises the [`CHECKPOINT`]. Call this in each transaction whose change an old copy must not lack.
+pub(crate) fn count_change(transaction: &WriteTransaction) -> Result<()> {
+    let mut numbers = transaction.open_table(NUMBERS)?;
+    let number = numbers.get(CHECKPOINT)?.map_or(0, |number| number.value());
+    numbers.insert(CHECKPOINT, number.saturating_add(1))?;
     Ok(())
 }
 
@@ -194,6 +220,7 @@ pub(crate) fn put(transaction: &WriteTransaction, entries: &[Entry], generation:
     }
     let (mut table, mut deleted) =
         (transaction.open_table(ENTRIES)?, transaction.open_table(List::new(DELETED))?);
+    let mut has_changed = false;
     for entry in entries {
         let Some(version) = entry.version else { continue };
         let Version { generation, number, writer } = version;
@@ -213,6 +240,10 @@ pub(crate) fn put(transaction: &WriteTransaction, entries: &[Entry], generation:
             Some(_) => deleted.remove(&*entry.key)?,
             None => deleted.insert(&*entry.key, ())?,
         };
+        has_changed = true;
+    }
+    if has_changed {
+        count_change(transaction)?;
     }
     Ok(true)
 }

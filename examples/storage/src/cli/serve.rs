@@ -12,6 +12,7 @@ use gorums::membership::View;
 use gorums::{Configuration, NodeId, Server, Status, System};
 use storage::proto::key_value_server::KeyValueServer;
 use storage::{Disk, Options, Store};
+use tokio::net::TcpListener;
 
 use crate::cli::args::{Connection, Serve};
 use crate::cli::failure::Failure;
@@ -42,6 +43,14 @@ pub(crate) async fn run(
     };
     let listener = listen(listen_on).await?;
     let address = listener.local_addr()?;
+    // A start that fails must do so before the node starts, which may begin a store in the directory.
+    let http_listener = match &options.http {
+        Some(address) => {
+            let failed = |error| Failure::Listen { address: address.clone(), error };
+            Some(http::listen(address).await.map_err(failed)?)
+        }
+        None => None,
+    };
     let known_as = own.clone().filter(|own| !own.ends_with(":0")).unwrap_or_else(|| address.to_string());
     if own.is_none() {
         // A new node may have the address of the dead member that it replaces.
@@ -76,7 +85,7 @@ pub(crate) async fn run(
     if options.data.is_none() {
         tracing::warn!("node {id}: the data is only in memory; set --data to store it on disk");
     }
-    let http = http(options.http.as_deref(), &member, operations, checks.clone()).await?;
+    let http = http(http_listener, &member, operations, checks.clone());
     // Other programs wait for this line, and read the address from it.
     output::result(&format!("listening on {address}"));
     let failure = tokio::select! {
@@ -105,20 +114,13 @@ async fn follow(store: &Store, member: &Member) {
     }
 }
 
-/// Serves health and metrics, if there is an address for them.
-async fn http(
-    address: Option<&str>,
+/// Serves health and metrics, if there is a listener for them.
+fn http(
+    listener: Option<TcpListener>,
     member: &Member,
     operations: Operations,
     checks: Checks,
-) -> Result<impl Future<Output = ()> + use<>, Failure> {
-    let listener = match address {
-        Some(address) => {
-            let failed = |error| Failure::Listen { address: address.to_owned(), error };
-            Some(http::listen(address).await.map_err(failed)?)
-        }
-        None => None,
-    };
+) -> impl Future<Output = ()> + use<> {
     let [health, ready, metrics] = [(); 3].map(|()| member.node.reporter());
     let failed = |status: Status| status.message().to_owned();
     let [of_health, of_ready, disk] = [(); 3].map(|()| member.node.monitor().clone());
@@ -139,12 +141,12 @@ async fn http(
                 + &metrics::text(&metrics().map_err(failed)?, &operations))
         }),
     };
-    Ok(async {
+    async {
         match listener {
             Some(listener) => http::serve(listener, pages).await,
             None => pending().await,
         }
-    })
+    }
 }
 
 /// The number of members, and that after each change. During a change, it includes the next members.

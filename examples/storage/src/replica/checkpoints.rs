@@ -1,10 +1,11 @@
 //! Stops a node that runs on an old copy of its directory. It would answer without writes that it has acknowledged.
 //!
-//! After its commits, a node raises a number on its disk, the *checkpoint*, and tells its peers. At its start, it asks them
-//! before it answers clients. If a peer knows a higher checkpoint than the disk had, the directory has gone back in time.
+//! Each commit that changes a key or the state of the membership also raises a number on the disk, the *checkpoint*. The node
+//! tells it to its peers. At its start, it asks them before it answers clients. If a peer knows a higher checkpoint than the disk
+//! had, the directory has gone back in time. Other commits leave the number alone, so a copy that lacks only those is accepted.
 //!
-//! Peers pass the checkpoints of all members on, but keep them only in memory. Thus a whole store can be restored from copies of
-//! different ages.
+//! Peers pass the checkpoints of all members on, but keep them only in memory. Thus a whole store can be stopped and put back on
+//! copies of its directories.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,7 +20,7 @@ use crate::replica::Replica;
 use crate::replica::repair::wait_until;
 use crate::tables::{self, CHECKPOINT, DIRECTORY, OLD_COPY};
 
-/// The least time between two checkpoints. Each costs a sync, and a call to each peer.
+/// The least time between two checkpoints that the peers are told. Each costs a call to each peer.
 const INTERVAL: Duration = Duration::from_millis(250);
 /// How long a node waits for the answer of a peer. A hung peer delays its start by this much.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -80,11 +81,15 @@ impl Checkpoints {
             return Err(old_copy(id));
         }
         let (number, run) = (read(CHECKPOINT)?, common::unique_number());
-        let directory = if number == 0 { common::unique_number() } else { read(DIRECTORY)? };
+        // Peers know nothing of a directory that has no random number yet.
+        let (directory, verdict) = match read(DIRECTORY)? {
+            0 => (common::unique_number(), Verdict::Current),
+            directory => (directory, Verdict::Pending),
+        };
         Ok(Self {
             start: Checkpoint { node: id.get(), directory, run, number },
             highest: watch::Sender::default(),
-            verdict: watch::Sender::new(if number == 0 { Verdict::Current } else { Verdict::Pending }),
+            verdict: watch::Sender::new(verdict),
         })
     }
 
@@ -159,7 +164,7 @@ impl Witness for Replica {
     }
 }
 
-/// Asks the peers about this node. Then follows the commits of its disk with checkpoints.
+/// Asks the peers about this node. Then publishes the checkpoints of its disk for [`share_checkpoints`].
 pub(crate) async fn make_checkpoints(replica: Replica) -> Result<(), Status> {
     let Checkpoints { start, highest, verdict } = &replica.inner.checkpoints;
     if *verdict.borrow() == Verdict::Pending {
@@ -174,20 +179,24 @@ pub(crate) async fn make_checkpoints(replica: Replica) -> Result<(), Status> {
     }
     // A node that waits for its store has acknowledged nothing.
     let _ = replica.ready().wait_for(|ready| *ready).await;
-    let mut last = *start;
+    replica.check_current().await?;
+    let (disk, directory) = (replica.disk(), start.directory);
+    let name = move |disk: &redb::WriteTransaction| {
+        tables::set(disk, DIRECTORY, directory)?;
+        // Release 0.1.4 takes a directory with checkpoint 0 for one without a random number.
+        tables::raise(disk, CHECKPOINT, 1)
+    };
+    disk.write(name).await?;
+    let mut told = None;
     loop {
         replica.check_current().await?;
-        last.number = last.number.saturating_add(1);
-        let before = replica.disk().syncs();
-        let save = move |disk: &redb::WriteTransaction| {
-            tables::set(disk, DIRECTORY, last.directory)?;
-            tables::set(disk, CHECKPOINT, last.number)
-        };
-        replica.disk().write(save).await?;
-        highest.send_modify(|highest| _ = highest.insert((last.node, last.directory), last));
-        sleep(INTERVAL).await;
-        // The checkpoint itself was one commit.
-        replica.disk().wait_for_syncs(before + 2).await;
+        let syncs = disk.syncs();
+        let checkpoint = Checkpoint { number: disk.read(|disk| tables::number(disk, CHECKPOINT))?, ..*start };
+        if told.replace(checkpoint) != Some(checkpoint) {
+            highest.send_modify(|highest| _ = highest.insert((start.node, directory), checkpoint));
+            sleep(INTERVAL).await;
+        }
+        disk.wait_for_syncs(syncs + 1).await;
     }
 }
 

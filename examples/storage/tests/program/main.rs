@@ -10,6 +10,7 @@ mod clocks;
 mod copies;
 mod demo;
 mod disks;
+mod first_starts;
 mod generated;
 mod grpc;
 mod interceptors;

@@ -1,5 +1,6 @@
 //! A node on an old copy of its directory counts in no quorum once a peer can tell.
 
+use gorums::Quorum;
 use gorums::membership::Change;
 use gorums::testing::Traffic;
 use storage::Options;
@@ -71,20 +72,80 @@ async fn a_copy_that_started_out_of_reach_is_found_out_after_a_rolling_restart()
     assert_found_out(&world).await;
 }
 
+/// Runs node 3 on a copy of its disk during `trial`, and then on the original again.
+async fn try_a_copy(world: &mut World, trial: impl AsyncFnOnce(&mut World)) {
+    world.kill(3).await;
+    let original = world.copy_disk(3);
+    world.start_node(3);
+    sleep(SECOND).await;
+    trial(world).await;
+    sleep(SECOND).await;
+    world.kill(3).await;
+    world.set_disk(3, original);
+    world.start_node(3);
+}
+
 #[tokio::test(start_paused = true)]
-async fn a_whole_store_is_restored_from_copies_of_different_ages() {
-    let (mut world, mut copies) = (World::start(3, Options::default()).await, Vec::new());
-    for node in 1..=3 {
-        put(&world, "copied").await;
-        copies.push((node, world.copy_disk(node)));
+async fn the_original_starts_after_a_trial_of_its_copy_without_writes() {
+    let mut world = World::start(3, Options::default()).await;
+    put(&world, "first").await;
+    // The node stops before it has told its peers of these writes.
+    for value in ["second", "last"] {
+        world.client(1).write_quorum(Quorum::All).put("k", value).await.unwrap();
     }
+    let read = async |world: &World| world.client(2).read_quorum(Quorum::All).get("k").await.unwrap();
+    try_a_copy(&mut world, async |world| {
+        world.restart(3).await;
+        sleep(100 * SECOND).await;
+        read(world).await;
+    })
+    .await;
+    timeout(10 * SECOND, world.node(3).failed()).await.expect_err("it lacks no write");
+    assert_eq!(read(&world).await.unwrap(), "last");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_original_is_refused_after_its_copy_has_stored_anything() {
+    for stored in ["put", "delete", "repair", "members"] {
+        let mut world = World::start(3, Options::default()).await;
+        put(&world, "first").await;
+        if stored == "repair" {
+            world.kill(3).await;
+            put(&world, "missed").await;
+        }
+        try_a_copy(&mut world, async |world| match stored {
+            "put" => put(world, "second").await,
+            "delete" => world.client(1).delete("k").await.unwrap(),
+            "members" => drop(world.client(1).members().change(Change::leave(1), SECOND).await.unwrap()),
+            _ => sleep(10 * SECOND).await,
+        })
+        .await;
+        let reason = timeout(10 * SECOND, world.node(3).failed()).await.expect(stored);
+        assert!(reason.contains("gone back in time"), "{stored}: {reason}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_whole_store_is_put_back_on_the_copies_of_one_stop() {
+    let mut world = World::start(3, Options::default()).await;
+    put(&world, "first").await;
+    // The copies differ, because this node misses writes.
+    world.kill(1).await;
+    for value in ["second", "third", "copied"] {
+        put(&world, value).await;
+    }
+    world.kill_all().await;
+    let copies = [1, 2, 3].map(|node| (node, world.copy_disk(node)));
+    (1..=3).for_each(|node| world.start_node(node));
     put(&world, "later").await;
     world.kill_all().await;
     for (node, copy) in copies {
         world.set_disk(node, copy);
-        world.start_node(node);
     }
-    sleep(SECOND).await;
-    let store = world.client(1).read_quorum(gorums::Quorum::All);
-    assert_eq!(store.get("k").await.unwrap().unwrap(), "copied");
+    (1..=2).for_each(|node| world.start_node(node));
+    put(&world, "after the restore").await;
+    world.start_node(3);
+    sleep(10 * SECOND).await;
+    let store = world.client(1).read_quorum(Quorum::All);
+    assert_eq!(store.get("k").await.unwrap().unwrap(), "after the restore");
 }
