@@ -66,6 +66,33 @@ fn drill(copy: &Cluster) {
 }
 
 #[test]
+fn a_store_that_is_restored_from_one_of_three_rolling_copies_keeps_its_new_writes() {
+    let (cluster, servers) = found("rolling");
+    let (copies, mut running) = (cluster.data.join("copies"), Vec::new());
+    for (id, server) in (1..).zip(servers) {
+        // Each copy has a newer version than the one before, by more than one write.
+        let puts = format!("put k older; put k copy-{id}; put only-{id} v");
+        cluster.ok(&["--write-quorum", "all", "-e", &puts]);
+        drop(server);
+        let file = format!("{id}/storage.redb");
+        fs::create_dir_all(copies.join(id.to_string())).unwrap();
+        fs::copy(cluster.data.join(&file), copies.join(&file)).unwrap();
+        running.push(cluster.start(id, "true"));
+    }
+    drop(running);
+
+    let [backup, newest] = ["backup", "3"].map(|name| copies.join(name).display().to_string());
+    cluster.ok(&["backup", &backup, "--from", &newest]);
+    let new = Cluster { data: cluster.data.join("new"), addresses: cluster.addresses.clone() };
+    let [_first, _second, third] = [1, 2, 3].map(|id| new.start(id, "true"));
+    new.ok(&["--write-quorum", "all", "restore", &backup]);
+    drop(third);
+    assert_eq!(new.ok(&["-e", "get k; put k new; delete only-3"]), "copy-3\nOK\nOK\n");
+    let _third = new.start(3, "true");
+    assert_eq!(new.ok(&["--read-quorum", "all", "scan"]), "k = new\nonly-1 = v\nonly-2 = v\n");
+}
+
+#[test]
 fn a_copy_that_is_not_in_its_own_list_is_refused() {
     let (mut original, servers) = found("unlisted");
     let founders = original.addresses.join(",");
