@@ -80,11 +80,17 @@ impl Disk {
         format::prepare_directory(directory, &[FILE])
             .map_err(|error| DiskError { path: directory.to_owned(), reason: error.to_string() })?;
         let file = Unchecked::open(&path).map_err(|error| failed(reason(error)))?;
-        if file.check(&tables::FORMAT).map_err(|error| failed(error.to_string()))? != Found::Empty {
-            let owner = read(file.database(), tables::owner).map_err(|error| failed(error.to_string()))?;
-            if let Some(owner) = owner.filter(|owner| *owner != u64::from(node.get())) {
-                return Err(failed(format!("this is the data of node {owner}, not of node {node}")));
-            }
+        let found = file.check(&tables::FORMAT).map_err(|error| failed(error.to_string()))?;
+        let owner = read(file.database(), |disk| match found {
+            Found::Empty => Ok(None),
+            // Its other tables cannot be read before the migration.
+            Found::Unmarked => tables::number(disk, tables::NODE).map(Some),
+            Found::Version(_) => tables::owner(disk),
+        });
+        if let Some(owner) = owner.map_err(|error| failed(error.to_string()))?
+            && owner != u64::from(node.get())
+        {
+            return Err(failed(format!("this is the data of node {owner}, not of node {node}")));
         }
         let monitor = Monitor::of(directory);
         let database = accept(file.monitored(&monitor), node).map_err(|error| failed(error.to_string()))?;
