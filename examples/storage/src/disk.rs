@@ -67,6 +67,8 @@ pub struct DiskError {
 impl Disk {
     /// Opens the data of a node. Creates the directory if necessary. Reads all data to detect corruption.
     ///
+    /// A directory belongs to a node once it has been part of a store. Until then, any node may use it.
+    ///
     /// # Errors
     ///
     /// The directory cannot be used, belongs to another node or program, or is in use by another process, or the data is
@@ -78,12 +80,17 @@ impl Disk {
         format::prepare_directory(directory, &[FILE])
             .map_err(|error| DiskError { path: directory.to_owned(), reason: error.to_string() })?;
         let file = Unchecked::open(&path).map_err(|error| failed(reason(error)))?;
-        if file.check(&tables::FORMAT).map_err(|error| failed(error.to_string()))? != Found::Empty {
-            let owner = read(file.database(), |disk| tables::number(disk, tables::NODE));
-            let owner = owner.map_err(|error| failed(error.to_string()))?;
-            if owner != u64::from(node.get()) {
-                return Err(failed(format!("this is the data of node {owner}, not of node {node}")));
-            }
+        let found = file.check(&tables::FORMAT).map_err(|error| failed(error.to_string()))?;
+        let owner = read(file.database(), |disk| match found {
+            Found::Empty => Ok(None),
+            // Its other tables cannot be read before the migration.
+            Found::Unmarked => tables::number(disk, tables::NODE).map(Some),
+            Found::Version(_) => tables::owner(disk),
+        });
+        if let Some(owner) = owner.map_err(|error| failed(error.to_string()))?
+            && owner != u64::from(node.get())
+        {
+            return Err(failed(format!("this is the data of node {owner}, not of node {node}")));
         }
         let monitor = Monitor::of(directory);
         let database = accept(file.monitored(&monitor), node).map_err(|error| failed(error.to_string()))?;
