@@ -166,6 +166,14 @@ impl Member {
             }
         }
         let nodes = current.nodes.with_members(wanted).map_err(|error| invalid(error.to_string()))?;
+        // A member that calls itself within its process answers at any address, even at a wrong one.
+        let moves_itself =
+            wanted.get(&self.id).zip(current.view.members.get(&self.id)).is_some_and(|(new, old)| new != old);
+        if moves_itself && wanted.len() > 1 && nodes.iter().any(|node| node.channel().is_local()) {
+            let reason =
+                format!("node {} cannot check its own new address: another member has to move it", self.id);
+            return Err(Status::unavailable(reason));
+        }
         // A member with a new address counts as a new node.
         let is_new = |node: &&Node| !current.nodes.nodes().contains(node);
         let joining = nodes.only(nodes.iter().filter(is_new).map(Node::id));

@@ -45,6 +45,7 @@ mod membership;
 mod minimal_stages;
 mod mocks;
 mod mounted;
+mod moves;
 mod nested;
 mod node_state;
 mod observability;

@@ -1,7 +1,7 @@
 //! Checks the new address of a member before `join` saves it.
 //!
-//! The member that makes a change calls the new address, too. But the member that moves reaches itself at any address. So it would
-//! accept a typo, which cuts it off, and may cost the store its majority.
+//! The member that makes a change calls the new address, too. But the only member of a store, or one of an older release, may move itself, and
+//! reaches itself at any address. So it would accept a typo, which cuts it off, and may cost the store its majority.
 
 use gorums::{NodeError, Status};
 use storage::Store;
