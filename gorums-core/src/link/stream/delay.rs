@@ -18,7 +18,7 @@ const FEW_CALLS: usize = 8;
 const ENOUGH: usize = 64 << 10;
 const MAX_ROUNDS: u8 = 5;
 /// No further round begins after this time: on a busy runtime, rounds are long.
-const MAX_DELAY: Duration = Duration::from_micros(500);
+pub(super) const MAX_DELAY: Duration = Duration::from_micros(500);
 /// Replies wait only after this many writes of replies in a row. A burst of a few calls stays below it.
 const MIN_STREAK: u8 = 8;
 /// A longer pause between two writes ends the streak. So does a round that a busy runtime has made as long.

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use crate::link::channel::Channel;
 use crate::link::router::MessageRouter;
 use crate::link::stream::batch::{Batch, MAX_EXTRA_TIMEOUT_DIGITS};
-use crate::link::stream::delay::{Delay, Load, Outlook, Round};
+use crate::link::stream::delay::{Delay, Load, MAX_DELAY, Outlook, Round};
 use crate::link::stream::driver::{End, NextPass, Transport};
 use crate::link::stream::portion::Portions;
 use crate::link::stream::precedence::ReplyPrecedence;
@@ -461,7 +461,13 @@ impl Transport for Network {
         if self.throttle.is_some() {
             self.charge_buffer_memory(router);
         }
-        Ok(if self.portions.is_paused() { NextPass::AfterOtherTasks } else { next })
+        Ok(match next {
+            _ if !self.portions.is_paused() => next,
+            NextPass::AfterHold => next,
+            // The handlers of the last portion may finish before the next one is due.
+            _ if router.replies_to_come() > 0 => self.hold_replies(router, Instant::now() + MAX_DELAY, cx),
+            _ => NextPass::AfterOtherTasks,
+        })
     }
 
     fn advance_close_if_due(&mut self, router: &mut MessageRouter) -> bool {
