@@ -3,12 +3,16 @@
 //! A generated method only describes a call. A terminal such as `majority()`, or `send()`, starts it: the
 //! request is encoded once, registered once, and offered to the queue of each node, without waiting. From
 //! then on a [`Flight`](flight::Flight) represents it. Dropping the `Flight` removes the call everywhere.
+//!
+//! The public types are thin shells. Only `Description` and `Decoder` know a method's messages; `Setup` starts a call, and `Reader`
+//! takes its results, without type parameters. So a program compiles little for each of its methods.
 
 #[cfg(feature = "testing")]
 pub(crate) mod blame;
 mod choice;
 mod correctable;
 mod decision;
+mod decoder;
 mod description;
 mod detach;
 mod each;
@@ -21,6 +25,7 @@ mod observed;
 mod oneway;
 mod prepared;
 mod quorum;
+mod reader;
 mod replies;
 mod request;
 mod rpc;
@@ -30,7 +35,6 @@ mod stage;
 mod start;
 mod streaming;
 mod terminal;
-mod typed;
 mod upload;
 
 pub(crate) use self::choice::Choice;

@@ -9,6 +9,7 @@ pub(crate) mod custom;
 mod fields;
 #[cfg(any(feature = "cbor", feature = "postcard"))]
 mod limited;
+pub(crate) mod message;
 pub(crate) mod payload;
 #[cfg(feature = "postcard")]
 mod postcard;
@@ -20,7 +21,8 @@ pub(crate) mod zstd;
 use bytes::{Bytes, BytesMut};
 use prost::Message;
 
-use crate::codec::payload::{Payload, Typed};
+use crate::codec::message::Typed;
+use crate::codec::payload::Payload;
 use crate::one_line::OneLine;
 
 /// The error for a message that could not be encoded or decoded.
@@ -83,31 +85,7 @@ pub(crate) enum Encoding<T: 'static> {
     Whole { len: fn(&T) -> Result<usize, MessageError>, encode: fn(&T) -> Result<Bytes, MessageError> },
 }
 
-/// A message that is ready to be written: its length is known, and writing it does not fail.
-pub(crate) enum Writable<'a, T> {
-    Message { message: &'a T, len: usize, encode: fn(&T, &mut BytesMut) },
-    Encoded(Bytes),
-}
-
 impl<T> Format<T> {
-    /// The length of the message, if it can be encoded.
-    pub(crate) fn len(&self, message: &T) -> Result<usize, MessageError> {
-        match self.encoding {
-            Encoding::Measured { len, .. } => Ok(len(message)),
-            Encoding::Whole { len, .. } => len(message),
-        }
-    }
-
-    /// Does everything about encoding that may fail.
-    pub(crate) fn prepare<'a>(&self, message: &'a T) -> Result<Writable<'a, T>, MessageError> {
-        match self.encoding {
-            Encoding::Measured { len, encode } => {
-                Ok(Writable::Message { message, len: len(message), encode })
-            }
-            Encoding::Whole { encode, .. } => encode(message).map(Writable::Encoded),
-        }
-    }
-
     pub(crate) fn encoded(&self, message: &T) -> Result<Bytes, MessageError> {
         match self.encoding {
             Encoding::Measured { len, encode } => {
@@ -116,23 +94,6 @@ impl<T> Format<T> {
                 Ok(payload.freeze())
             }
             Encoding::Whole { encode, .. } => encode(message),
-        }
-    }
-}
-
-impl<T> Writable<'_, T> {
-    pub(crate) fn len(&self) -> usize {
-        match self {
-            Self::Message { len, .. } => *len,
-            Self::Encoded(message) => message.len(),
-        }
-    }
-
-    /// Appends the message.
-    pub(crate) fn write(&self, buf: &mut BytesMut) {
-        match self {
-            Self::Message { message, encode, .. } => encode(message, buf),
-            Self::Encoded(message) => buf.extend_from_slice(message),
         }
     }
 }

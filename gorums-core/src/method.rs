@@ -53,12 +53,18 @@ impl CallType {
 ///
 /// Generated code has a constant of this type for each method.
 pub struct Method<Req: 'static, Resp: 'static> {
-    name: &'static str,
-    call_type: CallType,
-    idempotent: bool,
-    concurrent: bool,
+    pub(crate) facts: MethodFacts,
     pub(crate) request: Format<Req>,
     pub(crate) response: Format<Resp>,
+}
+
+/// All of a method but its types.
+#[derive(Clone, Copy)]
+pub(crate) struct MethodFacts {
+    pub(crate) name: &'static str,
+    pub(crate) call_type: CallType,
+    pub(crate) idempotent: bool,
+    pub(crate) concurrent: bool,
 }
 
 impl<Req, Resp> Method<Req, Resp>
@@ -115,14 +121,18 @@ impl<Req, Resp> Method<Req, Resp> {
         request: Format<Req>,
         response: Format<Resp>,
     ) -> Self {
-        Self { name, call_type, idempotent: false, concurrent: false, request, response }
+        Self {
+            facts: MethodFacts { name, call_type, idempotent: false, concurrent: false },
+            request,
+            response,
+        }
     }
 
     /// Marks the method as idempotent: handling a request twice has the same effect as once. So a request may
     /// be sent again after a lost connection.
     #[must_use]
     pub const fn idempotent(mut self) -> Self {
-        self.idempotent = true;
+        self.facts.idempotent = true;
         self
     }
 
@@ -133,34 +143,34 @@ impl<Req, Resp> Method<Req, Resp> {
     /// another node.
     #[must_use]
     pub const fn concurrent(mut self) -> Self {
-        self.concurrent = true;
+        self.facts.concurrent = true;
         self
     }
 
     /// The full name, as on the wire: `storage.Storage.ReadQC`.
     pub const fn name(&self) -> &'static str {
-        self.name
+        self.facts.name
     }
 
     /// How the method is called.
     pub const fn call_type(&self) -> CallType {
-        self.call_type
+        self.facts.call_type
     }
 
     /// Whether a request may be sent again, even if it may have been handled already.
     pub const fn is_idempotent(&self) -> bool {
-        self.idempotent
+        self.facts.idempotent
     }
 
     /// Whether the next request may start while a handler of this method runs.
     pub const fn is_concurrent(&self) -> bool {
-        self.concurrent
+        self.facts.concurrent
     }
 }
 
 impl_debug! {
-    Method<Req, Resp>, |method| name = method.name, call_type = method.call_type,
-    idempotent = method.idempotent, concurrent = method.concurrent
+    Method<Req, Resp>, |method| name = method.facts.name, call_type = method.facts.call_type,
+    idempotent = method.facts.idempotent, concurrent = method.facts.concurrent
 }
 
 /// The facts about a method that takes a stream of requests `Req`, and replies once with `Resp`.
@@ -197,18 +207,18 @@ impl<Req, Resp> UploadMethod<Req, Resp> {
     /// Lets the next request start as soon as a handler of this method has, and not only when it begins to read.
     #[must_use]
     pub const fn concurrent(mut self) -> Self {
-        self.opening.concurrent = true;
+        self.opening.facts.concurrent = true;
         self
     }
 
     /// The full name, as on the wire: `storage.Storage.Restore`.
     pub const fn name(&self) -> &'static str {
-        self.opening.name
+        self.opening.facts.name
     }
 
     /// How the method is called.
     pub const fn call_type(&self) -> CallType {
-        self.opening.call_type
+        self.opening.facts.call_type
     }
 }
 

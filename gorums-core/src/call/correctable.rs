@@ -11,7 +11,7 @@ use std::task::{Context, Poll, ready};
 use futures_util::FutureExt;
 use tokio::task::coop::unconstrained;
 
-use crate::call::decision::Results;
+use crate::call::reader::Reader;
 use crate::call::replies::Replies;
 use crate::call::stage::NO_RULE;
 use crate::cooperation::cooperate;
@@ -46,8 +46,8 @@ pub struct Correctable<Resp> {
 impl<Resp> Correctable<Resp> {
     pub(crate) fn new(replies: Replies<Resp>, target_level: usize) -> Self {
         // Skip older unread replies only if there are no interceptors, which have to see every reply.
-        if replies.call().interceptors.is_none() {
-            replies.call().keep_only_newest_replies();
+        if !replies.reader.is_intercepted {
+            replies.reader.keep_only_newest_replies();
         }
         Self {
             replies: Some(replies),
@@ -139,15 +139,15 @@ impl<Resp> Correctable<Resp> {
                 return Poll::Ready(());
             }
             if is_out_of_reach {
-                ready!(replies.poll_yield_once(cx));
+                ready!(replies.reader.cooperation.poll_spend(cx));
             }
             if is_last || is_out_of_reach {
                 self.fail(needed);
                 return Poll::Ready(());
             }
-            match replies.poll_result_including_left_out(NO_RULE, cx) {
+            match replies.poll_with(Reader::poll_result, NO_RULE, cx) {
                 Poll::Pending => return Poll::Pending,
-                Poll::Ready(Some((_, reply))) => self.record_reply(reply),
+                Poll::Ready(Some(reply)) => self.record_reply(reply.result),
                 Poll::Ready(None) => self.fail(needed),
             }
         }
@@ -156,9 +156,8 @@ impl<Resp> Correctable<Resp> {
     fn record_reply(&mut self, reply: Result<Resp, NodeError>) {
         match reply {
             Ok(value) => {
-                let unintercepted =
-                    self.replies.as_mut().filter(|replies| replies.call().interceptors.is_none());
-                let replaced = unintercepted.map_or(0, Replies::take_replaced_count);
+                let unintercepted = self.replies.as_mut().filter(|replies| !replies.reader.is_intercepted);
+                let replaced = unintercepted.map_or(0, |replies| replies.reader.take_replaced_count());
                 self.level += 1 + replaced;
                 self.latest_reply = Some(value);
             }
@@ -169,7 +168,7 @@ impl<Resp> Correctable<Resp> {
     /// Ends the call with an error, because it cannot reach the level `needed_level`.
     fn fail(&mut self, needed_level: usize) {
         let Some(mut replies) = self.replies.take() else { return };
-        replies.close().for_each(|(_, reply)| self.record_reply(reply));
+        replies.close().into_iter().for_each(|reply| self.record_reply(reply));
         // Count the successes that were read before this `Correctable` existed. The error includes them, but `level`
         // does not.
         let before = replies.flight().success_and_failure_counts().0.saturating_sub(self.level);

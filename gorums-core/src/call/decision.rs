@@ -51,7 +51,7 @@ impl Decision {
     #[inline]
     pub(super) fn poll<T>(
         &mut self,
-        rule: &mut impl QuorumRule<T>,
+        rule: &mut (impl QuorumRule<T> + ?Sized),
         results: &mut impl Results<T>,
         cx: &mut Context<'_>,
     ) -> Poll<()> {
@@ -111,6 +111,7 @@ impl Decision {
 }
 
 /// Why a rule has no output, for the error of its call.
+#[derive(Default)]
 pub(super) struct RuleFailure {
     /// How many successful replies the rule needs; 0 if the rule is not a simple threshold.
     pub(super) needed_successes: usize,

@@ -24,6 +24,7 @@ use crate::backlog::budget::UPLOAD_PATIENCE;
 use crate::call::flight::Flight;
 use crate::call::stage::WouldDecide;
 use crate::codec::Format;
+use crate::codec::message::{AnyMessage, Typed};
 use crate::error::{Fault, NodeErrorKind, Source};
 use crate::id::{MessageId, NodeId};
 use crate::link::calls::entry::RawReply;
@@ -48,16 +49,18 @@ pub(super) fn encode_chunks<Req>(
     let mut requests = Box::pin(requests);
     let (least, most) = requests.size_hint();
     let poll_next: Box<PollChunk> = Box::new(move |id, cx| {
-        let encode = |request: Req| {
-            let payload = codec.prepare(&request).map_err(|error| Arc::new(error) as Source)?;
-            let (outline, len) = (wire::Outline::reply(id.to_wire(), signal::DATA), payload.len());
-            let mut message = BytesMut::with_capacity(len + wire::overhead(signal::DATA));
-            wire::encode(&mut message, &outline, len, |buf| payload.write(buf));
-            Ok(Chunk { message: message.freeze(), credit_cost: signal::cost(len) })
-        };
+        let encode = |message: Req| encode_chunk(id, &Typed { message, codec });
         requests.poll_next_unpin(cx).map(|next| next.map(|request| request.and_then(encode)))
     });
     Chunks { poll_next: SyncWrapper::new(poll_next), count: most.filter(|most| *most == least) }
+}
+
+fn encode_chunk(id: MessageId, request: &dyn AnyMessage) -> Result<Chunk, Source> {
+    let payload = request.writable().map_err(|error| Arc::new(error) as Source)?;
+    let (outline, len) = (wire::Outline::reply(id.to_wire(), signal::DATA), payload.len());
+    let mut message = BytesMut::with_capacity(len + wire::overhead(signal::DATA));
+    wire::encode(&mut message, &outline, len, |buf| payload.write(buf));
+    Ok(Chunk { message: message.freeze(), credit_cost: signal::cost(len) })
 }
 
 pub(super) struct Feed {

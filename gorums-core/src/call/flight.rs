@@ -138,6 +138,34 @@ pub(super) struct Counts {
 }
 
 impl Flight {
+    /// A call that has no entry yet. If it never gets one, there is nothing to end.
+    #[inline]
+    pub(super) fn new(
+        kind: Kind,
+        targets: Targets,
+        method: &'static str,
+        started: Instant,
+        expiry: Expiry,
+        telemetry: Option<Box<CallTelemetry>>,
+    ) -> Self {
+        Self {
+            phase: Phase::Finished,
+            #[cfg(feature = "testing")]
+            registered_id: None,
+            kind,
+            targets,
+            method,
+            started,
+            expiry,
+            result_counts: Counts::default(),
+            queue_places: Places::new(),
+            unasked_targets: SmallVec::new(),
+            pending_detach: None,
+            admission_ticket: None,
+            telemetry,
+        }
+    }
+
     /// The message id of the call; `None` if it is not in the table of calls.
     #[inline]
     pub(super) fn id(&self) -> Option<MessageId> {

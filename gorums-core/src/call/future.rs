@@ -1,18 +1,23 @@
 //! The future of every call that a quorum decides.
 
+use std::cell::Cell;
 use std::future::{Future, IntoFuture, poll_fn};
-use std::mem;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use crate::call::decision::{Decision, RuleFailure};
+use crate::call::decoder::Decoding;
 use crate::call::description::Description;
 use crate::call::flight::Flight;
+use crate::call::reader::{Succeed, with_reply};
 use crate::call::replies::Replies;
+use crate::call::start::Start;
 use crate::error::{NodeError, QuorumError};
+use crate::id::NodeId;
 use crate::quorum::newest::Versioned;
-use crate::quorum::{FirstReply, NewestReply, QuorumRule};
+use crate::quorum::tally::Quorum;
+use crate::quorum::{FirstReply, NewestReply, QuorumRule, Verdict};
 
 /// The future of a quorum call. It resolves to the output of the call's [rule](QuorumRule): for `majority()`
 /// and the other counting terminals, the first reply.
@@ -116,44 +121,62 @@ impl<Req, Resp, R: QuorumRule<Resp>> QuorumFuture<Req, Resp, R> {
     pub async fn with_stragglers(mut self) -> Result<(R::Output, Replies<Resp>), QuorumError> {
         let value = poll_fn(|cx| self.poll_output(cx, Flight::poll_succeed_with_stragglers)).await?;
         let Lazy::Started(mut replies) = self.call else { unreachable!("a call that has a result was sent") };
-        self.decision
-            .errors
-            .extend(replies.flight_mut().take_errors_of_unasked_nodes().into_iter().map(|(_, error)| error));
-        Ok((value, replies.prepend_failures(self.decision.errors)))
+        replies.reader.put_back_failures(self.decision.errors);
+        Ok((value, replies))
     }
 
     /// Drives the call to its result. If the rule decides, `succeed` is polled to end the call.
     fn poll_output(
         &mut self,
         cx: &mut Context<'_>,
-        succeed: fn(&mut Flight, &mut Context<'_>) -> Poll<()>,
+        succeed: Succeed,
     ) -> Poll<Result<R::Output, QuorumError>> {
         let (Some(rule), decision) = (&mut self.rule, &mut self.decision) else { return Poll::Pending };
-        let replies = self.call.get_or_start(|description| {
-            // Without a grace period, wake the caller only when the quorum is decided. With one, wake it for every
-            // reply.
-            let wakes_once = decision.grace_period.is_zero();
-            Replies::new(
-                description
-                    .start_with_rule(rule.counts(), wakes_once, &|nodes, has| rule.would_decide(nodes, has)),
-            )
-        });
-        if decision.verdict.is_none() {
-            decision.verdict = Some(replies.flight().targets.with_ids(|nodes| rule.begin(nodes)));
-        }
-        ready!(decision.poll(rule, replies, cx));
-        // A custom rule may decide on errors alone. A call that was refused as overloaded has to fail even then.
-        let is_refused = !decision.errors.is_empty() && replies.flight().was_refused_as_overloaded();
-        if decision.is_decided() && !is_refused {
-            ready!(succeed(replies.flight_mut(), cx));
-        }
+        let current = Cell::new(None);
+        let rule = &mut UntypedRule { rule, current: &current };
+        // Without a grace period, wake the caller only when the quorum is decided. With one, wake it for every reply.
+        let how = Start::Decided { rule, wakes_once: decision.grace_period.is_zero() };
+        let Replies { reader, decoder } = self.call.get_or_start(|description| description.start(how));
+        let decoder = &mut Decoding(decoder, &current);
+        let output_counts = ready!(reader.poll_decision(decoder, rule, decision, succeed, cx));
         let Some(rule) = self.rule.take() else { return Poll::Pending };
-        let RuleFailure { needed_successes: needed, reason } = match decision.finish(rule, replies.size()) {
-            Ok(output) if !is_refused => return Poll::Ready(Ok(output)),
-            Ok(_) => RuleFailure { needed_successes: 0, reason: None },
+        let failure = match decision.finish(rule, reader.flight.node_count()) {
+            Ok(output) if output_counts => return Poll::Ready(Ok(output)),
+            Ok(_) => RuleFailure::default(),
             Err(failure) => failure,
         };
-        Poll::Ready(Err(replies.fail(needed, mem::take(&mut decision.errors)).because(reason)))
+        Poll::Ready(Err(reader.fail_decision(decoder, decision, failure)))
+    }
+}
+
+/// Shows a rule to a [`Reader`](crate::call::reader::Reader), which does not know its type. The rule takes each reply from `current`.
+struct UntypedRule<'a, Resp, R> {
+    rule: &'a mut R,
+    current: &'a Cell<Option<Resp>>,
+}
+
+impl<Resp, R: QuorumRule<Resp>> QuorumRule<()> for UntypedRule<'_, Resp, R> {
+    /// The future takes the output from the rule itself.
+    type Output = ();
+
+    fn begin(&mut self, nodes: &[NodeId]) -> Verdict {
+        self.rule.begin(nodes)
+    }
+
+    fn reply(&mut self, node: NodeId, result: Result<(), NodeError>) -> Verdict {
+        self.rule.reply(node, with_reply(result, self.current))
+    }
+
+    fn output(self) -> Option<()> {
+        None
+    }
+
+    fn counts(&self) -> Option<Quorum> {
+        self.rule.counts()
+    }
+
+    fn would_decide(&self, nodes: &[NodeId], has: &dyn Fn(NodeId) -> bool) -> Option<bool> {
+        self.rule.would_decide(nodes, has)
     }
 }
 

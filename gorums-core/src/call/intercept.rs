@@ -1,13 +1,18 @@
 //! Interceptors of one call, which see the request for each node, and each reply.
 
+use std::cell::Cell;
 use std::fmt;
 
 use sync_wrapper::SyncWrapper;
 use tonic::metadata::MetadataMap;
 
+use crate::call::reader::with_reply;
+use crate::call::request::{Override, Requests};
+use crate::codec::message::Typed;
 use crate::error::{Fault, NodeError, NodeErrorKind};
 use crate::link::calls::options::CallOptions;
 use crate::link::node::Node;
+use crate::link::node::members::Targets;
 
 /// Sees the request for each node and each reply of one call, and may change or leave out any of them.
 ///
@@ -71,20 +76,6 @@ pub struct NodeRequest<'a, Req> {
     node_override: Override<Req>,
 }
 
-/// How the request for one node differs from the one that all nodes get.
-pub(crate) struct Override<Req> {
-    pub(crate) message: Option<Req>,
-    pub(crate) metadata: Option<Box<MetadataMap>>,
-    pub(crate) skipped: bool,
-}
-
-impl<Req> Override<Req> {
-    /// Whether the node gets the unchanged request of the call.
-    pub(crate) fn is_unchanged(&self) -> bool {
-        !self.skipped && self.message.is_none() && self.metadata.is_none()
-    }
-}
-
 impl<'a, Req> NodeRequest<'a, Req> {
     /// The node that the request is for.
     pub fn node(&self) -> &'a Node {
@@ -138,56 +129,79 @@ impl<Req, Resp> Default for Chain<Req, Resp> {
     }
 }
 
-impl<Req: 'static, Resp: 'static> Chain<Req, Resp> {
-    pub(crate) fn add(&mut self, intercepts_replies: bool, interceptor: impl CallInterceptor<Req, Resp>) {
-        self.intercepts_replies |= intercepts_replies;
-        self.interceptors.get_mut().push(Box::new(interceptor));
-    }
+/// The interceptors of a call that has not started.
+pub(crate) trait Interceptors<Req, Resp>: Send + Sync {
+    fn add(&mut self, intercepts_replies: bool, interceptor: Box<dyn CallInterceptor<Req, Resp>>);
 
-    pub(crate) fn intercepts_replies(&self) -> bool {
-        self.intercepts_replies
-    }
-
-    /// Runs the interceptors on the request for `node`, and returns their changes.
-    pub(crate) fn intercept_request(
+    /// Runs the interceptors on the request for each node.
+    fn intercept_requests<'a>(
         &mut self,
-        node: &Node,
-        shared_request: &Req,
+        targets: &Targets,
         options: &CallOptions,
-    ) -> Override<Req> {
-        let node_override = Override { message: None, metadata: None, skipped: false };
-        let mut request = NodeRequest { node, shared_request, options, node_override };
-        for interceptor in self.interceptors.get_mut() {
-            if !request.node_override.skipped {
-                interceptor.request(&mut request);
+        shared: &'a Typed<Req>,
+    ) -> Requests<'a>;
+
+    /// `None` if no interceptor looks at replies.
+    fn into_reply_chain(self: Box<Self>) -> Option<Box<dyn ReplyChain<Resp>>>;
+}
+
+impl<Req: 'static, Resp: 'static> Interceptors<Req, Resp> for Chain<Req, Resp> {
+    fn add(&mut self, intercepts_replies: bool, interceptor: Box<dyn CallInterceptor<Req, Resp>>) {
+        self.intercepts_replies |= intercepts_replies;
+        self.interceptors.get_mut().push(interceptor);
+    }
+
+    fn intercept_requests<'a>(
+        &mut self,
+        targets: &Targets,
+        options: &CallOptions,
+        shared: &'a Typed<Req>,
+    ) -> Requests<'a> {
+        let mut overrides = Vec::with_capacity(targets.len());
+        for node in targets.iter() {
+            let node_override = Override { message: None, metadata: None, skipped: false };
+            let mut request = NodeRequest { node, shared_request: &shared.message, options, node_override };
+            for interceptor in self.interceptors.get_mut() {
+                if !request.node_override.skipped {
+                    interceptor.request(&mut request);
+                }
             }
+            let Override { message, metadata, skipped } = request.node_override;
+            let message = message.map(|message| Typed { message, codec: shared.codec }.into_payload());
+            overrides.push(Override { message, metadata, skipped });
         }
-        request.node_override
+        Requests { shared, overrides, are_replies_intercepted: self.intercepts_replies }
+    }
+
+    fn into_reply_chain(self: Box<Self>) -> Option<Box<dyn ReplyChain<Resp>>> {
+        if self.intercepts_replies { Some(self) } else { None }
     }
 }
 
-/// The reply side of a call's interceptors, without the type of the request.
+/// The interceptors of a call that has started, without the type of its request.
 pub(crate) trait ReplyChain<Resp>: Send + Sync {
     /// Runs the interceptors on a node's reply or error; `last` says whether the node will send no more. A success that
     /// they filter out yields `None`, unless it is the `last`. Any other filtered result yields an error that is marked
-    /// as [left out](NodeError::was_left_out).
+    /// as [left out](NodeError::was_left_out). The reply of a success is in `current`, before and after.
     fn receive(
         &mut self,
         node: &Node,
-        reply: Result<Resp, NodeError>,
+        result: Result<(), NodeError>,
+        current: &Cell<Option<Resp>>,
         last: bool,
-    ) -> Option<Result<Resp, NodeError>>;
+    ) -> Option<Result<(), NodeError>>;
 }
 
 impl<Req: 'static, Resp: 'static> ReplyChain<Resp> for Chain<Req, Resp> {
     fn receive(
         &mut self,
         node: &Node,
-        reply: Result<Resp, NodeError>,
+        result: Result<(), NodeError>,
+        current: &Cell<Option<Resp>>,
         last: bool,
-    ) -> Option<Result<Resp, NodeError>> {
+    ) -> Option<Result<(), NodeError>> {
+        let mut reply = with_reply(result, current);
         let failed = reply.as_ref().err().cloned();
-        let mut reply = reply;
         for interceptor in self.interceptors.get_mut() {
             let error = reply.as_ref().err().cloned();
             reply = match interceptor.reply(node, reply) {
@@ -199,7 +213,7 @@ impl<Req: 'static, Resp: 'static> ReplyChain<Resp> for Chain<Req, Resp> {
                 }
             };
         }
-        Some(reply)
+        Some(reply.map(|reply| current.set(Some(reply))))
     }
 }
 

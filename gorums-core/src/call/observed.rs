@@ -10,7 +10,7 @@ use crate::error::NodeError;
 use crate::link::calls::handling;
 use crate::link::node::Node;
 use crate::link::node::members::Targets;
-use crate::method::{CallType, Method};
+use crate::method::{CallType, MethodFacts};
 use crate::observe::{CallOutcome, type_label};
 
 /// The `tracing` target under which the spans and events of calls are logged.
@@ -31,15 +31,12 @@ pub(crate) struct CallTelemetry {
 
 impl CallTelemetry {
     /// Starts the span and metrics of a call; `None` if both tracing and metrics are disabled.
-    pub(crate) fn start_if_enabled<Req, Resp>(
-        targets: &Targets,
-        method: &Method<Req, Resp>,
-    ) -> Option<Box<Self>> {
+    pub(crate) fn start_if_enabled(targets: &Targets, method: &MethodFacts) -> Option<Box<Self>> {
         let is_traced = tracing::enabled!(target: TRACING_TARGET, Level::DEBUG);
         let is_observed = is_traced;
         #[cfg(feature = "metrics")]
         let is_observed = is_observed || targets.pool().is_some_and(|pool| pool.metrics().is_some());
-        is_observed.then(|| Box::new(Self::new(targets, method.name(), method.call_type(), is_traced)))
+        is_observed.then(|| Box::new(Self::new(targets, method.name, method.call_type, is_traced)))
     }
 
     #[inline(never)]

@@ -7,16 +7,16 @@ use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 use crate::backlog::Detach;
-use crate::call::decision::Results;
 use crate::call::description::Description;
 use crate::call::detach::{PendingDetach, UnsentWork};
 use crate::call::flight::{Kind, Places};
-use crate::call::intercept::{Override, request_interceptors};
+use crate::call::intercept::request_interceptors;
 use crate::call::observed::CallTelemetry;
+use crate::call::reader::Reader;
 use crate::call::replies::Replies;
-use crate::call::request::Timing;
+use crate::call::request::{Override, Requests, Timing};
 use crate::call::stage::NO_RULE;
-use crate::call::start::Recipients;
+use crate::call::start::{Recipients, Setup};
 use crate::cooperation::cooperate;
 use crate::error::{Fault, NodeError, NodeErrorKind, QuorumError, QuorumErrorKind};
 use crate::id::MessageId;
@@ -39,30 +39,65 @@ struct OfferedMessage {
     telemetry: Option<Box<CallTelemetry>>,
 }
 
+/// A one-way call that has started.
+#[expect(clippy::large_enum_variant, reason = "it is taken apart at once")]
+enum Handover {
+    /// All nodes were skipped, so there is nothing to wait for.
+    Settled(Result<(), QuorumError>),
+    Waiting {
+        reader: Reader,
+        needed: usize,
+    },
+}
+
 impl<Req> Description<Req, ()> {
     /// Queues the message, without waiting.
     fn send(&mut self, quorum: Quorum) -> Result<(), QuorumError> {
-        let overrides = self.prepare();
-        let offered = self.offer_unregistered(&overrides);
-        self.check_quorum_queued(quorum, offered)
+        let offered = self.offer_unregistered();
+        self.setup.check_quorum_queued(quorum, offered)
     }
 
     /// Queues the message, and waits until there is room for it.
     async fn enqueue_when_room(&mut self, quorum: Quorum) -> Result<(), QuorumError> {
-        let overrides = self.prepare();
-        let mut offered = self.offer_unregistered(&overrides);
-        drop(overrides);
-        offered.wait_for_room(&self.targets).await;
-        self.check_quorum_queued(quorum, offered)
+        let mut offered = self.offer_unregistered();
+        offered.wait_for_room(&self.setup.targets).await;
+        self.setup.check_quorum_queued(quorum, offered)
     }
 
+    fn offer_unregistered(&mut self) -> OfferedMessage {
+        let (setup, requests) = self.prepare();
+        setup.offer_unregistered(&requests)
+    }
+
+    /// Starts a one-way call, and waits until the transports of a quorum have taken the message. If one node fails, the
+    /// others still get it.
+    async fn hand_to_transports(mut self, quorum: Quorum) -> Result<(), QuorumError> {
+        let handover = {
+            let (setup, requests) = self.prepare();
+            setup.start_handover(quorum, &requests)
+        };
+        match handover {
+            Handover::Settled(result) => {
+                cooperate().await;
+                result
+            }
+            Handover::Waiting { reader, needed } => {
+                let mut replies = self.replies_of(reader);
+                drop(self);
+                wait_for_handover(&mut replies, needed).await
+            }
+        }
+    }
+}
+
+impl Setup {
     /// Offers the message to every node, without registering a call.
-    fn offer_unregistered(&mut self, overrides: &[Override<Req>]) -> OfferedMessage {
+    fn offer_unregistered(&mut self, requests: &Requests<'_>) -> OfferedMessage {
         let now = Instant::now();
         let (timing, mut errors) = (Timing::new(self.deadline_from_options(now), now), Vec::new());
         let id = self.targets.pool().map(|pool| pool.pending().next_one_way_id());
-        let recipients = Recipients { targets: &self.targets, overrides, lagging_targets: &[] };
-        let on_refusal = |node: &Node, fault: Fault| errors.push(fault.into_node_error(node));
+        let recipients = Recipients { targets: &self.targets, requests, lagging_targets: &[] };
+        let on_refusal = &mut |node: &Node, fault: Fault| errors.push(fault.into_node_error(node));
         let places =
             id.map(|id| self.offer(id, Awaits::Nothing, timing, recipients, on_refusal)).unwrap_or_default();
         OfferedMessage { id, queue_places: places, errors, timing, telemetry: self.telemetry.take() }
@@ -79,7 +114,7 @@ impl<Req> Description<Req, ()> {
             telemetry.record_one_way_outcome(&errors, queued >= needed);
         }
         if queued < needed {
-            let (kind, method) = (QuorumErrorKind::SendFailure, self.method.name());
+            let (kind, method) = (QuorumErrorKind::SendFailure, self.method.name);
             return Err(QuorumError::new(kind, method, (needed, queued, size), errors));
         }
         for error in errors.iter().filter(|error| !error.is_left_out()) {
@@ -89,36 +124,36 @@ impl<Req> Description<Req, ()> {
         Ok(())
     }
 
-    /// Starts a one-way call, and waits until the transports of a quorum have taken the message. If one node fails, the
-    /// others still get it.
-    async fn hand_to_transports(mut self, quorum: Quorum) -> Result<(), QuorumError> {
-        let overrides = self.prepare();
-        let Some(quorum) = quorum_without_skipped_nodes(quorum, &overrides) else {
-            let offered = self.offer_unregistered(&overrides);
-            drop(overrides);
-            cooperate().await;
-            return self.check_quorum_queued(quorum, offered);
+    fn start_handover(&mut self, quorum: Quorum, requests: &Requests<'_>) -> Handover {
+        let Some(quorum) = quorum_without_skipped_nodes(quorum, &requests.overrides) else {
+            let offered = self.offer_unregistered(requests);
+            return Handover::Settled(self.check_quorum_queued(quorum, offered));
         };
         let (needed, tally) = (quorum.needed(self.node_count()), Tally::new(quorum, self.node_count()));
-        let mut replies = Replies::new(self.start(Kind::OneWay, Mode::Handover(tally), &overrides));
-        drop((self, overrides));
-        let (mut handed_over, mut errors) = (0, Vec::new());
-        while handed_over < needed {
-            match poll_fn(|cx| replies.poll_result_including_left_out(NO_RULE, cx)).await {
-                Some((_, Ok(()))) => handed_over += 1,
-                Some((_, Err(error))) => errors.push(error),
-                None => return Err(replies.fail(needed, errors)),
-            }
-        }
-        poll_fn(|cx| replies.flight_mut().poll_succeed(cx)).await;
-        poll_fn(|cx| replies.poll_yield_once(cx)).await;
-        Ok(())
+        Handover::Waiting { reader: self.start(Kind::OneWay, Mode::Handover(tally), requests), needed }
     }
+}
+
+async fn wait_for_handover(replies: &mut Replies<()>, needed: usize) -> Result<(), QuorumError> {
+    let (mut handed_over, mut errors) = (0, Vec::new());
+    while handed_over < needed {
+        match poll_fn(|cx| replies.poll_with(Reader::poll_result, NO_RULE, cx))
+            .await
+            .map(|reply| reply.result)
+        {
+            Some(Ok(())) => handed_over += 1,
+            Some(Err(error)) => errors.push(error),
+            None => return Err(replies.fail(needed, errors)),
+        }
+    }
+    poll_fn(|cx| replies.flight_mut().poll_succeed(cx)).await;
+    poll_fn(|cx| replies.reader.cooperation.poll_spend(cx)).await;
+    Ok(())
 }
 
 /// The quorum of a one-way call that skips nodes: `All` means all nodes that are not skipped. `None` if all are
 /// skipped.
-fn quorum_without_skipped_nodes<Req>(quorum: Quorum, overrides: &[Override<Req>]) -> Option<Quorum> {
+fn quorum_without_skipped_nodes(quorum: Quorum, overrides: &[Override]) -> Option<Quorum> {
     match overrides.iter().filter(|node_override| !node_override.skipped).count() {
         called if called == overrides.len() || quorum != Quorum::All => Some(quorum),
         0 => None,
@@ -172,7 +207,7 @@ macro_rules! oneway_options {
         /// What happens when the queue of a node has no room for the message. By default, the message waits
         /// for room.
         pub fn overflow(self, overflow: Overflow) -> Self {
-            self.configure_call(|description| description.options.overflow = Some(overflow))
+            self.configure_call(|description| description.setup.options.overflow = Some(overflow))
         }
 
         fn configure_call(mut self, change: impl FnOnce(&mut Description<Req, ()>)) -> Self {
@@ -228,7 +263,9 @@ impl<Req> Unicast<Req> {
     /// later, you get no error.
     pub fn send(mut self) -> Result<(), NodeError> {
         let description = self.description.with_eager_send();
-        description.send(Quorum::All).map_err(|error| single_node_error(error, description.targets.get(0)))
+        description
+            .send(Quorum::All)
+            .map_err(|error| single_node_error(error, description.setup.targets.get(0)))
     }
 
     /// Waits until there is room in the queue, and queues the message. Use it to send many messages as fast as
@@ -248,7 +285,7 @@ impl<Req> Unicast<Req> {
         self.description
             .enqueue_when_room(Quorum::All)
             .await
-            .map_err(|error| single_node_error(error, self.description.targets.get(0)))
+            .map_err(|error| single_node_error(error, self.description.setup.targets.get(0)))
     }
 }
 
@@ -258,7 +295,7 @@ impl<Req: Send + Sync + 'static> IntoFuture for Unicast<Req> {
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
-            let node = self.description.targets.get(0).clone();
+            let node = self.description.setup.targets.get(0).clone();
             self.description
                 .hand_to_transports(Quorum::All)
                 .await

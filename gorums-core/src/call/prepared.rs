@@ -5,29 +5,55 @@ use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
 
 use crate::call::flight::Flight;
-use crate::call::request::{Template, Timing, encode, offer};
+use crate::call::request::{Override, Requests, Template, Timing, offer};
+use crate::codec::MessageError;
+use crate::codec::message::{AnyMessage, Writable};
 use crate::codec::payload::Payload;
 use crate::error::Fault;
 use crate::link::ids::Target;
 
 pub(super) struct PreparedRequests {
     pub(super) template: Template,
-    pub(super) metadata: Option<Box<MetadataMap>>,
-    pub(super) shared_request: Result<Prepared, Fault>,
+    metadata: Option<Box<MetadataMap>>,
+    shared_request: Result<Prepared, Fault>,
     /// For each target, the request that interceptors have made for it, if any. Empty if the call has no interceptors.
-    pub(super) overrides: Vec<Option<Result<Prepared, Fault>>>,
+    overrides: Vec<Option<Result<Prepared, Fault>>>,
 }
 
 /// An encoded request. The envelope is added at each send, because it contains the remaining timeout.
-pub(super) struct Prepared {
-    pub(super) encoded: Bytes,
+struct Prepared {
+    encoded: Bytes,
     /// The unencoded request, kept only if one of the nodes is in this process.
-    pub(super) local_payload: Option<Payload>,
+    local_payload: Option<Payload>,
     /// Replaces the metadata of the call.
-    pub(super) metadata: Option<Box<MetadataMap>>,
+    metadata: Option<Box<MetadataMap>>,
 }
 
 impl PreparedRequests {
+    /// Encodes the requests for all nodes. `has_local` says whether one of the nodes is in this process.
+    pub(super) fn new(
+        template: Template,
+        requests: &Requests<'_>,
+        metadata: Option<Box<MetadataMap>>,
+        has_local: bool,
+    ) -> Self {
+        let prepare = |node_override: Option<&Override>| {
+            let (message, metadata) = requests.for_node(node_override, None)?;
+            let encoded = message.writable().map_err(|error| template.encoding_fault(error))?.into_bytes();
+            let local_payload = has_local.then(|| message.copy());
+            Ok(Prepared { encoded, local_payload, metadata: metadata.cloned().map(Box::new) })
+        };
+        let shared_request = prepare(None);
+        let changed =
+            |node_override: &Override| (!node_override.is_unchanged()).then(|| prepare(Some(node_override)));
+        Self {
+            template,
+            metadata,
+            shared_request,
+            overrides: requests.overrides.iter().map(changed).collect(),
+        }
+    }
+
     /// The request for a node, or why there is none.
     fn request_for(&self, target: Target) -> &Result<Prepared, Fault> {
         self.overrides.get(target.index()).and_then(Option::as_ref).unwrap_or(&self.shared_request)
@@ -49,23 +75,37 @@ impl PreparedRequests {
     /// Offers a node its request, with the remaining timeout. If the node has no request, the call fails at that node.
     pub(super) fn offer(&self, flight: &mut Flight, target: Target, now: Instant) {
         let (Some(id), node) = (flight.id(), flight.node(target)) else { return };
-        let Prepared { encoded, local_payload: local, metadata } = match self.request_for(target) {
+        let built = self.request_for(target).as_ref().map_err(Fault::clone).and_then(|request| {
+            let metadata = request.metadata.as_deref().or(self.metadata.as_deref());
+            let timing = Timing::new(flight.deadline(), now);
+            self.template.build_request(id, node, (request, metadata), flight.kind.awaits(), timing)
+        });
+        let mut request = match built {
             Ok(request) => request,
-            Err(fault) => return node.channel().fail(id, fault.clone()),
+            Err(fault) => return node.channel().fail(id, fault),
         };
-        let (timing, metadata) =
-            (Timing::new(flight.deadline(), now), metadata.as_deref().or(self.metadata.as_deref()));
-        let outline = self.template.envelope_outline(id, timing, metadata);
-        let body = if let Some(payload) = local.as_ref().filter(|_| node.channel().is_local()) {
-            self.template.local_body(payload.clone(), timing, metadata, outline.encoded_len(encoded.len()))
-        } else {
-            encode(node, &outline, encoded.len(), |buf: &mut BytesMut| buf.extend_from_slice(encoded))
-        };
-        let mut request = self.template.build_request(id, body, flight.kind.awaits(), timing);
         if let Err(fault) = offer(node, &mut request, now) {
             node.channel().fail(id, fault);
         }
         flight.queue_places.resize(flight.node_count(), None);
         flight.queue_places[target.index()] = request.place;
+    }
+}
+
+impl AnyMessage for Prepared {
+    fn local_len(&self) -> Result<usize, MessageError> {
+        Ok(self.encoded.len())
+    }
+
+    fn writable(&self) -> Result<Writable<'_>, MessageError> {
+        Ok(Writable::Measured { message: self, len: self.encoded.len() })
+    }
+
+    fn write_measured(&self, buf: &mut BytesMut) {
+        buf.extend_from_slice(&self.encoded);
+    }
+
+    fn copy(&self) -> Payload {
+        self.local_payload.clone().unwrap_or_else(|| Payload::Encoded(self.encoded.clone()))
     }
 }

@@ -11,6 +11,7 @@ use crate::call::future::QuorumFuture;
 use crate::call::intercept::call_interceptors;
 use crate::call::replies::Replies;
 use crate::call::stage::Stage;
+use crate::call::start::Start;
 use crate::call::terminal::{HasTerminal, WithoutTerminal, terminals};
 use crate::error::QuorumError;
 use crate::link::calls::options::{common_options, single_reply_options};
@@ -179,7 +180,7 @@ impl<Req, Resp, Q> QuorumCall<Req, Resp, Q> {
     ///
     /// [`NodeErrorKind::Cancelled`]: crate::NodeErrorKind::Cancelled
     pub fn staged(self, stage: Stage) -> Self {
-        self.configure_call(|description| description.stage = Some(Box::new(stage)))
+        self.configure_call(|description| description.setup.stage = Some(Box::new(stage)))
     }
 
     /// Sends the request now. You can read the replies, or use a terminal on them, later.
@@ -205,7 +206,7 @@ impl<Req, Resp, Q> QuorumCall<Req, Resp, Q> {
     /// ```
     #[inline]
     pub fn send(mut self) -> Replies<Resp> {
-        Replies::new(self.description.with_eager_send().start_unary())
+        self.description.with_eager_send().start(Start::Unary)
     }
 
     /// Sends the request now, and returns a result that improves with each reply, up to `level` replies.

@@ -1,5 +1,6 @@
 //! The replies of a call that was sent, one by one.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::future::{poll_fn, ready};
 use std::mem;
@@ -10,22 +11,23 @@ use futures_util::Stream;
 use futures_util::stream::{FusedStream, StreamExt};
 
 use crate::call::correctable::Correctable;
-use crate::call::decision::{NodeResult, Results};
-use crate::call::flight::{Flight, Kind};
+use crate::call::decision::NodeResult;
+use crate::call::decoder::{Decoder, Decoding};
+use crate::call::flight::Flight;
 use crate::call::future::QuorumFuture;
+use crate::call::reader::{AnyDecoder, Reader, with_reply};
 use crate::call::stage::{NO_RULE, WouldDecide};
 use crate::call::terminal::terminals;
-use crate::call::typed::Call;
-use crate::cooperation::Cooperation;
-use crate::error::{NodeError, QuorumError, QuorumErrorKind};
+use crate::error::{NodeError, QuorumError};
 use crate::id::{AsNodeId, NodeId};
-use crate::link::calls::entry::{Entry, ReplyPoll};
-use crate::link::ids::Target;
-use crate::observe::CallOutcome;
 use crate::quorum::function::{FunctionRule, NodeReply, QuorumFunction};
 use crate::quorum::newest::Versioned;
 use crate::quorum::tally::Quorum;
 use crate::quorum::{FirstReply, NewestReply, QuorumRule};
+
+/// A method of [`Reader`] that polls for a result.
+type PollResult =
+    fn(&mut Reader, &mut dyn AnyDecoder, WouldDecide<'_>, &mut Context<'_>) -> Poll<Option<NodeResult<()>>>;
 
 /// The replies of a call that was sent: a stream, in order of arrival.
 ///
@@ -57,44 +59,19 @@ use crate::quorum::{FirstReply, NewestReply, QuorumRule};
 /// **After a write, [`detach`](Self::detach) it instead**, or slow nodes miss the write unnoticed.
 #[must_use = "dropping the replies cancels the call"]
 pub struct Replies<Resp> {
-    call: Call<Resp>,
-    /// Results to yield first: those that were unread when the call ended, or failures that a terminal such as
-    /// `majority()` has put back.
-    buffered_results: std::vec::IntoIter<NodeResult<Resp>>,
-    /// The nodes whose first result was a success that the caller has already read. They count towards the quorum if
-    /// the caller later uses a terminal, such as `majority()`.
-    succeeded_nodes: Vec<NodeId>,
-    /// The latest error of each node, among the results that were already read.
-    failures: Vec<NodeError>,
-    /// How many streamed replies had been replaced by newer ones when the call was closed.
-    replaced_reply_count: usize,
-    /// Why the call had to end before all nodes had replied.
-    expiry_reason: Option<QuorumErrorKind>,
-    /// Whether the call has ended, so that only the results in `buffered_results` are left to yield.
-    has_call_ended: bool,
-    /// Keeps a loop over calls or replies that are ready at once from starving other tasks.
-    cooperation: Cooperation,
+    pub(super) reader: Reader,
+    pub(super) decoder: Decoder<Resp>,
 }
 
 impl<Resp> Replies<Resp> {
     #[inline]
-    pub(crate) fn new(call: Call<Resp>) -> Self {
-        let (buffered, succeeded, failures) = (Vec::new().into_iter(), Vec::new(), Vec::new());
-        Self {
-            call,
-            buffered_results: buffered,
-            succeeded_nodes: succeeded,
-            failures,
-            replaced_reply_count: 0,
-            expiry_reason: None,
-            has_call_ended: false,
-            cooperation: Cooperation::default(),
-        }
+    pub(super) fn new(reader: Reader, decoder: Decoder<Resp>) -> Self {
+        Self { reader, decoder }
     }
 
     /// How many nodes were called.
     pub fn size(&self) -> usize {
-        self.call.flight.node_count()
+        self.reader.flight.node_count()
     }
 
     /// Waits for the next reply; `None` after the last. The same as `next` of futures' `StreamExt`.
@@ -126,9 +103,9 @@ impl<Resp> Replies<Resp> {
     ///
     /// Dropping the future may cancel the call on nodes that have not answered.
     pub async fn detach(mut self) {
-        poll_fn(|cx| self.call.flight.poll_succeed(cx)).await;
+        poll_fn(|cx| self.reader.flight.poll_succeed(cx)).await;
         // A call that reaches no node fills no queue. Without this, a caller that repeats it would starve the other tasks.
-        poll_fn(|cx| self.poll_yield_once(cx)).await;
+        poll_fn(|cx| self.reader.cooperation.poll_spend(cx)).await;
     }
 
     /// Only the successful replies, in order of arrival.
@@ -160,7 +137,9 @@ impl<Resp> Replies<Resp> {
         let mut successes = Vec::with_capacity(count.min(self.size()));
         while successes.len() < count {
             // Avoid `next()`, which could record the outcome `Ended` before `detach` records the call as a success.
-            let Some(reply) = poll_fn(|cx| self.poll_reply(NO_RULE, cx)).await else { return successes };
+            let Some(reply) = poll_fn(|cx| self.poll_with(Reader::poll_reply, NO_RULE, cx)).await else {
+                return successes;
+            };
             successes.extend(reply.result.ok().map(|value| (reply.node, value)));
         }
         self.detach().await;
@@ -182,68 +161,27 @@ impl<Resp> Replies<Resp> {
     }
 
     /// Ends the call. Returns the results that have arrived and were not read.
-    pub(crate) fn close(&mut self) -> impl Iterator<Item = NodeResult<Resp>> + use<Resp> {
-        let mut all: Vec<_> = mem::take(&mut self.buffered_results).collect();
-        let (unread, replaced) = self.call.flight.close_and_take_unread();
-        self.replaced_reply_count += replaced;
-        for reply in unread {
-            let node = self.call.flight.node(reply.target).id();
-            all.extend(self.call.decode_and_intercept(reply).map(|reply| (node, reply)));
+    pub(super) fn close(&mut self) -> Vec<Result<Resp, NodeError>> {
+        let (current, mut unread) = (Cell::new(None), Vec::new());
+        let decoder = &mut Decoding(&mut self.decoder, &current);
+        self.reader.close(decoder);
+        while let Some((_, result)) = self.reader.take_buffered(decoder) {
+            unread.push(with_reply(result, &current));
         }
-        all.into_iter()
+        unread
     }
 
-    /// Ends a call that lacks the `needed` replies. The returned error contains `errors`, plus an error for each node
-    /// that has not answered.
-    #[cold]
-    pub(super) fn fail(&mut self, needed: usize, mut errors: Vec<NodeError>) -> QuorumError {
-        self.close().filter_map(|(_, reply)| reply.err()).for_each(|error| error.replace_in(&mut errors));
-        let flight = self.flight();
-        // A slow node that an upload has dropped reports `DeadlineExceeded`. Before the real deadline, that error must
-        // not turn the call's error into a timeout.
-        let evidence =
-            if flight.kind == Kind::Upload && !flight.is_near_or_past_deadline() { &[] } else { &errors[..] };
-        let (kind, of_unanswered) =
-            self.expiry_reason.unwrap_or(flight.failure_kind_before_deadline()).given(evidence);
-        for (_, error) in self.call.take_unanswered_errors(&of_unanswered) {
-            if errors.iter().all(|known| known.node() != error.node()) {
-                errors.push(error);
-            }
-        }
-        let error = self.call.flight.quorum_error(kind, needed, errors);
-        #[cfg(feature = "testing")]
-        crate::call::blame::report_quorum_error(&error);
-        error
-    }
-
-    /// Puts back the failures that a terminal such as `majority()` has consumed, so that this stream yields them first.
-    pub(crate) fn prepend_failures(mut self, failures: Vec<NodeError>) -> Self {
-        let failures = failures.into_iter().map(|error| (error.node(), Err(error)));
-        self.buffered_results = failures.chain(self.buffered_results).collect::<Vec<_>>().into_iter();
-        self
-    }
-
-    /// Returns how many streamed replies were replaced by newer ones since the last call of this method.
-    pub(super) fn take_replaced_count(&mut self) -> usize {
-        mem::take(&mut self.replaced_reply_count)
-            + self.flight().with_entry(Entry::take_replaced_count).unwrap_or_default()
-    }
-
-    /// Whether the call tries another node after this error.
-    pub(super) fn should_fail_over(&self, error: &NodeError) -> bool {
-        self.call.schedule.as_ref().is_some_and(|schedule| schedule.should_fail_over(error))
-    }
-
-    pub(super) fn call(&self) -> &Call<Resp> {
-        &self.call
+    /// See [`Reader::fail`].
+    pub(super) fn fail(&mut self, needed: usize, errors: Vec<NodeError>) -> QuorumError {
+        self.reader.fail(&mut Decoding(&mut self.decoder, &Cell::new(None)), needed, errors)
     }
 
     pub(crate) fn flight(&self) -> &Flight {
-        &self.call.flight
+        &self.reader.flight
     }
 
     pub(crate) fn flight_mut(&mut self) -> &mut Flight {
-        &mut self.call.flight
+        &mut self.reader.flight
     }
 
     terminals!(());
@@ -262,7 +200,7 @@ impl<Resp> Replies<Resp> {
     /// rule sees only replies that you have not read.
     #[inline]
     pub fn decide<R: QuorumRule<Resp>>(mut self, rule: R) -> QuorumFuture<(), Resp, R> {
-        let failures = std::mem::take(&mut self.failures);
+        let failures = mem::take(&mut self.reader.failures);
         QuorumFuture::from_replies(self, rule, failures)
     }
 
@@ -275,107 +213,8 @@ impl<Resp> Replies<Resp> {
     /// come from an unread reply.
     #[inline]
     fn wait_for_quorum(self, quorum: Quorum) -> QuorumFuture<(), Resp> {
-        let failed = self.failures.iter().map(|error| (error.node(), false));
-        let read = self.succeeded_nodes.iter().map(|node| (*node, true)).chain(failed).collect();
+        let read = self.reader.nodes_read();
         self.decide(FirstReply::new(quorum, read))
-    }
-
-    /// The next reply or error of a node, including those that interceptors have
-    /// [left out](NodeError::was_left_out).
-    #[inline(always)]
-    pub(super) fn poll_result_including_left_out(
-        &mut self,
-        rule: WouldDecide<'_>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<NodeResult<Resp>>> {
-        let Poll::Ready(next) = self.poll_buffered_or_new_result(rule, cx) else {
-            self.cooperation.record_wait();
-            return Poll::Pending;
-        };
-        // A stream has paid before it took the result.
-        if !self.has_unbounded_results() && self.poll_yield_once(cx).is_pending() {
-            self.buffered_results =
-                next.into_iter().chain(mem::take(&mut self.buffered_results)).collect::<Vec<_>>().into_iter();
-            return Poll::Pending;
-        }
-        Poll::Ready(next)
-    }
-
-    #[inline(always)]
-    fn poll_buffered_or_new_result(
-        &mut self,
-        rule: WouldDecide<'_>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<NodeResult<Resp>>> {
-        loop {
-            if self.has_unbounded_results() {
-                ready!(self.cooperation.poll_spend_for_item(cx));
-            }
-            if let Some(next) = self.buffered_results.next() {
-                return Poll::Ready(Some(next));
-            }
-            if self.has_call_ended {
-                return Poll::Ready(None);
-            }
-            let is_streaming = self.flight().is_streaming();
-            if is_streaming && self.flight().is_past_deadline() && self.flight().has_unfinished_requests() {
-                // Check the deadline before taking a reply. Otherwise, a node that streams faster than the caller reads
-                // would keep the call alive for ever.
-                self.expire(QuorumErrorKind::DeadlineExceeded);
-                continue;
-            }
-            match self.call.poll_raw_reply(rule, cx.waker()) {
-                ReplyPoll::Reply(reply) => {
-                    if is_streaming {
-                        self.call.return_credit_or_cancel_overrun(&reply);
-                    }
-                    let node = self.flight().node(reply.target).id();
-                    if let Some(reply) = self.call.decode_and_intercept(reply) {
-                        return Poll::Ready(Some((node, reply)));
-                    }
-                }
-                ReplyPoll::Done => {
-                    let omitted = self.call.flight.take_errors_of_unasked_nodes();
-                    (self.buffered_results, self.has_call_ended) =
-                        (self.intercept_and_count(omitted).into_iter(), true);
-                    // A call can fail while some requests are unfinished. Keep its entry in that case, so that its
-                    // error can list those nodes.
-                    if !self.flight().has_unfinished_requests() {
-                        self.call.flight.end();
-                    }
-                }
-                ReplyPoll::Wait => {
-                    let reason = ready!(self.call.flight.poll_expiry(cx));
-                    self.expire(reason);
-                }
-            }
-        }
-    }
-
-    /// Whether each result costs a unit of the task's budget, because a reader may take any number of them: the replies of a
-    /// streaming call, or the end of any call. Otherwise, the whole call costs one.
-    #[inline]
-    fn has_unbounded_results(&self) -> bool {
-        self.has_call_ended || self.flight().is_streaming()
-    }
-
-    /// Ends a call whose time is up. Replies that have already arrived still count, so that none is lost between two
-    /// polls (I6). Each node that has not answered has failed.
-    #[cold]
-    fn expire(&mut self, reason: QuorumErrorKind) {
-        let mut last: Vec<_> = self.close().collect();
-        let unanswered = self.call.take_unanswered_errors(&reason.given(&[]).1);
-        last.extend(self.intercept_and_count(unanswered));
-        (self.buffered_results, self.expiry_reason, self.has_call_ended) =
-            (last.into_iter(), Some(reason), true);
-    }
-
-    /// Passes the errors of nodes that have not answered through the interceptors.
-    fn intercept_and_count(&mut self, errors: Vec<(Target, NodeError)>) -> Vec<NodeResult<Resp>> {
-        let pass = |(target, error): (_, NodeError)| {
-            Some((error.node(), self.call.intercept_and_count(target, Err(error))?))
-        };
-        errors.into_iter().filter_map(pass).collect()
     }
 
     /// Like `poll_next`, for a caller that applies a rule itself. An upload uses the rule to decide whether it may drop a slow node.
@@ -384,31 +223,23 @@ impl<Resp> Replies<Resp> {
         rule: WouldDecide<'_>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<NodeReply<Resp>>> {
-        let reply = ready!(self.poll_reply(rule, cx));
-        if self.has_call_ended {
-            // Record the outcome now and not on drop, because the caller may keep this `Replies` for a long time.
-            // Terminals record their own outcome.
-            self.call.flight.record_outcome(CallOutcome::Ended);
-        }
-        Poll::Ready(reply)
+        self.poll_with(Reader::poll_next, rule, cx)
     }
 
-    /// Polls for the next reply or error, and skips those that an interceptor has filtered out.
-    fn poll_reply(&mut self, rule: WouldDecide<'_>, cx: &mut Context<'_>) -> Poll<Option<NodeReply<Resp>>> {
-        loop {
-            let Some((node, result)) = ready!(self.poll_result_including_left_out(rule, cx)) else {
-                return Poll::Ready(None);
-            };
-            match &result {
-                Err(error) => error.clone().replace_in(&mut self.failures),
-                Ok(_) if self.succeeded_nodes.contains(&node) => {}
-                Ok(_) if self.failures.iter().any(|error| error.node() == node) => {}
-                Ok(_) => self.succeeded_nodes.push(node),
-            }
-            if result.as_ref().err().is_none_or(|error| !error.was_left_out()) {
-                return Poll::Ready(Some(NodeReply { node, result }));
-            }
-        }
+    /// Polls the reader, and gives its result the reply.
+    pub(super) fn poll_with(
+        &mut self,
+        poll: PollResult,
+        rule: WouldDecide<'_>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<NodeReply<Resp>>> {
+        let current = Cell::new(None);
+        Poll::Ready(
+            match ready!(poll(&mut self.reader, &mut Decoding(&mut self.decoder, &current), rule, cx)) {
+                Some((node, result)) => Some(NodeReply { node, result: with_reply(result, &current) }),
+                None => None,
+            },
+        )
     }
 }
 
@@ -423,35 +254,12 @@ impl<Resp> Stream for Replies<Resp> {
     }
 }
 
-impl<Resp> Results<Resp> for Replies<Resp> {
-    #[inline(always)]
-    fn poll_result(&mut self, rule: WouldDecide<'_>, cx: &mut Context<'_>) -> Poll<Option<NodeResult<Resp>>> {
-        self.poll_result_including_left_out(rule, cx)
-    }
-
-    fn replace_failed(&mut self, failed: &[NodeError], rule: WouldDecide<'_>) {
-        if let Some(schedule) = &mut self.call.schedule {
-            schedule.replace_failed(&self.call.flight, failed, rule);
-        }
-    }
-
-    fn poll_yield_once(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        self.cooperation.poll_spend(cx)
-    }
-
-    fn may_get_more_results_in_grace(&mut self) -> bool {
-        self.call.flight.expiry.ignore_upstream_cancellation();
-        let (successes, failures) = self.flight().success_and_failure_counts();
-        successes + failures < self.size() && !self.flight().is_past_deadline()
-    }
-}
-
 impl<Resp> Unpin for Replies<Resp> {}
 
 impl<Resp> FusedStream for Replies<Resp> {
     fn is_terminated(&self) -> bool {
-        self.has_call_ended && self.buffered_results.len() == 0
+        self.reader.is_terminated()
     }
 }
 
-impl_debug! { Replies<Resp>, |replies| size = replies.size(), ended = replies.has_call_ended }
+impl_debug! { Replies<Resp>, |replies| size = replies.size(), ended = replies.reader.has_call_ended }

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::BytesMut;
 use tokio::time::Instant;
 use tonic::Code;
 use tonic::metadata::MetadataMap;
 
+use crate::codec::MessageError;
+use crate::codec::message::AnyMessage;
 use crate::codec::payload::Payload;
 use crate::error::{Fault, NodeErrorKind, never_sent};
 use crate::id::MessageId;
@@ -15,8 +16,56 @@ use crate::link::calls::options::CallOptions;
 use crate::link::ids::Place;
 use crate::link::node::Node;
 use crate::link::queue::{Awaits, Body, LocalRequest, Outgoing, Overflow};
-use crate::method::Method;
+use crate::method::MethodFacts;
 use crate::wire;
+
+/// The requests of a call to its nodes, whatever their type.
+pub(crate) struct Requests<'a> {
+    pub(super) shared: &'a dyn AnyMessage,
+    /// One for each node; none if the call has no interceptors.
+    pub(super) overrides: Vec<Override>,
+    pub(super) are_replies_intercepted: bool,
+}
+
+/// What the interceptors have changed in the request to one node.
+pub(crate) struct Override<Message = Payload> {
+    pub(crate) message: Option<Message>,
+    pub(crate) metadata: Option<Box<MetadataMap>>,
+    pub(crate) skipped: bool,
+}
+
+impl Override {
+    pub(super) fn is_unchanged(&self) -> bool {
+        !self.skipped && self.message.is_none() && self.metadata.is_none()
+    }
+}
+
+impl<'a> Requests<'a> {
+    #[inline]
+    pub(super) fn same_for_all(shared: &'a dyn AnyMessage) -> Self {
+        Self { shared, overrides: Vec::new(), are_replies_intercepted: false }
+    }
+
+    /// Whether an interceptor has decided that the node at `index` gets no request.
+    pub(super) fn is_skipped(&self, index: usize) -> bool {
+        self.overrides.get(index).is_some_and(|node_override| node_override.skipped)
+    }
+
+    /// The message and metadata for a node: those of the call, unless interceptors have changed them.
+    #[inline]
+    pub(super) fn for_node<'b>(
+        &'b self,
+        node_override: Option<&'b Override>,
+        metadata: Option<&'b MetadataMap>,
+    ) -> Result<(&'b dyn AnyMessage, Option<&'b MetadataMap>), Fault> {
+        let Some(node_override) = node_override else { return Ok((self.shared, metadata)) };
+        if node_override.skipped {
+            return Err(Fault::unsent(NodeErrorKind::Skipped, None));
+        }
+        let message = node_override.message.as_ref().map_or(self.shared, |message| message);
+        Ok((message, node_override.metadata.as_deref().or(metadata)))
+    }
+}
 
 /// The method name and send options that all requests of a call share.
 #[derive(Clone, Copy, Debug)]
@@ -31,78 +80,49 @@ impl Template {
     /// Collects the settings that all requests of a call share. A call that `is_sent_eagerly` might never be awaited, so
     /// a full queue fails it instead of making it wait.
     #[inline]
-    pub(super) fn new<Req, Resp>(
-        method: &Method<Req, Resp>,
-        options: &CallOptions,
-        is_sent_eagerly: bool,
-    ) -> Self {
-        let overflow = match options.overflow.filter(|_| method.call_type().is_one_way()) {
+    pub(super) fn new(method: &MethodFacts, options: &CallOptions, is_sent_eagerly: bool) -> Self {
+        let overflow = match options.overflow.filter(|_| method.call_type.is_one_way()) {
             None | Some(Overflow::Wait) if is_sent_eagerly => Overflow::Fail,
             overflow => overflow.unwrap_or_default(),
         };
         let wait_for_ready = options.wait_for_ready.unwrap_or_default();
-        Self { method: method.name(), idempotent: method.is_idempotent(), overflow, wait_for_ready }
+        Self { method: method.name, idempotent: method.idempotent, overflow, wait_for_ready }
     }
 
-    #[inline]
-    pub(crate) fn build_request(
+    /// Builds the request to a node. It is encoded, unless the node is in this process. A message that cannot be encoded fails either way.
+    #[inline(always)]
+    pub(super) fn build_request(
         &self,
         id: MessageId,
-        body: Body,
+        node: &Node,
+        (message, metadata): (&dyn AnyMessage, Option<&MetadataMap>),
         awaits: Awaits,
         timing: Timing,
-    ) -> Outgoing {
-        Outgoing {
+    ) -> Result<Outgoing, Fault> {
+        let outline = wire::Outline::request(id.to_wire(), self.method, timing.timeout, metadata);
+        let body = if node.channel().is_local() {
+            let len = outline.encoded_len(message.local_len().map_err(|error| self.encoding_fault(error))?);
+            let (method, payload, metadata) = (self.method, message.copy(), metadata.cloned().map(Arc::new));
+            Body::Local(Box::new(LocalRequest { method, payload, deadline: timing.deadline, metadata, len }))
+        } else {
+            let message = message.writable().map_err(|error| self.encoding_fault(error))?;
+            Body::encode(message.len(), &node.channel().pool().spare_buffers, |buf| {
+                wire::encode(buf, &outline, message.len(), |buf| message.write(buf));
+            })
+        };
+        Ok(Outgoing {
             deadline: timing.deadline,
             overflow: self.overflow,
             may_resend: self.idempotent,
             wait_for_ready: self.wait_for_ready,
             ..Outgoing::new(id, body, awaits)
-        }
+        })
     }
 
-    #[inline]
-    pub(crate) fn envelope_outline<'a>(
-        &self,
-        id: MessageId,
-        timing: Timing,
-        metadata: Option<&'a MetadataMap>,
-    ) -> wire::Outline<'a> {
-        wire::Outline::request(id.to_wire(), self.method, timing.timeout, metadata)
+    #[cold]
+    pub(super) fn encoding_fault(&self, error: MessageError) -> Fault {
+        Fault::unsent(NodeErrorKind::Encode, Some(Arc::new(error.of(self.method))))
     }
-
-    /// Builds the body of a request to a node in this process. `len` is the size that the request would have if it were
-    /// encoded.
-    #[inline]
-    pub(crate) fn local_body(
-        &self,
-        payload: Payload,
-        timing: Timing,
-        metadata: Option<&MetadataMap>,
-        len: usize,
-    ) -> Body {
-        let metadata = metadata.cloned().map(Arc::new);
-        Body::Local(Box::new(LocalRequest {
-            method: self.method,
-            payload,
-            deadline: timing.deadline,
-            metadata,
-            len,
-        }))
-    }
-}
-
-/// Encodes a request for a `node` in another process. `write_payload` writes the payload of `payload_len` bytes.
-#[inline]
-pub(super) fn encode(
-    node: &Node,
-    outline: &wire::Outline<'_>,
-    payload_len: usize,
-    write_payload: impl FnOnce(&mut BytesMut),
-) -> Body {
-    Body::encode(payload_len, &node.channel().pool().spare_buffers, |buf| {
-        wire::encode(buf, outline, payload_len, write_payload);
-    })
 }
 
 /// The deadline of a request, and the time from which its timeout is computed.

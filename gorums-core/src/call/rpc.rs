@@ -1,5 +1,6 @@
 //! The call to one node.
 
+use std::cell::Cell;
 use std::fmt;
 use std::future::Future;
 use std::iter;
@@ -9,11 +10,14 @@ use std::task::{Context, Poll, ready};
 
 use tonic::Code;
 
+use crate::call::decoder::Decoding;
 use crate::call::description::Description;
 use crate::call::future::Lazy;
 use crate::call::intercept::call_interceptors;
+use crate::call::reader::{AnyDecoder, Reader, with_reply};
 use crate::call::replies::Replies;
 use crate::call::stage::{NO_RULE, Stage, failover_order};
+use crate::call::start::{Setup, Start};
 use crate::error::{NodeError, never_sent};
 use crate::link::calls::options::{common_options, single_reply_options};
 use crate::link::node::Node;
@@ -90,7 +94,7 @@ impl<Req, Resp> Rpc<Req, Resp> {
     /// Makes the call try these nodes if its first node does not answer. All nodes have to belong to the same pool.
     pub(crate) fn fail_over_to(self, nodes: &Members) -> Self {
         if let Lazy::Described(description) = &self.call
-            && !Arc::ptr_eq(description.targets.get(0).channel().pool(), nodes.pool())
+            && !Arc::ptr_eq(description.setup.targets.get(0).channel().pool(), nodes.pool())
         {
             let reason = "the failover nodes do not share their connections with this node: use the \
                           configuration that this node is from, or one that was derived from it";
@@ -99,16 +103,18 @@ impl<Req, Resp> Rpc<Req, Resp> {
             };
             return self.map_request(|_, _| None).map_reply(refuse);
         }
-        self.configure_call(|description| {
-            let first = description.targets.get(0).clone();
-            description.options.order_key = description.options.order_key.or(first.order_key());
-            let others =
-                failover_order(nodes.nodes(), &first).into_iter().map(|index| nodes.nodes()[index].clone());
-            let all = iter::once(first.clone()).chain(others).collect();
-            description.targets = Targets::Many(Arc::new(nodes.with_nodes(all, None)));
-            description.stage = Some(Box::new(Stage::failover(description.method.is_idempotent())));
-        })
+        self.configure_call(|description| set_up_failover(&mut description.setup, nodes))
     }
+}
+
+/// Makes a call ask its own node first, and then the other `nodes`.
+fn set_up_failover(setup: &mut Setup, nodes: &Members) {
+    let first = setup.targets.get(0).clone();
+    setup.options.order_key = setup.options.order_key.or(first.order_key());
+    let others = failover_order(nodes.nodes(), &first).into_iter().map(|index| nodes.nodes()[index].clone());
+    let all = iter::once(first.clone()).chain(others).collect();
+    setup.targets = Targets::Many(Arc::new(nodes.with_nodes(all, None)));
+    setup.stage = Some(Box::new(Stage::failover(setup.method.idempotent)));
 }
 
 impl<Req, Resp> Unpin for Rpc<Req, Resp> {}
@@ -142,7 +148,7 @@ pub struct RpcFuture<Resp> {
 
 impl<Resp> RpcFuture<Resp> {
     fn new<Req>(description: &mut Description<Req, Resp>) -> Self {
-        Self::from_replies(Replies::new(description.start_unary()))
+        Self::from_replies(description.start(Start::Unary))
     }
 
     #[inline]
@@ -157,27 +163,40 @@ impl<Resp> Future for RpcFuture<Resp> {
     type Output = Result<Resp, NodeError>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let result = loop {
-            match ready!(self.replies.poll_result_including_left_out(NO_RULE, cx)) {
-                Some((_, Ok(reply))) => break Ok(reply),
-                Some((_, Err(error))) => {
-                    let error = error.after(self.last_failover_error.take());
-                    if !self.replies.should_fail_over(&error) {
-                        break Err(error);
-                    }
-                    self.last_failover_error = Some(error);
-                }
-                None => match self.last_failover_error.take() {
-                    Some(error) => break Err(error),
-                    None => return Poll::Pending,
-                },
-            }
-        };
-        #[cfg(feature = "testing")]
-        let result = result.inspect_err(crate::call::blame::report_node_error);
-        let flight = self.replies.flight_mut();
-        flight.record_outcome(result.as_ref().map_or_else(|error| error.kind().into(), |_| CallOutcome::Ok));
-        flight.end();
-        Poll::Ready(result)
+        let (Self { replies, last_failover_error }, current) = (&mut *self, Cell::new(None));
+        let decoder = &mut Decoding(&mut replies.decoder, &current);
+        let result = ready!(poll_answer(&mut replies.reader, decoder, last_failover_error, cx));
+        Poll::Ready(with_reply(result, &current))
     }
+}
+
+/// Drives an rpc to the answer of its node or, with a failover, of the first node that has one.
+fn poll_answer(
+    reader: &mut Reader,
+    decoder: &mut dyn AnyDecoder,
+    last_failover_error: &mut Option<NodeError>,
+    cx: &mut Context<'_>,
+) -> Poll<Result<(), NodeError>> {
+    let result = loop {
+        match ready!(reader.poll_result(decoder, NO_RULE, cx)) {
+            Some((_, Ok(()))) => break Ok(()),
+            Some((_, Err(error))) => {
+                let error = error.after(last_failover_error.take());
+                if !reader.schedule.as_ref().is_some_and(|schedule| schedule.should_fail_over(&error)) {
+                    break Err(error);
+                }
+                *last_failover_error = Some(error);
+            }
+            None => match last_failover_error.take() {
+                Some(error) => break Err(error),
+                None => return Poll::Pending,
+            },
+        }
+    };
+    #[cfg(feature = "testing")]
+    let result = result.inspect_err(crate::call::blame::report_node_error);
+    let flight = &mut reader.flight;
+    flight.record_outcome(result.as_ref().map_or_else(|error| error.kind().into(), |()| CallOutcome::Ok));
+    flight.end();
+    Poll::Ready(result)
 }

@@ -6,81 +6,132 @@ use std::time::Duration;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
-use crate::call::description::Description;
 use crate::call::expiry::Expiry;
-use crate::call::flight::{Counts, Flight, INLINE_PLACES, Kind, Phase, Places};
-use crate::call::intercept::{Override, ReplyChain};
+use crate::call::flight::{Flight, INLINE_PLACES, Kind, Places};
 use crate::call::observed::{CallTelemetry, inject_trace_context};
-use crate::call::request::{Timing, offer};
+use crate::call::prepared::PreparedRequests;
+use crate::call::reader::Reader;
+use crate::call::request::{Requests, Template, Timing, offer};
 use crate::call::schedule::{Attempts, Schedule};
 use crate::call::scheduler::Scheduler;
-use crate::call::stage::{Rank, WouldDecide};
-use crate::call::typed::Call;
+use crate::call::stage::{NO_RULE, Rank, Stage, WouldDecide};
 use crate::error::Fault;
 use crate::id::MessageId;
 use crate::link::calls::entry::{Entry, Mode};
-use crate::link::calls::options::Timeout;
+use crate::link::calls::options::{CallOptions, Timeout};
 use crate::link::ids::Target;
 use crate::link::node::Node;
 use crate::link::node::members::Targets;
-use crate::link::queue::Awaits;
+use crate::link::queue::{Awaits, Outgoing};
+use crate::method::MethodFacts;
+use crate::quorum::QuorumRule;
 use crate::quorum::tally::{Quorum, Tally};
 
-impl<Req, Resp> Description<Req, Resp> {
-    /// Starts a call with one reply from each node, and reports each reply as it arrives.
-    #[inline]
-    pub(crate) fn start_unary(&mut self) -> Call<Resp> {
-        self.start_with_rule(None, false, &|_, _| None)
+/// All of a call that has not started, except its request and interceptors. It has no type parameters, so the code that starts
+/// calls is compiled once.
+pub(crate) struct Setup {
+    pub(crate) targets: Targets,
+    pub(crate) method: &'static MethodFacts,
+    pub(crate) options: CallOptions,
+    /// The span and metrics of the call, once it was prepared; `None` if neither is enabled.
+    pub(super) telemetry: Option<Box<CallTelemetry>>,
+    /// The user's settings for a staged call, which asks only some nodes at first; `None` to ask all at once.
+    pub(super) stage: Option<Box<Stage>>,
+    pub(super) is_sent_eagerly: bool,
+}
+
+/// How the replies of a call will be read.
+#[derive(Clone, Copy)]
+pub(super) enum Start<'a> {
+    /// One reply from each node, each as it arrives.
+    Unary,
+    /// One reply from each node, for a rule. If it only counts successes and `wakes_once`, no reply is reported before the call is decided.
+    Decided { rule: &'a dyn QuorumRule<(), Output = ()>, wakes_once: bool },
+    /// Any number of replies from each node.
+    Streaming,
+}
+
+impl Setup {
+    pub(super) fn new(targets: Targets, method: &'static MethodFacts) -> Self {
+        let mut options = targets.call_options().cloned().unwrap_or_default();
+        if matches!(&targets, Targets::One(node) if node.order_key().is_some()) {
+            options.order_key = None;
+        }
+        Self { targets, method, options, telemetry: None, stage: None, is_sent_eagerly: false }
     }
 
-    /// Starts a call with one reply from each node. `quorum` is set if the rule only counts successes. If `wakes_once` is
-    /// set too, no reply is reported before the call is decided.
-    #[inline]
-    pub(crate) fn start_with_rule(
-        &mut self,
-        quorum: Option<Quorum>,
-        wakes_once: bool,
-        rule: WouldDecide<'_>,
-    ) -> Call<Resp> {
-        let overrides = self.prepare();
+    pub(crate) fn order_key(&self) -> u8 {
+        self.options.order_key.unwrap_or(0)
+    }
+
+    pub(super) fn node_count(&self) -> usize {
+        self.targets.len()
+    }
+
+    /// Applies the order key, and begins to observe the call.
+    pub(super) fn prepare(&mut self) {
+        if let Some(key) = self.options.order_key {
+            self.targets = self.targets.with_order_key(key);
+        }
+        self.telemetry = CallTelemetry::start_if_enabled(&self.targets, self.method);
+        inject_trace_context(&self.targets, self.telemetry.as_deref(), &mut self.options.metadata);
+    }
+
+    /// Starts a [prepared](Self::prepare) call that has replies.
+    #[expect(clippy::needless_pass_by_value, reason = "the typed caller then needs no code to drop them")]
+    pub(super) fn start_call(&mut self, how: Start<'_>, requests: Requests<'_>) -> Reader {
+        let would_decide;
+        let (quorum, wakes_once, rule): (_, _, WouldDecide<'_>) = match how {
+            Start::Streaming => {
+                return self.start(
+                    Kind::Streaming,
+                    Mode::Streaming { mailbox: self.options.mailbox },
+                    &requests,
+                );
+            }
+            Start::Unary => (None, false, NO_RULE),
+            Start::Decided { rule, wakes_once } => {
+                would_decide = move |nodes: &[_], has: &dyn Fn(_) -> bool| rule.would_decide(nodes, has);
+                (rule.counts(), wakes_once, &would_decide)
+            }
+        };
         if (self.stage.is_some() || self.options.retry.is_some())
-            && let Some(call) = self.start_with_stages_or_retries(&overrides, quorum, rule)
+            && let Some(call) = self.start_with_stages_or_retries(&requests, quorum, rule)
         {
             return call;
         }
-        let intercepts_replies = self.interceptors.as_ref().is_some_and(|chain| chain.intercepts_replies());
-        let mode = match quorum.filter(|_| wakes_once && !intercepts_replies) {
+        let mode = match quorum.filter(|_| wakes_once && !requests.are_replies_intercepted) {
             Some(quorum) => Mode::Counted(Tally::new(quorum, self.node_count())),
             None => Mode::Each,
         };
-        self.start(Kind::Unary, mode, &overrides)
+        self.start(Kind::Unary, mode, &requests)
     }
 
     /// Starts a call with stages or retries. `None` if it needs neither.
     #[inline(never)]
     fn start_with_stages_or_retries(
         &mut self,
-        overrides: &[Override<Req>],
+        requests: &Requests<'_>,
         quorum: Option<Quorum>,
         rule: WouldDecide<'_>,
-    ) -> Option<Call<Resp>> {
+    ) -> Option<Reader> {
         if let Some(stage) = self.stage.take() {
-            let requests = self.prepare_requests(self.targets.has_local_node(), overrides);
+            let prepared = self.prepare_requests(self.targets.has_local_node(), requests);
             let ranks: SmallVec<[_; 8]> = self.targets.iter().map(Rank::of).collect();
-            let has_request = |index| requests.has_request_for(Target::at(index));
+            let has_request = |index| prepared.has_request_for(Target::at(index));
             let now = Instant::now();
             let (selection, hedge) = self
                 .targets
                 .with_ids(|ids| stage.select_first_stage(ids, &ranks, &has_request, (quorum, rule), now));
             drop(ranks);
-            let mut call = self.unregistered_call(Kind::Unary, now);
-            self.register(&mut call.flight, Mode::Each, |entry| {
+            let mut call = self.unregistered_call(Kind::Unary, requests, now);
+            self.register(&mut call.flight, Mode::Each, &|entry| {
                 entry.hold_for_later_stage(
                     selection.first_and_later_stages().1.iter().copied().map(Target::at),
                 );
             });
             let scheduler = Scheduler::staged(selection, hedge, call.flight.started, call.flight.deadline());
-            let attempts = Attempts::staged(scheduler, requests, &mut call.flight);
+            let attempts = Attempts::staged(scheduler, prepared, &mut call.flight);
             call.schedule = Some(Box::new(Schedule::Attempts(attempts)));
             return Some(call);
         }
@@ -90,48 +141,26 @@ impl<Req, Resp> Description<Req, Resp> {
             .as_deref()
             .filter(|retry| retry.has_retries_or_attempt_timeout() && self.node_count() > 0)?;
         let scheduler = Scheduler::retried(retry, self.targets.get(0).channel().pool().options().jitter_seed);
-        let mut call = self.start(Kind::Unary, Mode::Each, overrides);
-        let requests = self.prepare_requests(call.flight.targets.has_local_node(), overrides);
+        let mut call = self.start(Kind::Unary, Mode::Each, requests);
+        let requests = self.prepare_requests(call.flight.targets.has_local_node(), requests);
         call.schedule =
             Some(Box::new(Schedule::Attempts(Attempts::retried(scheduler, requests, &call.flight))));
         Some(call)
     }
 
-    /// Starts a call with any number of replies from each node.
-    pub(crate) fn start_streaming(&mut self) -> Call<Resp> {
-        let overrides = self.prepare();
-        self.start(Kind::Streaming, Mode::Streaming { mailbox: self.options.mailbox }, &overrides)
-    }
-
-    /// Applies the order key, begins to observe the call, and runs the interceptors of its request. Returns their changes for
-    /// each node; nothing if there are no interceptors.
-    ///
-    /// Must be called before the call is registered, because interceptors are code of the user.
-    #[inline]
-    pub(super) fn prepare(&mut self) -> Vec<Override<Req>> {
-        if let Some(key) = self.options.order_key {
-            self.targets = self.targets.with_order_key(key);
-        }
-        self.telemetry = CallTelemetry::start_if_enabled(&self.targets, self.method);
-        inject_trace_context(&self.targets, self.telemetry.as_deref(), &mut self.options.metadata);
-        let Some(chain) = &mut self.interceptors else { return Vec::new() };
-        self.targets.iter().map(|node| chain.intercept_request(node, &self.request, &self.options)).collect()
-    }
-
     /// Registers a [prepared](Self::prepare) call, and offers its request to its nodes.
-    #[inline]
-    pub(super) fn start(&mut self, kind: Kind, mode: Mode, overrides: &[Override<Req>]) -> Call<Resp> {
+    pub(super) fn start(&mut self, kind: Kind, mode: Mode, requests: &Requests<'_>) -> Reader {
         let (now, timeout) = (Instant::now(), self.timeout());
         let omitted = match &mode {
-            Mode::Counted(tally) => self.lagging_nodes_to_skip(tally.needed(), overrides, now),
+            Mode::Counted(tally) => self.lagging_nodes_to_skip(tally.needed(), requests, now),
             Mode::Each | Mode::Handover(_) | Mode::Streaming { .. } => SmallVec::new(),
         };
-        let mut call = self.unregistered_call(kind, now);
+        let mut call = self.unregistered_call(kind, requests, now);
         let flight = &mut call.flight;
-        self.register(flight, mode, |entry| omitted.iter().for_each(|target| entry.skip_lagging(*target)));
+        self.register(flight, mode, &|entry| omitted.iter().for_each(|target| entry.skip_lagging(*target)));
         if let Some(id) = flight.id() {
-            let recipients = Recipients { targets: &flight.targets, overrides, lagging_targets: &omitted };
-            let on_refusal = |node: &Node, fault| node.channel().fail(id, fault);
+            let recipients = Recipients { targets: &flight.targets, requests, lagging_targets: &omitted };
+            let on_refusal = &mut |node: &Node, fault| node.channel().fail(id, fault);
             let timing = match flight.deadline() {
                 deadline @ Some(_) if !flight.expiry.is_linked_to_handler() => {
                     Timing { deadline, now, timeout }
@@ -141,7 +170,7 @@ impl<Req, Resp> Description<Req, Resp> {
             flight.queue_places = self.offer(id, kind.awaits(), timing, recipients, on_refusal);
             flight.unasked_targets = omitted;
         } else {
-            flight.set_recipients_of_refused(&|target| !is_skipped(overrides, target.index()));
+            flight.set_recipients_of_refused(&|target| !requests.is_skipped(target.index()));
         }
         call
     }
@@ -151,7 +180,7 @@ impl<Req, Resp> Description<Req, Resp> {
     fn lagging_nodes_to_skip(
         &self,
         needed: usize,
-        overrides: &[Override<Req>],
+        requests: &Requests<'_>,
         now: Instant,
     ) -> SmallVec<[Target; 2]> {
         let (mut lagging, mut responsive) = (SmallVec::new(), 0);
@@ -159,7 +188,7 @@ impl<Req, Resp> Description<Req, Resp> {
             return lagging;
         }
         for (index, node) in self.targets.iter().enumerate() {
-            if is_skipped(overrides, index) {
+            if requests.is_skipped(index) {
                 continue;
             }
             if node.channel().is_lagging() {
@@ -188,35 +217,27 @@ impl<Req, Resp> Description<Req, Resp> {
 
     /// Creates the call, which takes the targets. It has yet to be [registered](Self::register).
     #[inline]
-    pub(super) fn unregistered_call(&mut self, kind: Kind, now: Instant) -> Call<Resp> {
-        let chain = self.interceptors.take().filter(|chain| chain.intercepts_replies());
-        Call {
-            flight: Flight {
-                phase: Phase::Finished,
-                #[cfg(feature = "testing")]
-                registered_id: None,
-                kind,
-                expiry: Expiry::new(self.deadline_from_options(now), kind != Kind::OneWay),
-                targets: mem::take(&mut self.targets),
-                method: self.method.name(),
-                started: now,
-                result_counts: Counts::default(),
-                queue_places: Places::new(),
-                unasked_targets: SmallVec::new(),
-                pending_detach: None,
-                admission_ticket: None,
-                telemetry: self.telemetry.take(),
-            },
-            decode_reply: self.method.response.open,
-            interceptors: chain.map(|chain| chain as Box<dyn ReplyChain<Resp>>),
-            schedule: None,
-        }
+    pub(super) fn unregistered_call(&mut self, kind: Kind, requests: &Requests<'_>, now: Instant) -> Reader {
+        let expiry = Expiry::new(self.deadline_from_options(now), kind != Kind::OneWay);
+        let (targets, telemetry) = (mem::take(&mut self.targets), self.telemetry.take());
+        let flight = Flight::new(kind, targets, self.method.name, now, expiry, telemetry);
+        Reader::new(flight, requests.are_replies_intercepted)
     }
 
     /// Gives the call its entry in the table of calls, without sending anything. `init_entry` can adjust the entry.
     #[inline]
-    pub(super) fn register(&self, flight: &mut Flight, mode: Mode, init_entry: impl FnOnce(&mut Entry)) {
+    pub(super) fn register(&self, flight: &mut Flight, mode: Mode, init_entry: &dyn Fn(&mut Entry)) {
         flight.register_or_refuse(mode, self.options.essential == Some(true), init_entry);
+    }
+
+    /// Encodes the requests for all nodes, for a call that sends some of them later. They take the call's metadata along.
+    pub(super) fn prepare_requests(&mut self, has_local: bool, requests: &Requests<'_>) -> PreparedRequests {
+        PreparedRequests::new(self.request_template(), requests, self.options.metadata.take(), has_local)
+    }
+
+    #[inline]
+    fn request_template(&self) -> Template {
+        Template::new(self.method, &self.options, self.is_sent_eagerly)
     }
 
     /// Offers the request to its recipients. Returns its places in their queues. Nodes without an override share one encoding.
@@ -225,26 +246,27 @@ impl<Req, Resp> Description<Req, Resp> {
         id: MessageId,
         awaits: Awaits,
         timing: Timing,
-        Recipients { targets, overrides, lagging_targets: omitted }: Recipients<'_, Req>,
-        mut on_refusal: impl FnMut(&Node, Fault),
+        Recipients { targets, requests, lagging_targets: omitted }: Recipients<'_>,
+        on_refusal: &mut dyn FnMut(&Node, Fault),
     ) -> Places {
-        let (template, now) = (self.request_template(), timing.now);
-        let outgoing = |body| template.build_request(id, body, awaits, timing);
-        let mut shared = None;
+        let template = self.request_template();
+        let (mut shared, mut own): (Option<Outgoing>, Option<Outgoing>) = (None, None);
         let mut offer_to = |index: usize, node: &Node| {
-            let node_override = overrides.get(index).filter(|node_override| !node_override.is_unchanged());
-            if node_override.is_some() || node.channel().is_local() {
-                return offer(
-                    node,
-                    &mut outgoing(self.body_for_one_node(id, timing, node, node_override)?),
-                    now,
-                );
-            }
-            let request = match &mut shared {
-                Some(shared) => shared,
-                None => shared.insert(outgoing(self.encoded_body(id, timing, node, None)?)),
+            let node_override =
+                requests.overrides.get(index).filter(|node_override| !node_override.is_unchanged());
+            let request = if node_override.is_some() || node.channel().is_local() {
+                own = None;
+                &mut own
+            } else {
+                &mut shared
             };
-            offer(node, request, now)
+            let request = if let Some(request) = request {
+                request
+            } else {
+                let message = requests.for_node(node_override, self.options.metadata.as_deref())?;
+                request.insert(template.build_request(id, node, message, awaits, timing)?)
+            };
+            offer(node, request, timing.now)
         };
         let mut places = match targets.len() {
             // For few nodes, initialize a fixed-size array, which is faster than the `memset` that a variable length
@@ -267,16 +289,10 @@ impl<Req, Resp> Description<Req, Resp> {
     }
 }
 
-/// Whether an interceptor has decided that the node at `index` gets no request.
-#[inline]
-fn is_skipped<Req>(overrides: &[Override<Req>], index: usize) -> bool {
-    overrides.get(index).is_some_and(|node_override| node_override.skipped)
-}
-
 /// The nodes to which a request is offered.
-pub(super) struct Recipients<'a, Req> {
+pub(super) struct Recipients<'a> {
     pub(super) targets: &'a Targets,
-    pub(super) overrides: &'a [Override<Req>],
+    pub(super) requests: &'a Requests<'a>,
     /// Targets that get no request because they lag.
     pub(super) lagging_targets: &'a [Target],
 }

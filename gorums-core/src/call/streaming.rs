@@ -6,6 +6,7 @@ use crate::call::correctable::Correctable;
 use crate::call::description::Description;
 use crate::call::intercept::call_interceptors;
 use crate::call::replies::Replies;
+use crate::call::start::Start;
 use crate::link::calls::entry::MailboxOverflow;
 use crate::link::calls::options::common_options;
 use crate::link::node::members::Targets;
@@ -49,13 +50,13 @@ impl<Req, Resp> StreamingCall<Req, Resp> {
     /// By default, a handler waits when it is 4 to 16 MiB ahead of the caller. Go nodes and those before 0.1.2 cannot
     /// wait: the call fails on such a node as [overrun](crate::NodeErrorKind::Overrun) at 16 MiB of unread replies.
     pub fn mailbox(self, replies: usize, overflow: MailboxOverflow) -> Self {
-        self.configure_call(|description| description.options.mailbox = Some((replies, overflow)))
+        self.configure_call(|description| description.setup.options.mailbox = Some((replies, overflow)))
     }
 
     /// Sends the request now. Read the replies as a stream, or use a terminal such as `majority()`, which
     /// counts the first reply of each node.
     pub fn send(mut self) -> Replies<Resp> {
-        Replies::new(self.description.with_eager_send().start_streaming())
+        self.description.with_eager_send().start(Start::Streaming)
     }
 
     /// Sends the request now, and returns a result that improves with each reply, up to `level` replies. If you

@@ -13,9 +13,12 @@ use crate::call::description::Description;
 use crate::call::feed::{Chunks, Feed, encode_chunks};
 use crate::call::flight::Kind;
 use crate::call::future::{Lazy, QuorumFuture};
+use crate::call::reader::Reader;
 use crate::call::replies::Replies;
+use crate::call::request::Requests;
 use crate::call::rpc::RpcFuture;
 use crate::call::schedule::Schedule;
+use crate::call::start::Setup;
 use crate::call::terminal::terminals;
 use crate::error::{NodeError, QuorumError};
 use crate::link::calls::entry::Mode;
@@ -208,28 +211,38 @@ impl<Resp> UnstartedUpload<Resp> {
 
     /// Sends the opening requests. The chunks follow while the call is polled.
     fn start(&mut self, patience: Option<Duration>) -> Replies<Resp> {
-        let overrides = self.description.prepare();
-        let has_local = self.description.targets.has_local_node();
-        let (requests, now) = (self.description.prepare_requests(has_local, &overrides), Instant::now());
-        let mut call = self.description.unregistered_call(Kind::Upload, now);
-        self.description.register(&mut call.flight, Mode::Each, |_| {});
-        if let Some((id, chunks)) = call.flight.id().zip(self.chunks.take()) {
-            for target in Target::all(call.flight.node_count()) {
-                let node = call.flight.node(target);
-                node.channel().uploads().open(
-                    id,
-                    call.flight.deadline(),
-                    node.id(),
-                    node.counters().round_trip(),
-                );
-                requests.offer(&mut call.flight, target, now);
-            }
-            call.schedule = Some(Box::new(Schedule::Upload(Feed::new(chunks, patience, now))));
-        } else {
-            call.flight.set_recipients_of_refused(&|target| requests.has_request_for(target));
-        }
-        Replies::new(call)
+        let (setup, opening) = self.description.prepare();
+        let reader = start_upload(setup, &opening, self.chunks.take(), patience);
+        self.description.replies_of(reader)
     }
+}
+
+/// Opens a lane to each node, and sends the request that starts its handler.
+fn start_upload(
+    setup: &mut Setup,
+    opening: &Requests<'_>,
+    chunks: Option<Chunks>,
+    patience: Option<Duration>,
+) -> Reader {
+    let (requests, now) = (setup.prepare_requests(setup.targets.has_local_node(), opening), Instant::now());
+    let mut call = setup.unregistered_call(Kind::Upload, opening, now);
+    setup.register(&mut call.flight, Mode::Each, &|_| {});
+    if let Some((id, chunks)) = call.flight.id().zip(chunks) {
+        for target in Target::all(call.flight.node_count()) {
+            let node = call.flight.node(target);
+            node.channel().uploads().open(
+                id,
+                call.flight.deadline(),
+                node.id(),
+                node.counters().round_trip(),
+            );
+            requests.offer(&mut call.flight, target, now);
+        }
+        call.schedule = Some(Box::new(Schedule::Upload(Feed::new(chunks, patience, now))));
+    } else {
+        call.flight.set_recipients_of_refused(&|target| requests.has_request_for(target));
+    }
+    call
 }
 
 impl_debug! { Upload<Resp> }

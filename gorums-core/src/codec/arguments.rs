@@ -7,7 +7,8 @@ use prost::Message;
 
 use crate::codec::custom::{Codec, CodecError, custom, describe};
 use crate::codec::fields::{FieldList, Fields};
-use crate::codec::payload::{Payload, Typed};
+use crate::codec::message::Typed;
+use crate::codec::payload::Payload;
 use crate::codec::{Encoding, Format, MessageError};
 
 /// The format of a tuple of arguments in protobuf.

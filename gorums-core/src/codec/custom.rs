@@ -5,7 +5,8 @@ use std::error::Error;
 
 use bytes::Bytes;
 
-use crate::codec::payload::{Payload, Typed};
+use crate::codec::message::Typed;
+use crate::codec::payload::Payload;
 use crate::codec::{Encoding, Format, MessageError};
 
 /// Converts messages of the type `T` to bytes and back.

@@ -1,11 +1,12 @@
 //! A request or a reply on its way: encoded, or, between a caller and a handler in one process, as it is.
 
-use std::any::Any;
+use std::any::{Any, TypeId};
 use std::fmt;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
-use crate::codec::{Format, MessageError};
+use crate::codec::MessageError;
+use crate::codec::message::{AnyMessage, Typed, Writable};
 
 /// A request or a reply.
 pub(crate) enum Payload {
@@ -14,28 +15,10 @@ pub(crate) enum Payload {
     Value(Box<dyn Value>),
 }
 
-/// A message of any type, and how it is encoded.
-pub(crate) trait Value: Any + Send + Sync {
-    fn encode(&self) -> Result<Bytes, MessageError>;
+/// A message that a payload can hold as it is.
+pub(crate) trait Value: AnyMessage + Any + Send + Sync {}
 
-    fn copy(&self) -> Box<dyn Value>;
-}
-
-/// A message, and how it is encoded.
-pub(crate) struct Typed<T: 'static> {
-    pub(crate) message: T,
-    pub(crate) codec: &'static Format<T>,
-}
-
-impl<T: Send + Sync + 'static> Value for Typed<T> {
-    fn encode(&self) -> Result<Bytes, MessageError> {
-        self.codec.encoded(&self.message)
-    }
-
-    fn copy(&self) -> Box<dyn Value> {
-        Box::new(Self { message: (self.codec.copy)(&self.message), codec: self.codec })
-    }
-}
+impl<T: Send + Sync + 'static> Value for Typed<T> {}
 
 impl Payload {
     /// The message of this type. Two types may be encoded in the same way, as those of a service that was generated twice.
@@ -44,32 +27,70 @@ impl Payload {
         self,
         decode: impl FnOnce(Bytes) -> Result<T, MessageError>,
     ) -> Result<T, MessageError> {
-        match self {
-            Self::Encoded(payload) => decode(payload),
-            Self::Value(value) => Self::open_value(value, decode),
+        match self.into_value_or_bytes(TypeId::of::<Typed<T>>()) {
+            Opened::Bytes(bytes) => decode(bytes),
+            Opened::Value(value) => match value.downcast::<Typed<T>>() {
+                Ok(typed) => Ok(typed.message),
+                Err(_) => unreachable!("it was asked for its type"),
+            },
+            Opened::Unencodable(error) => Err(error),
         }
     }
 
-    #[inline(never)]
-    fn open_value<T: 'static>(
-        value: Box<dyn Value>,
-        decode: impl FnOnce(Bytes) -> Result<T, MessageError>,
-    ) -> Result<T, MessageError> {
-        if !(&*value as &dyn Any).is::<Typed<T>>() {
-            return decode(value.encode()?);
-        }
-        let value: Box<dyn Any> = value;
-        match value.downcast::<Typed<T>>() {
-            Ok(typed) => Ok(typed.message),
-            Err(_) => unreachable!("it was asked for its type"),
+    #[inline]
+    fn into_value_or_bytes(self, wanted: TypeId) -> Opened {
+        match self {
+            Self::Encoded(bytes) => Opened::Bytes(bytes),
+            Self::Value(value) => Opened::of_value(value, wanted),
         }
     }
 
     pub(crate) fn into_bytes(self) -> Result<Bytes, MessageError> {
         match self {
             Self::Encoded(payload) => Ok(payload),
-            Self::Value(value) => value.encode(),
+            Self::Value(value) => value.writable().map(Writable::into_bytes),
         }
+    }
+}
+
+/// A payload in a form from which its receiver can take the message.
+enum Opened {
+    Bytes(Bytes),
+    /// A value of the receiver's own type.
+    Value(Box<dyn Any>),
+    Unencodable(MessageError),
+}
+
+impl Opened {
+    fn of_value(value: Box<dyn Value>, wanted: TypeId) -> Self {
+        if (&*value as &dyn Any).type_id() == wanted {
+            return Self::Value(value);
+        }
+        Payload::Value(value).into_bytes().map_or_else(Self::Unencodable, Self::Bytes)
+    }
+}
+
+impl AnyMessage for Payload {
+    fn local_len(&self) -> Result<usize, MessageError> {
+        match self {
+            Self::Encoded(payload) => Ok(payload.len()),
+            Self::Value(value) => value.local_len(),
+        }
+    }
+
+    fn writable(&self) -> Result<Writable<'_>, MessageError> {
+        match self {
+            Self::Encoded(payload) => Ok(Writable::Encoded(payload.clone())),
+            Self::Value(value) => value.writable(),
+        }
+    }
+
+    fn write_measured(&self, _: &mut BytesMut) {
+        unreachable!("a payload lets its value write itself");
+    }
+
+    fn copy(&self) -> Payload {
+        self.clone()
     }
 }
 
@@ -83,7 +104,7 @@ impl Clone for Payload {
     fn clone(&self) -> Self {
         match self {
             Self::Encoded(payload) => Self::Encoded(payload.clone()),
-            Self::Value(value) => Self::Value(value.copy()),
+            Self::Value(value) => value.copy(),
         }
     }
 }

@@ -9,7 +9,8 @@ use serde::de::DeserializeOwned;
 
 use crate::codec::checked::{self, Layout};
 use crate::codec::custom::{Codec, CodecError};
-use crate::codec::payload::{Payload, Typed};
+use crate::codec::message::Typed;
+use crate::codec::payload::Payload;
 use crate::codec::untyped::Untyped;
 use crate::codec::{Encoding, Format, MessageError, limited};
 

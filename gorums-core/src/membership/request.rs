@@ -54,7 +54,7 @@ impl<Req, Resp> MemberRequest for QuorumCall<Req, Resp> {
 
     fn send_within<'a>(self, timeout: Option<Duration>) -> Sent<'a, Resp> {
         let (is_repeatable, order_key) =
-            (self.description().method.is_idempotent(), self.description().order_key());
+            (self.description().setup.method.idempotent, self.description().setup.order_key());
         let call = match timeout {
             Some(timeout) => self.timeout(timeout),
             None => self,
@@ -68,7 +68,7 @@ impl<Resp> MemberRequest for QuorumUpload<Resp> {
     type Reply = Resp;
 
     fn send_within<'a>(self, timeout: Option<Duration>) -> Sent<'a, Resp> {
-        let order_key = self.description().order_key();
+        let order_key = self.description().setup.order_key();
         let call = match timeout {
             Some(timeout) => self.timeout(timeout),
             None => self,

@@ -11,69 +11,82 @@ use crate::quorum::tally::{Outcome, Quorum, Tally};
 /// its output is the first of them.
 #[derive(Clone, Debug)]
 pub struct FirstReply<Resp> {
-    quorum: Quorum,
-    tally: Tally,
-    /// The nodes that have not replied.
-    left: SmallVec<[NodeId; 4]>,
-    /// Nodes that have succeeded or failed before. They count, but their replies are gone.
-    before: Vec<(NodeId, bool)>,
+    count: Count,
     first: Option<Resp>,
 }
 
 impl<Resp> FirstReply<Resp> {
     pub(crate) fn new(quorum: Quorum, before: Vec<(NodeId, bool)>) -> Self {
-        Self { quorum, tally: Tally::new(quorum, 0), left: SmallVec::new(), before, first: None }
-    }
-
-    /// Whether the reply of a node counts. Each node counts once.
-    #[inline]
-    fn takes(&mut self, node: NodeId) -> bool {
-        let place = self.left.iter().position(|left| *left == node);
-        place.map(|place| self.left.swap_remove(place)).is_some()
-    }
-
-    fn verdict(&self) -> Verdict {
-        match self.tally.outcome() {
-            Outcome::Reached if self.first.is_some() => Verdict::Decided,
-            Outcome::Reached | Outcome::Pending => Verdict::Undecided,
-            Outcome::Impossible => Verdict::Impossible(Reason::TooFewLeft),
-        }
+        Self { count: Count::new(quorum, before), first: None }
     }
 }
 
 impl<Resp> QuorumRule<Resp> for FirstReply<Resp> {
     type Output = Resp;
 
-    #[inline(always)]
     fn begin(&mut self, nodes: &[NodeId]) -> Verdict {
+        self.count.begin(nodes);
+        self.count.verdict(self.first.is_some())
+    }
+
+    fn reply(&mut self, node: NodeId, reply: Result<Resp, NodeError>) -> Verdict {
+        if self.count.add(node, reply.is_ok())
+            && self.first.is_none()
+            && let Ok(reply) = reply
+        {
+            self.first = Some(reply);
+        }
+        self.count.verdict(self.first.is_some())
+    }
+
+    fn output(self) -> Option<Resp> {
+        if self.count.tally.outcome() == Outcome::Reached { self.first } else { None }
+    }
+
+    fn counts(&self) -> Option<Quorum> {
+        Some(self.count.quorum)
+    }
+}
+
+/// The part of the rule that does not depend on the type of the replies.
+#[derive(Clone, Debug)]
+struct Count {
+    quorum: Quorum,
+    tally: Tally,
+    /// The nodes that have not replied.
+    left: SmallVec<[NodeId; 4]>,
+    /// Nodes that have succeeded or failed before. They count, but their replies are gone.
+    before: Vec<(NodeId, bool)>,
+}
+
+impl Count {
+    #[inline]
+    fn new(quorum: Quorum, before: Vec<(NodeId, bool)>) -> Self {
+        Self { quorum, tally: Tally::new(quorum, 0), left: SmallVec::new(), before }
+    }
+
+    fn begin(&mut self, nodes: &[NodeId]) {
         self.tally = Tally::new(self.quorum, nodes.len());
         self.left = SmallVec::from_slice(nodes);
         for index in 0..self.before.len() {
             let (node, succeeded) = self.before[index];
-            if self.takes(node) {
-                self.tally.count(succeeded);
-            }
+            self.add(node, succeeded);
         }
-        self.verdict()
     }
 
-    #[inline]
-    fn reply(&mut self, node: NodeId, reply: Result<Resp, NodeError>) -> Verdict {
-        if self.takes(node) {
-            self.tally.count(reply.is_ok());
-            if let Ok(reply) = reply {
-                self.first.get_or_insert(reply);
-            }
+    /// Returns whether the result counts. Each node counts once.
+    fn add(&mut self, node: NodeId, succeeded: bool) -> bool {
+        let Some(place) = self.left.iter().position(|left| *left == node) else { return false };
+        self.left.swap_remove(place);
+        self.tally.count(succeeded);
+        true
+    }
+
+    fn verdict(&self, has_reply: bool) -> Verdict {
+        match self.tally.outcome() {
+            Outcome::Reached if has_reply => Verdict::Decided,
+            Outcome::Reached | Outcome::Pending => Verdict::Undecided,
+            Outcome::Impossible => Verdict::Impossible(Reason::TooFewLeft),
         }
-        self.verdict()
-    }
-
-    #[inline]
-    fn output(self) -> Option<Resp> {
-        self.first.filter(|_| self.tally.outcome() == Outcome::Reached)
-    }
-
-    fn counts(&self) -> Option<Quorum> {
-        Some(self.quorum)
     }
 }

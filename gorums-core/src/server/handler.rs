@@ -25,7 +25,7 @@ use tonic::Status;
 
 use crate::codec::Format;
 use crate::codec::payload::Payload;
-use crate::method::{CallType, Method, UploadMethod};
+use crate::method::{CallType, Method, MethodFacts, UploadMethod};
 use crate::server::dispatch::delay::Delay;
 use crate::server::handler::abandon::dropped_when_abandoned;
 use crate::server::handler::context::ServerContext;
@@ -345,11 +345,20 @@ impl Methods {
     fn insert<Req, Resp>(&mut self, method: &'static Method<Req, Resp>, start: Start) {
         #[cfg(feature = "testing")]
         method.register_printers(None, None);
-        let (name, call_type, idempotent) = (method.name(), method.call_type(), method.is_idempotent());
-        let start = charging_decompression(start, method.request.decompressed_len);
-        let load = matches!(call_type, CallType::Rpc | CallType::QuorumCall).then(|| MethodLoad::new(name));
-        let concurrent = method.is_concurrent();
         let is_protobuf = method.request.is_protobuf && method.response.is_protobuf;
+        let start = charging_decompression(start, method.request.decompressed_len);
+        self.insert_untyped(method, method.facts, is_protobuf, start);
+    }
+
+    fn insert_untyped(
+        &mut self,
+        method: &'static dyn AnyMethod,
+        facts: MethodFacts,
+        is_protobuf: bool,
+        start: Start,
+    ) {
+        let MethodFacts { name, call_type, idempotent, concurrent } = facts;
+        let load = matches!(call_type, CallType::Rpc | CallType::QuorumCall).then(|| MethodLoad::new(name));
         self.put(Handler {
             method,
             name,

@@ -21,7 +21,7 @@ impl Flight {
         &mut self,
         mode: Mode,
         is_essential: bool,
-        init_entry: impl FnOnce(&mut Entry),
+        init_entry: &dyn Fn(&mut Entry),
     ) {
         let (roster, now, deadline) = (self.targets.roster(), self.started, self.deadline());
         let Some(pool) = self.targets.pool() else { return };

@@ -220,14 +220,14 @@ macro_rules! common_options {
         /// changed. The remaining time travels with the request.
         pub fn timeout(self, timeout: ::std::time::Duration) -> Self {
             let timeout = crate::link::calls::options::Timeout::After(timeout);
-            self.configure_call(|description| description.options.timeout = Some(timeout))
+            self.configure_call(|description| description.setup.options.timeout = Some(timeout))
         }
 
         /// Lets the call last until it ends by itself, or you drop it. See
         /// [`CallOptions::no_timeout`](crate::CallOptions::no_timeout).
         pub fn no_timeout(self) -> Self {
             self.configure_call(|description| {
-                description.options.timeout = Some(crate::link::calls::options::Timeout::Never)
+                description.setup.options.timeout = Some(crate::link::calls::options::Timeout::Never)
             })
         }
 
@@ -240,20 +240,20 @@ macro_rules! common_options {
         /// Whether the request waits, within its deadline, for a node that is known to be down. By default, the
         /// call fails at once on such a node, so quorum calls decide early.
         pub fn wait_for_ready(self, wait: bool) -> Self {
-            self.configure_call(|description| description.options.wait_for_ready = Some(wait))
+            self.configure_call(|description| description.setup.options.wait_for_ready = Some(wait))
         }
 
         /// Keeps the call in order only with calls of the same key; 0 by default. See
         /// [`CallOptions::order_key`](crate::CallOptions::order_key).
         pub fn order_key(self, key: u8) -> Self {
-            self.configure_call(|description| description.options.order_key = Some(key))
+            self.configure_call(|description| description.setup.options.order_key = Some(key))
         }
 
         /// Sets several options at once. Options that `options` does not contain stay as they are.
         pub fn options(self, options: crate::link::calls::options::CallOptions) -> Self {
             self.configure_call(|description| {
-                let said = ::std::mem::take(&mut description.options);
-                description.options = options.with_defaults(&said);
+                let said = ::std::mem::take(&mut description.setup.options);
+                description.setup.options = options.with_defaults(&said);
             })
         }
     };
@@ -265,12 +265,14 @@ macro_rules! single_reply_options {
     () => {
         /// Whether the call is never refused as overloaded. See [`CallOptions::essential`](crate::CallOptions::essential).
         pub fn essential(self, is_essential: bool) -> Self {
-            self.configure_call(|description| description.options.essential = Some(is_essential))
+            self.configure_call(|description| description.setup.options.essential = Some(is_essential))
         }
 
         /// Asks nodes again after transient errors, where that is safe. See [`Retry`](crate::Retry).
         pub fn retry(self, retry: crate::link::calls::options::Retry) -> Self {
-            self.configure_call(|description| description.options.retry = Some(::std::sync::Arc::new(retry)))
+            self.configure_call(|description| {
+                description.setup.options.retry = Some(::std::sync::Arc::new(retry))
+            })
         }
     };
 }

@@ -8,6 +8,7 @@ use tokio::task::coop::consume_budget;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
+use crate::codec::message::{AnyMessage, Typed, Writable};
 use crate::codec::payload::Payload;
 use crate::codec::{Format, MessageError};
 use crate::id::MessageId;
@@ -83,19 +84,27 @@ impl Replier {
     /// Sends a reply. False if the caller waits for no more of them: it has gone, or has got an error instead.
     #[inline]
     pub(crate) fn reply<Resp>(&self, codec: &'static Format<Resp>, response: Resp) -> bool {
-        if self.is_intercepted {
-            self.set_outcome(codec.encoded(&response).map_err(|error| self.unencodable(&error)));
-            return true;
+        let response = Typed { message: response, codec };
+        if self.session().is_local() && !self.is_intercepted {
+            self.reply_local(response.into_payload())
+        } else {
+            self.reply_as_bytes(&response)
         }
-        if self.session().is_local() {
-            return match codec.len(&response) {
-                Ok(len) => {
-                    self.fits(len) && self.session().reply_local(self.id(), (codec.keep)(response, codec))
-                }
-                Err(error) => self.refuse_reply(&error),
-            };
+    }
+
+    fn reply_local(&self, response: Payload) -> bool {
+        match response.local_len() {
+            Ok(len) => self.fits(len) && self.session().reply_local(self.id(), response),
+            Err(error) => self.refuse_reply(&error),
         }
-        match codec.prepare(&response) {
+    }
+
+    fn reply_as_bytes(&self, response: &dyn AnyMessage) -> bool {
+        match response.writable() {
+            reply if self.is_intercepted => {
+                self.set_outcome(reply.map(Writable::into_bytes).map_err(|error| self.unencodable(&error)));
+                true
+            }
             Ok(reply) => self.send(reply.len(), |buf| reply.write(buf)),
             Err(error) => self.refuse_reply(&error),
         }
@@ -103,19 +112,24 @@ impl Replier {
 
     /// Sends one of many replies. Returns its length, or `None` if the caller waits for no more.
     fn update<Resp>(&self, codec: &'static Format<Resp>, response: Resp) -> Option<usize> {
-        let sent = if self.session().is_local() {
-            codec.len(&response).map(|len| {
-                let update = Incoming::Update((codec.keep)(response, codec), len);
-                (self.fits(len) && self.session().channel().deliver(self.id(), update, Instant::now()))
-                    .then_some(len)
-            })
+        let response = Typed { message: response, codec };
+        if self.session().is_local() {
+            self.update_local(response.into_payload())
         } else {
-            self.session().outbox().record_streamed_reply();
-            codec
-                .prepare(&response)
-                .map(|reply| self.send(reply.len(), |buf| reply.write(buf)).then(|| reply.len()))
-        };
-        sent.inspect_err(|error| self.refuse(&self.unencodable(error))).ok()?
+            self.update_as_bytes(&response)
+        }
+    }
+
+    fn update_local(&self, response: Payload) -> Option<usize> {
+        let len = response.local_len().inspect_err(|error| self.refuse(&self.unencodable(error))).ok()?;
+        let update = Incoming::Update(response, len);
+        (self.fits(len) && self.session().channel().deliver(self.id(), update, Instant::now())).then_some(len)
+    }
+
+    fn update_as_bytes(&self, response: &dyn AnyMessage) -> Option<usize> {
+        let reply = response.writable().inspect_err(|error| self.refuse(&self.unencodable(error))).ok()?;
+        self.session().outbox().record_streamed_reply();
+        self.send(reply.len(), |buf| reply.write(buf)).then(|| reply.len())
     }
 
     /// Sends an error in place of a reply that cannot be encoded. Returns false, as this ends the call.

@@ -1,0 +1,309 @@
+//! Takes the results of a call in flight one by one, and passes them through decoding, interceptors and retries.
+//!
+//! It does not know the type of the replies, so it is compiled once. A success is `Ok(())` here, and its reply is the *current*
+//! one of a [decoder](AnyDecoder).
+
+mod credit;
+mod ending;
+mod rule;
+
+use std::cell::Cell;
+use std::collections::VecDeque;
+use std::mem;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+pub(super) use self::rule::Succeed;
+use crate::call::decision::NodeResult;
+use crate::call::flight::Flight;
+use crate::call::schedule::Schedule;
+use crate::call::stage::WouldDecide;
+use crate::codec::MessageError;
+use crate::codec::payload::Payload;
+use crate::cooperation::Cooperation;
+use crate::error::{Fault, NodeError, NodeErrorKind, QuorumErrorKind};
+use crate::id::NodeId;
+use crate::link::calls::entry::{Entry, RawReply, ReplyPoll};
+use crate::link::ids::Target;
+use crate::link::node::Node;
+use crate::observe::CallOutcome;
+
+/// Does for a [`Reader`] whatever needs the type of the replies.
+pub(super) trait AnyDecoder {
+    /// Decodes a reply, which becomes the current one.
+    fn decode(&mut self, payload: Payload) -> Result<(), MessageError>;
+
+    /// Passes the current reply or an error through the call's [interceptors](crate::call::intercept::ReplyChain::receive).
+    fn intercept(
+        &mut self,
+        node: &Node,
+        result: Result<(), NodeError>,
+        last: bool,
+    ) -> Option<Result<(), NodeError>>;
+
+    /// Keeps the current reply for later, under the number that this returns.
+    fn set_aside(&mut self) -> usize;
+
+    /// Makes a reply that was set aside the current one again.
+    fn take_back(&mut self, number: usize);
+}
+
+/// Gives a result of a [`Reader`] its reply.
+pub(super) fn with_reply<Resp>(
+    result: Result<(), NodeError>,
+    current: &Cell<Option<Resp>>,
+) -> Result<Resp, NodeError> {
+    match (result, current.replace(None)) {
+        (Ok(()), Some(reply)) => Ok(reply),
+        (Ok(()), None) => unreachable!("each success has a current reply"),
+        (Err(error), _) => Err(error),
+    }
+}
+
+pub(super) struct Reader {
+    pub(super) flight: Flight,
+    /// Set if the call sends more after its start: later stages, retries, or the chunks of an upload.
+    pub(super) schedule: Option<Box<Schedule>>,
+    pub(super) is_intercepted: bool,
+    /// Results to yield first: those that were unread when the call ended, or failures that a terminal such as
+    /// `majority()` has put back. A success has the number under which its reply is set aside.
+    buffered_results: VecDeque<NodeResult<usize>>,
+    /// The nodes whose first result was a success that the caller has already read. They count towards the quorum if
+    /// the caller later uses a terminal, such as `majority()`.
+    succeeded_nodes: Vec<NodeId>,
+    /// The latest error of each node, among the results that were already read.
+    pub(super) failures: Vec<NodeError>,
+    /// How many streamed replies had been replaced by newer ones when the call was closed.
+    replaced_reply_count: usize,
+    /// Why the call had to end before all nodes had replied.
+    expiry_reason: Option<QuorumErrorKind>,
+    /// Whether the call has ended, so that only the results in `buffered_results` are left to yield.
+    pub(super) has_call_ended: bool,
+    /// Keeps a loop over calls or replies that are ready at once from starving other tasks.
+    pub(super) cooperation: Cooperation,
+}
+
+impl Reader {
+    #[inline]
+    pub(super) fn new(flight: Flight, is_intercepted: bool) -> Self {
+        Self {
+            flight,
+            schedule: None,
+            is_intercepted,
+            buffered_results: VecDeque::new(),
+            succeeded_nodes: Vec::new(),
+            failures: Vec::new(),
+            replaced_reply_count: 0,
+            expiry_reason: None,
+            has_call_ended: false,
+            cooperation: Cooperation::default(),
+        }
+    }
+
+    /// Whether all results were read.
+    pub(super) fn is_terminated(&self) -> bool {
+        self.has_call_ended && self.buffered_results.is_empty()
+    }
+
+    /// The nodes whose results the caller has read, and whether each has succeeded.
+    pub(super) fn nodes_read(&self) -> Vec<(NodeId, bool)> {
+        let failed = self.failures.iter().map(|error| (error.node(), false));
+        self.succeeded_nodes.iter().map(|node| (*node, true)).chain(failed).collect()
+    }
+
+    /// Puts back the failures that a terminal such as `majority()` has consumed, and adds the nodes that were not asked. These
+    /// are then yielded first.
+    pub(super) fn put_back_failures(&mut self, failures: Vec<NodeError>) {
+        let unasked = self.flight.take_errors_of_unasked_nodes().into_iter().map(|(_, error)| error);
+        for error in failures.into_iter().chain(unasked).rev() {
+            self.buffered_results.push_front((error.node(), Err(error)));
+        }
+    }
+
+    /// Returns how many streamed replies were replaced by newer ones since the last call of this method.
+    pub(super) fn take_replaced_count(&mut self) -> usize {
+        mem::take(&mut self.replaced_reply_count)
+            + self.flight.with_entry(Entry::take_replaced_count).unwrap_or_default()
+    }
+
+    /// Like [`poll_reply`](Self::poll_reply), and records the outcome of a call that has ended.
+    pub(super) fn poll_next(
+        &mut self,
+        decoder: &mut dyn AnyDecoder,
+        rule: WouldDecide<'_>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<NodeResult<()>>> {
+        let next = ready!(self.poll_reply(decoder, rule, cx));
+        if self.has_call_ended {
+            // Record the outcome now and not on drop, because the caller may keep its `Replies` for a long time.
+            // Terminals record their own outcome.
+            self.flight.record_outcome(CallOutcome::Ended);
+        }
+        Poll::Ready(next)
+    }
+
+    /// Polls for the next reply or error, and skips those that an interceptor has filtered out.
+    pub(super) fn poll_reply(
+        &mut self,
+        decoder: &mut dyn AnyDecoder,
+        rule: WouldDecide<'_>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<NodeResult<()>>> {
+        loop {
+            let Some((node, result)) = ready!(self.poll_result(decoder, rule, cx)) else {
+                return Poll::Ready(None);
+            };
+            match &result {
+                Err(error) => error.clone().replace_in(&mut self.failures),
+                Ok(()) if self.succeeded_nodes.contains(&node) => {}
+                Ok(()) if self.failures.iter().any(|error| error.node() == node) => {}
+                Ok(()) => self.succeeded_nodes.push(node),
+            }
+            if result.as_ref().err().is_none_or(|error| !error.was_left_out()) {
+                return Poll::Ready(Some((node, result)));
+            }
+        }
+    }
+
+    /// The next reply or error of a node, including those that interceptors have [left out](NodeError::was_left_out).
+    pub(super) fn poll_result(
+        &mut self,
+        decoder: &mut dyn AnyDecoder,
+        rule: WouldDecide<'_>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<NodeResult<()>>> {
+        let Poll::Ready(next) = self.poll_buffered_or_new_result(decoder, rule, cx) else {
+            self.cooperation.record_wait();
+            return Poll::Pending;
+        };
+        // A stream has paid before it took the result.
+        if !self.has_unbounded_results() && self.cooperation.poll_spend(cx).is_pending() {
+            if let Some((node, result)) = next {
+                self.buffered_results.push_front((node, result.map(|()| decoder.set_aside())));
+            }
+            return Poll::Pending;
+        }
+        Poll::Ready(next)
+    }
+
+    #[inline]
+    pub(super) fn take_buffered(&mut self, decoder: &mut dyn AnyDecoder) -> Option<NodeResult<()>> {
+        let (node, result) = self.buffered_results.pop_front()?;
+        Some((node, result.map(|number| decoder.take_back(number))))
+    }
+
+    #[inline(always)]
+    fn poll_buffered_or_new_result(
+        &mut self,
+        decoder: &mut dyn AnyDecoder,
+        rule: WouldDecide<'_>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<NodeResult<()>>> {
+        loop {
+            if self.has_unbounded_results() {
+                ready!(self.cooperation.poll_spend_for_item(cx));
+            }
+            if let Some(next) = self.take_buffered(decoder) {
+                return Poll::Ready(Some(next));
+            }
+            if self.has_call_ended {
+                return Poll::Ready(None);
+            }
+            let is_streaming = self.flight.is_streaming();
+            if is_streaming && self.flight.is_past_deadline() && self.flight.has_unfinished_requests() {
+                // Check the deadline before taking a reply. Otherwise, a node that streams faster than the caller reads
+                // would keep the call alive for ever.
+                self.expire(decoder, QuorumErrorKind::DeadlineExceeded);
+                continue;
+            }
+            let polled = match &mut self.schedule {
+                Some(schedule) => schedule.poll_reply_or_send_due(&mut self.flight, rule, cx),
+                None => self.flight.poll_reply(cx.waker()),
+            };
+            match polled {
+                ReplyPoll::Reply(reply) => {
+                    if is_streaming {
+                        self.return_credit_or_cancel_overrun(&reply);
+                    }
+                    let node = self.flight.node(reply.target).id();
+                    if let Some(result) = self.decode_and_intercept(decoder, reply) {
+                        return Poll::Ready(Some((node, result)));
+                    }
+                }
+                ReplyPoll::Done => {
+                    let omitted = self.flight.take_errors_of_unasked_nodes();
+                    self.buffer_errors(decoder, omitted);
+                    self.has_call_ended = true;
+                    // A call can fail while some requests are unfinished. Keep its entry in that case, so that its
+                    // error can list those nodes.
+                    if !self.flight.has_unfinished_requests() {
+                        self.flight.end();
+                    }
+                }
+                ReplyPoll::Wait => {
+                    let reason = ready!(self.flight.poll_expiry(cx));
+                    self.expire(decoder, reason);
+                }
+            }
+        }
+    }
+
+    /// Whether each result costs a unit of the task's budget, because a reader may take any number of them: the replies of a
+    /// streaming call, or the end of any call. Otherwise, the whole call costs one.
+    #[inline]
+    fn has_unbounded_results(&self) -> bool {
+        self.has_call_ended || self.flight.is_streaming()
+    }
+
+    /// Decodes a reply, runs the interceptors on it, and counts the result. Returns `None` if the result is withheld
+    /// from the caller.
+    #[inline]
+    fn decode_and_intercept(
+        &mut self,
+        decoder: &mut dyn AnyDecoder,
+        RawReply { target, result }: RawReply,
+    ) -> Option<Result<(), NodeError>> {
+        let result = match result {
+            Ok(payload) => decoder.decode(payload).map_err(|error| self.record_decode_failure(target, error)),
+            Err(fault) => Err(self.flight.node_error(target, fault)),
+        };
+        if let Some(telemetry) = &mut self.flight.telemetry {
+            telemetry.record_result(self.flight.targets.get(target.index()), result.as_ref().err());
+        }
+        self.intercept_and_count(decoder, target, result)
+    }
+
+    #[cold]
+    fn record_decode_failure(&self, target: Target, error: MessageError) -> NodeError {
+        // The entry counted the reply as a success when it arrived, so correct its tally.
+        self.flight.with_entry(Entry::recount_success_as_failure);
+        let node = self.flight.node(target);
+        node.counters().record_failure(NodeErrorKind::Decode);
+        Fault::sent(NodeErrorKind::Decode, Some(Arc::new(error.of(self.flight.method)))).into_node_error(node)
+    }
+
+    /// Passes a reply or error through the interceptors, and counts the result. Returns `None` if an interceptor has
+    /// filtered out a streamed reply, or the request will be retried.
+    #[inline]
+    fn intercept_and_count(
+        &mut self,
+        decoder: &mut dyn AnyDecoder,
+        target: Target,
+        mut result: Result<(), NodeError>,
+    ) -> Option<Result<(), NodeError>> {
+        if self.is_intercepted {
+            result = decoder.intercept(self.flight.node(target), result, !self.flight.is_streaming())?;
+            if let (Err(error), Some(schedule)) = (&result, &mut self.schedule)
+                && schedule.try_retry(&self.flight, target, error)
+            {
+                return None;
+            }
+        }
+        #[cfg(feature = "testing")]
+        if let Err(error) = &mut result {
+            self.flight.attach_request(target, error);
+        }
+        self.flight.count_result(target, result.is_ok());
+        Some(result)
+    }
+}

@@ -1,0 +1,76 @@
+//! What the reader of a call gets when that call ends before all nodes have replied.
+
+use super::{AnyDecoder, Reader};
+use crate::call::flight::Kind;
+use crate::error::{NodeError, NodeErrorKind, QuorumError, QuorumErrorKind};
+use crate::link::ids::Target;
+
+impl Reader {
+    /// Ends the call. The results that have arrived and were not read become [buffered](Self::take_buffered).
+    pub(in crate::call) fn close(&mut self, decoder: &mut dyn AnyDecoder) {
+        let (unread, replaced) = self.flight.close_and_take_unread();
+        self.replaced_reply_count += replaced;
+        for reply in unread {
+            let node = self.flight.node(reply.target).id();
+            if let Some(result) = self.decode_and_intercept(decoder, reply) {
+                self.buffered_results.push_back((node, result.map(|()| decoder.set_aside())));
+            }
+        }
+    }
+
+    /// Ends a call that lacks the `needed` replies. The returned error contains `errors`, plus an error for each node
+    /// that has not answered.
+    #[cold]
+    pub(in crate::call) fn fail(
+        &mut self,
+        decoder: &mut dyn AnyDecoder,
+        needed: usize,
+        mut errors: Vec<NodeError>,
+    ) -> QuorumError {
+        self.close(decoder);
+        let unread = self.buffered_results.drain(..);
+        unread.filter_map(|(_, result)| result.err()).for_each(|error| error.replace_in(&mut errors));
+        let flight = &self.flight;
+        // A slow node that an upload has dropped reports `DeadlineExceeded`. Before the real deadline, that error must
+        // not turn the call's error into a timeout.
+        let evidence =
+            if flight.kind == Kind::Upload && !flight.is_near_or_past_deadline() { &[] } else { &errors[..] };
+        let (kind, of_unanswered) =
+            self.expiry_reason.unwrap_or(flight.failure_kind_before_deadline()).given(evidence);
+        for (_, error) in self.take_unanswered_errors(&of_unanswered) {
+            if errors.iter().all(|known| known.node() != error.node()) {
+                errors.push(error);
+            }
+        }
+        let error = self.flight.quorum_error(kind, needed, errors);
+        #[cfg(feature = "testing")]
+        crate::call::blame::report_quorum_error(&error);
+        error
+    }
+
+    /// Ends a call whose time is up. Replies that have already arrived still count, so that none is lost between two
+    /// polls (I6). Each node that has not answered has failed.
+    #[cold]
+    pub(super) fn expire(&mut self, decoder: &mut dyn AnyDecoder, reason: QuorumErrorKind) {
+        self.close(decoder);
+        let unanswered = self.take_unanswered_errors(&reason.given(&[]).1);
+        self.buffer_errors(decoder, unanswered);
+        (self.expiry_reason, self.has_call_ended) = (Some(reason), true);
+    }
+
+    /// Passes the errors of nodes that have not answered through the interceptors, and buffers the results.
+    pub(super) fn buffer_errors(&mut self, decoder: &mut dyn AnyDecoder, errors: Vec<(Target, NodeError)>) {
+        for (target, error) in errors {
+            let node = error.node();
+            if let Some(result) = self.intercept_and_count(decoder, target, Err(error)) {
+                self.buffered_results.push_back((node, result.map(|()| decoder.set_aside())));
+            }
+        }
+    }
+
+    /// Takes an error for each node that had not answered when the call was closed for the reason `kind`.
+    fn take_unanswered_errors(&mut self, kind: &NodeErrorKind) -> Vec<(Target, NodeError)> {
+        self.flight
+            .take_unanswered_errors(kind, &|target| self.schedule.as_ref()?.last_fault(target).cloned())
+    }
+}

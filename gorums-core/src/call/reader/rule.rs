@@ -1,0 +1,77 @@
+//! Feeds the results of a call to its rule.
+
+use std::mem;
+use std::task::{Context, Poll, ready};
+
+use super::{AnyDecoder, Reader};
+use crate::call::decision::{Decision, NodeResult, Results, RuleFailure};
+use crate::call::flight::Flight;
+use crate::call::stage::WouldDecide;
+use crate::error::{NodeError, QuorumError};
+use crate::quorum::QuorumRule;
+
+/// Ends a call whose rule has decided.
+pub(in crate::call) type Succeed = fn(&mut Flight, &mut Context<'_>) -> Poll<()>;
+
+impl Reader {
+    /// Drives the call until its rule has had all results that it needs. Returns whether the rule's output may count.
+    pub(in crate::call) fn poll_decision(
+        &mut self,
+        decoder: &mut dyn AnyDecoder,
+        rule: &mut dyn QuorumRule<(), Output = ()>,
+        decision: &mut Decision,
+        succeed: Succeed,
+        cx: &mut Context<'_>,
+    ) -> Poll<bool> {
+        if decision.verdict.is_none() {
+            decision.verdict = Some(self.flight.targets.with_ids(|nodes| rule.begin(nodes)));
+        }
+        ready!(decision.poll(rule, &mut Reading { reader: self, decoder }, cx));
+        // A custom rule may decide on errors alone. A call that was refused as overloaded has to fail even then.
+        let is_refused = !decision.errors.is_empty() && self.flight.was_refused_as_overloaded();
+        if decision.is_decided() && !is_refused {
+            ready!(succeed(&mut self.flight, cx));
+        }
+        Poll::Ready(!is_refused)
+    }
+
+    /// Ends a call whose rule has no output that counts.
+    #[cold]
+    pub(in crate::call) fn fail_decision(
+        &mut self,
+        decoder: &mut dyn AnyDecoder,
+        decision: &mut Decision,
+        failure: RuleFailure,
+    ) -> QuorumError {
+        self.fail(decoder, failure.needed_successes, mem::take(&mut decision.errors)).because(failure.reason)
+    }
+}
+
+struct Reading<'a> {
+    reader: &'a mut Reader,
+    decoder: &'a mut dyn AnyDecoder,
+}
+
+impl Results<()> for Reading<'_> {
+    #[inline(always)]
+    fn poll_result(&mut self, rule: WouldDecide<'_>, cx: &mut Context<'_>) -> Poll<Option<NodeResult<()>>> {
+        self.reader.poll_result(self.decoder, rule, cx)
+    }
+
+    fn replace_failed(&mut self, failed: &[NodeError], rule: WouldDecide<'_>) {
+        if let Some(schedule) = &mut self.reader.schedule {
+            schedule.replace_failed(&self.reader.flight, failed, rule);
+        }
+    }
+
+    fn poll_yield_once(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        self.reader.cooperation.poll_spend(cx)
+    }
+
+    fn may_get_more_results_in_grace(&mut self) -> bool {
+        let flight = &mut self.reader.flight;
+        flight.expiry.ignore_upstream_cancellation();
+        let (successes, failures) = flight.success_and_failure_counts();
+        successes + failures < flight.node_count() && !flight.is_past_deadline()
+    }
+}
