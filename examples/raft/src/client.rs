@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use gorums::{ClusterId, ConfigError, ConfigurationBuilder, RpcFuture};
+use gorums::{ClusterId, ConfigError, ConfigurationBuilder, MetadataMap, MetadataValue, RpcFuture};
 use tokio::time::{Instant, timeout_at};
 
 use self::attempts::{Attempts, Kind};
@@ -19,6 +19,7 @@ pub use self::binding::ClusterBinding;
 use self::directory::Directory;
 pub use self::watch::{Watch, WatchedChange};
 use crate::error::Error;
+use crate::node::FORCE;
 use crate::proto::{
     AddRequest, AdminNodeClient, ChangeReply, CompactRequest, CompareAndSwap, Consistency, Delete,
     DeleteRequest, GetReply, GetRequest, KvNodeClient, LogId, Member, NodeStatus, OpenSessionRequest,
@@ -45,6 +46,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Clone)]
 pub struct Client {
     inner: Arc<Inner>,
+    is_forcing: bool,
 }
 
 struct Inner {
@@ -100,7 +102,7 @@ impl ClientBuilder {
             sessions: Sessions::new(self.seed),
             timeout: self.timeout,
         };
-        Ok(Client { inner: Arc::new(inner) })
+        Ok(Client { inner: Arc::new(inner), is_forcing: false })
     }
 }
 
@@ -208,6 +210,21 @@ impl Client {
         self.inner.directory.nodes()
     }
 
+    /// A clone whose changes of the members are made even if they cost the quorum. Otherwise, the leader refuses a change unless a
+    /// majority of the resulting voters answer. After such a change, the cluster is down until they do.
+    #[must_use]
+    pub fn with_force(&self) -> Self {
+        Self { is_forcing: true, ..self.clone() }
+    }
+
+    fn change_metadata(&self) -> MetadataMap {
+        let mut metadata = MetadataMap::new();
+        if self.is_forcing {
+            metadata.insert(FORCE, MetadataValue::from_static("1"));
+        }
+        metadata
+    }
+
     /// Adds a node that does not vote yet, and waits until it has caught up.
     pub async fn add_learner(&self, node: u32, address: impl Into<String>) -> Result<Option<LogId>, Error> {
         let member = Member { address: address.into() };
@@ -220,14 +237,21 @@ impl Client {
     /// Lets exactly these nodes vote.
     pub async fn set_voters(&self, nodes: Vec<u32>) -> Result<Option<LogId>, Error> {
         self.change(|leader, time| {
-            leader.set_voters(VotersRequest { nodes: nodes.clone() }).timeout(time).send()
+            leader
+                .set_voters(VotersRequest { nodes: nodes.clone() })
+                .metadata(self.change_metadata())
+                .timeout(time)
+                .send()
         })
         .await
     }
 
     /// Takes a node out of the cluster.
     pub async fn remove(&self, node: u32) -> Result<Option<LogId>, Error> {
-        self.change(|leader, time| leader.remove_node(RemoveRequest { node }).timeout(time).send()).await
+        self.change(|leader, time| {
+            leader.remove_node(RemoveRequest { node }).metadata(self.change_metadata()).timeout(time).send()
+        })
+        .await
     }
 
     /// Puts a new node in the place of another one: it learns first, and votes when the old one is taken out. If the second
@@ -247,7 +271,11 @@ impl Client {
 
     async fn change_voter(&self, node: u32, replaced: Option<u32>) -> Result<(), Error> {
         let request = PromoteRequest { node, replaced };
-        self.change(|leader, time| leader.promote(request).timeout(time).send()).await.map(drop)
+        self.change(|leader, time| {
+            leader.promote(request).metadata(self.change_metadata()).timeout(time).send()
+        })
+        .await
+        .map(drop)
     }
 
     /// Hands leadership over to a voter.

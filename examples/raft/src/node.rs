@@ -7,10 +7,12 @@ mod calls;
 mod cluster;
 mod disk;
 mod forward;
+mod handover;
 mod leadership;
 mod membership;
 mod meters;
 mod proposals;
+mod quorum;
 mod readiness;
 mod reads;
 mod rollback;
@@ -45,6 +47,7 @@ pub(crate) use self::forward::MARGIN;
 pub use self::leadership::Leadership;
 use self::meters::Meters;
 use self::proposals::Proposals;
+pub(crate) use self::quorum::FORCE;
 use self::reads::ReadRounds;
 use self::rollback::WitnessService;
 use self::roster::{RosterJob, RosterService};
@@ -292,7 +295,8 @@ impl Node {
     }
 
     /// Stops the node: its routines and tasks first, then the engine, with its files closed in good order, and then the
-    /// connections to the peers. Calls that are in progress fail.
+    /// connections to the peers. Calls that are in progress fail. To spare the cluster an election, call
+    /// [`hand_over`](Self::hand_over) first.
     pub async fn shutdown(&self) {
         let Inner { stopping, tasks, peers, .. } = &*self.inner;
         stopping.cancel();

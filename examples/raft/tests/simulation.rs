@@ -33,7 +33,7 @@ const MIXED_FAULTS: Duration = Duration::from_secs(4);
 #[test]
 fn what_clients_see_is_linearizable() {
     let totals = Simulation::new().seeds(4).must_reach(["unknown outcomes"]).run(async |sim| {
-        let (cluster, history) = (cluster(&sim, None), sim.history());
+        let (cluster, history) = (cluster(&sim, None, chance(0.5)), sim.history());
         let load = Load { keys: random(3..=6), operations: random(25..=40) as u32, only_reads: false };
         (1..=random(3..=5)).for_each(|number| load.add_client(&sim, number, &history));
         sleep(700 * MS).await;
@@ -51,7 +51,7 @@ fn what_clients_see_is_linearizable() {
 #[test]
 fn one_bad_disk_stops_nothing() {
     let totals = Simulation::new().seeds(5).run(async |sim| {
-        let (cluster, history) = (cluster(&sim, None), sim.history());
+        let (cluster, history) = (cluster(&sim, None, false), sim.history());
         let victim = cluster.settled_victim().await;
         let end = elapsed() + LASTING_FAULT + MIXED_FAULTS + SECOND;
         sim.client("writer", async move |host| {
@@ -88,7 +88,7 @@ fn one_bad_disk_stops_nothing() {
 fn reads_without_read_index_are_caught() {
     let depose_leader = |defect| {
         Simulation::new().fixed_seeds(1..2).shrink(false).try_run(async move |sim| {
-            let (cluster, history) = (cluster(&sim, defect), sim.history());
+            let (cluster, history) = (cluster(&sim, defect, false), sim.history());
             for number in 1..=4 {
                 Load { keys: 1, operations: 40, only_reads: number <= 2 }.add_client(&sim, number, &history);
             }
@@ -105,12 +105,22 @@ fn reads_without_read_index_are_caught() {
     assert!(failure.reason().contains("not linearizable"), "{failure}");
 }
 
-fn cluster(sim: &Sim, defect: Option<Defect>) -> Rc<Simulated> {
+fn cluster(sim: &Sim, defect: Option<Defect>, has_handovers: bool) -> Rc<Simulated> {
     Simulated::start(sim, 3, async move |machine| {
         let options = defect.into_iter().fold(machine.options(), raft::Options::with_defect);
         let node = Node::start(options, machine.storage()?, machine.connect(), NoApplication).await?;
+        if has_handovers {
+            tokio::spawn(hand_over_now_and_then(node.clone(), Duration::from_millis(random(500..3_000))));
+        }
         machine.serve(&node, node.add_services(machine.server(), false)).await
     })
+}
+
+async fn hand_over_now_and_then(node: Node, pause: Duration) {
+    while elapsed() + pause < FAULTS_END {
+        sleep(pause).await;
+        node.hand_over().await;
+    }
 }
 
 fn client(host: &Host, timeout: Duration) -> Result<Client> {

@@ -97,20 +97,39 @@ pub(crate) enum MemberCommand {
         node: (u32, String),
     },
     /// Let a learner vote.
-    Promote { node: u32 },
+    Promote {
+        node: u32,
+        #[command(flatten)]
+        force: Force,
+    },
     /// Set the list of nodes that vote.
     Voters {
         #[arg(value_delimiter = ',', required = true, value_name = "IDS")]
         voters: Vec<u32>,
+        #[command(flatten)]
+        force: Force,
     },
     /// Replace an old node with a new one.
     Replace {
         old: u32,
         #[arg(value_parser = node, value_name = "ID=HOST:PORT")]
         new: (u32, String),
+        #[command(flatten)]
+        force: Force,
     },
     /// Remove a node from the cluster.
-    Remove { node: u32 },
+    Remove {
+        node: u32,
+        #[command(flatten)]
+        force: Force,
+    },
+}
+
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub(crate) struct Force {
+    /// Make the change even if no majority of the resulting voters answers. The cluster is then down until one does.
+    #[arg(long)]
+    pub(crate) force: bool,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]

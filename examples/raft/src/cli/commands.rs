@@ -6,7 +6,7 @@ use common::input::read_value;
 use raft::proto::Written;
 use raft::{Client, Consistency};
 
-use crate::cli::args::{ClientCommand, Freshness, MemberCommand};
+use crate::cli::args::{ClientCommand, Force, Freshness, MemberCommand};
 use crate::cli::config::Connection;
 use crate::cli::failure::Failure;
 use crate::cli::status;
@@ -106,25 +106,26 @@ async fn member(client: &Client, command: MemberCommand) -> Result<(), Failure> 
     if let MemberCommand::Add { node } | MemberCommand::Replace { new: node, .. } = &command {
         warn_of_undialable(client.nodes().iter().chain([node]).map(|(id, address)| (*id, address.as_str())));
     }
+    let with = |Force { force }| if force { client.with_force() } else { client.clone() };
     match command {
         MemberCommand::Add { node: (id, address) } => {
             client.add_learner(id, address).await?;
             result(&format!("node {id} has caught up"));
         }
-        MemberCommand::Promote { node } => {
-            client.promote(node).await?;
+        MemberCommand::Promote { node, force } => {
+            with(force).promote(node).await?;
             result(&format!("node {node} votes"));
         }
-        MemberCommand::Voters { voters } => {
-            client.set_voters(voters).await?;
+        MemberCommand::Voters { voters, force } => {
+            with(force).set_voters(voters).await?;
             result("changed");
         }
-        MemberCommand::Replace { old, new: (id, address) } => {
-            client.replace(old, id, address).await?;
+        MemberCommand::Replace { old, new: (id, address), force } => {
+            with(force).replace(old, id, address).await?;
             result(&format!("node {id} is in the place of node {old}"));
         }
-        MemberCommand::Remove { node } => {
-            client.remove(node).await?;
+        MemberCommand::Remove { node, force } => {
+            with(force).remove(node).await?;
             result(&format!("node {node} is out"));
         }
     }

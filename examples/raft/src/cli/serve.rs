@@ -62,6 +62,9 @@ pub(crate) async fn run(options: Serve, connection: Connection) -> Result<ExitCo
         never = checks.log() => match never {},
         reason = node.failed() => Some(Failure::Stopped(reason)),
     };
+    if failure.is_none() {
+        node.hand_over().await;
+    }
     handle.shutdown().await;
     // It was shut down, which is no failure.
     let _ = serving.await;

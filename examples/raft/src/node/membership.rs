@@ -1,20 +1,19 @@
 //! Who belongs to the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, PoisonError};
-use std::time::Duration;
+use std::sync::Arc;
 
 use common::addresses::warn_of_undialable;
 use common::options::node_list;
+use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{InitializeError, RaftError};
-use openraft::{ChangeMembers, Instant as _, LogIdOptionExt, RaftMetrics};
-use tokio::time::{Instant, timeout};
 
 use crate::error::Error;
 use crate::network::Peers;
+use crate::node::Node;
 use crate::node::proposals::write_error;
-use crate::node::{Leadership, Node};
+use crate::node::quorum::QuorumCheck;
 use crate::proto::{LogId, Member};
 use crate::storage::Raft;
 use crate::types::{Id, Types};
@@ -96,7 +95,7 @@ impl Node {
         let added = added.map_err(|error| self.refused(error))?.log_id;
         // The engine has an idea of its own of who has caught up: whoever gets no snapshot any more. The node is a member by now,
         // whatever comes of the waiting.
-        let caught_up = self.wait_for_peers(|peers| peers.has(id, added.index())).await;
+        let caught_up = self.wait_for_peers(|peers| peers.has(id, added.index()).then_some(())).await;
         caught_up.map_err(|_| Error::OutcomeUnknown)?;
         Ok((&added).into())
     }
@@ -106,13 +105,21 @@ impl Node {
     /// # Errors
     ///
     /// As [`add_learner`](Self::add_learner); and [`Error::Invalid`] if one of the new voters does not answer, or has not caught
-    /// up: a quorum could depend on it.
+    /// up: a quorum could depend on it. Likewise unless a majority of all these nodes has answered within the election timeout.
     pub async fn set_voters(&self, voters: BTreeSet<Id>) -> Result<LogId, Error> {
+        self.set_voters_with(voters, QuorumCheck::RecentAnswers).await
+    }
+
+    pub(super) async fn set_voters_with(
+        &self,
+        voters: BTreeSet<Id>,
+        check: QuorumCheck,
+    ) -> Result<LogId, Error> {
         let known: BTreeSet<Id> = self.inner.raft.voter_ids().collect();
         for voter in voters.difference(&known) {
             self.check_ready(*voter).await?;
         }
-        self.change(ChangeMembers::ReplaceAllVoters(voters), true).await
+        self.change(ChangeMembers::ReplaceAllVoters(voters), true, check).await
     }
 
     /// Lets a learner vote, and takes another node out in the same change if there is one to be replaced. Only on the leader.
@@ -121,19 +128,33 @@ impl Node {
     ///
     /// As [`set_voters`](Self::set_voters).
     pub async fn promote(&self, id: Id, replaced: Option<Id>) -> Result<LogId, Error> {
+        self.promote_with(id, replaced, QuorumCheck::RecentAnswers).await
+    }
+
+    pub(super) async fn promote_with(
+        &self,
+        id: Id,
+        replaced: Option<Id>,
+        check: QuorumCheck,
+    ) -> Result<LogId, Error> {
         self.check_ready(id).await?;
         let mut changes = vec![ChangeMembers::AddVoterIds(BTreeSet::from([id]))];
         changes.extend(replaced.map(|replaced| self.removal(replaced)));
-        self.change(ChangeMembers::Batch(changes), false).await
+        self.change(ChangeMembers::Batch(changes), false, check).await
     }
 
     /// Takes a node out of the cluster, a voter or a learner. Only on the leader.
     ///
     /// # Errors
     ///
-    /// As [`add_learner`](Self::add_learner).
+    /// As [`add_learner`](Self::add_learner); and [`Error::Invalid`] unless a majority of the remaining voters has answered
+    /// within the election timeout.
     pub async fn remove(&self, id: Id) -> Result<LogId, Error> {
-        self.change(self.removal(id), false).await
+        self.remove_with(id, QuorumCheck::RecentAnswers).await
+    }
+
+    pub(super) async fn remove_with(&self, id: Id, check: QuorumCheck) -> Result<LogId, Error> {
+        self.change(self.removal(id), false, check).await
     }
 
     fn removal(&self, id: Id) -> ChangeMembers<Id, Member> {
@@ -144,49 +165,18 @@ impl Node {
         }
     }
 
-    fn member(&self, id: Id) -> Option<Member> {
+    pub(super) fn member(&self, id: Id) -> Option<Member> {
         let raft = self.inner.raft.metrics();
         raft.borrow_watched().membership_config.membership().get_node(&id).cloned()
     }
 
-    /// Makes sure that the cluster may depend on a node from now on: that it answers, and has what this leader has by now.
-    async fn check_ready(&self, id: Id) -> Result<(), Error> {
-        self.leads().map_err(|error| self.hinted(error))?;
-        if id == self.id() {
-            return Ok(());
-        }
-        if self.member(id).is_none() {
-            return Err(Error::Invalid(format!("node {id} is not a member: add it first")));
-        }
-        let patience = self.inner.options.election_timeout;
-        let last = self.inner.raft.metrics().borrow_watched().last_log_index.unwrap_or(0);
-        let ready = self.wait_for_peers(|peers| peers.has(id, last) && peers.answers(id, patience));
-        timeout(2 * patience, ready).await.unwrap_or_else(|_| {
-            // It may be this node that is cut off.
-            if matches!(*self.inner.leadership.borrow(), Leadership::Unconfirmed { .. }) {
-                return Err(Error::Unconfirmed);
-            }
-            let error = format!("node {id} does not answer, or is far behind");
-            Err(Error::Invalid(error))
-        })
-    }
-
-    /// Waits until the leader sees its peers so.
-    async fn wait_for_peers(&self, holds: impl Fn(&PeersSeen<'_>) -> bool) -> Result<(), Error> {
-        let mut metrics = self.inner.raft.metrics();
-        loop {
-            match PeersSeen::of(&metrics.borrow_watched()) {
-                Some(peers) if holds(&peers) => return Ok(()),
-                Some(_) => {}
-                None => return Err(self.hinted(Error::NotLeader { leader: None })),
-            }
-            if metrics.changed().await.is_err() {
-                return Err(Error::Stopped("the node has stopped".into()));
-            }
-        }
-    }
-
-    async fn change(&self, change: ChangeMembers<Id, Member>, retain: bool) -> Result<LogId, Error> {
+    async fn change(
+        &self,
+        change: ChangeMembers<Id, Member>,
+        retain: bool,
+        check: QuorumCheck,
+    ) -> Result<LogId, Error> {
+        self.check_quorum(&change, check).await?;
         let before = self.membership_id();
         let changed = self.unless_hung(Box::pin(self.inner.raft.change_membership(change, retain))).await?;
         let changed = changed.map_err(|error| {
@@ -209,27 +199,6 @@ impl Node {
         self.hinted(write_error(error))
     }
 
-    /// Hands leadership over to a voter. Only on the leader. That it was handed over is seen in the
-    /// [leadership](Self::leadership).
-    ///
-    /// # Errors
-    ///
-    /// [`Error::NotLeader`]; and [`Error::Invalid`] if the other one does not vote, does not answer, or has not caught up: the
-    /// leader would stop writing for it in vain.
-    pub async fn transfer(&self, to: Id) -> Result<(), Error> {
-        self.check_ready(to).await?;
-        if to == self.id() {
-            return Ok(());
-        }
-        if !self.inner.raft.voter_ids().any(|voter| voter == to) {
-            return Err(Error::Invalid(format!("node {to} does not vote: promote it first")));
-        }
-        // The other one does not wait until this one cannot be confirmed any more.
-        let until = Instant::now() + 2 * self.inner.options.election_timeout;
-        *self.inner.handing_over.lock().unwrap_or_else(PoisonError::into_inner) = Some(until);
-        self.inner.raft.trigger().transfer_leader(to).await.map_err(|fatal| Error::Stopped(fatal.to_string()))
-    }
-
     /// Syncs the state now, and cuts the log up to it, but for the entries that are kept.
     ///
     /// # Errors
@@ -237,30 +206,6 @@ impl Node {
     /// The node has stopped.
     pub async fn compact(&self) -> Result<(), Error> {
         self.inner.raft.trigger().snapshot().await.map_err(|fatal| Error::Stopped(fatal.to_string()))
-    }
-}
-
-/// What the leader knows of its peers.
-struct PeersSeen<'m> {
-    matched: &'m BTreeMap<Id, Option<crate::types::LogId>>,
-    metrics: &'m RaftMetrics<Types>,
-}
-
-impl<'m> PeersSeen<'m> {
-    /// `None` if this node does not lead.
-    fn of(metrics: &'m RaftMetrics<Types>) -> Option<Self> {
-        Some(Self { matched: metrics.replication.as_ref()?, metrics })
-    }
-
-    /// Whether a peer has the log up to an index.
-    fn has(&self, id: Id, index: u64) -> bool {
-        self.matched.get(&id).is_some_and(|last| last.index() >= Some(index))
-    }
-
-    /// Whether it has answered a heartbeat lately.
-    fn answers(&self, id: Id, lately: Duration) -> bool {
-        let acknowledged = self.metrics.heartbeat.as_ref().and_then(|known| *known.get(&id)?);
-        acknowledged.is_some_and(|at| at.elapsed() < lately)
     }
 }
 

@@ -8,6 +8,8 @@ mod application;
 mod callers;
 mod catching_up;
 mod disks;
+mod diverged;
+mod handover;
 mod identity;
 mod lanes;
 mod leadership;

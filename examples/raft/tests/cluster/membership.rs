@@ -212,6 +212,57 @@ async fn a_follower_that_was_away_catches_up() {
     cluster.finish().await;
 }
 
+/// Node 1 leads, node 2 has just failed, and node 4 is a learner.
+async fn with_failed_follower(traffic: Option<Traffic>) -> Cluster {
+    let mut cluster = Cluster::builder(3).spare(1).start().await;
+    cluster.start(4).await;
+    cluster.client().add_learner(4, Links::address(4)).await.unwrap();
+    sleep(SECOND).await;
+    assert_eq!(cluster.leader().await, 1);
+    match traffic {
+        Some(traffic) => cluster.links().set_around(2, traffic),
+        None => cluster.kill(2).await,
+    }
+    cluster
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_change_costs_the_quorum() {
+    for traffic in [None, Some(Traffic::Hold)] {
+        let cluster = with_failed_follower(traffic).await;
+        let client = cluster.client_of([1]);
+        sleep(MS).await;
+        for refused in [
+            client.remove(3).await,
+            client.remove(1).await,
+            client.set_voters(vec![2]).await,
+            client.set_voters(vec![2, 4]).await,
+            cluster.node(1).promote(1, Some(3)).await.map(Some),
+            cluster.node(1).remove(3).await.map(Some),
+        ] {
+            assert!(
+                matches!(&refused, Err(Error::Invalid(text)) if text.contains("nodes {2} do not")),
+                "{refused:?}"
+            );
+        }
+        // These leave a majority.
+        client.replace(3, 4, Links::address(4)).await.unwrap();
+        client.remove(2).await.unwrap();
+        client.put("k", "v").await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_forced_change_waits_for_its_quorum() {
+    let mut cluster = with_failed_follower(None).await;
+    let client = cluster.client_of([1]);
+    assert!(client.with_force().remove(3).await.unwrap_err().is_ambiguous());
+    client.put("k", "v").await.unwrap_err();
+    cluster.start(2).await;
+    sleep(20 * SECOND).await;
+    client.put("k", "v").await.unwrap();
+}
+
 mod sustained {
     use super::*;
 

@@ -130,6 +130,24 @@ fn a_node_ends_in_good_order_when_it_is_asked_to() {
 }
 
 #[test]
+fn a_leader_hands_over_before_it_ends() {
+    let mut cluster = Processes::start("handover", 3, 0, |_| Vec::new());
+    let leader = cluster.leader();
+    let mut process = cluster.running[leader - 1].take().unwrap();
+    assert!(
+        std::process::Command::new("kill")
+            .args(["-TERM", &process.0.id().to_string()])
+            .status()
+            .unwrap()
+            .success()
+    );
+    assert!(process.0.wait().unwrap().success());
+    let log = std::fs::read_to_string(cluster.directory(leader).with_extension("log")).unwrap();
+    let (_, since) = log.rsplit_once("this node leads in term").unwrap();
+    assert!(since.contains(" leads in term"), "it has not seen its successor: {log}");
+}
+
+#[test]
 fn a_bench_tells_how_long_calls_took() {
     let cluster = Processes::start("bench", 3, 0, |_| Vec::new());
     cluster.leader();

@@ -72,6 +72,9 @@ pub(crate) async fn run(options: Serve, connection: Connection) -> Result<ExitCo
         never = checks.log() => match never {},
         reason = node.raft().failed() => Some(raft::Error::Stopped(reason)),
     };
+    if failure.is_none() {
+        node.raft().hand_over().await;
+    }
     handle.shutdown().await;
     // It was shut down, which is no failure.
     let _ = serving.await;

@@ -7,6 +7,7 @@ use tokio::time::Instant;
 
 use crate::error::Error;
 use crate::node::Node;
+use crate::node::quorum::{FORCE, QuorumCheck};
 use crate::proto::{
     AddRequest, Admin, ChangeReply, CompactRequest, LogId, NodeStatus, PromoteRequest, RemoveRequest,
     StatusRequest, TransferTo, VotersRequest,
@@ -36,6 +37,11 @@ impl AdminService {
     }
 }
 
+/// An operator may have stopped a node just before the call, so earlier answers do not count.
+fn quorum_check(ctx: &ServerContext) -> QuorumCheck {
+    if ctx.metadata().contains_key(FORCE) { QuorumCheck::Forced } else { QuorumCheck::NewAnswers }
+}
+
 impl Admin for AdminService {
     async fn get_status(&self, _: &ServerContext, _: StatusRequest) -> Result<NodeStatus, Status> {
         Ok(self.node.status())
@@ -53,17 +59,18 @@ impl Admin for AdminService {
     }
 
     async fn set_voters(&self, ctx: &ServerContext, request: VotersRequest) -> Result<ChangeReply, Status> {
-        let set = self.node.set_voters(request.nodes.into_iter().collect());
+        let set = self.node.set_voters_with(request.nodes.into_iter().collect(), quorum_check(ctx));
         self.change(ctx, async { set.await.map(Some) }).await
     }
 
     async fn promote(&self, ctx: &ServerContext, request: PromoteRequest) -> Result<ChangeReply, Status> {
-        let promoted = self.node.promote(request.node, request.replaced);
+        let promoted = self.node.promote_with(request.node, request.replaced, quorum_check(ctx));
         self.change(ctx, async { promoted.await.map(Some) }).await
     }
 
     async fn remove_node(&self, ctx: &ServerContext, request: RemoveRequest) -> Result<ChangeReply, Status> {
-        self.change(ctx, async { self.node.remove(request.node).await.map(Some) }).await
+        let removed = self.node.remove_with(request.node, quorum_check(ctx));
+        self.change(ctx, async { removed.await.map(Some) }).await
     }
 
     async fn transfer(&self, ctx: &ServerContext, request: TransferTo) -> Result<ChangeReply, Status> {

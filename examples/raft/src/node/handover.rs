@@ -1,0 +1,85 @@
+//! Hands leadership over: to a given voter, or to any before the node stops.
+
+use std::sync::PoisonError;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use crate::error::Error;
+use crate::node::Node;
+use crate::types::Id;
+
+/// The limit for a handover with long election timeouts. Supervisors kill a process that takes too long to stop; Docker after 10 s.
+const LONGEST_HANDOVER: Duration = Duration::from_secs(5);
+
+impl Node {
+    /// Hands leadership over to a voter. Only on the leader. That it was handed over is seen in the
+    /// [leadership](Self::leadership).
+    ///
+    /// # Errors
+    ///
+    /// [`Error::NotLeader`]; and [`Error::Invalid`] if the other one does not vote, does not answer, or has not caught up: the
+    /// leader would stop writing for it in vain.
+    pub async fn transfer(&self, to: Id) -> Result<(), Error> {
+        self.check_ready(to).await?;
+        if to == self.id() {
+            return Ok(());
+        }
+        if !self.inner.raft.voter_ids().any(|voter| voter == to) {
+            return Err(Error::Invalid(format!("node {to} does not vote: promote it first")));
+        }
+        // The other one does not wait until this one cannot be confirmed any more.
+        let until = Instant::now() + 2 * self.inner.options.election_timeout;
+        *self.inner.handing_over.lock().unwrap_or_else(PoisonError::into_inner) = Some(until);
+        self.inner.raft.trigger().transfer_leader(to).await.map_err(|fatal| Error::Stopped(fatal.to_string()))
+    }
+
+    /// If this node leads, hands leadership over to a voter that keeps up, and waits until that one leads. Call it before you stop
+    /// the node's server, so that clients need not wait for an election timeout.
+    ///
+    /// It gives up at once if no other voter is connected, and otherwise after two election timeouts or 5 s, whichever is less.
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped. A transfer that has begun goes on.
+    pub async fn hand_over(&self) {
+        let mut leadership = self.leadership();
+        if !leadership.borrow().is_leading() {
+            return;
+        }
+        let limit = LONGEST_HANDOVER.min(2 * self.inner.options.election_timeout);
+        tokio::select! {
+            biased;
+            () = async { drop(leadership.wait_for(|now| now.other().is_some()).await) } => {}
+            () = self.offer_leadership() => {}
+            () = sleep(limit) => tracing::warn!("no other node has taken leadership over within {limit:?}"),
+        }
+    }
+
+    /// Transfers leadership, and again whenever the successor goes away. Returns when no voter is left to try.
+    async fn offer_leadership(&self) {
+        while let Some(successor) = self.find_successor().await {
+            tracing::info!("handing leadership over to node {successor}");
+            if self.transfer(successor).await.is_err() {
+                return;
+            }
+            while self.is_connected(successor) {
+                sleep(self.inner.options.heartbeat_interval).await;
+            }
+        }
+    }
+
+    /// The first voter that answers from now on, and has caught up.
+    async fn find_successor(&self) -> Option<Id> {
+        let (begun, last) = (Instant::now(), self.last_index());
+        let voters: Vec<_> = self.inner.raft.voter_ids().filter(|id| *id != self.id()).collect();
+        self.inner.raft.trigger().heartbeat().await.ok()?;
+        let found = self.wait_for_peers(|peers| {
+            let successor =
+                voters.iter().copied().find(|id| self.keeps_up(peers, *id, last, begun.elapsed()));
+            let is_alone = !voters.iter().any(|id| self.is_connected(*id));
+            (successor.is_some() || is_alone).then_some(successor)
+        });
+        found.await.ok().flatten()
+    }
+}

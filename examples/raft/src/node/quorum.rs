@@ -1,0 +1,162 @@
+//! Which peers the leader can depend on, and whether they are enough for a change of the members.
+//!
+//! A change takes effect as soon as it is in the log. If its voters have no majority, the cluster cannot even take it back.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::{ChangeMembers, Instant as _, LogIdOptionExt, RaftMetrics};
+use tokio::time::{Instant, timeout};
+
+use crate::error::Error;
+use crate::node::{Leadership, Node};
+use crate::proto::Member;
+use crate::types::{Id, Types};
+
+/// The metadata of a change that is to be made even if it costs the quorum.
+pub(crate) const FORCE: &str = "raft-force";
+
+/// Which voters count towards the quorum after a change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum QuorumCheck {
+    /// Those that have caught up, and answer a heartbeat which is sent after the request.
+    NewAnswers,
+    /// Those that are connected, and have not been silent for an election timeout.
+    RecentAnswers,
+    /// All of them.
+    Forced,
+}
+
+impl Node {
+    /// Makes sure that a majority of the voters after a change are up.
+    pub(super) async fn check_quorum(
+        &self,
+        change: &ChangeMembers<Id, Member>,
+        check: QuorumCheck,
+    ) -> Result<(), Error> {
+        let patience = self.inner.options.election_timeout;
+        if check == QuorumCheck::Forced {
+            return Ok(());
+        }
+        self.leads().map_err(|error| self.hinted(error))?;
+        let (begun, last) = (Instant::now(), self.last_index());
+        let (mut voters, mut silent) = (BTreeSet::new(), BTreeSet::new());
+        let enough = self.wait_for_peers(|peers| {
+            let before = peers.metrics.membership_config.membership().get_joint_config().last()?;
+            voters = voters_after(change, before.clone());
+            let is_up = |id| match check {
+                _ if id == self.id() => true,
+                QuorumCheck::NewAnswers => self.keeps_up(peers, id, last, begun.elapsed()),
+                _ => self.is_connected(id) && peers.silence(id).is_none_or(|silence| silence < patience),
+            };
+            silent = voters.iter().copied().filter(|id| !is_up(*id)).collect();
+            // The engine refuses a cluster without voters.
+            (voters == *before || voters.is_empty() || 2 * silent.len() < voters.len()).then_some(())
+        });
+        let waited = timeout(2 * patience, enough).await;
+        waited.unwrap_or_else(|_| {
+            Err(self.refusal(format!(
+                "the cluster would lose its quorum: of the voters {voters:?}, nodes {silent:?} do not answer, or are far behind. \
+                 Start or remove those first, or give --force"
+            )))
+        })
+    }
+
+    /// Makes sure that the cluster may depend on a node from now on: that it answers, and has what this leader has by now.
+    pub(super) async fn check_ready(&self, id: Id) -> Result<(), Error> {
+        self.leads().map_err(|error| self.hinted(error))?;
+        if id == self.id() {
+            return Ok(());
+        }
+        if self.member(id).is_none() {
+            return Err(Error::Invalid(format!("node {id} is not a member: add it first")));
+        }
+        let patience = self.inner.options.election_timeout;
+        let last = self.last_index();
+        let ready =
+            self.wait_for_peers(|peers| (peers.has(id, last) && peers.answers(id, patience)).then_some(()));
+        let refusal = |_| Err(self.refusal(format!("node {id} does not answer, or is far behind")));
+        timeout(2 * patience, ready).await.unwrap_or_else(refusal)
+    }
+
+    /// The error for peers that do not answer. It may be this node that is cut off.
+    fn refusal(&self, reason: String) -> Error {
+        match *self.inner.leadership.borrow() {
+            Leadership::Unconfirmed { .. } => Error::Unconfirmed,
+            _ => Error::Invalid(reason),
+        }
+    }
+
+    /// Whether a peer is connected, has the log up to an index, and has answered lately.
+    pub(super) fn keeps_up(&self, peers: &PeersSeen<'_>, id: Id, index: u64, lately: Duration) -> bool {
+        self.is_connected(id) && peers.has(id, index) && peers.answers(id, lately)
+    }
+
+    pub(super) fn is_connected(&self, id: Id) -> bool {
+        self.inner.peers.known(id).is_some_and(|peer| peer.is_connected())
+    }
+
+    pub(super) fn last_index(&self) -> u64 {
+        self.inner.raft.metrics().borrow_watched().last_log_index.unwrap_or(0)
+    }
+
+    /// Waits until `find` returns something for the peers as the leader sees them.
+    pub(super) async fn wait_for_peers<T>(
+        &self,
+        mut find: impl FnMut(&PeersSeen<'_>) -> Option<T>,
+    ) -> Result<T, Error> {
+        let mut changes = self.inner.raft.metrics();
+        loop {
+            let metrics = changes.borrow_watched().clone();
+            let peers =
+                PeersSeen::of(&metrics).ok_or_else(|| self.hinted(Error::NotLeader { leader: None }))?;
+            if let Some(found) = find(&peers) {
+                return Ok(found);
+            }
+            if changes.changed().await.is_err() {
+                return Err(Error::Stopped("the node has stopped".into()));
+            }
+        }
+    }
+}
+
+fn voters_after(change: &ChangeMembers<Id, Member>, voters: BTreeSet<Id>) -> BTreeSet<Id> {
+    match change {
+        ChangeMembers::AddVoterIds(ids) => &voters | ids,
+        ChangeMembers::RemoveVoters(ids) => &voters - ids,
+        ChangeMembers::ReplaceAllVoters(ids) => ids.clone(),
+        ChangeMembers::Batch(changes) => {
+            changes.iter().fold(voters, |voters, change| voters_after(change, voters))
+        }
+        _ => voters,
+    }
+}
+
+/// What the leader knows of its peers.
+pub(super) struct PeersSeen<'m> {
+    matched: &'m BTreeMap<Id, Option<crate::types::LogId>>,
+    metrics: &'m RaftMetrics<Types>,
+}
+
+impl<'m> PeersSeen<'m> {
+    /// `None` if this node does not lead.
+    fn of(metrics: &'m RaftMetrics<Types>) -> Option<Self> {
+        Some(Self { matched: metrics.replication.as_ref()?, metrics })
+    }
+
+    /// Whether a peer has the log up to an index.
+    pub(super) fn has(&self, id: Id, index: u64) -> bool {
+        self.matched.get(&id).is_some_and(|last| last.index() >= Some(index))
+    }
+
+    /// Whether it has answered a heartbeat lately.
+    fn answers(&self, id: Id, lately: Duration) -> bool {
+        self.silence(id).is_some_and(|silence| silence < lately)
+    }
+
+    /// The age of the last heartbeat that it has answered; `None` before its first answer to this leader.
+    fn silence(&self, id: Id) -> Option<Duration> {
+        self.metrics.heartbeat.as_ref()?.get(&id)?.as_ref().map(|at| at.elapsed())
+    }
+}
