@@ -16,6 +16,7 @@ mod compat;
 mod convert;
 pub mod details;
 mod error;
+mod history;
 mod network;
 mod node;
 mod options;
@@ -41,5 +42,5 @@ pub use node::{
 pub use options::{Defect, Options};
 pub use pages::{Extras, pages};
 pub use proto::Consistency;
-pub use storage::{Application, ApplicationState, NoApplication, Storage};
+pub use storage::{Application, ApplicationState, NoApplication, Recovered, Storage};
 pub use types::Id;

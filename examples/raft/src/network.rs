@@ -10,7 +10,7 @@ mod standing;
 
 pub(crate) use self::admission::Admission;
 pub(crate) use self::contact::LeaderContact;
-pub(crate) use self::inbound::{FILES_ARE_GONE, PeerService};
+pub(crate) use self::inbound::{FILES_ARE_GONE, PeerService, check_certificate};
 pub(crate) use self::outbound::network;
 pub(crate) use self::peers::{Connect, Peers, Release};
 pub(crate) use self::standing::{FIRST_START, Standing};

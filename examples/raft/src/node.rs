@@ -1,6 +1,7 @@
 //! A node of the cluster: the engine, and what surrounds it.
 
 mod address;
+mod audit;
 mod breaker;
 mod budget;
 mod calls;
@@ -21,9 +22,10 @@ mod routines;
 mod service;
 mod status;
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::future::Future;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use common::monitor::Monitor;
@@ -39,6 +41,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use self::audit::HistoryService;
 pub use self::breaker::{CircuitBreaker, Leader, Pass, Refused, Verdict};
 pub use self::budget::RetryBudget;
 pub use self::calls::Write;
@@ -56,9 +59,12 @@ use crate::error::Error;
 use crate::network::{Admission, Connect, LeaderContact, PeerService, Peers, Standing, network};
 use crate::node::service::{AdminService, IdentityService, KvService};
 use crate::options::{Defect, Options};
-use crate::proto::{AdminServer, IdentityServer, KvServer, PeerServer, RosterServer, WitnessServer};
+use crate::proto::{
+    AdminServer, HistoryServer, IdentityServer, KvServer, Member, PeerServer, RosterServer, WitnessServer,
+};
 use crate::sessions::Sessions;
-use crate::storage::{Application, Raft, Stage, StateReader, Storage};
+use crate::storage::{Application, LogStore, RAFT, Raft, Stage, StateReader, Storage};
+use crate::types::Id;
 
 /// A node of the cluster. Handles are cheap to clone; the node runs until it is [shut down](Self::shutdown), or its engine
 /// stops because the disk failed.
@@ -71,12 +77,20 @@ pub struct Node {
 
 struct Inner {
     options: Options,
+    /// The name of the program, for advice.
+    program: &'static str,
     raft: Raft,
+    /// `None` after the shutdown, so that handles of the node do not keep the file open.
+    log: watch::Sender<Option<LogStore>>,
     reader: StateReader,
     stage: Stage,
     monitor: Monitor,
     /// A leader may rely until then on what this node acknowledged before it was restarted.
     votes_from: Instant,
+    /// Cancelled when the first audit of the log has ended.
+    first_audit: CancellationToken,
+    /// The members with which the node was initialized.
+    listed: OnceLock<BTreeMap<Id, Member>>,
     /// Leadership is to be handed over, and until when that may happen.
     handing_over: Mutex<Option<Instant>>,
     peers: Arc<Peers>,
@@ -138,11 +152,11 @@ impl Node {
     ) -> Result<Self, Error> {
         let config = config(&options).validate().map_err(|error| Error::Invalid(error.to_string()))?;
         let storage = if options.has(Defect::UnsyncedLog) { storage.unsynced() } else { storage };
-        let monitor = storage.monitor.clone();
+        let (monitor, program) = (storage.monitor.clone(), application.data_format().unwrap_or(RAFT));
         let (mut log, machine) =
             storage.open(options.id, application).map_err(|error| Error::Invalid(error.to_string()))?;
-        if let Some(entry) = log.lost_entry()? {
-            return Err(Error::Invalid(rollback::explain(options.id, entry)));
+        if let Some(flaw) = log.flaw()? {
+            return Err(Error::Invalid(flaw.explain(options.id, program)));
         }
         let (reader, stage) = (machine.reader(), machine.stage());
         let (knowledge, has_new_data) = (machine.knowledge(), machine.has_new_data());
@@ -175,7 +189,11 @@ impl Node {
             meters: Meters::default(),
             tasks: TaskTracker::new(),
             stopping: CancellationToken::new(),
+            first_audit: CancellationToken::new(),
+            listed: OnceLock::new(),
+            log: watch::Sender::new(Some(log.clone())),
             options,
+            program,
             raft,
             reader,
             stage,
@@ -190,8 +208,10 @@ impl Node {
         node.spawn(node.clone().keep_roster(log.clone(), disks, requests));
         if summary.is_used {
             node.spawn(node.clone().ask_witnesses());
-            node.spawn(node.clone().stop_on_rollback(log));
         }
+        node.spawn(node.clone().track_acknowledgements(log.clone()));
+        node.spawn(node.clone().audit_log(log.clone()));
+        node.spawn(node.clone().stop_on_flaw(log));
         node.on_leadership("cluster id", move |leader| leader.node().clone().assign_cluster_id(has_new_data));
         node.on_leadership("disk", |leader| leader.node().clone().leave_bad_disk());
         Ok(node)
@@ -212,7 +232,6 @@ impl Node {
         self.spawn(self.clone().purge_withheld());
         self.spawn(self.disk().clone().run(timeout * disk::TIMEOUTS_UNTIL_HUNG));
         self.spawn(self.clone().save_space());
-        self.spawn(self.clone().track_acknowledgements());
         self.spawn(self.clone().track_readiness());
         self.spawn(self.inner.admission.clone().ask_members(timeout));
     }
@@ -239,6 +258,7 @@ impl Node {
             contact: self.inner.contact.clone(),
             monitor: self.disk().clone(),
             votes_from: *votes_from,
+            first_audit: self.inner.first_audit.clone(),
             certified,
         };
         // Calls beyond the limit are to be refused by their name, and not to wait unseen.
@@ -250,6 +270,7 @@ impl Node {
             .add_service(PeerServer::new(peer))
             .add_service(RosterServer::new(RosterService { node: self.clone(), certified }))
             .add_service(WitnessServer::new(WitnessService(self.clone())))
+            .add_service(HistoryServer::new(HistoryService { node: self.clone(), certified }))
             .add_service(KvServer::new(KvService::new(self.clone())))
             .add_service(AdminServer::new(AdminService::new(self.clone())))
     }
@@ -302,6 +323,8 @@ impl Node {
         stopping.cancel();
         tasks.close();
         tasks.wait().await;
+        self.inner.first_audit.cancel();
+        self.inner.log.send_replace(None);
         self.inner.reads.close();
         self.inner.proposals.close();
         self.stop_engine().await;
@@ -314,15 +337,15 @@ impl Node {
         }
     }
 
-    /// Waits until the node cannot go on, and says why: it could not read or write its disk, has lost its directory, or
-    /// runs on an old copy of it.
+    /// Waits until the node cannot go on, and says why: it could not read or write its disk, has lost its directory, runs
+    /// on an old copy of it, or has entries that its leader never had.
     pub async fn failed(&self) -> String {
         tokio::select! {
             biased;
             reason = self.inner.standing.lost() => reason,
             reason = self.engine_failed() => {
-                let lost = self.inner.peers.acknowledgements.lost_entry();
-                lost.map_or(reason, |entry| rollback::explain(self.id(), entry))
+                let flaw = self.inner.peers.acknowledgements.flaw();
+                flaw.map_or(reason, |flaw| flaw.explain(self.id(), self.inner.program))
             }
         }
     }
@@ -363,6 +386,8 @@ fn config(options: &Options) -> Config {
         // until a follower has forgotten the leader and stands for election itself, which it may have to do if it alone has the
         // newest log. The other two are for a second try.
         quorum_loss_probe_interval: Some(6 * ms(options.election_timeout)),
+        // A follower may come back without acknowledged entries that are no writes. The engine would panic.
+        allow_log_reversion: Some(true),
         backoff: "50ms 100ms 200ms ..1s".to_owned(),
         ..Config::default()
     }

@@ -10,11 +10,13 @@
 
 mod application;
 mod apply;
+mod flaw;
 mod format;
 mod identity;
 mod log_store;
 mod log_tables;
 mod reader;
+mod recovery;
 mod snapshot;
 mod state_machine;
 mod state_tables;
@@ -32,11 +34,14 @@ use openraft::type_config::alias::SnapshotOf;
 use redb::{DatabaseError, StorageBackend, StorageError};
 
 pub use self::application::{Application, ApplicationState, NoApplication};
+pub(crate) use self::flaw::Flaw;
+pub(crate) use self::format::RAFT;
 use self::format::{LOG_FILE, STATE_FILE};
 pub(crate) use self::identity::REPLACE;
 pub(crate) use self::log_store::LogStore;
 use self::log_tables::LogTables;
 pub(crate) use self::reader::{StateReader, Updated};
+pub use self::recovery::Recovered;
 pub(crate) use self::snapshot::{Position, SnapshotData, Stage};
 pub(crate) use self::state_machine::StateMachine;
 use self::worker::Worker;
@@ -71,6 +76,9 @@ impl Storage {
             Unchecked::open(&directory.join(name)).map_err(|error| match error {
                 DatabaseError::Storage(StorageError::Corrupted(what)) => {
                     io::Error::other(format!("{name} is damaged: {what}. {}", identity::REPLACE))
+                }
+                DatabaseError::DatabaseAlreadyOpen => {
+                    io::Error::other(format!("{name}: {error} A node runs on this directory: stop it first"))
                 }
                 error => io::Error::other(format!("{name}: {error}")),
             })
@@ -126,13 +134,14 @@ impl Storage {
         application: Arc<dyn Application>,
     ) -> io::Result<(LogStore, StateMachine)> {
         let (log_file, state_file) = (self.log.activity(), self.state.activity());
-        let (log, state) = format::open(self.log, self.state, node, application.data_format())?;
+        let (_, log, state) = format::open(self.log, self.state, Some(node), application.data_format())?;
         let worker = if self.inline { Worker::Inline(state_file) } else { Worker::thread("state")? };
-        let machine = StateMachine::open(state, worker, self.monitor, application)?;
+        let machine = StateMachine::open(state, worker, self.monitor, application.clone())?;
         let log = LogStore::open(
             LogTables::new(log, self.synced),
             self.inline.then_some(log_file),
             machine.knowledge(),
+            application,
         )?;
         Ok((log, machine))
     }

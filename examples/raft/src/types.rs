@@ -40,6 +40,11 @@ pub(crate) fn log_id(term: u64, index: u64) -> LogId {
     LogId::new(CommittedLeaderIdOf::<Types>::new(term), index)
 }
 
+/// The term of the leader that proposed an entry.
+pub(crate) fn term_of(entry: LogId) -> u64 {
+    **entry.committed_leader_id()
+}
+
 /// What a command did when it was applied.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Applied {

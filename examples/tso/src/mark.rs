@@ -8,6 +8,9 @@ use raft::{Application, ApplicationState};
 /// The key of the mark in the state of the application.
 pub(crate) const KEY: &[u8] = b"tso/mark";
 
+/// The epoch of a mark that was recovered from another cluster, which may have granted beyond it. No leader has this term.
+pub(crate) const RECOVERED: u64 = 0;
+
 /// Up to where a leader may grant timestamps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Mark {
@@ -89,6 +92,17 @@ impl Application for MarkMachine {
 
     fn data_format(&self) -> Option<&'static str> {
         Some("tso")
+    }
+
+    /// The mark also rises while no client calls. It counts as written once timestamps are granted under it.
+    fn is_write(&self, _: &[u8]) -> bool {
+        false
+    }
+
+    fn recover(&self, state: &mut ApplicationState<'_, '_>) -> io::Result<()> {
+        let damaged = || io::Error::other("the mark in the state is damaged");
+        let mark = state.get(KEY)?.map(|bytes| Mark::decode(&bytes).ok_or_else(damaged)).transpose()?;
+        state.put(KEY, &Mark { epoch: RECOVERED, physical: mark.map_or(0, |mark| mark.physical) }.encode())
     }
 }
 

@@ -81,7 +81,9 @@ impl TsoNode {
         raft.on_leadership("clock", move |_| watched.clone().watch());
         let (max_ahead, meters) = (options.max_ahead, Meters::default());
         let allocator = Arc::new(Allocator::new(max_ahead));
-        let store = ComparingStore { store: RaftStore::new(raft.clone(), ACCESS), clock: clock.clone() };
+        let reserve = options.window_ahead.max(options.failover_advance);
+        let store =
+            ComparingStore { store: RaftStore::new(raft.clone(), ACCESS), clock: clock.clone(), reserve };
         let store = FaultyStore { store, failures: failures.clone() };
         let oracle = Oracle::new(store, clock.clone(), allocator.clone(), options);
         let oracle = oracle.with(meters.clone(), defect).run(raft.leadership());
@@ -133,6 +135,7 @@ impl TsoNode {
         };
         match &granted {
             Ok(_) => {
+                self.raft.count_as_written();
                 self.meters.calls.inc();
                 self.meters.granted.inc_by(count.into());
             }

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 
 use self::verdict::{Readings, TOLERANCE_MS, Verdict};
 use crate::clock::Clock;
-use crate::mark::Mark;
+use crate::mark::{Mark, RECOVERED};
 use crate::proto::{Clocks, ClocksClient, Time, TimeRequest};
 use crate::store::{MarkStore, Trouble};
 
@@ -179,12 +179,20 @@ impl fmt::Debug for SharedClock {
 pub(crate) struct ComparingStore<S> {
     pub(crate) store: S,
     pub(crate) clock: Arc<SharedClock>,
+    /// How far ahead of its clock a leader reserves timestamps.
+    pub(crate) reserve: Duration,
 }
 
 impl<S: MarkStore> MarkStore for ComparingStore<S> {
     async fn load(&self) -> Result<Option<Mark>, Trouble> {
         self.clock.compare().await?;
-        self.store.load().await
+        let mut mark = self.store.load().await?;
+        // The old cluster may have raised the mark after this copy of it, but only up to its clock plus the reserve.
+        if let Some(mark) = mark.as_mut().filter(|mark| mark.epoch == RECOVERED) {
+            mark.physical =
+                mark.physical.max(self.clock.now_ms().saturating_add(self.reserve.as_millis() as u64));
+        }
+        Ok(mark)
     }
 
     async fn persist(&self, mark: Mark) -> Result<(), Trouble> {

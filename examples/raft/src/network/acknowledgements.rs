@@ -1,9 +1,12 @@
-//! The last committed entry that each voter has acknowledged.
+//! The last committed entry, and the last write, that each voter has acknowledged.
 //!
 //! A log knows how far it has ever reached. If that is before the node's own acknowledgement, the node runs on an old copy of its
 //! directory. The leader sends the table with its heartbeats, so that every member can tell, even about the leader.
 //!
-//! The table is only in memory. Thus a whole cluster can be restored from copies of different ages.
+//! A copy that lacks a write is refused. A copy that lacks only other entries, such as the first one of a term, may catch up. Until
+//! then, the node acts as if it still had them: it helps no candidate or leader that lacks them, and does not stand for election.
+//!
+//! The table is only in memory, so it knows nothing after all nodes were stopped.
 
 use std::collections::BTreeMap;
 
@@ -11,13 +14,14 @@ use gorums::{MetadataMap, MetadataValue};
 use prost::Message;
 use tokio::sync::watch;
 
-use crate::proto::{Acknowledged, Acknowledgement};
-use crate::types::{Id, LogId};
+use crate::proto::{Acknowledged, Acknowledgement, Progress, VoterProgress};
+use crate::storage::Flaw;
+use crate::types::{Id, LogId, log_id};
 
 /// The metadata with the table of the caller.
 const ACKNOWLEDGED: &str = "raft-acknowledged-bin";
 
-/// The table of this node. Only the discovery of a lost entry notifies the channel's receivers.
+/// The table of this node. Only the discovery of a flaw notifies the channel's receivers.
 #[derive(Debug)]
 pub(crate) struct Acknowledgements {
     id: Id,
@@ -26,12 +30,22 @@ pub(crate) struct Acknowledgements {
 
 #[derive(Debug, Default)]
 struct Table {
-    voters: BTreeMap<Id, LogId>,
+    voters: BTreeMap<Id, Voter>,
     /// The last entry that this process has found on disk or acknowledged. `None` if it started with an empty log: then
     /// [`Standing`](super::Standing) judges the node.
     reached: Option<LogId>,
-    /// An entry that this node has acknowledged and lost.
-    lost: Option<LogId>,
+    /// The last entry that the application has counted as a write after it was committed.
+    counted: Option<LogId>,
+    /// What is wrong with the directory of this node.
+    flaw: Option<Flaw>,
+}
+
+/// What a voter has acknowledged.
+#[derive(Clone, Copy, Debug)]
+struct Voter {
+    last: LogId,
+    /// The entries after this one, up to `last`, are no writes.
+    last_write: LogId,
 }
 
 impl Acknowledgements {
@@ -49,14 +63,36 @@ impl Acknowledgements {
         self.update(|table| table.reached = table.reached.and(table.reached.max(entry)));
     }
 
-    /// Records that a node has had a committed entry on its disk.
-    pub(crate) fn record(&self, node: Id, entry: LogId) {
+    /// Records that a node has had a committed entry on its disk. `last_write` is that of the leader's log.
+    pub(crate) fn record(&self, node: Id, last: LogId, last_write: Option<LogId>) {
         self.update(|table| {
-            table.voters.entry(node).and_modify(|last| *last = entry.max(*last)).or_insert(entry);
-            if node == self.id && table.reached.is_some_and(|reached| reached < entry) {
-                table.lost.get_or_insert(entry);
+            // Writes say nothing about a node that has stopped answering before them.
+            if table.voters.get(&node).is_none_or(|known| known.last < last) {
+                let last_write = last_write.max(table.counted).unwrap_or(log_id(0, 0)).min(last);
+                self.add(table, node, Voter { last, last_write });
             }
         });
+    }
+
+    /// Counts a committed entry as a write, also for the voters that have acknowledged it already.
+    pub(crate) fn count_as_write(&self, entry: LogId) {
+        if self.table.borrow().counted >= Some(entry) {
+            return;
+        }
+        self.update(|table| {
+            table.counted = table.counted.max(Some(entry));
+            for voter in table.voters.values_mut().filter(|voter| voter.last >= entry) {
+                voter.last_write = voter.last_write.max(entry);
+            }
+        });
+    }
+
+    fn add(&self, table: &mut Table, node: Id, new: Voter) {
+        let known = table.voters.entry(node).or_insert(new);
+        (known.last, known.last_write) = (known.last.max(new.last), known.last_write.max(new.last_write));
+        if node == self.id && table.reached.is_some_and(|reached| reached < new.last_write) {
+            table.flaw.get_or_insert(Flaw::OldCopy(new.last_write));
+        }
     }
 
     /// Forgets former voters, whose ids may come back with other directories.
@@ -65,17 +101,23 @@ impl Acknowledgements {
     }
 
     /// Adds the table of a peer.
-    pub(crate) fn merge(&self, theirs: &Acknowledged) {
-        for (node, last) in theirs.voters.iter().filter_map(|voter| Some((voter.node, voter.last?))) {
-            self.record(node, last.into());
-        }
+    pub(crate) fn merge(&self, theirs: &Progress) {
+        self.update(|table| {
+            for (voter, last) in theirs.voters.iter().filter_map(|voter| Some((voter, voter.last?))) {
+                let last_write = voter.last_write.unwrap_or(last).into();
+                self.add(table, voter.node, Voter { last: last.into(), last_write });
+            }
+        });
     }
 
-    pub(crate) fn to_message(&self) -> Acknowledged {
+    pub(crate) fn to_message(&self) -> Progress {
         let table = self.table.borrow();
-        let voters =
-            table.voters.iter().map(|(&node, last)| Acknowledgement { node, last: Some(last.into()) });
-        Acknowledged { voters: voters.collect() }
+        let voters = table.voters.iter().map(|(&node, Voter { last, last_write })| VoterProgress {
+            node,
+            last: Some(last.into()),
+            last_write: Some(last_write.into()),
+        });
+        Progress { voters: voters.collect() }
     }
 
     pub(super) fn attach_to(&self, metadata: &mut MetadataMap) {
@@ -84,22 +126,34 @@ impl Acknowledgements {
 
     pub(super) fn merge_attached(&self, metadata: &MetadataMap) {
         let bytes = metadata.get_bin(ACKNOWLEDGED).and_then(|value| value.to_bytes().ok());
-        if let Some(Ok(theirs)) = bytes.map(Acknowledged::decode) {
+        if let Some(Ok(theirs)) = bytes.map(Progress::decode) {
             self.merge(&theirs);
         }
     }
 
-    /// An entry that this node has acknowledged and lost.
-    pub(crate) fn lost_entry(&self) -> Option<LogId> {
-        self.table.borrow().lost
+    /// The last entry that this node has acknowledged, if its log lacks it.
+    pub(super) fn missing_entry(&self) -> Option<LogId> {
+        let table = self.table.borrow();
+        let last = table.voters.get(&self.id)?.last;
+        (table.reached? < last).then_some(last)
     }
 
-    /// Waits until there is a [lost entry](Self::lost_entry).
-    pub(crate) async fn wait_for_loss(&self) -> LogId {
+    /// Records that this node has an entry which the history of its cluster lacks.
+    pub(crate) fn record_divergence(&self, entry: LogId) {
+        self.update(|table| _ = table.flaw.get_or_insert(Flaw::Diverged(entry)));
+    }
+
+    /// What is wrong with the directory of this node.
+    pub(crate) fn flaw(&self) -> Option<Flaw> {
+        self.table.borrow().flaw
+    }
+
+    /// Waits until there is a [flaw](Self::flaw).
+    pub(crate) async fn wait_for_flaw(&self) -> Flaw {
         let mut changes = self.table.subscribe();
         loop {
-            if let Some(entry) = self.lost_entry() {
-                return entry;
+            if let Some(flaw) = self.flaw() {
+                return flaw;
             }
             // This has the sender.
             let _ = changes.changed().await;
@@ -109,7 +163,21 @@ impl Acknowledgements {
     fn update(&self, change: impl FnOnce(&mut Table)) {
         self.table.send_if_modified(|table| {
             change(table);
-            table.lost.is_some()
+            table.flaw.is_some()
         });
+    }
+}
+
+impl From<Acknowledged> for Progress {
+    fn from(table: Acknowledged) -> Self {
+        let voter = |Acknowledgement { node, last }| VoterProgress { node, last, last_write: None };
+        Self { voters: table.voters.into_iter().map(voter).collect() }
+    }
+}
+
+impl From<Progress> for Acknowledged {
+    fn from(table: Progress) -> Self {
+        let voter = |VoterProgress { node, last, .. }| Acknowledgement { node, last };
+        Self { voters: table.voters.into_iter().map(voter).collect() }
     }
 }

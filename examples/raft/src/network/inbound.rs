@@ -10,8 +10,10 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::RaftError;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use tokio::time::{Instant, sleep_until};
+use tokio_util::sync::CancellationToken;
 
 use crate::convert::{self, Malformed};
+use crate::history::exclude_each_other;
 use crate::network::admission::Admission;
 use crate::network::contact::LeaderContact;
 use crate::network::peers::Peers;
@@ -20,8 +22,8 @@ use crate::proto::{
     AppendReply, AppendRequest, Ballot, Peer, SnapshotChunk, SnapshotReply, TransferReply, TransferRequest,
     VoteReply, VoteRequest,
 };
-use crate::storage::{Raft, Snapshot, SnapshotData, Stage};
-use crate::types::Types;
+use crate::storage::{Flaw, Raft, Snapshot, SnapshotData, Stage};
+use crate::types::{LogId, SnapshotMeta, Types, Vote, term_of};
 
 /// The free bytes that a follower reports if its files are gone, so that leaders of all releases refuse new values.
 pub(crate) const FILES_ARE_GONE: u64 = 0;
@@ -38,30 +40,79 @@ pub(crate) struct PeerService {
     pub(crate) monitor: Monitor,
     /// Before this, the node votes only if the leader itself has asked for the election.
     pub(crate) votes_from: Instant,
+    /// Until this is cancelled, the node compares its log with that of the leader, and takes no entries.
+    pub(crate) first_audit: CancellationToken,
     /// Whether peers have to show by their certificates that they are nodes.
     pub(crate) certified: bool,
 }
 
 impl PeerService {
-    /// With TLS, whoever has a certificate of the CA may be a client, but only a node may be a peer; and only one of this cluster.
+    /// Admits only nodes of this cluster, and only while this node may take part.
     fn check(&self, ctx: &ServerContext, sender: Option<Ballot>, needs_log: bool) -> Result<(), Status> {
-        let is_node = || ctx.peer_certificates().is_some_and(|shown| !shown.node_ids().is_empty());
-        if self.certified && !is_node() {
-            return Err(Status::permission_denied("only nodes may call this: the certificate names none"));
-        }
+        let sender = sender.unwrap_or_default();
+        check_certificate(ctx, self.certified)?;
         self.standing.check(ctx, needs_log)?;
-        self.admission.check(ctx, sender.unwrap_or_default().node)?;
+        self.admission.check(ctx, sender.node)?;
         self.standing.join();
         self.peers.acknowledgements.merge_attached(ctx.metadata());
-        self.check_rollback()
+        self.check_directory()?;
+        if self.peers.acknowledgements.missing_entry().is_some_and(|entry| sender.term < term_of(entry)) {
+            return Err(Status::unavailable("this node has acknowledged a later term, and is catching up"));
+        }
+        Ok(())
     }
 
-    fn check_rollback(&self) -> Result<(), Status> {
-        match self.peers.acknowledgements.lost_entry() {
-            Some(_) => Err(Status::failed_precondition("this node runs on an old copy of its directory")),
+    fn check_directory(&self) -> Result<(), Status> {
+        match self.peers.acknowledgements.flaw() {
+            Some(Flaw::OldCopy(_)) => {
+                Err(Status::failed_precondition("this node runs on an old copy of its directory"))
+            }
+            Some(_) => Err(Status::failed_precondition("this node has diverged from its cluster")),
             None => Ok(()),
         }
     }
+
+    /// Stops this node if a leader's log contradicts what it has committed. The engine takes that for granted: it would accept
+    /// any entry at a committed index as its own.
+    fn check_leader(
+        &self,
+        leader: &Vote,
+        committed: Option<LogId>,
+        logged: impl Iterator<Item = LogId>,
+    ) -> Result<(), Status> {
+        let (term, Some(own)) = self.term_and_committed() else { return Ok(()) };
+        // A deposed leader may have entries that were never committed.
+        let logged = logged.filter(|_| leader.leader_id.term >= term);
+        if logged.chain(committed).any(|theirs| exclude_each_other(own, theirs)) {
+            self.peers.acknowledgements.record_divergence(own);
+        }
+        self.check_directory()
+    }
+
+    /// Refuses a candidate that lacks a committed entry, where the engine would take its log for good enough.
+    fn check_candidate(&self, last: Option<LogId>) -> Result<(), Status> {
+        let both = last.zip(self.term_and_committed().1);
+        let has_diverged = both.is_some_and(|(last, own)| last > own && exclude_each_other(last, own));
+        if has_diverged || last < self.peers.acknowledgements.missing_entry() {
+            return Err(Status::unavailable("the candidate lacks a committed entry"));
+        }
+        Ok(())
+    }
+
+    fn term_and_committed(&self) -> (u64, Option<LogId>) {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        (metrics.current_term, metrics.local_committed)
+    }
+}
+
+/// With TLS, whoever has a certificate of the CA may be a client, but only a node may be a peer.
+pub(crate) fn check_certificate(ctx: &ServerContext, certified: bool) -> Result<(), Status> {
+    let is_node = || ctx.peer_certificates().is_some_and(|shown| !shown.node_ids().is_empty());
+    if certified && !is_node() {
+        return Err(Status::permission_denied("only nodes may call this: the certificate names none"));
+    }
+    Ok(())
 }
 
 fn malformed(error: Malformed) -> Status {
@@ -82,8 +133,12 @@ fn disk(error: &io::Error) -> Status {
 
 impl Peer for PeerService {
     async fn append(&self, ctx: &ServerContext, request: AppendRequest) -> Result<AppendReply, Status> {
+        self.first_audit.cancelled().await;
         self.check(ctx, request.leader, false)?;
         let request: AppendEntriesRequest<Types> = request.try_into().map_err(malformed)?;
+        let logged = request.entries.iter().map(|entry| entry.log_id).chain(request.prev_log_id);
+        self.check_leader(&request.vote, request.leader_commit, logged)?;
+        self.contact.record_caller((&request.vote).into());
         let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
         let response = in_turn(ctx, self.raft.append_entries(request)).await;
         let response = response.map_err(|error| stopped(&error))?;
@@ -104,8 +159,9 @@ impl Peer for PeerService {
         if !request.transfer {
             // If it were refused, the candidate would wait for another election timeout before it asks again.
             sleep_until(self.votes_from).await;
-            self.check_rollback()?;
+            self.check_directory()?;
         }
+        self.check_candidate(request.last.map(Into::into))?;
         let trial = request.trial;
         let request = request.try_into().map_err(malformed)?;
         let response = if trial { self.raft.pre_vote(request).await } else { self.raft.vote(request).await };
@@ -117,6 +173,7 @@ impl Peer for PeerService {
         ctx: &ServerContext,
         chunk: SnapshotChunk,
     ) -> Result<SnapshotReply, Status> {
+        self.first_audit.cancelled().await;
         self.check(ctx, chunk.leader, false)?;
         ctx.release();
         let SnapshotChunk { leader, transfer, sequence, records, meta } = chunk;
@@ -129,7 +186,8 @@ impl Peer for PeerService {
             return Err(out_of_turn());
         }
         let Some(meta) = meta else { return Ok(SnapshotReply { vote: Some((&own).into()) }) };
-        let meta = meta.try_into().map_err(malformed)?;
+        let meta: SnapshotMeta = meta.try_into().map_err(malformed)?;
+        self.check_leader(&leader, meta.last_log_id, std::iter::empty())?;
         let _kept = self.stage.keep(transfer).ok_or_else(out_of_turn)?;
         let snapshot = Snapshot { meta, snapshot: SnapshotData::Staged(transfer) };
         let last = snapshot.meta.last_log_id;

@@ -91,6 +91,14 @@ impl PeerTransport {
         rpc.await.map_err(|error| rpc_error(&error))
     }
 
+    /// Keeps a node from being elected while it lacks an entry that it has acknowledged.
+    fn check_candidacy(&self) -> Result<(), RpcError> {
+        match self.peers.acknowledgements.missing_entry() {
+            Some(_) => Err(Unreachable::from_string("this node has to catch up first").into()),
+            None => Ok(()),
+        }
+    }
+
     /// Keeps an [`Assignment`] without a revision from a peer that may count one for it.
     fn check_release(&self, entries: &[Entry]) -> Result<(), RpcError> {
         let uncounted = entries.iter().find(|entry| {
@@ -132,6 +140,7 @@ impl Transport<Types> for PeerTransport {
     }
 
     async fn vote(&self, request: VoteRequest<Types>, call: Call) -> Result<VoteResponse<Types>, RpcError> {
+        self.check_candidacy()?;
         self.send(self.node.request_vote(vote_request(&request, false)), call)
             .await?
             .try_into()
@@ -143,6 +152,7 @@ impl Transport<Types> for PeerTransport {
         request: VoteRequest<Types>,
         call: Call,
     ) -> Result<VoteResponse<Types>, RpcError> {
+        self.check_candidacy()?;
         self.send(self.node.request_vote(vote_request(&request, true)), call)
             .await?
             .try_into()

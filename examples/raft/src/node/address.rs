@@ -1,33 +1,73 @@
-//! A node that starts with another address than its cluster has saved for it.
+//! Lists of members that differ: between two founders, or from what the cluster has saved.
+//!
+//! Each node keeps the list of its first start until the members change, and uses it whenever it leads. So a typo may do no harm
+//! for a long time, and has to be named at once.
 
 use std::collections::BTreeMap;
 
-use openraft::ChangeMembers;
+use common::options::node_list;
 use openraft::errors::RaftError;
+use openraft::{ChangeMembers, LogIdOptionExt};
 use tokio::time::sleep;
 
 use crate::node::{Leadership, Node};
-use crate::proto::Member;
+use crate::proto::{EnrolRequest, Member};
+use crate::types::Id;
 
 impl Node {
-    /// Saves the `listed` address if this node is the only member. Otherwise, logs the commands that change it: the directory
-    /// may be a copy, which must not take the place of the original.
-    pub(super) async fn correct_address(self, listed: String) {
-        let (id, raft) = (self.id(), &self.inner.raft);
-        let Ok(members) = raft.with_raft_state(|state| state.membership_state.effective().clone()).await
-        else {
-            return;
-        };
-        let Some(Member { address: saved }) = members.get_node(&id).filter(|saved| saved.address != listed)
-        else {
-            return;
-        };
-        if members.nodes().count() > 1 {
-            return tracing::warn!(
-                "the cluster knows this node at {saved}. If {listed} is right, run `raft member remove {id}`, \
-                 `raft member add {id}={listed}` and `raft member promote {id}`"
+    /// Warns if another founder has started with another list than this node.
+    pub(super) fn compare_founders(&self, request: &EnrolRequest) {
+        let theirs: BTreeMap<_, _> = request.founders.clone().into_iter().collect();
+        if let Some(own) = self.inner.listed.get().filter(|own| **own != theirs) {
+            tracing::warn!(
+                "node {} has started with --nodes {}, but this node with {}. If a list is wrong, restart its node with the right \
+                 one, and follow the advice in its log",
+                request.node,
+                text_of(&theirs),
+                text_of(own)
             );
         }
+    }
+
+    /// Compares the `listed` members with the saved ones. The only member of a cluster takes its new address. Any other node logs
+    /// the commands that change an address: its directory may be a copy, which must not take the place of the original.
+    pub(super) async fn check_addresses(self, listed: BTreeMap<Id, Member>) {
+        let members = self.inner.raft.with_raft_state(|state| state.membership_state.effective().clone());
+        let Ok(members) = members.await else { return };
+        let saved: BTreeMap<_, _> = members.nodes().map(|(id, member)| (*id, member.clone())).collect();
+        if members.log_id().index() == Some(0) && !saved.keys().eq(listed.keys()) {
+            tracing::warn!(
+                "this node keeps the members of its first start, {}. If {} is right, change them with `raft member`",
+                text_of(&saved),
+                text_of(&listed)
+            );
+        }
+        let mut moved_voters = 0;
+        for (&id, Member { address: old }) in &saved {
+            let Some(Member { address: new }) = listed.get(&id).filter(|new| new.address != *old) else {
+                continue;
+            };
+            if saved.len() == 1 && id == self.id() {
+                return self.correct_address(old, new.clone()).await;
+            }
+            let name = if id == self.id() { "this node".to_owned() } else { format!("node {id}") };
+            tracing::warn!(
+                "the cluster knows {name} at {old}. If {new} is right, run `raft member remove {id}`, \
+                 `raft member add {id}={new}` and `raft member promote {id}`"
+            );
+            moved_voters += usize::from(members.voter_ids().any(|voter| voter == id));
+        }
+        if moved_voters > 0 && 2 * moved_voters >= members.voter_ids().count() {
+            tracing::warn!(
+                "these commands need a leader. If none is elected because the majority has moved, stop all nodes, run \
+                 `{} recover --data <directory> --address <host:port>` on one of them, and follow its advice",
+                self.inner.program
+            );
+        }
+    }
+
+    async fn correct_address(&self, saved: &str, listed: String) {
+        let (id, raft) = (self.id(), &self.inner.raft);
         let change = ChangeMembers::SetNodes(BTreeMap::from([(id, Member { address: listed })]));
         loop {
             // If the node has stopped, the change says so.
@@ -41,4 +81,8 @@ impl Node {
             sleep(self.inner.options.heartbeat_interval).await;
         }
     }
+}
+
+fn text_of(members: &BTreeMap<Id, Member>) -> String {
+    node_list(members.iter().map(|(id, member)| (id, &member.address)))
 }

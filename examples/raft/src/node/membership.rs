@@ -30,12 +30,13 @@ impl Node {
     /// The node itself is not a member, or has stopped.
     pub async fn initialize(&self, members: BTreeMap<Id, String>) -> Result<(), Error> {
         warn_of_undialable(members.iter().map(|(id, address)| (*id, address.as_str())));
-        if let Some(listed) = members.get(&self.id()).filter(|_| self.inner.standing.takes_part()) {
-            self.spawn(self.clone().correct_address(listed.clone()));
-        }
         let members: BTreeMap<_, _> =
             members.into_iter().map(|(id, address)| (id, Member { address })).collect();
         let standing = &self.inner.standing;
+        self.inner.listed.get_or_init(|| members.clone());
+        if standing.takes_part() {
+            self.spawn(self.clone().check_addresses(members.clone()));
+        }
         if self.inner.options.is_first_start && standing.takes_part() {
             tracing::warn!(
                 "this node has data: remove `--first-start`, which could hide the loss of its directory"

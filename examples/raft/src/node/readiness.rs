@@ -10,6 +10,8 @@ const TIMEOUTS_UNTIL_UNREADY: u32 = 2;
 /// A node is cut off once it has not been ready for so many election timeouts. An election takes fewer.
 const TIMEOUTS_UNTIL_CUT_OFF: u32 = 5;
 
+const NO_MEMBER: &str = "this node is not a member";
+
 impl Node {
     /// Whether the node takes part: it is a member, and either is the confirmed leader, or has accepted an append of that
     /// leader within two election timeouts.
@@ -20,7 +22,7 @@ impl Node {
     /// Fails with the reason unless the node [is ready](Self::is_ready).
     pub(crate) fn check_readiness(&self) -> Result<(), &'static str> {
         if self.inner.raft.metrics().borrow_watched().membership_config.get_node(&self.id()).is_none() {
-            return Err("this node is not a member");
+            return Err(NO_MEMBER);
         }
         let lately = self.inner.options.election_timeout * TIMEOUTS_UNTIL_UNREADY;
         match &*self.inner.leadership.borrow() {
@@ -51,7 +53,11 @@ impl Node {
             failures = if readiness.is_ok() { 0 } else { failures.saturating_add(1) };
             let is_cut_off = failures > TIMEOUTS_UNTIL_CUT_OFF;
             match (self.inner.is_cut_off.send_replace(is_cut_off), readiness) {
-                (false, Err(reason)) if is_cut_off => tracing::warn!("not ready: {reason}"),
+                (false, Err(NO_MEMBER)) if is_cut_off => tracing::warn!("not ready: {NO_MEMBER}"),
+                (false, Err(reason)) if is_cut_off => tracing::warn!(
+                    "not ready: {reason}. If the majority has moved or is lost for good, see `{} recover --help`",
+                    self.inner.program
+                ),
                 (true, Ok(())) => tracing::info!("this node is ready"),
                 _ => {}
             }

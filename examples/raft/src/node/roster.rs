@@ -105,6 +105,7 @@ impl Node {
                 let call = peer.enrol(request.clone()).metadata(metadata.clone());
                 match call.wait_for_ready(true).timeout(timeout).await {
                     Ok(reply) => return (id, reply),
+                    // Such a node keeps no roster, so it can only tell whether the cluster has had a leader.
                     Err(error) if is_of_old_release(&error) => {
                         if let Some(has_begun) = has_old_node_begun(peer, timeout).await {
                             return (id, EnrolReply { has_lost_data: false, has_begun });
@@ -146,7 +147,7 @@ impl Node {
                 return Ok(());
             }
         }
-        Err(Status::failed_precondition("this node has other members: check --nodes"))
+        Err(Status::failed_precondition("this node has other members: check --nodes, or use --join"))
     }
 
     /// Answers founders one at a time, and tells the network which peers have taken part.
@@ -229,8 +230,8 @@ fn shares_a_member(metrics: &RaftMetrics<Types>, request: &EnrolRequest) -> bool
     others.any(|(id, member)| request.founders.get(id) == Some(member))
 }
 
-/// Such a node keeps no roster, so it can only tell whether the cluster has had a leader.
-fn is_of_old_release(error: &NodeError) -> bool {
+/// Whether the peer does not have the method that was called.
+pub(super) fn is_of_old_release(error: &NodeError) -> bool {
     error.status().is_some_and(|status| status.code() == Code::Unimplemented)
 }
 
@@ -258,6 +259,7 @@ impl Roster for RosterService {
             )));
         }
         self.node.check_founder(&request).await?;
+        self.node.compare_founders(&request);
         let is_vouched = ctx.metadata().contains_key(VOUCHED);
         let (reply, answer) = oneshot::channel();
         // If the node has stopped, this drops `reply`.

@@ -26,6 +26,25 @@ pub trait Application: Send + Sync + 'static {
     fn data_format(&self) -> Option<&'static str> {
         None
     }
+
+    /// Whether a command counts as a write; by default, all do. A node is refused for good if it has lost a write that it had
+    /// acknowledged. If it has lost only other commands, it catches up.
+    ///
+    /// Return false for a command that prepares for later calls, such as a reservation. Call
+    /// [`Node::count_as_written`](crate::Node::count_as_written) when a client comes to rely on it.
+    fn is_write(&self, _command: &[u8]) -> bool {
+        true
+    }
+
+    /// Adjusts the state when it [becomes that of a new cluster](crate::Storage::recover), which may lack the last commands of
+    /// the old one. It may be called again after a crash. By default, it changes nothing.
+    ///
+    /// # Errors
+    ///
+    /// Those of the state.
+    fn recover(&self, _state: &mut ApplicationState<'_, '_>) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// No application: commands are ignored.

@@ -3,6 +3,7 @@
 use std::io;
 
 use bytes::Bytes;
+use gorums::ClusterId;
 use prost::Message;
 use redb::ReadableTable;
 
@@ -55,6 +56,12 @@ impl StateTables<'_> {
         let reply = self.change(change, changes)?;
         self.remember(index, session, record.map(|record| record.used), reply.clone())?;
         Ok(written(reply))
+    }
+
+    /// Replaces the id of the cluster. The revision stays.
+    pub(crate) fn reassign(&mut self, id: ClusterId) -> io::Result<()> {
+        self.store.remove(&cluster_id::KEY[..]).map_err(io::Error::other)?;
+        self.assign(Assignment { id, takes_revision: false })
     }
 
     /// Sets the id of the cluster, unless it has one. Watchers see nothing of it.

@@ -30,12 +30,14 @@ const TSO_COMMAND: usize = 16;
 /// Brings the log and the state to the current format. Nothing is written until both have passed all checks.
 ///
 /// Each file takes one transaction, the log first. After a crash in between, the next start finishes the work.
+///
+/// Without a `node`, the files must have data, which may be that of any node. Returns the node, the log and the state.
 pub(crate) fn open(
     log: Unchecked,
     state: Unchecked,
-    node: Id,
+    node: Option<Id>,
     application: Option<&str>,
-) -> io::Result<(Database, Database)> {
+) -> io::Result<(Id, Database, Database)> {
     let name = application.unwrap_or(RAFT);
     let log_format =
         Format { name, version: VERSION, tables: &[log_tables::LOG.name(), log_tables::META.name()] };
@@ -55,6 +57,7 @@ pub(crate) fn open(
     {
         return Err(io::Error::other(format::Error::OtherProgram(program.to_owned())));
     }
+    let node = node.map_or_else(|| identity::owner(old_log, old_state), Ok)?;
     let identity = identity::check(old_log, old_state, node)?;
     let origin = match old_state.map(state_tables::identity).transpose()? {
         None => Origin::Format3,
@@ -64,9 +67,10 @@ pub(crate) fn open(
 
     let log = log.accept(&log_format, |transaction, _| Ok(log_tables::create(transaction, node, identity)?));
     let log = log.map_err(refused(LOG_FILE))?;
+    log_tables::claim(&log, node)?;
     let state = state
         .accept(&state_format, |transaction, _| Ok(state_tables::create(transaction, identity, origin)?));
-    Ok((log, state.map_err(refused(STATE_FILE))?))
+    Ok((node, log, state.map_err(refused(STATE_FILE))?))
 }
 
 /// The program that wrote unmarked data; `None` if it has neither a key nor a mark of timestamps.

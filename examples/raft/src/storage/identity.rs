@@ -6,6 +6,7 @@
 
 use std::io;
 
+use openraft::LogIdOptionExt;
 use redb::{Database, ReadableDatabase};
 
 use crate::storage::{log_tables, state_tables};
@@ -25,7 +26,8 @@ pub(crate) fn check(log: Option<&Database>, state: Option<&Database>, node: Id) 
     let Some(log) = log.map(log_tables::summary).transpose()? else {
         return if state.is_some() { no_log() } else { Ok(common::unique_number()) };
     };
-    if let Some(other) = log.node.filter(|other| *other != node) {
+    // An unused log has promised nothing. A start with the wrong id may have left it.
+    if let Some(other) = log.node.filter(|other| *other != node && log.is_used) {
         return Err(io::Error::other(format!("this is the data of node {other}, not of node {node}")));
     }
     let identity = log.identity.unwrap_or_else(common::unique_number);
@@ -43,6 +45,18 @@ pub(crate) fn check(log: Option<&Database>, state: Option<&Database>, node: Id) 
         (_, None) if applied < log.purged => no_state(),
         (_, None) => Ok(identity),
     }
+}
+
+/// The node whose data this is. Fails unless it has an entry of a leader; the first entry only lists the founders.
+pub(crate) fn owner(log: Option<&Database>, state: Option<&Database>) -> io::Result<Id> {
+    let empty = || {
+        io::Error::other("the log or the state is empty: name the directory of a node that has taken part")
+    };
+    let (log, state) = log.zip(state).ok_or_else(empty)?;
+    let applied = state_tables::meta(&state.begin_read().map_err(io::Error::other)?)?.last_log_id;
+    let has_data = applied.index() > Some(0)
+        || log_tables::find(log, |entry| (entry.log_id.index() > 0).then_some(()))?.is_some();
+    log_tables::summary(log)?.node.filter(|_| has_data).ok_or_else(empty)
 }
 
 #[cfg(test)]

@@ -12,10 +12,12 @@ use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::cluster_id::{Assignment, SharedKnowledge};
-use crate::proto::Disks;
+use crate::history::fingerprint;
+use crate::proto::{Disks, Fingerprint, command};
 use crate::storage::log_tables::{LogTables, Summary};
 use crate::storage::tail::Tail;
-use crate::types::{Entry, LogId, Types, Vote};
+use crate::storage::{Application, Flaw};
+use crate::types::{Entry, LogId, Payload, Types, Vote};
 
 /// Appends and other changes that wait for the disk; whoever brings more waits too.
 const QUEUE: usize = 256;
@@ -23,6 +25,8 @@ const QUEUE: usize = 256;
 const SYNCED_AT_ONCE: usize = 4 << 20;
 /// Bytes of entries that are read at once, to be sent to a peer or to be applied, unless a single one has more.
 const READ_AT_ONCE: usize = 1 << 20;
+/// Entries in a sample, at most. One write is enough to tell two logs apart, and few entries in a row are no writes.
+const SAMPLED: usize = 64;
 
 /// The log of a node: in memory at its end, and on disk. A thread writes; appends that have queued up meanwhile share one
 /// sync.
@@ -30,6 +34,7 @@ const READ_AT_ONCE: usize = 1 << 20;
 pub(crate) struct LogStore {
     shared: Arc<Shared>,
     knowledge: SharedKnowledge,
+    application: Arc<dyn Application>,
     jobs: mpsc::Sender<Job>,
 }
 
@@ -49,6 +54,7 @@ impl LogStore {
         tables: LogTables,
         inline: Option<Arc<Activity>>,
         knowledge: SharedKnowledge,
+        application: Arc<dyn Application>,
     ) -> io::Result<Self> {
         if knowledge.borrow().applied.is_none() {
             let logged = tables.assignments()?;
@@ -60,7 +66,7 @@ impl LogStore {
             Some(file) => start_task(shared.clone(), file),
             None => start(shared.clone())?,
         };
-        Ok(Self { shared, knowledge, jobs })
+        Ok(Self { shared, knowledge, application, jobs })
     }
 
     pub(crate) fn summary(&self) -> io::Result<Summary> {
@@ -88,13 +94,50 @@ impl LogStore {
         self.shared.tables.reached()
     }
 
-    /// The entry by which this log was found to be an old copy.
-    pub(crate) fn lost_entry(&self) -> io::Result<Option<LogId>> {
-        self.shared.tables.lost_entry()
+    pub(crate) fn last(&self) -> Option<LogId> {
+        self.shared.tail().last
     }
 
-    pub(crate) async fn save_lost_entry(&self, entry: LogId) -> io::Result<()> {
-        self.perform(move |tables| tables.save_lost_entry(&entry)).await
+    /// No entry after this one is a write.
+    pub(crate) fn last_write(&self) -> Option<LogId> {
+        self.shared.tail().last_write
+    }
+
+    fn is_write(&self, entry: &Entry) -> bool {
+        match &entry.payload {
+            Payload::Blank => false,
+            Payload::Membership(_) => true,
+            Payload::Normal(command) => match &command.kind {
+                Some(command::Kind::Application(command)) => self.application.is_write(command),
+                _ => true,
+            },
+        }
+    }
+
+    /// The fingerprints of the last entries up to an index, the last one first. Empty if the log was truncated meanwhile.
+    pub(crate) async fn sample(&mut self, end: u64) -> io::Result<Vec<Fingerprint>> {
+        let truncations = self.shared.tail().truncations;
+        let end = end.min(self.last().map_or(0, |last| last.index()));
+        let (mut sample, mut bytes) = (Vec::new(), 0);
+        // Each founder writes entry 0 itself, with its own spelling of the addresses.
+        for index in (1..=end).rev().take(SAMPLED) {
+            let Some(entry) = self.try_get_log_entries(index..=index).await?.pop() else { break };
+            let (entry, size) = fingerprint(&entry);
+            sample.push(entry);
+            bytes += size;
+            if bytes >= READ_AT_ONCE {
+                break;
+            }
+        }
+        Ok(if self.shared.tail().truncations == truncations { sample } else { Vec::new() })
+    }
+
+    pub(crate) fn flaw(&self) -> io::Result<Option<Flaw>> {
+        self.shared.tables.flaw()
+    }
+
+    pub(crate) async fn save_flaw(&self, flaw: Flaw) -> io::Result<()> {
+        self.perform(move |tables| tables.save_flaw(flaw)).await
     }
 
     async fn submit(&self, job: Job) -> io::Result<()> {
@@ -274,12 +317,21 @@ impl RaftLogStorage<Types> for LogStore {
         I: IntoIterator<Item = Entry> + Send,
         I::IntoIter: Send,
     {
+        let mut last_write = None;
         let entries = entries.into_iter().inspect(|entry| {
+            if self.is_write(entry) {
+                last_write = Some(entry.log_id);
+            }
             if let Some(assignment) = Assignment::of_entry(entry) {
                 self.knowledge.send_modify(|known| known.logged.push((entry.log_id.index(), assignment.id)));
             }
         });
-        let (number, entries) = self.shared.tail().append(entries);
+        let (number, entries) = {
+            let mut tail = self.shared.tail();
+            let appended = tail.append(entries);
+            tail.last_write = tail.last_write.max(last_write);
+            appended
+        };
         self.submit(Job::Append { number, entries, flushed: callback }).await
     }
 

@@ -9,6 +9,7 @@ use prost::Message;
 use redb::{Database, Durability, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction};
 
 use crate::cluster_id::Assignment;
+use crate::storage::Flaw;
 use crate::storage::tail::part;
 use crate::types::{Entry, LogId, Vote};
 use crate::{convert, proto};
@@ -20,8 +21,12 @@ const NODE: &str = "node";
 const IDENTITY: &str = "identity";
 /// Release 0.1.2 ignores it.
 const DISKS: &str = "disks";
-/// An acknowledged entry that the log lacks. Releases up to 0.1.3 ignore it.
+/// The entry of a [`Flaw`]. Release 0.1.4 takes each flaw for an old copy, and earlier ones ignore it.
 const LOST: &str = "lost";
+/// The kind of the flaw; an old copy if it is absent.
+const FLAW: &str = "flaw";
+const DIVERGED: &[u8] = b"diverged";
+const HALF_RECOVERED: &[u8] = b"half recovered";
 /// The greatest entry that was ever removed from the end of the log. Releases up to 0.1.3 ignore it.
 const TRUNCATED: &str = "truncated";
 const VOTE: &str = "vote";
@@ -145,12 +150,40 @@ impl LogTables {
         self.put_meta(DISKS, &disks.encode_to_vec())
     }
 
-    pub(crate) fn lost_entry(&self) -> io::Result<Option<LogId>> {
-        Ok(message::<proto::LogId>(&self.database, LOST)?.map(Into::into))
+    pub(crate) fn flaw(&self) -> io::Result<Option<Flaw>> {
+        let Some(entry) = message::<proto::LogId>(&self.database, LOST)? else { return Ok(None) };
+        Ok(Some(match meta(&self.database, FLAW)?.as_deref() {
+            Some(DIVERGED) => Flaw::Diverged(entry.into()),
+            Some(HALF_RECOVERED) => Flaw::HalfRecovered,
+            _ => Flaw::OldCopy(entry.into()),
+        }))
     }
 
-    pub(crate) fn save_lost_entry(&self, entry: &LogId) -> io::Result<()> {
-        self.put_meta(LOST, &proto::LogId::from(entry).encode_to_vec())
+    pub(crate) fn save_flaw(&self, flaw: Flaw) -> io::Result<()> {
+        let (kind, entry) = match flaw {
+            Flaw::OldCopy(entry) => (&[][..], (&entry).into()),
+            Flaw::Diverged(entry) => (DIVERGED, (&entry).into()),
+            Flaw::HalfRecovered => (HALF_RECOVERED, proto::LogId::default()),
+        };
+        self.write(true, |transaction| {
+            put(transaction, FLAW, kind)?;
+            put(transaction, LOST, &entry.encode_to_vec())
+        })
+    }
+
+    /// Empties the log, so that it goes on after `first`, and forgets all about the old cluster.
+    pub(crate) fn begin_cluster(&self, first: LogId, vote: &Vote) -> io::Result<()> {
+        self.write(true, |transaction| {
+            transaction.delete_table(LOG).map_err(io::Error::other)?;
+            transaction.open_table(LOG).map_err(io::Error::other)?;
+            put(transaction, PURGED, &proto::LogId::from(&first).encode_to_vec())?;
+            put(transaction, VOTE, &proto::Ballot::from(vote).encode_to_vec())?;
+            put(transaction, DISKS, &proto::Disks::default().encode_to_vec())?;
+            let mut meta = transaction.open_table(META).map_err(io::Error::other)?;
+            [COMMITTED, TRUNCATED, LOST, FLAW]
+                .into_iter()
+                .try_for_each(|key| meta.remove(key).map(drop).map_err(io::Error::other))
+        })
     }
 
     pub(crate) fn committed(&self) -> io::Result<Option<LogId>> {
@@ -209,6 +242,16 @@ pub(crate) fn create(transaction: &WriteTransaction, node: u32, identity: u64) -
     transaction.open_table(LOG).map_err(io::Error::other)?;
     put(transaction, NODE, &node.to_be_bytes())?;
     put(transaction, IDENTITY, &identity.to_be_bytes())
+}
+
+/// Notes whose log it is, if it was created for another node.
+pub(crate) fn claim(database: &Database, node: u32) -> io::Result<()> {
+    if summary(database)?.node == Some(node) {
+        return Ok(());
+    }
+    let transaction = database.begin_write().map_err(io::Error::other)?;
+    put(&transaction, NODE, &node.to_be_bytes())?;
+    transaction.commit().map_err(io::Error::other)
 }
 
 /// Reads the entries in order, until `select` returns something.

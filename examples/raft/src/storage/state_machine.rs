@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use common::monitor::Monitor;
 use futures_util::{Stream, StreamExt};
+use gorums::ClusterId;
 use openraft::RaftSnapshotBuilder;
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use redb::{Database, ReadableDatabase};
@@ -83,7 +84,7 @@ impl StateMachine {
         self.stage.clone()
     }
 
-    fn meta(&self) -> SnapshotMeta {
+    pub(super) fn meta(&self) -> SnapshotMeta {
         self.meta.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
@@ -92,7 +93,7 @@ impl StateMachine {
     }
 
     /// Applies entries in one transaction, and gives what each of them did.
-    fn apply_entries(&self, entries: Vec<Entry>) -> io::Result<Vec<Applied>> {
+    pub(super) fn apply_entries(&self, entries: Vec<Entry>) -> io::Result<Vec<Applied>> {
         let Some(last) = entries.last().map(|entry| entry.log_id.index()) else { return Ok(Vec::new()) };
         let before = self.meta();
         let first = before.last_log_id.map_or(0, |id| id.index() + 1);
@@ -139,6 +140,16 @@ impl StateMachine {
         let changes = (!changes.is_empty()).then(|| Updated::Changes(changes.into()));
         self.feed.publish(last, changes);
         Ok(applied)
+    }
+
+    /// Makes this the state of a new cluster, and closes it. All that was applied is then on disk.
+    pub(super) fn begin_cluster(self, id: ClusterId, meta: &SnapshotMeta) -> io::Result<()> {
+        state_tables::write(&self.database, true, |transaction| {
+            let mut tables = StateTables::open(transaction, self.origin)?;
+            tables.reassign(id)?;
+            self.application.recover(&mut ApplicationState::new(&mut tables.application))?;
+            state_tables::put_meta(transaction, meta)
+        })
     }
 
     fn view(&self) -> io::Result<Arc<View>> {

@@ -26,6 +26,10 @@ pub(crate) struct Tail {
     pub(crate) purged: Option<LogId>,
     /// The last committed entry, until the next append takes it to the disk.
     pub(crate) unsaved_commit: Option<LogId>,
+    /// No later entry is a write. Entries from before the start, and those in a snapshot, all count as writes.
+    pub(crate) last_write: Option<LogId>,
+    /// How often the log was truncated.
+    pub(crate) truncations: u64,
 }
 
 #[derive(Debug)]
@@ -37,7 +41,7 @@ struct Kept {
 
 impl Tail {
     pub(crate) fn new(last: Option<LogId>, purged: Option<LogId>) -> Self {
-        Self { last, purged, ..Self::default() }
+        Self { last, purged, last_write: last, ..Self::default() }
     }
 
     /// Takes the entries of one append, and gives its number and what is to be written.
@@ -76,6 +80,7 @@ impl Tail {
             self.bytes -= self.entries.pop_back().map_or(0, |kept| kept.bytes);
         }
         self.last = last;
+        self.truncations += 1;
     }
 
     /// Drops the entries up to one, which may be after the last.
@@ -85,7 +90,7 @@ impl Tail {
         }
         self.purged = Some(upto);
         if self.last.is_none_or(|last| last.index() < upto.index()) {
-            self.last = Some(upto);
+            (self.last, self.last_write) = (Some(upto), Some(upto));
         }
     }
 

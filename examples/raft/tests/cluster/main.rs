@@ -16,6 +16,7 @@ mod leadership;
 mod membership;
 mod power;
 mod readiness;
+mod recovery;
 mod releases;
 mod restored;
 mod store;

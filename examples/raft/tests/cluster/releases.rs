@@ -110,6 +110,55 @@ async fn a_migration_survives_a_power_failure_at_each_sync() {
     }
 }
 
+fn recover([log, state]: &[Disk; 2]) -> std::io::Result<raft::Recovered> {
+    let recovered = Storage::on(log.backend(), state.backend())?.recover("node1:1", NoApplication);
+    [log, state].into_iter().for_each(Disk::lose_power);
+    recovered
+}
+
+#[tokio::test(start_paused = true)]
+async fn data_of_each_release_can_be_recovered() {
+    for folder in recorded("raft") {
+        let disks = disks(&folder);
+        let recovered = recover(&disks).unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
+        let node = start_checked(&folder, &disks).await;
+        node.write(put(), None).await.unwrap();
+        assert_eq!(node.cluster_id(), Some(recovered.cluster_id));
+        kill(Some(node), &disks).await;
+    }
+}
+
+/// After the failure, the node is as before or recovered, or it asks for the recovery to be repeated.
+#[tokio::test(start_paused = true)]
+async fn a_recovery_survives_a_power_failure_at_each_sync() {
+    let folder = small().find(|folder| folder.ends_with("0f6c971e/killed")).unwrap();
+    let mut refusals = 0;
+    for file in 0..2 {
+        for syncs in 0.. {
+            let disks = disks(&folder);
+            disks[file].fail_after_syncs(syncs);
+            if recover(&disks).is_ok() {
+                break;
+            }
+            disks.iter().for_each(Disk::lose_power);
+            let copy = disks.each_ref().map(|disk| Disk::with_bytes(disk.bytes()));
+            match start(&copy).await {
+                Ok(node) => {
+                    kill(Some(node), &copy).await;
+                    kill(Some(start_checked(&folder, &copy).await), &copy).await;
+                }
+                Err(error) => {
+                    assert!(error.to_string().contains("run `raft recover` again"), "{error}");
+                    refusals += 1;
+                }
+            }
+            recover(&disks).unwrap();
+            kill(Some(start_checked(&folder, &disks).await), &disks).await;
+        }
+    }
+    assert!(refusals >= 2, "{refusals}");
+}
+
 #[tokio::test(start_paused = true)]
 async fn data_of_tso_is_refused_untouched() {
     for folder in recorded("tso") {

@@ -1,11 +1,11 @@
-//! A node on an old copy of its directory never takes part once a peer can tell.
+//! A node on a copy that lacks writes never takes part once a peer can tell. Other slips with a directory do no harm.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use gorums::testing::Traffic;
-use gorums::{Next, ServerCall};
-use raft::testing::{Cluster, Links};
+use gorums::{Next, ServerCall, Status};
+use raft::testing::{Cluster, Disk, Links};
 use raft::{Consistency, NoApplication, Node, Options, Storage};
 use tokio::time::{sleep, timeout};
 
@@ -74,25 +74,6 @@ async fn a_later_leader_tells_a_node_that_started_out_of_reach() {
     sleep(3 * SECOND).await;
     cluster.links().set_around(2, Traffic::Forward);
     assert_found_out(&restored, 10).await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_whole_cluster_is_restored_from_copies_of_different_ages() {
-    let (mut cluster, mut copies) = (Cluster::builder(3).start().await, Vec::new());
-    for id in 1..=3 {
-        put(&cluster, "copied").await;
-        copies.push((id, cluster.copy_disks(id)));
-    }
-    put(&cluster, "later").await;
-    for (id, copy) in copies {
-        cluster.restore(id, copy).await;
-    }
-    for id in 1..=3 {
-        cluster.start(id).await;
-    }
-    sleep(10 * SECOND).await;
-    assert!(cluster.nodes().all(Node::is_ready));
-    assert_value(&cluster, "copied").await;
 }
 
 /// The followers alone can commit an entry. If the leader then loses it, it has broken no promise.
@@ -179,4 +160,81 @@ async fn the_id_of_a_removed_node_may_come_back_with_a_new_directory() {
     cluster.start(3).await;
     sleep(3 * SECOND).await;
     assert!(cluster.nodes().all(Node::is_ready));
+}
+
+/// A copy of the directory runs through an election. Then the node is down, and has its original directory again.
+async fn after_idle_trial(id: u32) -> Cluster {
+    let mut cluster = Cluster::builder(3).start().await;
+    put(&cluster, "old").await;
+    let original = cluster.copy_disks(id);
+    cluster.node(1).transfer(2).await.unwrap();
+    sleep(SECOND).await;
+    cluster.restore(id, original).await;
+    cluster
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_copy_that_lacks_no_write_catches_up() {
+    // During the trial, node 1 follows and node 2 leads.
+    for id in [1, 2] {
+        let mut cluster = after_idle_trial(id).await;
+        sleep(5 * SECOND).await;
+        put(&cluster, "while it was down").await;
+        let original = cluster.start(id).await;
+        assert_eq!(timeout(5 * SECOND, original.failed()).await.ok(), None);
+        cluster.stop(id % 3 + 1).await;
+        sleep(5 * SECOND).await;
+        put(&cluster, "new").await;
+        cluster.caught_up(id).await;
+    }
+}
+
+/// Nodes 1 and 2 have committed the first entry of a term. Node 3 never had it, and node 1 has lost it.
+#[tokio::test(start_paused = true)]
+async fn until_it_has_caught_up_it_elects_no_leader_that_lacks_its_entries() {
+    let is_cut_off = Arc::new(AtomicBool::new(false));
+    let refuses = is_cut_off.clone();
+    let refuse = move |call: ServerCall, next: Next| {
+        let is_refused = refuses.load(Relaxed) && call.method().starts_with("raft.Peer.");
+        async move { if is_refused { Err(Status::unavailable("cut off")) } else { next.run(call).await } }
+    };
+    let mut cluster =
+        Cluster::builder(3).server(move |_, server| server.interceptor(refuse.clone())).start().await;
+    put(&cluster, "old").await;
+    let original = cluster.copy_disks(1);
+    cluster.stop(3).await;
+    cluster.node(1).transfer(2).await.unwrap();
+    sleep(SECOND).await;
+    cluster.restore(1, original).await;
+
+    // Node 1 only gets to ask node 2 what it has acknowledged.
+    is_cut_off.store(true, Relaxed);
+    let original = cluster.start(1).await;
+    sleep(SECOND / 2).await;
+    cluster.stop(2).await;
+    is_cut_off.store(false, Relaxed);
+    cluster.start(3).await;
+    assert_eq!(timeout(15 * SECOND, original.failed()).await.ok(), None);
+    assert!(!cluster.nodes().any(Node::is_ready));
+    cluster.start(2).await;
+    sleep(10 * SECOND).await;
+    assert!(cluster.nodes().all(Node::is_ready));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_directory_belongs_to_a_node_only_once_it_has_taken_part() {
+    let [log, state] = [Disk::new(), Disk::new()];
+    let start = async |id| {
+        let storage = Storage::on(log.backend(), state.backend()).unwrap();
+        Node::start(Options::new(id, Links::address(id)), storage, |builder| builder, NoApplication).await
+    };
+    start(1).await.unwrap().shutdown().await;
+    [&log, &state].into_iter().for_each(Disk::lose_power);
+    let node = start(2).await.unwrap();
+    node.initialize([(2, Links::address(2))].into()).await.unwrap();
+    node.leadership().wait_for(raft::Leadership::is_leading).await.unwrap();
+    node.shutdown().await;
+    [&log, &state].into_iter().for_each(Disk::lose_power);
+    let error = start(1).await.unwrap_err().to_string();
+    assert!(error.contains("the data of node 2, not of node 1"), "{error}");
 }

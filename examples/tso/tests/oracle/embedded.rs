@@ -22,7 +22,7 @@ pub(crate) struct Running {
 pub(crate) struct Cluster {
     pub(crate) clocks: Vec<Arc<TestClock>>,
     links: Links,
-    disks: Vec<(Disk, Disk)>,
+    pub(crate) disks: Vec<(Disk, Disk)>,
     pub(crate) running: Vec<Option<Running>>,
     seed: u64,
 }

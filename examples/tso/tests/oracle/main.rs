@@ -7,4 +7,5 @@ mod embedded;
 mod fence;
 mod identity;
 mod releases;
+mod restored;
 mod simulation;

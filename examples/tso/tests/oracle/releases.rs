@@ -39,6 +39,24 @@ async fn the_mark_of_each_release_covers_its_last_timestamp() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_recovery_keeps_the_mark_of_each_release() {
+    for folder in recorded("tso") {
+        let last = std::fs::read_to_string(folder.join("answers")).unwrap();
+        let last = Timestamp::from_raw(last.trim().parse().unwrap()).physical();
+        let disks =
+            ["log.redb.gz", "state.redb.gz"].map(|file| Disk::with_bytes(fixtures::read(folder.join(file))));
+        let storage = || Storage::on(disks[0].backend(), disks[1].backend()).unwrap();
+        storage().recover("node1:1", NoApplication).expect_err("it is not the data of raft");
+        storage().recover("node1:1", MarkMachine).unwrap();
+        let node = start(storage(), MarkMachine).await.unwrap();
+        node.leadership().wait_for(Leadership::is_leading).await.unwrap();
+        let mark = RaftStore::new(node.clone(), SECOND).load().await.unwrap().unwrap();
+        assert!((last..last + 10_000).contains(&mark.physical), "{}: {mark:?}", folder.display());
+        node.shutdown().await;
+    }
+}
+
 #[tokio::test]
 async fn a_directory_of_raft_is_refused_untouched() {
     for folder in recorded("raft") {

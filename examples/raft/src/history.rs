@@ -1,0 +1,123 @@
+//! Tells whether two logs belong to the same history.
+//!
+//! Raft guarantees that they do. That ends when a majority is restored from copies: it forgets committed entries, and writes others
+//! in their place. It may even use a forgotten term again, so that different entries get the same id.
+
+use crate::proto::{Fingerprint, command};
+use crate::types::{Entry, LogId, Payload, term_of};
+
+/// The parameters of the hash FNV-1a with 64 bits. Unlike the hash of the standard library, it never changes.
+const FNV_OFFSET: u64 = 0xcbf2_9ce4_8422_2325;
+const FNV_PRIME: u64 = 0x0100_0000_01b3;
+
+/// Whether no log can have both entries. A log has one entry at each index, and its terms never fall.
+pub(crate) fn exclude_each_other(one: LogId, other: LogId) -> bool {
+    let by_term = term_of(one).cmp(&term_of(other));
+    by_term.is_ne() && by_term != one.index().cmp(&other.index())
+}
+
+/// An entry of `own` that has to be the same in both logs, and is not. Raft guarantees that logs are equal up to an entry with the
+/// same id, and up to the index that both have `committed`. Both samples are consecutive, with their last entry first.
+pub(crate) fn find_mismatch(own: &[Fingerprint], theirs: &[Fingerprint], committed: u64) -> Option<LogId> {
+    let index = |entry: &Fingerprint| entry.id.map(|id| id.index);
+    let pairs = own.iter().filter_map(|own| Some((own, theirs.iter().find(|it| index(it) == index(own))?)));
+    let mut settled = pairs.skip_while(|(own, theirs)| own.id != theirs.id && index(own) > Some(committed));
+    settled.find(|(own, theirs)| own != theirs)?.0.id.map(Into::into)
+}
+
+/// The fingerprint of an entry, and the number of bytes that were hashed.
+pub(crate) fn fingerprint(entry: &Entry) -> (Fingerprint, usize) {
+    let content = content(&entry.payload);
+    let hash =
+        content.iter().fold(FNV_OFFSET, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(FNV_PRIME));
+    (Fingerprint { id: Some((&entry.log_id).into()), hash }, content.len())
+}
+
+/// The parts of an entry that all releases keep. Release 0.1.0 drops `Session::opened` from the entries that it stores.
+fn content(payload: &Payload) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    match payload {
+        Payload::Blank => {}
+        Payload::Membership(members) => {
+            bytes.extend(members.get_joint_config().iter().flatten().flat_map(|id| id.to_be_bytes()));
+            for (id, member) in members.nodes() {
+                bytes.extend(id.to_be_bytes().into_iter().chain(member.address.bytes()));
+            }
+        }
+        Payload::Normal(command) => match &command.kind {
+            Some(command::Kind::Application(command)) => bytes.extend_from_slice(command),
+            Some(command::Kind::Batch(batch)) => {
+                for operation in &batch.operations {
+                    let session = operation.session.unwrap_or_default();
+                    bytes.extend([session.client, session.sequence].into_iter().flat_map(u64::to_be_bytes));
+                    if let Some(change) = &operation.change {
+                        change.encode(&mut bytes);
+                    }
+                }
+            }
+            None => {}
+        },
+    }
+    bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::{self, Batch, Command, Operation, Put, Session};
+    use crate::types::log_id;
+
+    #[test]
+    fn terms_never_fall_within_a_log() {
+        for (term, index, expected) in [
+            (1, 4, false),
+            (2, 4, false),
+            (3, 4, true),
+            (1, 5, true),
+            (2, 5, false),
+            (3, 5, true),
+            (1, 6, true),
+            (2, 6, false),
+            (3, 6, false),
+        ] {
+            assert_eq!(exclude_each_other(log_id(2, 5), log_id(term, index)), expected, "{term} {index}");
+        }
+    }
+
+    #[test]
+    fn logs_may_differ_only_after_their_last_common_id_and_what_both_have_committed() {
+        // Terms and hashes, from index 1 on.
+        let sample = |entries: &[(u64, u64)]| -> Vec<_> {
+            let id = |term, at: usize| Some(proto::LogId { term, index: at as u64 + 1 });
+            entries
+                .iter()
+                .enumerate()
+                .map(|(at, &(term, hash))| Fingerprint { id: id(term, at), hash })
+                .rev()
+                .collect()
+        };
+        let own = sample(&[(1, 10), (1, 11), (3, 0)]);
+        for (theirs, committed, expected) in [
+            (&[][..], 0, None),
+            (&[(1, 10), (1, 11), (3, 0), (3, 12)], 3, None),
+            (&[(1, 10), (2, 0), (2, 12)], 1, None),
+            (&[(1, 10), (2, 0), (2, 12)], 2, Some(log_id(1, 2))),
+            (&[(1, 10), (1, 99)], 0, Some(log_id(1, 2))),
+            (&[(1, 10), (2, 11), (3, 0)], 0, Some(log_id(1, 2))),
+        ] {
+            assert_eq!(find_mismatch(&own, &sample(theirs), committed), expected, "{theirs:?}");
+        }
+    }
+
+    /// Nodes of different releases would take each other for diverged.
+    #[test]
+    fn the_hash_is_the_same_in_all_releases() {
+        for opened in [0, 7] {
+            let session = Some(Session { client: 1, sequence: 2, opened });
+            let change = Some(Put { key: "k".into(), value: "v".into() }.into());
+            let kind = Some(command::Kind::Batch(Batch { operations: vec![Operation { session, change }] }));
+            let entry = Entry { log_id: log_id(1, 1), payload: Payload::Normal(Command { kind }) };
+            assert_eq!(fingerprint(&entry).0.hash, 0x70e5_ad6d_9f27_d56b);
+        }
+    }
+}

@@ -1,0 +1,39 @@
+//! Why a directory must not take part in a cluster. The log keeps the reason, so that a restart does not hide it.
+
+use crate::storage::REPLACE;
+use crate::types::{Id, LogId};
+
+/// What is wrong with a directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Flaw {
+    /// The log lacks this entry, which the node has acknowledged.
+    OldCopy(LogId),
+    /// The log has this entry, and the history of the cluster does not.
+    Diverged(LogId),
+    /// A [recovery](crate::Storage::recover) has begun and not ended.
+    HalfRecovered,
+}
+
+impl Flaw {
+    /// The error of a node of this program.
+    pub(crate) fn explain(self, node: Id, program: &str) -> String {
+        match self {
+            Self::OldCopy(entry) => format!(
+                "node {node} has gone back in time: its directory is an old copy, or its disk has dropped writes. The log lacks \
+                 entry {}. {REPLACE}",
+                entry.index()
+            ),
+            Self::Diverged(entry) => format!(
+                "node {node} has diverged from its cluster: its leader never had its entry {}. This happens when nodes are \
+                 restored from copies of different ages. Keep this directory, because it may have writes that the others lack. \
+                 To go on with their data, start a node with a new id, an empty directory and `--join <host:port>`, and run \
+                 `raft member replace {node} <new id>=<host:port>`. If they have no majority, or to go on with this node's data, \
+                 see `{program} recover --help`",
+                entry.index()
+            ),
+            Self::HalfRecovered => {
+                format!("the recovery of node {node} was interrupted: run `{program} recover` again")
+            }
+        }
+    }
+}
