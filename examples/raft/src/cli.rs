@@ -7,6 +7,7 @@ mod config;
 mod failure;
 mod local;
 mod prompt;
+mod recover;
 mod serve;
 mod status;
 mod words;
@@ -40,6 +41,7 @@ fn run(args: Args) -> Result<ExitCode, Failure> {
     let connection = args.connection;
     match args.command {
         Command::Serve(options) => runtime.block_on(serve::run(options, connection)),
+        Command::Recover(options) => runtime.block_on(async { recover::run(options) }),
         Command::Local(options) => local::run(&runtime, &options, args.verbose),
         Command::Bench(options) => runtime.block_on(bench::run(&options, &connection)),
         Command::Client(command) => runtime.block_on(async {

@@ -98,6 +98,49 @@ fn status_and_metrics_tell_of_a_leader_that_is_not_listed() {
 }
 
 #[test]
+fn a_leader_hands_over_before_it_ends_and_its_directory_can_be_recovered() {
+    let data = common::Directory::new(None, "tso-handover");
+    let addresses = common::processes::free_addresses(3).unwrap();
+    let directory = |id: usize| data.path().join(id.to_string()).display().to_string();
+    let serve = |id: usize, nodes: &str| {
+        let mut serve = program();
+        serve.args([
+            nodes,
+            "serve",
+            "--until-stdin-closes",
+            "--id",
+            &id.to_string(),
+            "--data",
+            &directory(id),
+        ]);
+        Process(serve.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap())
+    };
+    let get = |nodes: &str| {
+        let got = run(&[nodes, "--timeout=60s", "get"]);
+        text(&got.stdout).split(' ').next().unwrap().parse::<u64>().unwrap_or_else(|_| panic!("{got:?}"))
+    };
+    let nodes = format!("--nodes=1={},2={}", addresses[0], addresses[1]);
+    let mut running = [1, 2].map(|id| serve(id, &nodes));
+    let before = get(&nodes);
+    let status = run(&[&nodes, "status"]);
+    let line = text(&status.stdout).lines().find(|line| line.contains("serving in term")).unwrap();
+    let leader = 1 + usize::from(line.contains(&addresses[1]));
+
+    let process = &mut running[leader - 1].0;
+    assert!(Command::new("kill").args(["-TERM", &process.id().to_string()]).status().unwrap().success());
+    let log = std::io::read_to_string(process.stderr.take().unwrap()).unwrap();
+    assert!(process.wait().unwrap().success());
+    let (_, since) = log.rsplit_once("this node leads in term").unwrap();
+    assert!(since.contains(" leads in term"), "it has not seen its successor: {log}");
+
+    let recovered = run(&["recover", "--data", &directory(leader), "--address", &addresses[2]]);
+    assert!(text(&recovered.stdout).contains("`tso serve --id"), "{recovered:?}");
+    let nodes = format!("--nodes={leader}={}", addresses[2]);
+    let _recovered = serve(leader, &nodes);
+    assert!(get(&nodes) > before);
+}
+
+#[test]
 fn status_and_metrics_tell_of_certificates() {
     troubles::check_certificates(program, "raft");
 }

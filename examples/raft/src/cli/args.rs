@@ -33,6 +33,12 @@ pub(crate) enum Command {
     ///
     /// Once it serves, it prints `listening on <address>`.
     Serve(Serve),
+    /// After a disaster: turn the directory of one stopped node into a new cluster.
+    ///
+    /// Use it when the majority has moved to other addresses or is lost for good, and to restore a copy. Stop all old nodes
+    /// first, and choose the newest directory: writes that it lacks are lost.
+    /// The cluster gets a new id, and this node is its only member. Add the others with empty directories.
+    Recover(Recover),
     /// Start three nodes on this machine, and show a prompt.
     Local(LocalOptions),
     /// Load the cluster with reads and writes, and report how long they took.
@@ -140,6 +146,17 @@ pub(crate) enum Freshness {
     Lease,
     /// Any node answers with the value that it has.
     Stale,
+}
+
+/// The options of a recovery.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct Recover {
+    /// The directory of the node. It is changed in place.
+    #[arg(long, value_name = "DIRECTORY")]
+    pub(crate) data: PathBuf,
+    /// The address of the node in the new cluster.
+    #[arg(long, value_name = "HOST:PORT")]
+    pub(crate) address: String,
 }
 
 #[derive(Debug, clap::Args)]

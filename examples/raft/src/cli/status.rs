@@ -62,6 +62,16 @@ pub(crate) async fn print(client: &Client, connection: &Connection) -> Result<()
     ])];
     rows.extend(leader.peers.iter().map(|peer| of_peer(peer, leader.last_index)));
     result(&table(&rows));
+    for PeerStatus { node, address: dialled, .. } in leader.peers.iter().filter(|peer| !peer.reachable) {
+        let answered =
+            asked.iter().find(|(id, address, status)| id == node && address != dialled && status.is_ok());
+        if let Some((_, address, _)) = answered {
+            result(&format!(
+                "node {node} answers at {address}, but the leader dials {dialled}: run `raft member remove {node}`, \
+                 `raft member add {node}={address}` and `raft member promote {node}`"
+            ));
+        }
+    }
     Ok(())
 }
 

@@ -50,6 +50,8 @@ fn every_command_with_good_and_bad_arguments() {
         ("bench --clients 0", 2, "0"),
         ("serve --id one", 2, "one"),
         ("serve", 2, "--id"),
+        ("recover", 2, "--address"),
+        ("recover --data missing --address a:1", 1, "there is no log.redb"),
         ("local --size 0", 2, "0"),
         ("local --size 1 -e status", 0, "node  address"),
         ("member voters 1,2,3", 0, "changed"),
@@ -68,6 +70,7 @@ fn every_command_with_good_and_bad_arguments() {
         ("member promote 4", 0, "node 4 votes"),
         ("member promote", 2, "<NODE>"),
         ("member remove 5", 0, "node 5 is out"),
+        ("member voters 1,2,3,4 --force", 0, "changed"),
         ("member remove 4", 0, "node 4 is out"),
         ("member remove all", 2, "all"),
         ("member replace 1", 2, "<ID=HOST:PORT>"),
@@ -81,9 +84,11 @@ fn every_command_with_good_and_bad_arguments() {
         assert!(!run.err.contains("panicked"), "{line}: {run:?}");
         called.push((words[..2.min(words.len())].join(" "), code == 0));
     }
-    // The rest has tests of its own: `serve` is what makes the cluster, and `member replace` takes a node away.
-    called
-        .extend(["serve", "member replace", "help", "member help"].map(|command| (command.to_owned(), true)));
+    // The rest has tests of its own: `serve` is what makes the cluster, `recover` ends it, and `member replace` takes a node away.
+    called.extend(
+        ["serve", "recover", "member replace", "help", "member help"]
+            .map(|command| (command.to_owned(), true)),
+    );
     let top = listed(&[]).into_iter().filter(|command| command != "member");
     let all: Vec<_> =
         top.chain(listed(&["member"]).iter().map(|command| format!("member {command}"))).collect();

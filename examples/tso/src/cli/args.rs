@@ -84,6 +84,12 @@ pub(crate) enum Command {
     ///
     /// Once it listens, it prints `listening on <address>`.
     Serve(Serve),
+    /// After a disaster: turn the directory of one stopped node into a new cluster.
+    ///
+    /// Use it when the majority has moved to other addresses or is lost for good, and to restore a copy. Stop all old nodes
+    /// first, and choose the newest directory: beyond its mark, only the clocks keep timestamps from going back.
+    /// The cluster gets a new id, and this node is its only member. Add the others with empty directories.
+    Recover(Recover),
     /// Get timestamps.
     Get {
         /// How many.
@@ -147,6 +153,17 @@ pub(crate) struct Serve {
     /// Break the oracle on purpose, so that the stress test can find it.
     #[arg(long, hide = true)]
     pub(crate) below_the_floor: bool,
+}
+
+/// The options of a recovery.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct Recover {
+    /// The directory of the node. It is changed in place.
+    #[arg(long, value_name = "DIRECTORY")]
+    pub(crate) data: PathBuf,
+    /// The address of the node in the new cluster.
+    #[arg(long, value_name = "HOST:PORT")]
+    pub(crate) address: String,
 }
 
 #[derive(Debug, clap::Args)]

@@ -26,6 +26,8 @@ pub(crate) enum Failure {
     Runtime(io::Error),
     #[error("cannot start on {}: {reason}", .data.display())]
     Start { data: PathBuf, reason: String },
+    #[error("cannot recover {}: {error}", .data.display())]
+    Recover { data: PathBuf, error: io::Error },
     #[error("cannot listen on {address}: {error}")]
     Http { address: String, error: io::Error },
     #[error("node {id} did not start: {reason}")]
