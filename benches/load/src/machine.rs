@@ -22,10 +22,13 @@ impl Machine {
         let read = |file| std::fs::read_to_string(file).unwrap_or_default();
         let info = read("/proc/cpuinfo");
         let model = info.lines().find_map(|line| line.strip_prefix("model name")?.split_once(": "));
+        // Only the major and minor version: the rest of the name tells who has built the kernel.
+        let release = read("/proc/sys/kernel/osrelease");
+        let version: Vec<_> = release.trim().split(['.', '-']).take(2).collect();
         Self {
             cpu: model.map_or(std::env::consts::ARCH, |(_, model)| model.trim()).to_owned(),
             cores: std::thread::available_parallelism().map_or(1, usize::from),
-            kernel: format!("{} {}", std::env::consts::OS, read("/proc/sys/kernel/osrelease").trim()),
+            kernel: format!("{} {}", std::env::consts::OS, version.join(".")),
             compiler: env!("COMPILER").to_owned(),
             allocator: allocator::NAME.to_owned(),
         }
