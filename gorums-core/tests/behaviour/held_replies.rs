@@ -145,8 +145,9 @@ async fn open_watches_and_long_polls_keep_no_reply_behind_the_handlers_of_other_
     for is_long_poll in [false, true] {
         let setup = Setup::new().await;
         let (client, other) = (setup.connect().await, setup.connect().await);
-        let idle = || if is_long_poll { Ok(client.long_poll().send()) } else { Err(client.watch().send()) };
-        let _idle: Vec<_> = (0..16).map(|_| idle()).collect();
+        let (long_polls, watches) = if is_long_poll { (16, 0) } else { (0, 16) };
+        let _long_polls: Vec<_> = (0..long_polls).map(|_| client.long_poll().send()).collect();
+        let _watches: Vec<_> = (0..watches).map(|_| client.watch().send()).collect();
         let busy: Vec<_> = (0..CALLS).map(|_| other.verify(0).send()).collect();
         let commit = client.commit().send();
         setup.settled(CALLS + 17).await;

@@ -22,7 +22,7 @@ trait Disk {
 
 impl Disk for () {
     async fn write(&self, _block: Bytes) {
-        std::future::pending().await
+        std::future::pending::<()>().await;
     }
 
     async fn inspect(&self, block: Bytes) -> Result<bool, Status> {

@@ -109,7 +109,7 @@ async fn awaiting_what_is_settled_gives_way() {
     let mut ended = nodes.ping().send();
     (&mut ended).count().await;
     let each = || nodes.each(|_: Node| async { Ok::<_, Status>(()) });
-    let (_, mut stragglers) = each().all().with_stragglers().await.unwrap();
+    let ((), mut stragglers) = each().all().with_stragglers().await.unwrap();
     let context = gorums_core::testing::TestContext::new();
     context.cancel();
     assert_all(&[

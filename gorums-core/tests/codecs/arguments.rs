@@ -37,10 +37,7 @@ version!(required, key: u64, value: (u8, u8), lease: u64);
 version!(longer_tuple, key: u64, value: (u8, u8, Option<u8>));
 version!(lone_tuple, request: (u64, (u8, u8)));
 
-async fn serve<S: Service>(service: fn(()) -> S) -> (Cluster, Configuration)
-where
-    S: 'static,
-{
+async fn serve<S: Service + 'static>(service: fn(()) -> S) -> (Cluster, Configuration) {
     let mut cluster = Cluster::in_memory(1, move |_| Server::builder().add_service(service(()))).await;
     let nodes = cluster.configuration();
     (cluster, nodes)

@@ -121,7 +121,9 @@ async fn script(sim: Sim) {
     }
     if chance(0.3) {
         cluster.revoke_tokens();
-        nodes.iter().for_each(|node| sim.reset(&client, node));
+        for node in nodes.iter() {
+            sim.reset(&client, node);
+        }
     }
     phase.set(Phase::Recovery);
     sleep(SOON).await;

@@ -47,7 +47,7 @@ mod tests {
     #[test]
     fn broken_requests_are_refused_even_in_the_dropped_arguments() {
         assert_eq!(resize(&[0x83, 1, 2, 3], 3, 2).unwrap(), [0x82, 1, 2]);
-        let nested = [&[0x83, 1, 2][..], &[0x81; 100_000]].concat();
+        let nested = [vec![0x83, 1, 2], vec![0x81; 100_000]].concat();
         let announces_much = [0x83, 1, 2, 0x5b, 0x7f, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff];
         for request in [&[0x83, 1, 2][..], &[0x83, 1, 2, 3, 4], &nested, &announces_much] {
             assert!(resize(request, 3, 2).is_err());

@@ -39,7 +39,7 @@ impl Channel {
         {
             return;
         }
-        pending().await
+        pending::<()>().await;
     }
 
     /// Lets requests wait for another dial if the node has not seen the latest metadata. The dialler notices that too, but a call may
