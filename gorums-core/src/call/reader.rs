@@ -166,6 +166,7 @@ impl Reader {
     }
 
     /// The next reply or error of a node, including those that interceptors have [left out](NodeError::was_left_out).
+    #[inline(always)]
     pub(super) fn poll_result(
         &mut self,
         decoder: &mut dyn AnyDecoder,
@@ -257,7 +258,7 @@ impl Reader {
 
     /// Decodes a reply, runs the interceptors on it, and counts the result. Returns `None` if the result is withheld
     /// from the caller.
-    #[inline]
+    #[inline(always)]
     fn decode_and_intercept(
         &mut self,
         decoder: &mut dyn AnyDecoder,
@@ -284,7 +285,7 @@ impl Reader {
 
     /// Passes a reply or error through the interceptors, and counts the result. Returns `None` if an interceptor has
     /// filtered out a streamed reply, or the request will be retried.
-    #[inline]
+    #[inline(always)]
     fn intercept_and_count(
         &mut self,
         decoder: &mut dyn AnyDecoder,

@@ -216,7 +216,7 @@ impl Setup {
     }
 
     /// Creates the call, which takes the targets. It has yet to be [registered](Self::register).
-    #[inline]
+    #[inline(always)]
     pub(super) fn unregistered_call(&mut self, kind: Kind, requests: &Requests<'_>, now: Instant) -> Reader {
         let expiry = Expiry::new(self.deadline_from_options(now), kind != Kind::OneWay);
         let (targets, telemetry) = (mem::take(&mut self.targets), self.telemetry.take());
@@ -225,7 +225,7 @@ impl Setup {
     }
 
     /// Gives the call its entry in the table of calls, without sending anything. `init_entry` can adjust the entry.
-    #[inline]
+    #[inline(always)]
     pub(super) fn register(&self, flight: &mut Flight, mode: Mode, init_entry: &dyn Fn(&mut Entry)) {
         flight.register_or_refuse(mode, self.options.essential == Some(true), init_entry);
     }
