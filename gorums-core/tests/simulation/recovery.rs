@@ -121,7 +121,7 @@ async fn script(sim: Sim) {
     }
     if chance(0.3) {
         cluster.revoke_tokens();
-        for node in nodes.iter() {
+        for node in &nodes {
             sim.reset(&client, node);
         }
     }
