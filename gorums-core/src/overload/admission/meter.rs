@@ -57,6 +57,8 @@ const NO_REFUSAL_WAIT_SHARE: f64 = 0.35;
 /// An overload ends once the wait has stayed below `NO_REFUSAL_WAIT_SHARE` for this many timeouts. Refusals alone can keep a
 /// queue empty for up to one timeout.
 const RECOVERY_TIME_IN_TIMEOUTS: f64 = 3.0;
+/// With long timeouts, it ends after this time instead, though never before one timeout. That keeps the bound of G12.
+const MAX_RECOVERY_SECONDS: f64 = 15.0;
 /// Quick requests that run one at a time are measured only this often. Measuring each would add 6 % to a call within a process.
 const LONE_REQUEST_SAMPLING_INTERVAL: Duration = Duration::from_millis(1);
 
@@ -170,10 +172,11 @@ impl Meter {
         let wait = self.is_overloaded().then(|| self.queue_delay_seconds(unanswered))?;
         let overload = self.overload.as_mut()?;
         let corrected = overload.wait_correction_factor * wait / (1.0 - self.unused_timeout_share);
+        let recovery_time =
+            (RECOVERY_TIME_IN_TIMEOUTS * self.timeout).min(MAX_RECOVERY_SECONDS).max(self.timeout);
         if corrected > NO_REFUSAL_WAIT_SHARE * self.timeout {
             overload.last_long_wait_at = now;
-        } else if (now - overload.last_long_wait_at).as_secs_f64() > RECOVERY_TIME_IN_TIMEOUTS * self.timeout
-        {
+        } else if (now - overload.last_long_wait_at).as_secs_f64() > recovery_time {
             tracing::debug!(wait, self.timeout, "an overload is over");
             (self.overload, self.many_misses_since, self.latency_before_backlog) = (None, None, None);
             return None;

@@ -125,3 +125,14 @@ fn the_gain_follows_the_misses_and_the_overload_ends() {
     feed.run(700, 4, |_| (20, Outcome::InTime));
     assert!(!feed.meter.is_overloaded());
 }
+
+#[test]
+fn long_timeouts_delay_the_end_of_an_overload_by_no_more_than_one_of_them() {
+    for (timeout, recovery_seconds) in [(1.0, 3), (5.0, 15), (10.0, 15), (20.0, 20), (60.0, 60)] {
+        let Feed { mut meter, .. } = Feed::overloaded();
+        meter.timeout = timeout;
+        let end = meter.overload.as_ref().unwrap().last_long_wait_at + Duration::from_secs(recovery_seconds);
+        assert!(meter.estimate(0, end - MS).is_some(), "{timeout}");
+        assert!(meter.estimate(0, end + MS).is_none(), "{timeout}");
+    }
+}
