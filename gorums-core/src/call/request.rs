@@ -27,7 +27,7 @@ pub(crate) struct Requests<'a> {
     pub(super) are_replies_intercepted: bool,
 }
 
-/// What the interceptors have changed in the request to one node.
+/// The message and metadata that interceptors have set for one node, and whether they have skipped it.
 pub(crate) struct Override<Message = Payload> {
     pub(crate) message: Option<Message>,
     pub(crate) metadata: Option<Box<MetadataMap>>,

@@ -36,11 +36,11 @@ struct Table {
     reached: Option<LogId>,
     /// The last entry that the application has counted as a write after it was committed.
     counted: Option<LogId>,
-    /// What is wrong with the directory of this node.
+    /// The reason why this node's directory must not take part, if one is known.
     flaw: Option<Flaw>,
 }
 
-/// What a voter has acknowledged.
+/// The last entry and the last write that a voter has acknowledged.
 #[derive(Clone, Copy, Debug)]
 struct Voter {
     last: LogId,
@@ -143,7 +143,7 @@ impl Acknowledgements {
         self.update(|table| _ = table.flaw.get_or_insert(Flaw::Diverged(entry)));
     }
 
-    /// What is wrong with the directory of this node.
+    /// The reason why this node's directory must not take part, if one is known.
     pub(crate) fn flaw(&self) -> Option<Flaw> {
         self.table.borrow().flaw
     }

@@ -15,7 +15,7 @@ pub(super) fn mark_unconfirmed(metadata: &mut MetadataMap) {
     metadata.insert(UNCONFIRMED, MetadataValue::from_static("1"));
 }
 
-/// What a node has heard from leaders. Clones share it.
+/// The latest leader that has contacted this node, and the time of the last accepted append. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LeaderContact {
     /// The time of the last accepted append from a confirmed leader.

@@ -133,7 +133,7 @@ fn voters_after(change: &ChangeMembers<Id, Member>, voters: BTreeSet<Id>) -> BTr
     }
 }
 
-/// What the leader knows of its peers.
+/// The leader's metrics of its peers, with the last entry that each is known to have.
 pub(super) struct PeersSeen<'m> {
     matched: &'m BTreeMap<Id, Option<crate::types::LogId>>,
     metrics: &'m RaftMetrics<Types>,

@@ -3,7 +3,7 @@
 use crate::storage::REPLACE;
 use crate::types::{Id, LogId};
 
-/// What is wrong with a directory.
+/// The reason why a data directory must not take part in its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Flaw {
     /// The log lacks this entry, which the node has acknowledged.

@@ -1,4 +1,4 @@
-//! What the reader of a call gets when that call ends before all nodes have replied.
+//! Ends a call before all nodes have replied: keeps its unread results, and makes an error for each silent node.
 
 use super::{AnyDecoder, Reader};
 use crate::call::flight::Kind;
