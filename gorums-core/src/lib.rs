@@ -79,7 +79,7 @@ pub use crate::link::node::{Handle as NodeExt, Node};
 pub use crate::link::queue::{Overflow, QueueCounts};
 pub use crate::method::{CallType, Method, UploadMethod};
 pub use crate::observe::Propagator;
-#[cfg(feature = "metrics")]
+#[cfg(feature = "_metrics")]
 pub use crate::observe::metrics::sample_histograms;
 pub use crate::peer::access::{PeerId, PeerLimits};
 pub use crate::peer::identity::{ClusterId, InvalidClusterId, ServerIdentity};
@@ -88,7 +88,7 @@ pub use crate::quorum::function::{
 };
 pub use crate::quorum::newest::Versioned;
 pub use crate::quorum::tally::Quorum;
-#[cfg(feature = "mount")]
+#[cfg(feature = "_mount")]
 pub use crate::server::accept::mount::{MountedServer, PlainService};
 #[cfg(feature = "health")]
 pub use crate::server::grpc::Health;
@@ -100,13 +100,13 @@ pub use crate::server::handler::interceptor::{Interceptor, Next, Reply, ServerCa
 pub use crate::server::handler::replier::Updates;
 pub use crate::server::handler::trace::TraceHandlers;
 pub use crate::server::handler::{Methods, Service};
-#[cfg(feature = "metrics")]
+#[cfg(feature = "_metrics")]
 pub use crate::server::metrics::MeasureHandlers;
 pub use crate::server::peers::refusal::hooks::ConnectRequest;
 pub use crate::server::{
     BoundServer, Incoming, MembersOnly, Server, ServerBuilder, ServerHandle, ServerStats, TcpIncoming,
 };
 pub use crate::system::{BoundSystem, System, SystemBuilder};
-#[cfg(feature = "tls")]
+#[cfg(feature = "_tls")]
 pub use crate::transport::tls::{ClientTls, PinnedKeys, PrivateKey, PublicKey, ServerTls, TlsError};
 pub use crate::transport::{BoxedIo, Connector, Io, PeerCertificates, TcpConnector};

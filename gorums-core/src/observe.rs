@@ -3,7 +3,7 @@
 //! Unused observability costs nothing: a call checks once whether it is observed, and carries no data for it if
 //! it is not.
 
-#[cfg(feature = "metrics")]
+#[cfg(feature = "_metrics")]
 pub(crate) mod metrics;
 mod outcome;
 mod propagator;

@@ -8,7 +8,7 @@
 //! reasons.
 
 mod activity;
-#[cfg(feature = "mount")]
+#[cfg(feature = "_mount")]
 mod body;
 mod certificates;
 mod connection;
@@ -23,7 +23,7 @@ mod revocation;
 mod security;
 mod sink;
 mod status;
-#[cfg(feature = "tls")]
+#[cfg(feature = "_tls")]
 pub(crate) mod tls;
 
 use std::time::Duration;

@@ -24,7 +24,7 @@ pub(crate) struct CallTelemetry {
     replies: u64,
     failures: u64,
     has_ended: bool,
-    #[cfg(feature = "metrics")]
+    #[cfg(feature = "_metrics")]
     /// With the start of the call, if its duration is recorded.
     metrics: Option<(std::sync::Arc<crate::link::node::metrics::MethodMetrics>, Option<Instant>)>,
 }
@@ -34,7 +34,7 @@ impl CallTelemetry {
     pub(crate) fn start_if_enabled(targets: &Targets, method: &MethodFacts) -> Option<Box<Self>> {
         let is_traced = tracing::enabled!(target: TRACING_TARGET, Level::DEBUG);
         let is_observed = is_traced;
-        #[cfg(feature = "metrics")]
+        #[cfg(feature = "_metrics")]
         let is_observed = is_observed || targets.pool().is_some_and(|pool| pool.metrics().is_some());
         is_observed.then(|| Box::new(Self::new(targets, method.name, method.call_type, is_traced)))
     }
@@ -47,7 +47,7 @@ impl CallTelemetry {
             replies: 0,
             failures: 0,
             has_ended: false,
-            #[cfg(feature = "metrics")]
+            #[cfg(feature = "_metrics")]
             metrics: targets.pool().and_then(|pool| {
                 let metrics = pool.metrics()?.for_method(method, call_type);
                 Some((metrics, crate::observe::metrics::sampled_start()))
@@ -97,7 +97,7 @@ impl CallTelemetry {
 
     /// Counts and logs that a failed request will be retried after the delay `retry_delay`.
     pub(crate) fn record_retry(&self, error: &NodeError, retry_delay: Duration) {
-        #[cfg(feature = "metrics")]
+        #[cfg(feature = "_metrics")]
         if let Some((metrics, _)) = &self.metrics {
             metrics.record_retry();
         }
@@ -128,7 +128,7 @@ impl CallTelemetry {
                 self.span.record("error.type", outcome.label());
             }
         }
-        #[cfg(feature = "metrics")]
+        #[cfg(feature = "_metrics")]
         if let Some((metrics, started)) = &self.metrics {
             metrics.record_call_end(outcome, *started);
         }

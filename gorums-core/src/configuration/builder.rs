@@ -154,7 +154,7 @@ impl ConfigurationBuilder {
     ///
     /// The client itself is anonymous, unless you pass `ClientTls::pinned` to `tls`. The committee then replaces its pinned keys.
     pub fn committee(mut self, committee: &Committee) -> Self {
-        #[cfg(feature = "tls")]
+        #[cfg(feature = "_tls")]
         if committee.has_keys() && self.options.security.is_plain() {
             self = self.tls(crate::ClientTls::pinned_anonymous(&crate::PinnedKeys::default()));
         }
@@ -309,7 +309,7 @@ impl ConfigurationBuilder {
     /// "Observability"; their names are stable.
     ///
     /// Install the recorder before you make the configuration.
-    #[cfg(feature = "metrics")]
+    #[cfg(feature = "_metrics")]
     pub fn metrics(mut self, name: impl Into<String>, interval: Duration) -> Self {
         self.options.metrics = Some((name.into(), interval));
         self
@@ -324,7 +324,7 @@ impl ConfigurationBuilder {
 
     /// Encrypts the connections and verifies the servers. If `tls` has an identity, the servers also see who
     /// this client is.
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "_tls")]
     pub fn tls(mut self, tls: crate::ClientTls) -> Self {
         self.options.security = crate::transport::ClientSecurity::Tls(tls);
         self
@@ -381,7 +381,7 @@ impl ConfigurationBuilder {
             committee.check_pins(pins)?;
             committee.pin(pins);
         }
-        #[cfg(feature = "metrics")]
+        #[cfg(feature = "_metrics")]
         directory.pool.publish_metrics();
         Ok(Configuration::from_directory(directory, nodes))
     }

@@ -10,11 +10,11 @@ use crate::link::dial::claims::IdSource;
 use crate::link::node::Node;
 use crate::peer::access::Access;
 use crate::transport::Pins;
-#[cfg(feature = "tls")]
+#[cfg(feature = "_tls")]
 use crate::transport::tls::{KeyMap, PublicKey};
 
 /// The longest DNS name has 253 characters. With its port, no usable address is longer than this.
-#[cfg(feature = "tls")]
+#[cfg(feature = "_tls")]
 const MAX_ADDRESS_LEN: usize = 260;
 
 /// The members of a system for some time, such as the validators of an epoch: their ids, addresses and public keys. It is
@@ -29,7 +29,7 @@ pub struct Committee {
     addresses: Arc<HashMap<NodeId, String>>,
     /// Whether malformed and repeated addresses are accepted.
     is_lenient: bool,
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "_tls")]
     keys: Option<Arc<KeyMap>>,
 }
 
@@ -40,7 +40,7 @@ impl Committee {
     /// # Errors
     ///
     /// A [`ConfigError`] if there are no members, if an id is 0, or if two members have the same id, address or key.
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "_tls")]
     pub fn new<I: AsNodeId, A: ToString>(
         members: impl IntoIterator<Item = (I, A, PublicKey)>,
     ) -> Result<Self, ConfigError> {
@@ -59,7 +59,7 @@ impl Committee {
     /// # Errors
     ///
     /// A [`ConfigError`] if there are no members, if an id is 0, or if two members have the same id or key.
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "_tls")]
     pub fn new_lenient<I: AsNodeId, A: ToString>(
         members: impl IntoIterator<Item = (I, A, PublicKey)>,
     ) -> Result<Self, ConfigError> {
@@ -72,7 +72,7 @@ impl Committee {
         )
     }
 
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "_tls")]
     fn with_keys<I: AsNodeId, A: ToString>(
         members: impl IntoIterator<Item = (I, A, PublicKey)>,
         from_addresses: impl FnOnce(Vec<(u32, A)>) -> Result<Self, ConfigError>,
@@ -117,7 +117,7 @@ impl Committee {
             ids: ids.into(),
             addresses: Arc::new(addresses),
             is_lenient: true,
-            #[cfg(feature = "tls")]
+            #[cfg(feature = "_tls")]
             keys: None,
         })
     }
@@ -138,13 +138,13 @@ impl Committee {
     }
 
     /// The public key of a member.
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "_tls")]
     pub fn key(&self, id: impl AsNodeId) -> Option<&PublicKey> {
         self.keys.as_ref()?.key(NodeId::new(id.number())?)
     }
 
     /// The member that has this key.
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "_tls")]
     pub fn node_id(&self, key: &PublicKey) -> Option<NodeId> {
         self.keys.as_ref()?.node_id(key)
     }
@@ -158,13 +158,13 @@ impl Committee {
     }
 
     #[cfg_attr(
-        not(feature = "tls"),
+        not(feature = "_tls"),
         expect(clippy::unused_self, reason = "there are none without the feature")
     )]
     pub(crate) fn has_keys(&self) -> bool {
-        #[cfg(feature = "tls")]
+        #[cfg(feature = "_tls")]
         return self.keys.is_some();
-        #[cfg(not(feature = "tls"))]
+        #[cfg(not(feature = "_tls"))]
         false
     }
 
@@ -182,9 +182,9 @@ impl Committee {
     }
 
     /// Replaces the pinned keys by those of the members.
-    #[cfg_attr(not(feature = "tls"), allow(unused_variables, clippy::unused_self))]
+    #[cfg_attr(not(feature = "_tls"), allow(unused_variables, clippy::unused_self))]
     pub(crate) fn pin(&self, pins: Option<&Pins>) {
-        #[cfg(feature = "tls")]
+        #[cfg(feature = "_tls")]
         if let Some((pins, keys)) = pins.zip(self.keys.as_ref()) {
             pins.set(keys);
         }
@@ -198,7 +198,7 @@ impl Committee {
         pins: Option<&Pins>,
     ) {
         let refusal = |id: NodeId| {
-            #[cfg(feature = "tls")]
+            #[cfg(feature = "_tls")]
             if let Some(key) = pins.and_then(|pins| pins.key(id)) {
                 return format!("node {id} has left the committee, and its key {key} is no longer pinned");
             }

@@ -143,7 +143,7 @@ pub enum ServerError {
         source: Arc<io::Error>,
     },
     /// The server cannot be [mounted](crate::ServerBuilder::mount).
-    #[cfg(feature = "mount")]
+    #[cfg(feature = "_mount")]
     #[error("cannot mount this server: {reason}")]
     Mount {
         /// Why not, and what to do.

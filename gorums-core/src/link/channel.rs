@@ -241,7 +241,7 @@ impl Channel {
     }
 }
 
-#[cfg(feature = "metrics")]
+#[cfg(feature = "_metrics")]
 impl Drop for Channel {
     /// Publishes the node's final counters to the metrics, which would otherwise lose them.
     fn drop(&mut self) {

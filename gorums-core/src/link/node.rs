@@ -5,7 +5,7 @@ pub(crate) mod endpoint;
 pub(crate) mod latency;
 pub(crate) mod ledger;
 pub(crate) mod members;
-#[cfg(feature = "metrics")]
+#[cfg(feature = "_metrics")]
 pub(crate) mod metrics;
 pub(crate) mod roster;
 pub(crate) mod state;

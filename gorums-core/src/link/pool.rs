@@ -49,7 +49,7 @@ pub(crate) struct PoolOptions {
     pub(crate) call_options: Option<Arc<CallOptions>>,
     pub(crate) propagator: Option<Arc<dyn Propagator>>,
     /// The name under which metrics are published, and how often.
-    #[cfg(feature = "metrics")]
+    #[cfg(feature = "_metrics")]
     pub(crate) metrics: Option<(String, Duration)>,
 }
 
@@ -70,7 +70,7 @@ impl Default for PoolOptions {
             jitter_seed: None,
             call_options: None,
             propagator: None,
-            #[cfg(feature = "metrics")]
+            #[cfg(feature = "_metrics")]
             metrics: None,
         }
     }
@@ -92,18 +92,18 @@ pub(crate) struct Pool {
     close_token: CancellationToken,
     /// Cancelled when the pool is aborted: its tasks then stop without writing their queued requests.
     abort_token: CancellationToken,
-    #[cfg(feature = "metrics")]
+    #[cfg(feature = "_metrics")]
     metrics: Option<crate::link::node::metrics::Metrics>,
 }
 
 impl Pool {
     pub(crate) fn new(initiator: Initiator, options: PoolOptions) -> Arc<Self> {
         let pending = PendingTable::new(initiator);
-        #[cfg(feature = "metrics")]
+        #[cfg(feature = "_metrics")]
         let pending = if options.metrics.is_some() { pending.with_histograms() } else { pending };
         Arc::new(Self {
             pending_calls: pending,
-            #[cfg(feature = "metrics")]
+            #[cfg(feature = "_metrics")]
             metrics: options
                 .metrics
                 .as_ref()
@@ -140,7 +140,7 @@ impl Pool {
     }
 
     /// The metrics of the pool; `None` unless the user has enabled them.
-    #[cfg(feature = "metrics")]
+    #[cfg(feature = "_metrics")]
     pub(crate) fn metrics(&self) -> Option<&crate::link::node::metrics::Metrics> {
         self.metrics.as_ref()
     }
@@ -179,7 +179,7 @@ impl Pool {
         self.close_token.cancel();
         self.tasks.close();
         self.tasks.wait().await;
-        #[cfg(feature = "metrics")]
+        #[cfg(feature = "_metrics")]
         if let Some(metrics) = &self.metrics {
             metrics.publish(&self.pending_calls);
         }
@@ -198,7 +198,7 @@ impl Pool {
     }
 
     /// Spawns a task that publishes the metrics periodically, until the pool is closed or dropped.
-    #[cfg(feature = "metrics")]
+    #[cfg(feature = "_metrics")]
     pub(crate) fn publish_metrics(self: &Arc<Self>) {
         let Some((_, every)) = self.options.metrics else { return };
         let (pool, closing) = (Arc::downgrade(self), self.close_token.clone());

@@ -3,14 +3,16 @@
 //! Events in a call are recorded when they happen, with handles that are looked up once for each method.
 //! Counters that exist anyway, of queues and connections, are published at an interval by a task.
 
+pub(crate) mod facade;
 pub(crate) mod gauges;
 
 use std::sync::Once;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 
-use metrics::{Unit, describe_counter, describe_gauge, describe_histogram};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
+
+use self::facade::for_each_version;
 
 /// Histograms record one of so many durations.
 static ONE_IN: AtomicU32 = AtomicU32::new(1);
@@ -65,7 +67,9 @@ impl Ticks {
 
 /// Whether a recorder is installed. Without one, the facade has a recorder of its own, which has no fields.
 fn is_recorded() -> bool {
-    metrics::with_recorder(|recorder| size_of_val(recorder) > 0)
+    let mut is_recorded = false;
+    for_each_version!(metrics => { is_recorded |= metrics::with_recorder(|recorder| size_of_val(recorder) > 0) });
+    is_recorded
 }
 
 /// Warns once in a process.
@@ -74,7 +78,8 @@ fn warn_of_loss() {
     WARNED.call_once(|| {
         tracing::warn!(
             "metrics are published, and no recorder is installed: install one before you make configurations and \
-             servers. Its exporter has to use version 0.24 of the crate `metrics`, as gorums does"
+             servers. Its exporter has to use version 0.24 of the crate `metrics` with the feature `metrics` of gorums, \
+             or version 0.25 with the feature `metrics-0-25`"
         );
     });
 }
@@ -103,7 +108,7 @@ pub(crate) fn describe() {
         ),
         ("gorums_server_refused_requests_total", "Requests refused by the limits for peers"),
     ] {
-        describe_counter!(name, what);
+        for_each_version!(metrics => { metrics::describe_counter!(name, what) });
     }
     for (name, what) in [
         ("gorums_client_pending_calls", "Calls in flight"),
@@ -126,24 +131,17 @@ pub(crate) fn describe() {
             "Clients that have identified themselves, and have a stream or wait for one",
         ),
     ] {
-        describe_gauge!(name, what);
+        for_each_version!(metrics => { metrics::describe_gauge!(name, what) });
     }
-    describe_histogram!(
-        "gorums_client_call_duration_seconds",
-        Unit::Seconds,
-        "How long calls took, whatever their outcome"
-    );
-    describe_histogram!(
-        "gorums_node_latency_seconds",
-        Unit::Seconds,
-        "From the start of a call to the node's reply"
-    );
-    describe_gauge!("gorums_node_queue_bytes", Unit::Bytes, "Bytes that wait to be sent");
-    describe_gauge!(
-        "gorums_node_window_bytes",
-        Unit::Bytes,
-        "Bytes that the node lets a stream have in flight"
-    );
-    describe_gauge!("gorums_node_ping_seconds", Unit::Seconds, "Round-trip time of the last keepalive ping");
-    describe_histogram!("gorums_server_handler_duration_seconds", Unit::Seconds, "How long handlers took");
+    for_each_version!(metrics => {
+        use metrics::Unit::{Bytes, Seconds};
+        use metrics::{describe_gauge, describe_histogram};
+
+        describe_histogram!("gorums_client_call_duration_seconds", Seconds, "How long calls took, whatever their outcome");
+        describe_histogram!("gorums_node_latency_seconds", Seconds, "From the start of a call to the node's reply");
+        describe_gauge!("gorums_node_queue_bytes", Bytes, "Bytes that wait to be sent");
+        describe_gauge!("gorums_node_window_bytes", Bytes, "Bytes that the node lets a stream have in flight");
+        describe_gauge!("gorums_node_ping_seconds", Seconds, "Round-trip time of the last keepalive ping");
+        describe_histogram!("gorums_server_handler_duration_seconds", Seconds, "How long handlers took");
+    });
 }

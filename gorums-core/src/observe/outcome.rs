@@ -31,7 +31,7 @@ pub(crate) enum CallOutcome {
 }
 
 impl CallOutcome {
-    #[cfg(feature = "metrics")]
+    #[cfg(feature = "_metrics")]
     pub(crate) const COUNT: usize = Self::LeftOut as usize + 1;
 
     /// The name in spans and metrics.

@@ -41,7 +41,7 @@ pub(crate) enum ConnectionId {
     /// A connection that this server has accepted and numbered itself.
     Own(u64),
     /// A connection of the tonic or axum server in which this server is mounted, identified by its remote address.
-    #[cfg_attr(not(feature = "mount"), allow(dead_code))]
+    #[cfg_attr(not(feature = "_mount"), allow(dead_code))]
     Hosted(SocketAddr),
 }
 
@@ -142,12 +142,12 @@ impl Access {
         self.accounts.lock().memory()
     }
 
-    #[cfg(feature = "metrics")]
+    #[cfg(feature = "_metrics")]
     pub(crate) fn banned_peers(&self) -> usize {
         self.accounts.lock().banned_peers(Instant::now())
     }
 
-    #[cfg(feature = "metrics")]
+    #[cfg(feature = "_metrics")]
     pub(crate) fn take_counts(&self) -> Counts {
         std::mem::take(&mut self.accounts.lock().counts)
     }

@@ -16,7 +16,7 @@ use crate::system::bound::{BoundSystem, Parts};
 use crate::system::current::Current;
 #[cfg(feature = "testing")]
 use crate::transport::Connector;
-#[cfg(feature = "tls")]
+#[cfg(feature = "_tls")]
 use crate::transport::tls::{ClientTls, PinnedKeys, PrivateKey, ServerTls};
 
 /// Describes one member of a [`System`]: the list of all members, which of them this one is, and the options of
@@ -40,7 +40,7 @@ pub struct SystemBuilder {
     pub(crate) own: Option<u32>,
     pub(crate) members: Vec<NodeSpec>,
     pub(crate) committee: Option<Committee>,
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "_tls")]
     pub(crate) key: Option<PrivateKey>,
     pub(crate) listen: Option<String>,
     pub(crate) server: ServerBuilder,
@@ -53,7 +53,7 @@ impl SystemBuilder {
             own: None,
             members: Vec::new(),
             committee: None,
-            #[cfg(feature = "tls")]
+            #[cfg(feature = "_tls")]
             key: None,
             listen: None,
             server: Server::builder(),
@@ -94,7 +94,7 @@ impl SystemBuilder {
 
     /// Sets the private key of this member, and turns on mutual TLS with the keys of the [committee](Self::committee). The
     /// key tells which member this is, so [`own`](Self::own) is not needed.
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "_tls")]
     pub fn key(mut self, key: PrivateKey) -> Self {
         self.key = Some(key);
         self
@@ -179,7 +179,7 @@ impl SystemBuilder {
     /// # Errors
     ///
     /// If something is wrong with the members or options, and those of [`ServerBuilder::mount`].
-    #[cfg(feature = "mount")]
+    #[cfg(feature = "_mount")]
     pub fn mount(self) -> Result<(BoundSystem, crate::MountedServer), SystemError> {
         self.server.check_mount()?;
         let bound = self.with_incoming(futures_util::stream::pending::<io::Result<Incoming>>())?;
@@ -188,7 +188,7 @@ impl SystemBuilder {
     }
 
     fn own_id(&self) -> Result<u32, SystemError> {
-        #[cfg(feature = "tls")]
+        #[cfg(feature = "_tls")]
         if let (None, Some(key)) = (self.own, self.key.as_ref().map(PrivateKey::public_key)) {
             let id = self.committee.as_ref().and_then(|committee| committee.node_id(&key));
             let reason =
@@ -199,7 +199,7 @@ impl SystemBuilder {
     }
 
     /// Sets up TLS for both directions, if this member has a key.
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "_tls")]
     fn with_pinned_tls(self) -> Result<Self, crate::ConfigError> {
         let Some(key) = &self.key else { return Ok(self) };
         if self.committee.is_none()
@@ -233,7 +233,7 @@ impl SystemBuilder {
     {
         let address = self.own_address()?.to_owned();
         let (own, builder) = (self.own_id()?, self);
-        #[cfg(feature = "tls")]
+        #[cfg(feature = "_tls")]
         let builder = builder.with_pinned_tls()?;
         let Self { members, committee, server, mut configuration, .. } = builder;
         if configuration.has_nodes() {

@@ -48,7 +48,7 @@ pub(crate) fn watch(io: BoxedIo, plain: bool) -> (BoxedIo, Activity) {
 }
 
 /// Lets a byte stream explain the errors that it meets when it reads.
-#[cfg(feature = "tls")]
+#[cfg(feature = "_tls")]
 pub(super) fn explained(io: impl Io, explain: fn(io::Error) -> io::Error) -> BoxedIo {
     Box::new(Watched::new(io, false, explain))
 }

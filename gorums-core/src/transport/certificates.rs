@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use crate::id::NodeId;
-#[cfg(feature = "tls")]
+#[cfg(feature = "_tls")]
 use crate::transport::tls::PublicKey;
 
 /// The URI by which a certificate names a node, without the id at its end.
@@ -41,14 +41,14 @@ struct Shown {
 }
 
 impl PeerCertificates {
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "_tls")]
     pub(crate) fn new(chain: Vec<Vec<u8>>, dns_names: Vec<String>, uris: Vec<String>) -> Self {
         let node_ids = uris.iter().filter_map(|uri| named_node(uri)).collect();
         Self(Arc::new(Shown { chain, dns_names, uris, node_ids }))
     }
 
     /// The same certificates, of a node that was identified in another way than by the URIs.
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "_tls")]
     pub(crate) fn identified(&self, node: Option<NodeId>) -> Self {
         let Shown { chain, dns_names, uris, .. } = &*self.0;
         let (chain, dns_names, uris) = (chain.clone(), dns_names.clone(), uris.clone());
@@ -61,14 +61,14 @@ impl PeerCertificates {
     }
 
     /// The peer's own certificate, whose key is pinned for `node`. Its names are left out, as the peer has chosen them itself.
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "_tls")]
     pub(crate) fn pinned(&self, node: Option<NodeId>) -> Self {
         let chain = self.0.chain.iter().take(1).cloned().collect();
         Self(Arc::new(Shown { chain, node_ids: node.into_iter().collect(), ..Shown::default() }))
     }
 
     /// The public key of the peer; `None` if it has shown neither a certificate nor a raw key.
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "_tls")]
     pub fn public_key(&self) -> Option<PublicKey> {
         PublicKey::from_der(self.chain().next()?)
     }
@@ -89,8 +89,8 @@ impl PeerCertificates {
     }
 
     /// The nodes that the peer may be: its certificate names them, by URIs `gorums://node/<id>`, unless
-    #[cfg_attr(feature = "tls", doc = "[`ServerTls::identify`](crate::ServerTls::identify) says otherwise.")]
-    #[cfg_attr(not(feature = "tls"), doc = "the server identifies peers in another way.")]
+    #[cfg_attr(feature = "_tls", doc = "[`ServerTls::identify`](crate::ServerTls::identify) says otherwise.")]
+    #[cfg_attr(not(feature = "_tls"), doc = "the server identifies peers in another way.")]
     pub fn node_ids(&self) -> &[NodeId] {
         &self.0.node_ids
     }
@@ -108,7 +108,7 @@ fn node_part(uri: &str) -> Option<&str> {
 }
 
 /// The node of a URI. Only one spelling is valid: lower case, and the id without leading zeros.
-#[cfg(feature = "tls")]
+#[cfg(feature = "_tls")]
 fn named_node(uri: &str) -> Option<NodeId> {
     let id: NodeId = uri.strip_prefix(NODE_URI)?.parse().ok()?;
     (uri.len() == NODE_URI.len() + id.to_string().len()).then_some(id)
@@ -138,7 +138,7 @@ impl fmt::Debug for PeerCertificates {
     }
 }
 
-#[cfg(all(test, feature = "tls"))]
+#[cfg(all(test, feature = "_tls"))]
 mod tests {
     use super::*;
 

@@ -11,7 +11,7 @@ use http::HeaderMap;
 use tonic::{Code, Status};
 
 use crate::error::StreamStatus;
-#[cfg(feature = "mount")]
+#[cfg(feature = "_mount")]
 use crate::transport::body::{self, ResponseBody};
 use crate::transport::lean::LeanStream;
 use crate::transport::sink::Sink;
@@ -45,7 +45,7 @@ enum Source {
     /// A Go server sends its headers only together with its first message.
     AwaitsHeaders(ResponseFuture),
     Open(RecvStream),
-    #[cfg(feature = "mount")]
+    #[cfg(feature = "_mount")]
     Body(body::Reader),
 }
 
@@ -71,7 +71,7 @@ impl Duplex {
     }
 
     /// A stream that another HTTP server has accepted, and the body of its response.
-    #[cfg(feature = "mount")]
+    #[cfg(feature = "_mount")]
     pub(crate) fn mounted(request: tonic::body::Body) -> (Self, ResponseBody) {
         let (writer, response) = body::pipe();
         let source = Source::Body(body::Reader::new(request));
@@ -254,7 +254,7 @@ impl Duplex {
                 self.traffic.received += u64::from(data.is_some());
                 Poll::Ready(Ok(data.map(Received::Data)))
             }
-            #[cfg(feature = "mount")]
+            #[cfg(feature = "_mount")]
             Source::Body(reader) => {
                 let data = reader.poll_data(cx);
                 if data.is_pending() {
@@ -294,7 +294,7 @@ impl Duplex {
             (Some(lean), _) => lean.release(bytes),
             // Fails only if more is released than was received, which the driver's count excludes.
             (None, Source::Open(body)) => drop(body.flow_control().release_capacity(bytes)),
-            #[cfg(feature = "mount")]
+            #[cfg(feature = "_mount")]
             (None, Source::Body(reader)) => reader.release(bytes),
             (None, Source::AwaitsHeaders(_)) => {}
         }

@@ -31,12 +31,12 @@ pub(crate) enum TransportError {
     HandshakeTimeout(Duration),
     #[error("the connection had no node stream for {0:?}")]
     Unused(Duration),
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "_tls")]
     #[error(transparent)]
     Tls(#[from] super::tls::TlsError),
     #[error(transparent)]
     Http2(#[from] h2::Error),
-    #[cfg(feature = "mount")]
+    #[cfg(feature = "_mount")]
     #[error("the server in which this one is mounted has ended the stream: {}", OneLine(.0))]
     Host(String),
     /// The connection of the stream was given up.

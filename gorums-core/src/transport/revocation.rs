@@ -21,7 +21,7 @@ impl Revocation {
     }
 
     /// Whether a clone of this signal exists.
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "_tls")]
     pub(crate) fn is_shared(&self) -> bool {
         Arc::strong_count(&self.0) > 1
     }

@@ -4,9 +4,9 @@ use crate::id::NodeId;
 use crate::transport::{BoxedIo, PeerCertificates, Revocation, TransportError};
 
 /// The pinned keys, of which there are none without TLS.
-#[cfg(feature = "tls")]
+#[cfg(feature = "_tls")]
 pub(crate) type Pins = crate::transport::tls::PinnedKeys;
-#[cfg(not(feature = "tls"))]
+#[cfg(not(feature = "_tls"))]
 pub(crate) enum Pins {}
 
 /// How a client secures the byte streams that it opens.
@@ -14,7 +14,7 @@ pub(crate) enum Pins {}
 pub(crate) enum ClientSecurity {
     #[default]
     Plain,
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "_tls")]
     Tls(crate::transport::tls::ClientTls),
 }
 
@@ -23,7 +23,7 @@ pub(crate) enum ClientSecurity {
 pub(crate) enum ServerSecurity {
     #[default]
     Plain,
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "_tls")]
     Tls(crate::transport::tls::ServerTls),
 }
 
@@ -36,7 +36,7 @@ pub(crate) struct Secured {
 /// Why a byte stream could not be secured, and what is left of it.
 pub(crate) struct Unsecured {
     pub(crate) error: TransportError,
-    #[cfg_attr(not(feature = "tls"), allow(dead_code))]
+    #[cfg_attr(not(feature = "_tls"), allow(dead_code))]
     pub(crate) io: BoxedIo,
 }
 
@@ -52,19 +52,22 @@ impl ClientSecurity {
     pub(crate) fn pins(&self) -> Option<&Pins> {
         match self {
             Self::Plain => None,
-            #[cfg(feature = "tls")]
+            #[cfg(feature = "_tls")]
             Self::Tls(tls) => tls.pins(),
         }
     }
 
     /// With pinned keys, checks that a server's key is still that of its node, and returns the signal for when it is not.
-    #[cfg_attr(not(feature = "tls"), allow(unused_variables, clippy::unused_self, clippy::unnecessary_wraps))]
+    #[cfg_attr(
+        not(feature = "_tls"),
+        allow(unused_variables, clippy::unused_self, clippy::unnecessary_wraps)
+    )]
     pub(crate) fn watch_key(
         &self,
         node: NodeId,
         shown: Option<&PeerCertificates>,
     ) -> Result<Option<Revocation>, tonic::Status> {
-        #[cfg(feature = "tls")]
+        #[cfg(feature = "_tls")]
         if let Some(pins) = self.pins() {
             return pins.verify(node, shown.and_then(PeerCertificates::public_key).as_ref()).map(Some);
         }
@@ -72,7 +75,7 @@ impl ClientSecurity {
     }
 
     /// Secures a byte stream to a node.
-    #[cfg_attr(not(feature = "tls"), allow(clippy::unused_async))]
+    #[cfg_attr(not(feature = "_tls"), allow(clippy::unused_async))]
     pub(crate) async fn secure(
         &self,
         io: BoxedIo,
@@ -84,7 +87,7 @@ impl ClientSecurity {
                 let _ = (address, node);
                 Ok(Secured { io, certificates: None })
             }
-            #[cfg(feature = "tls")]
+            #[cfg(feature = "_tls")]
             Self::Tls(tls) => tls.connect(io, address, node).await,
         }
     }
@@ -98,13 +101,13 @@ impl ServerSecurity {
     pub(crate) fn pins(&self) -> Option<&Pins> {
         match self {
             Self::Plain => None,
-            #[cfg(feature = "tls")]
+            #[cfg(feature = "_tls")]
             Self::Tls(tls) => tls.pins().map(|(_, pins)| pins),
         }
     }
 
     /// The server's own key, if it pins keys.
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "_tls")]
     pub(crate) fn pinned_key(&self) -> Option<&crate::transport::tls::PublicKey> {
         match self {
             Self::Plain => None,
@@ -115,17 +118,17 @@ impl ServerSecurity {
     pub(crate) fn has_optional_certificates(&self) -> bool {
         match self {
             Self::Plain => false,
-            #[cfg(feature = "tls")]
+            #[cfg(feature = "_tls")]
             Self::Tls(tls) => tls.has_optional_certificates(),
         }
     }
 
     /// Secures an accepted byte stream.
-    #[cfg_attr(not(feature = "tls"), allow(clippy::unused_async))]
+    #[cfg_attr(not(feature = "_tls"), allow(clippy::unused_async))]
     pub(crate) async fn secure(&self, io: BoxedIo) -> Result<Secured, Unsecured> {
         match self {
             Self::Plain => Ok(Secured { io, certificates: None }),
-            #[cfg(feature = "tls")]
+            #[cfg(feature = "_tls")]
             Self::Tls(tls) => tls.accept(io).await,
         }
     }

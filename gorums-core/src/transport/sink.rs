@@ -11,7 +11,7 @@ use crate::transport::TransportError;
 pub(super) enum Sink {
     Http2(SendStream<Bytes>),
     /// The response of a server that is mounted in another one.
-    #[cfg(feature = "mount")]
+    #[cfg(feature = "_mount")]
     Body(super::body::Writer),
 }
 
@@ -33,7 +33,7 @@ impl Sink {
                 ready!(sink.poll_capacity(cx)).ok_or(TransportError::Ended)??;
             },
             // Requests leave no part of this room to replies, so `above` is 0.
-            #[cfg(feature = "mount")]
+            #[cfg(feature = "_mount")]
             Self::Body(writer) => match writer.room(cx)? {
                 0 => Poll::Pending,
                 room => Poll::Ready(Ok(room)),
@@ -44,7 +44,7 @@ impl Sink {
     pub(super) fn give_room_back(&mut self) {
         match self {
             Self::Http2(sink) => sink.reserve_capacity(0),
-            #[cfg(feature = "mount")]
+            #[cfg(feature = "_mount")]
             Self::Body(_) => {}
         }
     }
@@ -56,7 +56,7 @@ impl Sink {
                 Poll::Pending => Ok(()),
                 Poll::Ready(_) => Err(TransportError::Ended),
             },
-            #[cfg(feature = "mount")]
+            #[cfg(feature = "_mount")]
             Self::Body(writer) => writer.room(cx).map(drop),
         }
     }
@@ -64,7 +64,7 @@ impl Sink {
     pub(super) fn send(&mut self, data: Bytes) -> Result<(), TransportError> {
         match self {
             Self::Http2(sink) => sink.send_data(data, false)?,
-            #[cfg(feature = "mount")]
+            #[cfg(feature = "_mount")]
             Self::Body(writer) => writer.send(data),
         }
         Ok(())
@@ -75,7 +75,7 @@ impl Sink {
         match (self, trailers) {
             (Self::Http2(sink), Some(trailers)) => drop(sink.send_trailers(trailers)),
             (Self::Http2(sink), None) => drop(sink.send_data(Bytes::new(), true)),
-            #[cfg(feature = "mount")]
+            #[cfg(feature = "_mount")]
             (Self::Body(writer), trailers) => writer.finish(trailers),
         }
     }
@@ -83,7 +83,7 @@ impl Sink {
     pub(super) fn reset(&mut self) {
         match self {
             Self::Http2(sink) => sink.send_reset(Reason::CANCEL),
-            #[cfg(feature = "mount")]
+            #[cfg(feature = "_mount")]
             Self::Body(writer) => writer.reset(),
         }
     }

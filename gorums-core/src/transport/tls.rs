@@ -1,4 +1,4 @@
-//! TLS between the nodes, with rustls: version 1.3 only, with the algorithms of ring.
+//! TLS between the nodes, with rustls: version 1.3 only, with the algorithms of ring or of the program's provider.
 //!
 //! Sessions are not resumed, so that each connection verifies the certificates in full. Otherwise a certificate
 //! that was replaced or has expired would live on in tickets.
@@ -46,7 +46,7 @@ use std::sync::Arc;
 
 use tokio_rustls::rustls::crypto::CryptoProvider;
 use tokio_rustls::rustls::pki_types::CertificateDer;
-use tokio_rustls::rustls::{SupportedProtocolVersion, crypto, version};
+use tokio_rustls::rustls::{SupportedProtocolVersion, version};
 
 pub use self::client::ClientTls;
 pub use self::error::TlsError;
@@ -65,12 +65,23 @@ type Identify = Arc<dyn Fn(&PeerCertificates) -> Option<NodeId> + Send + Sync>;
 const ALPN: &[u8] = b"h2";
 const VERSIONS: &[&SupportedProtocolVersion] = &[&version::TLS13];
 
+/// The cryptography for the feature `tls`: ring. If another crate of the program has turned on `tls-no-provider`, a provider
+/// that the program has installed comes first.
+#[cfg(feature = "tls")]
 #[allow(
     deprecated,
     reason = "newer versions recommend another provider for post-quantum algorithms, which needs more than Rust"
 )]
 fn provider() -> Arc<CryptoProvider> {
-    Arc::new(crypto::ring::default_provider())
+    let installed = CryptoProvider::get_default().filter(|_| cfg!(feature = "tls-no-provider"));
+    installed.cloned().unwrap_or_else(|| Arc::new(tokio_rustls::rustls::crypto::ring::default_provider()))
+}
+
+/// The default provider of the process. Only the builders of rustls can derive it from that crate's features. If there is
+/// none, they panic and say how to install one.
+#[cfg(not(feature = "tls"))]
+fn provider() -> Arc<CryptoProvider> {
+    tokio_rustls::rustls::ClientConfig::builder().crypto_provider().clone()
 }
 
 /// What a verified chain, the peer's own certificate first, says about the peer.

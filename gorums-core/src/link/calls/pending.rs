@@ -97,7 +97,7 @@ impl PendingTable {
         }
     }
 
-    #[cfg(feature = "metrics")]
+    #[cfg(feature = "_metrics")]
     pub(crate) fn with_histograms(self) -> Self {
         Self { histogram_sampler: Some(crate::observe::metrics::is_sampled), ..self }
     }

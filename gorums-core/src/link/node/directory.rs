@@ -69,7 +69,7 @@ impl Directory {
         task_factory: Option<ChannelTaskFactory>,
         listing: Option<Arc<Listing>>,
     ) -> Node {
-        #[cfg(feature = "metrics")]
+        #[cfg(feature = "_metrics")]
         if let Some(metrics) = self.pool.metrics() {
             metrics.add_node(channel.ordinal(), channel.endpoint());
         }

@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-use metrics::{Counter, Histogram, SharedString, counter, histogram};
 use tokio::time::Instant;
 
 use crate::link::calls::pending::PendingTable;
@@ -15,6 +14,7 @@ use crate::link::node::stats::NodeStats;
 use crate::method::CallType;
 use crate::method::cache::MethodCache;
 use crate::observe::metrics::describe;
+use crate::observe::metrics::facade::{Counter, Histogram, SharedString, counter, histogram};
 use crate::observe::metrics::gauges::Gauges;
 use crate::observe::{CallOutcome, type_label};
 use crate::sync::Mutex;

@@ -9,6 +9,8 @@ use crate::backlog::functions::EachStragglers;
 use crate::error::NodeErrorKind;
 use crate::link::node::latency::Latency;
 use crate::link::queue::QueueCounts;
+#[cfg(feature = "_metrics")]
+use crate::observe::metrics::facade::Histogram;
 use crate::sync::{CachePadded, Mutex};
 
 /// A snapshot of the counters of a node.
@@ -67,7 +69,7 @@ pub struct NodeStats {
 pub(crate) struct RequestStart {
     pub(crate) at: Instant,
     /// Whether the latency also goes into the histogram of the node.
-    #[cfg_attr(not(feature = "metrics"), expect(dead_code, reason = "there are no histograms"))]
+    #[cfg_attr(not(feature = "_metrics"), expect(dead_code, reason = "there are no histograms"))]
     pub(crate) is_sampled: bool,
 }
 
@@ -89,8 +91,8 @@ pub(crate) struct Counters {
     last_error: Mutex<Option<(NodeErrorKind, Instant)>>,
     /// False if `last_error` is certainly not recent, which lets calls skip its lock. Written only under that lock.
     may_have_recent_error: CachePadded<AtomicBool>,
-    #[cfg(feature = "metrics")]
-    latency_histogram: std::sync::OnceLock<metrics::Histogram>,
+    #[cfg(feature = "_metrics")]
+    latency_histogram: std::sync::OnceLock<Histogram>,
 }
 
 /// For this long after a failure, a node does not count as one of the healthy nodes that allow a call to skip a lagging
@@ -142,10 +144,10 @@ impl Counters {
 
     /// Returns the latency of a request, and adds it to the histogram if it is sampled.
     #[inline]
-    #[cfg_attr(not(feature = "metrics"), expect(clippy::unused_self, reason = "there are no histograms"))]
+    #[cfg_attr(not(feature = "_metrics"), expect(clippy::unused_self, reason = "there are no histograms"))]
     fn measure(&self, request: RequestStart, now: Instant) -> Duration {
         let latency = now - request.at;
-        #[cfg(feature = "metrics")]
+        #[cfg(feature = "_metrics")]
         if let Some(histogram) = self.latency_histogram.get().filter(|_| request.is_sampled) {
             histogram.record(latency);
         }
@@ -164,8 +166,8 @@ impl Counters {
     }
 
     /// Sets a metrics histogram that receives the latencies of sampled requests.
-    #[cfg(feature = "metrics")]
-    pub(crate) fn set_latency_histogram(&self, histogram: impl FnOnce() -> metrics::Histogram) {
+    #[cfg(feature = "_metrics")]
+    pub(crate) fn set_latency_histogram(&self, histogram: impl FnOnce() -> Histogram) {
         self.latency_histogram.get_or_init(histogram);
     }
 

@@ -3,8 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, LazyLock, Weak};
 
-use metrics::{SharedString, gauge};
-
+use crate::observe::metrics::facade::{SharedString, for_each_version};
 use crate::sync::Mutex;
 
 pub(crate) type Labels = Vec<(&'static str, SharedString)>;
@@ -37,7 +36,11 @@ impl Gauges {
 
     pub(crate) fn set(&self, name: &'static str, value: f64) {
         self.names.lock().insert(name);
-        gauge!(name, &self.labels).set(value);
+        self.record(name, value);
+    }
+
+    fn record(&self, name: &'static str, value: f64) {
+        for_each_version!(metrics => { metrics::gauge!(name, &self.labels).set(value) });
     }
 }
 
@@ -49,7 +52,7 @@ impl Drop for Gauges {
         if published.get(&self.labels).is_some_and(|newest| newest.as_ptr() == this) {
             published.remove(&self.labels);
             for name in std::mem::take(&mut *self.names.lock()) {
-                gauge!(name, &self.labels).set(0.0);
+                self.record(name, 0.0);
             }
         }
     }

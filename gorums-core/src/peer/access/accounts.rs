@@ -68,7 +68,7 @@ impl Accounts {
         self.holders.total_bytes()
     }
 
-    #[cfg(feature = "metrics")]
+    #[cfg(feature = "_metrics")]
     pub(super) fn banned_peers(&self, now: Instant) -> usize {
         self.peers.values().filter_map(|account| account.remaining_ban(now)).count()
     }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::observe::metrics::Ticks;
+use crate::observe::metrics::facade::counter;
 use crate::observe::metrics::gauges::Gauges;
 use crate::server::ServerHandle;
 
@@ -66,7 +67,7 @@ impl Counters<'_> {
             ("gorums_server_refused_connections_total", shared.refusals.take_count()),
             ("gorums_server_refused_requests_total", counts.refused_requests),
         ] {
-            metrics::counter!(metric, "server" => self.name.to_owned()).increment(count);
+            counter!(metric, "server" => self.name.to_owned()).increment(count);
         }
     }
 }

@@ -3,10 +3,10 @@
 use std::sync::{Arc, OnceLock};
 
 use dashmap::DashMap;
-use metrics::{Counter, Histogram, SharedString, counter, histogram};
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
+use crate::observe::metrics::facade::{Counter, Histogram, SharedString, counter, histogram};
 use crate::observe::metrics::{describe, sampled_start};
 use crate::server::handler::Handler;
 use crate::server::handler::interceptor::{Interceptor, Next, Reply, ServerCall};

@@ -50,7 +50,7 @@ impl ConfigurationSetting {
             jitter_seed,
             call_options,
             propagator,
-            #[cfg(feature = "metrics")]
+            #[cfg(feature = "_metrics")]
             metrics,
         } = options;
         let default = PoolOptions::default();
@@ -75,7 +75,7 @@ impl ConfigurationSetting {
             (Self::JitterSeed, jitter_seed.is_some()),
             (Self::CallOptions, call_options.is_some()),
             (Self::Propagator, propagator.is_some()),
-            #[cfg(feature = "metrics")]
+            #[cfg(feature = "_metrics")]
             (Self::Metrics, metrics.is_some()),
         ])
     }
@@ -94,7 +94,7 @@ impl ServerSetting {
             cluster_id,
             security,
             hooks,
-            #[cfg(feature = "metrics")]
+            #[cfg(feature = "_metrics")]
             metrics,
             #[cfg(feature = "grpc")]
             grpc,
@@ -109,7 +109,7 @@ impl ServerSetting {
             (Self::ClusterId, cluster_id.borrow().is_some()),
             (Self::Tls, !security.is_plain()),
             (Self::OnConnect, !hooks.is_empty()),
-            #[cfg(feature = "metrics")]
+            #[cfg(feature = "_metrics")]
             (Self::Metrics, metrics.is_some()),
             #[cfg(feature = "grpc")]
             (Self::GrpcServices, !grpc.is_empty()),
@@ -158,7 +158,7 @@ impl ServerSetting {
             max_streams,
             max_connections,
             trusts_claimed_ids,
-            #[cfg(feature = "tls")]
+            #[cfg(feature = "_tls")]
             allows_anonymous_clients,
         } = *options;
         let default = ServerBuilder::new().options;
@@ -169,7 +169,7 @@ impl ServerSetting {
             (Self::MaxStreams, max_streams.is_some()),
             (Self::MaxConnections, max_connections != default.max_connections),
             (Self::TrustClaimedIds, trusts_claimed_ids),
-            #[cfg(feature = "tls")]
+            #[cfg(feature = "_tls")]
             (Self::AllowAnonymousClients, allows_anonymous_clients),
         ])
     }
@@ -182,7 +182,7 @@ impl SystemSetting {
             own,
             members,
             committee,
-            #[cfg(feature = "tls")]
+            #[cfg(feature = "_tls")]
             key,
             listen,
             server,
@@ -192,7 +192,7 @@ impl SystemSetting {
             (Self::Own, own.is_some()),
             (Self::Members, !members.is_empty()),
             (Self::Committee, committee.is_some()),
-            #[cfg(feature = "tls")]
+            #[cfg(feature = "_tls")]
             (Self::Key, key.is_some()),
             (Self::Listen, listen.is_some()),
             (Self::Server, !ServerSetting::of(server).is_empty()),

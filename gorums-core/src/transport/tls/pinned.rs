@@ -37,7 +37,7 @@ impl PrivateKey {
     pub fn server_config(&self) -> ServerConfig {
         let mut config = ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(VERSIONS)
-            .expect("ring supports TLS 1.3")
+            .expect("the provider of rustls has to support TLS 1.3")
             .with_client_cert_verifier(Arc::new(AnyKey))
             .with_cert_resolver(self.resolver());
         config.alpn_protocols = vec![ALPN.to_vec()];
@@ -70,7 +70,7 @@ impl PrivateKey {
 pub(super) fn client_config(own: Option<&PrivateKey>, keys: &PinnedKeys, node: NodeId) -> ClientConfig {
     let builder = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(VERSIONS)
-        .expect("ring supports TLS 1.3")
+        .expect("the provider of rustls has to support TLS 1.3")
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(KeyOfNode { keys: keys.clone(), node }));
     let mut config = match own {

@@ -199,7 +199,8 @@ impl ServerTls {
 fn build(material: &Material) -> Result<(ServerConfig, Option<Chain>), TlsError> {
     let Material { identity, client_ca } = material;
     let builder = ServerConfig::builder_with_provider(provider());
-    let builder = builder.with_protocol_versions(VERSIONS).expect("ring supports TLS 1.3");
+    let builder =
+        builder.with_protocol_versions(VERSIONS).expect("the provider of rustls has to support TLS 1.3");
     let builder = match client_ca {
         None => builder.with_no_client_auth(),
         Some(ca) => {
