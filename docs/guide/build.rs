@@ -3,6 +3,9 @@
 //! The comment `<!-- test` before a block contains the code that the test needs and readers do not. `..` stands for the
 //! block.
 
+#[path = "build/first_day.rs"]
+mod first_day;
+
 use std::error::Error;
 use std::path::PathBuf;
 use std::{env, fs};
@@ -24,7 +27,7 @@ fn main() -> Result<(), Box<dyn Error>> {
             fs::write(completed.join(page.file_name()), text)?;
         }
     }
-    Ok(())
+    first_day::write(&completed.join("first_day"))
 }
 
 /// Moves the comments into their blocks, as lines that rustdoc hides.

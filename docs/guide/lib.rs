@@ -1,4 +1,5 @@
-//! The code of the guide: every Rust block of its pages is a doctest of this crate, and what they have in common is here.
+//! The code of the guide: the Rust blocks of its pages are doctests of this crate, and what they have in common is here.
+//! The blocks of the first day build on one another, so `tests/pages/first_day.rs` runs them instead.
 //!
 //! The pages are in `src`; `mdbook build docs/guide` makes a book of them. `build.rs` completes their code.
 
@@ -22,7 +23,6 @@ mod pages {
     pages! {
         introduction: "introduction.md"
         fit: "fit.md"
-        quick_start: "quick-start.md"
         traits: "traits.md"
         proto: "proto.md"
         serde: "serde.md"

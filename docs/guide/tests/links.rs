@@ -108,12 +108,14 @@ fn every_page_is_in_the_summary_and_the_reverse() {
     assert_eq!(listed, names(&pages()));
 }
 
-/// `lib.rs` names the pages one by one, so that each has a name in the output of the tests.
+/// `lib.rs` names the pages one by one, so that each has a name in the output of the tests. `build/first_day.rs` names the rest.
 #[test]
 fn the_code_of_every_page_is_compiled() {
     let library = fs::read_to_string(guide().join("lib.rs")).unwrap();
+    let first_day = fs::read_to_string(guide().join("build/first_day.rs")).unwrap();
     for (name, page) in pages() {
-        assert!(library.contains(&format!(": \"{name}\"")), "{name} is not in lib.rs");
+        let is_first_day = first_day.contains(&format!("blocks(\"{name}\", \"rust\")"));
+        assert!(is_first_day || library.contains(&format!(": \"{name}\"")), "{name} is not in lib.rs");
         for (language, _) in page.code {
             let ignored = language.split(',').any(|word| matches!(word, "ignore" | "text" | ""));
             assert!(!language.starts_with("rust") || !ignored, "{name} has Rust that is not compiled");

@@ -1,5 +1,4 @@
 //! The rows of the table of the page on failures, one by one, on a network in memory whose clock is simulated.
-#![allow(missing_docs, clippy::unwrap_used, reason = "a test")]
 
 use std::future::pending;
 use std::sync::Arc;

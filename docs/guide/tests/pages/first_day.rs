@@ -1,0 +1,139 @@
+//! Follows the pages of the first day. `build/first_day.rs` takes their files out of them.
+#![allow(clippy::print_stdout, reason = "the programs of the pages")]
+
+use std::io::{BufRead, BufReader};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::{env, fs};
+
+use tokio::net::TcpSocket;
+
+macro_rules! file_of_the_pages {
+    ($name:literal) => {
+        include!(concat!(env!("OUT_DIR"), "/first_day/", $name));
+    };
+}
+
+/// The reader's crate at the end of the day.
+pub mod register {
+    file_of_the_pages!("service.rs");
+    file_of_the_pages!("mended_client.rs");
+}
+
+/// The reader's crate before the mend.
+pub mod register_with_the_bug {
+    pub use super::register::{RegisterClient, RegisterServer, Replica, Value};
+    file_of_the_pages!("client.rs");
+}
+
+mod first_calls {
+    use super::register;
+    file_of_the_pages!("first_calls.rs");
+
+    #[test]
+    fn succeed_with_a_majority() {
+        main().unwrap();
+    }
+}
+
+mod before_the_mend {
+    use super::register_with_the_bug as register;
+    file_of_the_pages!("failing_simulation.rs");
+}
+
+mod after_the_mend {
+    use super::register;
+    file_of_the_pages!("simulation.rs");
+}
+
+#[allow(dead_code, reason = "`main` would get the arguments of the test program")]
+mod program {
+    use super::register;
+    file_of_the_pages!("program.rs");
+
+    /// Runs the program in place of `main`, with arguments that are separated by commas.
+    #[tokio::main]
+    pub(super) async fn run_with(args: &str) {
+        let args: Vec<_> = args.split(',').map(str::to_owned).collect();
+        if let Err(error) = run(&args).await {
+            panic!("error: {error:#}");
+        }
+    }
+}
+
+/// If this is set, the process is the page's program, with these arguments. That saves building another program.
+const ARGUMENTS: &str = "FIRST_DAY_ARGUMENTS";
+
+#[test]
+fn three_processes_with_tls_survive_the_loss_of_one() {
+    if let Ok(args) = env::var(ARGUMENTS) {
+        return program::run_with(&args);
+    }
+    let version = Command::new("openssl").arg("version").output();
+    if !version.is_ok_and(|version| version.stdout.starts_with(b"OpenSSL 3")) {
+        return println!("skipped: this test needs OpenSSL 3");
+    }
+    let folder = tempfile::tempdir().unwrap();
+    let folder = folder.path();
+    let script = concat!(env!("OUT_DIR"), "/first_day/certificates.sh");
+    output_of(Command::new("sh").args(["-e", script]).current_dir(folder));
+    let _ports = list_free_addresses(&folder.join("nodes.txt"));
+    let mut nodes = Vec::from([1, 2, 3].map(|id| Node::start(folder, id)));
+
+    for text in ["hello", "still here"] {
+        output_of(&mut command(folder, &format!("write,{text}")));
+        let read = output_of(&mut command(folder, "read"));
+        assert!(read.lines().any(|line| line == text), "{read}");
+        drop(nodes.remove(0));
+    }
+    let error = String::from_utf8(command(folder, "read").output().unwrap().stderr).unwrap();
+    assert!(error.contains("error: example.Register.Read: quorum out of reach"), "{error}");
+}
+
+/// The process of a node, which is killed when this is dropped.
+struct Node(Child);
+
+impl Node {
+    /// Returns when the node listens.
+    fn start(folder: &Path, id: u32) -> Self {
+        let mut node = Self(command(folder, &format!("node,{id}")).stdout(Stdio::piped()).spawn().unwrap());
+        let mut lines = BufReader::new(node.0.stdout.as_mut().unwrap()).lines();
+        assert!(lines.any(|line| line.unwrap().contains("listens")), "node {id} has ended");
+        node
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        // Both fail only if the process is already gone.
+        let _ = (self.0.kill(), self.0.wait());
+    }
+}
+
+/// Writes three addresses to a file. On Linux, nobody else gets their ports while the returned sockets live.
+fn list_free_addresses(file: &Path) -> Vec<TcpSocket> {
+    let sockets = [(); 3].map(|()| {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.set_reuseaddr(true).unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        socket
+    });
+    let addresses = sockets.each_ref().map(|socket| socket.local_addr().unwrap().to_string());
+    fs::write(file, addresses.join("\n")).unwrap();
+    // Only Linux lets a server listen beside a socket that is merely bound.
+    sockets.into_iter().filter(|_| cfg!(target_os = "linux")).collect()
+}
+
+fn command(folder: &Path, args: &str) -> Command {
+    let mut command = Command::new(env::current_exe().unwrap());
+    command.args(["--quiet", "--nocapture", "three_processes_with_tls"]);
+    command.env(ARGUMENTS, args).current_dir(folder);
+    command
+}
+
+/// Runs a command that has to succeed, and returns its standard output.
+fn output_of(command: &mut Command) -> String {
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap()
+}
