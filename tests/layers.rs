@@ -1,9 +1,20 @@
-//! The top-level modules of each crate form layers: they import one another in one direction only.
+//! The top-level modules of each crate form layers: they import one another in one direction only. So do the modules in each
+//! folder of [`LAYERED`].
 #![allow(clippy::unwrap_used)]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
+
+/// The modules of `gorums-core` within which every folder has layers, too.
+const LAYERED: [&str; 1] = ["server"];
+
+/// The imports that may close a loop within those: from, to, and why.
+const LOOPS: [(&str, &str, &str); 1] = [(
+    "server::handler::interceptor::chain",
+    "server::handler::interceptor",
+    "an `Interceptor` gets the `Next` of the chain, which calls the next `Interceptor`",
+)];
 
 /// What a module imports of others: the module, and a file that does so.
 type Imports = BTreeMap<String, BTreeMap<String, PathBuf>>;
@@ -21,7 +32,7 @@ fn files(folder: &Path) -> Vec<PathBuf> {
 /// The code of a file, without comments and tests.
 fn code(file: &Path) -> String {
     let text = fs::read_to_string(file).unwrap();
-    let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
+    let text = text.split("\nmod tests {").next().unwrap();
     text.lines().filter(|line| !line.trim_start().starts_with("//")).collect::<Vec<_>>().join("\n")
 }
 
@@ -91,19 +102,125 @@ fn sources(folder: &Path) -> Vec<PathBuf> {
     sources.into_iter().chain(others.iter().flat_map(|folder| self::sources(folder))).collect()
 }
 
+fn assert_no_loop(imports: &Imports) {
+    let left = loops(imports);
+    let closing: Vec<_> = left
+        .iter()
+        .flat_map(|module| imports[*module].iter().map(move |(other, file)| (module, other, file)))
+        .filter(|(_, other, _)| left.contains(other.as_str()))
+        .map(|(module, other, file)| format!("{module} imports {other}, in {}", file.display()))
+        .collect();
+    assert!(closing.is_empty(), "a loop of modules:\n{}", closing.join("\n"));
+}
+
+/// The paths in `code` that start in its own crate, from the root on. A list in braces gives one path for each entry.
+fn paths(code: &str, module: &str) -> Vec<String> {
+    let is_of_path = |c: char| c.is_alphanumeric() || c == '_' || c == ':';
+    let starts = ["crate::", "self::", "super::"].iter().flat_map(|start| code.match_indices(start));
+    let is_start = |before: &str| !before.ends_with(is_of_path) && !before.ends_with("pub(in ");
+    let starts = starts.map(|(at, _)| at).filter(|at| is_start(&code[..*at]));
+    let mut paths = Vec::new();
+    for text in starts.map(|at| &code[at..]) {
+        let (path, rest) = text.split_at(text.find(|c| !is_of_path(c)).unwrap());
+        let list = rest.strip_prefix('{').map_or("", |rest| rest.split_once('}').unwrap().0);
+        for entry in list.trim().trim_end_matches(',').split(',') {
+            let mut words: Vec<_> = module.split("::").collect();
+            for word in path.split("::").chain(entry.split_whitespace().next()) {
+                match word {
+                    "crate" => words.clear(),
+                    "super" => words.truncate(words.len() - 1),
+                    "self" | "" => {}
+                    name => words.push(name),
+                }
+            }
+            paths.push(words.join("::"));
+        }
+    }
+    paths
+}
+
+/// The code of each module of a crate, by its path.
+struct Modules(BTreeMap<String, (PathBuf, String)>);
+
+impl Modules {
+    fn read(source: &Path) -> Self {
+        let name = |file: &Path| {
+            let place = file.strip_prefix(source).unwrap().with_extension("");
+            let words: Vec<_> = place.iter().map(|word| word.to_str().unwrap()).collect();
+            if words == ["lib"] { String::new() } else { words.join("::") }
+        };
+        Self(files(source).into_iter().map(|file| (name(&file), (file.clone(), code(&file)))).collect())
+    }
+
+    /// The re-exports of a module, and the rest of its code.
+    fn split(&self, module: &str) -> (String, String) {
+        let is_export = |statement: &&str| statement.contains("pub use ") || statement.contains(") use ");
+        self.0[module].1.split_inclusive(';').partition(is_export)
+    }
+
+    /// The module that defines what a path names.
+    fn home(&self, path: &str) -> String {
+        if self.0.contains_key(path) {
+            return path.to_owned();
+        }
+        let (parent, name) = path.rsplit_once("::").unwrap_or(("", path));
+        if !self.0.contains_key(parent) {
+            return self.home(parent);
+        }
+        let exports = paths(&self.split(parent).0, parent);
+        let export = exports.iter().find(|export| export.rsplit("::").next() == Some(name));
+        export.map_or_else(|| parent.to_owned(), |export| self.home(export))
+    }
+
+    /// The modules that a module imports. A re-export counts only if the module uses the name itself.
+    fn imported_by(&self, module: &str) -> BTreeSet<String> {
+        let (exports, code) = self.split(module);
+        let words: BTreeSet<_> = code.split(|c: char| !c.is_alphanumeric() && c != '_').collect();
+        let mut used = paths(&exports, module);
+        used.retain(|path| words.contains(path.rsplit("::").next().unwrap()));
+        used.iter().chain(&paths(&code, module)).map(|path| self.home(path)).collect()
+    }
+}
+
+/// The part of `folder` to which a module belongs: the folder's own file, or one of its modules with all that is inside.
+fn part_of(folder: &str, module: &str) -> Option<String> {
+    let Some(inner) = module.strip_prefix(folder)?.strip_prefix("::") else {
+        return (module == folder).then(|| folder.to_owned());
+    };
+    Some(format!("{folder}::{}", inner.split("::").next()?))
+}
+
 #[test]
 fn modules_import_one_another_in_one_direction() {
     let sources = sources(Path::new(env!("CARGO_MANIFEST_DIR")));
     assert!(sources.len() > 8, "{sources:?}");
     for source in sources {
-        let imports = imports(&source);
-        let left = loops(&imports);
-        let closing: Vec<_> = left
-            .iter()
-            .flat_map(|module| imports[*module].iter().map(move |(other, file)| (module, other, file)))
-            .filter(|(_, other, _)| left.contains(other.as_str()))
-            .map(|(module, other, file)| format!("{module} imports {other}, in {}", file.display()))
-            .collect();
-        assert!(closing.is_empty(), "a loop of modules:\n{}", closing.join("\n"));
+        assert_no_loop(&imports(&source));
+    }
+}
+
+#[test]
+fn modules_within_folders_import_one_another_in_one_direction() {
+    let modules = Modules::read(&Path::new(env!("CARGO_MANIFEST_DIR")).join("gorums-core/src"));
+    let is_layered = |module: &&String| LAYERED.iter().any(|top| part_of(top, module).is_some());
+    let mut imported: BTreeMap<_, _> = modules
+        .0
+        .keys()
+        .filter(is_layered)
+        .map(|module| (module.as_str(), modules.imported_by(module)))
+        .collect();
+    for (from, to, why) in LOOPS {
+        assert!(imported.get_mut(from).unwrap().remove(to), "remove this from `LOOPS`: {why}");
+    }
+    for folder in imported.keys() {
+        let mut imports = Imports::new();
+        for (module, others) in &imported {
+            let Some(part) = part_of(folder, module) else { continue };
+            let others =
+                others.iter().filter_map(|other| part_of(folder, other)).filter(|other| *other != part);
+            let file = &modules.0[*module].0;
+            imports.entry(part.clone()).or_default().extend(others.map(|other| (other, file.clone())));
+        }
+        assert_no_loop(&imports);
     }
 }

@@ -88,8 +88,6 @@ pub use crate::quorum::function::{
 };
 pub use crate::quorum::newest::Versioned;
 pub use crate::quorum::tally::Quorum;
-#[cfg(feature = "_mount")]
-pub use crate::server::accept::mount::{MountedServer, PlainService};
 #[cfg(feature = "health")]
 pub use crate::server::grpc::Health;
 #[cfg(feature = "grpc")]
@@ -97,12 +95,14 @@ pub use crate::server::grpc::{GrpcContext, GrpcPeer};
 pub use crate::server::handler::context::{ServerContext, Turn};
 pub use crate::server::handler::flow::Requests;
 pub use crate::server::handler::interceptor::{Interceptor, Next, Reply, ServerCall};
+#[cfg(feature = "_metrics")]
+pub use crate::server::handler::measure::MeasureHandlers;
 pub use crate::server::handler::replier::Updates;
 pub use crate::server::handler::trace::TraceHandlers;
 pub use crate::server::handler::{Methods, Service};
-#[cfg(feature = "_metrics")]
-pub use crate::server::metrics::MeasureHandlers;
-pub use crate::server::peers::refusal::hooks::ConnectRequest;
+pub use crate::server::hooks::ConnectRequest;
+#[cfg(feature = "_mount")]
+pub use crate::server::mount::{MountedServer, PlainService};
 pub use crate::server::{
     BoundServer, Incoming, MembersOnly, Server, ServerBuilder, ServerHandle, ServerStats, TcpIncoming,
 };

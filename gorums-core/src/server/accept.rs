@@ -2,8 +2,7 @@
 
 pub(crate) mod connection;
 pub(crate) mod handshake;
+pub(crate) mod incoming;
 pub(crate) mod listen;
-#[cfg(feature = "mount")]
-pub(crate) mod mount;
 pub(crate) mod opening;
 pub(crate) mod stream;

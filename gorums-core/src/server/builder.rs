@@ -1,5 +1,8 @@
 //! The builder of a server: its services, limits and hooks.
 
+#[cfg(feature = "grpc")]
+mod grpc;
+
 use std::future::Future;
 use std::io;
 use std::sync::Arc;
@@ -15,17 +18,19 @@ use crate::id::{AsNodeId, Initiator, NodeId};
 use crate::link::pool::{Pool, PoolOptions};
 use crate::peer::access::{Access, Limits, PeerLimits};
 use crate::peer::identity::ClusterId;
-use crate::server::accept::listen::{BoundServer, Incoming, TcpIncoming};
+use crate::server::accept::connection::Acceptor;
+use crate::server::accept::incoming::{Incoming, TcpIncoming};
+use crate::server::accept::listen::BoundServer;
 #[cfg(feature = "grpc")]
 use crate::server::grpc::GrpcServices;
 use crate::server::handler::interceptor::Interceptor;
 use crate::server::handler::services::Services;
 use crate::server::handler::{Methods, Service};
-use crate::server::peers::refusal::hooks::{ConnectRequest, Hooks};
-use crate::server::peers::refusal::log::Refusals;
+use crate::server::hooks::{ConnectRequest, Hooks};
+use crate::server::peers::refusal_log::Refusals;
 use crate::server::peers::registry::{Membership, Registry, member};
+use crate::server::serving::{ServerOptions, Serving, Shared};
 use crate::server::tasks::Tasks;
-use crate::server::{ServerOptions, Serving, Shared};
 use crate::sync::Mutex;
 use crate::transport::{ServerSecurity, TransportOptions};
 
@@ -61,7 +66,7 @@ pub struct ServerBuilder {
     pub(crate) cluster_id: watch::Receiver<Option<ClusterId>>,
     pub(crate) security: ServerSecurity,
     pub(crate) hooks: Hooks,
-    #[cfg(feature = "metrics")]
+    #[cfg(feature = "_metrics")]
     pub(crate) metrics: Option<(String, Duration)>,
     #[cfg(feature = "grpc")]
     pub(crate) grpc: GrpcServices,
@@ -79,7 +84,7 @@ impl ServerBuilder {
                 max_streams: None,
                 max_connections: 16_384,
                 trusts_claimed_ids: false,
-                #[cfg(feature = "tls")]
+                #[cfg(feature = "_tls")]
                 allows_anonymous_clients: false,
             },
             limits: Limits::default(),
@@ -88,7 +93,7 @@ impl ServerBuilder {
             cluster_id: watch::channel(None).1,
             security: ServerSecurity::default(),
             hooks: Hooks::default(),
-            #[cfg(feature = "metrics")]
+            #[cfg(feature = "_metrics")]
             metrics: None,
             #[cfg(feature = "grpc")]
             grpc: GrpcServices::default(),
@@ -175,7 +180,7 @@ impl ServerBuilder {
     /// under "Observability"; their names are stable.
     ///
     /// Install the recorder before you call this.
-    #[cfg(feature = "metrics")]
+    #[cfg(feature = "_metrics")]
     #[must_use]
     pub fn metrics(mut self, name: impl Into<String>, interval: Duration) -> Self {
         let name = name.into();
@@ -327,7 +332,7 @@ impl ServerBuilder {
 
     /// Encrypts all connections. If `tls` has a CA for clients, only clients with a certificate of that CA can
     /// connect.
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "_tls")]
     #[must_use]
     pub fn tls(mut self, tls: crate::ServerTls) -> Self {
         self.security = ServerSecurity::Tls(tls);
@@ -336,7 +341,7 @@ impl ServerBuilder {
 
     /// With [pinned keys](crate::ServerTls::pinned), also admits clients that show no key, or one that is not pinned. They are
     /// never members, and are refused if they claim a node id. A [hook](Self::on_connect) can look at their keys.
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "_tls")]
     #[must_use]
     pub fn allow_anonymous_clients(mut self) -> Self {
         self.options.allows_anonymous_clients = true;
@@ -346,7 +351,7 @@ impl ServerBuilder {
     /// Believes the node id that a client without a certificate claims, although it came over the TLS of a host or of your
     /// own rustls settings. Use this only if a layer of the host, or a [hook](Self::on_connect), checks the claim. It has no
     /// effect with pinned keys.
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "_tls")]
     #[must_use]
     pub fn trust_claimed_ids(mut self) -> Self {
         self.options.trusts_claimed_ids = true;
@@ -446,8 +451,8 @@ impl ServerBuilder {
         S: Stream<Item = io::Result<I>>,
         I: Into<Incoming>,
     {
-        let (server, methods) = self.into_bound();
-        let bound = BoundServer::new(server, incoming);
+        let (acceptor, methods) = self.into_bound();
+        let bound = BoundServer::new(acceptor, incoming);
         bound.offer(methods);
         bound
     }
@@ -501,7 +506,7 @@ impl ServerBuilder {
     }
 
     /// Returns what the tasks share, and the methods, which are offered later.
-    pub(crate) fn into_bound(mut self) -> (Arc<Serving>, Methods) {
+    pub(crate) fn into_bound(mut self) -> (Acceptor, Methods) {
         let methods = std::mem::take(&mut self.methods);
         let options = PoolOptions {
             drain_timeout: self.options.drain_timeout,
@@ -511,13 +516,9 @@ impl ServerBuilder {
         };
         let (pool, services) = (Pool::new(Initiator::Server, options), Services::default());
         #[cfg(feature = "reflection")]
-        {
-            self = self.add_reflection();
-        }
+        self.grpc.add_reflection();
         #[cfg(feature = "health")]
-        {
-            self = self.add_health(&services, pool.closing());
-        }
+        self.grpc.add_health(&services, pool.closing());
         let shared = Shared {
             registry: Registry::new(pool.clone(), self.membership),
             pool,
@@ -538,12 +539,15 @@ impl ServerBuilder {
             shared: Arc::new(shared),
             services,
             hooks: self.hooks,
-            #[cfg(feature = "grpc")]
-            grpc: self.grpc,
             cluster_id: self.cluster_id,
-            #[cfg(feature = "metrics")]
+            #[cfg(feature = "_metrics")]
             metrics: self.metrics,
         };
-        (Arc::new(server), methods)
+        let acceptor = Acceptor {
+            server: Arc::new(server),
+            #[cfg(feature = "grpc")]
+            grpc: self.grpc,
+        };
+        (acceptor, methods)
     }
 }

@@ -1,16 +1,12 @@
 //! Takes the requests of one stream in turn: the next starts when the one before it returned or released.
 
-pub(crate) mod cancellations;
-pub(crate) mod delay;
-pub(crate) mod fence;
-pub(crate) mod session;
+pub(crate) mod metered;
 mod sweep;
-pub(crate) mod time_slice;
-pub(crate) mod turn_queue;
-pub(crate) mod watches;
+mod time_slice;
+mod turn_queue;
+mod watches;
 mod worker;
 
-use std::fmt::Write;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -25,21 +21,15 @@ use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::Status;
 
-use crate::alarm::Alarm;
 use crate::codec::payload::Payload;
-use crate::error::never_started;
 use crate::id::MessageId;
 use crate::link::calls::handling;
 use crate::link::queue::LocalRequest;
 use crate::link::stream::serving::{Content, Dispatch, MAX_REPLY_BYTES, Request};
-use crate::method::CallType;
 use crate::peer::access::{MemoryHolder, REQUEST_OVERHEAD};
-use crate::server::dispatch::delay::Delay;
-use crate::server::dispatch::fence::ExpiredRequests;
-use crate::server::dispatch::session::{RepeatedStatus, Session};
+use crate::server::dispatch::sweep::{Sweeper, Swept, expired};
 use crate::server::dispatch::time_slice::TimeSlice;
 use crate::server::dispatch::turn_queue::TurnQueue;
-use crate::server::dispatch::watches::Watches;
 use crate::server::dispatch::worker::{Job, Memory, Registration, Workers};
 use crate::server::handler::active::{Active, Facts, Metadata};
 use crate::server::handler::context::ServerContext;
@@ -50,89 +40,80 @@ use crate::server::handler::services::Services;
 use crate::server::handler::{Handler, Methods};
 use crate::server::overload::load::Measurement;
 use crate::server::overload::reporter::Reporter;
+use crate::server::peers::fence::ExpiredRequests;
+use crate::server::session::Session;
 use crate::wire::{self, LoadReport, Message};
 
 pub(crate) struct Dispatcher {
-    services: Services,
-    /// Taken from the services when the first request starts.
-    methods: Option<Arc<Methods>>,
+    succession: Succession,
+    methods: MethodCache,
     session: Arc<Session>,
     waiting: TurnQueue,
-    sweep_timer: Alarm,
-    last_sweep: Option<Instant>,
-    /// Sweeps are suspended until the caller reads its replies.
-    sweep_awaits_room: bool,
-    /// Why requests wait for their turn, if one has waited for half of its timeout.
-    delay: Option<Delay>,
-    /// The turn and the deadline of the last handler that did not finish at once.
-    last_spawned: Option<(u64, Instant)>,
-    watches: Watches,
+    sweeper: Sweeper,
     expired_requests: ExpiredRequests,
     reporter: Reporter,
-    overload_subscription: u64,
-    /// The method of the last request that was started.
-    last: Option<usize>,
-    /// The answer to requests that have expired behind it. On a slow node, thousands do so at once.
-    expired: Option<Box<RepeatedStatus>>,
     /// Memory for the next request and its handler.
     memory: Memory,
     workers: Workers,
-    /// The turn of the next request.
-    next: u64,
+    next_turn: u64,
     slice: TimeSlice,
+}
+
+/// The place of a stream between the previous and the next one of its client. Dropping it lets the next one start.
+#[derive(Default)]
+struct Succession {
     /// Nothing starts before all of these are cancelled.
-    after: Vec<Pin<Box<WaitForCancellationFutureOwned>>>,
+    awaited: Vec<Pin<Box<WaitForCancellationFutureOwned>>>,
     /// Cancelled when every request of the stream has had its turn.
     passed: CancellationToken,
     /// No more requests are expected, and `passed` is yet to be cancelled.
     is_handing_over: bool,
 }
 
-impl Drop for Dispatcher {
+impl Drop for Succession {
     fn drop(&mut self) {
-        self.services.overloads().unsubscribe(self.overload_subscription);
         self.passed.cancel();
+    }
+}
+
+/// The methods that a stream's requests can name.
+struct MethodCache {
+    services: Services,
+    /// Taken from the services when the first request starts.
+    table: Option<Arc<Methods>>,
+    /// The place of the last handler that was started.
+    last_started: Option<usize>,
+}
+
+impl MethodCache {
+    fn last_handler(&self) -> Option<&Handler> {
+        Some(self.table.as_ref()?.handler(self.last_started?))
     }
 }
 
 impl Dispatcher {
     pub(crate) fn new(services: Services, session: Arc<Session>) -> Self {
         let offered = services.offered().clone();
-        let (waiting, reporter) = (TurnQueue::default(), Reporter::new(services.overloads().clone()));
-        let workers = Workers::new(session.peer().permit.as_ref().is_some_and(|permit| permit.is_metered()));
-        let overload_subscription = services.overloads().subscribe(session.weak_outbox());
         Self {
-            services,
-            methods: None,
-            session,
-            waiting,
-            sweep_timer: Alarm::default(),
-            last_sweep: None,
-            sweep_awaits_room: false,
-            delay: None,
-            last_spawned: None,
-            watches: Watches::default(),
+            succession: Succession::default(),
+            waiting: TurnQueue::default(),
+            sweeper: Sweeper::default(),
             expired_requests: ExpiredRequests::default(),
-            reporter,
-            overload_subscription,
-            last: None,
-            expired: None,
+            reporter: Reporter::new(services.overloads().clone(), &session),
             memory: Memory::default(),
-            workers,
-            next: 0,
+            workers: Workers::new(session.peer().permit.as_ref().is_some_and(|permit| permit.is_metered())),
+            next_turn: 0,
             slice: TimeSlice::default(),
-            after: Vec::new(),
-            passed: CancellationToken::new(),
-            is_handing_over: false,
+            methods: MethodCache { services, table: None, last_started: None },
+            session,
         }
         .after(Some(offered))
     }
 
     /// Starts nothing until this is cancelled.
     pub(crate) fn after(mut self, event: Option<CancellationToken>) -> Self {
-        if let Some(event) = event.filter(|event| !event.is_cancelled()) {
-            self.after.push(Box::pin(event.cancelled_owned()));
-        }
+        let pending = event.filter(|event| !event.is_cancelled());
+        self.succession.awaited.extend(pending.map(|event| Box::pin(event.cancelled_owned())));
         self
     }
 
@@ -150,25 +131,17 @@ impl Dispatcher {
 
     /// What the requests of the next stream wait for.
     pub(crate) fn passed(&self) -> CancellationToken {
-        self.passed.clone()
-    }
-
-    pub(super) fn session(&self) -> &Session {
-        &self.session
-    }
-
-    pub(super) fn waiting_requests(&self) -> usize {
-        self.waiting.len()
+        self.succession.passed.clone()
     }
 
     /// Whether every request that has arrived has had its turn.
     fn has_passed(&self) -> bool {
-        self.after.is_empty() && self.waiting.is_empty() && self.session.turn() == self.next
+        self.succession.awaited.is_empty() && self.waiting.is_empty() && self.session.turn() == self.next_turn
     }
 
     /// Whether the next request may start.
     fn has_turn(&self) -> bool {
-        self.session.turn() == self.next
+        self.session.turn() == self.next_turn
             && !self.slice.is_spent()
             && !self.session.is_revoked()
             && self.session.has_room_for_handler()
@@ -176,13 +149,13 @@ impl Dispatcher {
     }
 
     fn has_startable_request(&self) -> bool {
-        !self.waiting.is_empty() && self.after.is_empty() && self.has_turn()
+        !self.waiting.is_empty() && self.succession.awaited.is_empty() && self.has_turn()
     }
 
     /// Whether a request that arrives now need not wait.
     #[inline]
     fn is_free(&self) -> bool {
-        self.waiting.is_empty() && self.after.is_empty() && self.has_turn()
+        self.waiting.is_empty() && self.succession.awaited.is_empty() && self.has_turn()
     }
 
     fn start_request(&mut self, request: Request, now: Instant, cx: &mut Context<'_>) {
@@ -210,15 +183,16 @@ impl Dispatcher {
     #[inline(always)]
     fn start_handler(&mut self, request: Opened<'_>, now: Instant, cx: &mut Context<'_>) {
         let Opened { id, method, payload, size, received, deadline, metadata } = request;
-        let methods = self.methods.get_or_insert_with(|| self.services.methods());
+        let methods = self.methods.table.get_or_insert_with(|| self.methods.services.methods());
         // Most requests are of the same method as the one before.
-        let again = self.last.filter(|&last| methods.handler(last).name().as_bytes() == method);
+        let again =
+            self.methods.last_started.filter(|&last| methods.handler(last).name().as_bytes() == method);
         let name = || std::str::from_utf8(method).unwrap_or_default();
         let Some(found) = again.or_else(|| methods.find(name())) else {
             return self.session.reply_status(id, name(), &wire::no_handler(name()));
         };
         let handler = methods.handler(found);
-        let (turn, method, call_type) = (self.next, handler.name(), handler.call_type());
+        let (turn, method, call_type) = (self.next_turn, handler.name(), handler.call_type());
         // One-way messages are refused, too, so that their senders count them as missed.
         if deadline.is_some_and(|deadline| now >= deadline || self.slice.is_past(deadline))
             || self.expired_requests.take_previous(id) && handler.is_sent_again()
@@ -226,9 +200,7 @@ impl Dispatcher {
             if self.session.is_closed() {
                 self.expired_requests.record(id);
             }
-            let last = self.last.map(|last| methods.handler(last).name());
-            let answer = self.expired.get_or_insert_with(|| Box::new(RepeatedStatus::new(expired(last))));
-            return self.session.reply_repeated(id, method, answer);
+            return self.session.reply_status(id, method, &expired(self.methods.last_handler()));
         }
         // A request that the caller will send again starts anyway. Otherwise, it would run after the one-way requests that
         // follow it (G1).
@@ -244,9 +216,8 @@ impl Dispatcher {
         let facts = Facts { id, turn, method, call_type, deadline, metadata, size };
         let request = self.memory.request.start(&self.session, facts);
         let replier = Replier::new(request.clone());
-        self.next += 1;
-        if self.last.replace(found) != Some(found) {
-            self.expired = None;
+        self.next_turn += 1;
+        if self.methods.last_started.replace(found) != Some(found) {
             self.slice.distrust();
         }
         if handler.is_concurrent() {
@@ -273,17 +244,11 @@ impl Dispatcher {
         self.session.handler_begins(facts.call_type);
         let is_only_attempt = self.session.cancellations().insert(facts.id, facts.turn);
         // Each call is measured once.
-        let load = self.methods.as_ref().and_then(|methods| methods.handler(place).load());
+        let load = self.methods.table.as_ref().and_then(|methods| methods.handler(place).load());
         let measurement = load
             .filter(|_| is_only_attempt)
             .map(|load| Measurement::begin(load, self.reporter.overloads(), received));
-        self.last_spawned = facts.deadline.map(|deadline| (facts.turn, deadline));
-        if facts.call_type == CallType::StreamingQuorumCall
-            && facts.deadline.is_none()
-            && !self.session.outbox().supports_cancel()
-        {
-            self.watches.add(&request);
-        }
+        self.sweeper.record_waiting_handler(&request);
         let permit = self.session.peer().permit.as_ref();
         let charge = permit
             .and_then(|permit| permit.charge_memory(MemoryHolder::ByHandler, facts.size + REQUEST_OVERHEAD));
@@ -321,7 +286,7 @@ impl<'a> Opened<'a> {
 
 impl Dispatch for Dispatcher {
     fn let_next_stream_start(&mut self) {
-        self.is_handing_over = true;
+        self.succession.is_handing_over = true;
     }
 
     fn close(&self) {
@@ -403,7 +368,7 @@ impl Dispatch for Dispatcher {
     }
 
     fn start(&mut self, cx: &mut Context<'_>) {
-        self.after.retain_mut(|event| event.as_mut().poll(cx).is_pending());
+        self.succession.awaited.retain_mut(|event| event.as_mut().poll(cx).is_pending());
         loop {
             // Clear `starting` before the check, so that a turn which ends after the check wakes this task.
             self.session.set_starting(false);
@@ -419,30 +384,38 @@ impl Dispatch for Dispatcher {
             }
         }
         if !self.waiting.is_empty() || self.reporter.is_active() || self.session.has_long_wait_for_limit() {
-            self.sweep_if_due(cx);
-            let delay = self.session.delay_by_limit().or(self.delay);
-            self.reporter.poll(&self.session, delay, self.waiting.len(), self.next, cx);
+            let stream = Swept {
+                session: &self.session,
+                waiting: &mut self.waiting,
+                reporter: &mut self.reporter,
+                expired_requests: &self.expired_requests,
+                last_handler: self.methods.last_handler(),
+                next_turn: self.next_turn,
+            };
+            self.sweeper.sweep_if_due(stream, cx);
+            let delay = self.session.delay_by_limit().or(self.sweeper.delay);
+            self.reporter.poll(&self.session, delay, self.waiting.len(), self.next_turn, cx);
             if self.slice.is_spent() && !self.waiting.is_empty() {
                 // Wakes this task after the runtime has polled its sockets and timers.
                 let _ = pin!(yield_now()).poll(cx);
             }
         }
-        if self.is_handing_over && self.has_passed() {
-            self.is_handing_over = false;
-            self.passed.cancel();
+        if self.succession.is_handing_over && self.has_passed() {
+            self.succession.is_handing_over = false;
+            self.succession.passed.cancel();
         }
     }
 
     fn can_start_handler(&self) -> bool {
         !self.waiting.is_empty()
             && (self.has_startable_request()
-                || self.sweep_awaits_room && self.session.reply_bytes() < MAX_REPLY_BYTES)
+                || self.sweeper.awaits_room && self.session.reply_bytes() < MAX_REPLY_BYTES)
     }
 
     fn finish(mut self: Box<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            self.services.offered().cancelled().await;
-            let methods = self.services.methods();
+            self.methods.services.offered().cancelled().await;
+            let methods = self.methods.services.methods();
             let one_way = |method: &str| methods.get(method).is_some_and(Handler::is_one_way);
             self.waiting.drop_behind_last(one_way);
             let permit = self.session.peer().permit.clone();
@@ -459,19 +432,4 @@ impl Dispatch for Dispatcher {
             .await;
         })
     }
-}
-
-const EXPIRED: &str = "the deadline passed before the handler could start";
-
-/// The answer to a request whose deadline has passed, after a request of the method `last`.
-#[cold]
-fn expired(last: Option<&str>) -> Status {
-    let mut reason = EXPIRED.to_owned();
-    if let Some(last) = last {
-        let _ = write!(
-            reason,
-            ", because the handler of {last} was running: handlers that wait should call `ctx.release()`, or be `concurrent`"
-        );
-    }
-    never_started(reason)
 }

@@ -5,28 +5,33 @@
 
 mod body;
 mod call;
+mod cutoff;
 #[cfg(feature = "health")]
 mod health;
 mod plain;
 #[cfg(feature = "reflection")]
 mod reflection;
-mod register;
 mod reply;
 
 use std::collections::HashMap;
+use std::convert::Infallible;
 use std::fmt;
+use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::{Request, Response};
 use tonic::body::Body;
+use tonic::server::NamedService;
+use tower_service::Service;
 
 pub(super) use self::call::run;
 #[cfg(feature = "health")]
 pub use self::health::Health;
 pub use self::plain::GrpcContext;
-pub(crate) use self::plain::{PlainGrpc, RequestReader};
+pub(crate) use self::plain::PlainGrpc;
 use crate::transport::PeerCertificates;
 use crate::wire;
 
@@ -74,13 +79,49 @@ pub(crate) struct GrpcServices {
     /// Present if the gorums services answer gRPC, too.
     pub(crate) plain: Option<Arc<PlainGrpc>>,
     #[cfg(feature = "health")]
-    health: Option<Health>,
+    pub(crate) health: Option<Health>,
     /// The descriptors that reflection shows, if it is offered.
     #[cfg(feature = "reflection")]
     descriptors: Option<Vec<Vec<u8>>>,
 }
 
 impl GrpcServices {
+    pub(super) fn add<S, B>(&mut self, service: S)
+    where
+        S: Service<Request<Body>, Response = Response<B>, Error = Infallible>,
+        S: NamedService + Clone + Send + Sync + 'static,
+        S::Future: Send + 'static,
+        B: http_body::Body<Data = Bytes> + Send + 'static,
+        B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
+    {
+        let call = move |request| -> BoxFuture<'static, Response<Body>> {
+            let mut service = service.clone();
+            Box::pin(async move {
+                let answered = async {
+                    poll_fn(|cx| service.poll_ready(cx)).await?;
+                    service.call(request).await
+                };
+                match answered.await {
+                    Ok(response) => response.map(Body::new),
+                    Err(never) => match never {},
+                }
+            })
+        };
+        self.table.insert(S::NAME, Arc::new(call));
+    }
+
+    /// Adds the health service, if it is offered. It has to be the last, as it knows the names of the others.
+    #[cfg(feature = "health")]
+    pub(super) fn add_health(
+        &mut self,
+        services: &super::handler::services::Services,
+        stopping: &tokio_util::sync::CancellationToken,
+    ) {
+        if let Some(health) = self.health.take() {
+            self.add(health.into_service(services, self.table.keys().copied(), stopping));
+        }
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         #[cfg(feature = "health")]
         if self.health.is_some() {

@@ -1,8 +1,6 @@
-//! Who may talk to a server: refuses peers, keeps the members and clients, and applies their limits.
+//! The peers of a server: its members and clients, where they connect from, and the order of their streams.
 
-pub(crate) mod committee;
-pub(crate) mod members_only;
-pub(crate) mod metered;
+pub(crate) mod fence;
 pub(crate) mod origin;
-pub(crate) mod refusal;
+pub(crate) mod refusal_log;
 pub(crate) mod registry;

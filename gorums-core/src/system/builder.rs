@@ -240,7 +240,8 @@ impl SystemBuilder {
             return Err(SystemError::NodesTwice);
         }
         let id = member(own).ok_or(ServerError::BadId { id: own })?;
-        let (shared, methods) = server.membership(id, members.iter().map(NodeSpec::id))?.into_bound();
+        let (acceptor, methods) = server.membership(id, members.iter().map(NodeSpec::id))?.into_bound();
+        let shared = &acceptor.server;
         if let Some(committee) = committee {
             shared.check_committee(&committee)?;
             committee.check_pins(configuration.options.security.pins())?;
@@ -258,7 +259,7 @@ impl SystemBuilder {
         let configuration = builder.connect_lazy()?;
         let configuration = Current::new(configuration, id);
         shared.registry.manage(&configuration.newest);
-        let bound = BoundServer::new(shared, incoming.map(|io| io.map(Into::into)).boxed());
+        let bound = BoundServer::new(acceptor, incoming.map(|io| io.map(Into::into)).boxed());
         let server = bound.handle();
         let on_stop = Vec::new();
         let parts = Parts { id, address, local_addr, configuration, server, on_stop };

@@ -11,9 +11,9 @@ use crate::configuration::Configuration;
 use crate::id::{AsNodeId, Initiator, MessageId};
 use crate::link::calls::handling::CurrentRequest;
 use crate::method::CallType;
-use crate::server::dispatch::session::{Peer, Session};
 use crate::server::handler::active::{Facts, Metadata, RequestSlot};
 use crate::server::handler::context::ServerContext;
+use crate::server::session::{Peer, Session};
 use crate::server::tasks::Tasks;
 use crate::testing::Network;
 

@@ -17,14 +17,15 @@ use tokio_util::task::TaskTracker;
 use crate::parts::{Part, Parts};
 use crate::peer::access::ConnectionId;
 use crate::server::accept::handshake::{self, Accepted, Refused};
+use crate::server::accept::incoming::Incoming;
 use crate::server::accept::opening;
 use crate::server::accept::stream::NodeStream;
 #[cfg(feature = "grpc")]
-use crate::server::grpc;
+use crate::server::grpc::{self, GrpcServices};
 use crate::server::peers::origin::{Origin, OwnConnection};
-use crate::server::peers::refusal;
+use crate::server::refusal;
+use crate::server::serving::Serving;
 use crate::server::tasks::Counted;
-use crate::server::{Incoming, Serving};
 use crate::transport::{Duplex, LeanStream, Opened, ServerConnection, TransportError};
 
 /// The parts of the task of a connection, in order.
@@ -35,11 +36,45 @@ const UNUSED: usize = 2;
 /// The time for a peer that was shut out to read why, before its connection is closed.
 const HANG_UP_DELAY: Duration = Duration::from_millis(500);
 
+/// The streams of a connection by default: one for each order key, or as many as gRPC clients expect.
+const NODE_STREAMS: u32 = 16;
+const GRPC_STREAMS: u32 = 1024;
+
+/// The services to which the streams of a connection can go.
+pub(crate) struct Acceptor {
+    pub(crate) server: Arc<Serving>,
+    #[cfg(feature = "grpc")]
+    pub(crate) grpc: GrpcServices,
+}
+
+impl Acceptor {
+    /// How many streams a connection may have.
+    fn max_streams(&self) -> u32 {
+        self.server.options.max_streams.unwrap_or(if self.has_grpc_services() {
+            GRPC_STREAMS
+        } else {
+            NODE_STREAMS
+        })
+    }
+
+    /// Whether the server also offers ordinary gRPC services.
+    #[cfg_attr(
+        not(feature = "grpc"),
+        expect(clippy::unused_self, reason = "there are none without the feature")
+    )]
+    fn has_grpc_services(&self) -> bool {
+        #[cfg(feature = "grpc")]
+        return !self.grpc.is_empty() || self.grpc.plain.is_some();
+        #[cfg(not(feature = "grpc"))]
+        false
+    }
+}
+
 /// Serves a connection until it ends.
-pub(crate) async fn serve(server: Arc<Serving>, incoming: Incoming, id: ConnectionId) {
-    let Incoming { io, address, verified } = incoming;
+pub(crate) async fn serve(acceptor: &Acceptor, incoming: Incoming, id: ConnectionId) {
+    let (server, Incoming { io, address, verified }) = (&acceptor.server, incoming);
     // Boxed, so that what it takes is free again when it is done.
-    let accepting = Box::pin(handshake::accept(&server, io));
+    let accepting = Box::pin(handshake::accept(server, io, acceptor.max_streams()));
     // A client that is silent must not hold up a shutdown.
     let Some(accepted) = server.pool.closing().run_until_cancelled(accepting).await else { return };
     match accepted {
@@ -53,7 +88,7 @@ pub(crate) async fn serve(server: Arc<Serving>, incoming: Incoming, id: Connecti
                 hop: connection.hop.clone(),
                 ..Origin::default()
             };
-            if let Err(error) = run(&server, connection, origin).await {
+            if let Err(error) = run(acceptor, connection, origin).await {
                 tracing::debug!(peer = ?address, %error, "connection ended");
             }
         }
@@ -65,10 +100,11 @@ pub(crate) async fn serve(server: Arc<Serving>, incoming: Incoming, id: Connecti
 }
 
 async fn run(
-    server: &Arc<Serving>,
+    acceptor: &Acceptor,
     mut connection: Box<ServerConnection>,
     mut origin: Origin,
 ) -> Result<(), TransportError> {
+    let server = &acceptor.server;
     let own: Arc<OwnConnection> = origin.own.insert(Arc::default()).clone();
     let mut unwelcome = pin!(async {
         own.unwelcome.cancelled().await;
@@ -93,7 +129,7 @@ async fn run(
                 CONNECTION => connection.poll_accept(cx).into(),
                 UNUSED.. => {
                     let is_unused = unused.as_mut().poll(cx).is_ready();
-                    if is_unused && server.has_grpc_services() && !leaving {
+                    if is_unused && acceptor.has_grpc_services() && !leaving {
                         // This tells gRPC clients to reconnect, without losing the calls that they are making.
                         leaving = true;
                         connection.graceful_shutdown();
@@ -105,7 +141,7 @@ async fn run(
             })
         });
         let Some(opened) = accepted.await? else { return Ok(()) };
-        accept_stream(server, opened, &origin, &streams);
+        accept_stream(acceptor, opened, &origin, &streams);
         if !streams.is_empty() {
             unused.set(self::unused(&streams, limit));
         }
@@ -120,16 +156,16 @@ async fn unused(streams: &TaskTracker, limit: Duration) {
 }
 
 fn accept_stream(
-    server: &Arc<Serving>,
+    acceptor: &Acceptor,
     (request, mut respond, lean): Opened,
     origin: &Origin,
     streams: &TaskTracker,
 ) {
-    let (head, body) = request.into_parts();
+    let (server, (head, body)) = (&acceptor.server, request.into_parts());
     #[cfg(feature = "grpc")]
     if head.method == http::Method::POST
         && opening::is_grpc(&head)
-        && let Some(route) = server.grpc.route(head.uri.path())
+        && let Some(route) = acceptor.grpc.route(head.uri.path())
     {
         let call = Box::pin(grpc::run(server.clone(), route, head, body, respond, origin.clone()));
         server.tasks.spawn(Counted::GrpcCall, streams.track_future(call));

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::io::{AsyncWriteExt, copy, sink};
 use tokio::time::{Instant, timeout};
 
-use crate::server::Serving;
+use crate::server::serving::Shared;
 use crate::transport::{
     self, BoxedIo, PeerCertificates, Secured, ServerConnection, TransportError, Unsecured,
 };
@@ -28,7 +28,7 @@ pub(crate) struct Refused {
 }
 
 /// Secures a byte stream and lets HTTP/2 begin on it, all of it within the handshake timeout.
-pub(crate) async fn accept(server: &Serving, io: BoxedIo) -> Result<Accepted, Refused> {
+pub(crate) async fn accept(server: &Shared, io: BoxedIo, max_streams: u32) -> Result<Accepted, Refused> {
     let (io, activity) = transport::watch(io, server.security.is_plain());
     let limit = server.options.handshake_timeout;
     let start = Instant::now();
@@ -47,7 +47,7 @@ pub(crate) async fn accept(server: &Serving, io: BoxedIo) -> Result<Accepted, Re
         }
     };
     let options = server.pool.options().transport;
-    let accepting = transport::accept(io, activity.clone(), server.max_streams(), &options);
+    let accepting = transport::accept(io, activity.clone(), max_streams, &options);
     let connection = timeout(limit.saturating_sub(start.elapsed()), accepting)
         .await
         .map_err(late)

@@ -18,13 +18,13 @@ use crate::peer::access::Permit;
 use crate::peer::identity::NodeName;
 use crate::server::accept::opening;
 use crate::server::dispatch::Dispatcher;
-use crate::server::dispatch::fence::{Fence, Handover};
-use crate::server::dispatch::session::{Peer, Session};
-use crate::server::peers::metered::with_limits;
+use crate::server::dispatch::metered::with_limits;
+use crate::server::peers::fence::{Fence, Handover};
 use crate::server::peers::origin::Origin;
-use crate::server::peers::refusal::Admitted;
 use crate::server::peers::registry::{Caller, Claim, Registration};
-use crate::server::{Serving, Shared};
+use crate::server::refusal::Admitted;
+use crate::server::serving::{Serving, Shared};
+use crate::server::session::{Peer, Session};
 use crate::transport::{Duplex, TransportError};
 use crate::wire::{self, FrameError};
 
@@ -85,7 +85,7 @@ impl NodeStream {
             node: caller.node,
             #[cfg(feature = "grpc")]
             grpc: None,
-            #[cfg(feature = "mount")]
+            #[cfg(feature = "_mount")]
             extensions: origin.extensions.clone(),
         };
         let channel = registration.channel().clone();

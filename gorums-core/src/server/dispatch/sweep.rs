@@ -1,18 +1,25 @@
 //! Looks after the requests that wait for their turn: finds out why they wait for long, makes room for them, and drops them at
 //! their deadlines. One timer serves all of this.
 
+use std::sync::Arc;
 use std::task::Context;
 use std::time::Duration;
 
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::{Dispatcher, EXPIRED, expired};
+use crate::alarm::Alarm;
 use crate::error::never_started;
 use crate::link::stream::serving::MAX_REPLY_BYTES;
-use crate::server::dispatch::delay::Delay;
-use crate::server::dispatch::session::RepeatedStatus;
+use crate::method::CallType;
+use crate::server::dispatch::turn_queue::TurnQueue;
+use crate::server::dispatch::watches::Watches;
 use crate::server::handler::Handler;
+use crate::server::handler::active::Active;
+use crate::server::overload::reporter::Reporter;
+use crate::server::peers::fence::ExpiredRequests;
+use crate::server::session::Session;
+use crate::server::session::delay::Delay;
 
 /// A handler that keeps requests waiting for this long after its deadline is taken to hang. It is the default timeout of calls.
 const OVERDUE: Duration = Duration::from_secs(5);
@@ -20,65 +27,91 @@ const OVERDUE: Duration = Duration::from_secs(5);
 /// Requests are dropped this long after the earliest deadline, and at most this often: each sweep looks at all of them.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(10);
 
-impl Dispatcher {
+const EXPIRED: &str = "the deadline passed before the handler could start";
+
+#[derive(Default)]
+pub(super) struct Sweeper {
+    timer: Alarm,
+    last_sweep: Option<Instant>,
+    /// Sweeps are suspended until the caller reads its replies.
+    pub(super) awaits_room: bool,
+    /// Why requests wait for their turn, if one has waited for half of its timeout.
+    pub(super) delay: Option<Delay>,
+    /// The turn and the deadline of the last handler that did not finish at once.
+    last_waiting_handler: Option<(u64, Instant)>,
+    watches: Watches,
+}
+
+/// The parts of a dispatcher that a sweep works on.
+pub(super) struct Swept<'a> {
+    pub(super) session: &'a Session,
+    pub(super) waiting: &'a mut TurnQueue,
+    pub(super) reporter: &'a mut Reporter,
+    pub(super) expired_requests: &'a ExpiredRequests,
+    pub(super) last_handler: Option<&'a Handler>,
+    pub(super) next_turn: u64,
+}
+
+impl Sweeper {
+    /// Records that the handler of this request did not finish at once.
+    pub(super) fn record_waiting_handler(&mut self, request: &Arc<Active>) {
+        let facts = request.facts();
+        self.last_waiting_handler = facts.deadline.map(|deadline| (facts.turn, deadline));
+        if facts.call_type == CallType::StreamingQuorumCall
+            && facts.deadline.is_none()
+            && !request.session().outbox().supports_cancel()
+        {
+            self.watches.add(request);
+        }
+    }
+
     /// Sweeps if that is due. Otherwise, `cx` is woken when it is.
-    pub(super) fn sweep_if_due(&mut self, cx: &mut Context<'_>) {
-        while let Some(due) = self.next_sweep()
-            && self.sweep_timer.poll_at(Some(due), cx).is_ready()
+    pub(super) fn sweep_if_due(&mut self, mut stream: Swept<'_>, cx: &mut Context<'_>) {
+        let session = stream.session;
+        while let Some(due) = self.next_sweep(session, stream.waiting)
+            && self.timer.poll_at(Some(due), cx).is_ready()
         {
             let now = *self.last_sweep.insert(Instant::now());
-            let has_long_wait = self.waiting.find_long_wait(now);
-            self.delay = self.delay_by_turn_holder().filter(|_| has_long_wait);
-            self.warn_if_overdue(now);
-            if !self.session.has_room_for_handler() {
-                self.watches.evict(self.session.handler_limit(), now);
+            let is_held_up = stream.waiting.find_long_wait(now) && session.turn() != stream.next_turn;
+            let holder = stream.last_handler.filter(|_| is_held_up);
+            self.delay =
+                holder.map(|holder| holder.reached_limit().unwrap_or(Delay::Turn { method: holder.name() }));
+            self.warn_if_overdue(&stream, now);
+            if !session.has_room_for_handler() {
+                self.watches.evict(session.handler_limit(), now);
             }
-            self.drop_expired(now);
+            let answer = self.expiry_status(&stream);
+            stream.drop_expired(&answer, now);
         }
-        if self.waiting.is_empty() {
+        if stream.waiting.is_empty() {
             self.delay = None;
         }
     }
 
-    fn next_sweep(&mut self) -> Option<Instant> {
+    fn next_sweep(&mut self, session: &Session, waiting: &TurnQueue) -> Option<Instant> {
         // A sweep could not answer a caller that does not read.
-        self.sweep_awaits_room = !self.waiting.is_empty() && self.session.reply_bytes() >= MAX_REPLY_BYTES;
-        if self.waiting.is_empty() || self.sweep_awaits_room {
+        self.awaits_room = !waiting.is_empty() && session.reply_bytes() >= MAX_REPLY_BYTES;
+        if waiting.is_empty() || self.awaits_room {
             return None;
         }
-        let eviction = self.watches.next_eviction(self.session.handler_limit());
-        let eviction = eviction.filter(|_| !self.session.has_room_for_handler());
-        let earliest = [
-            self.waiting.earliest_deadline(),
-            self.waiting.earliest_half_time(),
-            self.overdue_at(),
-            eviction,
-        ]
-        .into_iter()
-        .flatten()
-        .min()?;
+        let eviction = self.watches.next_eviction(session.handler_limit());
+        let eviction = eviction.filter(|_| !session.has_room_for_handler());
+        let due =
+            [waiting.earliest_deadline(), waiting.earliest_half_time(), self.overdue_at(session), eviction];
+        let earliest = due.into_iter().flatten().min()?;
         self.last_sweep.map_or(earliest, |last| last.max(earliest)).checked_add(SWEEP_INTERVAL)
     }
 
-    fn last_handler(&self) -> Option<&Handler> {
-        Some(self.methods.as_ref()?.handler(self.last?))
-    }
-
-    fn delay_by_turn_holder(&self) -> Option<Delay> {
-        let handler = self.last_handler().filter(|_| self.session.turn() != self.next)?;
-        Some(handler.reached_limit().unwrap_or(Delay::Turn { method: handler.name() }))
-    }
-
     /// When the handler that holds the turn is overdue; `None` if there is none, or the log has shown it already.
-    fn overdue_at(&self) -> Option<Instant> {
-        let (turn, deadline) = self.last_spawned?;
-        deadline.checked_add(OVERDUE).filter(|_| self.session.turn() == turn)
+    fn overdue_at(&self, session: &Session) -> Option<Instant> {
+        let (turn, deadline) = self.last_waiting_handler?;
+        deadline.checked_add(OVERDUE).filter(|_| session.turn() == turn)
     }
 
-    fn warn_if_overdue(&mut self, now: Instant) {
-        if self.overdue_at().is_some_and(|at| now >= at) {
-            self.last_spawned = None;
-            let (peer, method) = (self.session.channel().address(), self.last_handler().map(Handler::name));
+    fn warn_if_overdue(&mut self, stream: &Swept<'_>, now: Instant) {
+        if self.overdue_at(stream.session).is_some_and(|at| now >= at) {
+            self.last_waiting_handler = None;
+            let (peer, method) = (stream.session.channel().address(), stream.last_handler.map(Handler::name));
             tracing::warn!(
                 %peer,
                 method,
@@ -87,16 +120,30 @@ impl Dispatcher {
         }
     }
 
+    /// The answer to a request that expires while it waits.
+    fn expiry_status(&self, stream: &Swept<'_>) -> Status {
+        if !stream.session.has_room_for_handler() {
+            let limit = stream.session.handler_limit();
+            return never_started(format!(
+                "{EXPIRED}, because `max_concurrent_requests` ({limit}) was reached"
+            ));
+        }
+        match self.delay {
+            Some(limit @ Delay::Limit { .. }) => never_started(format!("{EXPIRED}: {limit}")),
+            _ => expired(stream.last_handler),
+        }
+    }
+}
+
+impl Swept<'_> {
     /// Drops and answers the waiting requests whose deadlines have passed, so that their sender may send others.
-    fn drop_expired(&mut self, now: Instant) {
-        let (session, answer, mut count) =
-            (&self.session, RepeatedStatus::new(self.expiry_status()), 0_usize);
-        let waiting = self.waiting.len();
+    fn drop_expired(&mut self, answer: &Status, now: Instant) {
+        let (session, waiting, mut count) = (self.session, self.waiting.len(), 0_usize);
         self.waiting.expire(now, |request| {
             // The answers to a caller that does not read must not pile up.
             let has_room = session.reply_bytes() < MAX_REPLY_BYTES;
             if has_room {
-                session.reply_repeated(request.id, request.content.method(), &answer);
+                session.reply_status(request.id, request.content.method(), answer);
                 if session.is_closed() {
                     self.expired_requests.record(request.id);
                 }
@@ -106,22 +153,19 @@ impl Dispatcher {
             has_room
         });
         if count > 0 {
-            let (peer, reason) = (session.channel().address(), answer.status.message());
+            let (peer, reason) = (session.channel().address(), answer.message());
             tracing::debug!(%peer, count, reason, "dropped waiting requests");
         }
     }
+}
 
-    /// The answer to a request that expires while it waits.
-    fn expiry_status(&self) -> Status {
-        if !self.session.has_room_for_handler() {
-            let limit = self.session.handler_limit();
-            return never_started(format!(
-                "{EXPIRED}, because `max_concurrent_requests` ({limit}) was reached"
-            ));
-        }
-        match self.delay {
-            Some(limit @ Delay::Limit { .. }) => never_started(format!("{EXPIRED}: {limit}")),
-            _ => expired(self.last_handler().map(Handler::name)),
-        }
-    }
+/// The answer to a request whose deadline has passed after the handler `last` had started.
+#[cold]
+pub(super) fn expired(last: Option<&Handler>) -> Status {
+    never_started(match last.map(Handler::name) {
+        Some(last) => format!(
+            "{EXPIRED}, because the handler of {last} was running: handlers that wait should call `ctx.release()`, or be `concurrent`"
+        ),
+        None => EXPIRED.to_owned(),
+    })
 }

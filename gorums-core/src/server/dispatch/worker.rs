@@ -40,7 +40,7 @@ impl Drop for Registration {
         let (session, facts) = (self.request.session(), self.request.facts());
         let attempt = session.cancellations().remove(facts.id, facts.turn);
         if let Some(measurement) = self.measurement.take() {
-            measurement.end(&self.request, attempt);
+            measurement.end(self.request.code(), facts.deadline, attempt);
         }
         session.handler_ends(facts.call_type);
     }

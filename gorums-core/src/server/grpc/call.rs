@@ -8,19 +8,19 @@ use futures_util::FutureExt;
 use h2::RecvStream;
 use h2::server::SendResponse;
 use http::request::Parts;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 use tonic::Status;
 use tonic::transport::server::TcpConnectInfo;
 
 use super::body::RequestBody;
+use super::cutoff::{deadline, deadline_passed, shut_out, until};
 use super::plain::{self, PlainCall};
 use super::reply::{Gone, Reply};
 use super::{GrpcPeer, Route};
-use crate::server::Serving;
 use crate::server::handler::replier::panic_text;
 use crate::server::peers::origin::Origin;
-use crate::server::peers::refusal;
-use crate::wire;
+use crate::server::refusal;
+use crate::server::serving::Serving;
 
 /// Runs a call until the response has been handed over or the client has gone.
 ///
@@ -104,25 +104,4 @@ async fn serve(
     reply.fail(&shut_out(&reason));
     origin.hang_up();
     Ok(())
-}
-
-/// The time at which the client stops waiting.
-pub(super) fn deadline(head: &Parts, arrived: Instant) -> Option<Instant> {
-    arrived.checked_add(wire::parse_timeout(head.headers.get(&wire::header::TIMEOUT)?.as_bytes())?)
-}
-
-pub(super) async fn until<T>(deadline: Option<Instant>, what: impl Future<Output = T>) -> Option<T> {
-    match deadline {
-        Some(deadline) => timeout_at(deadline, what).await.ok(),
-        None => Some(what.await),
-    }
-}
-
-pub(super) fn deadline_passed() -> Status {
-    Status::deadline_exceeded("the deadline has passed at the server")
-}
-
-/// The status of a call whose permit was revoked. The handler may have run, so the code must not be that of a refusal.
-pub(super) fn shut_out(reason: &Status) -> Status {
-    Status::cancelled(reason.message())
 }

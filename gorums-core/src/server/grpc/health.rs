@@ -14,10 +14,9 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_server::{Health as HealthRpc, HealthServer};
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
-use crate::server::ServerBuilder;
 use crate::server::handler::services::Services;
 
-/// The health of a server, as its health service reports it; see [`ServerBuilder::health`]. Clones share the
+/// The health of a server, as its health service reports it; see [`ServerBuilder::health`](crate::ServerBuilder::health). Clones share the
 /// same state.
 ///
 /// Every service counts as serving until you say otherwise. So does the server as a whole, under the name
@@ -66,41 +65,27 @@ impl Health {
     fn set(&self, service: &str, serves: bool) {
         self.told.send_if_modified(|told| told.insert(service.to_owned(), serves) != Some(serves));
     }
-}
 
-impl ServerBuilder {
-    /// Offers the standard gRPC service `grpc.health.v1.Health`. It reports what `health` says about this
-    /// server, its services and its [gRPC services](Self::add_grpc_service).
-    ///
-    /// When the server shuts down, clients that watch a service with the method `Watch` learn that it is not
-    /// serving, and their calls end. They do not delay the shutdown.
-    ///
-    /// ```no_run
-    /// # use gorums_core as gorums;
-    /// # async fn run(storage: impl gorums_core::codegen::Service) -> Result<(), gorums_core::ServerError> {
-    /// use gorums::{Health, Server};
-    ///
-    /// Server::builder().add_service(storage).health(&Health::new()).serve("0.0.0.0:8080").await
-    /// # }
-    /// ```
-    #[must_use]
-    pub fn health(mut self, health: &Health) -> Self {
-        self.grpc.health = Some(health.clone());
-        self
-    }
-
-    /// Adds the health service, if it is offered. It has to be the last, as it knows the names of the others.
-    pub(in crate::server) fn add_health(mut self, services: &Services, stopping: &CancellationToken) -> Self {
-        let Some(health) = self.grpc.health.take() else { return self };
-        let (services, stopping) = (services.clone(), stopping.clone());
-        let others = self.grpc.table.keys().copied().chain([HealthServer::<Told>::NAME]).collect();
-        self.add_grpc_service(HealthServer::new(Told { health, services, others, stopping }))
+    /// The health service of a server that has these gorums `services`, and the gRPC services `others`.
+    pub(super) fn into_service(
+        self,
+        services: &Services,
+        others: impl Iterator<Item = &'static str>,
+        stopping: &CancellationToken,
+    ) -> HealthServer<Told> {
+        let others = others.chain([HealthServer::<Told>::NAME]).collect();
+        HealthServer::new(Told {
+            health: self,
+            services: services.clone(),
+            others,
+            stopping: stopping.clone(),
+        })
     }
 }
 
 /// What the health service has to know about the server.
 #[derive(Clone)]
-struct Told {
+pub(super) struct Told {
     health: Health,
     services: Services,
     /// The names of the gRPC services.

@@ -7,7 +7,7 @@ mod compression;
 mod context;
 mod end_check;
 mod handler;
-#[cfg(feature = "mount")]
+#[cfg(feature = "_mount")]
 mod mounted;
 mod places;
 mod requests;
@@ -27,50 +27,28 @@ use tonic::body::Body;
 use tonic::metadata::MetadataMap;
 
 pub use self::context::GrpcContext;
+use self::context::call_id;
 use self::end_check::EndCheck;
 use self::handler::Resources;
 use self::places::Places;
-pub(crate) use self::requests::RequestReader;
+use self::requests::RequestReader;
 pub(super) use self::response::refusal;
 use crate::codec::OPENING;
 use crate::error::never_started;
-use crate::id::{Initiator, MessageId, NodeId};
+use crate::id::NodeId;
 use crate::link::channel::Channel;
 use crate::method::CallType;
 use crate::peer::access::REQUEST_OVERHEAD;
-use crate::server::dispatch::session::{Peer, Session};
 use crate::server::handler::active::{Facts, Metadata, RequestSlot};
 use crate::server::handler::{Handler, Methods};
 use crate::server::peers::origin::Origin;
-use crate::server::peers::refusal::Admitted;
-use crate::server::{ServerBuilder, Serving};
+use crate::server::refusal::Admitted;
+use crate::server::serving::Serving;
+use crate::server::session::{Peer, Session};
 use crate::wire;
 
 /// Most names of methods are shorter, and are then looked up without an allocation.
 const INLINE_NAME_BYTES: usize = 64;
-
-impl ServerBuilder {
-    /// Sets whether ordinary gRPC clients can call the gorums services of this server; they cannot by default.
-    ///
-    /// The method `storage.Storage.Read` then answers at `/storage.Storage/Read`, if its messages are protobuf. Such a call passes the
-    /// same [hooks](Self::on_connect), interceptors and limits as any other, but **has no order** with other calls. A one-way method
-    /// sends an empty reply when its handler has returned.
-    ///
-    /// A [gRPC service](Self::add_grpc_service) of the same name takes precedence. Services in the package `gorums` are never
-    /// offered. For a mounted server, also add a `MountedServer::plain_service` to the host for each service.
-    ///
-    /// ```
-    /// # use gorums_core as gorums;
-    /// # async fn run(storage: impl gorums::Service) -> Result<(), gorums::ServerError> {
-    /// gorums::Server::builder().add_service(storage).plain_grpc(true).serve("0.0.0.0:8080").await
-    /// # }
-    /// ```
-    #[must_use]
-    pub fn plain_grpc(mut self, enabled: bool) -> Self {
-        self.grpc.plain = enabled.then(Arc::default);
-        self
-    }
-}
 
 /// The state that the plain calls of a server share.
 #[derive(Default)]
@@ -117,7 +95,9 @@ impl PlainGrpc {
             context.offer_upload(reader);
             Bytes::from_static(OPENING)
         } else {
-            reader.only_message(&context).await?
+            let (message, is_compressed) = reader.only_message().await?;
+            context.set_request_compressed(is_compressed);
+            message
         };
         let charge = permit.try_charge_handler(|| payload.len() + REQUEST_OVERHEAD)?;
         let place = self.places.take(origin.connection, options.max_concurrent_requests).await;
@@ -146,7 +126,7 @@ impl PlainGrpc {
             node: None,
             permit: Some(permit),
             grpc: Some(context.clone()),
-            #[cfg(feature = "mount")]
+            #[cfg(feature = "_mount")]
             extensions: head.extensions,
         };
         let channel =
@@ -167,11 +147,6 @@ impl PlainGrpc {
 /// Removes the claim to be a node, before a plain call is admitted. Only a certificate makes its client a node.
 pub(super) fn remove_claim(headers: &mut HeaderMap) {
     headers.remove(&wire::header::NODE_ID);
-}
-
-/// The id of a plain call within its own session.
-fn call_id() -> MessageId {
-    MessageId::new(Initiator::Client, 1)
 }
 
 /// Waits for the services, which a `System` adds after it has bound its server.

@@ -9,57 +9,38 @@ use prost_types::{
 use tonic_reflection::server::{Builder, Error};
 
 use crate::error::ServerError;
-use crate::server::ServerBuilder;
+use crate::server::grpc::GrpcServices;
 
-impl ServerBuilder {
-    /// Offers the standard gRPC service for reflection, `grpc.reflection.v1` and `v1alpha`, for tools such as
-    /// grpcurl.
-    ///
-    /// It shows the node stream, the [health](Self::health) service if it is offered, and the services and messages in
-    /// these encoded `FileDescriptorSet`s. `gorums_gen` writes such a set with `file_descriptor_set_path`. protoc,
-    /// prost and tonic can write one, too.
-    ///
-    /// Tools can call the gorums services among them only with [`plain_grpc`](Self::plain_grpc).
-    ///
-    /// # Errors
-    ///
-    /// [`ServerError::BadDescriptors`] if a set is not an encoded `FileDescriptorSet`.
-    ///
-    /// ```
-    /// # use gorums_core as gorums;
-    /// # fn main() -> Result<(), gorums_core::ServerError> {
-    /// use gorums::Server;
-    ///
-    /// # const STORAGE: &[u8] = &[];
-    /// // const STORAGE: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/storage.bin"));
-    /// let server = Server::builder().reflection(&[STORAGE])?;
-    /// # Ok(()) }
-    /// ```
-    pub fn reflection(mut self, file_descriptor_sets: &[&[u8]]) -> Result<Self, ServerError> {
+impl GrpcServices {
+    pub(in crate::server) fn add_descriptors(
+        &mut self,
+        file_descriptor_sets: &[&[u8]],
+    ) -> Result<(), ServerError> {
         let shown = file_descriptor_sets
             .iter()
             .fold(Builder::configure(), |builder, set| builder.register_encoded_file_descriptor_set(set));
         shown.build_v1().map_err(|error| bad(&error))?;
         let sets = file_descriptor_sets.iter().map(|set| set.to_vec());
-        self.grpc.descriptors.get_or_insert_default().extend(sets);
-        Ok(self)
+        self.descriptors.get_or_insert_default().extend(sets);
+        Ok(())
     }
 
     /// Adds the reflection services, if they are offered.
-    pub(in crate::server) fn add_reflection(mut self) -> Self {
-        let Some(mut sets) = self.grpc.descriptors.take() else { return self };
+    pub(in crate::server) fn add_reflection(&mut self) {
+        let Some(mut sets) = self.descriptors.take() else { return };
         sets.push(node_stream().encode_to_vec());
         #[cfg(feature = "health")]
-        if self.grpc.health.is_some() {
+        if self.health.is_some() {
             sets.push(tonic_health::pb::FILE_DESCRIPTOR_SET.to_vec());
         }
         let builder = || {
             sets.iter()
                 .fold(Builder::configure(), |builder, set| builder.register_encoded_file_descriptor_set(set))
         };
-        // `reflection` has checked each set.
-        let (Ok(v1), Ok(v1alpha)) = (builder().build_v1(), builder().build_v1alpha()) else { return self };
-        self.add_grpc_service(v1).add_grpc_service(v1alpha)
+        // `add_descriptors` has checked each set.
+        let (Ok(v1), Ok(v1alpha)) = (builder().build_v1(), builder().build_v1alpha()) else { return };
+        self.add(v1);
+        self.add(v1alpha);
     }
 }
 

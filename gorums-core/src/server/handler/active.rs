@@ -15,8 +15,8 @@ use crate::id::MessageId;
 use crate::link::calls::handling::CurrentRequest;
 use crate::link::channel::Channel;
 use crate::method::CallType;
-use crate::server::dispatch::session::Session;
 use crate::server::handler::memory::HandlerMemory;
+use crate::server::session::Session;
 use crate::sync::Mutex;
 use crate::wire::{self, Message};
 

@@ -16,9 +16,9 @@ use crate::id::NodeId;
 use crate::link::calls::handling::CurrentRequest;
 use crate::link::node::Node;
 use crate::peer::access::PeerId;
-use crate::server::dispatch::session::Session;
 use crate::server::handler::active::Active;
 use crate::server::peers::registry::Group;
+use crate::server::session::Session;
 use crate::server::tasks::Counted;
 use crate::transport::PeerCertificates;
 
@@ -180,7 +180,7 @@ impl ServerContext {
 
     /// What the layers of the host added to the request for the sender's stream, such as the user that they have
     /// authenticated. Empty unless the server is [mounted](crate::ServerBuilder::mount).
-    #[cfg(feature = "mount")]
+    #[cfg(feature = "_mount")]
     pub fn connection_extensions(&self) -> &http::Extensions {
         &self.session().peer().extensions
     }

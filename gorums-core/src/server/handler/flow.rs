@@ -3,13 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::stream::{Stream, try_unfold};
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::{Code, Status};
 
-use crate::codec::Format;
 use crate::codec::payload::Payload;
+use crate::codec::{Format, MessageError};
 use crate::id::MessageId;
 use crate::link::flow::handlers::{Flow, UPLOAD_WINDOW, cancelled};
 use crate::server::handler::active::Active;
@@ -36,22 +37,12 @@ const SHUTDOWN_PATIENCE: Duration = Duration::from_secs(1);
 /// The caller sends only as fast as you read. Drop this, or return, to reply without reading the rest.
 pub struct Requests<Req: 'static> {
     codec: &'static Format<Req>,
-    handle: FlowHandle,
-    /// The source of the requests in a plain gRPC call.
-    #[cfg(feature = "grpc")]
-    body: Option<Box<crate::server::grpc::RequestReader>>,
+    upload: Upload,
 }
 
 impl<Req> Requests<Req> {
     pub(crate) fn new(codec: &'static Format<Req>, request: &Arc<Active>) -> Self {
-        let handle = FlowHandle::open(request, true);
-        handle.signal(&Signal::DataCredit(UPLOAD_WINDOW as u64));
-        Self {
-            codec,
-            handle,
-            #[cfg(feature = "grpc")]
-            body: request.session().peer().grpc.as_ref().and_then(|grpc| grpc.take_upload()),
-        }
+        Self { codec, upload: Upload::open(request) }
     }
 
     /// Waits for the next request. `None` means that the upload is complete. The first call
@@ -67,6 +58,42 @@ impl<Req> Requests<Req> {
     ///
     /// You can drop the future and call this again; no request is lost.
     pub async fn message(&mut self) -> Result<Option<Req>, Status> {
+        let Some(request) = self.upload.next().await? else { return Ok(None) };
+        (self.codec.open)(Payload::Encoded(request))
+            .map(Some)
+            .map_err(|error| self.upload.fail_to_decode(&error))
+    }
+
+    /// The requests as a stream. If the upload breaks, its last item is the error.
+    pub fn into_stream(self) -> impl Stream<Item = Result<Req, Status>> {
+        try_unfold(self, |mut requests| async {
+            Ok(requests.message().await?.map(|request| (request, requests)))
+        })
+    }
+}
+
+impl_debug! { Requests<Req>, |requests| method = requests.upload.handle.request.facts().method }
+
+/// The encoded requests of an upload.
+struct Upload {
+    handle: FlowHandle,
+    /// Their source in a plain gRPC call.
+    #[cfg(feature = "grpc")]
+    body: Option<sync_wrapper::SyncWrapper<crate::server::session::PlainUpload>>,
+}
+
+impl Upload {
+    fn open(request: &Arc<Active>) -> Self {
+        let handle = FlowHandle::open(request, true);
+        handle.signal(&Signal::DataCredit(UPLOAD_WINDOW as u64));
+        Self {
+            handle,
+            #[cfg(feature = "grpc")]
+            body: request.session().peer().grpc.clone().and_then(|grpc| Some(grpc.take_upload()?.into())),
+        }
+    }
+
+    async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         self.handle.request.release();
         consume_budget().await;
         if let Some(end) = self.handle.flow.state.lock().final_read_result.clone() {
@@ -80,20 +107,13 @@ impl<Req> Requests<Req> {
         next
     }
 
-    /// The requests as a stream. If the upload breaks, its last item is the error.
-    pub fn into_stream(self) -> impl Stream<Item = Result<Req, Status>> {
-        try_unfold(self, |mut requests| async {
-            Ok(requests.message().await?.map(|request| (request, requests)))
-        })
-    }
-
-    async fn receive(&mut self) -> Result<Option<Req>, Status> {
+    async fn receive(&mut self) -> Result<Option<Bytes>, Status> {
         let FlowHandle { request, flow } = &self.handle;
         #[cfg(feature = "grpc")]
-        if let (Some(body), Some(grpc)) = (&mut self.body, &request.session().peer().grpc) {
+        if let Some(body) = &mut self.body {
+            let reading = futures_util::TryStreamExt::try_next(body.get_mut());
             // Boxed, so that the handlers of other uploads are no larger.
-            let next = Box::pin(self.handle.unless_broken(body.message(grpc))).await?;
-            return next.map(|next| self.decode(next, Code::Internal)).transpose();
+            return Box::pin(self.handle.unless_broken(reading)).await;
         }
         loop {
             let uploads = request.session().outbox().flows().upload_count();
@@ -109,30 +129,32 @@ impl<Req> Requests<Req> {
                 self.handle.signal(&Signal::DataCredit(credit));
             }
             match (next, end) {
-                (Some(next), None | Some(Ok(()))) => return self.decode(next, Code::DataLoss).map(Some),
+                (Some(next), None | Some(Ok(()))) => return Ok(Some(next)),
                 (_, Some(end)) => return end.map(|()| None),
                 (None, None) => self.handle.changed().await?,
             }
         }
     }
 
-    fn decode(&self, request: bytes::Bytes, code: Code) -> Result<Req, Status> {
-        (self.codec.open)(Payload::Encoded(request)).map_err(|error| {
-            let method = self.handle.request.facts().method;
-            Status::new(code, format!("could not decode a request of {method}: {error}"))
-        })
+    /// Ends the upload at a request that cannot be decoded.
+    #[cold]
+    fn fail_to_decode(&self, error: &MessageError) -> Status {
+        let method = self.handle.request.facts().method;
+        let code =
+            if self.handle.request.session().is_plain_grpc() { Code::Internal } else { Code::DataLoss };
+        let status = Status::new(code, format!("could not decode a request of {method}: {error}"));
+        self.handle.flow.state.lock().final_read_result = Some(Err(status.clone()));
+        status
     }
 }
 
-impl<Req> Drop for Requests<Req> {
+impl Drop for Upload {
     fn drop(&mut self) {
         if !matches!(self.handle.flow.state.lock().input_end, Some(Ok(()))) {
             self.handle.signal(&Signal::DataStop);
         }
     }
 }
-
-impl_debug! { Requests<Req>, |requests| method = requests.handle.request.facts().method }
 
 /// The flow of one handler. Dropping it removes the flow from its stream.
 pub(crate) struct FlowHandle {

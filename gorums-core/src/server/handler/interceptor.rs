@@ -5,7 +5,6 @@
 
 pub(super) mod chain;
 
-use std::any::{Any, type_name};
 use std::future::Future;
 
 use bytes::Bytes;
@@ -14,8 +13,8 @@ use tonic::metadata::MetadataMap;
 
 pub use self::chain::Next;
 use crate::codec::payload::Payload;
-use crate::codec::{Format, NOTHING};
-use crate::method::{CallType, Method};
+use crate::method::CallType;
+use crate::server::handler::any_method::AnyMethod;
 use crate::server::handler::context::{ServerContext, Turn};
 
 /// Code that runs around the handlers of a server. It can inspect, change, delay or refuse a request, and
@@ -122,9 +121,9 @@ impl ServerCall {
         self.method.name()
     }
 
-    #[cfg(feature = "metrics")]
+    #[cfg(feature = "_metrics")]
     pub(crate) fn max_reply_len(&self) -> usize {
-        super::Replier::new(self.context.request().clone()).max_len()
+        super::replier::Replier::new(self.context.request().clone()).max_len()
     }
 
     /// The call type of the method.
@@ -260,60 +259,3 @@ impl Reply {
 }
 
 impl_debug! { Reply, |reply| method = reply.method.name(), payload_len = reply.payload.len() }
-
-/// A [`Method`], whatever its message types are.
-pub(crate) trait AnyMethod: Sync {
-    fn name(&self) -> &'static str;
-
-    fn request(&'static self) -> MessageType;
-
-    /// The type of the reply that interceptors see.
-    fn reply(&'static self) -> MessageType;
-}
-
-impl<Req, Resp> AnyMethod for Method<Req, Resp> {
-    fn name(&self) -> &'static str {
-        self.name()
-    }
-
-    fn request(&'static self) -> MessageType {
-        MessageType::of(&self.request)
-    }
-
-    fn reply(&'static self) -> MessageType {
-        let is_streaming = self.call_type() == CallType::StreamingQuorumCall;
-        if is_streaming { MessageType::of(&NOTHING) } else { MessageType::of(&self.response) }
-    }
-}
-
-/// The type of a message. It is checked, as a payload may also decode into a wrong type without an error.
-#[derive(Clone, Copy)]
-pub(crate) struct MessageType {
-    name: &'static str,
-    /// The codec of this type.
-    codec: &'static (dyn Any + Send + Sync),
-}
-
-impl MessageType {
-    fn of<T: 'static>(codec: &'static Format<T>) -> Self {
-        Self { name: type_name::<T>(), codec }
-    }
-
-    fn is<T: 'static>(self) -> bool {
-        self.codec.is::<Format<T>>()
-    }
-
-    /// The codec, if messages are of this type.
-    fn codec<T: 'static>(self, what: &str, method: &str) -> Result<&'static Format<T>, Status> {
-        self.codec.downcast_ref().ok_or_else(|| {
-            let (name, other) = (self.name, type_name::<T>());
-            Status::internal(format!("the {what} of {method} is a {name}, not a {other}"))
-        })
-    }
-
-    fn encoded<T: 'static>(self, message: &T, what: &str, method: &str) -> Result<Bytes, Status> {
-        self.codec(what, method)?
-            .encoded(message)
-            .map_err(|error| Status::internal(format!("could not encode the {what} of {method}: {error}")))
-    }
-}

@@ -1,40 +1,31 @@
-//! Limits how many handlers of one method run at once, across all clients.
+//! Limits the handlers of one method: how many run at once across all clients, and the memory of their decompressed requests.
 
 use std::future::pending;
+use std::panic::catch_unwind;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use tokio::sync::Semaphore;
 use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, sleep};
+use tonic::Status;
 
 use crate::codec::payload::Payload;
 use crate::error::never_started;
 use crate::link::calls::handling::NestedCallGuard;
 use crate::peer::access::REQUEST_OVERHEAD;
-use crate::server::dispatch::delay::Delay;
 use crate::server::handler::abandon::abandoned;
 use crate::server::handler::active::{Active, Metadata};
 use crate::server::handler::context::ServerContext;
-use crate::server::handler::memory::run_inner;
+use crate::server::handler::memory::Running;
 use crate::server::handler::replier::Replier;
+use crate::server::handler::start::{Limit, run_inner};
 use crate::server::handler::{Handler, Start};
+use crate::server::session::delay::Delay;
 
 /// A larger request fills a good part of its receive buffer, so a copy would free little.
 const MAX_COPIED_SIZE: usize = 64 << 10;
-
-/// The places for the handlers of one method.
-pub(crate) struct Limit {
-    permits: Semaphore,
-    delay: Delay,
-}
-
-impl Limit {
-    /// Describes the limit if all places are taken.
-    pub(crate) fn reached(&self) -> Option<Delay> {
-        (self.permits.available_permits() == 0).then_some(self.delay)
-    }
-}
 
 struct Limited {
     start: Start,
@@ -112,4 +103,30 @@ async fn show_wait(context: &ServerContext, delay: Delay) {
     }
     let _reported = context.request().session().report_long_wait(delay);
     pending::<()>().await;
+}
+
+/// Makes the requests of a method count with their decompressed size, if its codec compresses. They are charged when they
+/// are decoded, because they wait for their turn in compressed form.
+pub(crate) fn charging_decompression(start: Start, decompressed_len: Option<fn(&[u8]) -> usize>) -> Start {
+    let Some(decompressed_len) = decompressed_len else { return start };
+    Box::new(move |context, payload, replier, memory, cx| {
+        let charge = match (&context.request().session().peer().permit, &payload) {
+            (Some(permit), Payload::Encoded(bytes)) => {
+                let bytes: &[u8] = bytes;
+                // The dispatcher charges the compressed bytes. If the codec panics, the request counts as too large.
+                permit.try_charge_handler(|| {
+                    catch_unwind(|| decompressed_len(bytes)).unwrap_or(usize::MAX).saturating_sub(bytes.len())
+                })
+            }
+            _ => Ok(None),
+        };
+        let refuse = |status: &Status| {
+            let request = replier.request();
+            request.session().peer().refused.iter().for_each(|refused| refused.record(request.facts().id));
+            replier.refuse_always(status);
+        };
+        let charge = charge.inspect_err(refuse).ok()?;
+        let running = start(context, payload, replier, memory, cx)?;
+        Some(if charge.is_some() { Running::new(running.map(|()| drop(charge))) } else { running })
+    })
 }

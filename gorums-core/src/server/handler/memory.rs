@@ -1,22 +1,15 @@
 //! The memory in which the handlers of a stream start. Most finish at once, so the next one of the same size uses it again.
 
-use std::future::poll_fn;
-use std::task::{Context, Poll, ready};
+use std::task::Context;
 
 use tokio_util::sync::ReusableBoxFuture;
-
-use crate::codec::payload::Payload;
-use crate::server::handler::Start;
-use crate::server::handler::active::Active;
-use crate::server::handler::context::ServerContext;
-use crate::server::handler::replier::Replier;
 
 /// A handler that has not finished at once. It sends its reply itself.
 pub(crate) type Running = ReusableBoxFuture<'static, ()>;
 
 /// The memory of the last handler, unless that has taken it along.
 #[derive(Default)]
-pub(crate) struct HandlerMemory(Option<Running>);
+pub(crate) struct HandlerMemory(pub(super) Option<Running>);
 
 impl From<Running> for HandlerMemory {
     /// Takes the memory of a handler that has finished.
@@ -44,31 +37,9 @@ impl HandlerMemory {
     }
 }
 
-/// Runs a handler from inside a layer, such as a limit. The layer takes up the memory of the stream, so this uses that of the request.
-pub(super) fn run_inner(
-    start: &Start,
-    request: &Active,
-    arguments: (ServerContext, Payload, Replier),
-) -> impl Future<Output = ()> {
-    let mut memory = request.scratch.lock().spare_handlers.pop().unwrap_or_default();
-    let mut arguments = Some(arguments);
-    poll_fn(move |cx| {
-        if let Some((context, payload, replier)) = arguments.take() {
-            if let Some(running) = start(context, payload, replier, &mut memory, cx) {
-                memory.0 = Some(running);
-                return Poll::Pending;
-            }
-        } else if let Some(running) = &mut memory.0 {
-            ready!(running.poll(cx));
-        }
-        request.scratch.lock().spare_handlers.push(std::mem::take(&mut memory));
-        Poll::Ready(())
-    })
-}
-
 #[cfg(test)]
 mod tests {
-    use std::future::pending;
+    use std::future::{pending, poll_fn};
     use std::sync::mpsc::{Sender, channel};
     use std::task::Waker;
 

@@ -16,9 +16,9 @@ use crate::link::calls::entry::Incoming;
 use crate::link::calls::handling::CurrentRequest;
 use crate::link::stream::serving::MAX_REPLY_BYTES;
 use crate::method::CallType;
-use crate::server::dispatch::session::Session;
 use crate::server::handler::active::Active;
 use crate::server::handler::flow::FlowHandle;
+use crate::server::session::Session;
 use crate::wire;
 
 /// Sends replies to the caller of one request.
@@ -188,8 +188,7 @@ impl Replier {
             "the handler has run, and its reply of {len} bytes is longer than the limit of {limit}: raise \
              `max_message_size` on both ends"
         );
-        #[cfg(feature = "grpc")]
-        if self.session().peer().grpc.is_some() {
+        if self.session().is_plain_grpc() {
             // gRPC specifies this code, so a detail has to say that the handler has run.
             return self.refuse(&crate::error::of_nested_call(Code::ResourceExhausted, reason, true));
         }
@@ -231,8 +230,7 @@ impl Replier {
     /// Answers a request that could not be decoded.
     pub(crate) fn refuse_undecodable(&self, error: &MessageError) {
         let reason = format!("could not decode the request of {}: {error}", self.method());
-        #[cfg(feature = "grpc")]
-        if self.session().peer().grpc.is_some() {
+        if self.session().is_plain_grpc() {
             // gRPC specifies this code.
             return self.refuse_always(&Status::internal(reason));
         }

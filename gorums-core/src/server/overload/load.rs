@@ -12,8 +12,7 @@ use tonic::Code;
 
 use crate::link::stream::outbox::Outbox;
 use crate::overload::admission::meter::{Meter, Outcome, Sample};
-use crate::server::dispatch::cancellations::EndedAttempt;
-use crate::server::handler::active::Active;
+use crate::server::session::cancellations::EndedAttempt;
 use crate::sync::Mutex;
 use crate::wire::LoadReport;
 
@@ -114,13 +113,13 @@ impl Measurement {
     }
 
     /// Records how the handler has ended, if its request has a deadline.
-    pub(crate) fn end(self, request: &Active, attempt: EndedAttempt) {
-        let (ended, is_ok) = (Instant::now(), request.code() == Code::Ok);
+    pub(crate) fn end(self, code: Code, deadline: Option<Instant>, attempt: EndedAttempt) {
+        let (ended, is_ok) = (Instant::now(), code == Code::Ok);
         let mut state = self.load.state.lock();
         let State { running, meter } = &mut *state;
         debug_assert!(*running > 0, "more handlers have ended than were started");
         *running -= 1;
-        let Some(deadline) = request.facts().deadline else { return };
+        let Some(deadline) = deadline else { return };
         let was_overloaded = meter.is_overloaded();
         // The reply to an attempt that was cancelled still counts if the call is trying again. Under overload, it is late
         // all the same, so that the queue shrinks until calls need no second attempt.

@@ -9,9 +9,9 @@ use tokio::time::{Instant, Sleep, sleep};
 
 use crate::link::stream::serving::{MAX_REPLY_BYTES, Request};
 use crate::overload::admission::meter::{Meter, Outcome, SLOW_ANSWER_SHARE, Sample};
-use crate::server::dispatch::delay::Delay;
-use crate::server::dispatch::session::Session;
 use crate::server::overload::load::Overloads;
+use crate::server::session::Session;
+use crate::server::session::delay::Delay;
 use crate::wire::LoadReport;
 
 /// Reports in a timeout during an overload. At twice the capacity, the wait grows by this share of the timeout between two.
@@ -25,6 +25,7 @@ const MAX_IDLE_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(crate) struct Reporter {
     overloads: Arc<Overloads>,
+    subscription: u64,
     /// Measures the wait for turns, which is this stream's own.
     turns: Meter,
     last_start: Option<Instant>,
@@ -48,8 +49,9 @@ struct Schedule {
 }
 
 impl Reporter {
-    pub(crate) fn new(overloads: Arc<Overloads>) -> Self {
+    pub(crate) fn new(overloads: Arc<Overloads>, session: &Session) -> Self {
         Self {
+            subscription: overloads.subscribe(session.weak_outbox()),
             overloads,
             turns: Meter::default(),
             last_start: None,
@@ -175,5 +177,11 @@ impl Reporter {
             cx.waker().wake_by_ref();
         }
         Schedule { timer, started, idle_since, is_stretched: idle > usual }
+    }
+}
+
+impl Drop for Reporter {
+    fn drop(&mut self) {
+        self.overloads.unsubscribe(self.subscription);
     }
 }

@@ -26,7 +26,7 @@ pub(crate) struct Origin {
     pub(crate) own: Option<Arc<OwnConnection>>,
     pub(crate) hop: Hop,
     /// What the layers of a host have added to the request.
-    #[cfg(feature = "mount")]
+    #[cfg(feature = "_mount")]
     pub(crate) extensions: http::Extensions,
 }
 

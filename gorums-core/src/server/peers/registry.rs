@@ -267,7 +267,7 @@ impl Registry {
     }
 
     /// Gives a new stream its place. `channel` makes the channel of a node with the id that it gets. If the client has a
-    /// name, its [fence](crate::server::dispatch::fence) ends its older stream. Otherwise, the older stream of the same member ends here.
+    /// name, its [fence](crate::server::peers::fence) ends its older stream. Otherwise, the older stream of the same member ends here.
     pub(crate) fn enter(
         self: &Arc<Self>,
         claim: Claim,

@@ -4,8 +4,9 @@ use crate::configuration::ConfigurationBuilder;
 use crate::link::dial::DialSettings;
 use crate::link::pool::PoolOptions;
 use crate::peer::access::{Limits, PeerLimits};
+use crate::server::ServerBuilder;
 use crate::server::handler::Methods;
-use crate::server::{ServerBuilder, ServerOptions};
+use crate::server::serving::ServerOptions;
 use crate::system::SystemBuilder;
 use crate::transport::TransportOptions;
 

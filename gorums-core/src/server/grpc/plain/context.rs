@@ -1,26 +1,43 @@
 //! The state that the handler of a plain call shares with its response.
 
+use std::any::Any;
 use std::mem;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
+use futures_util::stream::try_unfold;
 use http::HeaderMap;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
-use super::response::{MAX_HEADERS, mark, remove_reserved};
-use super::{RequestReader, call_id, compression};
+use super::compression;
+use super::requests::RequestReader;
+use crate::id::{Initiator, MessageId};
+use crate::link::calls::handling::CurrentRequest;
 use crate::link::stream::outbox::Outbox;
 use crate::peer::access::{Charge, MemoryHolder, Permit};
+use crate::server::handler::active::Active;
 use crate::server::handler::context::ServerContext;
+use crate::server::session::{PlainGrpcCall, PlainUpload};
 use crate::sync::Mutex;
 use crate::transport::prepare_headers;
-use crate::wire;
+use crate::wire::{self, ACCEPT_ENCODING, ENCODING};
+
+/// The largest metadata or status in a response. gRPC's clients accept 8 KiB by default, including the standard headers.
+pub(super) const MAX_HEADERS: usize = 7 << 10;
+
+/// The methods of messages that keep events in order with the replies in the outbox. They never reach the wire.
+pub(super) mod mark {
+    /// The headers can be sent.
+    pub(crate) const BEGIN: &str = "begin";
+    pub(crate) const COMPRESSED: &str = "compressed";
+    pub(crate) const UNCOMPRESSED: &str = "uncompressed";
+}
 
 impl ServerContext {
     /// The gRPC side of a [plain gRPC call](crate::ServerBuilder::plain_grpc); `None` if the caller is a gorums client.
     pub fn grpc(&self) -> Option<&GrpcContext> {
-        self.request().session().peer().grpc.as_deref()
+        (self.request().session().peer().grpc.as_deref()? as &dyn Any).downcast_ref()
     }
 }
 
@@ -116,13 +133,12 @@ impl GrpcContext {
         self.slots.lock().upload = Some(Box::new(reader));
     }
 
-    pub(crate) fn take_upload(&self) -> Option<Box<RequestReader>> {
-        self.slots.lock().upload.take()
-    }
-
-    /// Records that the interceptors and limits have let a streaming handler start.
-    pub(crate) fn record_stream_start(&self) {
-        self.has_new_stream.store(true, Relaxed);
+    /// Tells the handler that nobody waits for it any more, and discards its replies.
+    pub(super) fn cancel(&self, request: &Active) {
+        request.cancellation().cancel();
+        self.outbox.end();
+        self.charge_outbox();
+        self.permit.stop_counting_connection();
     }
 
     /// Lets the headers of a stream go out, once its handler has started. Clients wait for them, and a first reply may never come.
@@ -166,7 +182,42 @@ impl GrpcContext {
     }
 }
 
+impl PlainGrpcCall for GrpcContext {
+    fn record_stream_start(&self) {
+        self.has_new_stream.store(true, Relaxed);
+    }
+
+    fn take_upload(self: Arc<Self>) -> Option<PlainUpload> {
+        let reader = self.slots.lock().upload.take()?;
+        Some(Box::pin(try_unfold((reader, self), |(mut reader, context)| async {
+            let Some((message, is_compressed)) = reader.message().await? else { return Ok(None) };
+            context.set_request_compressed(is_compressed);
+            Ok(Some((message, (reader, context))))
+        })))
+    }
+}
+
 impl_debug! { GrpcContext }
+
+/// The id of a plain call within its own session.
+pub(super) fn call_id() -> MessageId {
+    MessageId::new(Initiator::Client, 1)
+}
+
+/// Removes the keys with which a user's metadata would change the meaning of a response.
+pub(super) fn remove_reserved(metadata: &mut HeaderMap) {
+    for key in [
+        "content-type",
+        "te",
+        "grpc-status",
+        "grpc-message",
+        "grpc-status-details-bin",
+        ENCODING,
+        ACCEPT_ENCODING,
+    ] {
+        metadata.remove(key);
+    }
+}
 
 fn add(unsent: Option<&mut HeaderMap>, metadata: MetadataMap, part: &str) -> Result<(), Status> {
     let refused =

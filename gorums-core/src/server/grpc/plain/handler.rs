@@ -10,22 +10,22 @@ use bytes::Bytes;
 use tokio::time::Instant;
 use tonic::Code;
 
-use super::GrpcContext;
+use super::context::GrpcContext;
 use super::places::Place;
 use crate::codec::payload::Payload;
 use crate::error::of_nested_call;
 use crate::link::calls::handling::{CurrentRequest, run_with_current_request};
 use crate::method::CallType;
 use crate::peer::access::Charge;
-use crate::server::Serving;
-use crate::server::dispatch::cancellations::EndedAttempt;
-use crate::server::grpc::call::{deadline_passed, shut_out, until};
+use crate::server::grpc::cutoff::{deadline_passed, shut_out, until};
 use crate::server::handler::Handler;
 use crate::server::handler::active::Active;
 use crate::server::handler::context::ServerContext;
 use crate::server::handler::memory::{HandlerMemory, Running};
 use crate::server::handler::replier::Replier;
 use crate::server::overload::load::Measurement;
+use crate::server::serving::Serving;
+use crate::server::session::cancellations::EndedAttempt;
 use crate::server::tasks::Counted;
 
 /// The share of its client's limits that a handler holds until it returns.
@@ -70,14 +70,6 @@ pub(super) fn start(
     }
 }
 
-/// Tells a handler that nobody waits for it any more, and discards its replies.
-pub(super) fn cancel(request: &Active, context: &GrpcContext) {
-    request.cancellation().cancel();
-    context.outbox.end();
-    context.charge_outbox();
-    context.permit.stop_counting_connection();
-}
-
 impl Started {
     async fn finish(mut self, mut running: Running) {
         if self.request.facts().call_type == CallType::StreamingQuorumCall {
@@ -106,7 +98,7 @@ impl Started {
             },
         };
         context.end(Err(status));
-        cancel(request, context);
+        context.cancel(request);
         handler.await;
     }
 }
@@ -117,7 +109,11 @@ impl Drop for Started {
         self.resources = None;
         if let Some(measurement) = self.measurement.take() {
             let is_cancelled = session.cancellations().is_cancelled(facts.id, facts.turn);
-            measurement.end(&self.request, EndedAttempt { is_cancelled, is_repeated: false });
+            measurement.end(
+                self.request.code(),
+                facts.deadline,
+                EndedAttempt { is_cancelled, is_repeated: false },
+            );
         }
         // If the handler has sent a status already, that one counts.
         let fail = |code, text| self.context.end(Err(of_nested_call(code, text, true)));

@@ -8,10 +8,10 @@ use tokio::time::Instant;
 use tonic::body::Body;
 
 use super::{PlainCall, PlainGrpc, refusal, remove_claim, shuts_down};
-use crate::server::Serving;
-use crate::server::grpc::call::{deadline, deadline_passed, shut_out, until};
+use crate::server::grpc::cutoff::{deadline, deadline_passed, shut_out, until};
 use crate::server::peers::origin::Origin;
-use crate::server::peers::refusal::admit;
+use crate::server::refusal::admit;
+use crate::server::serving::Serving;
 
 impl PlainGrpc {
     /// Admits a call and [answers](Self::answer) it. `server` is `None` if it has ended.

@@ -12,8 +12,8 @@ use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 use tonic::body::Body;
 
+use super::compression;
 use super::end_check::EndCheck;
-use super::{GrpcContext, compression};
 use crate::link::flow::handlers::cancelled;
 use crate::peer::access::{Charge, MemoryHolder, Permit};
 use crate::wire::{self, PREFIX};
@@ -21,7 +21,10 @@ use crate::wire::{self, PREFIX};
 /// An announced length is believed up to this multiple of the bytes that have arrived.
 const MAX_RESERVE_FACTOR: usize = 8;
 
-pub(crate) struct RequestReader {
+/// A request, and whether it arrived compressed.
+type Received = (Bytes, bool);
+
+pub(super) struct RequestReader {
     body: SyncWrapper<Body>,
     /// Data that is not yet cut into messages.
     buffer: BytesMut,
@@ -53,7 +56,7 @@ impl RequestReader {
     }
 
     /// Reads a body that must have exactly one message.
-    pub(super) async fn only_message(mut self, context: &GrpcContext) -> Result<Bytes, Status> {
+    pub(super) async fn only_message(mut self) -> Result<Received, Status> {
         let miscounted =
             |count| Status::unimplemented(format!("the method takes one request, but got {count}"));
         // The message stays in the buffer until the body ends, so that its memory is counted meanwhile.
@@ -63,17 +66,17 @@ impl RequestReader {
             }
             self.keep_rate().await;
         }
-        match self.cut(context)? {
+        match self.cut()? {
             Some(message) => Ok(message),
             None => self.check_end().and(Err(miscounted("none"))),
         }
     }
 
     /// Reads the next message; `None` at the regular end of the body. Cancel safe.
-    pub(crate) async fn message(&mut self, context: &GrpcContext) -> Result<Option<Bytes>, Status> {
+    pub(super) async fn message(&mut self) -> Result<Option<Received>, Status> {
         loop {
             self.keep_rate().await;
-            if let Some(message) = self.cut(context)? {
+            if let Some(message) = self.cut()? {
                 return Ok(Some(message));
             }
             if !self.receive().await? {
@@ -142,17 +145,16 @@ impl RequestReader {
     }
 
     /// Takes the first message out of the buffer, if all of it has arrived.
-    fn cut(&mut self, context: &GrpcContext) -> Result<Option<Bytes>, Status> {
+    fn cut(&mut self) -> Result<Option<Received>, Status> {
         let Some(len) = self.first_len()?.filter(|len| *len <= self.buffer.len()) else { return Ok(None) };
         let mut message = self.buffer.split_to(len).freeze();
         self.charge_buffer();
         let is_compressed = message[0] == 1;
-        context.set_request_compressed(is_compressed);
         message.advance(PREFIX);
         if is_compressed {
             message = compression::decompress(self.algorithm.as_ref(), &message, self.max_message_size)?;
         }
-        Ok(Some(message))
+        Ok(Some((message, is_compressed)))
     }
 
     fn check_end(&self) -> Result<(), Status> {

@@ -14,7 +14,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::compression::{self, ACCEPTED, GZIP};
-use super::{GrpcContext, handler};
+use super::context::{GrpcContext, MAX_HEADERS, mark, remove_reserved};
 use crate::error::NodeErrorKind;
 use crate::method::CallType;
 use crate::peer::access::{Charge, MemoryHolder};
@@ -22,18 +22,8 @@ use crate::server::handler::active::Active;
 use crate::transport::{grpc_response, write_status_within};
 use crate::wire::{self, ACCEPT_ENCODING, ENCODING, Message, Messages};
 
-/// The largest metadata or status in a response. gRPC's clients accept 8 KiB by default, including the standard headers.
-pub(super) const MAX_HEADERS: usize = 7 << 10;
 /// Shorter replies are copied into one frame. For longer ones, a frame of their own costs less than the copy.
 const COPY_BELOW_BYTES: usize = 16 << 10;
-
-/// The methods of messages that keep events in order with the replies in the outbox. They never reach the wire.
-pub(super) mod mark {
-    /// The headers can be sent.
-    pub(crate) const BEGIN: &str = "begin";
-    pub(crate) const COMPRESSED: &str = "compressed";
-    pub(crate) const UNCOMPRESSED: &str = "uncompressed";
-}
 
 /// Waits until a stream of replies has begun, or any other call has ended. Dropping the future cancels the request.
 pub(super) async fn begin(request: Arc<Active>, context: Arc<GrpcContext>) -> Response<Body> {
@@ -71,21 +61,6 @@ pub(in crate::server) fn refusal(status: Status) -> Response<Body> {
     let mut response = head_with_encodings();
     write_status(status, response.headers_mut());
     response.map(|()| Body::empty())
-}
-
-/// Removes the keys with which a user's metadata would change the meaning of a response.
-pub(super) fn remove_reserved(metadata: &mut HeaderMap) {
-    for key in [
-        "content-type",
-        "te",
-        "grpc-status",
-        "grpc-message",
-        "grpc-status-details-bin",
-        ENCODING,
-        ACCEPT_ENCODING,
-    ] {
-        metadata.remove(key);
-    }
 }
 
 fn head_with_encodings() -> Response<()> {
@@ -248,7 +223,7 @@ impl Drop for ResponseBody {
     fn drop(&mut self) {
         // A streaming handler may have passed its `Updates` to a task that outlives it.
         if self.outcome.is_none() || self.is_stream() {
-            handler::cancel(&self.request, &self.context);
+            self.context.cancel(&self.request);
         }
     }
 }

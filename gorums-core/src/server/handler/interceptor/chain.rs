@@ -13,8 +13,8 @@ use tonic::Status;
 use super::{Interceptor, Reply, ServerCall};
 use crate::codec::payload::Payload;
 use crate::method::CallType;
-use crate::server::handler::memory::run_inner;
 use crate::server::handler::replier::{Replier, panic_text};
+use crate::server::handler::start::run_inner;
 use crate::server::handler::{Handler, Start};
 
 /// An interceptor, whatever its type.

@@ -5,8 +5,9 @@ use std::time::Duration;
 use crate::configuration::{Committee, Configuration};
 use crate::error::ConfigError;
 use crate::peer::access::PeerId;
+use crate::server::handle::ServerHandle;
 use crate::server::peers::registry::member;
-use crate::server::{ServerHandle, Shared};
+use crate::server::serving::Shared;
 
 impl ServerHandle {
     /// Replaces the members, with their addresses and keys. [`members`](Self::members), [`peers`](Self::peers),
@@ -85,7 +86,7 @@ impl Shared {
             return bad(&format!("it has the id {id}, but the ids of members are from 1 to 1048575"));
         }
         committee.check_pins(self.security.pins())?;
-        #[cfg(feature = "tls")]
+        #[cfg(feature = "_tls")]
         if let Some((own, key)) = self.registry.own_id().zip(self.security.pinned_key()) {
             let conflict = match (committee.key(own), committee.node_id(key)) {
                 (Some(other), _) if other != key => format!("it expects the key {other} for node {own}"),

@@ -38,7 +38,7 @@ impl Refusals {
     }
 
     /// The number of refusals since the last call.
-    #[cfg(feature = "metrics")]
+    #[cfg(feature = "_metrics")]
     pub(crate) fn take_count(&self) -> u64 {
         std::mem::take(&mut self.0.lock().unpublished)
     }

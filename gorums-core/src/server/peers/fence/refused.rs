@@ -3,36 +3,14 @@
 //! If the refusal is lost with its stream, the client sends an idempotent request again. It would then run after the requests that
 //! had followed it, which would break their order (G1). So it is refused again.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
+use super::departed::{RefusedIds, push_within};
 use super::{Fence, Fences};
 use crate::id::MessageId;
 
 /// How many of a client's latest refusals are kept: as many as the default of `max_concurrent_requests`.
 const MAX_REFUSALS: usize = 1024;
-/// For how many clients without a stream they are kept. This bounds the memory to 4 MiB.
-const MAX_DEPARTED_CLIENTS: usize = 256;
-
-/// One client's refused requests, oldest first. Each has the dial number of the stream that refused it.
-pub(super) type RefusedIds = VecDeque<(MessageId, u64)>;
-
-/// The refusals of the clients that are between two streams, or have left.
-#[derive(Default)]
-pub(super) struct DepartedRefusals(VecDeque<(String, RefusedIds)>);
-
-impl DepartedRefusals {
-    pub(super) fn keep(&mut self, client: &str, ids: RefusedIds) {
-        if !ids.is_empty() {
-            push_within(&mut self.0, (client.to_owned(), ids), MAX_DEPARTED_CLIENTS);
-        }
-    }
-
-    pub(super) fn take(&mut self, client: &str) -> RefusedIds {
-        let index = self.0.iter().position(|(name, _)| name == client);
-        index.and_then(|index| self.0.remove(index)).map(|(_, ids)| ids).unwrap_or_default()
-    }
-}
 
 /// A stream's access to the refusals of its client.
 #[derive(Clone)]
@@ -68,11 +46,3 @@ impl RefusedRequests {
 }
 
 impl_debug! { RefusedRequests, |refused| client = refused.client }
-
-/// Appends an item, in place of the oldest one if there are `limit` already.
-fn push_within<T>(items: &mut VecDeque<T>, item: T, limit: usize) {
-    if items.len() == limit {
-        items.pop_front();
-    }
-    items.push_back(item);
-}

@@ -19,11 +19,10 @@ use http::HeaderMap;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
-use self::departed::Departed;
+use self::departed::{Departed, DepartedRefusals, RefusedIds};
 use self::expired::ExpiredIds;
 pub(crate) use self::expired::ExpiredRequests;
 pub(crate) use self::refused::RefusedRequests;
-use self::refused::{DepartedRefusals, RefusedIds};
 use crate::server::peers::registry::{Caller, Claim, Registration};
 use crate::sync::Mutex;
 use crate::wire;

@@ -1,6 +1,5 @@
 //! Applies the limits of a peer to its requests. It wraps the dispatcher, so streams without limits do not pay for it.
 
-use std::panic::catch_unwind;
 use std::sync::Arc;
 use std::task::Context;
 
@@ -10,13 +9,10 @@ use http::HeaderMap;
 use tokio::time::Instant;
 use tonic::Status;
 
-use crate::codec::payload::Payload;
 use crate::id::MessageId;
 use crate::link::stream::serving::{Content, Dispatch, MAX_REPLY_BYTES, Request};
 use crate::peer::access::{Charge, MemoryHolder, Permit, REQUEST_OVERHEAD};
 use crate::server::dispatch::Dispatcher;
-use crate::server::handler::Start;
-use crate::server::handler::memory::Running;
 use crate::wire::Message;
 
 struct Metered {
@@ -28,7 +24,7 @@ struct Metered {
 /// Adds the limits of the dispatcher's peer, if there are any.
 pub(crate) fn with_limits(dispatcher: Dispatcher) -> Box<dyn Dispatch> {
     let inner = Box::new(dispatcher);
-    match inner.session().peer().permit.clone().filter(|permit| permit.is_metered()) {
+    match inner.session.peer().permit.clone().filter(|permit| permit.is_metered()) {
         Some(permit) => {
             Box::new(Metered { inner, waiting: permit.charge_memory(MemoryHolder::ByStream, 0), permit })
         }
@@ -36,35 +32,9 @@ pub(crate) fn with_limits(dispatcher: Dispatcher) -> Box<dyn Dispatch> {
     }
 }
 
-/// Makes the requests of a method count with their decompressed size, if its codec compresses. They are charged when they
-/// are decoded, because they wait for their turn in compressed form.
-pub(crate) fn charging_decompression(start: Start, decompressed_len: Option<fn(&[u8]) -> usize>) -> Start {
-    let Some(decompressed_len) = decompressed_len else { return start };
-    Box::new(move |context, payload, replier, memory, cx| {
-        let charge = match (&context.request().session().peer().permit, &payload) {
-            (Some(permit), Payload::Encoded(bytes)) => {
-                let bytes: &[u8] = bytes;
-                // The dispatcher charges the compressed bytes. If the codec panics, the request counts as too large.
-                permit.try_charge_handler(|| {
-                    catch_unwind(|| decompressed_len(bytes)).unwrap_or(usize::MAX).saturating_sub(bytes.len())
-                })
-            }
-            _ => Ok(None),
-        };
-        let refuse = |status: &Status| {
-            let request = replier.request();
-            request.session().peer().refused.iter().for_each(|refused| refused.record(request.facts().id));
-            replier.refuse_always(status);
-        };
-        let charge = charge.inspect_err(refuse).ok()?;
-        let running = start(context, payload, replier, memory, cx)?;
-        Some(if charge.is_some() { Running::new(running.map(|()| drop(charge))) } else { running })
-    })
-}
-
 impl Metered {
     fn admit(&self, id: MessageId, size: usize, now: Instant) -> Result<(), Status> {
-        let Some(refused) = &self.inner.session().peer().refused else {
+        let Some(refused) = &self.inner.session.peer().refused else {
             return self.permit.admit_request(size, now);
         };
         let admitted = if refused.take_earlier(id) {
@@ -80,7 +50,7 @@ impl Metered {
     /// Answers at once, unless the peer does not read. Then the refusal waits for its turn, and uses up the peer's credit.
     #[cold]
     fn refuse(&mut self, mut request: Request, status: Status, cx: &mut Context<'_>) {
-        let session = self.inner.session();
+        let session = &self.inner.session;
         tracing::debug!(reason = status.message(), "refused a request");
         if session.reply_bytes() < MAX_REPLY_BYTES {
             session.reply_status(request.id, request.content.method(), &status);
@@ -93,7 +63,7 @@ impl Metered {
 
     fn count_waiting(&mut self) {
         if let Some(waiting) = &mut self.waiting {
-            waiting.set_bytes(self.inner.waiting_bytes() + REQUEST_OVERHEAD * self.inner.waiting_requests());
+            waiting.set_bytes(self.inner.waiting_bytes() + REQUEST_OVERHEAD * self.inner.waiting.len());
         }
     }
 }

@@ -28,9 +28,10 @@ use crate::server::accept::stream::NodeStream;
 use crate::server::grpc::{GrpcPeer, PlainGrpc};
 use crate::server::handler::Service;
 use crate::server::peers::origin::Origin;
-use crate::server::peers::refusal;
+use crate::server::refusal;
+use crate::server::serving::Serving;
 use crate::server::tasks::Counted;
-use crate::server::{BoundServer, Incoming, ServerBuilder, ServerHandle, Serving};
+use crate::server::{BoundServer, Incoming, ServerBuilder, ServerHandle};
 use crate::transport::{Duplex, PeerCertificates, tls};
 use crate::wire;
 
@@ -79,8 +80,8 @@ impl MountedServer {
     pub(crate) fn new<S>(bound: &BoundServer<S>, stop: Option<DropGuard>) -> Self {
         Self {
             handle: bound.handle(),
-            server: Arc::downgrade(&bound.server),
-            plain: bound.server.grpc.plain.clone(),
+            server: Arc::downgrade(&bound.acceptor.server),
+            plain: bound.acceptor.grpc.plain.clone(),
             _stop: stop.map(Arc::new),
         }
     }

@@ -3,10 +3,10 @@
 use tonic::Status;
 
 use crate::id::NodeId;
-use crate::server::Shared;
 use crate::server::peers::origin::Origin;
 use crate::server::peers::registry::Claim;
-#[cfg(feature = "tls")]
+use crate::server::serving::Shared;
+#[cfg(feature = "_tls")]
 use crate::transport::tls::PinnedKeys;
 use crate::transport::{PeerCertificates, Revocation};
 
@@ -22,7 +22,7 @@ pub(super) struct Proof {
 impl Proof {
     pub(super) fn of(server: &Shared, claim: Claim, origin: &Origin) -> Result<Self, Status> {
         match server.security.pins() {
-            #[cfg(feature = "tls")]
+            #[cfg(feature = "_tls")]
             Some(keys) => by_key(server, keys, claim, origin).inspect_err(|_| origin.hang_up()),
             _ => by_certificate(server, claim, origin),
         }
@@ -45,7 +45,7 @@ fn by_certificate(server: &Shared, claim: Claim, origin: &Origin) -> Result<Proo
     Ok(Proof { claim, certificates, pin: None })
 }
 
-#[cfg(feature = "tls")]
+#[cfg(feature = "_tls")]
 fn by_key(server: &Shared, keys: &PinnedKeys, claim: Claim, origin: &Origin) -> Result<Proof, Status> {
     let key = origin.certificates.as_ref().and_then(PeerCertificates::public_key);
     let (node, pin) = match claim {
@@ -87,7 +87,7 @@ fn check(
     )))
 }
 
-#[cfg(all(test, feature = "tls"))]
+#[cfg(all(test, feature = "_tls"))]
 mod tests {
     use super::*;
 

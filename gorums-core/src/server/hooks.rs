@@ -43,7 +43,7 @@ pub struct ConnectRequest {
     #[cfg(feature = "grpc")]
     pub(crate) grpc_path: Option<Arc<str>>,
     /// Programs may rely on this type being unwind safe.
-    #[cfg(feature = "mount")]
+    #[cfg(feature = "_mount")]
     pub(crate) extensions: Arc<AssertUnwindSafe<http::Extensions>>,
 }
 
@@ -84,7 +84,7 @@ impl ConnectRequest {
 
     /// What the layers of the host have added to the request for the stream. Empty unless the server is
     /// [mounted](crate::ServerBuilder::mount).
-    #[cfg(feature = "mount")]
+    #[cfg(feature = "_mount")]
     pub fn extensions(&self) -> &http::Extensions {
         &self.extensions
     }

@@ -2,8 +2,6 @@
 //!
 //! A peer that was admitted holds a [`Permit`]. A later ban, a new committee or a lack of memory revokes that.
 
-pub(crate) mod hooks;
-pub(crate) mod log;
 mod proof;
 
 use std::sync::Arc;
@@ -13,13 +11,13 @@ use tokio::time::{Instant, timeout};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
-use self::hooks::ConnectRequest;
 use self::proof::Proof;
 use crate::peer::access::{PeerId, Permit};
 use crate::peer::identity::NodeName;
+use crate::server::hooks::ConnectRequest;
 use crate::server::peers::origin::Origin;
 use crate::server::peers::registry::{Caller, Claim};
-use crate::server::{Serving, Shared};
+use crate::server::serving::{Serving, Shared};
 use crate::transport::PeerCertificates;
 use crate::wire;
 
@@ -57,7 +55,7 @@ pub(crate) async fn admit(
         // 2. Its key or certificate, then its ban, the committee, and its limit of connections.
         let claim = main.as_ref().map_or_else(|| Claim::of(headers), |main| main.claim);
         let client = authenticate(server, claim, origin)?;
-        // 3. A gRPC call counts as a request. Those on a stream are counted one by one, in `metered.rs`.
+        // 3. A gRPC call counts as a request. Those on a stream are counted one by one, in `dispatch/metered.rs`.
         if !is_stream && client.permit.is_metered() {
             client.permit.admit_request(0, Instant::now())?;
         }
@@ -70,7 +68,7 @@ pub(crate) async fn admit(
                 certificates: client.certificates.clone(),
                 #[cfg(feature = "grpc")]
                 grpc_path: grpc_path.map(Arc::from),
-                #[cfg(feature = "mount")]
+                #[cfg(feature = "_mount")]
                 extensions: Arc::new(std::panic::AssertUnwindSafe(origin.extensions.clone())),
             };
             tokio::select! {

@@ -1,13 +1,15 @@
-//! Remembers the last dial of clients whose streams have all ended. The time is passed in.
+//! Remembers the last dial and the refused requests of clients whose streams have all ended. The time is passed in.
 //!
 //! An older stream may still be on its way, held up in a proxy. Its requests must not run after those of a newer one.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasher, RandomState};
 use std::mem;
 use std::time::Duration;
 
 use tokio::time::Instant;
+
+use crate::id::MessageId;
 
 /// A client is remembered for at least this long: several times the timeouts of common proxies.
 const RETENTION: Duration = Duration::from_secs(10 * 60);
@@ -43,6 +45,37 @@ impl Departed {
         let key = self.hasher.hash_one(client);
         self.current.get(&key).or_else(|| self.previous.get(&key)).is_some_and(|&last| last > dial)
     }
+}
+
+/// For how many clients without a stream they are kept. This bounds the memory to 4 MiB.
+const MAX_DEPARTED_CLIENTS: usize = 256;
+
+/// One client's refused requests, oldest first. Each has the dial number of the stream that refused it.
+pub(super) type RefusedIds = VecDeque<(MessageId, u64)>;
+
+/// The refusals of the clients that are between two streams, or have left.
+#[derive(Default)]
+pub(super) struct DepartedRefusals(VecDeque<(String, RefusedIds)>);
+
+impl DepartedRefusals {
+    pub(super) fn keep(&mut self, client: &str, ids: RefusedIds) {
+        if !ids.is_empty() {
+            push_within(&mut self.0, (client.to_owned(), ids), MAX_DEPARTED_CLIENTS);
+        }
+    }
+
+    pub(super) fn take(&mut self, client: &str) -> RefusedIds {
+        let index = self.0.iter().position(|(name, _)| name == client);
+        index.and_then(|index| self.0.remove(index)).map(|(_, ids)| ids).unwrap_or_default()
+    }
+}
+
+/// Appends an item, in place of the oldest one if there are `limit` already.
+pub(super) fn push_within<T>(items: &mut VecDeque<T>, item: T, limit: usize) {
+    if items.len() == limit {
+        items.pop_front();
+    }
+    items.push_back(item);
 }
 
 #[cfg(test)]

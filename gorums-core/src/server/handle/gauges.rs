@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::observe::metrics::Ticks;
 use crate::observe::metrics::facade::counter;
 use crate::observe::metrics::gauges::Gauges;
-use crate::server::ServerHandle;
+use crate::server::handle::ServerHandle;
 
 /// The gauges of a running server. Dropping them, however the server ends, sets them to 0.
 pub(crate) struct ServerMetrics {

@@ -1,5 +1,8 @@
 //! What the handlers of one stream share: whose turn it is, who is running, and the way back to the caller.
 
+pub(crate) mod cancellations;
+pub(crate) mod delay;
+
 use std::net::SocketAddr;
 use std::sync::atomic::{
     AtomicBool, AtomicU64, AtomicUsize,
@@ -25,26 +28,27 @@ use crate::link::stream::outbox::Outbox;
 use crate::link::stream::serving::MAX_REPLY_BYTES;
 use crate::method::CallType;
 use crate::peer::access::Permit;
-use crate::server::dispatch::cancellations::Cancellations;
-use crate::server::dispatch::delay::Delay;
-use crate::server::dispatch::fence::RefusedRequests;
+use crate::server::peers::fence::RefusedRequests;
 use crate::server::peers::registry::Registry;
+use crate::server::session::cancellations::Cancellations;
+use crate::server::session::delay::Delay;
 use crate::server::tasks::{Counted, Tasks};
 use crate::sync::Mutex;
 use crate::transport::{PeerCertificates, announces};
 use crate::wire::{self, LoadReport};
 
-/// A status that answers many requests, such as all that have expired behind a slow handler.
-pub(super) struct RepeatedStatus {
-    pub(super) status: Status,
-    on_wire: wire::ErrorReply,
+/// The gRPC side of a session that serves one plain gRPC call.
+#[cfg(feature = "grpc")]
+pub(crate) trait PlainGrpcCall: std::any::Any + std::fmt::Debug + Send + Sync {
+    /// Records that the interceptors and limits have let a streaming handler start.
+    fn record_stream_start(&self);
+
+    /// The encoded requests of an upload. They can be taken once.
+    fn take_upload(self: Arc<Self>) -> Option<PlainUpload>;
 }
 
-impl RepeatedStatus {
-    pub(super) fn new(status: Status) -> Self {
-        Self { on_wire: wire::ErrorReply::new(&for_remote_caller(&status)), status }
-    }
-}
+#[cfg(feature = "grpc")]
+pub(crate) type PlainUpload = futures_util::stream::BoxStream<'static, Result<bytes::Bytes, Status>>;
 
 /// Who is at the other end of a stream.
 #[derive(Clone, Debug, Default)]
@@ -60,8 +64,8 @@ pub(crate) struct Peer {
     pub(crate) refused: Option<RefusedRequests>,
     /// Present if the session is that of a plain gRPC call.
     #[cfg(feature = "grpc")]
-    pub(crate) grpc: Option<Arc<crate::server::grpc::GrpcContext>>,
-    #[cfg(feature = "mount")]
+    pub(crate) grpc: Option<Arc<dyn PlainGrpcCall>>,
+    #[cfg(feature = "_mount")]
     pub(crate) extensions: http::Extensions,
 }
 
@@ -181,6 +185,18 @@ impl Session {
     /// Whether the caller is in this process.
     pub(crate) fn is_local(&self) -> bool {
         self.channel.is_local()
+    }
+
+    /// Whether the caller is an ordinary gRPC client.
+    #[cfg_attr(
+        not(feature = "grpc"),
+        expect(clippy::unused_self, reason = "there are none without the feature")
+    )]
+    pub(crate) fn is_plain_grpc(&self) -> bool {
+        #[cfg(feature = "grpc")]
+        return self.peer.grpc.is_some();
+        #[cfg(not(feature = "grpc"))]
+        false
     }
 
     /// The longest message that either end accepts, as far as this end knows.
@@ -372,21 +388,9 @@ impl Session {
         if self.is_local() {
             self.channel.deliver_status(id, method, status.code(), || status.clone(), Instant::now());
         } else {
-            self.push_error(id, method, &wire::ErrorReply::new(&for_remote_caller(status)));
+            let reply = wire::ErrorReply::new(&for_remote_caller(status));
+            self.outbox.push(|buf| wire::encode_status(buf, id.to_wire(), method, &reply));
         }
-    }
-
-    /// Like [`reply_status`](Self::reply_status), without converting the status again.
-    pub(super) fn reply_repeated(&self, id: MessageId, method: &str, repeated: &RepeatedStatus) {
-        if self.is_local() {
-            self.reply_status(id, method, &repeated.status);
-        } else {
-            self.push_error(id, method, &repeated.on_wire);
-        }
-    }
-
-    fn push_error(&self, id: MessageId, method: &str, reply: &wire::ErrorReply) {
-        self.outbox.push(|buf| wire::encode_status(buf, id.to_wire(), method, reply));
     }
 
     /// Whether the caller is there, and understands reports.

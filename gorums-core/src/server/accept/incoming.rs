@@ -1,0 +1,139 @@
+//! The sources of a server's connections.
+
+use std::io;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use futures_util::Stream;
+use socket2::SockRef;
+use tokio::net::{TcpListener, TcpStream, ToSocketAddrs, lookup_host};
+use tokio::runtime::Handle;
+
+use crate::error::ServerError;
+use crate::id::NodeId;
+use crate::transport::{BoxedIo, Io, PeerCertificates, send_promptly};
+
+/// How many connections may wait to be accepted: as many as the kernel allows, which on Linux is `net.core.somaxconn`.
+/// Tokio and the standard library ask for 128, and each client beyond that would lose a second or more.
+const BACKLOG: i32 = i32::MAX;
+
+/// An accepted connection: a byte stream and, if there is one, the address at its other end.
+///
+/// Streams of TCP and of Unix sockets are converted to it. Wrap the streams of other networks yourself. On the client's
+/// side, a [`Connector`](crate::Connector) opens these connections; its documentation has an example of both sides.
+///
+/// ```
+/// # use gorums_core as gorums;
+/// let (near, far) = tokio::io::duplex(64 << 10);
+/// let connection = gorums::Incoming::new(near, None);
+/// ```
+pub struct Incoming {
+    pub(crate) io: BoxedIo,
+    pub(crate) address: Option<SocketAddr>,
+    pub(crate) verified: Option<PeerCertificates>,
+}
+
+impl Incoming {
+    /// Wraps a byte stream of any kind, and the address at its other end.
+    pub fn new(io: impl Io, address: Option<SocketAddr>) -> Self {
+        Self { io: Box::new(io), address, verified: None }
+    }
+
+    /// Says that your transport has authenticated the client as this node, or with `None`, that it is no node. The server
+    /// treats this like a certificate, and refuses a claim to be any other member. If the server has mutual TLS of its own,
+    /// that decides instead.
+    #[must_use]
+    pub fn verified_as(self, node: Option<NodeId>) -> Self {
+        Self { verified: Some(PeerCertificates::verified(node)), ..self }
+    }
+
+    /// The byte stream, for a server of another kind.
+    pub fn into_io(self) -> BoxedIo {
+        self.io
+    }
+}
+
+impl_debug! { Incoming, |incoming| address = incoming.address }
+
+impl From<TcpStream> for Incoming {
+    fn from(stream: TcpStream) -> Self {
+        let address = stream.peer_addr().ok();
+        // If this fails, small packets are delayed, no more.
+        let _ = send_promptly(&stream);
+        Self::new(stream, address)
+    }
+}
+
+#[cfg(unix)]
+impl From<tokio::net::UnixStream> for Incoming {
+    fn from(stream: tokio::net::UnixStream) -> Self {
+        Self::new(stream, None)
+    }
+}
+
+impl From<tokio::io::DuplexStream> for Incoming {
+    fn from(stream: tokio::io::DuplexStream) -> Self {
+        Self::new(stream, None)
+    }
+}
+
+/// A stream of accepted TCP connections. Listeners of Tokio and of the standard library are converted to it.
+#[derive(Debug)]
+pub struct TcpIncoming {
+    listener: TcpListener,
+    address: SocketAddr,
+}
+
+impl TcpIncoming {
+    /// Listens on an address. `given` stands for it in the error if it cannot be resolved.
+    pub(crate) async fn bind(address: impl ToSocketAddrs, given: &str) -> Result<Self, ServerError> {
+        let found = lookup_host(&address).await.map_err(|error| ServerError::bind(given, error))?;
+        let found: Vec<_> = found.collect();
+        let listener = TcpListener::bind(&found[..]).await;
+        listener.and_then(Self::try_from).map_err(|error| {
+            let tried: Vec<_> = found.iter().map(SocketAddr::to_string).collect();
+            ServerError::bind(&tried.join(", "), error)
+        })
+    }
+
+    /// Takes the connections of a listener that is bound already.
+    pub(crate) fn of(listener: impl TryInto<Self, Error = io::Error>) -> Result<Self, ServerError> {
+        listener.try_into().map_err(|error| ServerError::bind("the given listener", error))
+    }
+
+    pub(crate) fn address(&self) -> SocketAddr {
+        self.address
+    }
+}
+
+impl TryFrom<TcpListener> for TcpIncoming {
+    type Error = io::Error;
+
+    fn try_from(listener: TcpListener) -> io::Result<Self> {
+        let address = listener.local_addr()?;
+        // If this fails, the listener keeps the backlog that it has.
+        let _ = SockRef::from(&listener).listen(BACKLOG);
+        Ok(Self { listener, address })
+    }
+}
+
+impl TryFrom<std::net::TcpListener> for TcpIncoming {
+    type Error = io::Error;
+
+    /// Fails outside of a Tokio runtime.
+    fn try_from(listener: std::net::TcpListener) -> io::Result<Self> {
+        // Tokio would panic.
+        Handle::try_current().map_err(io::Error::other)?;
+        listener.set_nonblocking(true)?;
+        TcpListener::from_std(listener)?.try_into()
+    }
+}
+
+impl Stream for TcpIncoming {
+    type Item = io::Result<TcpStream>;
+
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.listener.poll_accept(cx).map(|accepted| Some(accepted.map(|(stream, _)| stream)))
+    }
+}

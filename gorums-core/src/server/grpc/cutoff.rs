@@ -1,0 +1,28 @@
+//! What ends a gRPC call early: its deadline, or the end of its client's permit.
+
+use http::request::Parts;
+use tokio::time::{Instant, timeout_at};
+use tonic::Status;
+
+use crate::wire;
+
+/// The time at which the client stops waiting.
+pub(super) fn deadline(head: &Parts, arrived: Instant) -> Option<Instant> {
+    arrived.checked_add(wire::parse_timeout(head.headers.get(&wire::header::TIMEOUT)?.as_bytes())?)
+}
+
+pub(super) async fn until<T>(deadline: Option<Instant>, what: impl Future<Output = T>) -> Option<T> {
+    match deadline {
+        Some(deadline) => timeout_at(deadline, what).await.ok(),
+        None => Some(what.await),
+    }
+}
+
+pub(super) fn deadline_passed() -> Status {
+    Status::deadline_exceeded("the deadline has passed at the server")
+}
+
+/// The status of a call whose permit was revoked. The handler may have run, so the code must not be that of a refusal.
+pub(super) fn shut_out(reason: &Status) -> Status {
+    Status::cancelled(reason.message())
+}

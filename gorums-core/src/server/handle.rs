@@ -1,0 +1,157 @@
+//! The handle of a running server.
+
+mod committee;
+#[cfg(feature = "_metrics")]
+pub(super) mod gauges;
+
+use std::sync::Arc;
+
+use futures_util::{Stream, StreamExt};
+
+use crate::configuration::Configuration;
+use crate::cooperation::cooperate;
+use crate::peer::identity::ClusterId;
+use crate::server::peers::registry::Group;
+use crate::server::serving::Shared;
+use crate::server::tasks::ServerStats;
+
+/// A handle to a server: shuts it down, and finds its peers and clients. Clones belong to the same server.
+///
+/// ```
+/// # use gorums_core as gorums;
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// use gorums::Server;
+///
+/// let server = Server::builder().bind("127.0.0.1:0").await?;
+/// let handle = server.handle();
+/// let serving = tokio::spawn(server.serve());
+///
+/// println!("{} connections, {} clients", handle.stats().connections, handle.clients().len());
+/// handle.shutdown().await; // running handlers may finish
+/// serving.await??;
+/// # Ok(()) }
+/// ```
+#[derive(Clone)]
+pub struct ServerHandle {
+    pub(crate) shared: Arc<Shared>,
+}
+
+impl ServerHandle {
+    /// Sets the [cluster id](crate::ServerBuilder::cluster_id) of a server that learns it while it runs. The streams of
+    /// clients that expect another cluster end.
+    pub fn set_cluster_id(&self, id: ClusterId) {
+        self.shared.registry.set_cluster_id(id);
+    }
+
+    /// Shuts the server down gracefully: running handlers may finish and reply within the drain timeout. When
+    /// this returns, every connection is closed and every task has ended.
+    ///
+    /// The listener is closed when [`serve`](crate::BoundServer::serve) returns. Await that, too, before you bind the same
+    /// address again.
+    ///
+    /// ```
+    /// # use gorums_core as gorums;
+    /// # async fn run(storage: impl gorums::Service) -> Result<(), Box<dyn std::error::Error>> {
+    /// let server = gorums::Server::builder().add_service(storage).bind("127.0.0.1:0").await?;
+    /// let handle = server.handle();
+    /// tokio::spawn(server.serve());
+    /// handle.shutdown().await;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Cancel safety
+    ///
+    /// The shutdown continues if you drop the future.
+    pub async fn shutdown(&self) {
+        self.shared.shut_down().await;
+    }
+
+    /// The members of this server's [system](crate::ServerBuilder::membership) that are connected to it,
+    /// ordered by id. The server itself is among them while it serves. Calls to the members use the connections
+    /// that they opened.
+    ///
+    /// The returned configuration does not change when peers connect or leave. Call this again to get the
+    /// current peers.
+    pub fn peers(&self) -> Configuration {
+        self.shared.registry.connected(Group::Peers)
+    }
+
+    /// The clients that offer services, ordered by the ids that the server has given them.
+    pub fn clients(&self) -> Configuration {
+        self.shared.registry.connected(Group::Clients)
+    }
+
+    /// A stream that yields the current peers, and then the new set after each change. A slow reader gets the
+    /// newest set, and may miss some in between.
+    pub fn peer_changes(&self) -> impl Stream<Item = Configuration> + Send + Unpin + use<> {
+        self.shared.registry.changes(Group::Peers)
+    }
+
+    /// A stream that yields the current clients, and then the new set after each change.
+    pub fn client_changes(&self) -> impl Stream<Item = Configuration> + Send + Unpin + use<> {
+        self.shared.registry.changes(Group::Clients)
+    }
+
+    /// Waits until `enough` returns true for the peers, as in `|peers| peers.len() == 3`, and returns them.
+    /// `None` if the server is shut down first.
+    ///
+    /// # Cancel safety
+    ///
+    /// You can drop the future and call this again.
+    pub async fn wait_for_peers(&self, enough: impl FnMut(&Configuration) -> bool) -> Option<Configuration> {
+        self.wait_for(Group::Peers, enough).await
+    }
+
+    /// Waits until `enough` returns true for the clients, and returns them. `None` if the server is shut down
+    /// first.
+    ///
+    /// # Cancel safety
+    ///
+    /// You can drop the future and call this again.
+    pub async fn wait_for_clients(
+        &self,
+        enough: impl FnMut(&Configuration) -> bool,
+    ) -> Option<Configuration> {
+        self.wait_for(Group::Clients, enough).await
+    }
+
+    async fn wait_for(
+        &self,
+        group: Group,
+        mut enough: impl FnMut(&Configuration) -> bool,
+    ) -> Option<Configuration> {
+        // A server that has shut down answers at once.
+        cooperate().await;
+        let mut changes = self.shared.registry.changes(group);
+        loop {
+            let nodes = self.shared.pool.closing().run_until_cancelled(changes.next()).await??;
+            if enough(&nodes) {
+                return Some(nodes);
+            }
+        }
+    }
+
+    /// Counts the connections, streams, running handlers and so on at this moment.
+    pub fn stats(&self) -> ServerStats {
+        let shared = &self.shared;
+        ServerStats {
+            calls: shared.pool.pending().calls_in_flight(),
+            named_clients: shared.fences.len(),
+            peer_memory: shared.pool.options().access.total_memory_bytes(),
+            ..shared.tasks.stats()
+        }
+    }
+
+    /// Shuts the server down at once: running handlers are dropped. Also cuts short a
+    /// [`shutdown`](Self::shutdown) in progress.
+    ///
+    /// # Cancel safety
+    ///
+    /// The shutdown continues if you drop the future.
+    pub async fn abort(&self) {
+        self.shared.abort_tasks();
+        self.shared.shut_down().await;
+    }
+}
+
+impl_debug! { ServerHandle }

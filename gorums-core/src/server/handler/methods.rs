@@ -1,0 +1,386 @@
+//! The methods of a server, by name, and the layers around their handlers.
+
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+use std::fmt;
+use std::future::Future;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use pin_project_lite::pin_project;
+use tonic::Status;
+
+use crate::codec::Format;
+use crate::method::{CallType, Method, MethodFacts, UploadMethod};
+use crate::server::handler::abandon::dropped_when_abandoned;
+use crate::server::handler::any_method::AnyMethod;
+use crate::server::handler::context::ServerContext;
+use crate::server::handler::flow::{Requests, ending_flow};
+use crate::server::handler::interceptor::Interceptor;
+use crate::server::handler::interceptor::chain::AnyInterceptor;
+use crate::server::handler::limit::{charging_decompression, limited};
+use crate::server::handler::replier::{Replier, Updates};
+use crate::server::handler::{Handler, Start};
+use crate::server::overload::load::MethodLoad;
+use crate::server::peers::registry::Registry;
+
+/// A service that a [`Server`](crate::Server) can offer. Generated code implements it.
+pub trait Service: Sized {
+    /// The full name, such as `storage.Storage`.
+    const NAME: &'static str;
+
+    /// Adds the methods of the service.
+    fn register(self, methods: &mut Methods);
+}
+
+/// The methods that a process offers, by their full names, and the interceptors around them.
+///
+/// You need this type only to pass several services, or services with interceptors, to a configuration, for example to
+/// [`serve_callbacks`](crate::ConfigurationBuilder::serve_callbacks). A single service converts to it automatically.
+///
+/// ```
+/// # use gorums_core as gorums;
+/// # use gorums_core::Service;
+/// # struct Events;
+/// # impl Service for Events { const NAME: &'static str = "Events"; fn register(self, _: &mut Methods) {} }
+/// # struct Admin;
+/// # impl Service for Admin { const NAME: &'static str = "Admin"; fn register(self, _: &mut Methods) {} }
+/// use gorums::{Configuration, Methods, TraceHandlers};
+///
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), gorums_core::ConfigError> {
+/// let services = Methods::new().interceptor(TraceHandlers::new()).add_service(Events).add_service(Admin);
+/// let nodes = Configuration::builder().nodes(["10.0.0.1:8080"]).serve_callbacks(services).connect_lazy()?;
+/// # Ok(()) }
+/// ```
+///
+/// If two services have the same method, the service that was added last handles it.
+#[derive(Default)]
+pub struct Methods {
+    pub(crate) table: Vec<Handler>,
+    pub(crate) places: foldhash::HashMap<&'static str, usize>,
+    pub(crate) interceptors: Vec<Arc<dyn AnyInterceptor>>,
+    /// How many handlers of a method may run at once.
+    pub(crate) limits: HashMap<String, usize>,
+    pub(crate) drops_abandoned_handlers: bool,
+    /// Called when a server offers the methods.
+    pub(crate) on_offer: Vec<OnOffer>,
+}
+
+type OnOffer = Box<dyn FnOnce(&Arc<Registry>) + Send + Sync>;
+
+impl Methods {
+    /// No methods yet.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Adds a service.
+    #[must_use]
+    pub fn add_service(mut self, service: impl Service) -> Self {
+        service.register(&mut self);
+        self
+    }
+
+    /// Adds an interceptor around the handlers of all services, including services that are added later. The
+    /// first interceptor added is the outermost.
+    #[must_use]
+    pub fn interceptor(mut self, interceptor: impl Interceptor) -> Self {
+        self.add_interceptor(interceptor);
+        self
+    }
+
+    /// Limits how many handlers of a method run at once. See
+    /// [`ServerBuilder::max_concurrent_handlers`](crate::ServerBuilder::max_concurrent_handlers).
+    #[must_use]
+    pub fn max_concurrent_handlers(mut self, method: impl Into<String>, handlers: usize) -> Self {
+        self.limits.insert(method.into(), handlers);
+        self
+    }
+
+    /// Sets whether a handler is dropped when its caller no longer waits. See
+    /// [`ServerBuilder::drop_abandoned_handlers`](crate::ServerBuilder::drop_abandoned_handlers).
+    #[must_use]
+    pub fn drop_abandoned_handlers(mut self, enabled: bool) -> Self {
+        self.drops_abandoned_handlers = enabled;
+        self
+    }
+
+    pub(crate) fn on_offer(&mut self, start: impl FnOnce(&Arc<Registry>) + Send + Sync + 'static) {
+        self.on_offer.push(Box::new(start));
+    }
+
+    /// The methods are offered by the server with this registry.
+    pub(crate) fn offered_by(mut self, registry: &Arc<Registry>) -> Self {
+        self.on_offer.drain(..).for_each(|start| start(registry));
+        self
+    }
+
+    pub(crate) fn add_interceptor(&mut self, interceptor: impl Interceptor) {
+        self.interceptors.push(Arc::new(interceptor));
+    }
+
+    pub(crate) fn get(&self, name: &str) -> Option<&Handler> {
+        self.find(name).map(|place| self.handler(place))
+    }
+
+    /// Whether a service has any methods here.
+    #[cfg(feature = "health")]
+    pub(crate) fn has_service(&self, name: &str) -> bool {
+        self.places.keys().any(|method| method.rsplit_once('.').is_some_and(|(service, _)| service == name))
+    }
+
+    /// The place of a method.
+    pub(crate) fn find(&self, name: &str) -> Option<usize> {
+        self.places.get(name).copied()
+    }
+
+    pub(crate) fn handler(&self, place: usize) -> &Handler {
+        &self.table[place]
+    }
+
+    /// Puts the interceptors around all methods, also around those that were added before them. Without
+    /// interceptors, the methods stay as they are.
+    pub(crate) fn finish(mut self) -> Arc<Self> {
+        if self.drops_abandoned_handlers {
+            self.table = self.table.into_iter().map(dropped_when_abandoned).collect();
+        }
+        let limit = |handler: Handler| match self.limits.remove(handler.name()) {
+            Some(limit) => limited(handler, limit),
+            None => handler,
+        };
+        self.table = self.table.into_iter().map(limit).collect();
+        for method in self.limits.keys() {
+            let offered: Vec<_> = self.table.iter().map(Handler::name).collect();
+            tracing::warn!(method, ?offered, "`max_concurrent_handlers` names a method that is not offered");
+        }
+        #[cfg(feature = "_metrics")]
+        if let [only] = &*self.interceptors
+            && let Some(measure) = (&**only as &dyn std::any::Any).downcast_ref::<crate::MeasureHandlers>()
+        {
+            self.table = self.table.into_iter().map(|handler| measure.around(handler)).collect();
+            return Arc::new(self);
+        }
+        if let [outermost, inner @ ..] = &*std::mem::take(&mut self.interceptors) {
+            let wrap = |handler| outermost.clone().wrap(inner, handler);
+            self.table = self.table.into_iter().map(wrap).collect();
+            if self.drops_abandoned_handlers {
+                // The interceptors themselves may be what waits.
+                self.table = self.table.into_iter().map(dropped_when_abandoned).collect();
+            }
+        }
+        Arc::new(self)
+    }
+
+    /// Adds a method that sends one reply to each request.
+    pub fn two_way<S, Req, Resp, F, Fut>(
+        &mut self,
+        method: &'static Method<Req, Resp>,
+        service: &Arc<S>,
+        handle: F,
+    ) where
+        S: Send + Sync + 'static,
+        Req: Send + 'static,
+        Resp: Send + 'static,
+        F: Fn(Arc<S>, ServerContext, Req) -> Fut + Clone + Send + Sync + 'static,
+        Fut: Future<Output = Result<Resp, Status>> + Send + 'static,
+    {
+        let handle = move |service, context, request, _: &Replier| handle(service, context, request);
+        self.insert(method, start(method, service, handle, reply_once));
+    }
+
+    /// Adds a method that takes a stream of requests, and sends one reply.
+    pub fn upload<S, Req, Resp, F, Fut>(
+        &mut self,
+        method: &'static UploadMethod<Req, Resp>,
+        service: &Arc<S>,
+        handle: F,
+    ) where
+        S: Send + Sync + 'static,
+        Resp: Send + 'static,
+        F: Fn(Arc<S>, ServerContext, Requests<Req>) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = Result<Resp, Status>> + Send + 'static,
+    {
+        let handle = move |service, context, (), replier: &Replier| {
+            let requests = Requests::new(&method.request, replier.request());
+            ending_flow(replier.request(), handle(service, context, requests))
+        };
+        self.insert(&method.opening, start(&method.opening, service, handle, reply_once));
+    }
+
+    /// Adds a method that sends no replies.
+    pub fn one_way<S, Req, F, Fut>(&mut self, method: &'static Method<Req, ()>, service: &Arc<S>, handle: F)
+    where
+        S: Send + Sync + 'static,
+        Req: Send + 'static,
+        F: Fn(Arc<S>, ServerContext, Req) -> Fut + Clone + Send + Sync + 'static,
+        Fut: Future<Output = ()> + Send + 'static,
+    {
+        let handle = move |service, context, request, _: &Replier| handle(service, context, request);
+        self.insert(method, start(method, service, handle, |_, _, ()| ()));
+    }
+
+    /// Adds a method that sends any number of replies to each request.
+    pub fn streaming<S, Req, Resp, F, Fut>(
+        &mut self,
+        method: &'static Method<Req, Resp>,
+        service: &Arc<S>,
+        handle: F,
+    ) where
+        S: Send + Sync + 'static,
+        Req: Send + 'static,
+        Resp: Send + 'static,
+        F: Fn(Arc<S>, ServerContext, Req, Updates<Resp>) -> Fut + Clone + Send + Sync + 'static,
+        Fut: Future<Output = Result<(), Status>> + Send + 'static,
+    {
+        let handle = move |service, context, request, replier: &Replier| {
+            let updates = Updates::new(&method.response, replier);
+            ending_flow(replier.request(), handle(service, context, request, updates))
+        };
+        let answer = |replier: &Replier, _, result: Result<(), Status>| match result {
+            Ok(()) => replier.end(),
+            Err(status) => replier.refuse(&status),
+        };
+        self.insert(method, start(method, service, handle, answer));
+    }
+
+    /// Adds a service. A request that `check` refuses is answered with its error, and the handler does not see it.
+    pub(crate) fn add_checked(
+        &mut self,
+        service: impl Service,
+        check: fn(&ServerContext) -> Result<(), Status>,
+    ) {
+        let Self { table, interceptors, on_offer, .. } = Self::from(service);
+        self.interceptors.extend(interceptors);
+        self.on_offer.extend(on_offer);
+        for handler in table {
+            self.put(handler.wrap(|start| {
+                Box::new(move |context, payload, replier, memory, cx| match check(&context) {
+                    Ok(()) => start(context, payload, replier, memory, cx),
+                    Err(status) => {
+                        replier.refuse_always(&status);
+                        None
+                    }
+                })
+            }));
+        }
+    }
+
+    fn insert<Req, Resp>(&mut self, method: &'static Method<Req, Resp>, start: Start) {
+        #[cfg(feature = "testing")]
+        method.register_printers(None, None);
+        let is_protobuf = method.request.is_protobuf && method.response.is_protobuf;
+        let start = charging_decompression(start, method.request.decompressed_len);
+        self.insert_untyped(method, method.facts, is_protobuf, start);
+    }
+
+    fn insert_untyped(
+        &mut self,
+        method: &'static dyn AnyMethod,
+        facts: MethodFacts,
+        is_protobuf: bool,
+        start: Start,
+    ) {
+        let is_measured = matches!(facts.call_type, CallType::Rpc | CallType::QuorumCall);
+        let load = is_measured.then(|| MethodLoad::new(facts.name));
+        self.put(Handler { method, facts, is_protobuf, load, limit: None, start });
+    }
+
+    fn put(&mut self, handler: Handler) {
+        match self.places.entry(handler.name()) {
+            Entry::Occupied(place) => self.table[*place.get()] = handler,
+            Entry::Vacant(place) => {
+                place.insert(self.table.len());
+                self.table.push(handler);
+            }
+        }
+    }
+}
+
+impl<S: Service> From<S> for Methods {
+    fn from(service: S) -> Self {
+        Self::new().add_service(service)
+    }
+}
+
+impl fmt::Debug for Methods {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_set().entries(self.places.keys()).finish()
+    }
+}
+
+#[inline]
+fn reply_once<Resp>(replier: &Replier, codec: &'static Format<Resp>, result: Result<Resp, Status>) {
+    match result {
+        Ok(response) => drop(replier.reply(codec, response)),
+        Err(status) => replier.refuse(&status),
+    }
+}
+
+/// Decodes the request, and starts its handler. `answer` gets what that returns.
+fn start<S, Req, Resp, F, Fut>(
+    method: &'static Method<Req, Resp>,
+    service: &Arc<S>,
+    handle: F,
+    answer: impl Fn(&Replier, &'static Format<Resp>, Fut::Output) + Copy + Send + Sync + 'static,
+) -> Start
+where
+    S: Send + Sync + 'static,
+    Req: Send + 'static,
+    Resp: 'static,
+    F: Fn(Arc<S>, ServerContext, Req, &Replier) -> Fut + Send + Sync + 'static,
+    Fut: Future + Send + 'static,
+{
+    let service = service.clone();
+    Box::new(move |context, payload, replier, memory, cx| {
+        let handling = catch_unwind(AssertUnwindSafe(|| {
+            let request = (method.request.open)(payload)?;
+            Ok(handle(service.clone(), context, request, &replier))
+        }));
+        match handling {
+            Ok(Ok(handler)) => {
+                let answer = move |replier: &Replier, output| answer(replier, &method.response, output);
+                return memory.start(Handling::Running { handler, replier, answer }, cx);
+            }
+            Ok(Err(error)) => replier.refuse_undecodable(&error),
+            Err(panic) => replier.panicked(&*panic),
+        }
+        None
+    })
+}
+
+pin_project! {
+    /// A running handler, and what sends its reply.
+    #[project = HandlingProjection]
+    enum Handling<Fut, Answer> {
+        Running {
+            #[pin]
+            handler: Fut,
+            replier: Replier,
+            answer: Answer,
+        },
+        /// The handler has finished, and no longer holds its turn and the memory of its request.
+        Done,
+    }
+}
+
+impl<Fut: Future, Answer: Fn(&Replier, Fut::Output)> Future for Handling<Fut, Answer> {
+    type Output = ();
+
+    #[inline]
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
+        let HandlingProjection::Running { handler, replier, answer } = self.as_mut().project() else {
+            return Poll::Ready(());
+        };
+        let poll = || handler.poll(cx).map(|output| answer(replier, output));
+        let polled = catch_unwind(AssertUnwindSafe(poll));
+        match polled {
+            Ok(Poll::Pending) => return Poll::Pending,
+            Ok(Poll::Ready(())) => {}
+            Err(panic) => replier.panicked(&*panic),
+        }
+        self.set(Self::Done);
+        Poll::Ready(())
+    }
+}
