@@ -6,6 +6,7 @@
 pub mod trial;
 
 use std::error::Error;
+use std::pin::Pin;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use gorums::{Configuration, Server, ServerContext, ServerHandle, Status, Updates, Versioned};
@@ -236,6 +237,13 @@ pub fn run<F>(code: F)
 where
     F: Future<Output = Result<(), Box<dyn Error + Send + Sync>>>,
 {
+    run_boxed(Box::pin(code));
+}
+
+/// The code of a page. It is boxed, so that Tokio's runtime is compiled once, and not again for each block.
+type Code<'a, E> = Pin<Box<dyn Future<Output = Result<(), E>> + 'a>>;
+
+fn run_boxed(code: Code<'_, Box<dyn Error + Send + Sync>>) {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     if let Err(error) = runtime.block_on(code) {
         panic!("{error}");

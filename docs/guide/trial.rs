@@ -7,7 +7,7 @@ use std::time::Duration;
 use gorums::testing::Cluster;
 use gorums::{Configuration, NodeId, Server};
 
-use crate::{Memory, RegisterClient, RegisterServer, Value};
+use crate::{Code, Memory, RegisterClient, RegisterServer, Value};
 
 /// With these links, a large value takes about 2 s to arrive.
 const BITS_PER_SECOND: u64 = 12_000_000;
@@ -90,6 +90,10 @@ pub fn each(size: u32, recipe: impl AsyncFn(Configuration, Trial) -> Result<(), 
 
 /// Runs code with a paused clock, and panics if it fails or is stuck.
 pub fn run(code: impl Future<Output = Result<(), Box<dyn Error>>>) {
+    run_boxed(Box::pin(code));
+}
+
+fn run_boxed(code: Code<'_, Box<dyn Error>>) {
     PRINTED.take();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build();
     let ended = runtime.expect("a runtime").block_on(async { tokio::time::timeout(PATIENCE, code).await });

@@ -10,6 +10,9 @@ const EXPECT_THE_BUG: [(&str, &str); 2] = [
     ("Simulation::new()", "Simulation::new().fixed_seeds(1..21).shrink(false)"),
 ];
 
+/// The mended code needs only a few seeds, because `examples/protocols` sweeps the same protocol. `GORUMS_SEEDS` runs more.
+const FEW_SEEDS: &str = "Simulation::new().seeds(5)";
+
 pub(crate) fn write(folder: &Path) -> Result<(), Box<dyn Error>> {
     let [service, first_calls] = blocks("quick-start.md", "rust")?;
     let [client] = blocks("first-protocol.md", "rust")?;
@@ -28,7 +31,7 @@ pub(crate) fn write(folder: &Path) -> Result<(), Box<dyn Error>> {
         ("client.rs", client),
         ("failing_simulation.rs", failing_simulation),
         ("mended_client.rs", mended_client),
-        ("simulation.rs", simulation),
+        ("simulation.rs", replace(&simulation, "Simulation::new()", FEW_SEEDS)?),
         ("program.rs", program),
         ("certificates.sh", certificates),
     ] {
