@@ -8,13 +8,17 @@ use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+    VoteResponse,
 };
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
 
+#[cfg(not(stable_openraft))]
 use crate::pipeline::pipeline;
+#[cfg(stable_openraft)]
+use crate::probe::pipeline;
 use crate::transport::{Call, Lane, Transport};
+use crate::version::{AppendReply, StreamResult};
 
 /// Calls one peer for openraft, which gets it from a [`Network`](crate::Network).
 #[derive(Debug)]
@@ -49,7 +53,7 @@ impl<C: RaftTypeConfig, T: Transport<C>> RaftNetworkV2<C> for Client<C, T> {
         &mut self,
         request: AppendEntriesRequest<C>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<C>, RPCError<C>> {
+    ) -> Result<AppendReply<C>, RPCError<C>> {
         self.transport()?.append(request, self.append_call(&option)).await
     }
 
@@ -57,7 +61,7 @@ impl<C: RaftTypeConfig, T: Transport<C>> RaftNetworkV2<C> for Client<C, T> {
         &mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<'_, Result<BoxStream<'_, Result<StreamAppendResult<C>, RPCError<C>>>, RPCError<C>>>
+    ) -> BoxFuture<'_, Result<BoxStream<'_, Result<StreamResult<C>, RPCError<C>>>, RPCError<C>>>
     where
         S: Stream<Item = AppendEntriesRequest<C>> + Send + Unpin + 'static,
     {

@@ -10,6 +10,8 @@ mod route;
 mod service;
 mod snapshot;
 mod transport;
+#[cfg(stable_openraft)]
+mod vote;
 mod wire;
 
 use std::fmt;

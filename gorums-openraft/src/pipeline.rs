@@ -9,10 +9,11 @@ use openraft::RaftTypeConfig;
 use openraft::base::BoxStream;
 use openraft::entry::RaftEntry;
 use openraft::errors::{NetworkError, RPCError};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
 use openraft::type_config::alias::LogIdOf;
 
 use crate::transport::{Call, Transport};
+use crate::version::{self, AppendEntriesResponse, StreamResult};
 
 const APPENDS_IN_FLIGHT: usize = 8;
 /// The last append may exceed this. It bounds what one group queues ahead of others, and what is resent after an error.
@@ -20,14 +21,12 @@ const BYTES_IN_FLIGHT: usize = 2 << 20;
 /// Well below the longest message of gorums, 4 MiB by default.
 const BYTES_PER_APPEND: usize = 1 << 20;
 
-type AppendResult<C> = Result<StreamAppendResult<C>, RPCError<C>>;
-
 /// Sends the appends of `input`. The results end with the first one that is not a full success.
 pub(crate) fn pipeline<C: RaftTypeConfig, T: Transport<C>>(
     transport: &T,
     input: impl Stream<Item = AppendEntriesRequest<C>> + Send + Unpin + 'static,
     call: Call,
-) -> BoxStream<'_, AppendResult<C>> {
+) -> BoxStream<'_, Result<StreamResult<C>, RPCError<C>>> {
     let mut input = input.flat_map(|request| stream::iter(split(request, transport))).fuse();
     let mut in_flight = FuturesOrdered::new();
     let (mut bytes, mut has_ended) = (0, false);
@@ -45,7 +44,8 @@ pub(crate) fn pipeline<C: RaftTypeConfig, T: Transport<C>>(
         }
         match in_flight.poll_next_unpin(cx) {
             Poll::Ready(Some((sent, reply))) => {
-                let result = reply.and_then(|response| sent.result(response));
+                let result =
+                    reply.and_then(|reply| version::checked(reply, |response| sent.result(response)));
                 bytes -= sent.size;
                 has_ended = !matches!(&result, Ok(Ok(matching)) if *matching == sent.last);
                 Poll::Ready(Some(result))
@@ -82,8 +82,13 @@ fn split<C: RaftTypeConfig>(
     parts
 }
 
+/// The id up to which the log of a peer matches once it has accepted an append.
+pub(crate) fn last_log_id<C: RaftTypeConfig>(request: &AppendEntriesRequest<C>) -> Option<LogIdOf<C>> {
+    request.entries.last().map(RaftEntry::log_id).or_else(|| request.prev_log_id.clone())
+}
+
 /// An append in flight.
-struct Sent<C: RaftTypeConfig> {
+pub(crate) struct Sent<C: RaftTypeConfig> {
     previous: Option<LogIdOf<C>>,
     last: Option<LogIdOf<C>>,
     size: usize,
@@ -92,13 +97,15 @@ struct Sent<C: RaftTypeConfig> {
 }
 
 impl<C: RaftTypeConfig> Sent<C> {
-    fn of(request: &AppendEntriesRequest<C>, size: usize, is_pipelined: bool) -> Self {
-        let previous = request.prev_log_id.clone();
-        let last = request.entries.last().map(RaftEntry::log_id).or_else(|| previous.clone());
-        Self { previous, last, size, is_pipelined }
+    pub(crate) fn of(request: &AppendEntriesRequest<C>, size: usize, is_pipelined: bool) -> Self {
+        Self { previous: request.prev_log_id.clone(), last: last_log_id(request), size, is_pipelined }
     }
 
-    fn result(&self, response: AppendEntriesResponse<C>) -> AppendResult<C> {
+    /// Checks that a response fits this append, and tells how far the log of the peer matches.
+    pub(crate) fn result(
+        &self,
+        response: AppendEntriesResponse<C>,
+    ) -> Result<StreamAppendResult<C>, RPCError<C>> {
         let error = |reason| Err(NetworkError::from_string(reason).into());
         match response {
             AppendEntriesResponse::Success => Ok(Ok(self.last.clone())),

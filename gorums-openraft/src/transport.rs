@@ -6,10 +6,12 @@ use gorums::{CallOptions, ErrorClass, NodeError, NodeErrorKind};
 use openraft::RaftTypeConfig;
 use openraft::errors::{NetworkError, RPCError, Unreachable};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+    VoteResponse,
 };
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
+
+use crate::version::AppendReply;
 
 /// Sends openraft's messages to one peer, as calls of your own gorums service.
 ///
@@ -34,11 +36,13 @@ pub trait Transport<C: RaftTypeConfig>: Send + Sync + 'static {
     }
 
     /// Sends entries, or a heartbeat. Start the call before you await anything else, so that appends keep their order.
+    ///
+    /// The reply has the type that `Raft::append_entries` returns.
     fn append(
         &self,
         request: AppendEntriesRequest<C>,
         call: Call,
-    ) -> impl Future<Output = Result<AppendEntriesResponse<C>, RPCError<C>>> + Send;
+    ) -> impl Future<Output = Result<AppendReply<C>, RPCError<C>>> + Send;
 
     /// Asks for a vote.
     fn vote(

@@ -13,13 +13,14 @@ use futures_util::stream;
 use gorums::{CallOptions, Code, NodeError, NodeTarget, Status};
 use openraft::RaftTypeConfig;
 use openraft::errors::{NetworkError, RPCError, Unreachable};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::AppendEntriesRequest;
 
 use super::connections::Connection;
 use super::packing::Packed;
 use super::transport::{chunk_size, is_too_long, shorten};
 use super::wire::{Chunk, PackedAppend, RaftMethods, Recipient, Shared};
 use crate::transport::{Call, Lane, rpc_error};
+use crate::version::AppendEntriesResponse;
 
 /// Sends an append. It starts before the first wait, so that appends keep their order.
 pub(super) async fn send<C: RaftTypeConfig>(
@@ -94,6 +95,6 @@ async fn send_long<C: RaftTypeConfig>(
     NodeTarget::upload(node, RaftMethods::<C>::APPEND_LONG, chunks).options(options).await
 }
 
-fn has_code(error: &NodeError, code: Code) -> bool {
+pub(super) fn has_code(error: &NodeError, code: Code) -> bool {
     error.status().is_some_and(|status| status.code() == code)
 }

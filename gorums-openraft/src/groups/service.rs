@@ -12,7 +12,7 @@ use futures_util::StreamExt;
 use gorums::{Code, Methods, Requests, ServerContext, Service, Status};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::entry::RaftEntry;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::AppendEntriesRequest;
 use openraft::storage::{RaftStateMachine, Snapshot, SnapshotMeta};
 use openraft::type_config::alias::VoteOf;
 use openraft::vote::{RaftLeaderId, RaftVote};
@@ -21,7 +21,9 @@ use openraft::{Raft, RaftTypeConfig};
 use super::changed::ChangedEntries;
 use super::snapshot::SnapshotData;
 use super::wire::{GroupId, PackedAppend, RaftMethods, Recipient, SnapshotPart};
+use crate::pipeline::last_log_id;
 use crate::turn::in_turn;
+use crate::version::{self, AppendEntriesResponse};
 
 pub(super) struct RaftService<R>(pub(super) Arc<R>);
 
@@ -52,11 +54,25 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Ser
             replicas.append_packed(&ctx, &to, packed).await
         });
         methods.two_way(RaftMethods::<C>::VOTE, replicas, |replicas, ctx, (to, request)| async move {
-            answer(&ctx, &to, replicas.find(&to)?.raft.vote(request)).await
+            let replica = replicas.find(&to)?;
+            #[cfg(stable_openraft)]
+            let request = request.for_voter(&replica.raft);
+            answer(&ctx, &to, replica.raft.vote(request)).await
         });
         methods.two_way(RaftMethods::<C>::PRE_VOTE, replicas, |replicas, ctx, (to, request)| async move {
-            answer(&ctx, &to, replicas.find(&to)?.raft.pre_vote(request)).await
+            let replica = replicas.find(&to)?;
+            #[cfg(stable_openraft)]
+            let request = request.for_voter(&replica.raft);
+            answer(&ctx, &to, replica.raft.pre_vote(request)).await
         });
+        #[cfg(stable_openraft)]
+        methods.two_way(
+            RaftMethods::<C>::TRANSFER_VOTE,
+            replicas,
+            |replicas, ctx, (to, request)| async move {
+                answer(&ctx, &to, replicas.find(&to)?.raft.vote(request)).await
+            },
+        );
         methods.two_way(
             RaftMethods::<C>::TRANSFER_LEADER,
             replicas,
@@ -101,7 +117,7 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Rep
     /// A node in the current membership of a group.
     pub(super) fn member(&self, group: GroupId, id: &C::NodeId) -> Option<C::Node> {
         let metrics = self.get(group)?.raft.server_metrics();
-        metrics.borrow_watched().membership_config.membership().get_node(id).cloned()
+        metrics.borrow_watched().membership_config.get_node(id).cloned()
     }
 
     fn find(&self, to: &Recipient<C>) -> Result<Arc<Replica<C, SM>>, Status> {
@@ -140,7 +156,9 @@ impl<C: RaftTypeConfig, SM: RaftStateMachine<C, SnapshotData: SnapshotData>> Rep
                 "an append for group {group} has no elected leader, or entries that are not consecutive"
             )));
         }
-        answer(ctx, to, in_turn(ctx, self.find(to)?.raft.append_entries(request))).await
+        let last = last_log_id(&request);
+        let reply = answer(ctx, to, in_turn(ctx, self.find(to)?.raft.append_entries(request))).await?;
+        Ok(version::to_wire(reply, last.as_ref()))
     }
 
     async fn install(

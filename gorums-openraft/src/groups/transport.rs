@@ -10,8 +10,8 @@ use gorums::{Code, Method, NodeError, NodeTarget};
 use openraft::RaftTypeConfig;
 use openraft::errors::{NetworkError, RPCError, Unreachable};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+    VoteResponse,
 };
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
 
@@ -22,6 +22,7 @@ use super::snapshot::SnapshotData;
 use super::wire::{Chunk, GroupId, RaftMethods, Recipient, SnapshotPart};
 use super::{append, packing};
 use crate::transport::{Call, Transport, rpc_error};
+use crate::version::AppendReply;
 
 /// Large enough that the cost of a message does not matter, and small enough that other lanes get their turn.
 const CHUNK_SIZE: usize = 256 << 10;
@@ -48,10 +49,10 @@ impl<C: RaftTypeConfig, D> GroupTransport<C, D> {
     async fn rpc<Request, Reply>(
         &self,
         method: &'static Method<(Recipient<C>, Request), Reply>,
-        request: Request,
+        request: impl Into<Request>,
         call: Call,
     ) -> Result<Reply, RPCError<C>> {
-        let rpc = NodeTarget::rpc(&self.route.connection()?.node, method, (self.to.clone(), request));
+        let rpc = NodeTarget::rpc(&self.route.connection()?.node, method, (self.to.clone(), request.into()));
         rpc.options(call.options()).await.map_err(|error| rpc_error(&error))
     }
 }
@@ -71,13 +72,25 @@ impl<C: RaftTypeConfig, D: SnapshotData> Transport<C> for GroupTransport<C, D> {
         &self,
         request: AppendEntriesRequest<C>,
         call: Call,
-    ) -> Result<AppendEntriesResponse<C>, RPCError<C>> {
+    ) -> Result<AppendReply<C>, RPCError<C>> {
         let packed = self.quarantine.pack(&request)?;
-        append::send(&*self.route.connection()?, &self.to, request, packed, call).await
+        #[cfg(stable_openraft)]
+        let sent = crate::pipeline::Sent::of(&request, 0, false);
+        let response = append::send(&*self.route.connection()?, &self.to, request, packed, call).await?;
+        #[cfg(stable_openraft)]
+        let response = sent.result(response)?.map_err(Into::into);
+        Ok(response)
     }
 
     async fn vote(&self, request: VoteRequest<C>, call: Call) -> Result<VoteResponse<C>, RPCError<C>> {
         self.quarantine.check_vote(&request)?;
+        #[cfg(stable_openraft)]
+        if let Some(result) =
+            super::vote::send_with_consent(&self.route.connection()?.node, &self.to, &request, call.options())
+                .await
+        {
+            return result.map_err(|error| rpc_error(&error));
+        }
         self.rpc(RaftMethods::VOTE, request, call).await
     }
 

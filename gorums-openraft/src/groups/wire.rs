@@ -10,8 +10,7 @@ use gorums::{CallType, Method, UploadMethod};
 use openraft::RaftTypeConfig;
 use openraft::entry::RaftEntry;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
-    VoteResponse,
+    AppendEntriesRequest, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, StoredMembershipOf, VoteOf};
 use serde::de::{self, Visitor};
@@ -19,9 +18,15 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::changed::ChangedEntries;
 use super::packing::{Packed, Unsendable};
+use crate::version::AppendEntriesResponse;
 
 /// The id of a Raft group.
 pub type GroupId = u64;
+
+#[cfg(not(stable_openraft))]
+type WireVoteRequest<C> = VoteRequest<C>;
+#[cfg(stable_openraft)]
+type WireVoteRequest<C> = super::vote::FlaggedVoteRequest<C>;
 
 pub(super) struct RaftMethods<C>(PhantomData<C>);
 
@@ -35,10 +40,13 @@ impl<C: RaftTypeConfig> RaftMethods<C> {
     /// The chunks make up a request of [`APPEND_PACKED`](Self::APPEND_PACKED).
     pub(super) const APPEND_LONG: &'static UploadMethod<Chunk, AppendEntriesResponse<C>> =
         &UploadMethod::with_codecs("openraft.Raft.AppendLong", CallType::Upload, postcard(), postcard());
-    pub(super) const VOTE: Rpc<C, VoteRequest<C>, VoteResponse<C>> =
+    pub(super) const VOTE: Rpc<C, WireVoteRequest<C>, VoteResponse<C>> =
         &Method::postcard("openraft.Raft.Vote", CallType::Rpc).idempotent().concurrent();
-    pub(super) const PRE_VOTE: Rpc<C, VoteRequest<C>, VoteResponse<C>> =
+    pub(super) const PRE_VOTE: Rpc<C, WireVoteRequest<C>, VoteResponse<C>> =
         &Method::postcard("openraft.Raft.PreVote", CallType::Rpc).idempotent().concurrent();
+    #[cfg(stable_openraft)]
+    pub(super) const TRANSFER_VOTE: Rpc<C, VoteRequest<C>, VoteResponse<C>> =
+        &Method::postcard("openraft.Raft.TransferVote", CallType::Rpc).idempotent().concurrent();
     pub(super) const TRANSFER_LEADER: Rpc<C, TransferLeaderRequest<C>, TransferLeaderResponse<C>> =
         &Method::postcard("openraft.Raft.TransferLeader", CallType::Rpc).concurrent();
     /// The reply is the vote of the receiver.

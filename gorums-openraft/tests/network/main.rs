@@ -6,6 +6,7 @@ mod command;
 mod entries;
 mod groups;
 mod law;
+mod mixed;
 mod peers;
 mod pipeline;
 mod releases;
@@ -13,7 +14,11 @@ mod scale;
 mod service;
 #[path = "../../../gorums-core/tests/codecs/law/shapes.rs"]
 mod shapes;
+#[cfg(stable_openraft)]
+mod simulation;
 mod snapshots;
+#[cfg(stable_openraft)]
+mod stable;
 mod store;
 
 use std::time::Duration;

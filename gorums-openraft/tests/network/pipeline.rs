@@ -7,14 +7,18 @@ use gorums_openraft::{Call, Lane, Network, Transport};
 use openraft::entry::RaftEntry;
 use openraft::errors::RPCError;
 use openraft::network::{RPCOption, RaftNetworkV2};
-use openraft::raft::AppendEntriesResponse::{Conflict, HigherVote, PartialSuccess, Success};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+    VoteResponse,
 };
+#[cfg(not(stable_openraft))]
+use openraft::raft::{AppendEntriesResponse, AppendEntriesResponse as AppendReply, StreamAppendError};
 use openraft::{BasicNode, RaftNetworkFactory};
 use tokio::time::{sleep, timeout};
 
+use self::AppendEntriesResponse::{Conflict, HigherVote, PartialSuccess, Success};
+#[cfg(stable_openraft)]
+use crate::stable::{AppendEntriesResponse, AppendReply, StreamAppendError};
 use crate::store::{Entry, LogId, Snapshot, Types, Vote};
 use crate::{MS, SECOND};
 
@@ -56,6 +60,8 @@ impl Script {
             client.stream_append(stream::iter(appends), RPCOption::new(100 * MS)).await.unwrap();
         let mut results = Vec::new();
         while let Ok(Some(result)) = timeout(SECOND, replies.next()).await {
+            #[cfg(stable_openraft)]
+            let result = result.map(|result| result.map_err(StreamAppendError::from));
             results.push(match result {
                 Ok(Ok(matching)) => format!("has {}", matching.unwrap().index),
                 Ok(Err(StreamAppendError::Conflict(id))) => format!("lacks {}", id.index),
@@ -74,11 +80,7 @@ impl Transport<Types> for Script {
         self.entry_size
     }
 
-    async fn append(
-        &self,
-        request: AppendEntriesRequest<Types>,
-        call: Call,
-    ) -> Reply<AppendEntriesResponse<Types>> {
+    async fn append(&self, request: AppendEntriesRequest<Types>, call: Call) -> Reply<AppendReply<Types>> {
         let number = self.sent.lock().unwrap().len();
         self.sent.lock().unwrap().push((
             request.prev_log_id.map_or(0, |id| id.index),
@@ -88,6 +90,9 @@ impl Transport<Types> for Script {
         // Later replies arrive first.
         sleep(100 * MS / (number as u32 + 1)).await;
         match self.replies.get(number) {
+            #[cfg(stable_openraft)]
+            Some(reply) => Ok(reply.to(&request)),
+            #[cfg(not(stable_openraft))]
             Some(reply) => Ok(reply.clone()),
             None => std::future::pending().await,
         }
@@ -137,10 +142,12 @@ async fn results_come_in_order_and_end_with_the_first_failure() {
 
 #[tokio::test(start_paused = true)]
 async fn a_silent_peer_is_sent_two_mebibytes_in_parts() {
-    let script = Script { entry_size: 400 << 10, ..Script::default() };
+    // With stable openraft, the peer falls silent after a probe without entries.
+    let probes = usize::from(cfg!(stable_openraft));
+    let script = Script { entry_size: 400 << 10, replies: vec![Success; probes], ..Script::default() };
     assert_eq!(script.results(vec![append(0, 100)]).await, [""; 0]);
     let sent: Vec<_> = script.sent.lock().unwrap().iter().map(|sent| (sent.0, sent.1)).collect();
-    assert_eq!(sent, [(0, 2), (2, 2), (4, 2)]);
+    assert_eq!(sent, [vec![(0, 0); probes], vec![(0, 2), (2, 2), (4, 2)]].concat());
 }
 
 #[tokio::test(start_paused = true)]
@@ -148,7 +155,7 @@ async fn heartbeats_have_their_own_lane_and_timeout() {
     let script = Script { replies: vec![Success, Success], ..Script::default() };
     let (mut network, node) = (script.network().append_timeout(7 * SECOND), BasicNode::default());
     for mut client in [network.new_heartbeat_client(2, &node).await, network.new_client(2, &node).await] {
-        client.append_entries(append(0, 0), RPCOption::new(100 * MS)).await.unwrap();
+        _ = client.append_entries(append(0, 0), RPCOption::new(100 * MS)).await.unwrap();
     }
     let calls: Vec<_> =
         script.sent.lock().unwrap().iter().map(|sent| (sent.2.lane, sent.2.timeout)).collect();

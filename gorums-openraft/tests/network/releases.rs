@@ -23,9 +23,11 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::SECOND;
 use crate::cluster::{Groups, Replica, config, member};
 use crate::pipeline::log_id;
+#[cfg(stable_openraft)]
+use crate::stable::Outcome;
 use crate::store::{Entry, Snapshot, Store, Vote};
 
-const RECORDED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/releases");
+const RECORDED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../gorums-openraft/tests/releases");
 
 #[tokio::test(start_paused = true)]
 async fn requests_and_replies_have_the_bytes_of_each_release() {

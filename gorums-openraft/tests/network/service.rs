@@ -68,7 +68,7 @@ async fn requests_keep_their_bytes() {
     let vote = VoteRequest::new(Vote::new(3, 1), Some(log_id(5)));
     assert!(client.pre_vote(vote.clone(), option.clone()).await.unwrap().vote_granted);
     assert!(client.vote(vote, option.clone()).await.unwrap().vote_granted);
-    client.append_entries(append(4, 5), option.clone()).await.unwrap();
+    _ = client.append_entries(append(4, 5), option.clone()).await.unwrap();
     let transfer = TransferLeaderRequest::new(Vote::new_committed(1, 1), 3, None);
     client.transfer_leader(transfer, option).await.unwrap().unwrap();
     let expected = [

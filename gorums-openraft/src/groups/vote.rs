@@ -1,0 +1,59 @@
+//! Requests for votes under stable openraft, in the bytes of the alpha.
+//!
+//! A candidate to which the leader hands over may override that leader's lease. The alpha says so with a flag, and stable
+//! openraft with the vote of the leader. That vote travels in a method of its own, and a peer without the method gets the flag.
+
+use gorums::{CallOptions, Code, NodeError, NodeTarget};
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::raft::{VoteRequest, VoteResponse};
+use openraft::storage::RaftStateMachine;
+use openraft::type_config::alias::{LogIdOf, VoteOf};
+use openraft::vote::{RaftLeaderId, RaftTerm, RaftVote};
+use openraft::{Raft, RaftTypeConfig};
+use serde::{Deserialize, Serialize};
+
+use super::append::has_code;
+use super::wire::{RaftMethods, Recipient};
+
+/// A copy of the alpha's `VoteRequest`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(bound = "")]
+pub(super) struct FlaggedVoteRequest<C: RaftTypeConfig> {
+    vote: VoteOf<C>,
+    last_log_id: Option<LogIdOf<C>>,
+    leadership_transfer: bool,
+}
+
+impl<C: RaftTypeConfig> From<VoteRequest<C>> for FlaggedVoteRequest<C> {
+    fn from(request: VoteRequest<C>) -> Self {
+        let VoteRequest { vote, last_log_id, leadership_transfer_from } = request;
+        Self { vote, last_log_id, leadership_transfer: leadership_transfer_from.is_some() }
+    }
+}
+
+impl<C: RaftTypeConfig> FlaggedVoteRequest<C> {
+    /// The request for this voter. The flag counts as the consent of the voter's leader only in the term after that leader's, so
+    /// that a late request does not override the lease of a later leader.
+    pub(super) fn for_voter<SM: RaftStateMachine<C>>(self, voter: &Raft<C, SM>) -> VoteRequest<C> {
+        let Self { vote, last_log_id, leadership_transfer } = self;
+        let own = leadership_transfer.then(|| voter.metrics().borrow_watched().vote.clone());
+        let term = vote.leader_id().term();
+        let follows =
+            |own: &VoteOf<C>| own.leader_id().term() < term && own.leader_id().term().next() == term;
+        VoteRequest { leadership_transfer_from: own.filter(follows), vote, last_log_id }
+    }
+}
+
+/// Asks for a vote with the consent of the leader. Returns `None` if there is no consent, or if the peer runs the alpha.
+pub(super) async fn send_with_consent<C: RaftTypeConfig>(
+    node: &gorums::Node,
+    to: &Recipient<C>,
+    request: &VoteRequest<C>,
+    options: CallOptions,
+) -> Option<Result<VoteResponse<C>, NodeError>> {
+    request.leadership_transfer_from.as_ref()?;
+    let result = NodeTarget::rpc(node, RaftMethods::TRANSFER_VOTE, (to.clone(), request.clone()))
+        .options(options)
+        .await;
+    Some(result).filter(|result| !result.as_ref().is_err_and(|error| has_code(error, Code::Unimplemented)))
+}

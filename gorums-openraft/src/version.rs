@@ -1,0 +1,13 @@
+//! What differs between openraft's alpha and its stable releases.
+//!
+//! Two packages are built from this source. The build script of `gorums-openraft-stable` sets `stable_openraft`.
+
+#[cfg(not(stable_openraft))]
+mod alpha;
+#[cfg(stable_openraft)]
+mod stable;
+
+#[cfg(not(stable_openraft))]
+pub(crate) use self::alpha::*;
+#[cfg(stable_openraft)]
+pub(crate) use self::stable::*;

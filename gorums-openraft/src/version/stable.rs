@@ -1,0 +1,45 @@
+//! The replies to appends in openraft 0.10.2 and later.
+
+use openraft::RaftTypeConfig;
+use openraft::raft::{AppendError, AppendResult, StreamAppendResult};
+use openraft::type_config::alias::{LogIdOf, VoteOf};
+
+/// openraft's reply to one append.
+pub(crate) type AppendReply<C> = AppendResult<C>;
+/// What openraft learns of each append in a stream.
+pub(crate) type StreamResult<C> = AppendResult<C>;
+
+/// A copy of the alpha's reply, whose bytes the wire keeps. It has no room for the hint of a conflict.
+#[derive(Clone, Debug)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(bound = ""))]
+pub(crate) enum AppendEntriesResponse<C: RaftTypeConfig> {
+    Success,
+    PartialSuccess(Option<LogIdOf<C>>),
+    Conflict,
+    HigherVote(VoteOf<C>),
+}
+
+/// Returns a reply as it is, with its hint, if `check` finds that it fits its append.
+pub(crate) fn checked<C: RaftTypeConfig, E>(
+    reply: AppendReply<C>,
+    check: impl FnOnce(AppendEntriesResponse<C>) -> Result<StreamAppendResult<C>, E>,
+) -> Result<StreamResult<C>, E> {
+    let response = match &reply {
+        Ok(matching) => AppendEntriesResponse::PartialSuccess(matching.clone()),
+        Err(refusal) => to_wire(Err(refusal.clone()), None),
+    };
+    check(response).map(|_| reply)
+}
+
+/// The form on the wire of the reply to an append that ends at `last`.
+pub(crate) fn to_wire<C: RaftTypeConfig>(
+    reply: AppendReply<C>,
+    last: Option<&LogIdOf<C>>,
+) -> AppendEntriesResponse<C> {
+    match reply {
+        Ok(matching) if matching.as_ref() == last => AppendEntriesResponse::Success,
+        Ok(matching) => AppendEntriesResponse::PartialSuccess(matching),
+        Err(AppendError::Conflict { log_id: _, hint: _ }) => AppendEntriesResponse::Conflict,
+        Err(AppendError::HigherVote(vote)) => AppendEntriesResponse::HigherVote(vote),
+    }
+}

@@ -1,0 +1,147 @@
+//! Nodes with openraft's alpha and with its stable release form one group. No program can link both, so each is a process.
+
+use std::env;
+use std::io::{self, Read};
+
+use gorums::{Server, Status};
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::{BasicNode, Config, ServerState};
+
+use crate::SECOND;
+use crate::cluster::{Groups, Replica, config};
+use crate::store::Store;
+
+/// The id of a node, in the environment of its process.
+const NODE: &str = "GORUMS_OPENRAFT_NODE";
+
+#[cfg(stable_openraft)]
+mod driver {
+    use std::io::{BufRead, BufReader};
+    use std::path::Path;
+    use std::process::{Child, Command, Stdio};
+
+    use gorums::{Configuration, Node};
+
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "needs the same tests, built for the alpha: run `.ci/openraft-stable`"]
+    async fn both_kinds_of_node_form_one_group() {
+        let alpha =
+            env::var_os("GORUMS_ALPHA_TESTS").expect("GORUMS_ALPHA_TESTS has to name the program").into();
+        let stable = env::current_exe().unwrap();
+        // Node 1 is alone of its kind, so it gets every vote and acknowledgement from the other kind.
+        for programs in [[&alpha, &stable, &stable], [&stable, &alpha, &alpha]] {
+            let (mut processes, addresses): (Vec<_>, Vec<_>) =
+                (1..).zip(programs).map(|(id, program)| spawn(id, program)).unzip();
+            let nodes = Configuration::builder()
+                .node_map((1_u32..).zip(&addresses))
+                .timeout(90 * SECOND)
+                .connect()
+                .await
+                .unwrap();
+            let node = |id: u64| &nodes.nodes()[id as usize - 1];
+            node(1).found(addresses.clone()).await.unwrap();
+            let mut leader = 1;
+            for next in [2, 3, 1, 2] {
+                replicate(node(leader), [1, 2, 3].map(node)).await;
+                // Elections are off and leases are renewed, so only a transfer that the voters honour makes a leader.
+                node(leader).hand_over(next).await.unwrap();
+                node(next).leads(()).await.unwrap();
+                leader = next;
+            }
+            replicate(node(2), [1, 2, 3].map(node)).await;
+            processes[1].kill().unwrap();
+            node(1).campaign(()).await.unwrap();
+            node(1).leads(()).await.unwrap();
+            replicate(node(1), [1, 3].map(node)).await;
+            for mut process in processes {
+                // This closes its input.
+                process.wait().unwrap();
+            }
+        }
+    }
+
+    async fn replicate(leader: &Node, nodes: impl IntoIterator<Item = &Node>) {
+        let value = format!("value {}", fastrand::u64(..));
+        let index = leader.write(value.clone()).await.unwrap();
+        for node in nodes {
+            assert_eq!(node.value_at(index).await.unwrap(), value, "at node {}", node.id());
+        }
+    }
+
+    /// Returns the process of a node, which ends when its input does, and its address.
+    fn spawn(id: u64, program: &Path) -> (Child, String) {
+        let mut command = Command::new(program);
+        command.args(["--exact", "mixed::node", "--ignored", "--nocapture"]).env(NODE, id.to_string());
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        let mut lines = BufReader::new(child.stdout.as_mut().unwrap()).lines();
+        let address = lines.find_map(|line| Some(line.ok()?.split_once("listening on ")?.1.to_owned()));
+        (child, address.unwrap())
+    }
+}
+
+#[tokio::test]
+#[ignore = "a process of the test above"]
+#[allow(clippy::print_stdout, reason = "it tells its address")]
+async fn node() {
+    let Ok(id) = env::var(NODE) else { return };
+    let groups = Groups::new(|node| node.addr.clone());
+    let config = Config { enable_elect: false, enable_pre_vote: Some(true), ..config() };
+    let replica = Replica::start(&groups, 0, id.parse().unwrap(), config, Store::default()).await;
+    let server = Server::builder().add_service(groups.service()).add_service(MemberServer::new(replica));
+    let server = server.bind("127.0.0.1:0").await.unwrap();
+    println!("listening on {}", server.local_addr());
+    tokio::spawn(server.serve());
+    tokio::task::spawn_blocking(|| io::stdin().read_to_end(&mut Vec::new())).await.unwrap().unwrap();
+}
+
+#[gorums::service(codec = "postcard")]
+trait Member {
+    /// Founds the group, and adds the other two as voters. They start from a snapshot.
+    async fn found(&self, addresses: Vec<String>) -> Result<(), Status>;
+    /// Returns the index of the write.
+    async fn write(&self, value: String) -> Result<u64, Status>;
+    async fn value_at(&self, index: u64) -> Result<String, Status>;
+    async fn hand_over(&self, to: u64) -> Result<(), Status>;
+    async fn campaign(&self, request: ()) -> Result<(), Status>;
+    /// Waits until this node leads, and has committed an entry of its term.
+    async fn leads(&self, request: ()) -> Result<(), Status>;
+}
+
+impl Member for Replica {
+    async fn found(&self, addresses: Vec<String>) -> Result<(), Status> {
+        self.lead_compacted(BasicNode::new(&addresses[0])).await;
+        for (id, address) in (2..).zip(&addresses[1..]) {
+            self.raft.add_learner(id, BasicNode::new(address), true).await.unwrap();
+        }
+        self.raft.change_membership([1, 2, 3], false).await.unwrap();
+        Ok(())
+    }
+
+    async fn write(&self, value: String) -> Result<u64, Status> {
+        Ok(Replica::write(self, value).await)
+    }
+
+    async fn value_at(&self, index: u64) -> Result<String, Status> {
+        self.applied(index).await;
+        Ok(String::from_utf8(self.store.value().to_vec()).unwrap())
+    }
+
+    async fn hand_over(&self, to: u64) -> Result<(), Status> {
+        self.raft.trigger().transfer_leader(to).await.unwrap();
+        Ok(())
+    }
+
+    async fn campaign(&self, (): ()) -> Result<(), Status> {
+        self.raft.runtime_config().elect(true);
+        Ok(())
+    }
+
+    async fn leads(&self, (): ()) -> Result<(), Status> {
+        self.raft.wait(Some(60 * SECOND)).state(ServerState::Leader, "elected").await.unwrap();
+        let last = self.raft.metrics().borrow_watched().last_log_index;
+        self.applied(last.unwrap()).await;
+        Ok(())
+    }
+}

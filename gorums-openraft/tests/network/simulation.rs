@@ -1,0 +1,122 @@
+//! A register on one group is linearizable under all faults of hosts and links. For the alpha, `examples/raft` shows that.
+
+use std::error::Error;
+use std::time::Duration;
+
+use gorums::testing::sim::{self, Host, Model, Simulation, Workload, random, reached};
+use gorums::{Configuration, Next, NodeErrorKind, Server, ServerCall, Status};
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::{BasicNode, Config, ReadPolicy, SnapshotPolicy};
+use tokio::time::sleep;
+
+use crate::cluster::{Groups, Replica, config};
+use crate::command::Command;
+use crate::store::Store;
+use crate::{MS, SECOND};
+
+/// Writes a number, or reads.
+type Op = Option<u64>;
+
+#[test]
+fn a_register_is_linearizable() {
+    let methods = ["Append", "PreVote", "Vote", "TransferLeader", "TransferVote"];
+    let states =
+        methods.map(|method| format!("openraft.Raft.{method}")).into_iter().chain([INSTALLED.to_owned()]);
+    Simulation::new().must_reach(states).run(async |sim| {
+        for id in 1..=3 {
+            let store = Store::default();
+            sim.node(id, async move |host| node(host, store.clone()).await);
+        }
+        let workload = Workload::<OneCopy>::new().read(|_| None).write(Some);
+        sim.workload(workload, async |client| {
+            let nodes = client.host().configuration().timeout(SECOND).connect_lazy()?;
+            client.run(async |op| at_leader(&nodes, op).await).await
+        })
+        .await;
+    });
+}
+
+const INSTALLED: &str = "a snapshot was sent";
+
+async fn node(host: Host, store: Store) -> sim::Result {
+    let connector = host.clone();
+    let groups = Groups::with_connections(
+        |node| node.addr.clone(),
+        move |builder| builder.connector(connector.clone()),
+    );
+    // The seed draws the timeout, which leaves nothing to openraft's own generator.
+    let election_timeout_min = random(300..600);
+    let config = Config {
+        heartbeat_interval: 100,
+        election_timeout_min,
+        election_timeout_max: election_timeout_min + 1,
+        enable_pre_vote: Some(true),
+        snapshot_policy: SnapshotPolicy::LogsSinceLast(5),
+        ..config()
+    };
+    let replica = Replica::start(&groups, 0, host.id().get().into(), config, store).await;
+    let members =
+        host.nodes().into_iter().map(|(id, address)| (u64::from(id.get()), BasicNode::new(address)));
+    // This fails after a restart.
+    _ = replica.raft.initialize(members.collect::<std::collections::BTreeMap<_, _>>()).await;
+    let raft = replica.raft.clone();
+    host.spawn(async move {
+        loop {
+            sleep(Duration::from_millis(random(1_000..6_000))).await;
+            raft.trigger().transfer_leader(random(1..=3)).await.expect("openraft has stopped");
+        }
+    });
+    let server = Server::builder().interceptor(|call: ServerCall, next: Next| {
+        reached(if call.method().ends_with("Snapshot") { INSTALLED } else { call.method() });
+        next.run(call)
+    });
+    host.serve(server.add_service(groups.service()).add_service(RegisterServer::new(replica))).await
+}
+
+async fn at_leader(nodes: &Configuration, op: Op) -> Result<String, Box<dyn Error>> {
+    loop {
+        match nodes.nodes()[random(0..3) as usize].execute(op).await {
+            Ok(Some(value)) => return Ok(value),
+            Ok(None) => {}
+            Err(error) if matches!(error.kind(), NodeErrorKind::Unavailable) && !error.is_ambiguous() => {}
+            Err(error) => return Err(error.into()),
+        }
+        sleep(20 * MS).await;
+    }
+}
+
+#[gorums::service(codec = "postcard")]
+trait Register {
+    /// Returns `None` if the node does not lead, and so has done nothing.
+    #[rpc(concurrent)]
+    async fn execute(&self, op: Option<u64>) -> Result<Option<String>, Status>;
+}
+
+impl Register for Replica {
+    async fn execute(&self, op: Op) -> Result<Option<String>, Status> {
+        if !self.raft.metrics().borrow_watched().state.is_leader() {
+            return Ok(None);
+        }
+        let Some(number) = op else {
+            let confirmed = self.raft.ensure_linearizable(ReadPolicy::ReadIndex).await.ok();
+            return Ok(confirmed.map(|_| String::from_utf8(self.store.value().to_vec()).unwrap()));
+        };
+        let written = self.raft.client_write(Command(number.to_string(), None)).await;
+        written.map(|_| Some(number.to_string())).map_err(|error| Status::unknown(error.to_string()))
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+struct OneCopy(String);
+
+impl Model for OneCopy {
+    type Op = Op;
+    type Output = String;
+
+    fn apply(&mut self, op: &Op) -> String {
+        if let Some(number) = op {
+            self.0 = number.to_string();
+        }
+        self.0.clone()
+    }
+}
