@@ -35,9 +35,9 @@ pub use gorums_core::GrpcPeer;
 #[doc = feature_badge!("health")]
 pub use gorums_core::Health;
 
-#[cfg(feature = "mount")]
+#[cfg(any(feature = "mount", feature = "mount-no-provider"))]
 #[doc = feature_badge!("mount")]
 pub use gorums_core::MountedServer;
-#[cfg(feature = "mount")]
+#[cfg(any(feature = "mount", feature = "mount-no-provider"))]
 #[doc = feature_badge!("mount")]
 pub use gorums_core::PlainService;

@@ -1,6 +1,6 @@
 //! Encrypted connections, and proof of who is at the other end.
 //!
-//! Most of this module needs the feature `tls`. Pass a `ServerTls` to the method `tls` of a [`ServerBuilder`](crate::ServerBuilder), and a `ClientTls` to
+//! Most of this module needs the feature `tls` or `tls-no-provider`. Pass a `ServerTls` to the method `tls` of a [`ServerBuilder`](crate::ServerBuilder), and a `ClientTls` to
 //! that of a [`ConfigurationBuilder`](crate::ConfigurationBuilder). With mutual TLS, as here, the server also verifies its clients:
 //!
 //! ```no_run
@@ -20,6 +20,6 @@
 
 pub use gorums_core::PeerCertificates;
 
-#[cfg(feature = "tls")]
+#[cfg(any(feature = "tls", feature = "tls-no-provider"))]
 #[doc = feature_badge!("tls")]
 pub use gorums_core::{ClientTls, PinnedKeys, PrivateKey, PublicKey, ServerTls, TlsError};

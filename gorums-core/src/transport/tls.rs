@@ -80,6 +80,7 @@ fn provider() -> Arc<CryptoProvider> {
 /// The default provider of the process. Only the builders of rustls can derive it from that crate's features. If there is
 /// none, they panic and say how to install one.
 #[cfg(not(feature = "tls"))]
+#[allow(deprecated, reason = "the builder that newer versions recommend has to be given a provider")]
 fn provider() -> Arc<CryptoProvider> {
     tokio_rustls::rustls::ClientConfig::builder().crypto_provider().clone()
 }
