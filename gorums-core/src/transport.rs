@@ -39,7 +39,7 @@ pub(crate) use self::connector::{TcpDialler, send_promptly};
 pub(crate) use self::duplex::{Duplex, Received};
 pub(crate) use self::error::{TransportError, WrongServer};
 pub(crate) use self::hop::Hop;
-use self::keepalive::Keepalive;
+use self::keepalive::{Delivery, Keepalive};
 pub(crate) use self::keepalive::{PingPolicy, Traffic};
 pub(crate) use self::lean::LeanStream;
 use self::lean::{Side, Socket};
@@ -65,6 +65,14 @@ const SEND_BUFFER: usize = 2 << 20;
 const SMALL_FRAME_BUDGET: usize = 64 << 20;
 /// The headers that a client takes from a server: a status has some kilobytes of text at the most.
 const MAX_RESPONSE_HEADERS: u32 = 64 << 10;
+
+/// How many calls a gRPC client may cancel before the server has looked at them, as it does when they time out in a stall. More
+/// count as a flood, and end the connection. It is the default of `max_streams`.
+const MAX_UNSEEN_RESETS: usize = 1024;
+/// A call that is refused at once may still have data on its way. h2 counts such data as an error of the client, and closes the
+/// connection at the 1,025th, unless it still remembers the stream. So it remembers this many, for this long.
+const MAX_REMEMBERED_RESETS: usize = 1 << 16;
+const RESET_MEMORY: Duration = Duration::from_secs(4);
 
 /// The settings of a connection.
 #[derive(Clone, Copy, Debug)]
@@ -205,17 +213,31 @@ pub(crate) fn lists(headers: &HeaderMap, name: impl http::header::AsHeaderName, 
 }
 
 /// Accepts a connection over a byte stream that is secured.
+///
+/// A server that answers ordinary gRPC clients passes the interval and the timeout of their pings. The client counts as one of
+/// them until [`treat_as_node`](ServerConnection::treat_as_node) is called.
 pub(crate) async fn accept(
     io: BoxedIo,
     activity: Activity,
     max_streams: u32,
     options: &TransportOptions,
+    grpc_keepalive: Option<(Duration, Duration)>,
 ) -> Result<Box<ServerConnection>, TransportError> {
     // The windows of all streams may be full of requests that wait, and none must keep another one from receiving.
     let window = STREAM_WINDOW.saturating_mul(max_streams).clamp(CONNECTION_WINDOW, i32::MAX as u32);
+    let (mut io, mut builder, mut grpc_client) = (io, h2::server::Builder::new(), None);
+    if let Some(times) = grpc_keepalive.filter(|_| cfg!(feature = "grpc")) {
+        builder
+            .max_pending_accept_reset_streams(MAX_UNSEEN_RESETS)
+            .max_concurrent_reset_streams(MAX_REMEMBERED_RESETS)
+            .reset_stream_duration(RESET_MEMORY);
+        let delivery = Delivery::default();
+        io = delivery.count_writes(io);
+        grpc_client = Some((delivery, times));
+    }
     let (hop, io) = Hop::of(io, lean::frame::PREFACE);
     let (socket, io) = Socket::new(io, Side::Server { max_streams }, options.lean_frames);
-    let mut connection = h2::server::Builder::new()
+    let mut connection = builder
         .initial_window_size(STREAM_WINDOW)
         .initial_connection_window_size(window)
         .max_frame_size(MAX_FRAME)
@@ -225,6 +247,9 @@ pub(crate) async fn accept(
         .max_header_list_size(u32::try_from(options.max_metadata_size).unwrap_or(u32::MAX))
         .handshake(io)
         .await?;
-    let keepalive = connection.ping_pong().map(|pings| Keepalive::new(pings, activity, options));
+    let mut keepalive = connection.ping_pong().map(|pings| Keepalive::new(pings, activity, options));
+    if let (Some(keepalive), Some((delivery, times))) = (&mut keepalive, grpc_client) {
+        keepalive.set_peer(times, Some(delivery));
+    }
     Ok(ServerConnection::new(connection, socket, keepalive, hop))
 }

@@ -139,7 +139,7 @@ fn reply(ctx: &ServerContext, shape: &Shape) -> Payload {
 
 async fn serve(folder: &Path) -> (String, ServerHandle) {
     let descriptors = std::fs::read(folder.join("descriptors.bin")).unwrap();
-    let server = Server::builder().add_service(TestsServer::new(())).plain_grpc(true);
+    let server = Server::builder().add_service(TestsServer::new(())).plain_grpc_like_tonic();
     let server = server.reflection(&[&descriptors]).unwrap().bind("127.0.0.1:0").await.unwrap();
     let (address, handle) = (server.local_addr().to_string(), server.handle());
     tokio::spawn(server.serve());

@@ -16,7 +16,7 @@ def main(address: str) -> None:
         certificate_chain=Path("node2.pem").read_bytes(),
     )
     # The test's node is at a loopback address, not at the host that its certificate names.
-    options = [("grpc.ssl_target_name_override", "node2.example.org")]
+    options = [("grpc.default_authority", "node2.example.org")]
     node = Node(address, channel=grpc.secure_channel(address, credentials, options))
     print(node.call("example.Register.Write", Entry(key="secure"), Key).key, flush=True)
 

@@ -29,7 +29,7 @@ use crate::server::handler::{Methods, Service};
 use crate::server::hooks::{ConnectRequest, Hooks};
 use crate::server::peers::refusal_log::Refusals;
 use crate::server::peers::registry::{Membership, Registry, member};
-use crate::server::serving::{ServerOptions, Serving, Shared};
+use crate::server::serving::{ServerOptions, Serving, Shared, TonicOptions};
 use crate::server::tasks::Tasks;
 use crate::sync::Mutex;
 use crate::transport::{ServerSecurity, TransportOptions};
@@ -86,6 +86,8 @@ impl ServerBuilder {
                 trusts_claimed_ids: false,
                 #[cfg(feature = "_tls")]
                 allows_anonymous_clients: false,
+                is_like_tonic: false,
+                tonic: TonicOptions::default(),
             },
             limits: Limits::default(),
             membership: Membership::default(),
@@ -189,11 +191,13 @@ impl ServerBuilder {
     }
 
     /// Pings each client every `interval`, unless its connection is busy, and closes the connection if the client then
-    /// shows no sign of life within `timeout`. 10 s and 3 s by default.
+    /// shows no sign of life within `timeout`. 10 s and 3 s by default. An ordinary gRPC client gets more time while replies may
+    /// still be on their way to it.
     #[must_use]
     pub fn keepalive(mut self, interval: Duration, timeout: Duration) -> Self {
         self.transport.keepalive_interval = interval;
         self.transport.keepalive_timeout = timeout;
+        self.options.tonic.keepalive = (interval, timeout);
         self
     }
 
@@ -204,6 +208,7 @@ impl ServerBuilder {
     #[must_use]
     pub fn max_message_size(mut self, bytes: usize) -> Self {
         self.transport.max_message_size = bytes;
+        self.options.tonic.max_reply_size = bytes;
         self
     }
 
@@ -249,6 +254,7 @@ impl ServerBuilder {
     #[must_use]
     pub fn drop_abandoned_handlers(mut self, enabled: bool) -> Self {
         self.methods = self.methods.drop_abandoned_handlers(enabled);
+        self.options.tonic.drops_abandoned_handlers = enabled;
         self
     }
 
@@ -263,6 +269,7 @@ impl ServerBuilder {
     #[must_use]
     pub fn max_concurrent_requests(mut self, requests: usize) -> Self {
         self.transport.max_concurrent_requests = requests.max(1);
+        self.options.tonic.max_concurrent_requests = requests.max(1);
         self
     }
 
@@ -327,6 +334,7 @@ impl ServerBuilder {
     #[must_use]
     pub fn idle_timeout(mut self, timeout: Duration) -> Self {
         self.options.idle_timeout = timeout;
+        self.options.tonic.idle_timeout = timeout;
         self
     }
 
@@ -398,6 +406,7 @@ impl ServerBuilder {
     #[must_use]
     pub fn drain_timeout(mut self, timeout: Duration) -> Self {
         self.options.drain_timeout = timeout;
+        self.options.tonic.drain_timeout = timeout;
         self
     }
 
@@ -507,7 +516,9 @@ impl ServerBuilder {
 
     /// Returns what the tasks share, and the methods, which are offered later.
     pub(crate) fn into_bound(mut self) -> (Acceptor, Methods) {
-        let methods = std::mem::take(&mut self.methods);
+        let mut methods = std::mem::take(&mut self.methods);
+        methods.drops_abandoned_grpc_handlers =
+            self.options.like_tonic().is_some_and(|tonic| tonic.drops_abandoned_handlers);
         let options = PoolOptions {
             drain_timeout: self.options.drain_timeout,
             transport: self.transport,
@@ -524,6 +535,7 @@ impl ServerBuilder {
             pool,
             options: self.options,
             tasks: Tasks::default(),
+            lasting_tasks: self.options.like_tonic().map(|_| Tasks::default()),
             fences: Arc::default(),
             security: self.security,
             refusals: Refusals::default(),

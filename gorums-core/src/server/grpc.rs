@@ -83,6 +83,9 @@ pub(crate) struct GrpcServices {
     /// The descriptors that reflection shows, if it is offered.
     #[cfg(feature = "reflection")]
     descriptors: Option<Vec<Vec<u8>>>,
+    /// The names of the services in those, once the server is built.
+    #[cfg(feature = "reflection")]
+    described: Option<Vec<String>>,
 }
 
 impl GrpcServices {

@@ -40,8 +40,15 @@ use crate::wire::{self, LoadReport};
 /// The gRPC side of a session that serves one plain gRPC call.
 #[cfg(feature = "grpc")]
 pub(crate) trait PlainGrpcCall: std::any::Any + std::fmt::Debug + Send + Sync {
-    /// Records that the interceptors and limits have let a streaming handler start.
-    fn record_stream_start(&self);
+    /// The longest reply, if the server treats the call as tonic does.
+    fn reply_limit_like_tonic(&self) -> Option<usize>;
+
+    /// Records that the interceptors and limits have let a streaming handler start. If there is a guard, the stream lasts until that
+    /// is dropped.
+    fn start_stream(&self) -> Option<tokio_util::sync::DropGuard>;
+
+    /// Ends the call with an error, after the replies that are in the outbox.
+    fn fail(&self, status: Status);
 
     /// The encoded requests of an upload. They can be taken once.
     fn take_upload(self: Arc<Self>) -> Option<PlainUpload>;
@@ -69,6 +76,19 @@ pub(crate) struct Peer {
     pub(crate) extensions: http::Extensions,
 }
 
+impl Peer {
+    #[cfg_attr(
+        not(feature = "grpc"),
+        expect(clippy::unused_self, reason = "it is no gRPC client without the feature")
+    )]
+    fn reply_limit_like_tonic(&self) -> Option<usize> {
+        #[cfg(feature = "grpc")]
+        return self.grpc.as_ref()?.reply_limit_like_tonic();
+        #[cfg(not(feature = "grpc"))]
+        None
+    }
+}
+
 /// Handlers that wait for calls of their own do not count as running. Including them, there may be this many times the
 /// limit.
 const MAX_NESTED: usize = 16;
@@ -81,6 +101,7 @@ pub(crate) struct Session {
     peer: Peer,
     /// Copied from the options, because it is read for every request.
     handler_limit: usize,
+    max_message_size: usize,
     /// No request starts while the outbox holds this many bytes. The own node's outbox holds only control messages, which all have
     /// to be read first: one of them may cancel a request that was reported as not run.
     outbox_limit: usize,
@@ -125,7 +146,9 @@ impl Session {
         tasks: Tasks,
         registry: Option<Arc<Registry>>,
     ) -> Arc<Self> {
+        let usual_size = channel.pool().options().transport.max_message_size;
         Arc::new(Self {
+            max_message_size: peer.reply_limit_like_tonic().unwrap_or(usual_size),
             supports_end: AtomicBool::new(false),
             supports_short: AtomicBool::new(false),
             supports_load: AtomicBool::new(channel.is_local()),
@@ -199,10 +222,15 @@ impl Session {
         false
     }
 
+    /// Whether the caller is an ordinary gRPC client of a server with `plain_grpc_like_tonic`.
+    pub(crate) fn is_like_tonic(&self) -> bool {
+        self.peer.reply_limit_like_tonic().is_some()
+    }
+
     /// The longest message that either end accepts, as far as this end knows.
     #[inline]
     pub(crate) fn max_message_size(&self) -> usize {
-        self.channel().pool().options().transport.max_message_size
+        self.max_message_size
     }
 
     pub(crate) fn turn(&self) -> u64 {
@@ -385,6 +413,10 @@ impl Session {
 
     /// Sends an error reply.
     pub(crate) fn reply_status(&self, id: MessageId, method: &str, status: &Status) {
+        #[cfg(feature = "grpc")]
+        if let Some(grpc) = &self.peer.grpc {
+            return grpc.fail(for_remote_caller(status).into_owned());
+        }
         if self.is_local() {
             self.channel.deliver_status(id, method, status.code(), || status.clone(), Instant::now());
         } else {

@@ -13,7 +13,7 @@ use http::Request;
 
 use crate::parts::{Part, Parts};
 use crate::transport::keepalive::Keepalive;
-use crate::transport::{BoxedIo, Hop, LeanStream, Socket, Traffic, TransportError};
+use crate::transport::{BoxedIo, Hop, LeanStream, Socket, Traffic, TransportError, TransportOptions};
 
 pub(crate) type ClientConnection = Connection<Client>;
 pub(crate) type ServerConnection = Connection<h2::server::Connection<BoxedIo, Bytes>>;
@@ -129,6 +129,21 @@ impl ServerConnection {
             let lean = self.socket.stream(respond.stream_id().as_u32());
             (request, respond, lean)
         })))
+    }
+
+    /// Pings the client as a gorums peer from now on, and no longer as an ordinary gRPC client.
+    pub(crate) fn treat_as_node(&mut self, options: &TransportOptions) {
+        if let Some(keepalive) = &mut self.keepalive {
+            keepalive.set_peer((options.keepalive_interval, options.keepalive_timeout), None);
+            self.parts.wake(KEEPALIVE);
+        }
+    }
+
+    /// Whether replies may still be on their way to a gRPC client whose calls have ended. Ask again later: this starts to find out.
+    pub(crate) fn check_delivery(&mut self) -> bool {
+        let has_unwritten = self.http2.has_streams();
+        self.parts.wake(KEEPALIVE);
+        self.keepalive.as_mut().is_some_and(|keepalive| keepalive.check_delivery(has_unwritten))
     }
 
     /// Tells the client to open no more streams. The connection ends with the last one.

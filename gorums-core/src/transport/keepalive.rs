@@ -8,6 +8,7 @@
 //! were in the middle of a frame that the other one does not read, nothing would move any more.
 //! Servers that may not be ours are pinged less often, as their [policy] wants it.
 
+mod delivery;
 mod policy;
 
 use std::future::Future;
@@ -18,6 +19,7 @@ use std::time::Duration;
 use h2::{Ping, PingPong};
 use tokio::time::{Instant, Sleep, sleep};
 
+pub(super) use self::delivery::Delivery;
 pub(crate) use self::policy::{PingPolicy, Traffic};
 use crate::transport::{Activity, TransportError, TransportOptions};
 
@@ -42,6 +44,8 @@ pub(crate) struct Keepalive {
     /// Absent if the peer takes any number of pings.
     policy: Option<PingPolicy>,
     traffic: Traffic,
+    /// Present while the peer counts as an ordinary gRPC client.
+    delivery: Option<Delivery>,
 }
 
 impl Keepalive {
@@ -57,6 +61,7 @@ impl Keepalive {
             last: None,
             policy: None,
             traffic: Traffic::default(),
+            delivery: None,
         }
     }
 
@@ -64,6 +69,26 @@ impl Keepalive {
     pub(crate) fn with_policy(mut self, policy: PingPolicy) -> Self {
         self.policy = Some(policy);
         self
+    }
+
+    /// Changes the interval and the timeout of pings, and whether these wait for the `delivery` of what was written.
+    pub(super) fn set_peer(&mut self, times: (Duration, Duration), delivery: Option<Delivery>) {
+        let is_changed = times != (self.interval, self.timeout);
+        ((self.interval, self.timeout), self.delivery) = (times, delivery);
+        if is_changed {
+            self.timer.set(sleep(if self.sent.is_some() { self.timeout } else { Duration::ZERO }));
+        }
+    }
+
+    /// Whether replies may still be on their way to a gRPC client. If so, a ping is sent, whose answer shows that they have arrived.
+    pub(super) fn check_delivery(&mut self, has_unwritten: bool) -> bool {
+        let is_pending = |delivery: &Delivery| has_unwritten || !delivery.longest_time().is_zero();
+        let is_delivering = self.delivery.as_ref().is_some_and(is_pending);
+        if is_delivering && self.sent.is_none() {
+            self.signs = self.activity.signs();
+            self.timer.set(sleep(Duration::ZERO));
+        }
+        is_delivering
     }
 
     /// What has happened on the stream so far.
@@ -86,6 +111,7 @@ impl Keepalive {
                     return Poll::Ready(error.into());
                 }
                 self.sent = None;
+                self.delivery.iter_mut().for_each(Delivery::record_pong);
                 self.last = Some(sent.elapsed());
                 self.timer.set(sleep(self.interval / LOOKS * (LOOKS - 1)));
             }
@@ -107,9 +133,13 @@ impl Keepalive {
             } else if let Err(error) = self.ping_pong.send_ping(Ping::opaque()) {
                 return Poll::Ready(error.into());
             }
-            self.sent.get_or_insert_with(Instant::now);
+            if self.sent.is_none() {
+                self.sent = Some(Instant::now());
+                self.delivery.iter_mut().for_each(Delivery::record_ping);
+            }
             self.signs = signs;
-            self.timer.set(sleep(self.timeout));
+            let behind_replies = self.delivery.as_ref().map_or(Duration::ZERO, Delivery::longest_time);
+            self.timer.set(sleep(self.timeout.saturating_add(behind_replies)));
         }
     }
 

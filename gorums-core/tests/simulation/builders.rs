@@ -101,7 +101,10 @@ pub fn server(host: &Host, scene: &Arc<Scene>) -> ServerBuilder {
         ServerSetting::GrpcServices if route == Route::Mounted => builder,
         ServerSetting::GrpcServices => builder.health(&Health::new()),
         ServerSetting::PlainGrpc => {
-            builder.plain_grpc(true).add_service(FrontServer::new(Clerk(scene.clone())))
+            let is_like_tonic = host.id().get() % 2 == 1;
+            let builder =
+                if is_like_tonic { builder.plain_grpc_like_tonic() } else { builder.plain_grpc(true) };
+            builder.add_service(FrontServer::new(Clerk(scene.clone())))
         }
         other => panic!("{other:?} is drawn freely, so give it a value here"),
     };

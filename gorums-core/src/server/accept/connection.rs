@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use futures_util::future::FusedFuture;
+use futures_util::future::{BoxFuture, FusedFuture};
 use h2::server::SendResponse;
 use h2::{Reason, RecvStream};
 use http::HeaderMap;
@@ -24,9 +24,10 @@ use crate::server::accept::stream::NodeStream;
 use crate::server::grpc::{self, GrpcServices};
 use crate::server::peers::origin::{Origin, OwnConnection};
 use crate::server::refusal;
-use crate::server::serving::Serving;
+use crate::server::serving::{MAX_CALLS_LIKE_TONIC, Serving};
 use crate::server::tasks::Counted;
 use crate::transport::{Duplex, LeanStream, Opened, ServerConnection, TransportError};
+use crate::wire;
 
 /// The parts of the task of a connection, in order.
 const STOPPING: usize = 0;
@@ -35,6 +36,9 @@ const UNUSED: usize = 2;
 
 /// The time for a peer that was shut out to read why, before its connection is closed.
 const HANG_UP_DELAY: Duration = Duration::from_millis(500);
+
+/// How often an idle connection checks whether its last replies have arrived.
+const DELIVERY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The streams of a connection by default: one for each order key, or as many as gRPC clients expect.
 const NODE_STREAMS: u32 = 16;
@@ -50,11 +54,9 @@ pub(crate) struct Acceptor {
 impl Acceptor {
     /// How many streams a connection may have.
     fn max_streams(&self) -> u32 {
-        self.server.options.max_streams.unwrap_or(if self.has_grpc_services() {
-            GRPC_STREAMS
-        } else {
-            NODE_STREAMS
-        })
+        let options = &self.server.options;
+        let usual = if self.has_grpc_services() { GRPC_STREAMS } else { NODE_STREAMS };
+        options.max_streams.unwrap_or(options.like_tonic().map_or(usual, |_| MAX_CALLS_LIKE_TONIC))
     }
 
     /// Whether the server also offers ordinary gRPC services.
@@ -74,7 +76,8 @@ impl Acceptor {
 pub(crate) async fn serve(acceptor: &Acceptor, incoming: Incoming, id: ConnectionId) {
     let (server, Incoming { io, address, verified }) = (&acceptor.server, incoming);
     // Boxed, so that what it takes is free again when it is done.
-    let accepting = Box::pin(handshake::accept(server, io, acceptor.max_streams()));
+    let accepting =
+        Box::pin(handshake::accept(server, io, acceptor.max_streams(), acceptor.has_grpc_services()));
     // A client that is silent must not hold up a shutdown.
     let Some(accepted) = server.pool.closing().run_until_cancelled(accepting).await else { return };
     match accepted {
@@ -112,10 +115,13 @@ async fn run(
     });
     let streams = TaskTracker::new();
     streams.close();
-    let limit = server.options.idle_timeout;
+    let like_tonic = server.options.like_tonic();
+    let mut limit = like_tonic.map_or(server.options.idle_timeout, |tonic| tonic.idle_timeout);
     let mut unused = pin!(unused(&streams, limit));
     let mut stopping = pin!(server.pool.closing().cancelled().fuse());
-    let mut leaving = false;
+    let (mut leaving, mut is_node) = (false, false);
+    // Ends the connection of a gorums peer in a shutdown that waits longer for gRPC clients.
+    let mut drained: Option<BoxFuture<'_, ()>> = None;
     let parts = Parts::<3>::new();
     loop {
         let accepted = poll_fn(|cx| {
@@ -124,11 +130,18 @@ async fn run(
                     if !stopping.is_terminated() && stopping.as_mut().poll(cx).is_ready() {
                         connection.graceful_shutdown();
                     }
+                    if drained.as_mut().is_some_and(|drained| drained.as_mut().poll(cx).is_ready()) {
+                        return Part::Ready(Ok(None));
+                    }
                     unwelcome.as_mut().poll(cx).map(|()| Ok(None)).into()
                 }
                 CONNECTION => connection.poll_accept(cx).into(),
                 UNUSED.. => {
                     let is_unused = unused.as_mut().poll(cx).is_ready();
+                    if is_unused && connection.check_delivery() {
+                        unused.set(self::unused(&streams, DELIVERY_CHECK_INTERVAL));
+                        return Part::Yields;
+                    }
                     if is_unused && acceptor.has_grpc_services() && !leaving {
                         // This tells gRPC clients to reconnect, without losing the calls that they are making.
                         leaving = true;
@@ -141,6 +154,14 @@ async fn run(
             })
         });
         let Some(opened) = accepted.await? else { return Ok(()) };
+        if !is_node && opened.0.uri().path() == wire::NODE_STREAM {
+            (is_node, limit) = (true, server.options.idle_timeout);
+            connection.treat_as_node(&server.pool.options().transport);
+            let draining =
+                || server.pool.closing().cancelled().then(|()| sleep(server.options.drain_timeout));
+            drained = like_tonic.map(|_| draining().boxed());
+            parts.wake(STOPPING);
+        }
         accept_stream(acceptor, opened, &origin, &streams);
         if !streams.is_empty() {
             unused.set(self::unused(&streams, limit));
@@ -168,7 +189,7 @@ fn accept_stream(
         && let Some(route) = acceptor.grpc.route(head.uri.path())
     {
         let call = Box::pin(grpc::run(server.clone(), route, head, body, respond, origin.clone()));
-        server.tasks.spawn(Counted::GrpcCall, streams.track_future(call));
+        server.grpc_tasks().spawn(Counted::GrpcCall, streams.track_future(call));
         return;
     }
     if let Some(response) = opening::misdirected(&head, &origin.hop) {

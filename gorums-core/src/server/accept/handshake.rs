@@ -28,7 +28,12 @@ pub(crate) struct Refused {
 }
 
 /// Secures a byte stream and lets HTTP/2 begin on it, all of it within the handshake timeout.
-pub(crate) async fn accept(server: &Shared, io: BoxedIo, max_streams: u32) -> Result<Accepted, Refused> {
+pub(crate) async fn accept(
+    server: &Shared,
+    io: BoxedIo,
+    max_streams: u32,
+    has_grpc_services: bool,
+) -> Result<Accepted, Refused> {
     let (io, activity) = transport::watch(io, server.security.is_plain());
     let limit = server.options.handshake_timeout;
     let start = Instant::now();
@@ -47,7 +52,10 @@ pub(crate) async fn accept(server: &Shared, io: BoxedIo, max_streams: u32) -> Re
         }
     };
     let options = server.pool.options().transport;
-    let accepting = transport::accept(io, activity.clone(), max_streams, &options);
+    let usual = (options.keepalive_interval, options.keepalive_timeout);
+    let grpc_keepalive =
+        has_grpc_services.then(|| server.options.like_tonic().map_or(usual, |tonic| tonic.keepalive));
+    let accepting = transport::accept(io, activity.clone(), max_streams, &options, grpc_keepalive);
     let connection = timeout(limit.saturating_sub(start.elapsed()), accepting)
         .await
         .map_err(late)

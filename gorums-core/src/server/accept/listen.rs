@@ -62,6 +62,8 @@ impl<S> BoundServer<S> {
     /// Lets the requests start that wait for the services.
     pub(crate) fn offer(&self, methods: Methods) {
         let server = &self.acceptor.server;
+        #[cfg(feature = "reflection")]
+        self.acceptor.grpc.warn_of_undescribed(&methods);
         server.services.offer(methods.offered_by(&server.registry));
     }
 
@@ -160,7 +162,7 @@ where
                     connection::serve(&acceptor, incoming, id).await;
                     drop(slot);
                 };
-                server.tasks.spawn(Counted::Connection, Box::pin(serving));
+                server.grpc_tasks().spawn(Counted::Connection, Box::pin(serving));
             }
             Some(Err(error)) => {
                 tracing::warn!(%error, "could not accept a connection");
@@ -169,8 +171,7 @@ where
             None => break,
         }
     }
-    server.tasks.tracker.close();
-    server.tasks.tracker.wait().await;
+    server.wait_for_tasks().await;
 }
 
 impl_debug! { BoundServer<S> }

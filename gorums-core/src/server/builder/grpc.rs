@@ -51,6 +51,7 @@ impl ServerBuilder {
     }
 
     /// Sets whether ordinary gRPC clients can call the gorums services of this server; they cannot by default.
+    /// This keeps the timers and limits that suit gorums peers. Most servers want [`plain_grpc_like_tonic`](Self::plain_grpc_like_tonic).
     ///
     /// The method `storage.Storage.Read` then answers at `/storage.Storage/Read`, if its messages are protobuf. Such a call passes the
     /// same [hooks](Self::on_connect), interceptors and limits as any other, but **has no order** with other calls. A one-way method
@@ -69,6 +70,33 @@ impl ServerBuilder {
     pub fn plain_grpc(mut self, enabled: bool) -> Self {
         self.grpc.plain = enabled.then(Arc::default);
         self
+    }
+
+    /// Turns on [`plain_grpc`](Self::plain_grpc), and treats ordinary gRPC clients as a tonic server does. For them, and not for
+    /// gorums clients:
+    ///
+    /// - A connection stays open while its client is idle or busy with other work, and may have 65,536 calls.
+    /// - Replies, headers and statuses may have any size.
+    /// - A stream of replies lasts until its [`Updates`](crate::Updates) is dropped, so a handler may pass that to a task and return.
+    /// - A deadline ends a call only until its response begins. A streaming handler has no deadline.
+    /// - A handler is [dropped](Self::drop_abandoned_handlers) when its client gives up, so it may stop at any `await`.
+    /// - A shutdown lets calls and streams go on for 30 s.
+    ///
+    /// What you set with [`idle_timeout`](Self::idle_timeout), [`keepalive`](Self::keepalive), [`max_streams`](Self::max_streams),
+    /// [`max_concurrent_requests`](Self::max_concurrent_requests), [`max_message_size`](Self::max_message_size),
+    /// [`drop_abandoned_handlers`](Self::drop_abandoned_handlers) or [`drain_timeout`](Self::drain_timeout) wins, before or after this
+    /// call. Set limits if you do not trust your clients: each can now hold connections and memory for as long as it likes.
+    ///
+    /// ```
+    /// # use gorums_core as gorums;
+    /// # async fn run(storage: impl gorums::Service) -> Result<(), gorums::ServerError> {
+    /// gorums::Server::builder().add_service(storage).plain_grpc_like_tonic().serve("0.0.0.0:8080").await
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn plain_grpc_like_tonic(mut self) -> Self {
+        self.options.is_like_tonic = true;
+        self.plain_grpc(true)
     }
 
     /// Offers the standard gRPC service `grpc.health.v1.Health`. It reports what `health` says about this
@@ -99,7 +127,8 @@ impl ServerBuilder {
     /// these encoded `FileDescriptorSet`s. `gorums_gen` writes such a set with `file_descriptor_set_path`. protoc,
     /// prost and tonic can write one, too.
     ///
-    /// Tools can call the gorums services among them only with [`plain_grpc`](Self::plain_grpc).
+    /// Tools can call the gorums services among them only with [`plain_grpc`](Self::plain_grpc). A service from a trait has no
+    /// descriptors until you describe it in a `.proto` file; the server warns of each service that it cannot show.
     ///
     /// # Errors
     ///

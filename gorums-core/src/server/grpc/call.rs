@@ -3,6 +3,7 @@
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use futures_util::FutureExt;
 use h2::RecvStream;
@@ -37,10 +38,16 @@ pub(in crate::server) async fn run(
 ) {
     let (mut reply, arrived) = (Reply::Awaited(respond), Instant::now());
     let deadline = deadline(&head, arrived);
+    let has_begun = AtomicBool::new(false);
     let ended = {
         // Pinned here, so that `until` has no copy of this large future.
-        let serving = pin!(serve(&server, &route, (head, body), origin, arrived, &mut reply));
-        until(deadline, AssertUnwindSafe(serving).catch_unwind()).await
+        let serving = pin!(serve(&server, &route, (head, body), origin, arrived, &mut reply, &has_begun));
+        let mut serving = AssertUnwindSafe(serving).catch_unwind();
+        match until(deadline, &mut serving).await {
+            // tonic watches the deadline only until the response begins.
+            None if has_begun.load(Relaxed) && server.options.like_tonic().is_some() => Some(serving.await),
+            ended => ended,
+        }
     };
     match ended {
         Some(Ok(Ok(()) | Err(Gone))) => {}
@@ -59,6 +66,7 @@ async fn serve(
     origin: Origin,
     arrived: Instant,
     reply: &mut Reply,
+    has_begun: &AtomicBool,
 ) -> Result<(), Gone> {
     if matches!(route, Route::Plain(_)) {
         plain::remove_claim(&mut head.headers);
@@ -94,6 +102,7 @@ async fn serve(
     });
     let answering = async {
         let response = reply.unless_gone(responding).await?;
+        has_begun.store(true, Relaxed);
         reply.send(response).await
     };
     let reason = tokio::select! {

@@ -81,13 +81,14 @@ impl PlainGrpc {
     ) -> Result<Response<Body>, Status> {
         let PlainCall { head, body, origin, client: Admitted { certificates, permit, .. }, arrived } = call;
         let options = &server.pool.options().transport;
+        let like_tonic = server.options.like_tonic();
         let methods = offered_methods(server).await?;
         let handler = find(&methods, head.uri.path())?;
         check_headers(&head.headers, options.max_metadata_size)?;
         let deadline = deadline(&head.headers, arrived)?;
 
         let mut reader = RequestReader::new(body, &head.headers, options.max_message_size, permit.clone());
-        let context = Arc::new(GrpcContext::new(&head.headers, permit.clone()));
+        let context = Arc::new(GrpcContext::new(&head.headers, permit.clone(), like_tonic));
         let mut confirming_end = None;
         let payload = if matches!(handler.call_type(), CallType::Upload | CallType::QuorumUpload) {
             let (check, confirming) = EndCheck::new();
@@ -100,7 +101,8 @@ impl PlainGrpc {
             message
         };
         let charge = permit.try_charge_handler(|| payload.len() + REQUEST_OVERHEAD)?;
-        let place = self.places.take(origin.connection, options.max_concurrent_requests).await;
+        let limit = like_tonic.map_or(options.max_concurrent_requests, |tonic| tonic.max_concurrent_requests);
+        let place = self.places.take(origin.connection, limit).await;
         if server.pool.abort_token().is_cancelled() {
             return Err(shuts_down());
         }
@@ -114,7 +116,9 @@ impl PlainGrpc {
             turn: 0,
             method: handler.name(),
             call_type: handler.call_type(),
-            deadline,
+            // The response to a stream begins with its handler, and tonic watches the deadline only until then.
+            deadline: deadline
+                .filter(|_| like_tonic.is_none() || handler.call_type() != CallType::StreamingQuorumCall),
             metadata: Metadata::OfConnection,
             size: 0,
         };
@@ -132,7 +136,7 @@ impl PlainGrpc {
         let channel =
             self.channel.get_or_init(|| Channel::new(server.pool.clone(), NodeId::MAX, "gRPC".into()));
         let (outbox, registry) = (context.outbox.clone(), Some(server.registry.clone()));
-        let session = Session::new(peer, channel.clone(), outbox, server.tasks.clone(), registry);
+        let session = Session::new(peer, channel.clone(), outbox, server.grpc_tasks().clone(), registry);
         let request = RequestSlot::default().start(&session, facts);
         let resources = Resources { _place: place, _charge: charge };
         handler::start(server, handler, (&request, &context), payload, resources, arrived);

@@ -1,5 +1,7 @@
 //! The standard reflection service of gRPC, by which tools such as grpcurl learn what a server offers.
 
+use std::collections::BTreeSet;
+
 use prost::Message;
 use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{
@@ -10,6 +12,8 @@ use tonic_reflection::server::{Builder, Error};
 
 use crate::error::ServerError;
 use crate::server::grpc::GrpcServices;
+use crate::server::handler::Methods;
+use crate::wire;
 
 impl GrpcServices {
     pub(in crate::server) fn add_descriptors(
@@ -33,6 +37,8 @@ impl GrpcServices {
         if self.health.is_some() {
             sets.push(tonic_health::pb::FILE_DESCRIPTOR_SET.to_vec());
         }
+        let files = sets.iter().flat_map(|set| FileDescriptorSet::decode(&**set)).flat_map(|set| set.file);
+        self.described = Some(files.flat_map(|file| service_names(&file)).collect());
         let builder = || {
             sets.iter()
                 .fold(Builder::configure(), |builder, set| builder.register_encoded_file_descriptor_set(set))
@@ -42,6 +48,27 @@ impl GrpcServices {
         self.add(v1);
         self.add(v1alpha);
     }
+
+    /// Logs the gorums services with protobuf messages that reflection does not show.
+    pub(in crate::server) fn warn_of_undescribed(&self, methods: &Methods) {
+        let Some(described) = &self.described else { return };
+        let public = (methods.table.iter())
+            .filter(|handler| handler.is_protobuf && !handler.name().as_bytes().starts_with(wire::CONTROL));
+        let mut services: BTreeSet<_> =
+            public.filter_map(|handler| Some(handler.name().rsplit_once('.')?.0)).collect();
+        services.retain(|service| !described.iter().any(|name| name == service));
+        if !services.is_empty() {
+            tracing::warn!(
+                ?services,
+                "reflection does not show these services: pass their descriptors to `reflection`; for a service from a trait, write a .proto file that describes it"
+            );
+        }
+    }
+}
+
+fn service_names(file: &FileDescriptorProto) -> Vec<String> {
+    let dot = if file.package().is_empty() { "" } else { "." };
+    file.service.iter().map(|service| format!("{}{dot}{}", file.package(), service.name())).collect()
 }
 
 fn bad(error: &Error) -> ServerError {

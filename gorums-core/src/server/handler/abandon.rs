@@ -17,7 +17,7 @@ use crate::server::handler::replier::Replier;
 use crate::wire;
 
 /// The same handler, which is dropped when its request is abandoned. Nobody waits for a one-way handler, so it stays as it is.
-pub(crate) fn dropped_when_abandoned(handler: Handler) -> Handler {
+pub(crate) fn dropped_when_abandoned(handler: Handler, is_only_for_grpc: bool) -> Handler {
     // The handlers of gorums itself, such as a change of members, have to reach their end.
     if handler.is_one_way() || handler.name().as_bytes().starts_with(wire::CONTROL) {
         return handler;
@@ -26,6 +26,9 @@ pub(crate) fn dropped_when_abandoned(handler: Handler) -> Handler {
     let outlives_stream = handler.is_sent_again();
     handler.wrap(|start| {
         Box::new(move |context, payload, replier, memory, cx| {
+            if is_only_for_grpc && !replier.request().session().is_plain_grpc() {
+                return start(context, payload, replier, memory, cx);
+            }
             let running = start(context, payload, replier.clone(), memory, cx)?;
             memory.start(run_until_abandoned(running, replier, outlives_stream), cx)
         })

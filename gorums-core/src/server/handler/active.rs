@@ -27,6 +27,8 @@ pub(crate) struct Active {
     asked_for_cancellation: AtomicBool,
     /// The handler was told to end because this end of the link closes, or needs its place.
     cut_short: AtomicBool,
+    /// The handler of a stream has returned, so that later replies are lost. Only streaming calls set and reset this.
+    pub(super) has_ended_stream: AtomicBool,
     /// Calls that the handler has made, and that have not ended.
     calls: AtomicUsize,
     /// The code of the error with which it was answered, or 0.
@@ -128,9 +130,9 @@ impl Active {
     }
 
     /// Resolves when this end of the link closes, if the request is for a stream of replies: such a handler may have no end
-    /// of its own, and would hold up the shutdown. Others have time to finish.
+    /// of its own, and would hold up the shutdown. Others have time to finish, and so have streams that are treated as in tonic.
     pub(crate) async fn cut_short(&self) {
-        if self.facts.call_type != CallType::StreamingQuorumCall {
+        if self.facts.call_type != CallType::StreamingQuorumCall || self.session.is_like_tonic() {
             return pending().await;
         }
         self.session.channel().pool().closing().cancelled().await;
@@ -244,6 +246,7 @@ impl RequestSlot {
             facts,
             asked_for_cancellation: AtomicBool::new(false),
             cut_short: AtomicBool::new(false),
+            has_ended_stream: AtomicBool::new(false),
             calls: AtomicUsize::new(0),
             code: AtomicI32::new(0),
             scratch: Mutex::default(),

@@ -64,6 +64,8 @@ pub struct Methods {
     /// How many handlers of a method may run at once.
     pub(crate) limits: HashMap<String, usize>,
     pub(crate) drops_abandoned_handlers: bool,
+    /// The same for the handlers of plain gRPC calls alone.
+    pub(crate) drops_abandoned_grpc_handlers: bool,
     /// Called when a server offers the methods.
     pub(crate) on_offer: Vec<OnOffer>,
 }
@@ -143,9 +145,7 @@ impl Methods {
     /// Puts the interceptors around all methods, also around those that were added before them. Without
     /// interceptors, the methods stay as they are.
     pub(crate) fn finish(mut self) -> Arc<Self> {
-        if self.drops_abandoned_handlers {
-            self.table = self.table.into_iter().map(dropped_when_abandoned).collect();
-        }
+        self.make_droppable();
         let limit = |handler: Handler| match self.limits.remove(handler.name()) {
             Some(limit) => limited(handler, limit),
             None => handler,
@@ -165,12 +165,18 @@ impl Methods {
         if let [outermost, inner @ ..] = &*std::mem::take(&mut self.interceptors) {
             let wrap = |handler| outermost.clone().wrap(inner, handler);
             self.table = self.table.into_iter().map(wrap).collect();
-            if self.drops_abandoned_handlers {
-                // The interceptors themselves may be what waits.
-                self.table = self.table.into_iter().map(dropped_when_abandoned).collect();
-            }
+            // The interceptors themselves may be what waits.
+            self.make_droppable();
         }
         Arc::new(self)
+    }
+
+    /// Lets the handlers be dropped when their requests are abandoned, if the server asks for that.
+    fn make_droppable(&mut self) {
+        if self.drops_abandoned_handlers || self.drops_abandoned_grpc_handlers {
+            let wrap = |handler| dropped_when_abandoned(handler, !self.drops_abandoned_handlers);
+            self.table = std::mem::take(&mut self.table).into_iter().map(wrap).collect();
+        }
     }
 
     /// Adds a method that sends one reply to each request.

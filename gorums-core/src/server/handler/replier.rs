@@ -2,6 +2,7 @@
 
 use std::any::Any;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::{Bytes, BytesMut};
 use tokio::task::coop::consume_budget;
@@ -196,7 +197,19 @@ impl Replier {
         self.refuse(&Status::internal(reason));
     }
 
+    #[cold]
+    fn warn_of_late_reply(&self) {
+        // One warning for each call is enough.
+        self.request.has_ended_stream.store(false, Relaxed);
+        tracing::warn!(
+            method = self.method(),
+            "a reply was sent after its handler had returned, which ends the stream: await the task that sends, or for gRPC callers, set `plain_grpc_like_tonic`"
+        );
+    }
+
     pub(crate) fn end(&self) {
+        let is_over = !self.request.is_cut_short() && !self.session().is_like_tonic();
+        self.request.has_ended_stream.store(is_over, Relaxed);
         if !self.is_intercepted && !self.request.is_cut_short() {
             self.session().reply_end(self.id(), self.method());
         }
@@ -255,7 +268,10 @@ impl Replier {
 
 /// Sends the replies to one request of a streaming method. A handler may send any number of them.
 ///
-/// The stream of replies ends when the handler returns. If the handler waits for anything other than
+/// The stream of replies ends when the handler returns, and a later reply is lost, with a warning in the log. Only for the gRPC
+/// clients of a server with `plain_grpc_like_tonic`, it lasts until this is dropped.
+///
+/// If the handler waits for anything other than
 /// [`send`](Self::send), it should also wait for [`cancelled`](crate::ServerContext::cancelled), which resolves when
 /// the caller has gone or the server is shutting down. Whatever it returns after that, the caller sees no regular end.
 ///
@@ -300,15 +316,20 @@ pub struct Updates<Resp: 'static> {
     replier: Replier,
     /// Absent if the caller grants no credit.
     flow: Option<FlowHandle>,
+    #[cfg(feature = "grpc")]
+    _open_stream: Option<tokio_util::sync::DropGuard>,
 }
 
 impl<Resp> Updates<Resp> {
     pub(crate) fn new(codec: &'static Format<Resp>, replier: &Replier) -> Self {
-        #[cfg(feature = "grpc")]
-        if let Some(grpc) = &replier.session().peer().grpc {
-            grpc.record_stream_start();
+        replier.request.has_ended_stream.store(false, Relaxed);
+        Self {
+            codec,
+            #[cfg(feature = "grpc")]
+            _open_stream: replier.session().peer().grpc.as_ref().and_then(|grpc| grpc.start_stream()),
+            replier: replier.to_caller(),
+            flow: FlowHandle::of_replies(&replier.request),
         }
-        Self { codec, replier: replier.to_caller(), flow: FlowHandle::of_replies(&replier.request) }
     }
 
     /// Sends one reply. Waits while the caller is too far behind with reading, or the connection with writing. Before it
@@ -326,6 +347,9 @@ impl<Resp> Updates<Resp> {
     pub async fn send(&mut self, response: Resp) -> Result<(), Status> {
         let (session, request) = (self.replier.session(), &self.replier.request);
         let facts = request.facts();
+        if request.has_ended_stream.load(Relaxed) {
+            self.replier.warn_of_late_reply();
+        }
         // A handler that never has to wait still gives way to other tasks.
         consume_budget().await;
         if let Some(flow) = &self.flow {

@@ -22,7 +22,8 @@ listed! {
     ServerSetting: Services, Interceptor, MaxConcurrentHandlers, DropAbandonedHandlers, Keepalive, MaxMessageSize,
     MaxMetadataSize, MaxConcurrentRequests, LeanFrames, HandshakeTimeout, IdleTimeout, DrainTimeout, MaxStreams,
     MaxConnections, TrustClaimedIds, AllowAnonymousClients, RequestsPerSecond, BytesPerSecond, PeerConnections,
-    MaxPeerMemory, Membership, NodeId, ClusterId, Tls, OnConnect, Metrics, GrpcServices, PlainGrpc
+    MaxPeerMemory, Membership, NodeId, ClusterId, Tls, OnConnect, Metrics, GrpcServices, PlainGrpc,
+    PlainGrpcLikeTonic
 }
 
 listed! {
@@ -121,9 +122,16 @@ impl ServerSetting {
     }
 
     fn of_methods(methods: &Methods) -> Vec<Self> {
-        // Services fill the two fields that are left out.
-        let Methods { table, places: _, interceptors, limits, drops_abandoned_handlers, on_offer: _ } =
-            methods;
+        // Services and the server fill the fields that are left out.
+        let Methods {
+            table,
+            places: _,
+            interceptors,
+            limits,
+            drops_abandoned_handlers,
+            drops_abandoned_grpc_handlers: _,
+            on_offer: _,
+        } = methods;
         chosen(&[
             (Self::Services, !table.is_empty()),
             (Self::Interceptor, !interceptors.is_empty()),
@@ -161,6 +169,9 @@ impl ServerSetting {
             trusts_claimed_ids,
             #[cfg(feature = "_tls")]
             allows_anonymous_clients,
+            is_like_tonic,
+            // The other settings fill this.
+            tonic: _,
         } = *options;
         let default = ServerBuilder::new().options;
         chosen(&[
@@ -169,6 +180,7 @@ impl ServerSetting {
             (Self::DrainTimeout, drain_timeout != default.drain_timeout),
             (Self::MaxStreams, max_streams.is_some()),
             (Self::MaxConnections, max_connections != default.max_connections),
+            (Self::PlainGrpcLikeTonic, is_like_tonic),
             (Self::TrustClaimedIds, trusts_claimed_ids),
             #[cfg(feature = "_tls")]
             (Self::AllowAnonymousClients, allows_anonymous_clients),

@@ -1,17 +1,21 @@
 //! Plain gRPC calls of a gorums service, each on a server of its own and on a mounted one.
 
+mod connections;
 mod ends;
 mod guards;
 mod input;
+mod like_tonic;
 #[path = "../../common/tonic_client.rs"]
 mod tonic_client;
+mod twin;
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::TryStreamExt;
-use gorums_core::testing::Network;
+use futures_util::future::join;
+use futures_util::{Stream, TryStreamExt};
+use gorums_core::testing::{Faults, Listener, Network};
 use gorums_core::{
     CallType, Cbor, Code, Connector, Method, Methods, Prost, Server, ServerBuilder, ServerContext,
     ServerHandle, Service, Status, UploadMethod,
@@ -19,7 +23,7 @@ use gorums_core::{
 use h2::SendStream;
 use h2::client::ResponseFuture;
 use prost::Message;
-use tokio::io::{copy_bidirectional, duplex};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, DuplexStream, copy, duplex, sink, split};
 use tokio::time::sleep;
 use tonic::Request;
 use tonic::transport::Channel;
@@ -101,6 +105,7 @@ impl Service for Desk {
 
 struct World {
     network: Network,
+    faults: Faults,
     desk: Desk,
     server: ServerHandle,
     channel: Channel,
@@ -117,38 +122,28 @@ impl World {
         eprintln!("mounted: {is_mounted}");
         let (network, desk) = (Network::new(), Desk::default());
         let builder = options(Server::builder().add_service(desk.clone()).plain_grpc(true));
+        let listener = network.listen(ADDRESS);
+        let faults = listener.faults();
         let server;
         if is_mounted {
-            // tonic takes only byte streams that it knows.
-            let connections = network.listen(ADDRESS).map_ok(|connection| {
-                let (near, mut far) = duplex(64 << 10);
-                tokio::spawn(async move { copy_bidirectional(&mut connection.into_io(), &mut far).await });
-                near
-            });
             let mounted = builder.mount().unwrap();
             server = mounted.handle();
             let host = tonic::transport::Server::builder().add_service(mounted.plain_service::<Desk>());
-            tokio::spawn(host.serve_with_incoming(connections));
+            tokio::spawn(host.serve_with_incoming(relayed(listener)));
         } else {
-            let bound = builder.with_incoming(network.listen(ADDRESS));
+            let bound = builder.with_incoming(listener);
             server = bound.handle();
             tokio::spawn(bound.serve());
         }
-        Self { channel: tonic_client::channel(network.clone(), ADDRESS), network, desk, server }
+        Self { channel: tonic_client::channel(network.clone(), ADDRESS), network, faults, desk, server }
     }
 
     async fn call(&self, path: &str, order: &str) -> Result<Vec<String>, Status> {
         tonic_client::call(&self.channel, path, Request::new(vec![order.to_owned()])).await
     }
 
-    /// Opens a call with bare HTTP/2, which has no timer and reads nothing by itself.
     async fn open(&self, path: &str, headers: &[(&str, &str)]) -> (ResponseFuture, SendStream<Bytes>) {
-        let io = self.network.connect(ADDRESS.into()).await.unwrap();
-        let (mut client, connection) = h2::client::handshake(io).await.unwrap();
-        tokio::spawn(connection);
-        let head = http::Request::post(format!("http://{ADDRESS}{path}"));
-        let head = headers.iter().fold(head, |head, (key, value)| head.header(*key, *value));
-        client.send_request(head.body(()).unwrap(), false).unwrap()
+        open(&self.network, path, headers).await
     }
 
     async fn send(&self, path: &str, headers: &[(&str, &str)], body: Vec<u8>) -> ResponseFuture {
@@ -172,9 +167,43 @@ impl World {
     }
 }
 
+/// The connections of a listener as byte streams that tonic knows. The last bytes of a server that closes one still arrive.
+fn relayed(listener: Listener) -> impl Stream<Item = std::io::Result<DuplexStream>> {
+    async fn pass_on(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) {
+        // Each step fails if its end has closed.
+        let _ = copy(&mut from, &mut to).await;
+        let _ = to.shutdown().await;
+        let _ = copy(&mut from, &mut sink()).await;
+    }
+    listener.map_ok(|connection| {
+        let (near, far) = duplex(64 << 10);
+        let ((from_client, to_client), (from_server, to_server)) = (split(connection.into_io()), split(far));
+        tokio::spawn(join(pass_on(from_client, to_server), pass_on(from_server, to_client)));
+        near
+    })
+}
+
+/// Opens a call with bare HTTP/2, which has no timer and reads nothing by itself.
+async fn open(
+    network: &Network,
+    path: &str,
+    headers: &[(&str, &str)],
+) -> (ResponseFuture, SendStream<Bytes>) {
+    let io = network.connect(ADDRESS.into()).await.unwrap();
+    let (mut client, connection) = h2::client::handshake(io).await.unwrap();
+    tokio::spawn(connection);
+    let head = http::Request::post(format!("http://{ADDRESS}{path}"));
+    let head = headers.iter().fold(head, |head, (key, value)| head.header(*key, *value));
+    client.send_request(head.body(()).unwrap(), false).unwrap()
+}
+
 /// The body and the status of a response.
 async fn read(response: ResponseFuture) -> (Vec<u8>, Status) {
-    let ((head, mut body), mut all) = (response.await.unwrap().into_parts(), Vec::new());
+    read_response(response.await.unwrap()).await
+}
+
+async fn read_response(response: http::Response<h2::RecvStream>) -> (Vec<u8>, Status) {
+    let ((head, mut body), mut all) = (response.into_parts(), Vec::new());
     if let Some(status) = Status::from_header_map(&head.headers) {
         return (all, status);
     }

@@ -10,12 +10,18 @@ use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
 use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 use tonic_reflection::pb::v1::{ServerReflectionRequest, ServerReflectionResponse};
+use tracing::Level;
 
+use crate::common::log::Log;
 use crate::grpc::scene::Scene;
 
-/// A set that describes a service without methods.
 fn described(package: &str) -> Vec<u8> {
-    let service = prost_types::ServiceDescriptorProto { name: Some("Storage".into()), ..Default::default() };
+    describe(package, "Storage")
+}
+
+/// A set that describes a service without methods.
+fn describe(package: &str, service: &str) -> Vec<u8> {
+    let service = prost_types::ServiceDescriptorProto { name: Some(service.into()), ..Default::default() };
     let file = FileDescriptorProto {
         name: Some(format!("{package}.proto")),
         package: Some(package.into()),
@@ -88,6 +94,18 @@ async fn the_older_version_too() {
     assert!(answers.into_inner().message().await.unwrap().is_some());
     drop((client, channel));
     scene.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_service_without_descriptors_is_warned_of() {
+    let (log, _guard) = Log::capture(Level::WARN);
+    for (service, warnings) in [("Storage", 1), ("Test", 0)] {
+        let scene = Scene::new(|builder| builder.reflection(&[&describe("test", service)]).unwrap());
+        let lines = log.lines("reflection");
+        assert_eq!(lines.len(), warnings, "{lines:?}");
+        assert!(lines.iter().all(|line| line.contains("test.Test") && line.contains(".proto")), "{lines:?}");
+        scene.finish().await;
+    }
 }
 
 #[test]

@@ -100,7 +100,7 @@ impl Setting for ServerSetting {
             | Self::Metrics
             | Self::PlainGrpc
             | Self::GrpcServices => Drawn::Freely,
-            Self::Services | Self::NodeId => Drawn::WithPlan,
+            Self::Services | Self::NodeId | Self::PlainGrpcLikeTonic => Drawn::WithPlan,
             Self::Tls | Self::TrustClaimedIds | Self::AllowAnonymousClients => Drawn::InCommittee,
         }
     }

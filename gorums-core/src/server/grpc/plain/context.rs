@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 
 use futures_util::stream::try_unfold;
 use http::HeaderMap;
+use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
@@ -18,6 +19,7 @@ use crate::link::stream::outbox::Outbox;
 use crate::peer::access::{Charge, MemoryHolder, Permit};
 use crate::server::handler::active::Active;
 use crate::server::handler::context::ServerContext;
+use crate::server::serving::TonicOptions;
 use crate::server::session::{PlainGrpcCall, PlainUpload};
 use crate::sync::Mutex;
 use crate::transport::prepare_headers;
@@ -64,7 +66,10 @@ pub struct GrpcContext {
     is_request_compressed: AtomicBool,
     /// A streaming handler has started, and its response has not been told yet.
     has_new_stream: AtomicBool,
-    /// How the call ends, unless the outbox has a status.
+    reply_limit_like_tonic: Option<usize>,
+    /// Cancelled when the handler's `Updates` is dropped. Set only if the stream lasts until then.
+    pub(super) updates_dropped: OnceLock<CancellationToken>,
+    /// How the call ends.
     pub(super) ending: OnceLock<Result<(), Status>>,
     slots: Mutex<Slots>,
 }
@@ -85,14 +90,15 @@ impl GrpcContext {
     ///
     /// # Errors
     ///
-    /// `INTERNAL` if the headers have been sent, would exceed 7 KiB, or have a key that HTTP/2 forbids.
+    /// `INTERNAL` if the headers have been sent, or have a key that HTTP/2 forbids. Without `plain_grpc_like_tonic`, also if they
+    /// would exceed 7 KiB.
     pub fn add_headers(&self, metadata: MetadataMap) -> Result<(), Status> {
-        add(self.slots.lock().headers.as_mut(), metadata, "headers")
+        add(self.slots.lock().headers.as_mut(), metadata, "headers", self.max_headers())
     }
 
     /// Like [`add_headers`](Self::add_headers), for the trailers, which are sent when the call ends.
     pub fn add_trailers(&self, metadata: MetadataMap) -> Result<(), Status> {
-        add(self.slots.lock().trailers.as_mut(), metadata, "trailers")
+        add(self.slots.lock().trailers.as_mut(), metadata, "trailers", self.max_headers())
     }
 
     /// Whether the request arrived compressed. In an upload, this is about the request that was read last.
@@ -108,7 +114,7 @@ impl GrpcContext {
         }
     }
 
-    pub(super) fn new(request: &HeaderMap, permit: Arc<Permit>) -> Self {
+    pub(super) fn new(request: &HeaderMap, permit: Arc<Permit>, like_tonic: Option<&TonicOptions>) -> Self {
         let can_compress = compression::can_compress(request);
         let encoding = wire::compression(request);
         let (headers, trailers) = (Some(HeaderMap::new()), Some(HeaderMap::new()));
@@ -120,9 +126,16 @@ impl GrpcContext {
             compresses_by_default: can_compress && encoding.is_some_and(|name| name == compression::GZIP),
             is_request_compressed: AtomicBool::new(false),
             has_new_stream: AtomicBool::new(false),
+            reply_limit_like_tonic: like_tonic.map(|tonic| tonic.max_reply_size),
+            updates_dropped: OnceLock::new(),
             ending: OnceLock::new(),
             slots: Mutex::new(Slots { headers, trailers, ..Slots::default() }),
         }
+    }
+
+    /// The largest metadata or status in the response. tonic leaves that limit to the client.
+    pub(super) fn max_headers(&self) -> usize {
+        self.reply_limit_like_tonic.map_or(MAX_HEADERS, |_| usize::MAX)
     }
 
     pub(super) fn set_request_compressed(&self, is_compressed: bool) {
@@ -183,8 +196,18 @@ impl GrpcContext {
 }
 
 impl PlainGrpcCall for GrpcContext {
-    fn record_stream_start(&self) {
+    fn reply_limit_like_tonic(&self) -> Option<usize> {
+        self.reply_limit_like_tonic
+    }
+
+    fn start_stream(&self) -> Option<DropGuard> {
         self.has_new_stream.store(true, Relaxed);
+        self.reply_limit_like_tonic?;
+        Some(self.updates_dropped.get_or_init(CancellationToken::new).clone().drop_guard())
+    }
+
+    fn fail(&self, status: Status) {
+        self.end(Err(status));
     }
 
     fn take_upload(self: Arc<Self>) -> Option<PlainUpload> {
@@ -219,7 +242,12 @@ pub(super) fn remove_reserved(metadata: &mut HeaderMap) {
     }
 }
 
-fn add(unsent: Option<&mut HeaderMap>, metadata: MetadataMap, part: &str) -> Result<(), Status> {
+fn add(
+    unsent: Option<&mut HeaderMap>,
+    metadata: MetadataMap,
+    part: &str,
+    limit: usize,
+) -> Result<(), Status> {
     let refused =
         |reason: &str| Status::internal(format!("could not add to the {part} of the response: {reason}"));
     let unsent = unsent.ok_or_else(|| refused("they have been sent; add them earlier"))?;
@@ -227,10 +255,8 @@ fn add(unsent: Option<&mut HeaderMap>, metadata: MetadataMap, part: &str) -> Res
     all.extend(metadata.into_headers());
     remove_reserved(&mut all);
     prepare_headers(&mut all).map_err(|error| refused(&error.to_string()))?;
-    if wire::metadata_size(&all) > MAX_HEADERS {
-        return Err(refused(&format!(
-            "they would exceed {MAX_HEADERS} bytes; put long values into the reply"
-        )));
+    if wire::metadata_size(&all) > limit {
+        return Err(refused(&format!("they would exceed {limit} bytes; put long values into the reply")));
     }
     *unsent = all;
     Ok(())

@@ -57,6 +57,9 @@ pub(super) fn start(
         let cx = &mut Context::from_waker(Waker::noop());
         (handler.start)(context, Payload::Encoded(payload), replier, &mut HandlerMemory::default(), cx)
     });
+    // A handler that has returned may have passed its stream to another task.
+    let has_open_stream = context.updates_dropped.get().is_some_and(|dropped| !dropped.is_cancelled());
+    let running = running.or_else(|| has_open_stream.then(|| Running::new(async {})));
     let load = handler.load().filter(|_| running.is_some());
     let started = Started {
         request: request.clone(),
@@ -66,7 +69,7 @@ pub(super) fn start(
         has_returned: running.is_none(),
     };
     if let Some(running) = running {
-        server.tasks.spawn(Counted::Handler, started.finish(running));
+        server.grpc_tasks().spawn(Counted::Handler, started.finish(running));
     }
 }
 
@@ -83,12 +86,18 @@ impl Started {
     /// Also watches the deadline and the permit. The response cannot, because it is not polled while its client does not read.
     async fn finish_stream(&self, mut running: Running) {
         let Self { request, context, .. } = self;
-        let mut handler = pin!(poll_fn(|cx| {
+        let running = poll_fn(|cx| {
             let polled = run_with_current_request(request, || running.poll(cx));
             context.announce_stream();
             context.charge_outbox();
             polled
-        }));
+        });
+        let mut handler = pin!(async {
+            running.await;
+            if let Some(dropped) = context.updates_dropped.get() {
+                request.cancellation().run_until_cancelled(dropped.cancelled()).await;
+            }
+        });
         let status = tokio::select! {
             biased;
             reason = context.permit.revoked() => shut_out(&reason),

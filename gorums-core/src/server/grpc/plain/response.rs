@@ -1,4 +1,4 @@
-//! Translates the outbox of a plain call to a gRPC response: replies become its messages, and the first status its trailers.
+//! Translates the outbox of a plain call to a gRPC response: replies become its messages, and the call's ending its trailers.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -59,7 +59,7 @@ pub(super) async fn begin(request: Arc<Active>, context: Arc<GrpcContext>) -> Re
 /// The whole response to a call that fails outside of its handler.
 pub(in crate::server) fn refusal(status: Status) -> Response<Body> {
     let mut response = head_with_encodings();
-    write_status(status, response.headers_mut());
+    write_status(status, MAX_HEADERS, response.headers_mut());
     response.map(|()| Body::empty())
 }
 
@@ -71,9 +71,9 @@ fn head_with_encodings() -> Response<()> {
     response
 }
 
-fn write_status(mut status: Status, headers: &mut HeaderMap) {
+fn write_status(mut status: Status, limit: usize, headers: &mut HeaderMap) {
     remove_reserved(status.metadata_mut().as_mut());
-    let is_whole = write_status_within(&status, MAX_HEADERS, headers);
+    let is_whole = write_status_within(&status, limit, headers);
     if !is_whole && NodeErrorKind::Status(status).may_have_run() {
         headers.insert(wire::AMBIGUOUS, HeaderValue::from(1));
     }
@@ -109,9 +109,6 @@ impl ResponseBody {
                 self.context.charge_outbox();
                 self.read(batch.freeze());
             }
-            if self.outcome.is_some() {
-                break;
-            }
             if matches!(ending, Some(Ok(()))) && self.request.facts().call_type.is_one_way() {
                 self.add_reply(Bytes::new());
             }
@@ -132,14 +129,9 @@ impl ResponseBody {
         let mut envelopes = Messages::new(usize::MAX);
         envelopes.add(batch);
         // This process has encoded the envelopes, so they are whole and valid.
-        while self.outcome.is_none()
-            && let Ok(Some(envelope)) = envelopes.next_message()
+        while let Ok(Some(envelope)) = envelopes.next_message()
             && let Ok(message) = Message::parse(&envelope)
         {
-            if let Some(status) = message.status() {
-                self.outcome = Some(Err(status.join(Message::metadata(&envelope))));
-                return;
-            }
             match message.method() {
                 method if method == self.request.facts().method => self.add_reply(message.payload()),
                 mark::BEGIN => self.has_begun = true,
@@ -186,7 +178,7 @@ impl ResponseBody {
             // The handler's trailers count towards the size of the status.
             trailers.extend(mem::take(status.metadata_mut().as_mut()));
             *status.metadata_mut().as_mut() = mem::take(&mut trailers);
-            write_status(status, &mut trailers);
+            write_status(status, self.context.max_headers(), &mut trailers);
         } else {
             trailers.insert(Status::GRPC_STATUS, HeaderValue::from_static("0"));
         }
