@@ -1,15 +1,12 @@
 //! What reliable broadcast needs of retries, and nodes that lack a method.
 
 use std::sync::atomic::Ordering::SeqCst;
-use std::time::Duration;
 
 use gorums_core::testing::{Cluster, Traffic};
 use gorums_core::{CallOptions, Configuration, NodeError, NodeErrorKind, Retry, Server, Status};
 use tokio::time::{Instant, sleep};
 
 use crate::common::*;
-
-const SECOND: Duration = Duration::from_secs(1);
 
 fn asked(node: &Test) -> usize {
     node.seen.texts.lock().unwrap().len()

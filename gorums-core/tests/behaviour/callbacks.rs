@@ -1,11 +1,10 @@
 //! Calls from a server to its clients, over the connections that they have made.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use crate::common::{
-    COUNT, ECHO, NOTE, OnConfiguration, OnNode, SAFE, Test, Transport, eventually, faulty, number, text,
-    within,
+    COUNT, ECHO, NOTE, OnConfiguration, OnNode, SAFE, SECOND, Test, Transport, answering, eventually, faulty,
+    number, text, within,
 };
 use futures_util::StreamExt;
 use gorums_core::testing::Cluster;
@@ -13,8 +12,6 @@ use gorums_core::{
     Configuration, Methods, NodeErrorKind, QuorumErrorKind, Server, ServerHandle, Service, Status,
 };
 use tokio::time::Instant;
-
-const SECOND: Duration = Duration::from_secs(1);
 
 fn client(cluster: &mut Cluster, test: &Test) -> Configuration {
     cluster.configure(|builder| builder.serve_callbacks(test.clone())).unwrap()
@@ -57,23 +54,17 @@ async fn every_call_type_reaches_clients() {
 }
 
 /// A handler that calls its caller back before it replies: neither waits for the other.
-struct CallsBack;
-
-impl Service for CallsBack {
-    const NAME: &'static str = "test.Test";
-
-    fn register(self, methods: &mut Methods) {
-        methods.two_way(&ECHO, &Arc::new(self), |_, ctx, request| async move {
-            let caller = ctx.caller().ok_or_else(|| Status::failed_precondition("offers no services"))?;
-            let reply = caller.rpc(&ECHO, request).await?;
-            Ok(crate::common::Text { text: reply.text, number: caller.id().get().into() })
-        });
-    }
+fn calls_back() -> impl Service {
+    answering(&ECHO, (), |_, ctx, request| async move {
+        let caller = ctx.caller().ok_or_else(|| Status::failed_precondition("offers no services"))?;
+        let reply = caller.rpc(&ECHO, request).await?;
+        Ok(crate::common::Text { text: reply.text, number: caller.id().get().into() })
+    })
 }
 
 #[tokio::test]
 async fn a_handler_calls_its_caller_back() {
-    let mut cluster = Cluster::over_tcp(1, |_| Server::builder().add_service(CallsBack)).await;
+    let mut cluster = Cluster::over_tcp(1, |_| Server::builder().add_service(calls_back())).await;
     let test = Test::new(1);
     let configuration = client(&mut cluster, &test);
     let node = configuration.node(1).unwrap();
@@ -89,17 +80,11 @@ async fn a_handler_calls_its_caller_back() {
 }
 
 /// Offers one method of those that `Test` has.
-struct OffersSafe(Test);
-
-impl Service for OffersSafe {
-    const NAME: &'static str = "test.Test";
-
-    fn register(self, methods: &mut Methods) {
-        methods.two_way(&SAFE, &Arc::new(self), |service, _, request| async move {
-            service.0.seen.texts.lock().unwrap().push(request.text.clone());
-            Ok(request)
-        });
-    }
+fn offers_safe(test: Test) -> impl Service {
+    answering(&SAFE, test, |test, _, request| async move {
+        test.seen.texts.lock().unwrap().push(request.text.clone());
+        Ok(request)
+    })
 }
 
 /// A server cannot call what a client does not offer, whatever that serves to others.
@@ -110,7 +95,7 @@ async fn only_what_is_offered_can_be_called() {
     let elsewhere = Server::builder().add_service(test.clone()).bind("127.0.0.1:0").await.unwrap();
     let handle = elsewhere.handle();
     let serving = tokio::spawn(elsewhere.serve());
-    let offered = OffersSafe(test.clone());
+    let offered = offers_safe(test.clone());
     let configuration = cluster.configure(|builder| builder.serve_callbacks(offered)).unwrap();
     configuration.wait_connected().await.unwrap();
     let server = cluster.server(1).unwrap().clone();
@@ -248,7 +233,7 @@ async fn a_full_stream_carries_replies_all_the_same() {
 /// A server that shuts down still reads what clients answer, because handlers wait for it.
 #[tokio::test(start_paused = true)]
 async fn a_handler_that_calls_back_finishes_although_the_server_shuts_down() {
-    let mut cluster = Cluster::in_memory(1, |_| Server::builder().add_service(CallsBack)).await;
+    let mut cluster = Cluster::in_memory(1, |_| Server::builder().add_service(calls_back())).await;
     let test = Test::new(1);
     let configuration = client(&mut cluster, &test);
     let call = configuration.node(1).unwrap().rpc(&ECHO, text("sleep:500")).send();

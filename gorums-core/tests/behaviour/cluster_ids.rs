@@ -1,7 +1,6 @@
 //! How members get the id of their cluster, also from the saved views of earlier releases.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use futures_util::{FutureExt, StreamExt};
 use gorums_core::membership::{Change, Member, Members, Memory, Storage, View};
@@ -9,7 +8,8 @@ use gorums_core::testing::{Network, Traffic};
 use gorums_core::{ClusterId, Configuration, Next, Server, ServerCall, ServerHandle, Status};
 use tokio::time::{Instant, sleep};
 
-const SECOND: Duration = Duration::from_secs(1);
+use crate::common::{SECOND, spawn_at};
+
 /// Each file has what a release has saved: epoch 3, with these members.
 const SAVED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/saved_views");
 const MEMBERS: [u32; 3] = [1, 2, 4];
@@ -60,9 +60,7 @@ impl World {
                 }
                 next.run(call).await
             });
-            let server = server.add_service(member).with_incoming(self.network.listen(address(id)));
-            self.servers.insert(id, server.handle());
-            tokio::spawn(server.serve());
+            self.servers.insert(id, spawn_at(server.add_service(member), &self.network, &address(id)));
         }
         sleep(9 * SECOND).await;
     }

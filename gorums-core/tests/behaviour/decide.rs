@@ -1,14 +1,10 @@
 //! Quorum rules run on calls, and the helpers of the replies.
 
-use std::time::Duration;
-
-use crate::common::{COUNT, ECHO, OnConfiguration, SAFE, Text, Transport, faulty, number, text};
+use crate::common::{COUNT, ECHO, MS, OnConfiguration, SAFE, Text, Transport, faulty, number, text};
 use futures_util::StreamExt;
 use gorums_core::quorum::{self, OneOf, QuorumRule, Reason};
 use gorums_core::{Configuration, ErrorClass, Node, NodeId, QuorumErrorKind, ReplySet, Stage};
 use tokio::time::Instant;
-
-const MS: Duration = Duration::from_millis(1);
 
 fn ids(successes: &[(NodeId, Text)]) -> Vec<u32> {
     let mut ids: Vec<_> = successes.iter().map(|(node, _)| node.get()).collect();

@@ -3,20 +3,18 @@
 use std::future::{pending, ready};
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use gorums_core::quorum::{majority, matching};
 use gorums_core::testing::Cluster;
 use gorums_core::{
-    CallOptions, Clients, Code, ConfigError, Configuration, ErrorClass, Methods, NodeErrorKind,
-    QuorumErrorKind, Retry, Server, Service, Stage, Status,
+    CallOptions, Clients, Code, ConfigError, Configuration, ErrorClass, NodeErrorKind, QuorumErrorKind,
+    Retry, Server, Service, Stage, Status,
 };
 use tokio::time::{Instant, sleep};
 
 use crate::common::*;
 
-const MS: Duration = Duration::from_millis(1);
 const NEVER: u32 = u32::MAX;
 
 /// Clients that are the milliseconds they take.
@@ -181,20 +179,14 @@ async fn the_order_key_and_timeout_of_the_configuration_apply() {
 }
 
 /// Makes two steps at each node, of which the first takes 100 ms times its id.
-struct Coordinator(Configuration);
-
-impl Service for Coordinator {
-    const NAME: &'static str = "test.Test";
-
-    fn register(self, methods: &mut Methods) {
-        methods.two_way(&ECHO, &Arc::new(self.0), |nodes, _ctx, _| async move {
-            let steps = nodes.each(|node| async move {
-                node.rpc(&ECHO, text(&format!("sleep:{}00", node.id()))).await?;
-                node.rpc(&ECHO, text("second")).await
-            });
-            Ok(steps.majority().await?)
+fn coordinator(nodes: Configuration) -> impl Service {
+    answering(&ECHO, nodes, |nodes, _ctx, _| async move {
+        let steps = nodes.each(|node| async move {
+            node.rpc(&ECHO, text(&format!("sleep:{}00", node.id()))).await?;
+            node.rpc(&ECHO, text("second")).await
         });
-    }
+        Ok(steps.majority().await?)
+    })
 }
 
 #[tokio::test(start_paused = true)]
@@ -203,7 +195,7 @@ async fn in_a_handler_it_ends_with_the_caller_unless_it_has_succeeded() {
         let (mut cluster, services) = faulty(Transport::Memory, 3).await;
         let nodes = cluster.configuration();
         let mut front =
-            Cluster::in_memory(1, move |_| Server::builder().add_service(Coordinator(nodes.clone()))).await;
+            Cluster::in_memory(1, move |_| Server::builder().add_service(coordinator(nodes.clone()))).await;
         let caller = front.configuration();
         let _call = caller.quorum_call(&ECHO, text("")).send();
         sleep(leaves_after * MS).await;

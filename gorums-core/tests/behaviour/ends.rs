@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use crate::common::{Cluster, ECHO, NOTE, OnConfiguration, OnNode, eventually, soon, text, within};
+use crate::common::{Cluster, ECHO, NOTE, OnConfiguration, OnNode, SECOND, eventually, soon, text, within};
 use futures_util::FutureExt;
 use gorums_core::testing::Traffic;
 use gorums_core::{Backoff, CallOptions, Configuration, NodeErrorKind, Overflow, QuorumErrorKind, Retry};
 
 const SHORT: Duration = Duration::from_millis(100);
-const SECOND: Duration = Duration::from_secs(1);
 
 /// Two live nodes, and a third one where nobody listens.
 async fn with_one_down() -> (Cluster, Configuration) {

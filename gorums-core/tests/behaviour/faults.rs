@@ -3,16 +3,12 @@
 use std::future::IntoFuture;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
 
-use crate::common::{ECHO, OnConfiguration, OnNode, Transport, faulty, text};
+use crate::common::{ECHO, MS, OnConfiguration, OnNode, SECOND, Transport, faulty, text};
 use futures_util::future::BoxFuture;
 use gorums_core::testing::{Direction, Traffic};
 use gorums_core::{BoxedIo, Configuration, NodeErrorKind};
 use tokio::time::{Instant, sleep, timeout};
-
-const MS: Duration = Duration::from_millis(1);
-const SECOND: Duration = Duration::from_secs(1);
 
 /// G7: a peer is not dead while anything comes from it, though the answer to a ping be stuck behind a long message.
 #[tokio::test(start_paused = true)]

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
-use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use gorums_core::codegen::prost;
@@ -15,7 +14,7 @@ use gorums_core::{
 };
 use tokio::time::sleep;
 
-const SECOND: Duration = Duration::from_secs(1);
+use crate::common::{SECOND, spawn_at};
 
 static READ: Method<(), u64> = Method::prost("test.Register.Read", CallType::QuorumCall).idempotent();
 static WRITE: Method<u64, ()> = Method::prost("test.Register.Write", CallType::QuorumCall).idempotent();
@@ -89,10 +88,8 @@ impl World {
         let member = Member::open(id, self.members(), Memory::default(), first).unwrap().transfer(transfer);
         let value = Arc::<AtomicU64>::default();
         let server = Server::builder().add_service(Register(value.clone())).add_service(member);
-        let server = server.with_incoming(self.network.listen(address(place)));
         self.values.push(value);
-        self.servers.push(server.handle());
-        tokio::spawn(server.serve());
+        self.servers.push(spawn_at(server, &self.network, &address(place)));
     }
 
     fn members(&self) -> Members {

@@ -2,7 +2,6 @@
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use gorums_core::testing::Network;
 use gorums_core::{
@@ -11,11 +10,10 @@ use gorums_core::{
 };
 use tokio::time::sleep;
 
-use crate::common::{ECHO, NOTE, OnConfiguration, OnNode, Test, text};
+use crate::common::{ECHO, NOTE, OnConfiguration, OnNode, SECOND, Test, spawn_at, text};
 
 const A: ClusterId = ClusterId::from_bytes([0xaa; 16]);
 const B: ClusterId = ClusterId::from_bytes([0xbb; 16]);
-const SECOND: Duration = Duration::from_secs(1);
 
 /// A network whose names can be pointed at any server.
 #[derive(Clone, Default)]
@@ -27,9 +25,7 @@ struct Names {
 impl Names {
     fn serve(&self, address: &str, number: u64, server: ServerBuilder) -> (Test, ServerHandle) {
         let service = Test::new(number);
-        let server = server.add_service(service.clone()).with_incoming(self.network.listen(address));
-        let handle = server.handle();
-        tokio::spawn(server.serve());
+        let handle = spawn_at(server.add_service(service.clone()), &self.network, address);
         (service, handle)
     }
 

@@ -1,16 +1,11 @@
 //! G2: calls do without a node that lags, but only while the others answer.
 
-use std::time::Duration;
-
 use futures_util::FutureExt;
 use gorums_core::testing::{Cluster, Direction, Traffic};
 use gorums_core::{Configuration, Node, NodeErrorKind, NodeState, QuorumCall};
 use tokio::time::{Instant, sleep};
 
-use crate::common::{ECHO, OnConfiguration, Text, Transport, faulty, soon, text};
-
-const MS: Duration = Duration::from_millis(1);
-const SECOND: Duration = Duration::from_secs(1);
+use crate::common::{ECHO, MS, OnConfiguration, SECOND, Text, Transport, faulty, soon, text};
 
 fn write(configuration: &Configuration, number: u64) -> QuorumCall<Text, Text> {
     configuration.quorum_call(&ECHO, Text { text: "x".repeat(64 << 10), number })

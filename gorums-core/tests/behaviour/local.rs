@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
-use crate::common::{OnConfiguration, OnNode};
+use crate::common::{OnConfiguration, OnNode, spawn_tcp};
 use bytes::{Buf, BufMut};
 use gorums_core::{
     CallType, Code, Configuration, Method, Methods, NodeErrorKind, Server, ServerContext, Service, Status,
@@ -68,9 +68,7 @@ impl Service for Local {
 
 /// The first node is this process, the second is another one, of the same service.
 async fn here_and_elsewhere() -> Configuration {
-    let server = Server::builder().add_service(Local).bind("127.0.0.1:0").await.unwrap();
-    let address = server.local_addr().to_string();
-    tokio::spawn(server.serve());
+    let (address, _) = spawn_tcp(Server::builder().add_service(Local)).await;
     Configuration::builder().local_node(1, Local).node(2, address).connect().await.unwrap()
 }
 

@@ -3,24 +3,21 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
-use std::time::Duration;
 
 use futures_util::StreamExt;
 use gorums_core::membership::{Change, File, Member, Members, Memory, Storage, View};
 use gorums_core::quorum::{QuorumRule, Verdict, gather};
 use gorums_core::testing::{Faults, Network, Traffic};
 use gorums_core::{
-    CallOptions, CallType, Configuration, Method, Methods, Next, NodeError, NodeId, Quorum, QuorumErrorKind,
-    Retry, Server, ServerCall, Service, System,
+    CallOptions, CallType, Configuration, Method, Next, NodeError, NodeId, Quorum, QuorumErrorKind, Retry,
+    Server, ServerCall, Service, System,
 };
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep};
 
-use crate::common::{ECHO, OnConfiguration, OnNode, SAFE, Test, Text, text};
+use crate::common::{ECHO, MS, OnConfiguration, OnNode, SAFE, SECOND, Test, Text, answering, text};
 
 const COORDINATE: Method<Text, Text> = Method::prost("test.Coordinator.Coordinate", CallType::QuorumCall);
-const MS: Duration = Duration::from_millis(1);
-const SECOND: Duration = Duration::from_secs(1);
 
 fn address(id: u32) -> String {
     format!("node{id}:1")
@@ -38,18 +35,12 @@ struct Host {
 }
 
 /// Calls the members, 300 ms after it was called.
-struct Coordinator(Members);
-
-impl Service for Coordinator {
-    const NAME: &'static str = "test.Coordinator";
-
-    fn register(self, methods: &mut Methods) {
-        methods.two_way(&COORDINATE, &Arc::new(self), |this, ctx, request| async move {
-            ctx.release();
-            sleep(300 * MS).await;
-            Ok(this.0.call(|nodes| nodes.quorum_call(&ECHO, request.clone())).majority().await?)
-        });
-    }
+fn coordinator(members: Members) -> impl Service {
+    answering(&COORDINATE, members, |members, ctx, request| async move {
+        ctx.release();
+        sleep(300 * MS).await;
+        Ok(members.call(|nodes| nodes.quorum_call(&ECHO, request.clone())).majority().await?)
+    })
 }
 
 /// Nodes on a network in memory. Nodes 1 to 3 are the first members.
@@ -81,7 +72,7 @@ impl World {
         let members = self.members();
         let member = options(Member::open(id, members.clone(), disk.clone(), first).unwrap());
         let test = Test::new(id.into());
-        let services = Server::builder().add_service(test.clone()).add_service(Coordinator(members));
+        let services = Server::builder().add_service(test.clone()).add_service(coordinator(members));
         let server = services.add_service(member);
         let incoming = self.network.listen(address);
         let link = incoming.faults();

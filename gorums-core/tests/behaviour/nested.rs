@@ -3,10 +3,10 @@
 use std::future::IntoFuture;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use crate::common::{
-    ECHO, NOTE, OnConfiguration, OnNode, Test, Text, Transport, eventually, faulty, text, within,
+    ECHO, NOTE, OnConfiguration, OnNode, SECOND, Test, Text, Transport, answering, eventually, faulty, text,
+    within,
 };
 use gorums_core::testing::Cluster;
 use gorums_core::{
@@ -18,7 +18,6 @@ use tokio::time::Instant;
 
 const OUTER: Method<Text, Text> = Method::prost("test.Outer.Call", CallType::QuorumCall);
 const OUTER_NOTE: Method<Text, ()> = Method::prost("test.Outer.Note", CallType::Multicast);
-const SECOND: Duration = Duration::from_secs(1);
 
 /// Makes calls on other nodes when it is called.
 struct Outer {
@@ -216,17 +215,11 @@ impl Service for PingPong {
 }
 
 /// Asks whoever calls it.
-struct AsksBack;
-
-impl Service for AsksBack {
-    const NAME: &'static str = "test.Test";
-
-    fn register(self, methods: &mut Methods) {
-        methods.two_way(&ECHO, &Arc::new(self), |_, ctx, request| async move {
-            let caller = ctx.caller().ok_or_else(|| Status::internal("no caller"))?;
-            Ok(caller.rpc(&ECHO, request).await?)
-        });
-    }
+fn asks_back() -> impl Service {
+    answering(&ECHO, (), |_, ctx, request| async move {
+        let caller = ctx.caller().ok_or_else(|| Status::internal("no caller"))?;
+        Ok(caller.rpc(&ECHO, request).await?)
+    })
 }
 
 #[tokio::test(start_paused = true)]
@@ -234,7 +227,7 @@ async fn a_handler_that_waits_for_its_own_stream_learns_how_to_release_it() {
     for release in [true, false] {
         let service = move || PingPong { release, depth: AtomicU64::new(0) };
         let mut cluster = Cluster::in_memory(1, move |_| Server::builder().add_service(service())).await;
-        let client = cluster.configure(|builder| builder.serve_callbacks(AsksBack)).unwrap();
+        let client = cluster.configure(|builder| builder.serve_callbacks(asks_back())).unwrap();
         let node = client.node(1).unwrap();
         let started = Instant::now();
         let result = within("call", node.rpc(&ECHO, text("x")).timeout(2 * SECOND)).await;

@@ -1,13 +1,9 @@
 //! What can be watched of a node's connection, and what a cluster of a test finds left behind.
 
-use std::time::Duration;
-
-use crate::common::{ECHO, OnConfiguration, OnNode, Transport, faulty, text, within};
+use crate::common::{ECHO, OnConfiguration, OnNode, SECOND, Transport, faulty, text, within};
 use futures_util::StreamExt;
 use gorums_core::testing::{Cluster, Traffic};
 use gorums_core::{NodeState, Server};
-
-const SECOND: Duration = Duration::from_secs(1);
 
 #[tokio::test(start_paused = true)]
 async fn whoever_watches_hears_that_a_node_is_unreachable_and_that_it_is_back() {

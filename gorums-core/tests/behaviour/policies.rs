@@ -10,13 +10,10 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::common::{ECHO, SAFE, Text};
+use crate::common::{ECHO, MS, SAFE, SECOND, Text};
 use gorums_core::testing::Cluster;
 use gorums_core::{Methods, NodeId, Server, ServerBuilder, Service, Status};
 use tokio::sync::Notify;
-
-const MS: Duration = Duration::from_millis(1);
-const SECOND: Duration = Duration::from_secs(1);
 
 /// A service that fails the first so many times that it is called.
 #[derive(Clone, Default)]

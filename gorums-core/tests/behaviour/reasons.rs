@@ -11,7 +11,7 @@ use http::{HeaderMap, Request, Response};
 use tokio::io::{DuplexStream, duplex};
 use tokio::time::sleep;
 
-use crate::common::{ECHO, OnNode, SAFE, Test, text};
+use crate::common::{ECHO, OnNode, SAFE, Test, spawn_at, text};
 
 fn with_leader(mut status: Status, leader: &str) -> Status {
     status.metadata_mut().insert("leader", leader.parse().unwrap());
@@ -157,9 +157,7 @@ async fn a_reply_never_leaves_on_a_later_stream() {
         Configuration::builder().nodes(["node"]).connector(network.clone()).serve_callbacks(Test::new(1));
     let client = client.connect_lazy().unwrap();
     for (request, is_last) in [("release-sleep:2000", false), ("release-sleep:3000", true)] {
-        let server = Server::builder().with_incoming(network.listen("node"));
-        let handle = server.handle();
-        tokio::spawn(server.serve());
+        let handle = spawn_at(Server::builder(), &network, "node");
         let _ = client.wait_connected().await;
         let clients = handle.wait_for_clients(|clients| clients.len() == 1).await.unwrap();
         let call = clients.nodes()[0].rpc(&ECHO, text(request)).send();

@@ -13,10 +13,8 @@ use tokio::runtime::Builder;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use crate::common::{ECHO, OnConfiguration, OnNode, Test, Text, Transport, faulty, text};
+use crate::common::{ECHO, MS, OnConfiguration, OnNode, SECOND, Test, Text, Transport, faulty, text};
 
-const MS: Duration = Duration::from_millis(1);
-const SECOND: Duration = Duration::from_secs(1);
 const NEAR: Duration = Duration::from_millis(2);
 const FAR: Duration = Duration::from_millis(80);
 const GIGABIT: u64 = 1_000_000_000;

@@ -6,8 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-const MS: Duration = Duration::from_millis(1);
-
 #[tokio::test]
 async fn graceful_shutdown_lets_running_handlers_reply() {
     let cluster = Cluster::start(1).await;
@@ -167,26 +165,19 @@ async fn drain_without_limit() {
 }
 
 const BIG: Method<Text, Text> = Method::prost("test.Big.Big", CallType::Rpc);
-struct Big;
-impl Service for Big {
-    const NAME: &'static str = "test.Big";
-    fn register(self, methods: &mut Methods) {
-        let inner = Arc::new(self);
-        methods.two_way(&BIG, &inner, |_, _ctx, request: Text| async move {
-            if request.text == "status" {
-                return Err(Status::internal("x".repeat(request.number as usize)));
-            }
-            Ok(Text { text: "x".repeat(request.number as usize), number: 0 })
-        });
-    }
+fn big_replies() -> impl Service {
+    answering(&BIG, (), |_, _ctx, request: Text| async move {
+        if request.text == "status" {
+            return Err(Status::internal("x".repeat(request.number as usize)));
+        }
+        Ok(Text { text: "x".repeat(request.number as usize), number: 0 })
+    })
 }
 
 async fn big(request: Text) -> (Result<Text, NodeError>, Result<Text, NodeError>) {
     let test = Test::new(1);
-    let server =
-        Server::builder().add_service(Big).add_service(test.clone()).bind("127.0.0.1:0").await.unwrap();
-    let address = server.local_addr().to_string();
-    tokio::spawn(server.serve());
+    let (address, _) =
+        spawn_tcp(Server::builder().add_service(big_replies()).add_service(test.clone())).await;
     let configuration = Configuration::builder().nodes([address]).connect_lazy().unwrap();
     let node = &configuration.nodes()[0];
     let other = node.rpc(&ECHO, text("release-sleep:500")).send();
@@ -319,25 +310,14 @@ impl prost::Message for Bomb {
     fn clear(&mut self) {}
 }
 const BOMB: Method<Text, Bomb> = Method::prost("test.Bomb.Bomb", CallType::Rpc);
-struct BombService;
-impl Service for BombService {
-    const NAME: &'static str = "test.Bomb";
-    fn register(self, methods: &mut Methods) {
-        let inner = Arc::new(self);
-        methods.two_way(&BOMB, &inner, |_, _ctx, _request: Text| async move { Ok(Bomb) });
-    }
+fn bomb_service() -> impl Service {
+    answering(&BOMB, (), |_, _ctx, _request: Text| async move { Ok(Bomb) })
 }
 #[tokio::test]
 async fn a_reply_that_panics_while_it_is_encoded_hurts_nobody_else() {
     let test = Test::new(1);
-    let server = Server::builder()
-        .add_service(BombService)
-        .add_service(test.clone())
-        .bind("127.0.0.1:0")
-        .await
-        .unwrap();
-    let address = server.local_addr().to_string();
-    tokio::spawn(server.serve());
+    let (address, _) =
+        spawn_tcp(Server::builder().add_service(bomb_service()).add_service(test.clone())).await;
     let configuration = Configuration::builder().nodes([address]).connect_lazy().unwrap();
     let node = &configuration.nodes()[0];
     let other = node.rpc(&ECHO, text("release-sleep:300")).send();

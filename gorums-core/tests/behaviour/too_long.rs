@@ -4,11 +4,11 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::common::{COUNT, ECHO, NOTE, OnConfiguration, OnNode, SAFE, Test, Text, number, soon, text};
+use crate::common::{
+    COUNT, ECHO, KIB, NOTE, OnConfiguration, OnNode, SAFE, Test, Text, answering, number, soon, text,
+};
 use gorums_core::testing::{Cluster, Direction, Traffic};
 use gorums_core::{Code, MetadataMap, Methods, NodeErrorKind, Server, Service};
-
-const KIB: usize = 1 << 10;
 
 #[tokio::test(start_paused = true)]
 async fn a_request_that_the_node_does_not_take() {
@@ -61,22 +61,14 @@ async fn a_late_refusal_counts_as_missed_only_for_a_one_way_message() {
 }
 
 /// Replies with a text of the length that it is asked for.
-struct Long;
-
-impl Service for Long {
-    const NAME: &'static str = "test.Test";
-
-    fn register(self, methods: &mut Methods) {
-        methods.two_way(&ECHO, &Arc::new(self), |_, _, request: Text| async move {
-            Ok(text(&"x".repeat(request.number as usize)))
-        });
-    }
+fn long_replies() -> impl Service {
+    answering(&ECHO, (), |_, _, request: Text| async move { Ok(text(&"x".repeat(request.number as usize))) })
 }
 
 /// G3: a caller that reads slowly is told of its refused requests, too.
 #[tokio::test(start_paused = true)]
 async fn requests_that_are_refused_while_replies_wait() {
-    let server = |_| Server::builder().max_message_size(2 * KIB * KIB).add_service(Long);
+    let server = |_| Server::builder().max_message_size(2 * KIB * KIB).add_service(long_replies());
     let mut cluster = Cluster::in_memory(1, server).await;
     let configuration = cluster.configuration();
     let node = configuration.node(1).unwrap();

@@ -12,7 +12,7 @@ use gorums_core::{Configuration, Methods, Server, ServerContext, ServerHandle, S
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
 
-use crate::common::{ECHO, OnConfiguration, Text, number, within};
+use crate::common::{ECHO, OnConfiguration, Text, number, spawn_at, within};
 
 /// More calls than those beside which a reply is written at once.
 const MANY: u64 = 40;
@@ -37,9 +37,7 @@ where
 
 async fn serve(service: impl Service) -> (Configuration, ServerHandle) {
     let network = Network::new();
-    let server = Server::builder().add_service(service).with_incoming(network.listen("node:1"));
-    let handle = server.handle();
-    tokio::spawn(server.serve());
+    let handle = spawn_at(Server::builder().add_service(service), &network, "node:1");
     let builder = Configuration::builder().node(1, "node:1").connector(network);
     (builder.connect().await.unwrap(), handle)
 }

@@ -1,6 +1,7 @@
 //! A service by hand, and clusters of it.
 #![allow(dead_code, missing_docs, unreachable_pub, clippy::unwrap_used)]
 
+mod kit;
 pub mod log;
 pub mod rng;
 pub mod talk;
@@ -15,6 +16,9 @@ use gorums_core::{
     CallType, Configuration, Method, Methods, Multicast, NodeId, NodeTarget, QuorumCall, QuorumTarget, Rpc,
     Server, ServerContext, ServerHandle, Service, Status, StreamingCall, Unicast, Updates, Versioned,
 };
+
+#[allow(unused_imports)]
+pub use self::kit::*;
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Text {
@@ -302,11 +306,10 @@ impl Cluster {
         let mut cluster = Self { addresses: Vec::new(), nodes: Vec::new(), handles: Vec::new() };
         for id in 1..=size {
             let node = Test::new(id);
-            let server = Server::builder().add_service(node.clone()).bind("127.0.0.1:0").await.unwrap();
-            cluster.addresses.push(server.local_addr());
+            let (address, handle) = spawn_tcp(Server::builder().add_service(node.clone())).await;
+            cluster.addresses.push(address);
             cluster.nodes.push(node);
-            cluster.handles.push(server.handle());
-            tokio::spawn(server.serve());
+            cluster.handles.push(handle);
         }
         cluster
     }

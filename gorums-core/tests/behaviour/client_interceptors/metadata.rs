@@ -1,40 +1,27 @@
 //! Metadata of calls and of connections, after the tests of Go Gorums in `internal/tests/metadata`.
 
-use std::sync::Arc;
-
 use gorums_core::testing::Cluster;
-use gorums_core::{
-    CallType, Configuration, MetadataMap, MetadataValue, Method, Methods, Server, Service, Status,
-};
+use gorums_core::{CallType, Configuration, MetadataMap, MetadataValue, Method, Server, Service, Status};
 
-use crate::common::{OnConfiguration, OnNode, Text, text};
+use crate::common::{OnConfiguration, OnNode, Text, answering, text};
 
 const ABOUT: Method<Text, Text> = Method::prost("test.About.Tell", CallType::QuorumCall);
 
 /// Tells of the metadata of the call, of the connection, and who called.
-struct About;
-
-impl Service for About {
-    const NAME: &'static str = "test.About";
-
-    fn register(self, methods: &mut Methods) {
-        methods.two_way(&ABOUT, &Arc::new(self), |_, ctx, request| async move {
-            let tell = |metadata: &MetadataMap, key: &str| {
-                let all: Vec<_> = metadata.get_all(key).iter().map(|value| value.to_str().unwrap()).collect();
-                let binary = metadata.get_all_bin(key);
-                let binary = binary.iter().map(|value| format!("{:?}", &*value.to_bytes().unwrap()));
-                if key.ends_with("-bin") { binary.collect() } else { all.join(",") }
-            };
-            match request.text.split_once(' ') {
-                Some(("call", key)) => Ok(text(&tell(ctx.metadata(), key))),
-                Some(("connection", key)) => Ok(text(&tell(ctx.connection_metadata(), key))),
-                _ => ctx
-                    .peer_addr()
-                    .map(|address| text(&address.to_string()))
-                    .ok_or(Status::not_found("local")),
-            }
-        });
-    }
+fn about() -> impl Service {
+    answering(&ABOUT, (), |_, ctx, request| async move {
+        let tell = |metadata: &MetadataMap, key: &str| {
+            let all: Vec<_> = metadata.get_all(key).iter().map(|value| value.to_str().unwrap()).collect();
+            let binary = metadata.get_all_bin(key);
+            let binary = binary.iter().map(|value| format!("{:?}", &*value.to_bytes().unwrap()));
+            if key.ends_with("-bin") { binary.collect() } else { all.join(",") }
+        };
+        match request.text.split_once(' ') {
+            Some(("call", key)) => Ok(text(&tell(ctx.metadata(), key))),
+            Some(("connection", key)) => Ok(text(&tell(ctx.connection_metadata(), key))),
+            _ => ctx.peer_addr().map(|address| text(&address.to_string())).ok_or(Status::not_found("local")),
+        }
+    })
 }
 
 fn metadata() -> MetadataMap {
@@ -51,7 +38,7 @@ async fn tell(configuration: &Configuration, what: &str) -> String {
 }
 
 async fn cluster() -> Cluster {
-    Cluster::over_tcp(1, |_| Server::builder().add_service(About)).await
+    Cluster::over_tcp(1, |_| Server::builder().add_service(about())).await
 }
 
 /// After `TestMetadata`.
@@ -70,7 +57,7 @@ async fn of_a_connection() {
 #[tokio::test]
 async fn of_a_call() {
     let mut cluster = cluster().await;
-    let local = Configuration::builder().local_node(1, About).connect_lazy().unwrap();
+    let local = Configuration::builder().local_node(1, about()).connect_lazy().unwrap();
     for configuration in [cluster.configuration(), local] {
         assert_eq!(tell(&configuration, "call id").await, "1,2");
         assert_eq!(tell(&configuration, "call key-bin").await, "[0, 200, 255]");

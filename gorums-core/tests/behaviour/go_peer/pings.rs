@@ -10,16 +10,12 @@ use tokio::io::{DuplexStream, duplex};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::common::OnNode;
+use crate::common::{HOUR, MINUTE, OnNode, SECOND};
 use crate::go_peer::enforcement::MIN_TIME;
 use crate::go_peer::server::GoStream;
 use crate::go_peer::storage::READ_RPC;
 use crate::go_peer::with_id;
 use crate::vectors::{conversation, found, read};
-
-const SECOND: Duration = Duration::from_secs(1);
-const MINUTE: Duration = Duration::from_secs(60);
-const HOUR: Duration = Duration::from_secs(60 * 60);
 
 /// A Go server on a network in memory, and a client of ours with its defaults.
 struct Scene {

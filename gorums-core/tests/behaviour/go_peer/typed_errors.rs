@@ -5,7 +5,7 @@ use gorums_core::{Code, Next, Prost, Server, ServerCall, ServiceError};
 use prost::Message;
 use prost_types::Any;
 
-use crate::common::OnNode;
+use crate::common::{OnNode, spawn_tcp};
 use crate::go_peer::client::GoClient;
 use crate::go_peer::server::GoServer;
 use crate::go_peer::storage::{READ_RPC, Storage};
@@ -63,9 +63,7 @@ fn refusal(id: u64) -> GoReply {
 async fn a_go_client_finds_our_error_in_the_details() {
     let refuse = async |_: ServerCall, _: Next| Err(NotLeader { leader: 3 }.to_status());
     let server = Server::builder().add_service(Storage::default()).interceptor(refuse);
-    let server = server.bind("127.0.0.1:0").await.unwrap();
-    let address = server.local_addr();
-    tokio::spawn(server.serve());
+    let (address, _) = spawn_tcp(server).await;
     let mut peer = GoClient::open(address, &[]).await;
     peer.send(
         &Envelope { message_seq_no: 1, method: READ_RPC.name().into(), ..Envelope::default() }

@@ -6,7 +6,7 @@ use gorums_core::{
     Code, Configuration, MetadataMap, Method, Methods, Next, Server, ServerCall, Service, Status,
 };
 
-use crate::common::{ECHO, OnConfiguration, OnNode, Test, Text, UNKNOWN, number, text, within};
+use crate::common::{ECHO, OnConfiguration, OnNode, Test, Text, UNKNOWN, answering, number, text, within};
 use crate::interceptors::{Appends, Log, noting, one_server, taken};
 
 async fn code(configuration: &Configuration, command: &str) -> Code {
@@ -232,31 +232,23 @@ async fn an_interceptor_hears_of_cancellation() {
 }
 
 /// A service whose handler replies to one method by calling itself: interceptors see nested calls too.
-struct Nested;
-
-impl Service for Nested {
-    const NAME: &'static str = "test.Test";
-
-    fn register(self, methods: &mut Methods) {
-        methods.two_way(&ECHO, &std::sync::Arc::new(self), |_, ctx, request| async move {
-            ctx.release();
-            match ctx.caller() {
-                Some(caller) if request.number > 0 => {
-                    Ok(caller.rpc(&ECHO, number(request.number - 1)).await?)
-                }
-                _ => Ok(text("bottom")),
-            }
-        });
-    }
+fn nested() -> impl Service {
+    answering(&ECHO, (), |_, ctx, request| async move {
+        ctx.release();
+        match ctx.caller() {
+            Some(caller) if request.number > 0 => Ok(caller.rpc(&ECHO, number(request.number - 1)).await?),
+            _ => Ok(text("bottom")),
+        }
+    })
 }
 
 #[tokio::test]
 async fn calls_from_a_handler_to_its_caller_are_intercepted_at_both_ends() {
     let log = Log::default();
     let (servers, clients) = (log.clone(), log.clone());
-    let server = move |_| Server::builder().interceptor(noting(&servers)).add_service(Nested);
+    let server = move |_| Server::builder().interceptor(noting(&servers)).add_service(nested());
     let mut cluster = gorums_core::testing::Cluster::over_tcp(1, server).await;
-    let callbacks = Methods::new().interceptor(noting(&clients)).add_service(Nested);
+    let callbacks = Methods::new().interceptor(noting(&clients)).add_service(nested());
     let configuration = cluster.configure(|builder| builder.serve_callbacks(callbacks)).unwrap();
     let reply = within("nested", configuration.nodes()[0].rpc(&ECHO, number(3))).await.unwrap();
     assert_eq!(reply.text, "bottom");

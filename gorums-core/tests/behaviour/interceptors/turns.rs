@@ -7,10 +7,8 @@ use gorums_core::{Configuration, Next, ServerCall};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::common::{ECHO, NOTE, OnConfiguration, OnNode, Text, number};
+use crate::common::{ECHO, NOTE, OnConfiguration, OnNode, SECOND, Text, number};
 use crate::interceptors::one_server;
-
-const SECOND: Duration = Duration::from_secs(1);
 
 async fn finish(mut cluster: gorums_core::testing::Cluster, configurations: Vec<Configuration>) {
     drop(configurations);

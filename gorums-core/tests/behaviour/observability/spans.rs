@@ -1,14 +1,10 @@
 //! What is told of calls, as text.
 
-use std::time::Duration;
-
 use tracing::Level;
 
 use super::*;
 use crate::common::log::Log;
-use crate::common::{NOTE, OnNode, Transport, faulty, text};
-
-const MS: Duration = Duration::from_millis(1);
+use crate::common::{MS, NOTE, OnNode, Transport, faulty, text};
 
 #[tokio::test(start_paused = true)]
 async fn a_quorum_call_is_one_span_with_an_event_for_each_node() {

@@ -159,3 +159,7 @@ impl Nodes {
         self.cluster.finish().await;
     }
 }
+
+pub(crate) fn later() -> gorums_core::Stage {
+    gorums_core::Stage::after(20 * MS)
+}

@@ -7,11 +7,7 @@ use gorums_core::testing::Traffic;
 use gorums_core::{NodeErrorKind, QuorumErrorKind, Stage};
 use tokio::time::{Instant, advance, sleep, timeout};
 
-use crate::staged::cluster::{Does, MS, Nodes};
-
-fn later() -> Stage {
-    Stage::after(20 * MS)
-}
+use crate::staged::cluster::{Does, MS, Nodes, later};
 
 #[tokio::test(start_paused = true)]
 async fn the_deadline_ends_it_and_names_every_node() {

@@ -3,14 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
-use gorums_core::{NodeError, NodeErrorKind, QuorumErrorKind, Stage, Status};
+use gorums_core::{NodeError, NodeErrorKind, QuorumErrorKind, Status};
 use tokio::time::{Instant, sleep};
 
-use crate::staged::cluster::{Does, MS, Nodes};
-
-fn later() -> Stage {
-    Stage::after(20 * MS)
-}
+use crate::staged::cluster::{Does, MS, Nodes, later};
 
 #[tokio::test(start_paused = true)]
 async fn every_node_gets_its_own_request_in_whichever_stage_and_is_mapped_once() {

@@ -5,11 +5,7 @@ use std::time::Duration;
 use gorums_core::{Decision, MetadataMap, NodeReply, NodeState, QuorumFunction, ReplySet, Stage};
 use tokio::time::{Instant, advance, sleep};
 
-use crate::staged::cluster::{Does, MS, Nodes};
-
-fn later() -> Stage {
-    Stage::after(20 * MS)
-}
+use crate::staged::cluster::{Does, MS, Nodes, later};
 
 #[tokio::test(start_paused = true)]
 async fn a_fast_quorum_answers_and_the_others_never_see_the_request() {

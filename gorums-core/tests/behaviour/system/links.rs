@@ -5,32 +5,22 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use gorums_core::testing::{Cluster, Direction, Traffic};
-use gorums_core::{
-    BoundSystem, CallType, Configuration, Method, Methods, NodeId, Server, Service, SystemBuilder,
-};
+use gorums_core::{BoundSystem, CallType, Configuration, Method, NodeId, Server, Service, SystemBuilder};
 use tokio::time::{Instant, sleep};
 
-use crate::common::{ECHO, NOTE, OnConfiguration, OnNode, Test, Text, number, text};
-
-const MS: Duration = Duration::from_millis(1);
+use crate::common::{ECHO, MS, NOTE, OnConfiguration, OnNode, Test, Text, answering, number, text};
 
 /// Answers with the members that have answered this one within 100 ms.
 const REACH: Method<Text, Text> = Method::prost("test.Reach.Reach", CallType::QuorumCall);
 
-struct Reach(Configuration);
-
-impl Service for Reach {
-    const NAME: &'static str = "test.Reach";
-
-    fn register(self, methods: &mut Methods) {
-        methods.two_way(&REACH, &Arc::new(self), |reach, _, _| async move {
-            let replies = reach.0.quorum_call(&ECHO, text("")).timeout(100 * MS).send();
-            let answered = replies.filter_map(async |reply| reply.result.ok().map(|reply| reply.number));
-            let mut answered: Vec<_> = answered.collect().await;
-            answered.sort_unstable();
-            Ok(text(&format!("{answered:?}")))
-        });
-    }
+fn reach_service(nodes: Configuration) -> impl Service {
+    answering(&REACH, nodes, |nodes, _, _| async move {
+        let replies = nodes.quorum_call(&ECHO, text("")).timeout(100 * MS).send();
+        let answered = replies.filter_map(async |reply| reply.result.ok().map(|reply| reply.number));
+        let mut answered: Vec<_> = answered.collect().await;
+        answered.sort_unstable();
+        Ok(text(&format!("{answered:?}")))
+    })
 }
 
 /// Members that can be asked whom they reach, and what each has seen, also before a restart.
@@ -38,7 +28,7 @@ async fn cluster(size: u32) -> (Cluster, Vec<Test>) {
     let tests: Vec<_> = (1..=u64::from(size)).map(Test::new).collect();
     let services = tests.clone();
     let services = move |member: BoundSystem| {
-        let reach = Reach(member.configuration().clone());
+        let reach = reach_service(member.configuration().clone());
         let test = services[member.id().get() as usize - 1].clone();
         member.add_service(test).add_service(reach)
     };
@@ -153,7 +143,7 @@ async fn course() -> Vec<(Duration, String)> {
                 seen.lock().unwrap().push((start.elapsed(), change));
             }
         });
-        let reach = Reach(member.configuration().clone());
+        let reach = reach_service(member.configuration().clone());
         member.add_service(Test::new(id.get().into())).add_service(reach)
     };
     let mut cluster = Cluster::of_systems_with(4, options, services).await;

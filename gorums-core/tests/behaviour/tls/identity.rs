@@ -1,10 +1,10 @@
 //! Who says that it is a node has to have its certificate.
 
 use gorums_core::{
-    ClientTls, Code, Configuration, ConfigurationBuilder, Methods, Server, ServerBuilder, ServerTls, Service,
+    ClientTls, Code, Configuration, ConfigurationBuilder, Server, ServerBuilder, ServerTls, Service,
 };
 
-use crate::common::{ECHO, OnNode, Text, text, within};
+use crate::common::{ECHO, OnNode, Text, answering, text, within};
 use crate::tls::pki::Ca;
 use crate::tls::scene::Scene;
 
@@ -104,20 +104,14 @@ async fn without_client_certificates_members_are_believed() {
     scene.cluster.finish().await;
 }
 
-struct WhoAmI;
-
-impl Service for WhoAmI {
-    const NAME: &'static str = "test.Test";
-
-    fn register(self, methods: &mut Methods) {
-        methods.two_way(&ECHO, &std::sync::Arc::new(self), |_, ctx, _| async move {
-            let text = match ctx.peer_certificates() {
-                Some(shown) => format!("{shown} {:?} {}", shown.node_ids(), shown.chain().len()),
-                None => "nobody".to_owned(),
-            };
-            Ok(Text { text, number: 0 })
-        });
-    }
+fn who_am_i() -> impl Service {
+    answering(&ECHO, (), |_, ctx, _| async move {
+        let text = match ctx.peer_certificates() {
+            Some(shown) => format!("{shown} {:?} {}", shown.node_ids(), shown.chain().len()),
+            None => "nobody".to_owned(),
+        };
+        Ok(Text { text, number: 0 })
+    })
 }
 
 #[tokio::test(start_paused = true)]
@@ -132,14 +126,14 @@ async fn handlers_see_who_calls() {
         (ca.server(&["node1"]), ca.client_named(&["c"]), "nobody"),
     ] {
         let mut scene = Scene::new(
-            move |_| Server::builder().add_service(WhoAmI).tls(server.clone()),
+            move |_| Server::builder().add_service(who_am_i()).tls(server.clone()),
             |builder| builder.tls(client.clone()),
         )
         .await;
         let reply = scene.healthy().rpc(&ECHO, text("")).await.unwrap();
         assert_eq!(reply.text, expected);
         // Of a call back, the client sees who the server is.
-        let offering = scene.configure(|builder| builder.tls(client).serve_callbacks(WhoAmI));
+        let offering = scene.configure(|builder| builder.tls(client).serve_callbacks(who_am_i()));
         offering.wait_connected().await.unwrap();
         let server = scene.cluster.server(1).unwrap();
         let clients = within("client", server.wait_for_clients(|clients| clients.len() == 1)).await.unwrap();
