@@ -4,9 +4,7 @@ use crate::common::*;
 use gorums_core::*;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
-
-const MS: Duration = Duration::from_millis(1);
+use std::time::Duration;
 
 #[tokio::test]
 async fn a_local_handler_hears_that_its_caller_has_gone() {
@@ -89,12 +87,12 @@ async fn updates_of_a_long_watch_are_no_latency() {
         .no_timeout()
         .mailbox(1, MailboxOverflow::KeepNewest)
         .send();
-    let start = Instant::now();
-    while start.elapsed() < 1000 * MS {
+    replies.next().await.unwrap().result.unwrap();
+    let latency = configuration.nodes()[0].latency().unwrap();
+    for _ in 0..1_000 {
         replies.next().await.unwrap().result.unwrap();
     }
-    let latency = configuration.nodes()[0].latency().unwrap();
-    assert!(latency < 200 * MS, "{latency:?}");
+    assert_eq!(configuration.nodes()[0].latency(), Some(latency));
 }
 
 #[test]

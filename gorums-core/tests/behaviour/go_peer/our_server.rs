@@ -1,13 +1,12 @@
 //! Our server towards Go clients.
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use gorums_core::wire::Envelope;
 use gorums_core::{Code, Server, ServerHandle};
 use prost::Message;
 
-use crate::common::{eventually, within};
+use crate::common::{HOUR, eventually, spawn_tcp, within};
 use crate::go_peer::client::GoClient;
 use crate::go_peer::storage::{READ_RPC, Storage, WRITE_UNICAST};
 use crate::go_peer::{FRAME, RECORDED_CALLS, bad_bytes, fields, framed, with_id};
@@ -15,10 +14,7 @@ use crate::vectors::{ReadResponse, conversation, read, to_hex, write};
 
 /// A server of ours.
 async fn serve(storage: Storage) -> (SocketAddr, ServerHandle) {
-    let server = Server::builder().add_service(storage).bind("127.0.0.1:0").await.unwrap();
-    let (address, handle) = (server.local_addr(), server.handle());
-    tokio::spawn(server.serve());
-    (address, handle)
+    spawn_tcp(Server::builder().add_service(storage)).await
 }
 
 /// A call of `ReadRPC`.
@@ -181,17 +177,16 @@ async fn many_small_frames_at_a_busy_handler_do_not_lose_the_connection() {
 #[tokio::test]
 async fn a_client_that_closes_ends_its_handlers() {
     let storage = Storage::default();
-    let (address, handle) = serve(storage.clone()).await;
+    let (address, handle) =
+        spawn_tcp(Server::builder().add_service(storage.clone()).drain_timeout(HOUR)).await;
     let mut peer = GoClient::open(address, &[]).await;
     peer.send(&read_rpc(1, "hang")).await;
     peer.headers().await;
     eventually("started", || !storage.started.lock().unwrap().is_empty()).await;
     peer.close().await;
     eventually("told", || storage.cancelled.lock().unwrap().len() == 1).await;
-    // Nothing is left that would need the drain timeout of 1 s.
-    let before = std::time::Instant::now();
+    // Nothing is left that would need the drain timeout.
     within("shutdown", handle.shutdown()).await;
-    assert!(before.elapsed() < Duration::from_millis(500), "{:?}", before.elapsed());
 }
 
 #[tokio::test]

@@ -104,10 +104,8 @@ async fn staging_saves_requests_and_keeps_the_tail_short() {
     assert!(fastest.time_of(990) >= 40 * MS, "without a second stage the tail is that of the slowest");
 }
 
-/// With `GORUMS_SOAK`, in real time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "a benchmark, which prints its figures and asserts nothing"]
 async fn figures_in_real_time() {
-    if std::env::var_os("GORUMS_SOAK").is_some() {
-        compare(2_000).await;
-    }
+    compare(2_000).await;
 }

@@ -144,14 +144,12 @@ async fn a_slow_local_handler_delays_only_itself() {
     let members = cluster(3).await;
     let system = &members[0].system;
     for configuration in [system.configuration().clone(), system.peers()] {
-        let started = tokio::time::Instant::now();
-        let slow = configuration.node(1).unwrap().rpc(&ECHO, text("sleep:1000")).send();
+        let slow = configuration.node(1).unwrap().rpc(&ECHO, text("hang")).no_timeout().send();
         for call in 0..50 {
             configuration.quorum_call(&ECHO, number(call)).majority().await.unwrap();
         }
-        assert!(started.elapsed() < Duration::from_millis(900), "{:?}", started.elapsed());
         assert!(members[0].test.seen.numbers.lock().unwrap().iter().all(|&number| number == 0));
-        slow.await.unwrap();
+        drop(slow);
         configuration.node(1).unwrap().rpc(&ECHO, text("x")).await.unwrap();
         let mut numbers = members[0].test.seen.numbers.lock().unwrap();
         assert!(numbers.windows(2).all(|pair| pair[0] <= pair[1] || pair[1] == 0), "{numbers:?}");
