@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Measures three nodes with default options, on Linux, with their data in $TMPDIR. $STORAGE names another build.
 #
-#     measure.sh overload [SECONDS [READS]]   calls at twice the peak rate, READS % of them reads; fails under 0.8 of the peak
+#     measure.sh overload [SECONDS [READS]]   three rounds at twice the peak rate, READS % reads; fails under 0.8 of the peak
 #     measure.sh copies MIB VALUE_BYTES       a restore, a backup and a join of so much data
 set -euo pipefail
 if [ -z "${STORAGE:-}" ]; then
@@ -26,17 +26,29 @@ bench() { # options
     { "$STORAGE" bench "$@" || true; } | awk '{ print | "cat >&2" } $2 ~ /\/s$/ { sum += $2 } END { print sum + 0 }'
 }
 
+# The speed of a machine drifts. So each round is compared with the peak just before and after it, and the median of three counts.
 overload() {
-    local seconds=${1:-120} reads=${2:-50} peak=0 rate
-    for clients in 64 256 1024 4096; do
-        rate=$(bench --reads "$reads" --clients $clients --duration 5s 2>/dev/null)
-        echo "$clients at a time: $rate/s"
-        peak=$((rate > peak ? rate : peak))
+    local seconds=${1:-120} reads=${2:-50} best=0 clients count rate before after peak percents=()
+    for count in 64 256 1024 4096; do
+        rate=$(bench --reads "$reads" --clients $count --duration 5s 2>/dev/null)
+        echo "$count at a time: $rate/s"
+        ((rate <= best)) || best=$rate clients=$count
     done
-    rate=$(bench --reads "$reads" --rate $((2 * peak)) --duration "$seconds")
-    echo "$((2 * peak))/s started for $seconds s: $rate/s succeeded, $((100 * rate / peak)) % of the peak"
-    ((2 * rate < 3 * peak)) || { echo "that was not the peak: repeat it on an idle machine" >&2; exit 2; }
-    ((10 * rate >= 8 * peak))
+    # The best of four samples is too high by its noise, so it only chooses the number of clients.
+    control() { bench --reads "$reads" --clients "$clients" --duration $(((seconds + 3) / 4))s 2>/dev/null; }
+    after=$(control)
+    for _ in 1 2 3; do
+        before=$after
+        rate=$(bench --reads "$reads" --rate $((2 * before)) --duration "$seconds")
+        after=$(control)
+        peak=$(((before + after) / 2))
+        percents+=($((100 * rate / peak)))
+        echo "$((2 * before))/s started for $seconds s: $rate/s succeeded, ${percents[-1]} % of the peak of $before/s and $after/s"
+    done
+    local median
+    median=$(printf '%s\n' "${percents[@]}" | sort -n | sed -n 2p)
+    ((median < 150)) || { echo "that was not the peak: repeat it on an idle machine" >&2; exit 2; }
+    ((median >= 80))
 }
 
 of_nodes() { for node in "${nodes[@]}"; do cat "/proc/$node/$1"; done; }

@@ -11,7 +11,7 @@ use gorums_core::{
 };
 use tokio::time::{Instant, sleep};
 
-use crate::common::{OnConfiguration, eventually};
+use crate::common::{OnConfiguration, eventually, spawn_tcp};
 use crate::tools::{MS, SECOND, alone, is_soak, length, median, report, resident_bytes, take_peak_mib};
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -89,11 +89,10 @@ impl Stores {
         let (mut nodes, mut servers, mut addresses) = (Vec::new(), Vec::new(), Vec::new());
         for _ in 0..3 {
             let store = Store::default();
-            let server = Server::builder().add_service(store.clone()).bind("127.0.0.1:0").await.unwrap();
+            let (address, server) = spawn_tcp(Server::builder().add_service(store.clone())).await;
             nodes.push(store);
-            servers.push(server.handle());
-            addresses.push(server.local_addr().to_string());
-            tokio::spawn(server.serve());
+            servers.push(server);
+            addresses.push(address);
         }
         let configuration = Configuration::builder().nodes(addresses).connect().await.unwrap();
         Self { nodes, configuration, servers }
@@ -188,25 +187,27 @@ async fn ordinary_load_is_refused_nowhere_and_reaches_every_node() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn throughput_does_not_collapse_under_many_callers() {
     let _alone = alone().await;
-    let counts = [256, 1_000, 5_000];
     let stores = Stores::start().await;
-    let mut ratios = counts.map(|_| Vec::new());
-    for _ in 0..length(3, 15) {
-        // The speed of a machine changes from one second to the next: what is compared is measured side by side.
-        let mut rates = Vec::new();
-        for count in counts {
-            let (configuration, request) = (stores.configuration.clone(), value(16));
-            let call = move || {
-                let call = configuration.quorum_call(&WRITE, request.clone()).majority();
-                async { call.await.map_err(|error| error.to_string()) }
-            };
-            let start = Instant::now();
-            let succeeded = callers("many callers", count, call).await;
-            rates.push(succeeded as f64 / start.elapsed().as_secs_f64());
-        }
-        report("calls a second with 256, 1,000 and 5,000 callers", &format!("{rates:.0?}"));
-        for (ratios, rate) in ratios.iter_mut().zip(&rates) {
-            ratios.push(rate / rates[0]);
+    let rate_of = async |count| {
+        let (configuration, request) = (stores.configuration.clone(), value(16));
+        let call = move || {
+            let call = configuration.quorum_call(&WRITE, request.clone()).majority();
+            async { call.await.map_err(|error| error.to_string()) }
+        };
+        let start = Instant::now();
+        callers("many callers", count, call).await as f64 / start.elapsed().as_secs_f64()
+    };
+    let (mut ratios, mut before) = ([Vec::new(), Vec::new()], rate_of(256).await);
+    for _ in 0..length(3, 45) {
+        // The speed of a machine changes from one second to the next, so the control runs just before and after each load.
+        for (ratios, count) in ratios.iter_mut().zip([1_000, 5_000]) {
+            let (rate, after) = (rate_of(count).await, rate_of(256).await);
+            report(
+                &format!("calls a second with 256, {count} and 256 callers"),
+                &format!("{:.0?}", [before, rate, after]),
+            );
+            ratios.push(rate / before.midpoint(after));
+            before = after;
         }
     }
     let ratios = ratios.map(|mut ratios| median(&mut ratios));

@@ -11,18 +11,17 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep};
 
-use crate::common::{OnConfiguration, soon, within};
+use crate::common::{OnConfiguration, soon, spawn_tcp, within};
 use crate::healthy::{Store, WRITE, value};
 use crate::tools::{MS, SECOND, alone, length, median, report, take_peak_mib};
 
 const CALLERS: usize = 64;
+/// A block with the slow node is this many times as long as one without it.
+const LONGER: u32 = 3;
 
 /// Serves `store` on a free port, and gives the address.
 async fn serve(store: Store) -> String {
-    let server = Server::builder().add_service(store).bind("127.0.0.1:0").await.unwrap();
-    let address = server.local_addr().to_string();
-    tokio::spawn(server.serve());
-    address
+    spawn_tcp(Server::builder().add_service(store)).await.0.to_string()
 }
 
 /// Callers that write for a while, each one value after the other, to so many nodes of a configuration. Gives how many were
@@ -67,16 +66,16 @@ async fn a_node_that_is_always_too_slow_costs_next_to_nothing() {
     .await;
     for _ in 0..runs {
         // Short blocks in turns, because the speed of a machine changes within a second. Sums, so that each pause counts.
-        // The slow node is tried again whenever its requests have expired. All of those trials fall into half of the blocks, so
-        // they weigh twice as much here as under a steady load.
+        // The slow node is tried again whenever its requests have expired. All of those trials fall into the blocks with it. These
+        // get most of the time, so that a trial weighs only a little more here than under a steady load.
         let (mut with_slow, mut without) = (0, 0);
         for _ in 0..blocks {
-            with_slow += write(&all, 2, len, block).await.0;
+            with_slow += write(&all, 2, len, LONGER * block).await.0;
             without += write(&others, 2, len, block).await.0;
         }
         succeeded += with_slow;
         rates.push(with_slow);
-        ratios.push(with_slow as f64 / without as f64);
+        ratios.push(with_slow as f64 / f64::from(LONGER) / without as f64);
     }
     report("of the calls without the slow node", &format!("{ratios:.3?}"));
     let known = || stores[2].written.load(Relaxed) + slow.stats().missed;
@@ -87,9 +86,10 @@ async fn a_node_that_is_always_too_slow_costs_next_to_nothing() {
     report(
         "one of three nodes takes 5 ms for each request",
         &format!(
-            "{} calls in {blocks} x {block:?}, {ratio:.3} of those without it (medians); it handled {}, missed {}, of {succeeded}; \
+            "{} calls in {blocks} x {:?}, {ratio:.3} of those without it (medians); it handled {}, missed {}, of {succeeded}; \
              ordinary {:?} after it had caught up; at most {:?} MiB",
             median(&mut rates),
+            LONGER * block,
             stores[2].written.load(Relaxed),
             stats.missed,
             caught_up.elapsed(),

@@ -11,8 +11,7 @@ use gorums_core::{
     CallType, Configuration, Method, Methods, NodeId, Server, ServerBuilder, ServerContext, Service, Status,
 };
 
-pub const MS: Duration = Duration::from_millis(1);
-pub const SECOND: Duration = Duration::from_secs(1);
+pub use crate::common::{MS, SECOND};
 
 /// Whether the tests run for their full length: `GORUMS_SOAK` is set.
 pub fn is_soak() -> bool {
