@@ -39,6 +39,9 @@ jobs:
           persist-credentials: false
       - name: Install Rust
         run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy
+      - name: Install the Rust that has ThreadSanitizer
+        if: matrix.step == 'races'
+        run: rustup toolchain install nightly --profile minimal --component rust-src
       - name: Install the tools that need root
         run: sudo .ci/install protoc=protobuf-compiler nginx=nginx-light haproxy ip=iproute2 iptables strace valgrind
       - uses: actions/cache@v4

@@ -15,8 +15,10 @@ pub(crate) struct Baseline {
 const TOLERANCE: u64 = 10;
 
 impl Baseline {
+    /// The file that is checked in, unless `BASELINE` names another.
     fn file() -> PathBuf {
-        PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/baseline.txt"))
+        let checked_in = concat!(env!("CARGO_MANIFEST_DIR"), "/baseline.txt");
+        std::env::var_os("BASELINE").unwrap_or_else(|| checked_in.into()).into()
     }
 
     pub(crate) fn read() -> Result<Self, String> {

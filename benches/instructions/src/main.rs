@@ -16,6 +16,9 @@ use std::process::ExitCode;
 use baseline::{Baseline, Verdict};
 use operations::{OPERATIONS, Operation};
 
+/// The exit code if the baseline was counted with other tools.
+const NOT_COMPARED: u8 = 77;
+
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     if let [count::COMMAND, operation, times] = arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
@@ -58,7 +61,7 @@ fn compare() -> Result<ExitCode, String> {
         println!(
             "Write it anew with BLESS=1 cargo run --release -p instructions, of the code before the change."
         );
-        return Ok(ExitCode::SUCCESS);
+        return Ok(ExitCode::from(NOT_COMPARED));
     }
     let verdicts = new.against(&old);
     for verdict in &verdicts {
