@@ -6,35 +6,19 @@ It counts lines of LLVM IR before optimization, which compile times follow, and 
 """
 
 import os
-import shutil
 import subprocess
 import sys
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
 BASELINE = ROOT / ".ci/ir-baseline"
-WORK = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve() / "ir-lines"
+WORK = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve() / "user-crate"
 # A count may be this much above its baseline.
 TOLERANCE = 0.05
 # The cost of a method is the difference between programs with these numbers of methods.
 FEW_METHODS, MANY_METHODS = 1, 11
 # The exit code if the baseline is that of another compiler.
 SKIPPED = 77
-
-MANIFEST = """
-[package]
-name = "program"
-edition = "2024"
-[workspace]
-[dependencies]
-gorums = {{ path = {root!r} }}
-prost = "0.14"
-[profile.dev]
-debug = false
-debug-assertions = false
-incremental = false
-overflow-checks = false
-"""
 
 MESSAGE = """
 #[derive(Clone, PartialEq, prost::Message)]
@@ -62,28 +46,21 @@ def program(methods: int) -> str:
         }}"""
 
 
-def count_lines(package: str) -> int:
-    """Compiles a package, and counts the instructions in the bodies of its functions."""
-    output = WORK / f"{package}.ll"
-    flags = [f"--emit=llvm-ir={output}", "-Cno-prepopulate-passes", "-Ccodegen-units=1"]
-    environment = {**os.environ, "CARGO_TARGET_DIR": str(WORK / "target")}
-    subprocess.run(
-        ["cargo", "rustc", "--quiet", "--lib", "-p", package, "--", *flags], cwd=WORK, env=environment, check=True
-    )
-    with output.open(encoding="utf-8", errors="replace") as lines:
+def count_lines(crate: str) -> int:
+    """Counts the instructions in the bodies of a crate's functions."""
+    with (WORK / f"{crate}.ll").open(encoding="utf-8", errors="replace") as lines:
         return sum(line.startswith("  ") and not line.startswith("   ") for line in lines)
 
 
 def measure() -> dict[str, int]:
     (WORK / "src").mkdir(parents=True, exist_ok=True)
-    (WORK / "Cargo.toml").write_text(MANIFEST.format(root=str(ROOT)), encoding="utf-8")
-    shutil.copy(ROOT / "Cargo.lock", WORK)
     programs = []
     for methods in (FEW_METHODS, MANY_METHODS):
         (WORK / "src/lib.rs").write_text(program(methods), encoding="utf-8")
+        subprocess.run([ROOT / ".ci/user-crate", "build", "--quiet"], check=True)
         programs.append(count_lines("program"))
     per_method = (programs[1] - programs[0]) // (MANY_METHODS - FEW_METHODS)
-    return {"gorums-core": count_lines("gorums-core"), "one more method": per_method}
+    return {"gorums-core": count_lines("gorums_core"), "one more method": per_method}
 
 
 def main() -> int:
