@@ -35,3 +35,29 @@ jobs:
           key: ${{ runner.os }}-${{ env.RUSTUP_TOOLCHAIN }}-${{ hashFiles('Cargo.lock', '.ci/semver', '.ci/tool') }}
           restore-keys: ${{ runner.os }}-${{ env.RUSTUP_TOOLCHAIN }}-
       - run: .ci/run
+
+  # The commands of the README, as a newcomer runs them.
+  laptops:
+    strategy:
+      fail-fast: false
+      matrix:
+        os: [macos-15, windows-2025]
+    runs-on: ${{ matrix.os }}
+    timeout-minutes: 90
+    env:
+      RUSTUP_TOOLCHAIN: 1.95.0
+    defaults:
+      run:
+        shell: bash
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - name: Install Rust
+        run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - run: cargo run -p storage -- -e 'put color blue; get color'
+      # With CI set, tests fail if a tool is missing, such as OpenSSL 3. A terminal on macOS allows 256 open files.
+      - run: |
+          unset CI
+          [ "$RUNNER_OS" != macOS ] || ulimit -S -n 256
+          cargo test --workspace --no-fail-fast

@@ -1,7 +1,7 @@
 //! What this process has used so far.
 
+#[cfg(unix)]
 use nix::sys::resource::{Resource, UsageWho, getrlimit, getrusage, setrlimit};
-use nix::sys::time::TimeVal;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use crate::allocator;
@@ -9,6 +9,7 @@ use crate::allocator;
 /// Raises the limit for open files as far as the system permits: 1,000 clients of three nodes need 6,000.
 pub(crate) fn raise_file_limit() {
     // If this fails, a large measurement reports that it has run out of files.
+    #[cfg(unix)]
     let _ = getrlimit(Resource::RLIMIT_NOFILE)
         .and_then(|(_, most)| setrlimit(Resource::RLIMIT_NOFILE, most, most));
 }
@@ -24,18 +25,22 @@ pub(crate) struct Usage {
 }
 
 impl Usage {
-    /// As the kernel says; nothing if it does not.
+    /// CPU time and context switches are 0 if the kernel does not tell them, as on Windows.
     pub(crate) fn now() -> Self {
         let (allocations, allocated_bytes) = allocator::counts();
-        let Ok(usage) = getrusage(UsageWho::RUSAGE_SELF) else { return Self::default() };
-        let switches = usage.voluntary_context_switches() + usage.involuntary_context_switches();
-        Self {
-            user_us: micros(usage.user_time()),
-            system_us: micros(usage.system_time()),
-            switches: positive(switches),
-            allocations,
-            allocated_bytes,
+        let counted = Self { allocations, allocated_bytes, ..Self::default() };
+        #[cfg(unix)]
+        if let Ok(usage) = getrusage(UsageWho::RUSAGE_SELF) {
+            use nix::sys::time::TimeValLike;
+            let positive = |number: i64| u64::try_from(number).unwrap_or(0);
+            return Self {
+                user_us: positive(usage.user_time().num_microseconds()),
+                system_us: positive(usage.system_time().num_microseconds()),
+                switches: positive(usage.voluntary_context_switches() + usage.involuntary_context_switches()),
+                ..counted
+            };
         }
+        counted
     }
 
     /// What was used since an earlier moment.
@@ -57,14 +62,6 @@ impl Usage {
     }
 }
 
-fn micros(time: TimeVal) -> u64 {
-    positive(time.tv_sec()) * 1_000_000 + positive(time.tv_usec())
-}
-
-fn positive(number: i64) -> u64 {
-    u64::try_from(number).unwrap_or(0)
-}
-
 /// What one server has got.
 #[derive(Debug, Default)]
 pub(crate) struct Counts {
@@ -82,7 +79,7 @@ impl Counts {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, unix))]
 mod tests {
     use super::*;
 
