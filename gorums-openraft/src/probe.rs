@@ -18,9 +18,11 @@ const BYTES_WITHOUT_PROBE: usize = 16 << 10;
 /// Sends the appends of `input`, after a probe if the first one is long. Only a probe that fails has a result.
 pub(crate) fn pipeline<C: RaftTypeConfig, T: Transport<C>>(
     transport: &T,
-    mut input: impl Stream<Item = AppendEntriesRequest<C>> + Send + Unpin + 'static,
+    input: impl Stream<Item = AppendEntriesRequest<C>> + Send + Unpin + 'static,
     call: Call,
 ) -> BoxStream<'_, Result<AppendResult<C>, RPCError<C>>> {
+    // openraft's stream panics if it is polled after its end.
+    let mut input = input.fuse();
     let start = async move {
         let first = input.next().await;
         if let Some(probe) = first.as_ref().and_then(|first| probe_for(first, transport)) {
