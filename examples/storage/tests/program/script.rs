@@ -1,12 +1,12 @@
 //! Commands on four servers in the process: from `-e` and from stdin.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::Read;
 use std::net::TcpListener;
 use std::path::Path;
 use std::process::Stdio;
 
-use crate::common::{Process, Run, Server, program, run, script};
+use crate::common::{Process, Run, program, run, script};
 
 #[test]
 fn every_call_type() {
@@ -109,7 +109,7 @@ fn nobody_reads_the_results() {
 #[cfg(target_os = "linux")]
 #[test]
 fn a_full_disk_fails_reads_and_not_the_changes() {
-    let server = Server::alone();
+    let server = crate::common::Server::alone();
     let on = |arguments: &[&str]| {
         let mut program = program();
         program.args(["--nodes", &server.address]).args(arguments);
@@ -122,13 +122,13 @@ fn a_full_disk_fails_reads_and_not_the_changes() {
         (&["top"], 1),
         (&["-e", "get a; put a later"], 1),
     ] {
-        let full = File::options().write(true).open("/dev/full").unwrap();
+        let full = fs::File::options().write(true).open("/dev/full").unwrap();
         let run = Run::from(on(arguments).stdout(full).output().unwrap());
         let reason = "error: cannot write to stdout: No space left on device (os error 28)\n";
         assert_eq!((run.code, run.err.as_str()), (Some(code), reason), "{arguments:?}");
     }
     assert_eq!(Run::from(on(&["scan"]).output().unwrap()).out, "a = b\nc = d\n");
-    let full = File::options().write(true).open("/dev/full").unwrap();
+    let full = fs::File::options().write(true).open("/dev/full").unwrap();
     let bench = Run::from(on(&["bench", "--duration", "10ms"]).stdout(full).output().unwrap());
     assert!(bench.code == Some(1) && bench.err.contains("cannot write the results"), "{bench:?}");
 }
