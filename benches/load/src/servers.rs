@@ -1,5 +1,6 @@
 //! The servers of one measurement: some that are started for it, or some that run already.
 
+mod link;
 pub(crate) mod process;
 
 use std::net::SocketAddr;
@@ -7,9 +8,9 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use futures_util::future::try_join_all;
-use gorums::testing::Proxy;
 use tokio::net::TcpListener;
 
+use self::link::Link;
 use self::process::NodeProcess;
 use crate::certificates::Certificates;
 use crate::contender::Contender;
@@ -18,9 +19,6 @@ use crate::host::{Host, HostOptions};
 use crate::setup::{Environment, Kind, Scenario, Setup};
 use crate::statistics::{ServerUsage, UsageReader};
 use crate::usage::Counts;
-
-/// The rate of a link with a round trip, in bits a second.
-const LINK_RATE: u64 = 1_000_000_000;
 
 /// The servers.
 #[derive(Default)]
@@ -34,7 +32,7 @@ pub(crate) struct Servers {
     counts: Vec<Arc<Counts>>,
     statistics: Option<UsageReader>,
     processes: Vec<NodeProcess>,
-    links: Vec<Proxy>,
+    links: Vec<Link>,
 }
 
 impl Servers {
@@ -75,9 +73,8 @@ impl Servers {
             let hangs = setup.scenario == Scenario::BlackHole && index + 1 == others;
             let mut address = servers.start_node::<C>(setup, listeners.pop(), hangs).await?;
             if let Some(round_trip) = conditions.round_trips.get(index) {
-                let link = Proxy::start(address).await?;
-                link.set_link(*round_trip, LINK_RATE);
-                address = link.address();
+                let link = Link::start(listen().await?, address, *round_trip)?;
+                address = link.address;
                 servers.links.push(link);
             }
             servers.addresses.push(address.to_string());

@@ -1,0 +1,95 @@
+//! A relay on the loopback address that stands for a distant link. That of `gorums::testing` would turn on its feature.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::tcp::{ReadHalf, WriteHalf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until};
+
+/// 1 Gbit/s, in each direction.
+const TIME_PER_BYTE: Duration = Duration::from_nanos(8);
+/// How far ahead of its rate the link accepts bytes. Timers count whole milliseconds, so with less it would fall idle.
+const BUFFERED: Duration = Duration::from_millis(2);
+const READ_SIZE: usize = 16 << 10;
+
+/// A link to one node. Its connections share its rate, and end when it is dropped.
+pub(crate) struct Link {
+    pub(crate) address: SocketAddr,
+    _relay: JoinSet<()>,
+}
+
+impl Link {
+    pub(crate) fn start(listener: TcpListener, node: SocketAddr, round_trip: Duration) -> io::Result<Self> {
+        let (address, mut relay) = (listener.local_addr()?, JoinSet::new());
+        let direction = || Direction { delay: round_trip / 2, busy_until: Mutex::new(Instant::now()) };
+        let directions = Arc::new([direction(), direction()]);
+        relay.spawn(async move {
+            let mut connections = JoinSet::new();
+            while let Ok((client, _)) = listener.accept().await {
+                connections.spawn(connect(client, node, directions.clone()));
+            }
+        });
+        Ok(Self { address, _relay: relay })
+    }
+}
+
+async fn connect(mut client: TcpStream, node: SocketAddr, directions: Arc<[Direction; 2]>) -> io::Result<()> {
+    let mut node = TcpStream::connect(node).await?;
+    client.set_nodelay(true)?;
+    node.set_nodelay(true)?;
+    let ((from_client, to_client), (from_node, to_node)) = (client.split(), node.split());
+    tokio::try_join!(directions[0].carry(from_client, to_node), directions[1].carry(from_node, to_client))?;
+    Ok(())
+}
+
+struct Direction {
+    delay: Duration,
+    /// When all bytes that it has accepted will have left.
+    busy_until: Mutex<Instant>,
+}
+
+impl Direction {
+    async fn carry(&self, mut from: ReadHalf<'_>, mut to: WriteHalf<'_>) -> io::Result<()> {
+        // With reads of the full size, this holds half a second at the full rate. It bounds the memory if the receiver hangs.
+        let (sender, mut on_the_way) = mpsc::channel::<(Instant, Bytes)>(4 << 10);
+        let read = async move {
+            let mut buffer = BytesMut::with_capacity(READ_SIZE);
+            while from.read_buf(&mut buffer).await? > 0 {
+                let sent = self.reserve(buffer.len());
+                let _ = sender.send((sent + self.delay, buffer.split().freeze())).await;
+                buffer.reserve(READ_SIZE);
+                wait_until(sent - BUFFERED).await;
+            }
+            Ok(())
+        };
+        let write = async {
+            while let Some((due, bytes)) = on_the_way.recv().await {
+                wait_until(due).await;
+                to.write_all(&bytes).await?;
+            }
+            to.shutdown().await
+        };
+        tokio::try_join!(read, write).map(|_| ())
+    }
+
+    /// Takes the link's time for this many bytes, and returns when they will have left.
+    fn reserve(&self, bytes: usize) -> Instant {
+        let mut busy_until = self.busy_until.lock().unwrap_or_else(PoisonError::into_inner);
+        *busy_until = Instant::now().max(*busy_until) + TIME_PER_BYTE * bytes as u32;
+        *busy_until
+    }
+}
+
+/// Unlike a sleep, this does not wait for the next millisecond if the time has passed.
+async fn wait_until(time: Instant) {
+    if time > Instant::now() {
+        sleep_until(time).await;
+    }
+}
