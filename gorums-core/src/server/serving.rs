@@ -46,7 +46,6 @@ const RARE_PINGS: Duration = Duration::from_secs(2 * 60 * 60);
 
 /// The options for ordinary gRPC clients with `plain_grpc_like_tonic`. An explicit setting is also written here, so it wins.
 #[derive(Clone, Copy, Debug)]
-#[cfg_attr(not(feature = "grpc"), expect(dead_code, reason = "only plain gRPC reads the limits of calls"))]
 pub(crate) struct TonicOptions {
     /// The interval and the timeout of pings.
     pub(crate) keepalive: (Duration, Duration),

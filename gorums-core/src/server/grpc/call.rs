@@ -41,7 +41,7 @@ pub(in crate::server) async fn run(
     let has_begun = AtomicBool::new(false);
     let ended = {
         // Pinned here, so that `until` has no copy of this large future.
-        let serving = pin!(serve(&server, &route, (head, body), origin, arrived, &mut reply, &has_begun));
+        let serving = pin!(serve(&server, &route, (head, body), origin, arrived, (&mut reply, &has_begun)));
         let mut serving = AssertUnwindSafe(serving).catch_unwind();
         match until(deadline, &mut serving).await {
             // tonic watches the deadline only until the response begins.
@@ -65,8 +65,7 @@ async fn serve(
     (mut head, body): (Parts, RecvStream),
     origin: Origin,
     arrived: Instant,
-    reply: &mut Reply,
-    has_begun: &AtomicBool,
+    (reply, has_begun): (&mut Reply, &AtomicBool),
 ) -> Result<(), Gone> {
     if matches!(route, Route::Plain(_)) {
         plain::remove_claim(&mut head.headers);

@@ -10,6 +10,7 @@ use futures_util::{FutureExt, Stream, StreamExt, TryStreamExt};
 use gorums_core::{CallType, Method, Methods, Prost, ServerContext, Service, Status, Updates, UploadMethod};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
+use tokio_util::task::TaskTracker;
 use tonic::body::Body;
 use tonic::server::{Grpc, NamedService};
 use tonic::{Extensions, Request, Response, Streaming};
@@ -25,8 +26,8 @@ type Replies = BoxStream<'static, Result<Text, Status>>;
 #[derive(Clone)]
 pub(super) struct Actor {
     calls: Arc<[Call]>,
-    /// Each handler holds a clone while it works.
-    running: Arc<Arc<()>>,
+    /// Each handler holds a token while it works.
+    running: TaskTracker,
 }
 
 pub(super) fn check_token(headers: &http::HeaderMap) -> Result<(), Status> {
@@ -35,11 +36,11 @@ pub(super) fn check_token(headers: &http::HeaderMap) -> Result<(), Status> {
 
 impl Actor {
     pub(super) fn new(calls: Vec<Call>) -> Self {
-        Self { calls: calls.into(), running: Arc::default() }
+        Self { calls: calls.into(), running: TaskTracker::new() }
     }
 
     pub(super) fn running(&self) -> usize {
-        Arc::strong_count(&*self.running) - 1
+        self.running.len()
     }
 
     fn call(&self, request: &Text) -> Call {
@@ -48,7 +49,7 @@ impl Actor {
 
     async fn work(&self, call: &Call) {
         // Nobody drops a spawned task, and the servers tell it at different times that its caller has gone.
-        let _running = (call.kind != Kind::SpawnedStream).then(|| Arc::clone(&*self.running));
+        let _running = (call.kind != Kind::SpawnedStream).then(|| self.running.token());
         if !call.work.is_zero() {
             sleep(call.work).await;
         }
