@@ -3,10 +3,10 @@
 mod batch;
 mod delay;
 pub(crate) mod driver;
-mod hold;
 pub(crate) mod loopback;
 pub(crate) mod network;
 pub(crate) mod outbox;
+pub(crate) mod overdue;
 pub(crate) mod portion;
 mod precedence;
 mod resend;

@@ -3,13 +3,13 @@
 //! The handlers here block their threads until earlier replies have arrived. So a reply that waits behind them never does.
 
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
-use std::sync::{Arc, Condvar, Mutex};
+use std::sync::{Arc, Condvar, Mutex, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use gorums_core::{Configuration, Server, Status, Updates};
 use tokio::runtime::{Builder, Runtime};
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use crate::common::soon;
 
@@ -23,6 +23,9 @@ trait Ledger {
     /// Waits for the commit, and computes. It returns once all but `lead` of the handlers before it have been answered.
     #[rpc(concurrent)]
     async fn verify(&self, lead: u64) -> Result<(), Status>;
+    /// The same, but it asks an actor instead of waiting for the commit.
+    #[rpc(concurrent)]
+    async fn verify_with_actor(&self, lead: u64) -> Result<(), Status>;
     #[rpc(concurrent)]
     async fn commit(&self) -> Result<(), Status>;
     #[rpc(concurrent)]
@@ -35,6 +38,7 @@ trait Ledger {
 struct Node {
     committed: watch::Sender<bool>,
     may_commit: Notify,
+    actor: OnceLock<mpsc::UnboundedSender<oneshot::Sender<()>>>,
     started: AtomicUsize,
     computed: AtomicUsize,
     /// The replies that the client has got.
@@ -46,12 +50,8 @@ impl Node {
         *self.answered.0.lock().unwrap() += count;
         self.answered.1.notify_all();
     }
-}
 
-impl Ledger for Node {
-    async fn verify(&self, lead: u64) -> Result<(), Status> {
-        self.started.fetch_add(1, SeqCst);
-        self.committed.subscribe().wait_for(|is_done| *is_done).await.unwrap();
+    fn compute(&self, lead: u64) -> Result<(), Status> {
         std::thread::sleep(Duration::from_millis(1));
         let needed = (self.computed.fetch_add(1, SeqCst) + 1).saturating_sub(lead as usize);
         let (answered, changed) = &self.answered;
@@ -62,6 +62,30 @@ impl Ledger for Node {
             return Err(Status::aborted("finished replies were held back"));
         }
         Ok(())
+    }
+}
+
+impl Ledger for Node {
+    async fn verify(&self, lead: u64) -> Result<(), Status> {
+        self.started.fetch_add(1, SeqCst);
+        self.committed.subscribe().wait_for(|is_done| *is_done).await.unwrap();
+        self.compute(lead)
+    }
+
+    async fn verify_with_actor(&self, lead: u64) -> Result<(), Status> {
+        let start_actor = || {
+            let (actor, mut questions) = mpsc::unbounded_channel::<oneshot::Sender<()>>();
+            tokio::spawn(async move {
+                while let Some(answer) = questions.recv().await {
+                    answer.send(()).unwrap();
+                }
+            });
+            actor
+        };
+        let (answer, answered) = oneshot::channel();
+        self.actor.get_or_init(start_actor).send(answer).unwrap();
+        answered.await.unwrap();
+        self.compute(lead)
     }
 
     async fn commit(&self) -> Result<(), Status> {
@@ -81,7 +105,7 @@ impl Ledger for Node {
     }
 }
 
-/// A server on two threads, with clients on another one.
+/// A server on threads of its own, with clients on another one.
 struct Setup {
     node: Arc<Node>,
     server: Option<Runtime>,
@@ -89,8 +113,8 @@ struct Setup {
 }
 
 impl Setup {
-    async fn new() -> Self {
-        let server = Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+    async fn new(threads: usize) -> Self {
+        let server = Builder::new_multi_thread().worker_threads(threads).enable_all().build().unwrap();
         let node = Arc::<Node>::default();
         let builder = Server::builder().add_service(LedgerServer::from_arc(node.clone()));
         let bound = server.spawn(builder.bind("127.0.0.1:0")).await.unwrap().unwrap();
@@ -104,11 +128,12 @@ impl Setup {
         builder.connect().await.unwrap().nodes()[0].clone()
     }
 
-    /// Waits until this many handlers have started, and both threads of the server sleep.
+    /// Waits until this many handlers have started, and all threads of the server sleep.
     async fn settled(&self, handlers: usize) {
         let metrics = self.server.as_ref().unwrap().metrics();
         let sleeps = |worker| metrics.worker_park_unpark_count(worker) % 2 == 1;
-        let is_settled = || self.node.started.load(SeqCst) == handlers && (0..2).all(sleeps);
+        let is_settled =
+            || self.node.started.load(SeqCst) == handlers && (0..metrics.num_workers()).all(sleeps);
         soon("all handlers wait", PATIENCE, is_settled).await;
     }
 }
@@ -122,7 +147,7 @@ impl Drop for Setup {
 #[tokio::test]
 async fn replies_leave_while_other_handlers_of_their_client_compute() {
     for watches in [0, 16] {
-        let setup = Setup::new().await;
+        let setup = Setup::new(2).await;
         let client = setup.connect().await;
         let _watches: Vec<_> = (0..watches).map(|_| client.watch().send()).collect();
         let calls: Vec<_> = (0..CALLS).map(|_| client.verify(REPLIES_ON_THEIR_WAY as u64).send()).collect();
@@ -141,9 +166,27 @@ async fn replies_leave_while_other_handlers_of_their_client_compute() {
 }
 
 #[tokio::test]
+async fn replies_leave_although_their_writer_stands_behind_the_handlers_in_the_run_queue() {
+    for (threads, calls) in [(1, CALLS), (2, CALLS), (1, 4 * CALLS)] {
+        let setup = Setup::new(threads).await;
+        let client = setup.connect().await;
+        let call = async |_| {
+            let result = client.verify_with_actor(REPLIES_ON_THEIR_WAY as u64).await;
+            setup.node.record_answer(1);
+            result
+        };
+        for _burst in 0..4 {
+            for result in join_all((0..calls).map(call)).await {
+                result.unwrap();
+            }
+        }
+    }
+}
+
+#[tokio::test]
 async fn open_watches_and_long_polls_keep_no_reply_behind_the_handlers_of_other_clients() {
     for is_long_poll in [false, true] {
-        let setup = Setup::new().await;
+        let setup = Setup::new(2).await;
         let (client, other) = (setup.connect().await, setup.connect().await);
         let (long_polls, watches) = if is_long_poll { (16, 0) } else { (0, 16) };
         let _long_polls: Vec<_> = (0..long_polls).map(|_| client.long_poll().send()).collect();

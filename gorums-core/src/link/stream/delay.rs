@@ -5,7 +5,7 @@
 //! take microseconds.
 //!
 //! Replies wait in the same way for handlers that are about to finish, but only while each round adds a reply. So they do not wait
-//! for a slow handler. A [hold](super::hold) ends a round that takes too long. And replies wait only on a stream that writes them
+//! for a slow handler. Handlers end a round that takes [too long](super::overdue). And replies wait only on a stream that writes them
 //! in quick succession: on any other, a write more costs little, and the running handlers may be idle.
 
 use std::time::Duration;
@@ -30,6 +30,8 @@ pub(super) struct Load {
     pub(super) bytes: usize,
     pub(super) requests: usize,
     pub(super) has_replies: bool,
+    /// Whether the replies have already waited too long.
+    pub(super) is_overdue: bool,
 }
 
 /// What a batch waits for.
@@ -39,8 +41,6 @@ pub(super) enum Round {
     Tasks,
     /// These, and a look of the runtime at its sockets.
     Sockets,
-    /// The tasks that are ready to run, but not the handlers among them that would begin after this time.
-    Handlers { until: Instant },
 }
 
 /// How many more messages a batch may get soon.
@@ -81,27 +81,26 @@ impl Delay {
             let is_busy = outlook.calls.max(outlook.replies) > FEW_CALLS;
             return if is_busy { self.begin(load, outlook, now()) } else { None };
         };
-        let until = since + MAX_DELAY;
         let (round, may_grow) = if load.has_replies {
-            (Round::Handlers { until }, self.streak > MIN_STREAK && outlook.replies > 0 && load.bytes > bytes)
+            (Round::Tasks, self.streak > MIN_STREAK && outlook.replies > 0 && load.bytes > bytes)
         } else {
             (Round::Sockets, rounds < MAX_ROUNDS && 4 * load.requests < 3 * outlook.calls)
         };
-        let waits = may_grow && load.bytes < ENOUGH && now() < until;
+        let waits = may_grow && load.bytes < ENOUGH && !load.is_overdue && now() < since + MAX_DELAY;
         self.wait = waits.then_some(Wait { since, rounds: rounds.saturating_add(1), bytes: load.bytes });
         waits.then_some(round)
     }
 
     /// The first round of a batch on a busy stream.
     fn begin(&mut self, load: Load, outlook: Outlook, now: Instant) -> Option<Round> {
-        let round = if outlook.replies > 0 {
+        let waits = if outlook.replies > 0 {
             let is_quick = self.last_replies_at.replace(now).is_some_and(|at| now < at + MAX_PAUSE_IN_STREAK);
             self.streak = if is_quick { self.streak.saturating_add(1) } else { 1 };
-            let waits = self.streak > MIN_STREAK || outlook.calls > FEW_CALLS;
-            waits.then_some(Round::Handlers { until: now + MAX_DELAY })
+            self.streak > MIN_STREAK || outlook.calls > FEW_CALLS
         } else {
-            Some(Round::Tasks)
+            true
         };
+        let round = (waits && !load.is_overdue).then_some(Round::Tasks);
         self.wait = round.map(|_| Wait { since: now, rounds: 1, bytes: load.bytes });
         round
     }
@@ -113,7 +112,7 @@ mod tests {
 
     #[test]
     fn a_batch_waits_only_while_it_may_grow_and_never_for_long() {
-        let busy = Load { bytes: 100, requests: 2, has_replies: false };
+        let busy = Load { bytes: 100, requests: 2, ..Load::default() };
         let mut delay = Delay::default();
         // The load, the calls, the microseconds that a round takes, and the rounds.
         for (load, calls, micros, rounds) in [
@@ -124,6 +123,7 @@ mod tests {
             (Load { requests: 48, ..busy }, 64, 0, 1),
             (Load { bytes: 64 << 10, ..busy }, 64, 0, 1),
             (Load { has_replies: true, ..busy }, 64, 0, 1),
+            (Load { has_replies: true, is_overdue: true, ..busy }, 64, 0, 0),
         ] {
             let start = Instant::now();
             let waits = |round: &u64| {
@@ -146,7 +146,7 @@ mod tests {
             let start = Instant::now();
             let mut delay = Delay { wait: None, streak: MIN_STREAK, last_replies_at: Some(start) };
             let waits = |&round: &usize| {
-                let load = Load { bytes: 30 + round * bytes, requests: 0, has_replies: true };
+                let load = Load { bytes: 30 + round * bytes, has_replies: true, ..Load::default() };
                 let outlook = Outlook { calls: 0, replies: replies - round };
                 delay.next(load, outlook, || start + Duration::from_micros(round as u64 * micros)).is_some()
             };
@@ -158,13 +158,13 @@ mod tests {
     fn replies_wait_only_after_a_streak_of_writes() {
         let (mut delay, mut now) = (Delay::default(), Instant::now());
         let (load, outlook) =
-            (Load { bytes: 30, requests: 0, has_replies: true }, Outlook { calls: 0, replies: 64 });
+            (Load { bytes: 30, has_replies: true, ..Load::default() }, Outlook { calls: 0, replies: 64 });
         for _ in 0..2 {
             for _ in 0..MIN_STREAK {
                 now += MAX_PAUSE_IN_STREAK / 2;
                 assert_eq!(delay.next(load, outlook, || now), None);
             }
-            assert_eq!(delay.next(load, outlook, || now), Some(Round::Handlers { until: now + MAX_DELAY }));
+            assert_eq!(delay.next(load, outlook, || now), Some(Round::Tasks));
             assert_eq!(delay.next(load, outlook, || now), None);
             now += MAX_PAUSE_IN_STREAK;
         }

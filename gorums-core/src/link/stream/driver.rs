@@ -57,8 +57,6 @@ pub(crate) trait Transport {
 pub(crate) enum NextPass {
     Now,
     AfterOtherTasks,
-    /// When the [hold](super::hold) of the outbox ends. Further replies do not wake the driver.
-    AfterHold,
     /// The driver may sleep until it is woken, unless the outbox has meanwhile grown beyond this number of bytes.
     WhenWoken(usize),
 }
@@ -214,7 +212,6 @@ impl<T: Transport> Driver<T> {
                     return Part::Ready(Err(End::Closed));
                 }
                 Ok(NextPass::AfterOtherTasks) => break,
-                Ok(NextPass::AfterHold) => return Part::Waits,
                 Ok(NextPass::WhenWoken(seen)) if self.router.outbox().park(cx.waker(), seen) => {
                     return Part::Waits;
                 }

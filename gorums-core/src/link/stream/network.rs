@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use crate::link::channel::Channel;
 use crate::link::router::MessageRouter;
 use crate::link::stream::batch::{Batch, MAX_EXTRA_TIMEOUT_DIGITS};
-use crate::link::stream::delay::{Delay, Load, MAX_DELAY, Outlook, Round};
+use crate::link::stream::delay::{Delay, Load, Outlook, Round};
 use crate::link::stream::driver::{End, NextPass, Transport};
 use crate::link::stream::portion::Portions;
 use crate::link::stream::precedence::ReplyPrecedence;
@@ -268,7 +268,12 @@ impl Network {
             // A partly written batch has to be finished first, so report only its remaining bytes.
             return Some(Load { bytes: self.outgoing_batch.len(), ..Load::default() });
         }
-        let mut load = Load { bytes: reply_bytes, requests: 0, has_replies: reply_bytes > 0 };
+        let mut load = Load {
+            bytes: reply_bytes,
+            requests: 0,
+            has_replies: reply_bytes > 0,
+            is_overdue: router.outbox().is_overdue(),
+        };
         if !router.is_retired() {
             self.channel.with_queue(|queue| {
                 if router.request_credit.available_bytes() == 0 {
@@ -310,21 +315,12 @@ impl Network {
         }
     }
 
-    fn hold_replies(&self, router: &MessageRouter, until: Instant, cx: &Context<'_>) -> NextPass {
-        if router.outbox().hold().begin(cx.waker(), until) {
-            let outbox = router.outbox().clone();
-            self.channel.pool().spawn(async move { outbox.hold().run_marker().await });
-        }
-        NextPass::AfterHold
-    }
-
     fn write(
         &mut self,
         router: &mut MessageRouter,
         cx: &mut Context<'_>,
     ) -> Result<NextPass, TransportError> {
         self.return_window_and_credit(router);
-        let mut has_written = false;
         while !self.ended_directions.output {
             let replies = router.outbox().len();
             let Some(load) = self.poll_pending_writes(router, replies, cx) else {
@@ -348,13 +344,8 @@ impl Network {
             if self.outgoing_batch.is_empty() {
                 let calls =
                     if load.requests > 0 { self.channel.pool().pending().calls_in_flight() } else { 0 };
-                if router.outbox().hold().lasts() {
-                    return Ok(NextPass::AfterHold);
-                }
-                // The marker of a hold would push the connection, which has just been woken, to the back of the run queue.
-                let replies = if load.has_replies && !has_written { router.replies_to_come() } else { 0 };
+                let replies = if load.has_replies { router.replies_to_come() } else { 0 };
                 match self.write_delay.next(load, Outlook { calls, replies }, Instant::now) {
-                    Some(Round::Handlers { until }) => return Ok(self.hold_replies(router, until, cx)),
                     Some(Round::Tasks) => return Ok(NextPass::AfterOtherTasks),
                     Some(Round::Sockets) => {
                         // Polling `yield_now` schedules a wake-up for after the runtime has polled its sockets. Waking
@@ -390,7 +381,6 @@ impl Network {
                 }
             }
             if !self.outgoing_batch.is_empty() {
-                has_written = true;
                 self.duplex.send(&self.outgoing_batch.take_frame(room.min(self.duplex.max_frame())))?;
                 if let Some(window) = self.duplex.take_grown_window() {
                     self.channel.counters().set_granted_window(window);
@@ -461,13 +451,7 @@ impl Transport for Network {
         if self.throttle.is_some() {
             self.charge_buffer_memory(router);
         }
-        Ok(match next {
-            _ if !self.portions.is_paused() => next,
-            NextPass::AfterHold => next,
-            // The handlers of the last portion may finish before the next one is due.
-            _ if router.replies_to_come() > 0 => self.hold_replies(router, Instant::now() + MAX_DELAY, cx),
-            _ => NextPass::AfterOtherTasks,
-        })
+        Ok(if self.portions.is_paused() { NextPass::AfterOtherTasks } else { next })
     }
 
     fn advance_close_if_due(&mut self, router: &mut MessageRouter) -> bool {

@@ -9,12 +9,13 @@ use std::task::Waker;
 
 use bytes::BytesMut;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 use crate::id::MessageId;
 use crate::link::flow::handlers::Flows;
 use crate::link::ids::Epoch;
 use crate::link::queue::Buffer;
-use crate::link::stream::hold::Hold;
+use crate::link::stream::overdue::{BatchAge, Yields};
 use crate::sync::Mutex;
 use crate::wire;
 use crate::wire::signal::Signal;
@@ -38,14 +39,16 @@ pub(crate) struct Outbox {
     has_sendable_upload: AtomicBool,
     /// Whether a streaming handler has added a reply since the messages were last taken.
     has_streamed_reply: AtomicBool,
+    /// Whether handlers yield to the messages, which must then wait no longer.
+    is_overdue: AtomicBool,
     flows: Flows,
-    hold: Hold,
 }
 
 #[derive(Default)]
 struct State {
     /// The encoded replies and control messages, back to back. They are written ahead of queued requests.
     messages: Buffer,
+    age: BatchAge,
     driver_waker: Option<Waker>,
     /// Set by a wake-up, so that a running driver checks for work again before it sleeps.
     was_woken: bool,
@@ -94,9 +97,26 @@ impl Outbox {
         &self.flows
     }
 
+    /// Whether a handler that is about to run has to yield, so that the driver can write [overdue](super::overdue) replies.
     #[inline]
-    pub(crate) fn hold(&self) -> &Hold {
-        &self.hold
+    pub(crate) fn demands_yield(&self, yields: &mut Yields) -> bool {
+        self.len() > 0 && self.check_age(yields)
+    }
+
+    fn check_age(&self, yields: &mut Yields) -> bool {
+        let (now, mut state) = (Instant::now(), self.state.lock());
+        // A driver that sleeps although there are messages waits for the peer.
+        let is_driver_due = state.driver_waker.is_none() && state.messages.len() > 0;
+        let must_yield = is_driver_due && state.age.demands_yield(yields, now);
+        if must_yield {
+            self.is_overdue.store(true, Relaxed);
+        }
+        must_yield
+    }
+
+    #[inline]
+    pub(super) fn is_overdue(&self) -> bool {
+        self.is_overdue.load(Relaxed)
     }
 
     pub(crate) fn record_streamed_reply(&self) {
@@ -177,6 +197,8 @@ impl Outbox {
         }
         let mut state = self.state.lock();
         let messages = state.messages.take();
+        state.age.begin_next_batch();
+        self.is_overdue.store(false, Relaxed);
         self.has_streamed_reply.store(false, Relaxed);
         self.queued_bytes.store(0, Relaxed);
         drop(state);

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::task::{Poll, Waker};
 
 use crate::link::calls::handling::run_with_current_request;
+use crate::link::stream::overdue::Yields;
 use crate::peer::access::Charge;
 use crate::server::handler::active::{Active, RequestSlot};
 use crate::server::handler::memory::{HandlerMemory, Running};
@@ -170,10 +171,14 @@ async fn work(mut job: Job, returned: Arc<Returned>, max_idle: usize) {
     loop {
         // In this order, an abort drops the handler while it still counts as running.
         let Job { registration, mut handler } = job;
+        let mut yields = Yields::default();
         poll_fn(|cx| {
-            let polled = run_with_current_request(&registration.request, || handler.poll(cx));
-            registration.request.session().outbox().hold().end_if_overdue();
-            polled
+            if registration.request.session().outbox().demands_yield(&mut yields) {
+                // Unlike with `yield_now`, another thread can take this task over if a handler blocks this one.
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
+            }
+            run_with_current_request(&registration.request, || handler.poll(cx))
         })
         .await;
         let request = registration.request.clone();
