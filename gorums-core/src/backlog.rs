@@ -10,7 +10,6 @@ pub(crate) mod budget;
 pub(crate) mod functions;
 pub(crate) mod timer;
 
-use std::collections::BTreeMap;
 use std::mem;
 use std::task::Waker;
 use std::time::Duration;
@@ -20,6 +19,7 @@ use tokio::time::Instant;
 use self::budget::{Event, Load, Patience, WaitBudget};
 use self::timer::Timer;
 use crate::id::NodeId;
+use crate::ordered::{OrderedMap, SortKey};
 
 /// The cause of a node's error if a call has gone on without that node, because it was too slow.
 ///
@@ -38,7 +38,7 @@ pub struct LeftBehind {
 /// The unfinished work of one kind at one node. It keeps running totals, so that no method has to look at all of it.
 pub(crate) trait Work {
     /// Identifies the work of one call. Blocked calls get room in the order of their keys.
-    type Key: Copy + Ord;
+    type Key: SortKey;
     /// What the log calls this work.
     const NAME: &'static str;
 
@@ -98,7 +98,7 @@ pub(crate) struct Backlog<W: Work> {
     pub(crate) budget: WaitBudget,
     /// Only uploads have patience, and not with the setting `short_pauses`.
     pub(crate) patience: Option<Patience>,
-    blocked_calls: BTreeMap<W::Key, (Waits, Waker)>,
+    blocked_calls: OrderedMap<W::Key, (Waits, Waker)>,
     /// How many of the blocked calls do not need the node.
     optional_waits: usize,
     /// The tasks to wake once the lock is released.
@@ -225,7 +225,7 @@ impl<W: Work> Backlog<W> {
 
     #[cold]
     fn admit_blocked_calls(&mut self, now: Instant) -> Vec<Waker> {
-        while let Some((&key, _)) = self.blocked_calls.first_key_value()
+        while let Some(key) = self.blocked_calls.first_key()
             && self.work.try_detach(key)
         {
             self.stop_waiting(key);
@@ -265,7 +265,7 @@ impl<W: Work + Default> Default for Backlog<W> {
             needs_settling: false,
             budget: WaitBudget::default(),
             patience: None,
-            blocked_calls: BTreeMap::new(),
+            blocked_calls: OrderedMap::default(),
             optional_waits: 0,
             woken: Vec::new(),
             last_added_at: None,

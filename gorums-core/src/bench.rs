@@ -15,7 +15,6 @@ use crate::link::calls::pending::PendingTable;
 use crate::link::ids::Epoch;
 use crate::link::node::Node;
 use crate::link::node::members::Targets;
-use crate::link::queue::spares::SpareBuffers;
 use crate::link::queue::{Awaits, Body, DEFAULT_LIMIT, Outgoing, Push, Queue};
 use crate::quorum::tally::{Outcome, Quorum, Tally};
 use crate::wire::{self, Message, Outline};
@@ -54,8 +53,7 @@ impl RequestQueue {
     pub fn push(&mut self, sequence: u64, message: &[u8]) -> bool {
         let encode = |buf: &mut BytesMut| buf.extend_from_slice(message);
         let id = MessageId::new(Initiator::Client, sequence);
-        let request =
-            Outgoing::new(id, Body::encode(message.len(), &SpareBuffers::default(), encode), Awaits::Reply);
+        let request = Outgoing::new(id, Body::encode(message.len(), encode), Awaits::Reply);
         let mut request = Outgoing { deadline: Some(self.now + Duration::from_secs(5)), ..request };
         let push = self.queue.push(&mut request, self.now);
         request.body.recycle();

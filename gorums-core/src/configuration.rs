@@ -12,7 +12,6 @@ mod report;
 mod scope;
 mod watch;
 
-use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
@@ -33,6 +32,7 @@ use crate::link::node::Node;
 use crate::link::node::directory::Directory;
 use crate::link::node::members::Members;
 use crate::link::pool::Pool;
+use crate::ordered::OrderedSet;
 
 /// An immutable, ordered set of nodes that you make calls on.
 ///
@@ -239,9 +239,10 @@ impl Configuration {
 
 impl PartialEq for Configuration {
     fn eq(&self, other: &Self) -> bool {
-        let set =
-            |nodes: &Self| nodes.iter().map(|node| Arc::as_ptr(node.main_channel())).collect::<BTreeSet<_>>();
-        self.nodes() == other.nodes() || self.len() == other.len() && set(self) == set(other)
+        let set = |nodes: &Self| -> OrderedSet<usize> {
+            nodes.iter().map(|node| Arc::as_ptr(node.main_channel()).addr()).collect()
+        };
+        self.nodes() == other.nodes() || self.len() == other.len() && set(self).keys().eq(set(other).keys())
     }
 }
 

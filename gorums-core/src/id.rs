@@ -4,6 +4,8 @@ use std::fmt;
 use std::num::NonZeroU32;
 use std::str::FromStr;
 
+use crate::ordered::sort_key;
+
 /// The id of a node, unique among the nodes that one process knows. Never 0.
 ///
 /// A server gives its clients ids from 2^20 up.
@@ -19,6 +21,8 @@ use std::str::FromStr;
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(NonZeroU32);
+
+sort_key!(NodeId, 32, |id| id.0.get());
 
 impl NodeId {
     /// The largest id.
@@ -129,6 +133,8 @@ pub enum Initiator {
 /// The highest bit tells which end started the call, so that both ends can count on their own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MessageId(u64);
+
+sort_key!(MessageId, 64, |id| id.0);
 
 impl MessageId {
     const SERVER: u64 = 1 << 63;

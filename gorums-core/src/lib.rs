@@ -30,6 +30,7 @@ mod method;
 mod models;
 mod observe;
 mod one_line;
+mod ordered;
 mod overload;
 mod parts;
 mod peer;
@@ -39,6 +40,7 @@ pub mod quorum;
 mod server;
 mod sync;
 mod system;
+mod task;
 #[cfg(feature = "testing")]
 pub mod testing;
 mod transport;

@@ -1,6 +1,5 @@
 //! The functions of [`each`](crate::Each) that keep running for one node after their calls have succeeded.
 
-use std::collections::BTreeSet;
 use std::task::Waker;
 
 use tokio::time::Instant;
@@ -8,12 +7,15 @@ use tokio::time::Instant;
 use super::budget::{Event, Load};
 use super::timer::SharedBacklog;
 use super::{Backlog, Detach, Waits, Work};
+use crate::ordered::{OrderedSet, sort_key};
 
 pub(crate) type EachStragglers = SharedBacklog<Functions>;
 
 /// Identifies one function at a node.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct FunctionId(u64);
+
+sort_key!(FunctionId, 64, |id| id.0);
 
 #[derive(Default)]
 pub(crate) struct Functions {
@@ -22,7 +24,7 @@ pub(crate) struct Functions {
     /// The `max_stragglers` of the latest call.
     limit: usize,
     /// The functions that have had no room yet.
-    without_room: BTreeSet<FunctionId>,
+    without_room: OrderedSet<FunctionId>,
     last_id: FunctionId,
 }
 
@@ -33,13 +35,15 @@ impl Backlog<Functions> {
         (self.work.last_id, self.work.limit) = (id, limit);
         let outcome =
             self.detach(id, Waits::UnlessLagging, Waker::noop(), Event::Added { work: 1, started }, now);
-        self.work.without_room.extend((outcome == Detach::Blocked).then_some(id));
+        if outcome == Detach::Blocked {
+            self.work.without_room.insert(id, ());
+        }
         (id, outcome)
     }
 
     /// Asks again for room for a function that was blocked. If there is still none, `caller` is woken when there is.
     pub(crate) fn retry(&mut self, id: FunctionId, caller: &Waker, now: Instant) -> Detach {
-        if !self.work.without_room.contains(&id) {
+        if !self.work.without_room.contains_key(&id) {
             return Detach::Accepted;
         }
         self.detach(id, Waits::UnlessLagging, caller, Event::Other, now)
@@ -47,9 +51,9 @@ impl Backlog<Functions> {
 
     /// Removes a function that has ended or was dropped. Its place goes to the first call in line, whatever limit that call has.
     pub(crate) fn remove(&mut self, id: FunctionId) {
-        if self.work.without_room.remove(&id) {
+        if self.work.without_room.remove(&id).is_some() {
             self.stop_waiting(id);
-        } else if let Some((&next, _)) = self.blocked_calls.first_key_value() {
+        } else if let Some(next) = self.blocked_calls.first_key() {
             self.work.without_room.remove(&next);
             self.stop_waiting(next);
         } else {

@@ -5,7 +5,7 @@
 
 use std::future::poll_fn;
 use std::mem;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::task::{Poll, Waker, ready};
 use std::time::Duration;
 
@@ -75,7 +75,9 @@ impl<W: Work> Backlog<W> {
         if self.timers.iter().all(|timer| timer.runtime != runtime.id() || timer.task.is_finished())
             && (self.is_eventful() || self.next_check(now).is_some())
         {
-            let task = AbortOnDropHandle::new(runtime.spawn(run(Arc::downgrade(owner), check, W::NAME)));
+            let owner = Arc::downgrade(owner);
+            let check = Box::new(move |timer: &Waker| Some(check(&owner.upgrade()?, timer)));
+            let task = AbortOnDropHandle::new(crate::task::spawn_on(runtime, Box::pin(run(check, W::NAME))));
             self.timers.retain(|timer| !timer.task.is_finished());
             self.timers.push(Timer { task, runtime: runtime.id(), due: None, waker: None });
             self.needs_settling = true;
@@ -157,12 +159,14 @@ impl<W: Work> Backlog<W> {
     }
 }
 
+/// Checks a backlog for the timer with this waker; `None` if its owner is gone.
+type CheckBacklog = Box<dyn Fn(&Waker) -> Option<Check> + Send + Sync>;
+
 /// The task of a timer. Its backlog aborts it.
-async fn run<O>(owner: Weak<O>, check: CheckOwner<O>, work: &'static str) {
+async fn run(check: CheckBacklog, work: &'static str) {
     let (mut alarm, mut missed_before) = (Alarm::default(), None);
     poll_fn(|cx| {
-        while let Some(owner) = owner.upgrade() {
-            let Check { lag_change, woken, address_and_missed, node, next_at } = check(&owner, cx.waker());
+        while let Some(Check { lag_change, woken, address_and_missed, node, next_at }) = check(cx.waker()) {
             let (address, missed) = address_and_missed.unzip();
             let (node, address) = (node.map(NodeId::get), address.map(tracing::field::display));
             if lag_change == Some(true) {

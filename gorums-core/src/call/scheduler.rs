@@ -3,7 +3,6 @@
 //! Calls and [`each`](crate::Each) share it. It sends nothing itself: it names the [steps](Step) that are due, and has one timer for
 //! the next ones. Nodes are identified by their index.
 
-use std::collections::BTreeMap;
 use std::task::Context;
 use std::time::Duration;
 
@@ -15,6 +14,7 @@ use crate::call::stage::{Selection, WouldDecide};
 use crate::error::NodeError;
 use crate::id::NodeId;
 use crate::link::calls::options::Retry;
+use crate::ordered::OrderedMap;
 
 /// What is due at a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,7 +61,7 @@ pub(super) enum Hedge {
 struct Retries {
     policy: Retry,
     /// The nodes that have failed, or whose attempts are watched.
-    nodes: BTreeMap<usize, NodeRetries>,
+    nodes: OrderedMap<usize, NodeRetries>,
     /// A seeded source of jitter, for tests that must be reproducible.
     jitter: Option<fastrand::Rng>,
 }
@@ -103,7 +103,7 @@ impl Scheduler {
     pub(super) fn retried(policy: Retry, jitter_seed: Option<u64>) -> Self {
         let jitter = jitter_seed.map(fastrand::Rng::with_seed);
         Self {
-            plan: Plan::Retries(Retries { policy, nodes: BTreeMap::new(), jitter }),
+            plan: Plan::Retries(Retries { policy, nodes: OrderedMap::default(), jitter }),
             alarm: Alarm::default(),
         }
     }
@@ -168,7 +168,8 @@ impl Scheduler {
     /// Schedules the timeout of an attempt that starts `now`, if attempts have one.
     pub(super) fn watch_attempt(&mut self, node: usize, now: Instant) {
         if let (Some(deadline), Plan::Retries(retries)) = (self.attempt_deadline(now), &mut self.plan) {
-            retries.nodes.entry(node).or_default().next_step = Some((deadline, Step::TimeOut));
+            retries.nodes.get_or_insert_with(node, NodeRetries::default).next_step =
+                Some((deadline, Step::TimeOut));
         }
     }
 
@@ -189,7 +190,7 @@ impl Scheduler {
         is_allowed: impl FnOnce() -> bool,
     ) -> Option<Duration> {
         let Plan::Retries(Retries { policy, nodes, jitter }) = &mut self.plan else { return None };
-        let node = nodes.entry(node).or_default();
+        let node = nodes.get_or_insert_with(node, NodeRetries::default);
         let failures = node.retried_failures.saturating_add(1);
         if !policy.wants_retry(error, failures) || !is_allowed() {
             return None;
@@ -220,9 +221,12 @@ impl Scheduler {
 
 impl Retries {
     fn take_steps(&mut self, is_due: impl Fn(Instant) -> bool) -> Steps {
-        let take = |(index, node): (&usize, &mut NodeRetries)| {
-            node.next_step.take_if(|(due, _)| is_due(*due)).map(|(_, step)| (*index, step))
-        };
-        self.nodes.iter_mut().filter_map(take).collect()
+        let mut steps = Steps::new();
+        self.nodes.for_each_mut(|index, node| {
+            if let Some((_, step)) = node.next_step.take_if(|(due, _)| is_due(*due)) {
+                steps.push((index, step));
+            }
+        });
+        steps
     }
 }

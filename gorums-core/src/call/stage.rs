@@ -18,6 +18,7 @@ pub(crate) use self::selection::WouldDecide;
 pub(super) use self::selection::{NO_RULE, Selection};
 use crate::call::scheduler::Hedge;
 use crate::id::NodeId;
+use crate::ordered::sort_by_key;
 use crate::quorum::tally::Quorum;
 
 /// Which nodes a [staged](crate::QuorumCall::staged) call asks first, and when it asks the others.
@@ -120,8 +121,6 @@ impl Stage {
     }
 
     /// Chooses the nodes to ask first. Returns that selection, and when the other nodes are asked.
-    ///
-    /// It is not generic, so that a program does not compile these sorts again for each of its methods.
     pub(super) fn select_first_stage(
         self,
         ids: &[NodeId],
@@ -133,8 +132,8 @@ impl Stage {
         let mut order: Order = (0..ids.len()).filter(|target| has_request(*target)).collect();
         match (self.delay, self.in_order) {
             (Delay::Failover { .. }, _) => {}
-            (_, true) => order.sort_by_key(|target| ranks[*target].is_unusable),
-            (_, false) => order.sort_by_key(|target| ranks[*target].key()),
+            (_, true) => sort_by_key(&mut order, |target| ranks[*target].is_unusable),
+            (_, false) => sort_by_key(&mut order, |target| ranks[*target].key()),
         }
         let width = self.first_stage_size(quorum, ids.len());
         let mut selection = Selection::new(order, ids.len(), width, self.size.unwrap_or(0).min(ids.len()));

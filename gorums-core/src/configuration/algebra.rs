@@ -1,6 +1,6 @@
 //! New configurations from old ones. Nodes are shared, never dialled again.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::configuration::{Configuration, ConfigurationExt, NodeSpec, builder};
@@ -8,6 +8,7 @@ use crate::error::{ConfigError, NodeError, NodeErrorKind, QuorumError};
 use crate::id::{AsNodeId, NodeId};
 use crate::link::dial::claims::IdSource;
 use crate::link::node::Node;
+use crate::ordered::OrderedSet;
 
 impl Configuration {
     pub(super) fn with_nodes(&self, nodes: Vec<Node>) -> Self {
@@ -59,8 +60,8 @@ impl Configuration {
     /// ```
     #[must_use]
     pub fn without<I: AsNodeId>(&self, ids: impl IntoIterator<Item = I>) -> Self {
-        let left_out: BTreeSet<u32> = ids.into_iter().map(|id| id.number()).collect();
-        self.retain(|node| !left_out.contains(&node.id().get()))
+        let left_out: OrderedSet<u32> = ids.into_iter().map(|id| id.number()).collect();
+        self.retain(|node| !left_out.contains_key(&node.id().get()))
     }
 
     /// Only the nodes with these ids. Ids that no node has are ignored.
@@ -68,8 +69,8 @@ impl Configuration {
     /// For a replica set, use [`select`](ConfigurationExt::select), which fails on unknown ids.
     #[must_use]
     pub fn only<I: AsNodeId>(&self, ids: impl IntoIterator<Item = I>) -> Self {
-        let kept: BTreeSet<u32> = ids.into_iter().map(|id| id.number()).collect();
-        self.retain(|node| kept.contains(&node.id().get()))
+        let kept: OrderedSet<u32> = ids.into_iter().map(|id| id.number()).collect();
+        self.retain(|node| kept.contains_key(&node.id().get()))
     }
 
     /// All nodes except those that failed in the call that returned `error`. A node stays if the call no
@@ -194,8 +195,8 @@ impl ConfigurationExt {
     ) -> Result<Configuration, ConfigError> {
         let mut ids: Vec<u32> = ids.into_iter().map(|id| id.number()).collect();
         let selected = self.to_configuration().only(ids.iter().copied());
-        let found: BTreeSet<u32> = selected.node_ids().map(NodeId::get).collect();
-        ids.retain(|id| !found.contains(id));
+        let found: OrderedSet<u32> = selected.node_ids().map(NodeId::get).collect();
+        ids.retain(|id| !found.contains_key(id));
         if ids.is_empty() { Ok(selected) } else { Err(ConfigError::UnknownNodes(ids)) }
     }
 }

@@ -6,6 +6,7 @@ use std::fmt;
 use tonic::{Code, Status};
 
 use crate::error::{ErrorClass, NodeError, NodeErrorKind, Reason, ambiguity};
+use crate::ordered::sort_by_key;
 
 /// Why a quorum was not reached.
 ///
@@ -91,7 +92,7 @@ impl QuorumError {
         (needed, replies, size): (usize, usize, usize),
         mut nodes: Vec<NodeError>,
     ) -> Self {
-        nodes.sort_by_key(NodeError::node);
+        sort_by_key(&mut nodes, NodeError::node);
         Self { details: Box::new(Details { kind, method, needed, replies, size, nodes, reason: None }) }
     }
 

@@ -181,7 +181,8 @@ impl Dialler {
     }
 
     fn spawn_drain_task(&self, draining: impl Future<Output = ()> + Send + 'static) {
-        self.drain_tasks.spawn(self.channel.pool().abort_token().clone().run_until_cancelled_owned(draining));
+        let draining = self.channel.pool().abort_token().clone().run_until_cancelled_owned(draining);
+        crate::task::spawn(Box::pin(self.drain_tasks.track_future(async { _ = draining.await })));
     }
 
     /// Tells the node's other channels the state of the shared connection. Does nothing unless this is the main

@@ -2,9 +2,13 @@
 
 use std::num::NonZeroU64;
 
+use crate::ordered::sort_key;
+
 /// Identifies a channel within its pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Ordinal(pub(crate) u32);
+
+sort_key!(Ordinal, 32, |ordinal| ordinal.0);
 
 /// Identifies a stream within its channel. Each new stream has a higher epoch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -35,6 +39,9 @@ impl Target {
 /// Identifies a request within its queue. Places rise in queue order, and a request keeps its place when it is resent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Place(NonZeroU64);
+
+// No queue lives to accept 2^63 requests.
+sort_key!(Place, 63, |place| place.0.get());
 
 impl Place {
     /// The place of a request that a queue accepts after `earlier` others.

@@ -11,7 +11,6 @@ pub(crate) mod roster;
 pub(crate) mod state;
 pub(crate) mod stats;
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::{Arc, Weak};
@@ -30,6 +29,7 @@ use crate::link::dial::claims::Listing;
 use crate::link::node::directory::Directory;
 use crate::link::node::state::{Connectivity, NodeState};
 use crate::link::node::stats::{Counters, NodeStats};
+use crate::ordered::OrderedMap;
 use crate::peer::identity::ServerIdentity;
 use crate::sync::{Mutex, watch};
 
@@ -336,7 +336,7 @@ struct NodeChannels {
     /// another runtime. The tasks own the factory, so a closed node keeps no service or connector of the user.
     task_factory: Option<(Weak<MakeChannelTask>, runtime::Handle)>,
     /// The channels for order keys other than 0.
-    by_order_key: Mutex<BTreeMap<u8, Arc<Channel>>>,
+    by_order_key: Mutex<OrderedMap<u8, Arc<Channel>>>,
 }
 
 impl NodeChannels {
@@ -346,7 +346,7 @@ impl NodeChannels {
             self.spawn_channel_task(&channel);
             channel
         };
-        self.by_order_key.lock().entry(order_key).or_insert_with(open).clone()
+        self.by_order_key.lock().get_or_insert_with(order_key, open).clone()
     }
 
     fn spawn_channel_task(&self, channel: &Arc<Channel>) {

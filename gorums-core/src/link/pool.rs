@@ -17,7 +17,6 @@ use crate::link::calls::pending::PendingTable;
 use crate::link::dial::redial::Backoff;
 use crate::link::ids::Ordinal;
 use crate::link::queue;
-use crate::link::queue::spares::SpareBuffers;
 use crate::observe::Propagator;
 use crate::overload::admission::Gates;
 use crate::peer::access::Access;
@@ -86,9 +85,6 @@ pub(crate) struct Pool {
     home_runtime: Option<Handle>,
     /// The id of the Tokio runtime on which the pool's [clock] task runs; 0 if the task is not running.
     clock_runtime_id: AtomicU64,
-    /// Reusable buffers for large requests. They are kept only while the clock task runs, because that task frees the
-    /// unused ones.
-    pub(crate) spare_buffers: SpareBuffers,
     close_token: CancellationToken,
     /// Cancelled when the pool is aborted: its tasks then stop without writing their queued requests.
     abort_token: CancellationToken,
@@ -114,7 +110,6 @@ impl Pool {
             tasks: TaskTracker::new(),
             home_runtime: Handle::try_current().ok(),
             clock_runtime_id: AtomicU64::new(0),
-            spare_buffers: SpareBuffers::default(),
             close_token: CancellationToken::new(),
             abort_token: CancellationToken::new(),
         })
@@ -150,7 +145,7 @@ impl Pool {
     }
 
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.tasks.spawn(task);
+        crate::task::spawn(Box::pin(self.tasks.track_future(task)));
     }
 
     pub(crate) fn home_runtime(&self) -> Option<&Handle> {

@@ -6,9 +6,8 @@ mod buffer;
 mod detach;
 mod list;
 mod request;
-pub(crate) mod spares;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::task::Waker;
 use std::time::Duration;
 
@@ -28,6 +27,7 @@ pub(crate) use crate::backlog::wake_all;
 use crate::error::{NodeErrorKind, Source};
 use crate::id::MessageId;
 use crate::link::ids::Place;
+use crate::ordered::OrderedSet;
 
 /// The default limit, in bytes, for queued requests whose callers are not waiting for them.
 pub(crate) const DEFAULT_LIMIT: usize = 16 << 20;
@@ -71,7 +71,7 @@ pub(crate) struct Queue {
     pub(crate) backlog: Backlog<RequestList>,
     missed_one_way_count: u64,
     /// Requests that have failed in the queue. They are kept until [`detach`](Self::detach) reports the failure to their calls.
-    unreported_failures: BTreeSet<(MessageId, Option<Place>)>,
+    unreported_failures: OrderedSet<(MessageId, Option<Place>)>,
     /// Whether the driver has dequeued requests that it may not have marked as sent yet.
     driver_holds_batch: bool,
     /// Requests that were withdrawn while the driver held them in a batch. The driver leaves them out.
@@ -209,7 +209,7 @@ impl Queue {
             Holder::Queue | Holder::Nobody => false,
         };
         for request in requests.iter().filter(will_ask) {
-            self.unreported_failures.insert((request.id, request.place));
+            self.unreported_failures.insert((request.id, request.place), ());
             self.backlog.stop_waiting(request.place);
         }
     }
@@ -224,7 +224,7 @@ impl Queue {
 
     /// Forgets a failed request whose call has yet to learn of the failure. Returns whether there was such a request.
     fn take_unreported_failure(&mut self, id: MessageId, place: Option<Place>) -> bool {
-        self.unreported_failures.remove(&(id, place))
+        self.unreported_failures.remove(&(id, place)).is_some()
     }
 
     /// Removes the requests whose deadlines have passed.

@@ -262,17 +262,26 @@ impl Member {
         &self,
         change: impl FnOnce(&mut Acceptor) -> T + Send + 'static,
     ) -> Result<T, Status> {
+        let output = Arc::new(crate::sync::Mutex::new(None));
+        let written = output.clone();
+        self.save_change(Box::new(move |acceptor| *written.lock() = Some(change(acceptor)))).await?;
+        let output = output.lock().take();
+        output.ok_or_else(|| Status::internal("a change of the membership's state was not applied"))
+    }
+
+    /// The part of [`update`](Self::update) that is compiled only once.
+    async fn save_change(&self, change: Box<dyn FnOnce(&mut Acceptor) + Send>) -> Result<(), Status> {
         let disk = self.disk.clone();
-        let update = move || -> io::Result<T> {
+        let update = move || -> io::Result<()> {
             let mut disk = disk.lock().map_err(|_| io::Error::other("it has panicked before"))?;
             let mut acceptor = disk.acceptor.clone();
-            let output = change(&mut acceptor);
+            change(&mut acceptor);
             let state = format::encode(&acceptor);
             if state != format::encode(&disk.acceptor) {
                 disk.storage.save(&state)?;
                 disk.acceptor = acceptor;
             }
-            Ok(output)
+            Ok(())
         };
         let updated = if self.may_block {
             spawn_blocking(update).await.unwrap_or_else(|error| Err(io::Error::other(error)))

@@ -1,6 +1,6 @@
 //! The handle with which callers reach the members.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -195,7 +195,9 @@ impl Members {
         let strangers =
             self.shared.seeds.values().filter(|seed| members.values().all(|member| member != *seed));
         let replaced = failures.iter().filter(|error| is_wrong_server(error)).map(NodeError::address);
-        let addresses: BTreeSet<&str> = strangers.map(String::as_str).chain(replaced).collect();
+        let mut addresses: Vec<&str> = strangers.map(String::as_str).chain(replaced).collect();
+        addresses.sort_unstable();
+        addresses.dedup();
         let is_due = view.epoch > 0 && !addresses.is_empty() && self.shared.probes_seeds.lock().try_begin();
         if is_due {
             // Each failed call gets here, and few probe. The box keeps the future of the others small.
@@ -214,7 +216,7 @@ impl Members {
             && let Some(runtime) = self.configuration().pool().home_runtime()
         {
             let members = self.clone();
-            runtime.spawn(async move { members.refresh().await.is_ok() });
+            crate::task::spawn_on(runtime, Box::pin(async move { _ = members.refresh().await }));
         }
     }
 

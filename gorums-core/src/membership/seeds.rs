@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use futures_util::StreamExt;
 use tokio::time::Instant;
 use tonic::Code;
 
@@ -13,6 +14,7 @@ use crate::link::node::Node;
 use crate::membership::lineage::Relation;
 use crate::membership::messages::{VIEW, refused_by};
 use crate::membership::view::View;
+use crate::ordered::sort_by_key;
 use crate::transport::TransportError;
 
 /// How long a caller waits for silent seeds once most seeds agree, and while they do not.
@@ -43,7 +45,7 @@ impl Offers {
     /// caller has not said which one it expects.
     pub(super) fn choose(mut self, seeds: &Configuration) -> Result<Option<View>, String> {
         let expected = seeds.cluster_id();
-        self.views.sort_by_key(|(node, _)| *node);
+        sort_by_key(&mut self.views, |(node, _)| *node);
         if expected.is_some() && self.views.iter().any(|(_, view)| view.cluster_id() == expected) {
             self.views.retain(|(_, view)| view.cluster_id() == expected);
         }
@@ -101,6 +103,11 @@ pub(super) async fn probe<'a>(
 ) -> Vec<View> {
     let left = deadline.map_or(Duration::MAX, |deadline| deadline.saturating_duration_since(Instant::now()));
     let call = QuorumTarget::quorum_call(&members.with_seeds(addresses), &VIEW, ());
-    let replies = call.timeout(WITHOUT_MAJORITY.min(left / 2)).wait_for_ready(false).send().into_map().await;
-    replies.into_values().filter_map(|reply| reply.map_or_else(|error| refused_by(&error), Some)).collect()
+    let call = call.timeout(WITHOUT_MAJORITY.min(left / 2)).wait_for_ready(false);
+    let mut replies: Vec<_> = call.send().collect().await;
+    sort_by_key(&mut replies, |reply| reply.node);
+    replies
+        .into_iter()
+        .filter_map(|reply| reply.result.map_or_else(|error| refused_by(&error), Some))
+        .collect()
 }

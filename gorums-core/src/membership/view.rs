@@ -50,8 +50,9 @@ pub struct View {
 impl View {
     /// The first view of a new system, with epoch 1. Each member has an id, from 1 to 2^20 - 1, and an address.
     pub fn first<I: AsNodeId, A: ToString>(members: impl IntoIterator<Item = (I, A)>) -> Self {
-        let members = members.into_iter().map(|(id, address)| (id.number(), address.to_string()));
-        Self { epoch: 1, members: members.collect(), ..Self::default() }
+        let mut view = Self { epoch: 1, ..Self::default() };
+        view.members.extend(members.into_iter().map(|(id, address)| (id.number(), address.to_string())));
+        view
     }
 
     /// The random id of the cluster. The members agree on it when they get their first calls; until then, it is `None`.
@@ -103,8 +104,11 @@ impl View {
     pub(super) fn nodes(&self) -> Nodes {
         let has_gone =
             |id: &u32, address: &String| self.next.iter().any(|(next, at)| next != id && at == address);
-        let members = self.members.iter().filter(|(id, address)| !has_gone(id, address));
-        members.chain(&self.next).map(|(id, address)| (*id, address.clone())).collect()
+        let mut nodes = self.next.clone();
+        for (id, address) in self.members.iter().filter(|(id, address)| !has_gone(id, address)) {
+            nodes.entry(*id).or_insert_with(|| address.clone());
+        }
+        nodes
     }
 
     /// Whether this node is a member or a next member.

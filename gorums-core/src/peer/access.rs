@@ -36,7 +36,7 @@ pub(crate) const REQUEST_OVERHEAD: usize = 1 << 10;
 const PRUNE_PAUSE: Duration = Duration::from_secs(10);
 
 /// Tells the accepted connections of a peer apart.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum ConnectionId {
     /// A connection that this server has accepted and numbered itself.
     Own(u64),

@@ -12,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::sync::CachePadded;
+use crate::task::Task;
 
 /// A snapshot of what a server has open.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -99,9 +100,13 @@ impl Tasks {
         self.shared.aborting.cancel();
     }
 
-    /// Runs a task until it ends or all tasks are dropped. Box large futures: each layer around the task reserves space
-    /// for them twice.
-    pub(crate) fn spawn<T: Send + 'static>(
+    /// Runs a task until it ends or all tasks are dropped.
+    pub(crate) fn spawn(&self, what: Counted, task: Task) {
+        self.spawn_with_output(what, task);
+    }
+
+    /// The same for any future, for which Tokio's scheduler is compiled once more.
+    pub(crate) fn spawn_with_output<T: Send + 'static>(
         &self,
         what: Counted,
         task: impl Future<Output = T> + Send + 'static,

@@ -9,6 +9,7 @@ use crate::error::NodeErrorKind;
 use crate::link::node::Node;
 use crate::link::node::state::NodeState;
 use crate::link::node::stats::Counters;
+use crate::ordered::sort_by_key;
 
 /// What a call knows of a node when it starts.
 pub(in crate::call) struct Rank<'a> {
@@ -33,8 +34,8 @@ impl<'a> Rank<'a> {
     }
 
     /// Nodes with lower keys are asked first.
-    pub(super) fn key(&self) -> (bool, bool, Option<Duration>) {
-        (self.is_unusable, self.has_failed_without_reply, self.latency)
+    pub(super) fn key(&self) -> ((bool, bool), Option<Duration>) {
+        ((self.is_unusable, self.has_failed_without_reply), self.latency)
     }
 
     /// Records that a call prefers other nodes. Returns whether this one is due for a trial.
@@ -68,7 +69,7 @@ pub(in crate::call) fn failover_order(nodes: &[Node], first: &Node) -> Order {
 
 fn indices_by_rank(nodes: &[Node]) -> Order {
     let mut order: Order = (0..nodes.len()).collect();
-    order.sort_by_cached_key(|index| Rank::of(&nodes[*index]).key());
+    sort_by_key(&mut order, |index| Rank::of(&nodes[*index]).key());
     order
 }
 

@@ -1,11 +1,10 @@
 //! Which nodes of a staged call have to be asked by now. Pure: no clock, no I/O.
 
-use std::collections::BTreeSet;
-
 use smallvec::SmallVec;
 
 use crate::error::NodeError;
 use crate::id::NodeId;
+use crate::ordered::{OrderedSet, sort_by_key};
 
 /// Indices of the nodes of a call.
 pub(in crate::call) type Order = SmallVec<[usize; 8]>;
@@ -63,11 +62,12 @@ impl Selection {
         if self.is_threshold_rule || self.unasked_count() == 0 {
             return;
         }
-        let mut quorum: BTreeSet<_> = self.ask_order.iter().map(|target| ids[*target]).collect();
+        let mut quorum: OrderedSet<_> = self.ask_order.iter().map(|target| ids[*target]).collect();
         for error in failed {
             quorum.remove(&error.node());
         }
-        let decides = |quorum: &BTreeSet<NodeId>| rule(ids, &|node| quorum.contains(&node)) == Some(true);
+        let decides =
+            |quorum: &OrderedSet<NodeId>| rule(ids, &|node| quorum.contains_key(&node)) == Some(true);
         if !decides(&quorum) {
             return;
         }
@@ -75,11 +75,11 @@ impl Selection {
         let mut rest: Order =
             self.preference_order.iter().copied().filter(|target| !self.ask_order.contains(target)).collect();
         for node in rest.iter().rev().map(|target| ids[*target]) {
-            if quorum.remove(&node) && !decides(&quorum) {
-                quorum.insert(node);
+            if quorum.remove(&node).is_some() && !decides(&quorum) {
+                quorum.insert(node, ());
             }
         }
-        rest.sort_by_key(|target| !quorum.contains(&ids[*target]));
+        sort_by_key(&mut rest, |target| !quorum.contains_key(&ids[*target]));
         self.ask_order.extend(rest);
         self.wanted_node_count = quorum.len().max(self.min_node_count);
     }

@@ -7,7 +7,6 @@
 //! Lock order: one slot, or the free slots, never both.
 
 mod free;
-mod nearby;
 mod pages;
 mod sent;
 
@@ -20,7 +19,6 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
 use self::free::FreeSlots;
-pub(crate) use self::nearby::NearbyIds;
 use self::pages::Pages;
 pub(crate) use self::sent::SentCalls;
 use crate::error::Fault;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::Channel;
 use crate::error::Source;
 use crate::one_line::OneLine;
+use crate::ordered::sort_by_key;
 use crate::sync::Mutex;
 use crate::wire::LoadReport;
 
@@ -88,7 +89,7 @@ pub(crate) fn quorum_queue_delay<'a>(
     // Leave out disconnected nodes: they report no wait, but cannot contribute to a quorum.
     let connected = channels.filter(|channel| channel.is_up());
     let mut waits: Vec<_> = connected.map(|channel| channel.expected_reply_delay(method)).collect();
-    waits.sort_unstable();
+    sort_by_key(&mut waits, |wait| *wait);
     let of_quorum = waits.get(quorum_size.saturating_sub(1)).copied().unwrap_or_default();
     waits
         .last()

@@ -4,7 +4,6 @@
 
 mod index;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tokio::time::Instant;
@@ -14,6 +13,7 @@ use crate::link::channel::Channel;
 use crate::link::ids::Ordinal;
 use crate::link::node::endpoint::Endpoint;
 use crate::link::node::state::NodeState;
+use crate::ordered::OrderedMap;
 use crate::peer::identity::{ClusterId, NodeName, ServerIdentity, differ};
 use crate::sync::{Mutex, watch};
 use crate::transport::WrongServer;
@@ -53,7 +53,7 @@ pub(crate) struct Claims {
 struct ClaimTable {
     cluster: Option<ClusterId>,
     /// The record of each node, keyed by the ordinal of the node's main channel.
-    nodes: BTreeMap<Ordinal, NodeRecord>,
+    nodes: OrderedMap<Ordinal, NodeRecord>,
     index: ServerIndex,
 }
 

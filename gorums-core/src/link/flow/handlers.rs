@@ -1,6 +1,6 @@
 //! Flow control on the handlers' side of a stream: the credit for streamed replies, and the unread chunks of uploads.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::mem;
 use std::sync::Arc;
 
@@ -9,6 +9,7 @@ use tokio::sync::Notify;
 use tonic::Status;
 
 use super::{Credit, Window};
+use crate::ordered::OrderedMap;
 use crate::sync::Mutex;
 use crate::wire::signal::{REPLY_CREDIT, Signal, cost};
 
@@ -22,7 +23,7 @@ pub(crate) struct Flows(Mutex<FlowTable>);
 
 #[derive(Default)]
 struct FlowTable {
-    flows: BTreeMap<u64, Arc<Flow>>,
+    flows: OrderedMap<u64, Arc<Flow>>,
     upload_count: usize,
     has_ended: bool,
 }

@@ -363,7 +363,7 @@ impl Work for UploadTable {
     }
 
     fn release_stalled_calls(&mut self, woken: &mut Vec<Waker>) {
-        while let Some(&id) = self.lanes.summary().stalled.first() {
+        while let Some(id) = self.lanes.summary().stalled.first_key() {
             self.lanes.change(id, |lane| {
                 lane.state = LaneState::Running;
                 woken.extend(lane.caller_waker.take());

@@ -1,6 +1,5 @@
 //! The nodes that related configurations have added, so that they share one connection to each.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use crate::id::NodeId;
@@ -10,6 +9,7 @@ use crate::link::dial::{self, DialSettings};
 use crate::link::ids::Ordinal;
 use crate::link::node::{ChannelTaskFactory, Handle, Node};
 use crate::link::pool::Pool;
+use crate::ordered::OrderedMap;
 use crate::peer::identity::ClusterId;
 use crate::sync::{Mutex, MutexGuard};
 
@@ -23,7 +23,7 @@ pub(crate) struct Directory {
     /// Locked while nodes are added, so that no two have the same id and address. Empty once the directory is closed.
     settings: Mutex<DialSettings>,
     /// All nodes that are in use. A node whose address has changed appears twice while its old address is in use.
-    nodes: Mutex<BTreeMap<(NodeId, Ordinal), Weak<Handle>>>,
+    nodes: Mutex<OrderedMap<(NodeId, Ordinal), Weak<Handle>>>,
 }
 
 impl Directory {
@@ -44,8 +44,9 @@ impl Directory {
 
     /// Those of the nodes that have this id, the oldest first.
     pub(crate) fn nodes_with_id(&self, id: NodeId) -> Vec<Node> {
-        let (nodes, range) = (self.nodes.lock(), (id, Ordinal(0))..=(id, Ordinal(u32::MAX)));
-        nodes.range(range).filter_map(|(_, node)| node.upgrade()).map(Node::from_handle).collect()
+        let nodes = self.nodes.lock();
+        let same = nodes.iter_from((id, Ordinal(0))).take_while(|((other, _), _)| *other == id);
+        same.filter_map(|(_, node)| node.upgrade()).map(Node::from_handle).collect()
     }
 
     /// Adds a node that is dialled.

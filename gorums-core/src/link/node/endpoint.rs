@@ -1,6 +1,6 @@
 //! The state that all channels of a node share: its id, address, connectivity and counters.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +13,7 @@ use crate::link::node::ledger::Ledger;
 use crate::link::node::state::{Connectivity, NodeState};
 use crate::link::node::stats::{Counters, NodeStats};
 use crate::link::queue::{Queue, QueueCounts};
+use crate::ordered::OrderedMap;
 use crate::sync::{CachePadded, Mutex, MutexGuard, watch};
 
 pub(crate) type SharedQueue = Arc<CachePadded<Mutex<Queue>>>;
@@ -25,7 +26,7 @@ pub(crate) struct Endpoint {
     pub(crate) demand: Notify,
     straggler_ledger: CachePadded<Mutex<Ledger>>,
     connectivity: watch::Sender<Connectivity>,
-    order_keys: Mutex<BTreeMap<u8, OrderKeyState>>,
+    order_keys: Mutex<OrderedMap<u8, OrderKeyState>>,
 }
 
 /// The queue and lag flag of one channel, from which the node's state and statistics are computed.
@@ -65,14 +66,18 @@ impl Endpoint {
     }
 
     pub(crate) fn set_reported_wait(&self, order_key: u8, wait: Duration) {
-        self.order_keys.lock().entry(order_key).and_modify(|key| key.reported_wait = wait);
+        if let Some(key) = self.order_keys.lock().get_mut(&order_key) {
+            key.reported_wait = wait;
+        }
     }
 
     /// Records the state of a channel. The node is connected if its main stream is, and lags if any channel does.
     pub(crate) fn record_connectivity(&self, key: u8, reported: &Connectivity) {
         self.connectivity.send_if_modified(|state| {
             let mut keys = self.order_keys.lock();
-            keys.entry(key).and_modify(|key| key.is_lagging = matches!(reported, Connectivity::Lagging));
+            if let Some(key) = keys.get_mut(&key) {
+                key.is_lagging = matches!(reported, Connectivity::Lagging);
+            }
             if key == 0 {
                 *state = reported.clone();
             }

@@ -5,14 +5,14 @@
 //!
 //! Pure: no lock and no clock. The [endpoint](crate::link::node::endpoint) keeps it behind a lock.
 
-use std::collections::HashMap;
 use std::time::Duration;
 
+use foldhash::HashMap;
 use tokio::time::Instant;
 
 use crate::id::MessageId;
-use crate::link::calls::pending::NearbyIds;
 use crate::link::ids::{Epoch, Ordinal};
+use crate::ordered::sort_by_key;
 
 /// How long after its deadline the reply to a sent request may still arrive. The node measures the timeout from the
 /// arrival of the request, and its handler may finish a little late.
@@ -24,7 +24,7 @@ const SMALL_LEDGER_LEN: usize = 1 << 10;
 
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
-    stragglers: HashMap<MessageId, Straggler, NearbyIds>,
+    stragglers: HashMap<MessageId, Straggler>,
     /// How many stragglers were left after the last search for expired ones.
     len_after_expiry_scan: usize,
     missed_count: u64,
@@ -91,7 +91,7 @@ impl Ledger {
     pub(crate) fn end_stream(&mut self, channel: Ordinal, epoch: Epoch) -> Vec<MessageId> {
         let mut missed = self
             .take_missed(|straggler| straggler.channel == channel && straggler.sent_on_stream == Some(epoch));
-        missed.sort_unstable();
+        sort_by_key(&mut missed, |id| *id);
         missed
     }
 

@@ -1,6 +1,5 @@
 //! The nodes of a configuration, and of a call.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -10,6 +9,7 @@ use crate::link::node::Node;
 use crate::link::node::directory::Directory;
 use crate::link::node::roster::Roster;
 use crate::link::pool::Pool;
+use crate::ordered::OrderedMap;
 use crate::sync::Mutex;
 
 /// The nodes of a configuration, with their pool and default call options.
@@ -26,7 +26,7 @@ pub(crate) struct Members {
     /// The default options of calls. Each call can override them.
     call_options: Option<Arc<CallOptions>>,
     /// A cache with a copy of these members for each order key that calls have used.
-    by_order_key: Mutex<BTreeMap<u8, Arc<Self>>>,
+    by_order_key: Mutex<OrderedMap<u8, Arc<Self>>>,
 }
 
 impl Members {
@@ -77,7 +77,7 @@ impl Members {
         let mut ordered = self.by_order_key.lock();
         let nodes = || self.nodes.iter().map(|node| node.with_order_key(key)).collect();
         let members = || Arc::new(self.with_nodes(nodes(), self.call_options.clone()));
-        ordered.entry(key).or_insert_with(members).clone()
+        ordered.get_or_insert_with(key, members).clone()
     }
 }
 

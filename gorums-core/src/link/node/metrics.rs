@@ -1,7 +1,6 @@
 //! Metrics of the calls and nodes of a configuration.
 #![expect(clippy::cast_precision_loss, reason = "gauges are floats")]
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use tokio::time::Instant;
@@ -17,6 +16,7 @@ use crate::observe::metrics::describe;
 use crate::observe::metrics::facade::{Counter, Histogram, SharedString, counter, histogram};
 use crate::observe::metrics::gauges::Gauges;
 use crate::observe::{CallOutcome, type_label};
+use crate::ordered::OrderedMap;
 use crate::sync::Mutex;
 
 /// The metrics of a configuration and of all configurations derived from it.
@@ -27,7 +27,7 @@ pub(crate) struct Metrics {
     /// The metrics of each live node, by ordinal, so that the newer of two nodes with equal labels is published last.
     /// The lock is held for a whole publication, so that no count is added twice and no stale value overwrites a newer
     /// one.
-    nodes: Mutex<BTreeMap<Ordinal, NodeMetrics>>,
+    nodes: Mutex<OrderedMap<Ordinal, NodeMetrics>>,
 }
 
 /// The gauges of one node, and the counter values that were last published for it.
@@ -94,9 +94,7 @@ impl Metrics {
         let mut nodes = self.nodes.lock();
         let owed = pending.unanswered_calls_by_channel();
         self.gauges.set("gorums_client_pending_calls", pending.calls_in_flight() as f64);
-        for node in nodes.values_mut() {
-            node.publish(node.endpoint.unanswered_call_count(&owed));
-        }
+        nodes.for_each_mut(|_, node| node.publish(node.endpoint.unanswered_call_count(&owed)));
     }
 
     /// Publishes the final counts of a node whose channel is dropped, and stops tracking the node.

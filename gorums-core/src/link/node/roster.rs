@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::link::ids::{Ordinal, Target};
 use crate::link::node::endpoint::Endpoint;
+use crate::ordered::sort_by_key;
 use crate::overload::admission::{Candidate, GateCache, Gates, Ticket};
 
 /// One channel that a call uses.
@@ -29,7 +30,7 @@ impl Roster {
     pub(crate) fn new(targets: Vec<TargetChannel>) -> Arc<Self> {
         let mut by_ordinal: Vec<_> =
             targets.iter().map(|target| target.ordinal).zip(Target::all(targets.len())).collect();
-        by_ordinal.sort_unstable_by_key(|(ordinal, _)| *ordinal);
+        sort_by_key(&mut by_ordinal, |(ordinal, _)| *ordinal);
         Arc::new(Self { targets, by_ordinal, admission_gates: GateCache::default() })
     }
 

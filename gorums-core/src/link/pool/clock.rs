@@ -4,8 +4,6 @@
 //! So all calls of a pool share one clock. While there are calls, it looks at them twice a second, and wakes those
 //! whose deadlines are near. These then set timers. Calls on another runtime than the clock always set timers, because
 //! the clock's runtime may not be running.
-//!
-//! The clock also gives up [spare memory](crate::link::queue::spares) that is no longer used, and runs until there is none.
 
 use std::hash::{Hash, Hasher};
 use std::sync::atomic::Ordering::Relaxed;
@@ -42,7 +40,6 @@ impl Pool {
         let starts = !self.close_token.is_cancelled()
             && self.clock_runtime_id.compare_exchange(0, runtime, Relaxed, Relaxed).is_ok();
         if starts {
-            self.spare_buffers.enable();
             self.spawn(run_clock(ClockGuard(Arc::downgrade(self))));
         }
         starts
@@ -84,7 +81,7 @@ async fn run_clock(clock: ClockGuard) {
         let Some(pool) = clock.0.upgrade() else { return };
         let near = Instant::now() + NEAR_DEADLINE;
         pool.pending_calls.wake_selected_callers(|entry| entry.waker_once_if_deadline_near(near));
-        if pool.spare_buffers.evict_unused() == 0 && pool.pending_calls.calls_in_flight() == 0 {
+        if pool.pending_calls.calls_in_flight() == 0 {
             return;
         }
     }
@@ -97,7 +94,6 @@ struct ClockGuard(Weak<Pool>);
 impl Drop for ClockGuard {
     fn drop(&mut self) {
         if let Some(pool) = self.0.upgrade() {
-            pool.spare_buffers.disable();
             pool.clock_runtime_id.store(0, Relaxed);
             pool.pending_calls.wake_selected_callers(Entry::caller_waker);
         }
@@ -137,29 +133,6 @@ mod tests {
         let together = timeouts.map(|timeout| unanswered(&nodes, timeout));
         assert_eq!(futures_util::future::join_all(together).await, timeouts);
         sleep(TICK).await;
-        assert_eq!(nodes.pool().tasks.len(), 0, "the clock has stopped");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn spare_memory_is_kept_for_two_ticks_also_between_calls() {
-        let nodes = Node::detached(3);
-        let request = || nodes.pool().spare_buffers.encode(10, |memory| memory.resize(10, 0));
-        let is_kept = |request: &bytes::Bytes| !request.is_unique();
-        assert!(!is_kept(&request()));
-        let meanwhile = async {
-            sleep(MS).await;
-            let early = request();
-            assert!(is_kept(&early));
-            sleep(2 * TICK).await;
-            assert!(!is_kept(&early));
-        };
-        tokio::join!(unanswered(&nodes, 4 * TICK + MS), meanwhile);
-        let late = request();
-        assert!(is_kept(&late));
-        sleep(TICK).await;
-        assert!(is_kept(&late), "a tick between two calls does not drop what they use");
-        sleep(TICK).await;
-        assert!(!is_kept(&late) && !is_kept(&request()));
         assert_eq!(nodes.pool().tasks.len(), 0, "the clock has stopped");
     }
 

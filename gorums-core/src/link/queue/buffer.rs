@@ -1,19 +1,9 @@
 //! Memory in which messages gather until they are written together.
 
-use std::cell::Cell;
-use std::mem;
-
 use bytes::BytesMut;
 
 /// A buffer up to this size is kept for the next batch. Larger ones are released, so that idle nodes hold little memory.
 const MAX_RETAINED_BYTES: usize = 64 << 10;
-/// A released buffer up to this size is kept by the thread. Freeing it could return it to the system, which is slow.
-const MAX_THREAD_SPARE_BYTES: usize = 2 << 20;
-
-thread_local! {
-    /// The buffer of this thread's last large batch. It can be reused once that batch has been written.
-    static SPARE: Cell<Option<BytesMut>> = const { Cell::new(None) };
-}
 
 /// A buffer that collects encoded messages, back to back, for the next batch.
 #[derive(Debug, Default)]
@@ -28,18 +18,9 @@ impl Buffer {
     #[inline]
     pub(crate) fn reserve_for_append(&mut self) -> &mut BytesMut {
         if self.bytes.is_empty() && self.bytes.capacity() < self.last_batch_len {
-            self.reserve_batch_capacity();
+            self.bytes.reserve(self.last_batch_len);
         }
         &mut self.bytes
-    }
-
-    fn reserve_batch_capacity(&mut self) {
-        if self.last_batch_len > MAX_RETAINED_BYTES
-            && let Ok(Some(spare)) = SPARE.try_with(Cell::take)
-        {
-            self.bytes = spare;
-        }
-        self.bytes.reserve(self.last_batch_len);
     }
 
     /// Lets `encode` append a message. If `encode` panics, the partial message is removed.
@@ -58,12 +39,8 @@ impl Buffer {
     pub(crate) fn take(&mut self) -> BytesMut {
         self.last_batch_len = self.bytes.len();
         let messages = self.bytes.split();
-        let size = self.last_batch_len.max(self.bytes.capacity() / 2);
-        if size > MAX_RETAINED_BYTES {
-            let spare = mem::take(&mut self.bytes);
-            if size <= MAX_THREAD_SPARE_BYTES {
-                let _ = SPARE.try_with(|kept| kept.set(Some(spare)));
-            }
+        if self.last_batch_len.max(self.bytes.capacity() / 2) > MAX_RETAINED_BYTES {
+            self.bytes = BytesMut::new();
         }
         messages
     }
@@ -121,18 +98,5 @@ mod tests {
         assert_eq!(buffer.bytes.capacity(), 0);
         buffer.reserve_for_append();
         assert!(buffer.bytes.capacity() > MAX_RETAINED_BYTES);
-    }
-
-    #[test]
-    fn much_memory_serves_the_next_long_batch_of_any_node() {
-        let [mut first, mut second] =
-            [(); 2].map(|()| Buffer { last_batch_len: 8 * MAX_RETAINED_BYTES, ..Buffer::default() });
-        first.reserve_for_append().resize(8 * MAX_RETAINED_BYTES, 0);
-        let at = first.take().as_ptr();
-        let other = vec![0_u8; 8 * MAX_RETAINED_BYTES];
-        second.reserve_for_append().resize(1, 0);
-        assert_eq!(second.take().as_ptr(), at);
-        assert_eq!((first.bytes.capacity(), second.bytes.capacity()), (0, 0));
-        drop(other);
     }
 }

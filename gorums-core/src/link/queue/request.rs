@@ -11,7 +11,6 @@ use tonic::metadata::MetadataMap;
 use crate::codec::payload::Payload;
 use crate::id::MessageId;
 use crate::link::ids::Place;
-use crate::link::queue::spares::SpareBuffers;
 
 /// What happens to a one-way message for which a node's queue has [no room](crate::ConfigurationBuilder::queue_limit).
 ///
@@ -96,14 +95,7 @@ pub(crate) enum Body {
 impl Body {
     /// Has `encode` write a message whose payload has `payload_len` bytes.
     #[inline]
-    pub(crate) fn encode(
-        payload_len: usize,
-        spares: &SpareBuffers,
-        encode: impl FnOnce(&mut BytesMut),
-    ) -> Self {
-        if payload_len >= MIN_ZERO_COPY_LEN {
-            return Self::Shared(spares.encode(ENVELOPE_RESERVE + payload_len, encode));
-        }
+    pub(crate) fn encode(payload_len: usize, encode: impl FnOnce(&mut BytesMut)) -> Self {
         if payload_len > MAX_SCRATCH_PAYLOAD_LEN {
             let mut message = BytesMut::with_capacity(ENVELOPE_RESERVE);
             encode(&mut message);

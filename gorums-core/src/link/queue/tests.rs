@@ -6,11 +6,10 @@ use super::*;
 use crate::backlog::Detach;
 use crate::backlog::budget::MIN_CHECK_DELAY;
 use crate::id::Initiator;
-use crate::link::queue::spares::SpareBuffers;
 
 /// A one-way message, which the queue holds.
 fn request(id: u64, len: usize) -> Outgoing {
-    let body = Body::encode(len, &SpareBuffers::default(), |buf| buf.resize(len, id as u8));
+    let body = Body::encode(len, |buf| buf.resize(len, id as u8));
     Outgoing {
         deadline: Some(Instant::now() + Duration::from_secs(1)),
         overflow: Overflow::Fail,

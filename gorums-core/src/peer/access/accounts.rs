@@ -1,7 +1,6 @@
 //! The streams, rates, memory and bans of each peer. Pure: the time is passed in, and the caller wakes revoked streams.
 
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
+use std::collections::HashMap;
 use std::mem;
 use std::time::Duration;
 
@@ -9,6 +8,7 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use crate::id::NodeId;
+use crate::ordered::OrderedMap;
 use crate::peer::access::holders::{Holders, Holding};
 use crate::peer::access::rates::Rates;
 use crate::peer::access::{ConnectionId, Counts, Limits, MemoryHolder, PeerId};
@@ -27,9 +27,10 @@ pub(super) struct StreamId {
 #[derive(Default)]
 pub(super) struct Accounts {
     limits: Limits,
-    peers: BTreeMap<PeerId, Box<Account>>,
+    /// Its order is random, so nothing may depend on it.
+    peers: HashMap<PeerId, Box<Account>>,
     /// The nodes that have left the committee, each with the reason for which its streams are refused.
-    former_members: BTreeMap<NodeId, String>,
+    former_members: OrderedMap<NodeId, String>,
     holders: Holders,
     pub(super) counts: Counts,
     streams_opened: u64,
@@ -43,9 +44,9 @@ pub(super) struct Accounts {
 #[derive(Default)]
 struct Account {
     /// The streams that were not revoked, by their numbers.
-    streams: BTreeMap<u64, Stream>,
+    streams: OrderedMap<u64, Stream>,
     /// How many of these streams each accepted connection has. Empty unless connections are limited.
-    connections: BTreeMap<ConnectionId, usize>,
+    connections: HashMap<ConnectionId, usize>,
     /// The bytes of memory that the peer's streams and running handlers hold.
     memory_bytes: usize,
     /// The start and the length of the last ban.
@@ -137,11 +138,10 @@ impl Accounts {
         if let Some(account) = self.peers.get_mut(&id.peer)
             && let Some(connection) =
                 account.streams.get_mut(&id.number).and_then(|stream| stream.connection.take())
-            && let Entry::Occupied(streams) =
-                account.connections.entry(connection).and_modify(|streams| *streams -= 1)
-            && *streams.get() == 0
+            && let Some(streams) = account.connections.remove(&connection)
+            && streams > 1
         {
-            streams.remove();
+            account.connections.insert(connection, streams - 1);
         }
     }
 
@@ -155,6 +155,7 @@ impl Accounts {
         );
         if self.peers[&id.peer].is_unused(now) {
             self.peers.remove(&id.peer);
+            self.peers.shrink_to(2 * self.peers.len());
         }
         self.peers.get(&id.peer).is_some_and(|account| account.is_departed())
     }
@@ -170,7 +171,7 @@ impl Accounts {
             mem::take(&mut account.streams)
         });
         self.pending_revocations
-            .extend(streams.into_values().map(|stream| (stream.revocation, reason.clone())));
+            .extend(streams.values().map(|stream| (stream.revocation.clone(), reason.clone())));
     }
 
     /// Bans a peer, and revokes its streams. The ban replaces any earlier one, so a duration of zero lifts a ban.
@@ -189,7 +190,7 @@ impl Accounts {
         }
         for (id, reason) in removed_members {
             self.revoke(id.into(), &Status::permission_denied(&reason));
-            self.former_members.entry(id).or_insert(reason);
+            self.former_members.get_or_insert_with(id, || reason);
         }
     }
 
@@ -300,6 +301,7 @@ impl Accounts {
     pub(super) fn prune(&mut self, now: Instant) -> Option<Duration> {
         self.peers.retain(|_, account| !account.is_unused(now));
         self.prune_threshold = 2 * self.peers.len();
+        self.peers.shrink_to(self.prune_threshold);
         let departed = self.peers.values().filter(|account| account.is_departed());
         departed.map(|account| account.remaining_ban(now).unwrap_or_default()).min()
     }

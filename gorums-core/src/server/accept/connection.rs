@@ -188,8 +188,8 @@ fn accept_stream(
         && opening::is_grpc(&head)
         && let Some(route) = acceptor.grpc.route(head.uri.path())
     {
-        let call = Box::pin(grpc::run(server.clone(), route, head, body, respond, origin.clone()));
-        server.grpc_tasks().spawn(Counted::GrpcCall, streams.track_future(call));
+        let call = grpc::run(server.clone(), route, head, body, respond, origin.clone());
+        server.grpc_tasks().spawn(Counted::GrpcCall, Box::pin(streams.track_future(call)));
         return;
     }
     if let Some(response) = opening::misdirected(&head, &origin.hop) {

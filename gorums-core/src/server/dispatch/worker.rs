@@ -126,7 +126,7 @@ impl Workers {
         } else {
             let returned = self.returned.get_or_insert_with(|| Arc::new(Mutex::new(Some(Vec::new()))));
             let session = job.registration.request.session().clone();
-            session.tasks().spawn(Counted::Worker, work(job, returned.clone(), self.max_idle));
+            session.tasks().spawn(Counted::Worker, Box::pin(work(job, returned.clone(), self.max_idle)));
             Memory::default()
         };
         self.collect_idle();

@@ -252,7 +252,7 @@ impl ServerContext {
         T: Send + 'static,
         F: Future<Output = T> + Send + 'static,
     {
-        let task = self.session().tasks().spawn(Counted::Detached, timeout(limit, work));
+        let task = self.session().tasks().spawn_with_output(Counted::Detached, timeout(limit, work));
         async {
             match task.await {
                 Ok(ended) => ended.and_then(Result::ok),

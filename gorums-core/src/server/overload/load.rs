@@ -2,7 +2,6 @@
 //!
 //! Handlers that finish at once have waited for nothing, and are not measured.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -11,6 +10,7 @@ use tokio::time::Instant;
 use tonic::Code;
 
 use crate::link::stream::outbox::Outbox;
+use crate::ordered::OrderedMap;
 use crate::overload::admission::meter::{Meter, Outcome, Sample};
 use crate::server::session::cancellations::EndedAttempt;
 use crate::sync::Mutex;
@@ -27,7 +27,7 @@ pub(crate) struct Overloads {
 #[derive(Default)]
 struct OverloadState {
     methods: Vec<Arc<MethodLoad>>,
-    streams: BTreeMap<u64, Weak<Outbox>>,
+    streams: OrderedMap<u64, Weak<Outbox>>,
 }
 
 /// The running handlers of one method.
@@ -51,7 +51,7 @@ impl Overloads {
     /// Wakes the driver of this stream whenever an overload begins. Returns the key with which to unsubscribe.
     pub(crate) fn subscribe(&self, stream: Weak<Outbox>) -> u64 {
         let streams = &mut self.state.lock().streams;
-        let key = streams.last_key_value().map_or(0, |(last, _)| last + 1);
+        let key = streams.keys().next_back().map_or(0, |last| last + 1);
         streams.insert(key, stream);
         key
     }

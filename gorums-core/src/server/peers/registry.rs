@@ -2,7 +2,7 @@
 //!
 //! The builder, membership views and committees all write this one set of members. Only a committee also shuts out those that leave.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock, Weak};
 
 use futures_util::{Stream, stream};
@@ -14,6 +14,7 @@ use crate::link::channel::Channel;
 use crate::link::node::Node;
 use crate::link::node::directory::Directory;
 use crate::link::pool::Pool;
+use crate::ordered::OrderedMap;
 use crate::peer::identity::{ClusterId, NodeName, ServerIdentity, Token};
 use crate::sync::{Mutex, watch};
 use crate::transport::WrongServer;
@@ -90,7 +91,7 @@ struct State {
     epoch: u64,
     /// The streams of each client, and of each node that says it is a member: it may become one. The newest stream is the last
     /// one; others may have another process at their end.
-    streams: BTreeMap<NodeId, Vec<Node>>,
+    streams: OrderedMap<NodeId, Vec<Node>>,
     /// The configuration of each [`Group`]. It is built only when somebody asks for it, so that connecting costs no scan.
     snapshots: [Option<Configuration>; 2],
     numbered: u32,
@@ -228,11 +229,12 @@ impl Registry {
             return snapshot.clone();
         }
         let first_client = NodeId::new(FIRST_CLIENT).unwrap_or(NodeId::MAX);
-        let streams = match group {
-            Group::Peers => state.streams.range(..first_client),
-            Group::Clients => state.streams.range(first_client..),
+        let (first, end) = match group {
+            Group::Peers => (NodeId::new(1).unwrap_or(first_client), Some(first_client)),
+            Group::Clients => (first_client, None),
         };
-        let known = streams.filter(|(id, _)| self.group_of(&state, **id).is_some());
+        let streams = state.streams.iter_from(first).take_while(|(id, _)| end.is_none_or(|end| *id < end));
+        let known = streams.filter(|(id, _)| self.group_of(&state, *id).is_some());
         let nodes = known.filter_map(|(_, streams)| streams.last().cloned()).collect();
         state.snapshots[group as usize].insert(Configuration::from_nodes(self.pool.clone(), nodes)).clone()
     }
@@ -261,7 +263,7 @@ impl Registry {
     /// The server is shut down: nobody can be called any more.
     pub(crate) fn clear(&self) {
         let mut state = self.state.lock();
-        state.streams.clear();
+        state.streams = OrderedMap::default();
         self.invalidate(&mut state, Group::Peers);
         self.invalidate(&mut state, Group::Clients);
     }
@@ -295,7 +297,7 @@ impl Registry {
         if let Some(group) = self.group_of(state, node.id()) {
             self.invalidate(state, group);
         }
-        state.streams.entry(node.id()).or_default().push(node);
+        state.streams.get_or_insert_with(node.id(), Vec::new).push(node);
     }
 
     fn remove_stream(&self, node: &Node) {

@@ -79,7 +79,7 @@ impl<T> Drop for Run<'_, T> {
                 // The timer of the call is set for the same deadline, so one straggler needs none of its own.
                 let alarm = mem::take(&mut self.expiry.alarm);
                 let straggler = attempt.take().run_as_straggler(permit, *since, self.expiry.deadline, alarm);
-                runtime.spawn(straggler.in_current_span());
+                crate::task::spawn_on(&runtime, Box::pin(straggler.in_current_span()));
             } else {
                 node.peer.record_missed("it has no room for more stragglers");
             }

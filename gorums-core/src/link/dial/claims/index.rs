@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::id::NodeId;
 use crate::link::ids::Ordinal;
+use crate::ordered::OrderedSet;
 use crate::peer::identity::{ClusterId, ServerIdentity};
 
 #[derive(Default)]
@@ -29,7 +30,7 @@ impl ServerIndex {
     }
 
     /// The nodes that have led to this server, to one with the same name, or to one of another cluster.
-    pub(super) fn possible_rivals(&self, server: ServerIdentity) -> BTreeSet<Ordinal> {
+    pub(super) fn possible_rivals(&self, server: ServerIdentity) -> Vec<Ordinal> {
         let found = keys(server).flat_map(|key| {
             let (first, last) = ((key, Ordinal(0)), (key, Ordinal(u32::MAX)));
             match key {
@@ -37,7 +38,7 @@ impl ServerIndex {
                 Key::Cluster(_) => vec![self.0.range(FIRST_CLUSTER..first), self.0.range(last..)],
             }
         });
-        found.flatten().map(|(_, node)| *node).collect()
+        found.flatten().map(|(_, node)| *node).collect::<OrderedSet<_>>().keys().collect()
     }
 }
 

@@ -1,7 +1,6 @@
 //! The lanes of a channel, with running totals and indexes, so that no chunk or credit has to look at all of them.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound::{Excluded, Unbounded};
+use std::collections::BTreeSet;
 
 use tokio::time::Instant;
 
@@ -9,10 +8,11 @@ use super::READ_AHEAD;
 use super::lane::{Lane, LaneState};
 use crate::id::MessageId;
 use crate::link::stream::outbox::Outbox;
+use crate::ordered::{OrderedMap, OrderedSet};
 
 #[derive(Default)]
 pub(super) struct Lanes {
-    by_id: BTreeMap<MessageId, Lane>,
+    by_id: OrderedMap<MessageId, Lane>,
     /// The lanes that have a deadline, and have not expired.
     by_deadline: BTreeSet<(Instant, MessageId)>,
     summary: Summary,
@@ -30,9 +30,9 @@ pub(super) struct Summary {
     pub(super) next_turn_bytes: usize,
     /// How many running uploads have unsent chunks.
     pub(super) busy: usize,
-    sendable: BTreeSet<MessageId>,
+    sendable: OrderedSet<MessageId>,
     /// The uploads whose quorums wait for this node.
-    pub(super) stalled: BTreeSet<MessageId>,
+    pub(super) stalled: OrderedSet<MessageId>,
 }
 
 impl Lanes {
@@ -89,15 +89,21 @@ impl Lanes {
 
     /// The next lane after `previous`, in a circle, that can send on `stream`.
     pub(super) fn next_sendable(&self, stream: &Outbox, previous: Option<MessageId>) -> Option<MessageId> {
-        let later = self.summary.sendable.range((previous.map_or(Unbounded, Excluded), Unbounded));
-        later.chain(&self.summary.sendable).copied().find(|id| self.by_id[id].uses_stream(stream))
+        let sendable = &self.summary.sendable;
+        let later = sendable.iter_from(previous.or_else(|| sendable.first_key())?).map(|(id, ())| *id);
+        let later = later.skip_while(|id| Some(*id) == previous);
+        later.chain(sendable.keys()).find(|id| self.by_id[id].uses_stream(stream))
     }
 }
 
 impl Summary {
     fn add(&mut self, id: MessageId, lane: &Lane) {
-        self.sendable.extend((lane.stream.is_some() && lane.can_send()).then_some(id));
-        self.stalled.extend((lane.state == LaneState::BlocksQuorum && !lane.has_expired).then_some(id));
+        if lane.stream.is_some() && lane.can_send() {
+            self.sendable.insert(id, ());
+        }
+        if lane.state == LaneState::BlocksQuorum && !lane.has_expired {
+            self.stalled.insert(id, ());
+        }
         self.for_each_share(lane, |total, share| *total += share);
     }
 

@@ -69,7 +69,7 @@ pub(super) fn start(
         has_returned: running.is_none(),
     };
     if let Some(running) = running {
-        server.grpc_tasks().spawn(Counted::Handler, started.finish(running));
+        server.grpc_tasks().spawn(Counted::Handler, Box::pin(started.finish(running)));
     }
 }
 

@@ -1,0 +1,255 @@
+//! A map and a sort for keys that are numbers.
+//!
+//! The standard library compiles a `BTreeMap` anew for each type of key and value, and a sort for each comparison. That would be
+//! a quarter of this crate's build. Here, all keys become one type of number, so the tree and the sort are compiled once.
+
+use std::collections::BTreeMap;
+use std::ops::Index;
+use std::time::Duration;
+
+use smallvec::SmallVec;
+
+/// A value that sorts as a number does. Different values have different numbers.
+pub(crate) trait SortKey: Copy {
+    /// How many of the number's lowest bits are in use.
+    const BITS: u32;
+
+    fn to_bits(self) -> u128;
+}
+
+/// Implements [`SortKey`]: `sort_key!(Type, bits, |value| number)`.
+macro_rules! sort_key {
+    ($type:ty, $bits:expr, |$value:ident| $number:expr) => {
+        impl $crate::ordered::SortKey for $type {
+            const BITS: u32 = $bits;
+
+            #[inline]
+            fn to_bits(self) -> u128 {
+                let $value = self;
+                u128::from($number)
+            }
+        }
+    };
+}
+pub(crate) use sort_key;
+
+sort_key!(bool, 1, |flag| flag);
+sort_key!(u8, 8, |number| number);
+sort_key!(u32, 32, |number| number);
+sort_key!(u64, 64, |number| number);
+sort_key!(usize, 64, |number| number as u64);
+// 64 bits of seconds, and 30 of nanoseconds.
+sort_key!(Duration, 94, |duration| duration.as_nanos());
+
+impl<K: SortKey> SortKey for Option<K> {
+    const BITS: u32 = K::BITS + 1;
+
+    fn to_bits(self) -> u128 {
+        self.map_or(0, |key| (true, key).to_bits())
+    }
+}
+
+impl<A: SortKey, B: SortKey> SortKey for (A, B) {
+    const BITS: u32 = A::BITS + B::BITS;
+
+    fn to_bits(self) -> u128 {
+        const { assert!(Self::BITS <= u128::BITS, "the key is too long") }
+        self.0.to_bits() << B::BITS | self.1.to_bits()
+    }
+}
+
+/// Keys with the positions of their items. It has room for the nodes of a usual call.
+type Ranking = SmallVec<[(u128, usize); 8]>;
+
+/// Sorts by a key, and keeps the order of equal items.
+pub(crate) fn sort_by_key<T, K: SortKey>(items: &mut [T], key: impl Fn(&T) -> K) {
+    let ranking = rank(items.len(), &|index| key(&items[index]).to_bits());
+    for (index, (_, source)) in ranking.iter().enumerate() {
+        items.swap(index, *source);
+    }
+}
+
+/// For each position in turn, the position that it has to be swapped with.
+fn rank(len: usize, key: &dyn Fn(usize) -> u128) -> Ranking {
+    let mut ranking = Ranking::with_capacity(len);
+    (0..len).for_each(|index| ranking.push((key(index), index)));
+    ranking.sort_unstable();
+    for index in 0..len {
+        // An earlier swap may have moved the item.
+        while ranking[index].1 < index {
+            ranking[index].1 = ranking[ranking[index].1].1;
+        }
+    }
+    ranking
+}
+
+/// A map that iterates in the order of its keys. An operation on one key takes logarithmic time.
+#[derive(Clone, Debug)]
+pub(crate) struct OrderedMap<K, V> {
+    /// The index in `entries` of each key.
+    indices: BTreeMap<u128, usize>,
+    entries: Vec<(K, V)>,
+}
+
+/// The same without values.
+pub(crate) type OrderedSet<K> = OrderedMap<K, ()>;
+
+/// Up to this many unused entries are not worth freeing.
+const SPARE_ENTRIES: usize = 8;
+
+impl<K: SortKey, V> OrderedMap<K, V> {
+    pub(crate) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    pub(crate) fn contains_key(&self, key: &K) -> bool {
+        self.indices.contains_key(&key.to_bits())
+    }
+
+    pub(crate) fn get(&self, key: &K) -> Option<&V> {
+        Some(&self.entries[*self.indices.get(&key.to_bits())?].1)
+    }
+
+    pub(crate) fn get_mut(&mut self, key: &K) -> Option<&mut V> {
+        Some(&mut self.entries[*self.indices.get(&key.to_bits())?].1)
+    }
+
+    pub(crate) fn get_or_insert_with(&mut self, key: K, value: impl FnOnce() -> V) -> &mut V {
+        let index = match self.indices.get(&key.to_bits()) {
+            Some(index) => *index,
+            None => self.push(key, value()),
+        };
+        &mut self.entries[index].1
+    }
+
+    /// Returns the value that the key had before.
+    pub(crate) fn insert(&mut self, key: K, value: V) -> Option<V> {
+        if let Some(old) = self.get_mut(&key) {
+            return Some(std::mem::replace(old, value));
+        }
+        self.push(key, value);
+        None
+    }
+
+    fn push(&mut self, key: K, value: V) -> usize {
+        self.indices.insert(key.to_bits(), self.entries.len());
+        self.entries.push((key, value));
+        self.entries.len() - 1
+    }
+
+    pub(crate) fn remove(&mut self, key: &K) -> Option<V> {
+        let index = self.indices.remove(&key.to_bits())?;
+        let (_, value) = self.entries.swap_remove(index);
+        if let Some((moved, _)) = self.entries.get(index) {
+            self.indices.insert(moved.to_bits(), index);
+        }
+        if self.entries.capacity() > 4 * self.len() + SPARE_ENTRIES {
+            self.entries.shrink_to(2 * self.len());
+        }
+        Some(value)
+    }
+
+    /// Removes the entries for which `keep` is false. It sees them in order.
+    pub(crate) fn retain(&mut self, mut keep: impl FnMut(K, &mut V) -> bool) {
+        let mut removed = Vec::new();
+        for index in self.indices.values() {
+            let (key, value) = &mut self.entries[*index];
+            if !keep(*key, value) {
+                removed.push(*key);
+            }
+        }
+        for key in removed {
+            self.remove(&key);
+        }
+    }
+
+    /// Visits the entries in order.
+    pub(crate) fn for_each_mut(&mut self, mut visit: impl FnMut(K, &mut V)) {
+        for index in self.indices.values() {
+            let (key, value) = &mut self.entries[*index];
+            visit(*key, value);
+        }
+    }
+
+    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = &(K, V)> + Clone {
+        self.indices.values().map(|index| &self.entries[*index])
+    }
+
+    /// The entries whose keys are at least `first`.
+    pub(crate) fn iter_from(&self, first: K) -> impl Iterator<Item = &(K, V)> {
+        self.indices.range(first.to_bits()..).map(|(_, index)| &self.entries[*index])
+    }
+
+    pub(crate) fn first_key(&self) -> Option<K> {
+        self.keys().next()
+    }
+
+    pub(crate) fn keys(&self) -> impl DoubleEndedIterator<Item = K> {
+        self.iter().map(|(key, _)| *key)
+    }
+
+    pub(crate) fn values(&self) -> impl Iterator<Item = &V> + Clone {
+        self.iter().map(|(_, value)| value)
+    }
+}
+
+impl<K, V> Default for OrderedMap<K, V> {
+    fn default() -> Self {
+        Self { indices: BTreeMap::new(), entries: Vec::new() }
+    }
+}
+
+impl<K: SortKey, V> Index<&K> for OrderedMap<K, V> {
+    type Output = V;
+
+    fn index(&self, key: &K) -> &V {
+        &self.entries[self.indices[&key.to_bits()]].1
+    }
+}
+
+impl<K: SortKey> FromIterator<K> for OrderedSet<K> {
+    fn from_iter<I: IntoIterator<Item = K>>(keys: I) -> Self {
+        let mut set = Self::default();
+        for key in keys {
+            set.insert(key, ());
+        }
+        set
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_map_and_the_sort_agree_with_the_standard_library() {
+        let mut rng = fastrand::Rng::with_seed(1);
+        let (mut map, mut oracle) = (OrderedMap::default(), BTreeMap::new());
+        let draw =
+            |rng: &mut fastrand::Rng| (rng.bool().then(|| u32::MAX - rng.u32(..3)), rng.u64(..9) << 60);
+        for step in 0..3_000 {
+            let key = draw(&mut rng);
+            match rng.u8(..41) {
+                ..20 => assert_eq!(map.insert(key, step), oracle.insert(key, step)),
+                20..40 => assert_eq!(map.remove(&key), oracle.remove(&key)),
+                40.. => {
+                    map.retain(|_, value| *value % 5 == 0);
+                    oracle.retain(|_, value| *value % 5 == 0);
+                }
+            }
+            assert!(map.iter().copied().eq(oracle.clone()));
+            assert!(map.iter_from(key).map(|(key, _)| key).eq(oracle.range(key..).map(|(key, _)| key)));
+            assert!(map.entries.capacity() <= 4 * map.len() + SPARE_ENTRIES);
+
+            let mut items: Vec<_> = (0..step % 40).map(|index| (draw(&mut rng), index)).collect();
+            let mut sorted = items.clone();
+            sorted.sort_by_key(|(key, _)| *key);
+            sort_by_key(&mut items, |(key, _)| *key);
+            assert_eq!(items, sorted);
+        }
+    }
+}
