@@ -14,6 +14,8 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 use crate::common::soon;
 
 const CALLS: usize = 48;
+/// More than the queue of one of Tokio's threads holds.
+const MANY_CALLS: usize = 400;
 /// How many finished replies may be on their way when a further handler computes.
 const REPLIES_ON_THEIR_WAY: usize = 8;
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -58,7 +60,7 @@ impl Node {
         let waited = changed.wait_timeout_while(answered.lock().unwrap(), PATIENCE, |count| *count < needed);
         if waited.unwrap().1.timed_out() {
             // The other handlers need not wait as long.
-            self.record_answer(CALLS);
+            self.record_answer(MANY_CALLS);
             return Err(Status::aborted("finished replies were held back"));
         }
         Ok(())
@@ -167,7 +169,7 @@ async fn replies_leave_while_other_handlers_of_their_client_compute() {
 
 #[tokio::test]
 async fn replies_leave_although_their_writer_stands_behind_the_handlers_in_the_run_queue() {
-    for (threads, calls) in [(1, CALLS), (2, CALLS), (1, 4 * CALLS)] {
+    for (threads, calls) in [(1, CALLS), (2, CALLS), (1, MANY_CALLS), (2, MANY_CALLS)] {
         let setup = Setup::new(threads).await;
         let client = setup.connect().await;
         let call = async |_| {
@@ -175,7 +177,7 @@ async fn replies_leave_although_their_writer_stands_behind_the_handlers_in_the_r
             setup.node.record_answer(1);
             result
         };
-        for _burst in 0..4 {
+        for _burst in 0..3 {
             for result in join_all((0..calls).map(call)).await {
                 result.unwrap();
             }

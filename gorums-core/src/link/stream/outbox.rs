@@ -9,13 +9,13 @@ use std::task::Waker;
 
 use bytes::BytesMut;
 use tokio::sync::Notify;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use crate::id::MessageId;
 use crate::link::flow::handlers::Flows;
 use crate::link::ids::Epoch;
 use crate::link::queue::Buffer;
-use crate::link::stream::overdue::{BatchAge, Yields};
+use crate::link::stream::overdue::{BatchAge, GiveWay, GivenWay, MAX_SLEEP};
 use crate::sync::Mutex;
 use crate::wire;
 use crate::wire::signal::Signal;
@@ -31,7 +31,7 @@ pub(crate) struct Outbox {
     state: Mutex<State>,
     /// The bytes of messages in `state`. This copy can be read without the lock before each request starts.
     queued_bytes: AtomicUsize,
-    /// Notified when messages were taken out.
+    /// Notified when messages were taken out, and when the driver cannot take overdue ones.
     room_freed: Notify,
     /// Whether the peer uses credit-based flow control for streamed replies.
     supports_credit: AtomicBool,
@@ -39,7 +39,7 @@ pub(crate) struct Outbox {
     has_sendable_upload: AtomicBool,
     /// Whether a streaming handler has added a reply since the messages were last taken.
     has_streamed_reply: AtomicBool,
-    /// Whether handlers yield to the messages, which must then wait no longer.
+    /// Whether handlers give way to the messages, which must then wait no longer.
     is_overdue: AtomicBool,
     flows: Flows,
 }
@@ -97,21 +97,27 @@ impl Outbox {
         &self.flows
     }
 
-    /// Whether a handler that is about to run has to yield, so that the driver can write [overdue](super::overdue) replies.
+    /// How a handler that is about to run has to give way to [overdue](super::overdue) replies; `None` if it may run.
     #[inline]
-    pub(crate) fn demands_yield(&self, yields: &mut Yields) -> bool {
-        self.len() > 0 && self.check_age(yields)
+    pub(crate) fn must_give_way(&self, given: &mut GivenWay) -> Option<GiveWay> {
+        if self.len() == 0 { None } else { self.check_age(given) }
     }
 
-    fn check_age(&self, yields: &mut Yields) -> bool {
+    fn check_age(&self, given: &mut GivenWay) -> Option<GiveWay> {
         let (now, mut state) = (Instant::now(), self.state.lock());
         // A driver that sleeps although there are messages waits for the peer.
-        let is_driver_due = state.driver_waker.is_none() && state.messages.len() > 0;
-        let must_yield = is_driver_due && state.age.demands_yield(yields, now);
-        if must_yield {
-            self.is_overdue.store(true, Relaxed);
+        if state.driver_waker.is_some() || state.messages.len() == 0 {
+            return None;
         }
-        must_yield
+        state.age.next_step(given, now).inspect(|_| self.is_overdue.store(true, Relaxed))
+    }
+
+    /// Waits until the driver has had its turn at the overdue replies, or for [`MAX_SLEEP`].
+    pub(crate) async fn wait_for_overdue_batch(&self) {
+        let taken = self.room_freed.notified();
+        if self.is_overdue() {
+            let _ = timeout(MAX_SLEEP, taken).await;
+        }
     }
 
     #[inline]
@@ -230,6 +236,11 @@ impl Outbox {
         let may_wait = !mem::take(&mut state.was_woken) && state.messages.len() <= seen_len;
         if may_wait {
             state.driver_waker = Some(waker.clone());
+            if self.is_overdue() {
+                // The replies now wait for the peer, so handlers need not give way to them.
+                drop(state);
+                self.room_freed.notify_waiters();
+            }
         }
         may_wait
     }

@@ -5,11 +5,12 @@
 
 use std::future::poll_fn;
 use std::mem;
+use std::ops::ControlFlow::{Break, Continue};
 use std::sync::Arc;
-use std::task::{Poll, Waker};
+use std::task::{Context, Poll, Waker};
 
 use crate::link::calls::handling::run_with_current_request;
-use crate::link::stream::overdue::Yields;
+use crate::link::stream::overdue::{GiveWay, GivenWay};
 use crate::peer::access::Charge;
 use crate::server::handler::active::{Active, RequestSlot};
 use crate::server::handler::memory::{HandlerMemory, Running};
@@ -171,16 +172,20 @@ async fn work(mut job: Job, returned: Arc<Returned>, max_idle: usize) {
     loop {
         // In this order, an abort drops the handler while it still counts as running.
         let Job { registration, mut handler } = job;
-        let mut yields = Yields::default();
-        poll_fn(|cx| {
-            if registration.request.session().outbox().demands_yield(&mut yields) {
+        let (outbox, mut given) = (registration.request.session().outbox(), GivenWay::default());
+        let mut poll_handler = |cx: &mut Context<'_>| match outbox.must_give_way(&mut given) {
+            None => run_with_current_request(&registration.request, || handler.poll(cx)).map(Break),
+            Some(GiveWay::Yield) => {
                 // Unlike with `yield_now`, another thread can take this task over if a handler blocks this one.
                 cx.waker().wake_by_ref();
-                return Poll::Pending;
+                Poll::Pending
             }
-            run_with_current_request(&registration.request, || handler.poll(cx))
-        })
-        .await;
+            Some(GiveWay::Sleep) => Poll::Ready(Continue(())),
+        };
+        while poll_fn(&mut poll_handler).await.is_continue() {
+            // Boxed, so that the task has no room for a timer that it rarely needs.
+            Box::pin(outbox.wait_for_overdue_batch()).await;
+        }
         let request = registration.request.clone();
         drop(registration);
         let mut memory = Memory { request: RequestSlot::default(), handler: handler.into() };
