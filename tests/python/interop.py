@@ -1,4 +1,7 @@
-"""The cases of gRPC's interop descriptions that need no two-way stream. The argument is the address of a server."""
+"""The cases of gRPC's interop descriptions that need no two-way stream.
+
+The arguments are the address of a server, and whether it treats clients as tonic does: `true` or `false`.
+"""
 
 import os
 import queue
@@ -109,9 +112,11 @@ class Interop(unittest.TestCase):
         self.assertIn(detail.SerializeToString(), trailers["grpc-status-details-bin"])
 
     def test_a_long_status_keeps_its_code(self) -> None:
-        for length in (2_900, 20_000):
+        # Like tonic, the server sends the whole status, and grpcio refuses one that is over its own limit.
+        too_long = grpc.StatusCode.RESOURCE_EXHAUSTED if sys.argv[2] == "true" else grpc.StatusCode.FAILED_PRECONDITION
+        for length, code in (2_900, grpc.StatusCode.FAILED_PRECONDITION), (20_000, too_long):
             call = self.stub.Fail.future(Failure(code=9, text="x" * length))
-            self.assertEqual(call.code(), grpc.StatusCode.FAILED_PRECONDITION)
+            self.assertEqual(call.code(), code)
 
     def test_too_long_request(self) -> None:
         for compression in (None, GZIP):

@@ -137,9 +137,10 @@ fn reply(ctx: &ServerContext, shape: &Shape) -> Payload {
     Payload { body: vec![0; shape.size as usize].into(), expect_compressed: false }
 }
 
-async fn serve(folder: &Path) -> (String, ServerHandle) {
+async fn serve(folder: &Path, is_like_tonic: bool) -> (String, ServerHandle) {
     let descriptors = std::fs::read(folder.join("descriptors.bin")).unwrap();
-    let server = Server::builder().add_service(TestsServer::new(())).plain_grpc_like_tonic();
+    let server = Server::builder().add_service(TestsServer::new(()));
+    let server = if is_like_tonic { server.plain_grpc_like_tonic() } else { server.plain_grpc(true) };
     let server = server.reflection(&[&descriptors]).unwrap().bind("127.0.0.1:0").await.unwrap();
     let (address, handle) = (server.local_addr().to_string(), server.handle());
     tokio::spawn(server.serve());
@@ -149,17 +150,20 @@ async fn serve(folder: &Path) -> (String, ServerHandle) {
 #[tokio::test]
 async fn the_interop_cases_hold_with_the_stubs_of_grpcio() {
     let Some(folder) = scripts("python-interop").await else { return };
-    let (address, server) = serve(&folder).await;
-    let calling =
-        Command::new(python()).arg(folder.join("interop.py")).arg(address).kill_on_drop(true).output();
-    let called = timeout(PATIENCE, calling).await.unwrap().unwrap();
-    assert!(called.status.success(), "{}", String::from_utf8_lossy(&called.stderr));
-    let idle = async {
-        while server.stats() != gorums::ServerStats::default() {
-            sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(PATIENCE, idle).await.expect("a cancelled handler is left");
+    for is_like_tonic in [false, true] {
+        let (address, server) = serve(&folder, is_like_tonic).await;
+        let mut command = Command::new(python());
+        command.arg(folder.join("interop.py")).args([address, is_like_tonic.to_string()]);
+        let calling = command.kill_on_drop(true).output();
+        let called = timeout(PATIENCE, calling).await.unwrap().unwrap();
+        assert!(called.status.success(), "{}", String::from_utf8_lossy(&called.stderr));
+        let idle = async {
+            while server.stats() != gorums::ServerStats::default() {
+                sleep(Duration::from_millis(10)).await;
+            }
+        };
+        timeout(PATIENCE, idle).await.expect("a cancelled handler is left");
+    }
 }
 
 #[tokio::test]
@@ -169,7 +173,7 @@ async fn grpcurl_calls_every_kind_of_method_through_reflection() {
         return eprintln!("skipped, without grpcurl: {error}");
     }
     let Some(folder) = scripts("grpcurl").await else { return };
-    let (address, _server) = serve(&folder).await;
+    let (address, _server) = serve(&folder, true).await;
     for (method, requests, expected) in [
         ("Unary", r#"{"replies": [{"size": 3}]}"#, r#"{"body":"AAAA"}"#),
         (
