@@ -144,7 +144,8 @@ impl Proxy {
             Kind::Haproxy | Kind::PoolingHaproxy => {
                 let [listen] = self.settings("haproxy");
                 let reuse = if self.kind == Kind::Haproxy { "" } else { " http-reuse always\n" };
-                write("haproxy.cfg", format!("global\n maxconn 200\n nbthread 1\n{listen}{reuse}"));
+                // haproxy reserves two files for each connection, and macOS allows 256.
+                write("haproxy.cfg", format!("global\n maxconn 100\n nbthread 1\n{listen}{reuse}"));
                 "-W -db -f haproxy.cfg"
             }
             Kind::Traefik => {
