@@ -8,7 +8,8 @@ use crate::ordered::sort_key;
 
 /// The id of a node, unique among the nodes that one process knows. Never 0.
 ///
-/// A server gives its clients ids from 2^20 up.
+/// A server gives its clients ids from 2^20 up. With the feature `cbor` or `postcard`, an id can be part of a serde message,
+/// where it is a `u32`.
 ///
 /// ```
 /// # use gorums_core as gorums;
@@ -79,6 +80,20 @@ impl FromStr for NodeId {
 impl PartialEq<u32> for NodeId {
     fn eq(&self, other: &u32) -> bool {
         self.get() == *other
+    }
+}
+
+#[cfg(any(feature = "cbor", feature = "postcard"))]
+impl serde::Serialize for NodeId {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_u32(self.get())
+    }
+}
+
+#[cfg(any(feature = "cbor", feature = "postcard"))]
+impl<'de> serde::Deserialize<'de> for NodeId {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Self::try_from(u32::deserialize(deserializer)?).map_err(serde::de::Error::custom)
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::net::SocketAddr;
 
-use gorums::{Cbor, Codec, Postcard};
+use gorums::{Cbor, Codec, NodeId, Postcard};
 use proptest::prelude::*;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -166,4 +166,18 @@ fn postcard_fails_on_attributes_that_need_names() {
     assert_needs_cbor(&Flat { rest: BTreeMap::new() }, "length");
     assert!(<Postcard as Codec<Untagged>>::decode(&Postcard::encode(&Untagged::Number(1)).unwrap()).is_err());
     assert!(<Postcard as Codec<Tagged>>::decode(&Postcard::encode(&Tagged::Nobody).unwrap()).is_err());
+}
+
+#[test]
+fn a_node_id_travels_as_its_number() {
+    let id = |number| NodeId::new(number).unwrap();
+    let ids = BTreeMap::from([(id(1), Some(NodeId::MAX)), (id(300), None)]);
+    let numbers = BTreeMap::from([(1, Some(u32::MAX)), (300_u32, None)]);
+    assert_cbor_keeps(&ids);
+    assert_eq!(Cbor::encode(&ids).unwrap(), Cbor::encode(&numbers).unwrap());
+    assert_eq!(Postcard::decode(&Postcard::encode(&numbers).unwrap()).ok(), Some(ids.clone()));
+    assert_eq!(Postcard::encode(&ids).unwrap(), Postcard::encode(&numbers).unwrap());
+    let error = via_cbor::<u32, NodeId>(&0).unwrap_err();
+    assert!(error.contains("a node id is a number from 1"), "{error}");
+    assert!(<Postcard as Codec<NodeId>>::decode(&[0]).is_err());
 }
