@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 use std::fmt;
-use std::future::Future;
+use std::future::{Future, poll_fn};
 use std::iter;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -18,7 +18,8 @@ use crate::call::reader::{AnyDecoder, Reader, with_reply};
 use crate::call::replies::Replies;
 use crate::call::stage::{NO_RULE, Stage, failover_order};
 use crate::call::start::{Setup, Start};
-use crate::error::{NodeError, never_sent};
+use crate::error::{Fault, NodeError, NodeErrorKind, never_sent};
+use crate::id::NodeId;
 use crate::link::calls::options::{common_options, single_reply_options};
 use crate::link::node::Node;
 use crate::link::node::members::{Members, Targets};
@@ -105,6 +106,24 @@ impl<Req, Resp> Rpc<Req, Resp> {
         }
         self.configure_call(|description| set_up_failover(&mut description.setup, nodes))
     }
+
+    /// Runs a failover that asks `hint` for the next node. The future also returns the node that has replied.
+    pub(crate) fn follow_hints<F>(
+        mut self,
+        mut hint: F,
+    ) -> impl Future<Output = Result<(NodeId, Resp), NodeError>> + use<Req, Resp, F>
+    where
+        F: FnMut(&NodeError) -> Option<NodeId>,
+    {
+        poll_fn(move |cx| {
+            let RpcFuture { replies, last_failover_error } = self.call.get_or_start(RpcFuture::new);
+            let current = Cell::new(None);
+            let decoder = &mut Decoding(&mut replies.decoder, &current);
+            let node =
+                ready!(poll_answer_with(&mut replies.reader, decoder, last_failover_error, &mut hint, cx))?;
+            Poll::Ready(with_reply(Ok(()), &current).map(|reply| (node, reply)))
+        })
+    }
 }
 
 /// Makes a call ask its own node first, and then the other `nodes`.
@@ -177,13 +196,27 @@ fn poll_answer(
     last_failover_error: &mut Option<NodeError>,
     cx: &mut Context<'_>,
 ) -> Poll<Result<(), NodeError>> {
+    poll_answer_with(reader, decoder, last_failover_error, &mut |_| None, cx).map_ok(drop)
+}
+
+/// Like [`poll_answer`], with the user's hints. Returns the node that has replied.
+#[inline(always)]
+fn poll_answer_with(
+    reader: &mut Reader,
+    decoder: &mut dyn AnyDecoder,
+    last_failover_error: &mut Option<NodeError>,
+    hint: &mut dyn FnMut(&NodeError) -> Option<NodeId>,
+    cx: &mut Context<'_>,
+) -> Poll<Result<NodeId, NodeError>> {
     let result = loop {
         match ready!(reader.poll_result(decoder, NO_RULE, cx)) {
-            Some((_, Ok(()))) => break Ok(()),
+            Some((node, Ok(()))) => break Ok(node),
             Some((_, Err(error))) => {
+                let hinted = if reader.has_call_ended || error.is_left_out() { None } else { hint(&error) };
                 let error = error.after(last_failover_error.take());
-                if !reader.schedule.as_ref().is_some_and(|schedule| schedule.should_fail_over(&error)) {
-                    break Err(error);
+                let Some(schedule) = &mut reader.schedule else { break Err(error) };
+                if !schedule.try_fail_over(&reader.flight, &error, hinted) {
+                    break Err(end_with_doubt_of_others(reader, decoder, error));
                 }
                 *last_failover_error = Some(error);
             }
@@ -196,7 +229,28 @@ fn poll_answer(
     #[cfg(feature = "testing")]
     let result = result.inspect_err(crate::call::blame::report_node_error);
     let flight = &mut reader.flight;
-    flight.record_outcome(result.as_ref().map_or_else(|error| error.kind().into(), |()| CallOutcome::Ok));
+    flight.record_outcome(result.as_ref().map_or_else(|error| error.kind().into(), |_| CallOutcome::Ok));
     flight.end();
     Poll::Ready(result)
+}
+
+/// Ends a call with `error`. Makes it ambiguous if another node, such as a silent one that the failover has passed, may have
+/// handled the request.
+#[cold]
+fn end_with_doubt_of_others(
+    reader: &mut Reader,
+    decoder: &mut dyn AnyDecoder,
+    error: NodeError,
+) -> NodeError {
+    if reader.flight.node_count() == 1 {
+        return error;
+    }
+    let (unread, _) = reader.flight.close_and_take_unread();
+    let silent = reader.flight.take_unanswered_errors(&NodeErrorKind::Cancelled, &|_| None);
+    let mut may_have_run = silent.iter().any(|(_, error)| error.is_ambiguous())
+        || unread.iter().any(|reply| reply.result.as_ref().err().is_none_or(Fault::is_ambiguous));
+    while let Some((_, result)) = reader.take_buffered(decoder) {
+        may_have_run |= result.err().is_none_or(|error| error.is_ambiguous());
+    }
+    if may_have_run { error.after_earlier() } else { error }
 }

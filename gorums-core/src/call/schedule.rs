@@ -10,6 +10,7 @@ use crate::call::feed::Feed;
 use crate::call::flight::Flight;
 use crate::call::stage::WouldDecide;
 use crate::error::{Fault, NodeError};
+use crate::id::NodeId;
 use crate::link::calls::entry::ReplyPoll;
 use crate::link::ids::Target;
 
@@ -67,9 +68,19 @@ impl Schedule {
         }
     }
 
-    /// Whether the call tries another node after this error.
-    pub(super) fn should_fail_over(&self, error: &NodeError) -> bool {
-        matches!(self, Self::Attempts(attempts) if attempts.should_fail_over(error))
+    /// Returns whether the call goes on after this error. If so, it asks the `hinted` node next, unless it has asked it already.
+    #[cold]
+    pub(super) fn try_fail_over(
+        &mut self,
+        flight: &Flight,
+        error: &NodeError,
+        hinted: Option<NodeId>,
+    ) -> bool {
+        let Self::Attempts(attempts) = self else { return false };
+        if let Some(node) = flight.targets.iter().position(|node| Some(node.id()) == hinted) {
+            attempts.scheduler.ask_next(node);
+        }
+        attempts.should_fail_over(error, hinted.is_some())
     }
 
     /// The last failure of a node that is waiting for a retry.

@@ -154,6 +154,13 @@ impl Scheduler {
         }
     }
 
+    /// Makes `node` the next one that a staged call asks, unless it was asked already.
+    pub(super) fn ask_next(&mut self, node: usize) {
+        if let Plan::Stages(stages) = &mut self.plan {
+            stages.selection.ask_next(node);
+        }
+    }
+
     /// Whether the call asks one node after the other.
     pub(super) fn is_failover(&self) -> bool {
         matches!(self.plan, Plan::Stages(Stages { hedge: Hedge::OneByOne | Hedge::Never, .. }))

@@ -2,6 +2,8 @@
 
 use crate::call::Rpc;
 use crate::configuration::Configuration;
+use crate::error::NodeError;
+use crate::id::NodeId;
 
 impl<Req, Resp> Rpc<Req, Resp> {
     /// If this node does not answer, tries those of `nodes`, one after the other, until one does.
@@ -21,7 +23,7 @@ impl<Req, Resp> Rpc<Req, Resp> {
     /// A reply counts as an answer. So does a status of the class [`Permanent`](crate::ErrorClass::Permanent), such as
     /// `NOT_FOUND`, because other nodes would return it, too. After every other failure, the call asks the next node at
     /// once. So if followers return `FAILED_PRECONDITION`, the call finds the leader. It also passes a node that lacks the
-    /// method (`UNIMPLEMENTED`), as in a rolling upgrade.
+    /// method (`UNIMPLEMENTED`), as in a rolling upgrade. If followers name the leader, use [`failover_with`](Self::failover_with).
     ///
     /// **A request that may have taken effect** is only sent to another node if its method is declared
     /// idempotent:
@@ -40,5 +42,52 @@ impl<Req, Resp> Rpc<Req, Resp> {
     /// the call fails with the status `INVALID_ARGUMENT`, and nothing is sent.
     pub fn failover(self, nodes: &Configuration) -> Self {
         self.fail_over_to(nodes.members())
+    }
+
+    /// Like [`failover`](Self::failover), but `hint` can name the node to ask next, such as the leader that a follower has named in
+    /// its error. Returns the node that has replied, and its reply.
+    ///
+    /// ```
+    /// # use gorums_core as gorums;
+    /// # use gorums::{Configuration, NodeError, NodeId};
+    /// # trait Log { fn append(&self, _: u64) -> gorums::Rpc<u64, u64>; }
+    /// # impl Log for gorums::Node { fn append(&self, _: u64) -> gorums::Rpc<u64, u64> { unreachable!() } }
+    /// async fn append(nodes: &Configuration, leader: &mut NodeId, entry: u64) -> Result<u64, NodeError> {
+    ///     let hint = |error: &NodeError| error.status()?.metadata().get("leader")?.to_str().ok()?.parse().ok();
+    ///     let (replier, index) = nodes.node(*leader).unwrap().append(entry).failover_with(nodes, hint).await?;
+    ///     *leader = replier; // the next call starts there
+    ///     Ok(index)
+    /// }
+    /// ```
+    ///
+    /// `hint` gets the error of each node that fails before the deadline:
+    ///
+    /// | it returns | the call |
+    /// |---|---|
+    /// | a node of `nodes` that was not asked yet | asks that node next, whatever the class of the error is |
+    /// | any other node | asks the next node in the usual order, whatever the class of the error is |
+    /// | `None` | goes on as `failover` does |
+    ///
+    /// So the call asks each node at most once, even if the hints form a loop. During an election, it may find no leader: call again
+    /// after a pause.
+    ///
+    /// A hint does not change the rules for **a request that may have taken effect**: it goes to no other node unless its method is
+    /// idempotent, and the error of the call is [ambiguous](NodeError::is_ambiguous). A [`ServiceError`](crate::ServiceError) is
+    /// ambiguous by default, so override [`is_ambiguous`](crate::ServiceError::is_ambiguous) for one that says "not the leader".
+    ///
+    /// Set options and interceptors before this method. The call is sent when the future is first polled.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future cancels the call, as for an [`Rpc`].
+    pub fn failover_with<F>(
+        self,
+        nodes: &Configuration,
+        hint: F,
+    ) -> impl Future<Output = Result<(NodeId, Resp), NodeError>> + use<Req, Resp, F>
+    where
+        F: FnMut(&NodeError) -> Option<NodeId>,
+    {
+        self.failover(nodes).follow_hints(hint)
     }
 }

@@ -79,12 +79,12 @@ impl Attempts {
     }
 
     /// Whether the call is a failover that tries another node after this error.
-    pub(super) fn should_fail_over(&self, error: &NodeError) -> bool {
+    pub(super) fn should_fail_over(&self, error: &NodeError, has_hint: bool) -> bool {
         // A permanent error would be the same at other nodes, unless this node lacks the method, as in a rolling upgrade.
         let is_answer = error.status().is_some_and(|status| ErrorClass::of(status) == ErrorClass::Permanent)
             && !error.fault().is_unhandled();
         self.scheduler.is_failover()
-            && !is_answer
+            && (has_hint || !is_answer)
             && (self.requests.template.idempotent || !error.is_ambiguous())
     }
 

@@ -93,6 +93,14 @@ impl Selection {
         self.ask_order.len() - self.asked_count
     }
 
+    /// Moves `node` to the front of the nodes that were not asked yet, if it is among them.
+    pub(in crate::call) fn ask_next(&mut self, node: usize) {
+        let unasked = &mut self.ask_order[self.asked_count..];
+        if let Some(position) = unasked.iter().position(|other| *other == node) {
+            unasked[..=position].rotate_right(1);
+        }
+    }
+
     /// Lets the call ask up to `additional` more nodes.
     pub(in crate::call) fn raise_wanted_node_count(&mut self, additional: usize) {
         self.wanted_node_count = self.wanted_node_count.saturating_add(additional).min(self.ask_order.len());

@@ -1,6 +1,6 @@
 //! Rpcs that try one node after the other.
 
-use gorums_core::{CallType, Code, Method, NodeError, NodeErrorKind, Rpc};
+use gorums_core::{CallType, Code, Method, NodeError, NodeErrorKind, NodeId, Rpc};
 use tokio::time::{Instant, sleep};
 
 use crate::common::OnNode;
@@ -95,6 +95,109 @@ async fn the_error_is_ambiguous_if_any_node_may_have_handled_the_request() {
     assert!(error.node() == 2 && error.is_ambiguous(), "{error}");
     let error = call(&nodes, &READ).await.unwrap_err();
     assert!(error.node() == 1 && error.is_ambiguous(), "{error}");
+    nodes.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_answer_is_ambiguous_while_an_earlier_node_is_silent() {
+    let nodes = Nodes::measured(3).await;
+    nodes.set(1, Does::Hang);
+    nodes.set(2, Does::Says(Code::NotFound));
+    let error = call(&nodes, &SAFE).await.unwrap_err();
+    assert!(code(&error) == Some(Code::NotFound) && error.is_ambiguous(), "{error}");
+    sleep(MS).await;
+    assert_eq!(nodes.told(), [1, 0, 0]);
+    nodes.set(1, Does::Fail(MS));
+    let error = call(&nodes, &SAFE).await.unwrap_err();
+    assert!(code(&error) == Some(Code::NotFound) && !error.is_ambiguous(), "{error}");
+    nodes.finish().await;
+}
+
+/// Starts at node 1. The error of node `n` names the node `hints[n - 1]`, or none if that is 0. Also returns the nodes that have failed.
+async fn follow(
+    nodes: &Nodes,
+    method: &'static Method<String, u64>,
+    hints: [u32; 4],
+) -> (Result<u32, NodeError>, Vec<u32>) {
+    let mut failed = Vec::new();
+    let hint = |error: &NodeError| {
+        failed.push(error.node().get());
+        NodeId::new(hints[error.node().get() as usize - 1])
+    };
+    let rpc = nodes.configuration.nodes()[0].rpc(method, "read".to_owned()).timeout(900 * MS);
+    let result = rpc.failover_with(&nodes.configuration, hint).await;
+    let replier = result.map(|(node, reply)| {
+        assert_eq!(u64::from(node.get()), reply);
+        node.get()
+    });
+    (replier, failed)
+}
+
+#[tokio::test(start_paused = true)]
+async fn hints_choose_the_next_node_and_no_node_is_asked_twice() {
+    for (hints, expected) in [
+        ([4, 0, 0, 0], &[1][..]),
+        ([3, 0, 4, 0], &[1, 3]),
+        ([0, 4, 0, 0], &[1, 2]),
+        ([3, 0, 1, 0], &[1, 3, 2]), // a loop
+        ([1, 2, 3, 0], &[1, 2, 3]), // each names itself
+        ([9, 4, 0, 0], &[1, 2]),    // an unknown node
+    ] {
+        let nodes = Nodes::measured(4).await;
+        (1..=3).for_each(|id| nodes.set(id, Does::Fail(id as u32 * MS)));
+        let (replier, failed) = follow(&nodes, &READ, hints).await;
+        assert_eq!((replier.unwrap(), &failed[..]), (4, expected), "{hints:?}");
+        assert_eq!(nodes.requests(), expected.len() + 1, "{hints:?}");
+        nodes.finish().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn hints_without_a_leader_end_in_an_error_without_doubt() {
+    let nodes = Nodes::measured(4).await;
+    (1..=4).for_each(|id| nodes.set(id, Does::Fail(MS)));
+    let (error, failed) = follow(&nodes, &READ, [4, 1, 2, 3]).await;
+    assert_eq!(failed, [1, 4, 3, 2]);
+    assert!(error.is_err_and(|error| error.node() == 2 && !error.is_ambiguous()));
+    nodes.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_error_with_a_hint_is_no_answer() {
+    let nodes = Nodes::measured(4).await;
+    nodes.set(1, Does::Says(Code::NotFound));
+    assert_eq!(follow(&nodes, &READ, [3, 0, 0, 0]).await.0.unwrap(), 3);
+    assert_eq!(follow(&nodes, &READ, [9, 0, 0, 0]).await.0.unwrap(), 2);
+    assert_eq!(follow(&nodes, &READ, [0; 4]).await.0.unwrap_err().node(), 1);
+    nodes.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn hints_keep_the_doubt_and_the_rules_for_resending() {
+    let nodes = Nodes::measured(4).await;
+    nodes.set(1, Does::Says(Code::Internal));
+    let error = follow(&nodes, &READ, [4, 0, 0, 0]).await.0.unwrap_err();
+    assert!(error.node() == 1 && error.is_ambiguous(), "{error}");
+    assert_eq!(nodes.requests(), 1, "it may have taken effect, and is not idempotent");
+    (2..=4).for_each(|id| nodes.set(id, Does::Fail(MS)));
+    let (error, failed) = follow(&nodes, &SAFE, [4, 0, 2, 3]).await;
+    assert_eq!(failed, [1, 4, 3, 2]);
+    assert!(error.is_err_and(|error| error.node() == 2 && error.is_ambiguous()));
+    nodes.finish().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_hinted_node_that_is_silent_is_passed_and_still_awaited() {
+    let nodes = Nodes::measured(4).await;
+    (1..=3).for_each(|id| nodes.set(id, Does::Fail(MS)));
+    nodes.set(4, Does::Reply(500 * MS));
+    let (replier, failed) = follow(&nodes, &SAFE, [4; 4]).await;
+    assert_eq!((replier.unwrap(), failed, nodes.requests()), (4, vec![1, 2, 3], 4));
+    nodes.set(4, Does::Hang);
+    let (error, failed) = follow(&nodes, &READ, [4; 4]).await;
+    assert!(error.is_err_and(|error| error.node() == 4 && error.is_ambiguous()));
+    assert!(!failed.contains(&2) && !failed.contains(&3), "{failed:?}");
+    sleep(MS).await;
     nodes.finish().await;
 }
 
