@@ -3,6 +3,7 @@
 mod algebra;
 mod builder;
 mod committee;
+mod connections;
 mod each;
 mod ext;
 mod failover;

@@ -1,9 +1,9 @@
 //! What can be watched of a node's connection, and what a cluster of a test finds left behind.
 
 use crate::common::{ECHO, OnConfiguration, OnNode, SECOND, Transport, faulty, text, within};
-use futures_util::StreamExt;
+use futures_util::{Stream, StreamExt};
 use gorums_core::testing::{Cluster, Traffic};
-use gorums_core::{NodeState, Server};
+use gorums_core::{NodeId, NodeState, Server};
 
 #[tokio::test(start_paused = true)]
 async fn whoever_watches_hears_that_a_node_is_unreachable_and_that_it_is_back() {
@@ -27,6 +27,51 @@ async fn whoever_watches_hears_that_a_node_is_unreachable_and_that_it_is_back() 
     cluster.finish().await;
     assert_eq!(next().await, Some(NodeState::Closed));
     assert_eq!(next().await, None);
+}
+
+/// The nodes that the stream yields until it has been silent for a minute, by ascending id.
+async fn heard(connections: &mut (impl Stream<Item = NodeId> + Unpin)) -> Vec<u32> {
+    let mut nodes = Vec::new();
+    while let Ok(Some(node)) = tokio::time::timeout(60 * SECOND, connections.next()).await {
+        nodes.push(node.get());
+    }
+    nodes.sort_unstable();
+    nodes
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_new_connection_is_heard_of_even_by_a_slow_reader() {
+    let (mut cluster, _) = faulty(Transport::Memory, 2).await;
+    let configuration = cluster.configuration();
+    let mut connections = configuration.new_connections();
+    assert_eq!(heard(&mut connections).await, [0; 0], "the stream dials nobody");
+    configuration.wait_connected().await.unwrap();
+    assert_eq!(heard(&mut connections).await, [1, 2]);
+    assert_eq!(heard(&mut configuration.new_connections()).await, [1, 2], "a late reader");
+    cluster.kill(2).await;
+    assert_eq!(heard(&mut connections).await, [0; 0], "failed dials are no connections");
+    cluster.start(2).await;
+    assert_eq!(heard(&mut connections).await, [2]);
+    for _ in 0..2 {
+        cluster.faults(1).reset();
+        tokio::time::sleep(10 * SECOND).await;
+    }
+    assert_eq!(heard(&mut connections).await, [1], "it was connected before, and is connected now");
+    configuration.node(2).unwrap().rpc(&ECHO, text("hello")).order_key(3).await.unwrap();
+    assert_eq!(heard(&mut connections).await, [2], "the stream of another order key");
+    drop(configuration);
+    cluster.finish().await;
+    assert_eq!(within("the end", connections.next()).await, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_hears_of_connections_to_the_others_only() {
+    let test = crate::common::Test::new(1);
+    let cluster = Cluster::of_systems(3, move |bound| bound.add_service(test.clone())).await;
+    let mut connections = cluster.system(2).configuration().new_connections();
+    assert_eq!(heard(&mut connections).await, [1, 3]);
+    cluster.finish().await;
+    assert_eq!(within("the end", connections.next()).await, None);
 }
 
 async fn one_node() -> Cluster {

@@ -8,8 +8,8 @@ use gorums::quorum::{self, QuorumRule};
 use gorums::testing::catalog::CallOption;
 use gorums::testing::sim;
 use gorums::{
-    CallOptions, Configuration, MailboxOverflow, MetadataMap, Node, NodeError, NodeReply, NodeTarget, Quorum,
-    QuorumError, QuorumTarget, Replies, ReplySet, Retry, Stage,
+    CallOptions, Configuration, MailboxOverflow, MetadataMap, Node, NodeError, NodeId, NodeReply, NodeTarget,
+    Quorum, QuorumError, QuorumTarget, Replies, ReplySet, Retry, Rpc, Stage,
 };
 use tokio::time::{sleep, timeout};
 
@@ -147,10 +147,13 @@ impl Calling {
             described.options(options.clone())
         };
         match call.shape {
-            Shape::Rpc { node, fails_over } => {
+            Shape::Rpc { node, fails_over, hint_step } => {
                 let node = self.node(node);
                 let method = if call.is_idempotent { &log.set_one } else { &log.add_one };
                 let rpc = NodeTarget::rpc(node, method, work).options(options);
+                if let Some(step) = hint_step {
+                    return Box::pin(self.follow_hints(rpc, step)).await;
+                }
                 let result = if fails_over { rpc.failover(&self.nodes) } else { rpc }.await;
                 self.answered(
                     result.map(|done| vec![(if fails_over { done.node } else { node.id().get() }, done)]),
@@ -212,6 +215,30 @@ impl Calling {
             }
             Shape::Each { terminal, is_staged } => Box::pin(self.each(terminal, is_staged)).await,
         }
+    }
+
+    async fn follow_hints(&self, rpc: Rpc<Work, Done>, step: u32) {
+        let hint_of = |node: NodeId| NodeId::new((node.get() + step) % (self.scene.plan.swarm.nodes + 2));
+        let mut answered = Vec::new();
+        let hint = |error: &NodeError| {
+            answered.push(error.node());
+            hint_of(error.node())
+        };
+        let result = rpc.failover_with(&self.nodes, hint).await;
+        answered.extend(result.as_ref().map(|(node, _)| *node));
+        for (position, &node) in answered.iter().enumerate().skip(1) {
+            let earlier = &answered[..position];
+            let hinted = hint_of(earlier[position - 1]).filter(|id| self.nodes.node(*id).is_some());
+            let due = hinted.filter(|id| !earlier.contains(id));
+            // An idempotent call passes silent nodes, so their answers may come in any order.
+            let is_ignored = due.is_some_and(|due| due != node) && !self.call().is_idempotent;
+            if is_ignored || earlier.contains(&node) {
+                let how = format_args!("call {} was answered by {answered:?}", self.number);
+                self.scene.violation("a failover follows hints, and asks each node once", how);
+            }
+            sim::reached(if due == Some(node) { "a hint was followed" } else { "a hint was of no use" });
+        }
+        self.answered(result.map(|(node, done)| vec![(node.get(), done)]));
     }
 
     async fn upload(&self, source: Source, options: CallOptions, terminal: Terminal) {

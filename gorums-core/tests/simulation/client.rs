@@ -30,6 +30,7 @@ const CLOSING: Duration = Duration::from_millis(200);
 const COUNTING_AFTER_DEADLINE: Duration = Duration::from_secs(3);
 /// The deadline of a call of a plan is at most 5 s away.
 const COUNTING: Duration = Duration::from_secs(5).saturating_add(COUNTING_AFTER_DEADLINE);
+const UNHEARD_CONNECTION: &str = "the last connection is heard of";
 
 struct Client {
     scene: Arc<Scene>,
@@ -47,6 +48,7 @@ pub async fn run(host: &Host, scene: &Arc<Scene>, index: usize) -> sim::Result {
     let is_at_rest = tokio::select! {
         biased;
         never = client.watch_missed() => match never {},
+        never = client.watch_connections() => match never {},
         is_at_rest = client.work() => is_at_rest,
     };
     if is_at_rest {
@@ -113,6 +115,21 @@ impl Client {
             sleep(if sim::elapsed() < BUSY + COUNTING { 250 * MS } else { SECOND }).await;
             self.scene.record().read_missed(self.index, &self.nodes);
         }
+    }
+
+    /// Records each notice of a new connection.
+    async fn watch_connections(&self) -> Infallible {
+        let mut connections = self.nodes.new_connections();
+        while let Some(id) = connections.next().await {
+            let made = self.nodes.node(id).unwrap().stats().connections;
+            let before = self.scene.record().connections_heard_of.insert((self.index, id.get()), made);
+            sim::count("a new connection was heard of", before.is_some_and(|before| before < made).into());
+            if self.scene.plan.swarm.has(Feature::SlowReaders) {
+                sleep(200 * MS).await;
+            }
+        }
+        self.violation(UNHEARD_CONNECTION, "the notices have ended");
+        std::future::pending().await
     }
 
     /// Makes a call that breaks `rule` if it fails, unless the oracle finds a limit that it can have met.
@@ -256,6 +273,10 @@ impl Client {
                 self.violation("G4 nothing is left", &format!("node {id} has {stats:?}"));
             }
             self.scene.record().missed.entry((self.index, id)).or_default().is_final = true;
+            let heard = self.scene.record().connections_heard_of.get(&(self.index, id)).copied();
+            if node.is_connected() && heard != Some(stats.connections) {
+                self.violation(UNHEARD_CONNECTION, &format!("{heard:?} for node {id}, which has {stats:?}"));
+            }
             sim::count("a node was connected to again", (stats.connections > 1).into());
             sim::count("a node missed a write", (stats.missed > 1).into());
             sim::count("a reply came late", (stats.late_replies > 0).into());

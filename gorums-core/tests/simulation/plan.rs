@@ -33,6 +33,8 @@ const THROTTLED_SECONDS: usize = 20;
 pub enum Feature {
     Stages,
     Failover,
+    /// Some rpcs fail over to the nodes that hints name.
+    Hints,
     Stragglers,
     Interceptors,
     DroppedCalls,
@@ -66,6 +68,7 @@ impl Feature {
     pub const ALL: &[Self] = &[
         Self::Stages,
         Self::Failover,
+        Self::Hints,
         Self::Stragglers,
         Self::Interceptors,
         Self::DroppedCalls,

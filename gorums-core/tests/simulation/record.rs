@@ -48,6 +48,8 @@ pub struct Record {
     pub missed: BTreeMap<(usize, u32), MissedCounter>,
     /// The stream that is in use at the end, by client, order key and node.
     pub last_streams: BTreeMap<(usize, u8, u32), StreamName>,
+    /// By client and node: how many connections had been made when the client last heard of a new one.
+    pub connections_heard_of: BTreeMap<(usize, u32), u64>,
     /// The nodes whose disks are slow now, with the time that each piece of work takes longer.
     pub slow_disks: BTreeMap<u32, Duration>,
     pub verdict: Verdict,

@@ -22,6 +22,8 @@ impl Channel {
     pub(super) fn mark_connected(&self) {
         self.with_queue(Queue::resume_accepting);
         self.set_connectivity(Connectivity::Up);
+        // Only now, so that the queue takes the messages with which a program reacts to the new connection.
+        self.endpoint.record_opened_stream();
         self.take_redial_request();
         // With `short_pauses`, the budget of a stalled upload begins only now.
         if self.pool().options().short_pauses {

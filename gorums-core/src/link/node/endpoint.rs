@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use tokio::sync::Notify;
@@ -26,6 +27,8 @@ pub(crate) struct Endpoint {
     pub(crate) demand: Notify,
     straggler_ledger: CachePadded<Mutex<Ledger>>,
     connectivity: watch::Sender<Connectivity>,
+    /// How many streams the node has accepted, for all order keys. Changed only under the lock of `connectivity`.
+    opened_streams: AtomicU64,
     order_keys: Mutex<OrderedMap<u8, OrderKeyState>>,
 }
 
@@ -49,6 +52,7 @@ impl Endpoint {
             demand: Notify::new(),
             straggler_ledger: ledger,
             connectivity,
+            opened_streams: AtomicU64::new(0),
             order_keys: keys,
         })
     }
@@ -90,6 +94,18 @@ impl Endpoint {
             }
             key == 0 || state.is_up()
         });
+    }
+
+    /// Counts a new stream, and wakes the watchers of [`connectivity`](Self::connectivity).
+    pub(crate) fn record_opened_stream(&self) {
+        self.connectivity.send_if_modified(|_| {
+            self.opened_streams.fetch_add(1, Relaxed);
+            true
+        });
+    }
+
+    pub(crate) fn opened_stream_count(&self) -> u64 {
+        self.opened_streams.load(Relaxed)
     }
 
     pub(crate) fn connectivity(&self) -> watch::Receiver<Connectivity> {

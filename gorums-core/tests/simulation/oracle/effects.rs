@@ -31,7 +31,7 @@ pub fn judge(case: &Case<'_>, verdict: &mut Verdict) {
         is_as_told(case, error.node().get(), error, verdict);
     }
     let effects = case.runs.iter().filter(|run| run.has_effect).count();
-    if let Shape::Rpc { node, fails_over: true } = case.call.shape {
+    if let Shape::Rpc { node, fails_over: true, .. } = case.call.shape {
         sim::count("a call failed over", case.runs.iter().any(|run| run.node != node).into());
         if effects > 1 && !case.call.may_repeat() {
             case.violates(verdict, "G5 no silent repeat", format_args!("took effect {effects} times"));

@@ -33,6 +33,8 @@ pub enum Shape {
     Rpc {
         node: u32,
         fails_over: bool,
+        /// The error of a node names the node whose id is so much higher. That wraps around to no hint, and passes an unknown id.
+        hint_step: Option<u32>,
     },
     Unicast {
         node: u32,
@@ -311,7 +313,7 @@ impl Call {
 
     pub fn may_reach(&self, node: u32) -> bool {
         match self.shape {
-            Shape::Rpc { node: only, fails_over: false }
+            Shape::Rpc { node: only, fails_over: false, .. }
             | Shape::Unicast { node: only, .. }
             | Shape::Stream { node: Some(only), .. }
             | Shape::Upload { node: only, .. } => node == only,
@@ -353,7 +355,15 @@ impl Shape {
         let wait = one_of(&[Wait::UntilSent, Wait::UntilQueued, Wait::Never]);
         let parts = |size: usize| one_of(&[0, 1, 3, 8, 8, 30, 60]).min(MAX_TRANSFER / size.max(1));
         match kind {
-            CallKind::Rpc => Self::Rpc { node, fails_over: swarm.uses(Feature::Failover, 0.4) },
+            CallKind::Rpc => {
+                let hint_step =
+                    swarm.uses(Feature::Hints, 0.5).then(|| number(0..=swarm.nodes as usize + 1) as u32);
+                Self::Rpc {
+                    node,
+                    fails_over: hint_step.is_some() || swarm.uses(Feature::Failover, 0.4),
+                    hint_step,
+                }
+            }
             CallKind::Unicast => Self::Unicast { node, wait },
             CallKind::Multicast => Self::Multicast { wait, needed: some },
             CallKind::QuorumCall => match number(0..=5) {
