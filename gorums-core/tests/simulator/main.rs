@@ -3,6 +3,7 @@
 
 extern crate gorums_core as gorums;
 
+mod budget;
 mod failures;
 mod histories;
 mod hosts;

@@ -17,6 +17,10 @@ pub(super) struct Coverage {
     /// The faults that an event has set off.
     pub(super) triggered: usize,
     pub(super) crashes: usize,
+    /// The crashes of nodes under a budget of faults.
+    pub(super) budgeted_crashes: usize,
+    /// How often a host has said that it has recovered from a crash.
+    pub(super) recoveries: usize,
     /// By the kind of operation.
     pub(super) operations: BTreeMap<String, Outcomes>,
     /// The seeds whose history the check could not decide.
@@ -38,6 +42,8 @@ impl Coverage {
         self.faults += other.faults;
         self.triggered += other.triggered;
         self.crashes += other.crashes;
+        self.budgeted_crashes += other.budgeted_crashes;
+        self.recoveries += other.recoveries;
         for (kind, outcomes) in &other.operations {
             let own = self.operations.entry(kind.clone()).or_default();
             own.started += outcomes.started;
@@ -61,6 +67,10 @@ impl Coverage {
             (
                 self.has_nemesis_without_hosts,
                 "a nemesis had no host to hit: add the hosts before you await it",
+            ),
+            (
+                self.budgeted_crashes > 0 && self.recoveries == 0,
+                "no node has recovered from a crash, so the nemesis has spared the others: call `Host::recovered` in its program",
             ),
             (
                 self.has_history && self.operations.is_empty(),

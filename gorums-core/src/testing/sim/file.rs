@@ -54,6 +54,16 @@ impl Host {
     pub fn file(&self, name: &str) -> File {
         self.with_state(|host| host.files.entry(name.to_owned()).or_default().clone()).reopen()
     }
+
+    /// Empties all files of the host, as if its disk were replaced. If the host is up, it [crashes](Self::crash) first.
+    pub fn lose_disk(&self) {
+        self.crash();
+        self.world.announce(format_args!("{self} loses its disk"));
+        for file in self.with_state(|host| host.files.clone()).into_values() {
+            let mut content = file.content.lock();
+            *content = Content { generation: content.generation + 1, ..Content::default() };
+        }
+    }
 }
 
 impl File {

@@ -68,6 +68,10 @@ impl Host {
         matches!(self.role, Role::Twin(_))
     }
 
+    pub(super) fn is_node(&self) -> bool {
+        matches!(self.role, Role::Node(_) | Role::Twin(_))
+    }
+
     /// The address at which other hosts reach this one, such as `node3:9000`. Twins have the same address.
     pub fn address(&self) -> String {
         match self.role {
@@ -173,6 +177,7 @@ impl Host {
     }
 
     fn lose_unsynced_data(&self) {
+        self.with_state(|host| host.is_recovering = true);
         self.world.state.lock().coverage.crashes += 1;
         for hook in self.with_state(|host| std::mem::take(&mut host.crash_hooks)) {
             hook();

@@ -1,5 +1,6 @@
 //! Draws a schedule of faults from the seed.
 
+mod budget;
 mod burst;
 mod draw;
 mod fault;
@@ -57,7 +58,11 @@ pub struct Nemesis {
     victims: Option<Vec<Host>>,
     crashes_clients: bool,
     prefers_bursts: bool,
+    max_down: Option<usize>,
+    loses_disks: bool,
     aim: Option<Aim>,
+    /// The virtual time by which all faults have ended. Set when the nemesis begins.
+    end: Duration,
 }
 
 /// Returns the host that most faults should hit now.
@@ -90,7 +95,10 @@ impl Nemesis {
             victims: None,
             crashes_clients: false,
             prefers_bursts: false,
+            max_down: None,
+            loses_disks: false,
             aim: None,
+            end: Duration::ZERO,
         }
     }
 
@@ -139,6 +147,24 @@ impl Nemesis {
         self
     }
 
+    /// Crashes nodes only so that at most `nodes` are down or recovering at once. Use it for a protocol that gets its state back
+    /// from the other nodes.
+    ///
+    /// After each crash, a node counts as recovering until its program calls [`Host::recovered`]. It may crash again meanwhile.
+    /// Pauses and faults of the network do not count, because they lose no state.
+    pub fn max_down(mut self, nodes: usize) -> Self {
+        self.max_down = Some(nodes);
+        self
+    }
+
+    /// Lets half of the crashes of nodes also [lose the whole disk](Host::lose_disk). They stay within
+    /// [`max_down`](Self::max_down), which is 1 unless you set it.
+    pub fn lose_disks(mut self) -> Self {
+        self.loses_disks = true;
+        self.max_down.get_or_insert(1);
+        self
+    }
+
     /// Sets how long one fault lasts at most, except for jitter and reordering. The default is half of the whole time.
     pub fn longest(mut self, longest: Duration) -> Self {
         self.longest = longest;
@@ -165,11 +191,10 @@ impl Nemesis {
 
     /// The hosts that a kind of fault may hit.
     fn candidates(&self, sim: &Sim, kind: &Kind) -> Vec<Host> {
-        let is_node = |host: &Host| matches!(host.role, Role::Node(_) | Role::Twin(_));
         let twins = sim.world.state.lock().links.twins();
         let mut hosts = self.victims.clone().unwrap_or_else(|| sim.hosts());
         hosts.retain(|host| match kind {
-            Kind::Custom(..) => is_node(host),
+            Kind::Custom(..) => host.is_node(),
             Kind::BuiltIn(FaultKind::Crash | FaultKind::PowerLoss) => {
                 host.role != Role::Client || self.crashes_clients
             }
@@ -257,7 +282,8 @@ impl Sim {
     ///
     /// If the future is dropped, the faults that are in effect stay.
     pub async fn nemesis(&self, nemesis: Nemesis) {
-        let (nemesis, hosts) = (&nemesis, self.hosts());
+        let nemesis = &Nemesis { end: self.world.now().saturating_add(nemesis.duration), ..nemesis };
+        let hosts = self.hosts();
         self.world.state.lock().coverage.has_nemesis_without_hosts |= hosts.is_empty();
         let Schedule { timed, bursts, gaps } = nemesis.draw(self);
         let has_gaps = gaps.is_some();

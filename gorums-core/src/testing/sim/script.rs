@@ -115,6 +115,7 @@ impl Sim {
                 role,
                 status: Status::Crashed,
                 starts: 0,
+                is_recovering: false,
                 runtime: None,
                 runtimes: super::runtimes::Runtimes::default(),
                 files: BTreeMap::new(),

@@ -99,6 +99,8 @@ pub(super) struct HostState {
     pub(super) status: Status,
     /// How often it has started.
     pub(super) starts: u32,
+    /// It has crashed, and its program has not yet said that it has recovered.
+    pub(super) is_recovering: bool,
     pub(super) runtime: Option<Handle>,
     /// For its next starts.
     pub(super) runtimes: Runtimes,

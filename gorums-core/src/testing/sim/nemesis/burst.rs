@@ -115,7 +115,6 @@ impl Burst {
 
     /// With `needs_talking_nodes`, it does nothing unless nodes have called one another by its start.
     pub(super) async fn run(self, sim: &Sim, nemesis: &Nemesis, needs_talking_nodes: bool) {
-        let nemesis_end = sim.world.now() + nemesis.duration;
         sleep(self.start).await;
         if needs_talking_nodes && !sim.world.nodes_talk() {
             return;
@@ -123,21 +122,14 @@ impl Burst {
         let end = sim.world.now() + self.length;
         let hosts = &nemesis.victims.clone().unwrap_or_else(|| sim.hosts());
         match self.plan {
-            Plan::Chain(steps) => run_chain(steps, sim, nemesis, hosts, end, nemesis_end).await,
-            Plan::Stranding(stranding) => stranding.run(sim, nemesis, hosts, nemesis_end).await,
+            Plan::Chain(steps) => run_chain(steps, sim, nemesis, hosts, end).await,
+            Plan::Stranding(stranding) => stranding.run(sim, nemesis, hosts).await,
         }
     }
 }
 
 /// A step waits for its event even if shrinking has left out its faults, so that the later steps keep their places.
-async fn run_chain(
-    mut steps: Vec<Step>,
-    sim: &Sim,
-    nemesis: &Nemesis,
-    hosts: &[Host],
-    end: Duration,
-    nemesis_end: Duration,
-) {
+async fn run_chain(mut steps: Vec<Step>, sim: &Sim, nemesis: &Nemesis, hosts: &[Host], end: Duration) {
     // The token at index `n` is cancelled when `n` steps have begun.
     let progress: Vec<_> = (0..=steps.len()).map(|_| CancellationToken::new()).collect();
     progress[0].cancel();
@@ -155,7 +147,7 @@ async fn run_chain(
         let left = end.saturating_sub(sim.world.now());
         for fault in &mut step.faults {
             fault.lasts = fault.lasts.min(left).min(nemesis.longest);
-            let spare = nemesis_end.saturating_sub(sim.world.now() + fault.lasts);
+            let spare = nemesis.end.saturating_sub(sim.world.now() + fault.lasts);
             fault.disk_wait.take_if(|wait| wait.patience + wait.outage > spare);
         }
         if !left.is_zero() {
@@ -178,6 +170,10 @@ fn draw_chain(rng: &mut Rng, targets: &[(u32, &Target)], nemesis: &Nemesis) -> (
         for step in &mut steps {
             step.maybe_wait_for_disks(rng, nemesis.longest);
         }
+    }
+    if nemesis.max_down.is_some() {
+        // Only the first of several crashes may fit into the budget.
+        steps.iter_mut().for_each(|step| rng.shuffle(&mut step.faults));
     }
     // On average, the next step begins after a quarter of the pace.
     (Plan::Chain(steps), whole_ms(pace.max(FASTEST_PACE) * (3 + count) / 4))

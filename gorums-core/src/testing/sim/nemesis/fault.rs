@@ -7,6 +7,7 @@ use fastrand::Rng;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::budget::wait_for_room;
 use super::draw::{log_uniform, part_of};
 use super::kind::{FaultKind, Kind};
 use super::scope::Scope;
@@ -29,6 +30,8 @@ const GENERAL_JITTER_SHARE: f64 = 0.2;
 const BANDWIDTH: (f64, f64) = (20e3, 20e6);
 /// How often a fault hits the host that the nemesis aims at.
 pub(super) const AIMED_SHARE: f64 = 0.6;
+/// How often a crash loses the disk, with [`Nemesis::lose_disks`].
+const LOST_DISK_SHARE: f64 = 0.5;
 /// The fastest drift of a clock: about the rate at which a time daemon corrects a large error.
 const MAX_DRIFT_PPM: i64 = 80_000;
 
@@ -99,7 +102,7 @@ impl Fault {
                 self.end(sim);
             }
             Kind::Skew(limit) => self.skew_clock(sim, &victim, limit).await,
-            Kind::BuiltIn(kind) => self.cause(sim, kind, &victim, nemesis.victims.is_some()).await,
+            Kind::BuiltIn(kind) => self.cause(sim, nemesis, kind, &victim).await,
         }
         let now = sim.world.now();
         sim.world.state.lock().faults.entry(self.number).and_modify(|record| record.end = now);
@@ -134,12 +137,11 @@ impl Fault {
         }
     }
 
-    /// If it `spares_others`, it leaves alone the hosts that are no candidates.
-    async fn cause(&mut self, sim: &Sim, kind: FaultKind, victim: &Host, spares_others: bool) {
+    async fn cause(&mut self, sim: &Sim, nemesis: &Nemesis, kind: FaultKind, victim: &Host) {
         match kind {
-            FaultKind::Crash if victim.is_up() => self.take_down(sim, victim, Host::crash, "is down").await,
-            FaultKind::PowerLoss if victim.is_up() => {
-                self.take_down(sim, victim, Host::lose_power, "has no power").await;
+            FaultKind::Crash => self.take_down(sim, nemesis, victim, Host::crash, "is down").await,
+            FaultKind::PowerLoss => {
+                self.take_down(sim, nemesis, victim, Host::lose_power, "has no power").await
             }
             FaultKind::Pause if victim.status() == Status::Running => {
                 self.record(sim, &format!("{victim} is paused"));
@@ -152,10 +154,10 @@ impl Fault {
                 }
             }
             // Another fault has the host already.
-            FaultKind::Crash | FaultKind::PowerLoss | FaultKind::Pause => {}
+            FaultKind::Pause => {}
             FaultKind::Reset => self.reset(sim, victim),
             FaultKind::Partition => {
-                let may_join = |host: &Host| !spares_others || self.candidates.contains(host);
+                let may_join = |host: &Host| nemesis.victims.is_none() || self.candidates.contains(host);
                 let joins = |host: &Host| host == victim || may_join(host) && self.rng.bool();
                 let (inside, outside): (Vec<_>, Vec<_>) = sim.hosts().into_iter().partition(joins);
                 let text = format!("{} cut off from the rest", names(&inside));
@@ -179,9 +181,35 @@ impl Fault {
         }
     }
 
-    async fn take_down(&self, sim: &Sim, victim: &Host, stop: fn(&Host), effect: &str) {
-        self.record(sim, &format!("{victim} {effect}"));
+    async fn take_down(
+        &mut self,
+        sim: &Sim,
+        nemesis: &Nemesis,
+        victim: &Host,
+        stop: fn(&Host),
+        effect: &str,
+    ) {
+        let (asked, budget) = (sim.world.now(), nemesis.max_down.filter(|_| victim.is_node()));
+        let spare = nemesis.end.saturating_sub(asked + self.lasts);
+        let has_room = match budget {
+            Some(max_down) => wait_for_room(sim, max_down, victim, spare).await,
+            None => true,
+        };
+        // If the victim is down, another fault has it already.
+        if !has_room || !victim.is_up() {
+            return;
+        }
+        self.cue.take_if(|_| sim.world.now() > asked);
+        sim.world.state.lock().coverage.budgeted_crashes += usize::from(budget.is_some());
+        let loses_disk = nemesis.loses_disks && victim.is_node() && self.rng.f64() < LOST_DISK_SHARE;
+        self.record(
+            sim,
+            &format!("{victim} {effect}{}", if loses_disk { " and loses its disk" } else { "" }),
+        );
         stop(victim);
+        if loses_disk {
+            victim.lose_disk();
+        }
         self.wait(self.lasts).await;
         if victim.status() == Status::Crashed {
             victim.start();

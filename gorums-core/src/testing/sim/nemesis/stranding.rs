@@ -74,10 +74,10 @@ impl Stranding {
         self.crashes.iter_mut().chain([&mut self.separation])
     }
 
-    /// The separation may go on into the next burst, but not beyond `end`.
-    pub(super) async fn run(self, sim: &Sim, nemesis: &Nemesis, hosts: &[Host], end: Duration) {
+    /// The separation may go on into the next burst, but not beyond the end of the nemesis.
+    pub(super) async fn run(self, sim: &Sim, nemesis: &Nemesis, hosts: &[Host]) {
         let Self { trigger, outage, mut crashes, mut separation } = self;
-        let left = || end.saturating_sub(sim.world.now());
+        let left = || nemesis.end.saturating_sub(sim.world.now());
         // A late start leaves the separation at least a quarter of its time within this burst.
         let patience = left().saturating_sub(outage).min(PATIENCE + separation.lasts / 4);
         let Some(mut cue) = trigger.wait(sim, hosts, patience).await.filter(|_| left() > outage) else {

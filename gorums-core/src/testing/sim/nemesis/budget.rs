@@ -1,0 +1,37 @@
+//! The budget of faults: how many nodes may be down or recovering at once.
+
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use crate::testing::sim::host::Host;
+use crate::testing::sim::script::Sim;
+
+/// How long a crash waits for room in the budget. It then begins at the moment when another node has recovered, which tests
+/// whether that node has said so too early. This is time to reconnect, and for a few round trips.
+const PATIENCE: Duration = Duration::from_millis(500);
+
+/// Waits until `victim` may go down, but at most for `limit`. Returns whether it may now.
+pub(super) async fn wait_for_room(sim: &Sim, max_down: usize, victim: &Host, limit: Duration) -> bool {
+    let has_room = || {
+        let others = sim.hosts().into_iter().filter(|host| host != victim && host.is_node());
+        others.filter(|host| !host.is_up() || host.with_state(|host| host.is_recovering)).count() < max_down
+    };
+    let room = async {
+        while !has_room() {
+            sim.world.faults_changed.notified().await;
+        }
+    };
+    timeout(PATIENCE.min(limit), room).await.is_ok()
+}
+
+impl Host {
+    /// Says that this node has recovered from its last crash. Until then, it counts against
+    /// [`Nemesis::max_down`](super::Nemesis::max_down). Does nothing if it has not crashed, so call it at each start.
+    pub fn recovered(&self) {
+        if self.is_up() && self.with_state(|host| std::mem::take(&mut host.is_recovering)) {
+            self.world.state.lock().coverage.recoveries += 1;
+            self.world.announce(format_args!("{self} has recovered"));
+        }
+    }
+}
