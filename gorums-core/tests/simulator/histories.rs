@@ -43,6 +43,24 @@ fn a_write_that_failed_for_certain_is_never_seen() {
     assert!(!reads(&history, &[2]));
 }
 
+#[test]
+fn a_report_marks_the_failed_writes_that_explain_its_result() {
+    for (seen, suspect) in [(100, Some("Write(100) failed")), (3, Some("Write(3) failed")), (0, None)] {
+        let history = History::<OneCopy>::new();
+        history.invoke(Op::Write(1)).returned(1);
+        for number in 2..=100 {
+            history.invoke(Op::Write(number)).failed("refused");
+            history.invoke(Op::Read).returned(1);
+        }
+        history.invoke(Op::Read).returned(seen);
+        let report = history.check().unwrap_err().to_string();
+        let marked = report.lines().filter_map(|line| Some(line.strip_prefix("  ! ")?.split_once(": ")?.1));
+        assert_eq!(marked.collect::<Vec<_>>(), suspect.as_slice(), "{report}");
+        assert_eq!(report.matches(") failed").count(), suspect.as_slice().len(), "{report}");
+        assert_eq!(report.contains("ambiguous?"), suspect.is_some(), "{report}");
+    }
+}
+
 /// A search through all subsets of the ambiguous operations would never end.
 #[test]
 fn a_wrong_result_is_found_and_named_among_many_ambiguous_operations() {

@@ -3,33 +3,91 @@
 use std::collections::BTreeSet;
 
 use super::Entry;
-use super::check::{End, Model, Record};
+use super::check::{Access, End, Model, Record};
+use super::search::{Outcome, search_within};
 
 /// How many operations are listed on each side of the wrong one.
 const NEIGHBOURS: usize = 12;
 /// How many operations are listed for each other reason.
 const PER_REASON: usize = 4;
+/// The budget of each search for failed writes that took effect. It is small, because each attempt at shrinking makes several searches.
+const MAX_STEPS: usize = 20_000;
 
 /// One line for each operation that matters to the wrong one, and one for each gap between them.
 pub(super) fn lines<M: Model>(operations: &[Entry<M>], wrong: usize) -> String {
     let culprit = &operations[wrong].record;
     let is_relevant = |entry: &&Entry<M>| {
-        let Record { op, start, end, .. } = &entry.record;
-        M::key(op) == M::key(&culprit.op)
-            && Some(*start) < culprit.end.place()
-            && !matches!(end, End::NoEffect)
+        M::key(&entry.record.op) == M::key(&culprit.op) && Some(entry.record.start) < culprit.end.place()
     };
-    let relevant: Vec<_> = operations.iter().filter(is_relevant).collect();
+    let mut relevant: Vec<_> = operations.iter().filter(is_relevant).collect();
+    let suspects = failed_writes_that_took_effect(&relevant, culprit.end.place().unwrap_or_default());
+    let is_failed = |entry: &Entry<M>| matches!(entry.record.end, End::NoEffect);
+    relevant.retain(|entry| !is_failed(entry) || suspects.contains(&entry.record.start));
     let wrong = relevant.partition_point(|entry| entry.record.start < culprit.start);
+    let mut selected = select(&relevant, wrong);
+    selected.extend((0..relevant.len()).filter(|index| is_failed(relevant[*index])));
     let mut lines = Vec::new();
     let mut previous = None;
-    for index in select(&relevant, wrong) {
+    for index in selected {
         if let Some(gap @ 1..) = previous.replace(index).map(|previous| index - previous - 1) {
             lines.push(format!("\n    ({gap} more)"));
         }
-        lines.push(format!("\n  {} {}", if index == wrong { '>' } else { ' ' }, relevant[index]));
+        let mark = match relevant[index] {
+            _ if index == wrong => '>',
+            entry if is_failed(entry) => '!',
+            _ => ' ',
+        };
+        lines.push(format!("\n  {mark} {}", relevant[index]));
+    }
+    if !suspects.is_empty() {
+        lines.push(
+            "\nThe result is right if each operation marked with ! took effect, although it was recorded as failed. \
+             Should its error be ambiguous?"
+                .to_owned(),
+        );
     }
     lines.concat()
+}
+
+/// The starts of a few failed writes that would explain all results up to the place `until`, had they been ambiguous. Empty if none
+/// are found.
+fn failed_writes_that_took_effect<M: Model>(operations: &[&Entry<M>], until: i64) -> Vec<i64> {
+    let records: Vec<_> = operations.iter().map(|entry| &entry.record).collect();
+    let is_failed =
+        |record: &&Record<M>| matches!(record.end, End::NoEffect) && record.access == Access::Write;
+    let as_ambiguous = |record: &Record<M>| Record { op: record.op.clone(), end: End::Unknown, ..*record };
+    let failed: Vec<_> = records.iter().copied().filter(is_failed).map(as_ambiguous).collect();
+    let is_explained_by = |suspects: &[&Record<M>]| {
+        let mut history = [&records[..], suspects].concat();
+        history.sort_by_key(|record| record.start);
+        search_within(&history, until, MAX_STEPS) == Outcome::Found
+    };
+    // The first wrong result usually follows its cause closely, so take the latest writes first, and twice as many each time.
+    let mut suspects = Vec::new();
+    loop {
+        if suspects.len() == failed.len() {
+            return Vec::new();
+        }
+        suspects = failed[failed.len().saturating_sub(2 * suspects.len() + 1)..].iter().collect();
+        if is_explained_by(&suspects) {
+            break;
+        }
+    }
+    // Drop the writes that are not needed, in ever smaller groups.
+    let mut group = suspects.len();
+    while group > 1 {
+        group = group.div_ceil(2);
+        let mut start = 0;
+        while start < suspects.len() {
+            let rest = [&suspects[..start], &suspects[suspects.len().min(start + group)..]].concat();
+            if !rest.is_empty() && is_explained_by(&rest) {
+                suspects = rest;
+            } else {
+                start += group;
+            }
+        }
+    }
+    suspects.iter().map(|record| record.start).collect()
 }
 
 fn select<M: Model>(operations: &[&Entry<M>], wrong: usize) -> BTreeSet<usize> {

@@ -38,6 +38,11 @@ pub(super) enum Outcome {
 
 /// Searches the history up to this place. The outcome of operations that end later counts as unknown.
 pub(super) fn search<M: Model>(records: &[&Record<M>], until: i64) -> Outcome {
+    search_within(records, until, MAX_STEPS)
+}
+
+/// The same with another budget of steps.
+pub(super) fn search_within<M: Model>(records: &[&Record<M>], until: i64, max_steps: usize) -> Outcome {
     let (mut known, mut unknown) = (Vec::new(), Vec::new());
     for record in records.iter().copied().filter(|record| record.start < until) {
         match &record.end {
@@ -54,7 +59,8 @@ pub(super) fn search<M: Model>(records: &[&Record<M>], until: i64) -> Outcome {
         known[first..=index].iter_mut().for_each(|other| other.overlapping.push(index));
     }
     let (prefixes, seen, queue) = Default::default();
-    Search { known: &known, unknown: &unknown, prefixes, seen, queue, furthest: 0, steps: 0, memory: 0 }.run()
+    Search { known: &known, unknown: &unknown, prefixes, seen, queue, furthest: 0, steps: 0, memory: 0 }
+        .run(max_steps)
 }
 
 /// An operation that has returned.
@@ -112,13 +118,13 @@ enum Choice {
 }
 
 impl<M: Model> Search<'_, M> {
-    fn run(mut self) -> Outcome {
+    fn run(mut self, max_steps: usize) -> Outcome {
         self.add(Prefix { position: Position::default(), model: M::default(), used: Vec::new(), cost: 0 });
         while self.furthest < self.known.len() {
             let Some((_, parent, choice)) = self.queue.pop() else {
                 return Outcome::Impossible { explained: self.furthest };
             };
-            if self.steps > MAX_STEPS + self.allowance() || self.memory > MAX_MEMORY {
+            if self.steps > max_steps + self.allowance() || self.memory > MAX_MEMORY {
                 return Outcome::OutOfBudget;
             }
             match choice {
