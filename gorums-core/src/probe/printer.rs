@@ -22,17 +22,20 @@ type DebugMessage<T> = Option<fn(&T) -> String>;
 pub(crate) struct Printer {
     pub(crate) is_protobuf: bool,
     pub(crate) debug: Option<DebugPayload>,
+    pub(crate) type_name: &'static str,
+    pub(crate) is_one_way: bool,
 }
 
 impl Printer {
-    fn new<T>(format: &Format<T>, debug: DebugMessage<T>) -> Self {
+    fn new<T>(format: &Format<T>, debug: DebugMessage<T>, is_one_way: bool) -> Self {
         let open = format.open;
         let debug = debug.map(|debug| -> DebugPayload {
             Arc::new(move |bytes| {
                 open(Payload::Encoded(Bytes::copy_from_slice(bytes))).ok().as_ref().map(debug)
             })
         });
-        Self { is_protobuf: matches!(format.encoding, Encoding::Measured { .. }), debug }
+        let is_protobuf = matches!(format.encoding, Encoding::Measured { .. });
+        Self { is_protobuf, debug, type_name: std::any::type_name::<T>(), is_one_way }
     }
 }
 
@@ -47,9 +50,13 @@ impl<Req, Resp> Method<Req, Resp> {
     #[doc(hidden)]
     pub fn register_printers(&self, request: DebugMessage<Req>, reply: DebugMessage<Resp>) {
         if let Some(observer) = observer() {
+            let is_one_way = self.call_type().is_one_way();
             observer.set_printers(
                 self.name(),
-                [Printer::new(&self.request, request), Printer::new(&self.response, reply)],
+                [
+                    Printer::new(&self.request, request, is_one_way),
+                    Printer::new(&self.response, reply, is_one_way),
+                ],
             );
         }
     }

@@ -70,6 +70,7 @@ mod links;
 mod logs;
 mod nemesis;
 mod payload;
+mod program;
 mod report;
 mod run;
 mod runtimes;
@@ -82,6 +83,7 @@ mod sweep;
 mod tap;
 mod task;
 mod trace;
+mod variant;
 #[cfg(feature = "linearizability")]
 mod workload;
 mod world;

@@ -145,3 +145,30 @@ fn payloads_and_notes_stay_text() {
     assert!(!page.contains("<script") && !page.contains("http://") && !page.contains("https://"));
     assert!(!failure.trace().to_string().lines().any(|line| line.starts_with("    9.999")));
 }
+
+/// Runs this test again under the name of an ordinary program, in which it prints its command.
+#[test]
+fn the_command_of_a_program_that_is_no_test_runs_that_program() {
+    const TEST: &str = "failures::the_command_of_a_program_that_is_no_test_runs_that_program";
+    let own = std::env::current_exe().unwrap();
+    if own.ends_with("hunt") {
+        return eprintln!("{}", failure(async |_| panic!("found")).command().unwrap());
+    }
+    let target = tempfile::tempdir_in(own.parent().unwrap()).unwrap();
+    let arguments = format!(r"--nocapture --exact {TEST} 'it'\''s odd'");
+    for (folder, package, start) in [
+        ("debug", Some("lab"), "cargo run -p lab --bin hunt --"),
+        ("release/examples", Some("lab"), "cargo run --release -p lab --example hunt --"),
+        ("bin", None, "/bin/hunt"),
+    ] {
+        let program = target.path().join(folder).join("hunt");
+        std::fs::create_dir_all(program.parent().unwrap()).unwrap();
+        std::fs::hard_link(&own, &program).unwrap();
+        let mut command = std::process::Command::new(program);
+        command.env_clear().env("TMPDIR", target.path()).envs(package.map(|name| ("CARGO_PKG_NAME", name)));
+        let output = command.args(["--nocapture", "--exact", TEST, "it's odd"]).output().unwrap();
+        let printed = String::from_utf8(output.stderr).unwrap();
+        let line = printed.lines().find(|line| line.starts_with("GORUMS_SEED=1 ")).unwrap_or_default();
+        assert!(line.replace("/hunt'", "/hunt").ends_with(&format!("{start} {arguments}")), "{printed}");
+    }
+}

@@ -1,12 +1,12 @@
 //! How messages and log lines appear in a trace.
 
-use gorums::testing::sim;
+use gorums::testing::sim::{self, FaultKind, Nemesis, Simulation};
 use gorums::{Server, Status};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use crate::register::{Bug, RegisterClient, Value, add_node};
-use crate::{SECOND, once};
+use crate::{MS, SECOND, once};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Ballot {
@@ -63,4 +63,109 @@ fn a_detailed_trace_has_the_names_of_protobuf_fields_and_log_lines() {
         assert!(trace.contains("reply #2 Value { version: 1, number: 7 }"), "{trace}");
         assert!(trace.contains(r"1.000  alice: INFO two\nlines term=3"), "{trace}");
     });
+}
+
+#[test]
+fn replies_name_their_method_and_calls_after_a_restart_have_new_numbers() {
+    once(async |sim| {
+        add_node(&sim, 1, Bug::None);
+        let alice = sim.host("alice", async |host| {
+            host.configuration().connect_lazy()?.read(()).all().await?;
+            std::future::pending().await
+        });
+        sleep(SECOND).await;
+        alice.restart();
+        sleep(SECOND).await;
+        let trace = sim.trace().to_string();
+        for label in
+            ["Read #1", "Read at node1 -> alice: reply #1", "Read #2", "Read at node1 -> alice: reply #2"]
+        {
+            assert_eq!(trace.matches(label).count(), 1, "{label} in {trace}");
+        }
+    });
+}
+
+/// The one type of message of a consensus library.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Packet {
+    from: u32,
+    body: Body,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+enum Body {
+    Heartbeat { entries: Vec<Body> },
+    Elect(Ballot),
+}
+
+#[gorums_macros::service(package = "test", codec = gorums::Postcard)]
+trait Library {
+    #[unicast]
+    async fn deliver(&self, packet: Packet);
+    #[rpc]
+    async fn ask(&self, body: Body) -> Result<(), Status>;
+}
+
+impl Library for () {
+    async fn deliver(&self, _: Packet) {}
+
+    async fn ask(&self, _: Body) -> Result<(), Status> {
+        Ok(())
+    }
+}
+
+/// Node 1 sends node 2 heartbeats, and one in twenty of its messages is an election.
+fn add_library(sim: &sim::Sim, is_one_way: bool) {
+    sim.node(2, async |host| host.serve(Server::builder().add_service(LibraryServer::new(()))).await);
+    sim.node(1, async move |host| {
+        let peer = host.configuration().connect_lazy()?.node(2).unwrap().clone();
+        loop {
+            for term in 0..20 {
+                let elect = Body::Elect(Ballot { term });
+                let body = if term == 19 {
+                    elect
+                } else {
+                    Body::Heartbeat { entries: vec![elect; term as usize % 3] }
+                };
+                let _ = if is_one_way {
+                    peer.deliver(Packet { from: 1, body }).await
+                } else {
+                    peer.ask(body).await
+                };
+                sleep(5 * MS).await;
+            }
+        }
+    });
+}
+
+#[test]
+fn a_trace_names_the_variants_of_a_method() {
+    for (is_one_way, labels) in [
+        (true, ["Deliver/Heartbeat #1 ", "Deliver/Heartbeat #2 ", "Deliver/Elect #20 "]),
+        (false, ["Ask/Heartbeat #1 ", "Ask/Heartbeat at node2 -> node1: reply #2 ", "Ask/Elect at node2"]),
+    ] {
+        once(async move |sim| {
+            add_library(&sim, is_one_way);
+            sleep(SECOND).await;
+            let trace = sim.trace().to_string();
+            assert!(labels.iter().all(|label| trace.contains(label)), "{trace}");
+        });
+    }
+}
+
+#[test]
+fn bursts_prefer_the_rare_variant_of_a_method() {
+    let mut faults = Vec::new();
+    for seed in 1..=4 {
+        let listing = Simulation::new().fixed_seeds(seed..seed + 1).shrink(false).try_run(async |sim| {
+            add_library(&sim, true);
+            sleep(SECOND).await;
+            sim.nemesis(Nemesis::during(6 * SECOND).only([FaultKind::Hold]).mostly_bursts()).await;
+            panic!("only a failure lists the faults");
+        });
+        faults.extend_from_slice(listing.unwrap_err().faults());
+    }
+    let count = |variant| faults.iter().filter(|fault| fault.contains(variant)).count();
+    // By chance, one in twenty would be an election.
+    assert!(count("Deliver/Elect") * 4 > count("Deliver/Heartbeat"), "{faults:#?}");
 }

@@ -28,10 +28,10 @@ pub(super) enum Action {
 }
 
 impl Action {
-    /// The method of a message, or [`STORAGE`].
+    /// The method and the variant of a message, or [`STORAGE`].
     pub(super) fn topic(&self) -> Option<&str> {
         match self {
-            Self::Sent(message) | Self::Received(message) => Some(&message.method),
+            Self::Sent(message) | Self::Received(message) => Some(message.topic()),
             Self::Stored(_) => Some(STORAGE),
             Self::Returned { .. } => None,
         }

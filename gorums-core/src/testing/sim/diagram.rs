@@ -139,7 +139,7 @@ impl<'a> Drawing<'a> {
         let (x, y) = (column(event.host), self.y);
         match &event.kind {
             EventKind::Sent(message) => {
-                let label = shortened(&message.label(&self.trace.printers), MAX_LABEL);
+                let label = shortened(&message.label(self.trace), MAX_LABEL);
                 let class = class_of(message);
                 let to = message.to.map_or("?", |to| &self.trace.hosts[to.0]);
                 self.label(x + 8, class, &format!("{label} → {to}"));
@@ -185,7 +185,7 @@ impl<'a> Drawing<'a> {
     }
 
     fn arrow(&mut self, message: &Message, (x1, y1): (usize, usize), (x2, y2): (usize, usize)) {
-        let label = message.label(&self.trace.printers);
+        let label = message.label(self.trace);
         let (class, fate) = (class_of(message), message.describe_fate());
         let _ = writeln!(
             self.arrows,

@@ -79,7 +79,7 @@ impl Failure {
             let numbers = if numbers.is_empty() { "none".to_owned() } else { numbers.join(",") };
             command = format!("{command}GORUMS_FAULTS={numbers} ");
         }
-        command.push_str(&cargo_command(test.as_deref()));
+        command.push_str(&super::program::command().unwrap_or_else(|| cargo_command(test.as_deref())));
         let files = save(&run, test.as_deref());
         let mut printed = format!("seed {seed} failed after {:.3?}: {reason}\n\n", run.trace.now);
         printed.push_str(if faults.is_empty() { "The nemesis caused no fault.\n" } else { "Faults:\n" });

@@ -51,6 +51,18 @@ pub(super) fn method(mut head: &[u8]) -> String {
     String::new()
 }
 
+/// The payload of the message that starts with `head`. `None` if it is cut off.
+pub(super) fn whole_payload(mut head: &[u8]) -> Option<&[u8]> {
+    while !head.is_empty() {
+        match next_field(&mut head)? {
+            (_, Value::Bytes(_, false)) => return None,
+            (field::PAYLOAD, Value::Bytes(payload, true)) => return Some(payload),
+            _ => {}
+        }
+    }
+    Some(&[])
+}
+
 /// The content of a message of `len` bytes, of which `head` is the start.
 fn describe(head: &[u8], len: usize, printer: &Printer) -> String {
     let mut body = String::new();
@@ -175,7 +187,7 @@ mod tests {
     proptest! {
         #[test]
         fn any_bytes_give_a_short_label(head in proptest::collection::vec(any::<u8>(), 0..256)) {
-            let printer = Printer { is_protobuf: true, debug: None };
+            let printer = Printer { is_protobuf: true, ..Printer::default() };
             prop_assert!(describe(&head, head.len(), &printer).chars().count() <= MAX_CHARACTERS + 1);
         }
     }

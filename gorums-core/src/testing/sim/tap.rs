@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use super::activity::{Action, Activity};
 use super::payload;
 use super::trace::{EventKind, Fate, HostId, Message, Trace};
+use super::variant::Variant;
 use super::world::World;
 use crate::id::{Initiator, MessageId};
 use crate::probe::Tap;
@@ -28,11 +29,14 @@ pub(super) struct Streams {
 
 /// Numbers the calls of a run from 1, by their callers and their sequence numbers on the wire.
 #[derive(Default)]
-struct CallNumbers(BTreeMap<(Option<HostId>, u64), usize>);
+struct CallNumbers(BTreeMap<(Caller, u64), usize>);
+
+/// A host, and how often it has started. Sequence numbers begin again with each start.
+type Caller = (Option<HostId>, u32);
 
 impl CallNumbers {
     /// A message that belongs to no call, such as a GOAWAY, gets 0.
-    fn of(&mut self, id: MessageId, callers: &[Option<HostId>]) -> usize {
+    fn of(&mut self, id: MessageId, callers: &[Caller]) -> usize {
         let known = callers.iter().find_map(|caller| self.0.get(&(*caller, id.sequence())));
         if id.sequence() == 0 || known.is_some() {
             return known.copied().unwrap_or(0);
@@ -48,9 +52,10 @@ type Stream = [End; 2];
 #[derive(Default)]
 struct End {
     host: Option<HostId>,
+    host_starts: u32,
     is_closed: bool,
-    /// The methods of the requests that this end has sent, by their sequence numbers. Replies leave them out.
-    methods: BTreeMap<u64, String>,
+    /// The methods and variants of the requests that this end has sent, by their sequence numbers. Replies leave them out.
+    methods: BTreeMap<u64, (String, Option<Arc<Variant>>)>,
     /// The messages that this end has sent and the other has not received whole, each with the offset of its end.
     in_flight: VecDeque<(usize, Arc<Message>)>,
 }
@@ -73,11 +78,16 @@ pub(super) struct StreamTap {
 impl StreamTap {
     pub(super) fn new(world: &World, name: &[u8], end: Initiator) -> Self {
         let (streams, trace) = (&world.streams, world.trace.clone());
+        let host = trace.lock().running;
+        let host_starts = host.map_or(0, |host| world.state.lock().hosts[host.0].starts);
         let (calls, mut streams) = (streams.calls.clone(), streams.open.lock());
         streams.retain(|_, stream| stream.strong_count() > 0);
         let stream = streams.get(name).and_then(Weak::upgrade).unwrap_or_default();
         streams.insert(name.to_vec(), Arc::downgrade(&stream));
-        stream.lock()[index(end)].host = trace.lock().running;
+        {
+            let own = &mut stream.lock()[index(end)];
+            (own.host, own.host_starts) = (host, host_starts);
+        }
         Self {
             stream,
             trace,
@@ -105,24 +115,29 @@ impl StreamTap {
         let id = MessageId::from_wire(wire::Message::id_of_head(&head).unwrap_or(0));
         let is_reply = id.initiator() != self.end;
         // A signal looks like a request, but either end of its call may send it.
-        let is_signal =
-            || head.windows(wire::CONTROL.len()).take(METHOD_OFFSET).any(|name| name == wire::CONTROL);
+        let is_signal = !is_reply
+            && head.windows(wire::CONTROL.len()).take(METHOD_OFFSET).any(|name| name == wire::CONTROL);
+        let [sender, receiver] = [own, 1 - own].map(|end| (stream[end].host, stream[end].host_starts));
         let callers: &[_] = if is_reply {
-            &[to]
-        } else if is_signal() {
-            &[from, to]
+            &[receiver]
+        } else if is_signal {
+            &[sender, receiver]
         } else {
-            &[from]
+            &[sender]
         };
         let call = self.calls.lock().of(id, callers);
-        let mut method = payload::method(&head);
-        if !is_reply && self.trace.lock().printers.by_method.contains_key(&*method) {
-            stream[own].methods.insert(id.sequence(), method.clone());
-        } else if method.is_empty() {
-            method = stream[1 - own].methods.get(&id.sequence()).cloned().unwrap_or_default();
+        let (mut method, mut variant) = (payload::method(&head), None);
+        if is_reply {
+            if let Some(of_request) = stream[1 - own].methods.get(&id.sequence()) {
+                (method, variant) = of_request.clone();
+            }
+        } else if !is_signal {
+            let Trace { variants, printers, .. } = &mut *self.trace.lock();
+            variant = variants.record(printers, &method, &head);
+            stream[own].methods.insert(id.sequence(), (method.clone(), variant.clone()));
         }
         let message =
-            Arc::new(Message { from, to, method, call, is_reply, head, len, fate: OnceLock::new() });
+            Arc::new(Message { from, to, method, variant, call, is_reply, head, len, fate: OnceLock::new() });
         if stream[1 - own].is_closed {
             message.fate.get_or_init(|| Fate::Lost);
         } else {
@@ -136,7 +151,8 @@ impl StreamTap {
     /// Reports the messages of methods that a host serves, but not gorums' own signals, such as cancellations.
     fn publish(&self, trace: &Trace, action: &Action) {
         if !trace.is_muted
-            && action.topic().is_some_and(|method| trace.printers.by_method.contains_key(method))
+            && let Action::Sent(message) | Action::Received(message) = action
+            && trace.printers.by_method.contains_key(&*message.method)
         {
             self.activity.lock().publish(action);
         }

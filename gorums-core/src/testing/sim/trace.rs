@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use super::payload::Printers;
+use super::variant::{Variant, Variants};
 use crate::one_line::OneLine;
 
 /// Bounds the memory of a long run to about 100 MB, or 600 MB if all messages are long. Older events are dropped.
@@ -27,12 +28,15 @@ pub(super) struct OperationId(usize);
 /// Printing it gives one line for each event. A message is shown when it is sent, with when it arrived or that it never did.
 /// A payload of up to about 2 KB is shown by its `Debug`, or else as escaped bytes. Protobuf is shown by its field numbers, unless
 /// the script asks for [details](super::Sim::trace_details). Calls of a process to itself are not messages.
+/// A request and its reply have the same number, and name their method: `alice -> node1: Read #7`, and then
+/// `Read at node1 -> alice: reply #7`. If a method carries an enum, they also name its variant, as in `Deliver/Prepare`.
 /// A trace keeps the last 500,000 events.
 #[derive(Clone, Default)]
 pub struct Trace {
     pub(super) hosts: Vec<String>,
     pub(super) events: VecDeque<Event>,
     pub(super) printers: Printers,
+    pub(super) variants: Variants,
     pub(super) now: Duration,
     /// The host whose code runs now; `None` for the script.
     pub(super) running: Option<HostId>,
@@ -72,6 +76,8 @@ pub(super) struct Message {
     pub(super) to: Option<HostId>,
     /// The full name.
     pub(super) method: String,
+    /// The kind of its request, if the method has several.
+    pub(super) variant: Option<Arc<Variant>>,
     /// The number of its call. Ids on the wire are too long to read.
     pub(super) call: usize,
     pub(super) is_reply: bool,
@@ -116,9 +122,23 @@ impl Message {
         }
     }
 
-    pub(super) fn label(&self, printers: &Printers) -> String {
-        let name = if self.is_reply { "reply" } else { self.method.rsplit('.').next().unwrap_or_default() };
-        format!("{name} #{}{}", self.call, OneLine(printers.describe(self)))
+    /// The method and the variant, by which the nemesis counts messages.
+    pub(super) fn topic(&self) -> &str {
+        self.variant.as_ref().map_or(&self.method, |variant| &variant.topic)
+    }
+
+    /// The method and the variant, for people. A reply has those of its request.
+    pub(super) fn name(&self, trace: &Trace) -> String {
+        trace.variants.name(&self.method, self.variant.as_deref())
+    }
+
+    pub(super) fn label(&self, trace: &Trace) -> String {
+        let name = self.name(trace) + if self.is_reply { " reply" } else { "" };
+        format!("{} {}", name.trim_start(), self.number_and_content(trace))
+    }
+
+    fn number_and_content(&self, trace: &Trace) -> String {
+        format!("#{}{}", self.call, OneLine(trace.printers.describe(self)))
     }
 }
 
@@ -188,10 +208,16 @@ impl Trace {
         let text = match &event.kind {
             EventKind::Sent(message) => {
                 let to = message.to.map_or("?", |to| &self.hosts[to.0]);
-                format!("{host} -> {to}: {}", message.label(&self.printers))
+                if message.is_reply && !message.method.is_empty() {
+                    // Tests of users look for `node1 -> alice: reply #1 ..`, so the method comes before all that.
+                    let (method, content) = (message.name(self), message.number_and_content(self));
+                    format!("{method} at {host} -> {to}: reply {content}")
+                } else {
+                    format!("{host} -> {to}: {}", message.label(self))
+                }
             }
             EventKind::Received(message) => {
-                format!("{host} <- {}: {}", self.name(message.from), message.label(&self.printers))
+                format!("{host} <- {}: {}", self.name(message.from), message.label(self))
             }
             EventKind::Invoked(_, text) => format!("{host} begins {text}"),
             EventKind::Returned(_, text) => format!("{host} ends {text}"),

@@ -159,7 +159,8 @@ impl Cue {
         }
         let message = sim.message_of(action)?;
         let (from, to) = (message.from, message.to);
-        let method = message.method.rsplit('.').next().unwrap_or_default().escape_debug();
+        let (Action::Sent(traced) | Action::Received(traced)) = action else { return None };
+        let method = traced.name(&sim.world.trace.lock()).escape_debug().to_string();
         let prefix = if message.is_reply { "the reply to " } else { "" };
         let text = if matches!(action, Action::Sent(_)) {
             format!("{from} sends {to} {prefix}{method}")

@@ -1,0 +1,53 @@
+//! The command that runs the current program again, if it is no test.
+
+use std::env;
+use std::path::Path;
+
+/// Cargo ends the names of test programs with a hash of so many digits.
+const HASH_DIGITS: usize = 16;
+/// The name of the program of a doctest.
+const DOCTEST: &str = "rust_out";
+
+/// The shell command with all arguments, through `cargo run` if Cargo has started the program. `None` in a test.
+pub(super) fn command() -> Option<String> {
+    let program = env::current_exe().ok()?;
+    let name = program.file_stem()?.to_string_lossy();
+    let is_hash = |text: &str| text.len() == HASH_DIGITS && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    if name == DOCTEST || name.rsplit_once('-').is_some_and(|(_, suffix)| is_hash(suffix)) {
+        return None;
+    }
+    let arguments: Vec<_> =
+        env::args_os().skip(1).map(|argument| quoted(&argument.to_string_lossy())).collect();
+    let start = match cargo_run(&program, &name) {
+        Some(cargo) if arguments.is_empty() => cargo,
+        Some(cargo) => format!("{cargo} --"),
+        None => quoted(&program.to_string_lossy()),
+    };
+    Some([&[start], &arguments[..]].concat().join(" "))
+}
+
+fn cargo_run(program: &Path, name: &str) -> Option<String> {
+    let (package, mut folder) = (env::var("CARGO_PKG_NAME").ok()?, program.parent()?);
+    let is_example = folder.ends_with("examples");
+    if is_example {
+        folder = folder.parent()?;
+    }
+    let profile = match folder.file_name()?.to_str()? {
+        "debug" => String::new(),
+        "release" => " --release".to_owned(),
+        other => format!(" --profile {other}"),
+    };
+    let flags = if cfg!(tokio_unstable) { "RUSTFLAGS=\"--cfg tokio_unstable\" " } else { "" };
+    let kind = if is_example { "example" } else { "bin" };
+    Some(format!("{flags}cargo run{profile} -p {package} --{kind} {name}"))
+}
+
+/// Makes a text one word for a POSIX shell.
+fn quoted(text: &str) -> String {
+    let is_plain = |character: char| character.is_ascii_alphanumeric() || "-_=./:,+@".contains(character);
+    if !text.is_empty() && text.chars().all(is_plain) {
+        text.to_owned()
+    } else {
+        format!("'{}'", text.replace('\'', r"'\''"))
+    }
+}
