@@ -1,0 +1,32 @@
+//! async-raft on gorums. No setting avoids its bugs, so this port has no test that passes a simulation.
+
+mod network;
+mod node;
+mod storage;
+
+pub use self::node::run;
+
+#[cfg(test)]
+mod tests {
+    use common::{simulation, tcp};
+
+    use super::run;
+
+    /// When a new leader commits its blank entry, `client_request_post_commit` marks all earlier entries as applied without
+    /// applying them. Followers skip entries too: they apply only those in `entries_cache`, which each new leader clears.
+    #[test]
+    fn bug_committed_entries_are_skipped() {
+        simulation::finds("was never applied", run);
+    }
+
+    #[test]
+    fn seeds_repeat() {
+        simulation::repeats(run);
+    }
+
+    /// Without a restart, after which the bug above would lose the write.
+    #[test]
+    fn runs_over_tcp() {
+        tcp::serves(run);
+    }
+}

@@ -1,0 +1,60 @@
+//! Keeps the durable state of a node in one file, simulated or real.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use gorums::testing::sim;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::fs;
+use tokio::io::AsyncWriteExt;
+
+/// The file of a node. Each save replaces all of it, which is simple, and fast enough for the short logs of a test.
+pub enum Disk {
+    /// A file of a simulated host. A crash before the end of a save may undo that save.
+    Simulated(sim::File),
+    /// A file of the operating system.
+    Real(PathBuf),
+}
+
+impl Disk {
+    /// Reads the state that was saved last, or `None` at the first start.
+    pub async fn load<T: DeserializeOwned>(&self) -> io::Result<Option<T>> {
+        let bytes = match self {
+            Self::Simulated(file) => file.read()?,
+            Self::Real(path) if fs::try_exists(path).await? => fs::read(path).await?,
+            Self::Real(_) => Vec::new(),
+        };
+        (!bytes.is_empty()).then(|| postcard::from_bytes(&bytes).map_err(io::Error::other)).transpose()
+    }
+
+    /// Replaces the state, and waits until it is durable.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the file has either the old state or the new one.
+    pub async fn save(&self, state: &impl Serialize) -> io::Result<()> {
+        let bytes = postcard::to_stdvec(state).map_err(io::Error::other)?;
+        match self {
+            Self::Simulated(file) => {
+                file.replace(&bytes)?;
+                file.sync().await
+            }
+            Self::Real(path) => replace(path, &bytes).await,
+        }
+    }
+}
+
+async fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let temporary = path.with_extension("new");
+    let mut file = fs::File::create(&temporary).await?;
+    file.write_all(bytes).await?;
+    file.flush().await?;
+    file.sync_all().await?;
+    fs::rename(&temporary, path).await?;
+    // The new name is durable once its folder is synced. Only Unix can open a folder for that.
+    if let Some(folder) = path.parent().filter(|_| cfg!(unix)) {
+        fs::File::open(folder).await?.sync_all().await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,83 @@
+//! Tests a port in the simulator. All tests use three nodes and the default workload, so no fault is aimed at any bug.
+
+use std::process::Command;
+
+use gorums::testing::sim::{self, Sim, Simulation, Workload};
+
+use crate::Port;
+use crate::disk::Disk;
+use crate::store::{Client, Map, Op};
+
+/// With several keys, a lost write stays visible for a while before the next one covers it.
+const KEYS: u64 = 3;
+/// A search for a bug gives up after this seed.
+const LAST_SEARCHED_SEED: u64 = 1_000;
+/// The number of seeds that two processes compare.
+const COMPARED_SEEDS: u64 = 20;
+/// The variable that tells the second process to print its fingerprints instead of starting a third.
+const SECOND_PROCESS: &str = "PORTS_SECOND_PROCESS";
+
+async fn script(sim: Sim, port: impl Port) {
+    for id in 1..=3 {
+        sim.node(id, async move |host| port(host.system()?, Disk::Simulated(host.file("state"))).await);
+    }
+    let workload = Workload::<Map>::new()
+        .read(|_| Op::Get(sim::random(..KEYS)))
+        .write(|number| Op::Put(sim::random(..KEYS), number));
+    sim.workload(workload, async |user| {
+        let mut client = Client::new(user.host().configuration().connect_lazy()?);
+        user.run(async |op| client.execute(op).await).await
+    })
+    .await;
+}
+
+/// Asserts that the port passes the default seeds, or those of `GORUMS_SEEDS`.
+pub fn passes(port: impl Port) {
+    Simulation::new().run(async move |sim| script(sim, port).await);
+}
+
+/// Asserts that some seed fails with a reason that contains `symptom`, and prints its report. It skips other failures.
+pub fn finds(symptom: &str, port: impl Port) {
+    let sweep = |seeds, shrinks| {
+        Simulation::new().fixed_seeds(seeds).shrink(shrinks).try_run(async move |sim| script(sim, port).await)
+    };
+    let mut others = Vec::new();
+    let mut first = 1;
+    while first <= LAST_SEARCHED_SEED {
+        let Err(failure) = sweep(first..LAST_SEARCHED_SEED + 1, false) else { break };
+        let Some(seed) = failure.seed() else { panic!("{failure}") };
+        if failure.reason().contains(symptom) {
+            println!("{}", sweep(seed..seed + 1, true).expect_err("the seed fails again"));
+            return;
+        }
+        others.push(seed);
+        first = seed + 1;
+    }
+    panic!("no seed up to {LAST_SEARCHED_SEED} fails with {symptom:?}; these fail in other ways: {others:?}");
+}
+
+/// Asserts that seeds have the same traces in this process and in another, whether they pass or fail. The other process runs
+/// the current test again.
+pub fn repeats(port: impl Port) {
+    let fingerprint = |seed| {
+        let simulation = Simulation::new().fixed_seeds(seed..seed + 1).shrink(false);
+        match simulation.try_run(async move |sim| script(sim, port).await) {
+            Ok(report) => report.fingerprints().next().map(|(_, fingerprint)| fingerprint),
+            Err(failure) => failure.seed().map(|_| failure.trace().fingerprint()),
+        }
+    };
+    let fingerprints: Vec<_> = (1..=COMPARED_SEEDS).filter_map(fingerprint).collect();
+    assert!(fingerprints.len() as u64 > COMPARED_SEEDS / 2, "most seeds have completed no operation");
+    let line = format!("fingerprints: {fingerprints:x?}");
+    if std::env::var_os(SECOND_PROCESS).is_some() {
+        println!("{line}");
+        return;
+    }
+    let output = Command::new(std::env::current_exe().expect("the path of the test program"))
+        .args(["--exact", "--nocapture", std::thread::current().name().expect("the name of the test")])
+        .env(SECOND_PROCESS, "1")
+        .output()
+        .expect("the test program starts again");
+    let printed = String::from_utf8_lossy(&output.stdout);
+    assert!(printed.contains(&line), "this process has\n{line}\nand the other printed{printed}");
+}

@@ -1,0 +1,63 @@
+//! Tests a port over TCP on the loopback address, with real files and the real clock.
+
+use std::path::Path;
+use std::time::Duration;
+
+use gorums::{Configuration, System};
+use tokio::runtime::Runtime;
+use tokio::task::{LocalSet, spawn_local};
+use tokio::time::{sleep, timeout};
+
+use crate::Port;
+use crate::disk::Disk;
+use crate::store::{Client, Op};
+
+/// Ample time for an election on a busy machine.
+const PATIENCE: Duration = Duration::from_secs(60);
+/// The pause between two attempts while there is no leader.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+/// Asserts that a new cluster returns what was written to it.
+pub fn serves(port: impl Port) {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    assert_eq!(run(port, folder.path(), &[Op::Put(1, 7), Op::Get(1), Op::Get(2)]), [None, Some(7), None]);
+}
+
+/// Asserts that a cluster still has a write after all its nodes were killed, and accepts the next one.
+pub fn survives_a_restart(port: impl Port) {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    assert_eq!(run(port, folder.path(), &[Op::Get(1), Op::Put(1, 7)]), [None, None]);
+    assert_eq!(run(port, folder.path(), &[Op::Get(1), Op::Put(2, 8), Op::Get(2)]), [Some(7), None, Some(8)]);
+}
+
+/// Starts three nodes on the files in `folder`, executes the operations in turn, and kills the nodes.
+fn run(port: impl Port, folder: &Path, ops: &[Op]) -> Vec<Option<u64>> {
+    let cluster = async {
+        let systems = System::local_cluster(3).await.expect("free ports");
+        let addresses = systems.iter().map(|system| system.address().to_owned());
+        let nodes = Configuration::builder().nodes(addresses).connect_lazy().expect("valid addresses");
+        for system in systems {
+            let disk = Disk::Real(folder.join(system.id().to_string()));
+            spawn_local(async move { port(system, disk).await.expect("the node runs") });
+        }
+        let (mut client, mut outputs) = (Client::new(nodes), Vec::new());
+        for op in ops {
+            let output = timeout(PATIENCE, execute_until_done(&mut client, *op)).await;
+            outputs.push(output.unwrap_or_else(|_| panic!("{op:?} has not succeeded within {PATIENCE:?}")));
+        }
+        outputs
+    };
+    let runtime = Runtime::new().expect("a runtime");
+    LocalSet::new().block_on(&runtime, cluster)
+}
+
+/// Also repeats an ambiguous write. That is harmless here, because the tests write each key only once.
+async fn execute_until_done(client: &mut Client, op: Op) -> Option<u64> {
+    loop {
+        match client.execute(op).await {
+            Ok(output) => return output,
+            Err(error) => println!("{op:?}: {error}"),
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+}

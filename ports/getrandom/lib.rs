@@ -1,0 +1,12 @@
+//! Stands in for the crate `getrandom`, so that the seed of a simulation also seeds `rand::thread_rng`.
+//!
+//! The bytes are predictable. Never patch this into a program that needs secrets.
+
+/// This stand-in never fails.
+pub type Error = std::convert::Infallible;
+
+/// Fills `bytes` from `fastrand`, which a simulation seeds for each host.
+pub fn getrandom(bytes: &mut [u8]) -> Result<(), Error> {
+    fastrand::fill(bytes);
+    Ok(())
+}

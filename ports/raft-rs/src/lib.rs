@@ -1,0 +1,35 @@
+//! raft-rs on gorums.
+
+mod node;
+
+pub use self::node::run;
+
+#[cfg(test)]
+mod tests {
+    use common::{simulation, tcp};
+
+    use super::run;
+
+    /// A node rejects the pre-vote of a node with a lower priority, and puts its own term into the rejection. `Raft::send` panics
+    /// if that term is 0, as it is in a new `MemStorage`.
+    #[test]
+    fn bug_rejecting_a_pre_vote_in_term_0_panics() {
+        let symptom = "term should be set when sending MsgRequestPreVoteResponse";
+        simulation::finds(symptom, async |system, disk| run(system, disk, 0).await);
+    }
+
+    #[test]
+    fn passes_from_term_1() {
+        simulation::passes(async |system, disk| run(system, disk, 1).await);
+    }
+
+    #[test]
+    fn seeds_repeat() {
+        simulation::repeats(async |system, disk| run(system, disk, 1).await);
+    }
+
+    #[test]
+    fn runs_over_tcp() {
+        tcp::survives_a_restart(async |system, disk| run(system, disk, 1).await);
+    }
+}
