@@ -16,7 +16,7 @@ mod status;
 mod timeout;
 
 pub use self::envelope::{DecodeError, Entry, Envelope};
-pub(crate) use self::envelope::{ErrorReply, Outline, encode, encode_status, restamp};
+pub(crate) use self::envelope::{Outline, encode, encode_status, restamp};
 pub(crate) use self::error_info::{AMBIGUOUS, ErrorInfo, MAY_HAVE_RUN};
 pub(crate) use self::load::LoadReport;
 pub(crate) use self::message::Message;

@@ -210,15 +210,8 @@ impl MessageRouter {
             dispatcher.push(request, cx);
         } else if self.outbox.len() < MAX_REPLY_BYTES {
             let Request { id, content, .. } = request;
-            let encode = |buf: &mut _| {
-                wire::encode_status(
-                    buf,
-                    id.to_wire(),
-                    content.method(),
-                    &wire::ErrorReply::new(&content.refusal()),
-                );
-            };
-            self.outbox.push(encode);
+            self.outbox
+                .push(|buf| wire::encode_status(buf, id.to_wire(), content.method(), &content.refusal()));
         }
     }
 

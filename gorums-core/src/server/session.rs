@@ -119,7 +119,7 @@ pub(crate) struct Session {
     streaming: AtomicUsize,
     /// Handlers that wait for calls of their own.
     waiting: AtomicUsize,
-    /// What is left of [`MAX_UNCOUNTED_BYTES`].
+    /// The unused part of [`MAX_UNCOUNTED_BYTES`].
     uncounted_bytes: Semaphore,
     /// How many requests have waited for half of their time for `max_concurrent_handlers`, and the limit of the latest.
     long_waits_for_limit: AtomicUsize,
@@ -420,8 +420,8 @@ impl Session {
         if self.is_local() {
             self.channel.deliver_status(id, method, status.code(), || status.clone(), Instant::now());
         } else {
-            let reply = wire::ErrorReply::new(&for_remote_caller(status));
-            self.outbox.push(|buf| wire::encode_status(buf, id.to_wire(), method, &reply));
+            let status = for_remote_caller(status);
+            self.outbox.push(|buf| wire::encode_status(buf, id.to_wire(), method, &status));
         }
     }
 

@@ -151,23 +151,10 @@ pub(crate) fn encode(
     finish(buf, start);
 }
 
-/// A status and its metadata in their form on the wire. One conversion can answer many requests.
-pub(crate) struct ErrorReply {
-    status: RpcStatus,
-    metadata: HeaderMap,
-}
-
-impl ErrorReply {
-    pub(crate) fn new(status: &Status) -> Self {
-        let (status, metadata) = RpcStatus::split(status);
-        Self { status, metadata: metadata.into_owned() }
-    }
-}
-
 /// Appends an error reply, or the end of a streaming call, with its prefix to `buf`.
-pub(crate) fn encode_status(buf: &mut BytesMut, id: u64, method: &str, reply: &ErrorReply) {
-    let ErrorReply { status, metadata } = reply;
-    let outline = Outline { metadata: Some(metadata), ..Outline::reply(id, method) };
+pub(crate) fn encode_status(buf: &mut BytesMut, id: u64, method: &str, status: &Status) {
+    let (status, metadata) = RpcStatus::split(status);
+    let outline = Outline { metadata: Some(&metadata), ..Outline::reply(id, method) };
     let start = begin(buf, &outline, Some((0x1a, status.encoded_len())));
     status.encode_raw(buf);
     finish(buf, start);
