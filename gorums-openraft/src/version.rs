@@ -1,4 +1,4 @@
-//! What differs between openraft's alpha and its stable releases.
+//! The types that differ between openraft's alpha and its stable releases.
 //!
 //! Two packages are built from this source. The build script of `gorums-openraft-stable` sets `stable_openraft`.
 

@@ -1,4 +1,4 @@
-//! What a handler gets and returns, and the layers around it.
+//! The arguments and results of handlers, and the layers around them.
 
 mod abandon;
 pub(crate) mod active;

@@ -71,7 +71,7 @@ impl Default for TonicOptions {
     }
 }
 
-/// What the tasks of a server share. Handles do not keep it, so the services and hooks of the user are dropped with the last
+/// The state that a server's tasks share. Handles do not keep it, so the services and hooks of the user are dropped with the last
 /// task, even if one of them holds a handle.
 pub(crate) struct Serving {
     pub(crate) shared: Arc<Shared>,
@@ -91,7 +91,7 @@ impl std::ops::Deref for Serving {
     }
 }
 
-/// What the tasks of a server share with its handles.
+/// The part of that state which the server's handles share too.
 pub(crate) struct Shared {
     /// Once it is [closing](Pool::closing), there are no new connections, streams or requests.
     pub(crate) pool: Arc<Pool>,

@@ -11,7 +11,7 @@ use crate::link::node::state::NodeState;
 use crate::link::node::stats::Counters;
 use crate::ordered::sort_by_key;
 
-/// What a call knows of a node when it starts.
+/// The state and latency of a node at the start of a call.
 pub(in crate::call) struct Rank<'a> {
     pub(super) is_unusable: bool,
     has_failed_without_reply: bool,

@@ -36,7 +36,7 @@ pub(super) struct BatchAge {
 pub(crate) struct GivenWay(Option<(u64, GiveWay)>);
 
 impl BatchAge {
-    /// What a handler that is about to run has to do first; `None` if it may run.
+    /// How a handler that is about to run has to give way; `None` if it may run.
     pub(super) fn next_step(&mut self, given: &mut GivenWay, now: Instant) -> Option<GiveWay> {
         if now - *self.overtaken_at.get_or_insert(now) < MAX_DELAY {
             return None;

@@ -1,4 +1,4 @@
-//! What ends a gRPC call early: its deadline, or the end of its client's permit.
+//! Ends a gRPC call early: at its deadline, or when its client's permit is revoked.
 
 use http::request::Parts;
 use tokio::time::{Instant, timeout_at};
