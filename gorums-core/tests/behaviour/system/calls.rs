@@ -145,11 +145,13 @@ async fn a_slow_local_handler_delays_only_itself() {
     let system = &members[0].system;
     for configuration in [system.configuration().clone(), system.peers()] {
         let slow = configuration.node(1).unwrap().rpc(&ECHO, text("hang")).no_timeout().send();
+        let behind = configuration.node(1).unwrap().rpc(&ECHO, text("sleep:10")).no_timeout().send();
         for call in 0..50 {
             configuration.quorum_call(&ECHO, number(call)).majority().await.unwrap();
         }
         assert!(members[0].test.seen.numbers.lock().unwrap().iter().all(|&number| number == 0));
         drop(slow);
+        behind.await.unwrap();
         configuration.node(1).unwrap().rpc(&ECHO, text("x")).await.unwrap();
         let mut numbers = members[0].test.seen.numbers.lock().unwrap();
         assert!(numbers.windows(2).all(|pair| pair[0] <= pair[1] || pair[1] == 0), "{numbers:?}");
