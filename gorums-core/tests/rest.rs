@@ -31,6 +31,8 @@ const MIB: usize = 1 << 20;
 const SECOND: Duration = Duration::from_secs(1);
 /// What a client and two servers may keep beyond idle connections. The guide's page on tuning lists the parts.
 const KEPT_BYTES: usize = 6 * MIB;
+/// The longest frame. A connection needs a buffer of this size to receive one.
+const FRAME_BYTES: usize = 256 << 10;
 /// How often keepalive may wake them in a minute.
 const KEEPALIVE_WAKEUPS: u64 = 100;
 
@@ -177,6 +179,15 @@ async fn the_runtime_rests_after_every_kind_of_work() {
                 assert_eq!(nodes.get(3 << 20).send().successes().count().await, 2);
                 nodes.read(3 << 20).all().await.unwrap();
             }
+        })
+        .await;
+    faults
+        .after("long frames", async |nodes, faults| {
+            let idle = live_bytes();
+            nodes.read(4 * FRAME_BYTES as u64).all().await.unwrap();
+            sleep(60 * SECOND).await;
+            // The pipes of the network in memory keep about two frames' worth. A buffer that a connection keeps adds another.
+            faults.check_heap("after long frames", idle, 5 * FRAME_BYTES / 2);
         })
         .await;
     faults

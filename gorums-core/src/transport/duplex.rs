@@ -183,6 +183,11 @@ impl Duplex {
         self.sink.finish(Some(trailers));
     }
 
+    /// Frees memory that only past traffic has needed.
+    pub(crate) fn trim(&self) {
+        self.lean.iter().for_each(LeanStream::trim);
+    }
+
     /// Gives the stream up.
     pub(crate) fn reset(&mut self) {
         self.sink.reset();

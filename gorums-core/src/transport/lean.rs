@@ -100,6 +100,11 @@ impl LeanStream {
         self.socket.with(|state| state.unread(self.id))
     }
 
+    /// Frees the spare memory of the connection.
+    pub(super) fn trim(&self) {
+        self.socket.with(State::trim);
+    }
+
     /// The peer may send this many bytes more.
     pub(super) fn release(&self, bytes: usize) {
         self.socket.with(|state| state.release(self.id, bytes));

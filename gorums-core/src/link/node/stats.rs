@@ -1,5 +1,6 @@
 //! Counters and gauges of a node.
 
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
@@ -78,7 +79,8 @@ pub(crate) struct RequestStart {
 pub(crate) struct Counters {
     /// Missed requests, except those that the queues and the ledger of the node count.
     missed_requests: AtomicU64,
-    pub(crate) each_stragglers: EachStragglers,
+    /// Allocated on first use, because most nodes never see a call of `each`.
+    pub(crate) each_stragglers: LazyLock<EachStragglers>,
     late_replies: AtomicU64,
     connections_made: AtomicU64,
     refused_calls: AtomicU64,

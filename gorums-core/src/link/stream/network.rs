@@ -461,6 +461,7 @@ impl Transport for Network {
     }
 
     fn trim(&mut self) -> bool {
+        self.duplex.trim();
         self.incoming_messages.release_spare();
         self.outgoing_batch.trim(&self.channel)
     }

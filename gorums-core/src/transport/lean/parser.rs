@@ -8,7 +8,8 @@ use super::frame::{self, CREDIT, DATA, HEAD, HEADERS, Head};
 
 /// The room that the read buffer of a busy connection has beyond the current frame, so that one read takes many short frames.
 pub(super) const READ: usize = 4 << 10;
-/// The same room for a new connection: enough for settings, headers and pings. It grows with the data that arrives.
+/// The same room for a new connection: enough for settings, headers and pings. It grows when frames arrive
+/// together, so a connection with one call at a time keeps a small buffer.
 const INITIAL_READ: usize = 512;
 
 /// The parser of one direction of a connection, whose frames have up to `MAX` bytes of content.
@@ -75,6 +76,13 @@ impl<const MAX: usize> Parser<MAX> {
         &mut self.input
     }
 
+    /// Frees the buffer, unless it holds the beginning of a frame.
+    pub(super) fn trim(&mut self) {
+        if self.input.is_empty() && self.preface == 0 {
+            (self.input, self.last, self.read_ahead) = (BytesMut::new(), 0, INITIAL_READ);
+        }
+    }
+
     /// `None` if more input is needed. An error says what the peer has sent, and is final.
     #[inline]
     pub(super) fn next_frame(&mut self) -> Result<Option<Frame>, &'static str> {
@@ -92,7 +100,7 @@ impl<const MAX: usize> Parser<MAX> {
         self.last = len;
         Ok(Some(match kind {
             DATA => {
-                self.read_ahead = READ.min(self.read_ahead + len);
+                self.read_ahead = READ.min(self.read_ahead + self.input.len() - HEAD - len);
                 self.input.advance(HEAD);
                 Frame::Data { stream, content: self.input.split_to(len) }
             }

@@ -310,6 +310,14 @@ impl State {
         }
     }
 
+    /// Frees the buffers that are empty. They grow again with the next frames.
+    pub(super) fn trim(&mut self) {
+        self.parser.trim();
+        if self.output.is_empty() {
+            self.output = BytesMut::new();
+        }
+    }
+
     pub(super) fn unread(&self, id: u32) -> usize {
         self.streams.get(&id).map_or(0, |stream| stream.received.iter().map(BytesMut::len).sum())
     }
