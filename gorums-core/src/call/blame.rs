@@ -47,14 +47,14 @@ fn report(errors: &[NodeError], spare_nodes: usize) {
         |error: &NodeError| matches!(error.kind(), NodeErrorKind::Status(_) | NodeErrorKind::Function(_));
     let caller = handling::current_request_id().map_or(Caller::Test, Caller::Handler);
     for log in PanicLog::current() {
-        let is_panic = |error: &NodeError| is_answer(error) && log.affects_any(&error.requests);
+        let is_panic = |error: &NodeError| is_answer(error) && log.affects_any(error.requests());
         let panics = errors.iter().filter(|error| is_panic(error)).count();
         let others = errors.iter().filter(|error| !is_abandoned(error)).count() - panics;
         // Either the panics alone would have failed the call, or the other errors alone would not.
         let is_cause = panics > spare_nodes || panics > 0 && others <= spare_nodes;
         // A call ends as soon as it must fail. The nodes that it has abandoned may panic at the same request.
         let blamed = errors.iter().filter(|error| is_cause && is_panic(error) || is_abandoned(error));
-        let requests: Vec<_> = blamed.flat_map(|error| error.requests.iter().copied()).collect();
+        let requests: Vec<_> = blamed.flat_map(|error| error.requests().iter().copied()).collect();
         match FUNCTION.try_with(Clone::clone) {
             Ok(function) if is_cause => function.0.lock().failed.extend(requests),
             Err(_) if is_cause => log.record_failed_call(&requests, caller),
@@ -104,8 +104,9 @@ impl FunctionRequests {
     pub(super) fn attach_to(&self, mut error: NodeError) -> NodeError {
         let CollectedRequests { failed, started } = &*self.0.lock();
         let abandoned = started.iter().filter(|_| is_abandoned(&error));
-        error.requests =
-            abandoned.map(|(channel, id)| channel.tag.request(*id)).chain(failed.iter().copied()).collect();
+        error.set_requests(
+            abandoned.map(|(channel, id)| channel.tag.request(*id)).chain(failed.iter().copied()).collect(),
+        );
         error
     }
 }
@@ -115,6 +116,6 @@ impl Flight {
     #[cold]
     pub(super) fn attach_request(&self, target: Target, error: &mut NodeError) {
         let tag = &self.node(target).channel().tag;
-        error.requests = self.registered_id.iter().map(|id| tag.request(*id)).collect();
+        error.set_requests(self.registered_id.iter().map(|id| tag.request(*id)).collect());
     }
 }

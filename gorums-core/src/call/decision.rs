@@ -77,9 +77,10 @@ impl Decision {
                 error.clone().replace_in(&mut self.errors);
                 results.replace_failed(&self.errors, would_decide);
             }
-            let verdict = rule.reply(node, result);
-            if !self.is_decided() {
-                self.verdict = Some(verdict);
+            match rule.reply(node, result) {
+                Verdict::Undecided => {}
+                _ if self.is_decided() => {}
+                verdict => self.verdict = Some(verdict),
             }
         }
     }

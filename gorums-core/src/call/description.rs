@@ -4,7 +4,6 @@ use std::fmt::Debug;
 
 use crate::call::decoder::Decoder;
 use crate::call::intercept::{CallInterceptor, Chain, Interceptors};
-use crate::call::reader::Reader;
 use crate::call::replies::Replies;
 use crate::call::request::Requests;
 use crate::call::start::{Setup, Start};
@@ -46,8 +45,7 @@ impl<Req, Resp> Description<Req, Resp> {
 
     pub(super) fn start(&mut self, how: Start<'_>) -> Replies<Resp> {
         let (setup, requests) = self.prepare();
-        let reader = setup.start_call(how, requests);
-        self.replies_of(reader)
+        Replies { reader: setup.start_call(how, requests), decoder: self.take_decoder() }
     }
 
     /// Applies the order key, begins to observe the call, and runs the interceptors of its request.
@@ -63,14 +61,14 @@ impl<Req, Resp> Description<Req, Resp> {
         (&mut self.setup, requests)
     }
 
-    /// Gives the replies of the started call their type, and their interceptors.
+    /// The decoder for the replies of the started call. It takes the interceptors along.
     #[inline]
-    pub(super) fn replies_of(&mut self, reader: Reader) -> Replies<Resp> {
+    pub(super) fn take_decoder(&mut self) -> Decoder<Resp> {
         let interceptors = match self.interceptors.take() {
             Some(chain) => chain.into_reply_chain(),
             None => None,
         };
-        Replies::new(reader, Decoder::new(self.method.response.open, interceptors))
+        Decoder::new(self.method.response.open, interceptors)
     }
 }
 

@@ -34,18 +34,19 @@ impl Expiry {
     /// handler that makes it.
     #[inline]
     pub(super) fn new(deadline: Option<Instant>, awaits_replies: bool) -> Self {
-        let Some(inherited) = handling::inherit_from_handler(awaits_replies) else {
-            return Self { deadline, ..Self::default() };
-        };
-        let caller_gone = inherited.cancellation.map(|caller| Box::pin(caller.cancelled_owned()));
-        Self {
-            deadline: deadline.into_iter().chain(inherited.deadline).min(),
-            alarm: Alarm::default(),
-            calling_handler: Some(Box::new(CallingHandler {
-                caller_gone,
-                nested_call_guard: inherited.nested_call_guard,
-            })),
+        let mut expiry = Self { deadline, ..Self::default() };
+        if handling::is_in_handler() {
+            expiry.link_to_handler(awaits_replies);
         }
+        expiry
+    }
+
+    fn link_to_handler(&mut self, awaits_replies: bool) {
+        let Some(inherited) = handling::inherit_from_handler(awaits_replies) else { return };
+        let caller_gone = inherited.cancellation.map(|caller| Box::pin(caller.cancelled_owned()));
+        self.deadline = self.deadline.into_iter().chain(inherited.deadline).min();
+        self.calling_handler =
+            Some(Box::new(CallingHandler { caller_gone, nested_call_guard: inherited.nested_call_guard }));
     }
 
     /// Whether a handler made the call and still waits for it. False after `unlink_from_handler`.

@@ -82,7 +82,7 @@ impl<Req> Description<Req, ()> {
                 result
             }
             Handover::Waiting { reader, needed } => {
-                let mut replies = self.replies_of(reader);
+                let mut replies = Replies::new(reader, self.take_decoder());
                 drop(self);
                 wait_for_handover(&mut replies, needed).await
             }

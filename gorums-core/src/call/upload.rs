@@ -213,7 +213,7 @@ impl<Resp> UnstartedUpload<Resp> {
     fn start(&mut self, patience: Option<Duration>) -> Replies<Resp> {
         let (setup, opening) = self.description.prepare();
         let reader = start_upload(setup, &opening, self.chunks.take(), patience);
-        self.description.replies_of(reader)
+        Replies::new(reader, self.description.take_decoder())
     }
 }
 

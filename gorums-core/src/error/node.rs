@@ -169,14 +169,14 @@ impl Fault {
     }
 
     pub(crate) fn at(self, node: NodeId, address: Arc<str>) -> NodeError {
-        NodeError {
+        NodeError(Box::new(Details {
             node,
             left_out: false,
             address,
-            fault: Box::new(self),
+            fault: self,
             #[cfg(feature = "testing")]
             requests: Box::default(),
-        }
+        }))
     }
 }
 
@@ -198,15 +198,19 @@ impl Fault {
 /// # }
 /// ```
 #[derive(Clone)]
-pub struct NodeError {
+pub struct NodeError(Box<Details>);
+
+/// Boxed, because each reply passes through many functions in a `Result` that has room for an error.
+#[derive(Clone)]
+struct Details {
     node: NodeId,
     /// Whether an interceptor of the call has left out the answer of the node.
     left_out: bool,
     address: Arc<str>,
-    fault: Box<Fault>,
+    fault: Fault,
     /// The requests that this error stands for, so that a test cluster can trace it to a panic.
     #[cfg(feature = "testing")]
-    pub(crate) requests: Box<[crate::probe::RequestId]>,
+    requests: Box<[crate::probe::RequestId]>,
 }
 
 impl NodeError {
@@ -214,11 +218,11 @@ impl NodeError {
     pub(crate) fn in_place_of(mut self, replaced: Option<&Self>) -> Self {
         match replaced {
             // The node has handled the request all the same.
-            None => (self.fault.sent, self.fault.handled) = (true, true),
+            None => (self.0.fault.sent, self.0.fault.handled) = (true, true),
             Some(replaced) => {
-                self.fault.earlier |= replaced.fault.earlier;
+                self.0.fault.earlier |= replaced.0.fault.earlier;
                 if replaced.is_ambiguous() && !self.is_ambiguous() {
-                    (self.fault.sent, self.fault.handled) = (true, true);
+                    (self.0.fault.sent, self.0.fault.handled) = (true, true);
                 }
             }
         }
@@ -229,9 +233,9 @@ impl NodeError {
     pub(crate) fn after(mut self, other: Option<Self>) -> Self {
         match other {
             // This node was not asked any more.
-            Some(other) if matches!(self.fault.kind, NodeErrorKind::Cancelled) => other,
+            Some(other) if matches!(self.0.fault.kind, NodeErrorKind::Cancelled) => other,
             Some(other) => {
-                self.fault.earlier |= other.is_ambiguous();
+                self.0.fault.earlier |= other.is_ambiguous();
                 self
             }
             None => self,
@@ -240,13 +244,13 @@ impl NodeError {
 
     /// The same error, where an earlier attempt of the call may have taken effect.
     pub(crate) fn after_earlier(mut self) -> Self {
-        self.fault.earlier = true;
+        self.0.fault.earlier = true;
         self
     }
 
     /// The same error, which an interceptor has left out.
     pub(crate) fn left_out(mut self) -> Self {
-        self.left_out = true;
+        self.0.left_out = true;
         self
     }
 
@@ -254,8 +258,8 @@ impl NodeError {
     /// number of times.
     pub(crate) fn replace_in(mut self, errors: &mut Vec<Self>) {
         errors.retain(|old| {
-            let is_other = old.node != self.node;
-            self.fault.earlier |= !is_other && old.is_ambiguous();
+            let is_other = old.0.node != self.0.node;
+            self.0.fault.earlier |= !is_other && old.is_ambiguous();
             is_other
         });
         errors.push(self);
@@ -263,37 +267,48 @@ impl NodeError {
 
     /// Whether an interceptor has left out what the node answered, be it a reply or an error.
     pub(crate) fn was_left_out(&self) -> bool {
-        self.left_out
+        self.0.left_out
     }
 
     /// Whether the caller left the node or its reply out: neither a success nor a failure.
     pub(crate) fn is_left_out(&self) -> bool {
-        matches!(self.fault.kind, NodeErrorKind::Skipped | NodeErrorKind::Filtered)
+        matches!(self.0.fault.kind, NodeErrorKind::Skipped | NodeErrorKind::Filtered)
     }
 
     pub(crate) fn fault(&self) -> &Fault {
-        &self.fault
+        &self.0.fault
+    }
+
+    /// The requests whose handlers may have caused the error.
+    #[cfg(feature = "testing")]
+    pub(crate) fn requests(&self) -> &[crate::probe::RequestId] {
+        &self.0.requests
+    }
+
+    #[cfg(feature = "testing")]
+    pub(crate) fn set_requests(&mut self, requests: Box<[crate::probe::RequestId]>) {
+        self.0.requests = requests;
     }
 
     /// The id of the node.
     pub fn node(&self) -> NodeId {
-        self.node
+        self.0.node
     }
 
     /// The node's address.
     pub fn address(&self) -> &str {
-        &self.address
+        &self.0.address
     }
 
     /// What happened.
     pub fn kind(&self) -> &NodeErrorKind {
-        &self.fault.kind
+        &self.0.fault.kind
     }
 
     /// The status, if the call failed with one. Usually, the node answered with it;
     /// [`NodeErrorKind::Status`] lists the exceptions. For a failed function, it is the status among its sources.
     pub fn status(&self) -> Option<&Status> {
-        match &self.fault.kind {
+        match &self.0.fault.kind {
             NodeErrorKind::Status(status) => Some(status),
             NodeErrorKind::Function(_) => self.find_source().or_else(|| self.find_source::<Self>()?.status()),
             _ => None,
@@ -303,7 +318,7 @@ impl NodeError {
     /// The status with which the node refused or ended its whole stream, if that failed the call. An example is the error of
     /// a [connect hook](crate::ServerBuilder::on_connect).
     pub fn stream_status(&self) -> Option<&Status> {
-        self.fault.source.as_ref()?.downcast_ref::<StreamStatus>().map(|ended| &ended.status)
+        self.0.fault.source.as_ref()?.downcast_ref::<StreamStatus>().map(|ended| &ended.status)
     }
 
     /// The first of the [sources](Error::source) that has this type, such as the error of the function of
@@ -314,12 +329,12 @@ impl NodeError {
 
     /// What to do after this error.
     pub fn class(&self) -> ErrorClass {
-        self.fault.kind.class()
+        self.0.fault.kind.class()
     }
 
     /// Whether the same call may succeed later with no change by the caller.
     pub fn is_transient(&self) -> bool {
-        self.fault.kind.is_transient()
+        self.0.fault.kind.is_transient()
     }
 
     /// Whether the request may have taken effect although the call failed. If not, it is always safe to send it
@@ -332,13 +347,13 @@ impl NodeError {
     /// All attempts count: if an earlier one was lost with its connection, the error is ambiguous, whatever the
     /// node answered to the last one.
     pub fn is_ambiguous(&self) -> bool {
-        self.fault.is_ambiguous()
+        self.0.fault.is_ambiguous()
     }
 }
 
 impl fmt::Display for NodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { node, address, fault, .. } = self;
+        let Details { node, address, fault, .. } = &*self.0;
         let earlier = if fault.earlier { ", where an earlier attempt may have taken effect" } else { "" };
         let what: &dyn fmt::Display = match &fault.kind {
             NodeErrorKind::Cancelled if !fault.sent => &"not asked, as the call had ended already",
@@ -361,7 +376,7 @@ impl fmt::Debug for NodeError {
 
 impl Error for NodeError {
     fn source(&self) -> Option<&(dyn Error + 'static)> {
-        match &self.fault.source {
+        match &self.0.fault.source {
             Some(source) => Some(&**source),
             // The text of the error has all of the status, but not what the status has as its own cause.
             None => self.status()?.source(),
@@ -374,7 +389,7 @@ impl From<NodeError> for Status {
     /// the status says so, and the error of the handler's caller [is ambiguous](NodeError::is_ambiguous),
     /// whatever its code. To pass on the node's details and metadata, too, use [`NodeError::into_forwarded_status`].
     fn from(error: NodeError) -> Self {
-        let code = match &error.fault.kind {
+        let code = match &error.0.fault.kind {
             NodeErrorKind::Status(status) => status.code(),
             NodeErrorKind::Function(class) => match (error.status(), class) {
                 (Some(status), _) => status.code(),

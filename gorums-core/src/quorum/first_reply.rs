@@ -75,6 +75,7 @@ impl Count {
     }
 
     /// Returns whether the result counts. Each node counts once.
+    #[inline]
     fn add(&mut self, node: NodeId, succeeded: bool) -> bool {
         let Some(place) = self.left.iter().position(|left| *left == node) else { return false };
         self.left.swap_remove(place);
@@ -82,6 +83,7 @@ impl Count {
         true
     }
 
+    #[inline]
     fn verdict(&self, has_reply: bool) -> Verdict {
         match self.tally.outcome() {
             Outcome::Reached if has_reply => Verdict::Decided,

@@ -182,7 +182,7 @@ impl Dispatcher {
 
     #[inline(always)]
     fn start_handler(&mut self, request: Opened<'_>, now: Instant, cx: &mut Context<'_>) {
-        let Opened { id, method, payload, size, received, deadline, metadata } = request;
+        let Opened { id, method, mut payload, size, received, deadline, mut metadata } = request;
         let methods = self.methods.table.get_or_insert_with(|| self.methods.services.methods());
         // Most requests are of the same method as the one before.
         let again =
@@ -208,11 +208,9 @@ impl Dispatcher {
             let gone = Status::cancelled("the caller disconnected before the handler could start");
             return self.session.reply_status(id, method, &gone);
         }
-        let (payload, metadata) = if handler.reached_limit().is_some() {
-            copy_if_small(payload, metadata, size)
-        } else {
-            (payload, metadata)
-        };
+        if handler.reached_limit().is_some() {
+            copy_if_small(&mut payload, &mut metadata, size);
+        }
         let facts = Facts { id, turn, method, call_type, deadline, metadata, size };
         let request = self.memory.request.start(&self.session, facts);
         let replier = Replier::new(request.clone());

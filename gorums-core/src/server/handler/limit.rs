@@ -47,20 +47,15 @@ pub(crate) fn limited(mut handler: Handler, limit: usize) -> Handler {
 
 /// Copies a request that is about to wait out of the receive buffer, all of which it would otherwise keep in memory.
 #[cold]
-pub(crate) fn copy_if_small(
-    mut payload: Payload,
-    mut metadata: Metadata,
-    size: usize,
-) -> (Payload, Metadata) {
+pub(crate) fn copy_if_small(payload: &mut Payload, metadata: &mut Metadata, size: usize) {
     if size <= MAX_COPIED_SIZE {
-        if let Payload::Encoded(bytes) = &mut payload {
+        if let Payload::Encoded(bytes) = payload {
             *bytes = Bytes::copy_from_slice(bytes);
         }
-        if let Metadata::Encoded(message) = &mut metadata {
+        if let Metadata::Encoded(message) = metadata {
             *message = Bytes::copy_from_slice(message);
         }
     }
-    (payload, metadata)
 }
 
 impl Limited {
