@@ -1,4 +1,4 @@
-//! Generates the client and the server of the contender tonic, and tells the program which compiler it is built with.
+//! Generates the client and the server of the contenders with tonic, and tells the program which compiler it is built with.
 
 use std::env;
 use std::process::Command;
@@ -10,12 +10,14 @@ fn main() {
     println!("cargo::rustc-env=COMPILER={}", compiler());
 
     let echo = method("Echo", "crate::message::Request", "crate::message::Reply").build();
+    let route = method("Route", "crate::message::NumberedRequest", "crate::message::NumberedReply");
     let store = method("Store", "bytes::Bytes", "u64").client_streaming().build();
     let load = method("Load", "u64", "bytes::Bytes").server_streaming().build();
     let reflect = method("Reflect", "bytes::Bytes", "bytes::Bytes").build();
     let service = |name| Service::builder().name(name).package("bench");
     Builder::new().compile(&[
         service("Peer").method(echo).build(),
+        service("Router").method(route.client_streaming().server_streaming().build()).build(),
         service("Bulk").method(store).method(load).build(),
         service("Mirror").method(reflect).build(),
     ]);

@@ -1,8 +1,11 @@
 //! What is compared: ways to make a quorum call.
 
 mod gorums_call;
+mod pending;
 mod raw_tcp;
 mod tarpc_call;
+mod tonic_stream;
+mod tonic_transport;
 mod tonic_unary;
 
 use std::fmt;
@@ -17,6 +20,7 @@ use tokio::net::TcpListener;
 pub(crate) use self::gorums_call::Gorums;
 pub(crate) use self::raw_tcp::RawTcp;
 pub(crate) use self::tarpc_call::Tarpc;
+pub(crate) use self::tonic_stream::TonicStream;
 pub(crate) use self::tonic_unary::Tonic;
 use crate::call_type::CallType;
 use crate::host::{Host, HostOptions};

@@ -22,7 +22,7 @@ pub(crate) enum Handler {
     /// Answers at once, and never awaits
     #[default]
     Echo,
-    /// Asks the task that owns the state. In gorums and raw-tcp, a client's next request waits for that
+    /// Asks the task that owns the state. In gorums and the routers, a client's next request waits for that
     Ordered,
     /// Asks the task that owns the state, beside other requests
     Concurrent,

@@ -14,7 +14,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde::{Deserialize, Serialize};
 
-use crate::contender::{Connect, Contender, Gorums, Job, RawTcp, Tarpc, Tonic};
+use crate::contender::{Connect, Contender, Gorums, Job, RawTcp, Tarpc, Tonic, TonicStream};
 use crate::message::Request;
 use crate::sample::Sample;
 use crate::serve;
@@ -54,7 +54,9 @@ impl Measurement {
     pub(crate) fn run_here(&self) -> Result<Sample> {
         match self.setup.contender {
             Kind::Gorums => self.run_as::<Gorums>(),
-            Kind::Tonic => self.run_as::<Tonic>(),
+            Kind::Tonic => self.run_as::<Tonic<1>>(),
+            Kind::TonicEight => self.run_as::<Tonic<8>>(),
+            Kind::TonicStream => self.run_as::<TonicStream>(),
             Kind::Tarpc => self.run_as::<Tarpc>(),
             Kind::RawTcp => self.run_as::<RawTcp>(),
         }

@@ -25,6 +25,28 @@ pub(crate) struct Reply {
     pub(crate) payload: Bytes,
 }
 
+/// A request on a stream that many calls share.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct NumberedRequest {
+    /// The number of its call.
+    #[prost(uint64, tag = "1")]
+    pub(crate) id: u64,
+    /// The request itself.
+    #[prost(message, required, tag = "2")]
+    pub(crate) request: Request,
+}
+
+/// A reply on such a stream.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct NumberedReply {
+    /// The number of its call.
+    #[prost(uint64, tag = "1")]
+    pub(crate) id: u64,
+    /// As many bytes as were asked for.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub(crate) payload: Bytes,
+}
+
 /// The longest reply that can be asked for, in bytes.
 pub(crate) const MAX_REPLY: usize = 4 << 20;
 

@@ -8,7 +8,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::signal;
 use tokio::task::JoinSet;
 
-use crate::contender::{Contender, Gorums, RawTcp, Tarpc, Tonic};
+use crate::contender::{Contender, Gorums, RawTcp, Tarpc, Tonic, TonicStream};
 use crate::host::{Host, HostOptions};
 use crate::setup::Kind;
 use crate::stdout;
@@ -29,7 +29,8 @@ pub(crate) fn runtime(workers: Option<usize>) -> Result<Runtime> {
 pub(crate) async fn node(contender: Kind, listener: TcpListener, host: Arc<Host>) -> Result<()> {
     match contender {
         Kind::Gorums => Gorums::serve(listener, host).await,
-        Kind::Tonic => Tonic::serve(listener, host).await,
+        Kind::Tonic | Kind::TonicEight => Tonic::<1>::serve(listener, host).await,
+        Kind::TonicStream => TonicStream::serve(listener, host).await,
         Kind::Tarpc => Tarpc::serve(listener, host).await,
         Kind::RawTcp => RawTcp::serve(listener, host).await,
     }

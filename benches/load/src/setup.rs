@@ -115,26 +115,37 @@ pub(crate) enum Kind {
     Tarpc,
     /// A router by hand: length-prefixed frames over TCP, a map of pending calls and a writer for each node
     RawTcp,
+    /// The same as tonic, with eight connections to each node
+    TonicEight,
+    /// The same as raw-tcp, over one stream of tonic for each node
+    TonicStream,
 }
 
 impl Kind {
+    /// The contenders that `all` stands for: one of each library.
+    pub(crate) const ALL: [Self; 4] = [Self::Gorums, Self::Tonic, Self::Tarpc, Self::RawTcp];
+
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Gorums => "gorums",
             Self::Tonic => "tonic",
             Self::Tarpc => "tarpc",
             Self::RawTcp => "raw-tcp",
+            Self::TonicEight => "tonic-eight",
+            Self::TonicStream => "tonic-stream",
         }
     }
 
     /// Whether it can do this at all.
     pub(crate) fn can_do(self, setup: &Setup) -> bool {
-        let needs_grpc = setup.conditions.tls || setup.conditions.work.is_some();
+        let has_deadlines = matches!(self, Self::Tonic | Self::TonicEight);
+        let has_tls = has_deadlines || self == Self::TonicStream;
+        let meets_conditions =
+            (has_tls || !setup.conditions.tls) && (has_deadlines || setup.conditions.work.is_none());
         let needs_gorums = setup.local_node
             || setup.conditions.handler == Handler::Forward
             || setup.conditions.style != CallStyle::Plain;
-        self == Self::Gorums
-            || (self.supports(setup.call) && !needs_gorums && (self == Self::Tonic || !needs_grpc))
+        self == Self::Gorums || (self.supports(setup.call) && !needs_gorums && meets_conditions)
     }
 
     /// Whether it has calls of this type.
@@ -149,7 +160,7 @@ impl Kind {
         );
         match self {
             Self::Gorums => true,
-            Self::Tonic | Self::Tarpc => quorum,
+            Self::Tonic | Self::TonicEight | Self::TonicStream | Self::Tarpc => quorum,
             Self::RawTcp => quorum || matches!(call, CallType::UnicastQueued | CallType::MulticastQueued),
         }
     }

@@ -21,7 +21,7 @@ pub(crate) struct LoadArgs {
     /// quorum-majority, or quorum-all for `idle` and `connect`]
     #[arg(long, short, value_name = "REGEX")]
     pub(crate) calls: Option<Regex>,
-    /// The contenders to measure, in the order in which they take turns; or `all`
+    /// The contenders to measure, in the order in which they take turns. `all` stands for gorums, tonic, tarpc and raw-tcp
     #[arg(long, value_name = "NAMES", value_delimiter = ',', default_value = "gorums")]
     pub(crate) contenders: Vec<String>,
     /// The contender to which the ratios compare, if it is among --contenders
@@ -158,16 +158,19 @@ impl LoadArgs {
     fn contenders(&self) -> Result<Vec<Kind>> {
         let mut kinds = Vec::new();
         for name in &self.contenders {
-            match Kind::from_str(name, true) {
-                Ok(kind) if kinds.contains(&kind) => bail!("--contenders names {kind} twice"),
-                Ok(kind) => kinds.push(kind),
-                Err(_) if name == "all" && self.contenders.len() == 1 => {
-                    kinds = Kind::value_variants().to_vec();
-                }
-                Err(_) => {
-                    let names: Vec<_> = Kind::value_variants().iter().map(|kind| kind.name()).collect();
-                    bail!("there is no contender `{name}`: they are {}, or `all` of them", names.join(", "));
-                }
+            let named = match Kind::from_str(name, true) {
+                Ok(kind) => vec![kind],
+                Err(_) if name == "all" => Kind::ALL.to_vec(),
+                Err(_) => bail!(
+                    "there is no contender `{name}`: they are {}, or `all` of them; and {} and {}",
+                    Kind::ALL.map(Kind::name).join(", "),
+                    Kind::TonicEight,
+                    Kind::TonicStream
+                ),
+            };
+            for kind in named {
+                ensure!(!kinds.contains(&kind), "--contenders names {kind} twice");
+                kinds.push(kind);
             }
         }
         Ok(kinds)

@@ -3,18 +3,18 @@
 
 mod frames;
 
-use std::collections::HashMap;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Context, Result, anyhow};
 use bytes::Bytes;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::sync::{Semaphore, mpsc};
 use tokio::task::AbortHandle;
 
 use self::frames::{Frame, FrameReader, write_frames};
+use super::pending::Pending;
 use super::{Connect, Contender, Job, enough};
 use crate::host::Host;
 use crate::message::answer;
@@ -64,9 +64,6 @@ impl Contender for RawTcp {
     }
 }
 
-/// The calls that wait for one node.
-type Pending = Arc<Mutex<HashMap<u64, oneshot::Sender<Bytes>>>>;
-
 /// The connection to one node.
 struct Link {
     queue: mpsc::Sender<Frame>,
@@ -95,15 +92,7 @@ impl Link {
     }
 
     async fn call(&self, frame: Frame) -> Result<Bytes> {
-        let (reply, replied) = oneshot::channel();
-        let id = frame.id;
-        lock(&self.pending).insert(id, reply);
-        let waiting = Waiting { pending: &self.pending, id };
-        self.send(frame).await?;
-        let reply = replied.await.map_err(|_| anyhow!("the connection is closed"))?;
-        // The reader has removed it.
-        std::mem::forget(waiting);
-        Ok(reply)
+        self.pending.call(frame.id, self.send(frame)).await
     }
 
     async fn send(&self, frame: Frame) -> Result<()> {
@@ -122,29 +111,10 @@ impl Drop for Link {
     }
 }
 
-/// Removes a call that is given up.
-struct Waiting<'a> {
-    pending: &'a Pending,
-    id: u64,
-}
-
-impl Drop for Waiting<'_> {
-    fn drop(&mut self) {
-        lock(self.pending).remove(&self.id);
-    }
-}
-
-fn lock(pending: &Pending) -> MutexGuard<'_, HashMap<u64, oneshot::Sender<Bytes>>> {
-    pending.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Gives replies to the calls that wait for them.
 async fn deliver(mut frames: FrameReader, pending: Pending) -> io::Result<()> {
     while let Some(frame) = frames.next().await? {
-        if let Some(waiting) = lock(&pending).remove(&frame.id) {
-            // Its caller may have gone.
-            let _ = waiting.send(frame.payload);
-        }
+        pending.deliver(frame.id, frame.payload);
     }
     Ok(())
 }

@@ -1,16 +1,14 @@
 //! What most people do today: a generated unary client for each node.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use anyhow::Result;
-use futures_util::{StreamExt, stream};
 use tokio::net::TcpListener;
-use tonic::transport::{
-    Certificate, Channel, ClientTlsConfig, Endpoint, Identity, ServerTlsConfig, server::TcpIncoming,
-};
+use tonic::service::Routes;
+use tonic::transport::Channel;
 
-use super::{Connect, Contender, Job, enough};
+use super::{Connect, Contender, Job, enough, tonic_transport};
 use crate::host::Host;
 use crate::message::{Reply, Request};
 
@@ -23,12 +21,12 @@ mod generated {
 use generated::peer_client::PeerClient;
 use generated::peer_server::{Peer, PeerServer};
 
-const RESETS: usize = 1 << 20;
-/// The default of gorums.
-const TIMEOUT: Duration = Duration::from_secs(5);
-
-/// One client for each node.
-pub(crate) struct Tonic(Vec<PeerClient<Channel>>);
+/// So many connections to each node, on which the calls take turns.
+pub(crate) struct Tonic<const CONNECTIONS: usize> {
+    /// For each turn, a client of each node.
+    clients: Vec<Vec<PeerClient<Channel>>>,
+    calls: AtomicUsize,
+}
 
 struct Echo(Arc<Host>);
 
@@ -40,40 +38,24 @@ impl Peer for Echo {
     }
 }
 
-impl Contender for Tonic {
+impl<const CONNECTIONS: usize> Contender for Tonic<CONNECTIONS> {
     async fn serve(listener: TcpListener, host: Arc<Host>) -> Result<()> {
-        let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
-        // The calls that a quorum call does not wait for are reset, and many of these look like an attack.
-        let mut server =
-            tonic::transport::Server::builder().http2_max_pending_accept_reset_streams(Some(RESETS));
-        if let Some(tls) = &host.options.tls {
-            let config = ServerTlsConfig::new().identity(Identity::from_pem(&tls.certificate, &tls.key));
-            server = server.tls_config(config.client_ca_root(Certificate::from_pem(&tls.ca)))?;
-        }
-        let server = server.add_service(PeerServer::new(Echo(host)));
-        Ok(server.serve_with_incoming(incoming).await?)
+        tonic_transport::serve(listener, &host.options, Routes::new(PeerServer::new(Echo(host.clone()))))
+            .await
     }
 
     async fn connect(connect: &Connect) -> Result<Self> {
-        let channels = stream::iter(connect.addresses.clone()).then(|address| async move {
-            let scheme = if connect.options.tls.is_some() { "https" } else { "http" };
-            let mut endpoint = Endpoint::from_shared(format!("{scheme}://{address}"))?.tcp_nodelay(true);
-            if let Some(tls) = &connect.options.tls {
-                let config = ClientTlsConfig::new().identity(Identity::from_pem(&tls.certificate, &tls.key));
-                endpoint = endpoint.tls_config(config.ca_certificate(Certificate::from_pem(&tls.ca)))?;
-            }
-            if connect.options.work.is_some() {
-                endpoint = endpoint.timeout(TIMEOUT);
-            }
-            anyhow::Ok(if connect.lazy { endpoint.connect_lazy() } else { endpoint.connect().await? })
-        });
-        let channels: Vec<_> = channels.collect().await;
-        let clients = channels.into_iter().map(|channel| Ok(PeerClient::new(channel?)));
-        Ok(Self(clients.collect::<Result<_>>()?))
+        let mut clients = Vec::new();
+        for _ in 0..CONNECTIONS {
+            clients
+                .push(tonic_transport::channels(connect).await?.into_iter().map(PeerClient::new).collect());
+        }
+        Ok(Self { clients, calls: AtomicUsize::new(0) })
     }
 
     async fn call(&self, job: &Job) -> Result<()> {
-        let nodes = if job.call.is_to_one() { &self.0[..1] } else { &self.0[..] };
+        let clients = &self.clients[self.calls.fetch_add(1, Relaxed) % CONNECTIONS];
+        let nodes = if job.call.is_to_one() { &clients[..1] } else { &clients[..] };
         let calls = nodes.iter().map(|client| {
             let (mut client, request) = (client.clone(), job.request.clone());
             async move { client.echo(request).await.map(|reply| reply.into_inner().payload) }

@@ -38,6 +38,8 @@ pub(super) fn colour_of_kind(kind: Kind) -> RGBColor {
         Kind::Tonic => COLOURS[1],
         Kind::Tarpc => COLOURS[2],
         Kind::RawTcp => COLOURS[3],
+        Kind::TonicEight => COLOURS[4],
+        Kind::TonicStream => COLOURS[5],
     }
 }
 

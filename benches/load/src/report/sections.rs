@@ -1,7 +1,8 @@
 //! The sections of the page.
 
 use super::summary::{
-    CPU, ERRORS, IDLE, LONGEST_MS, MEDIAN_MS, MEDIAN_US, RATE, REACHED, RECOVERY, Shown, TAIL_MS, TAIL_US,
+    CPU, ERRORS, IDLE, LONGEST_MS, MEDIAN_MS, MEDIAN_US, NODE_MIB, RATE, REACHED, RECOVERY, Shown, TAIL_MS,
+    TAIL_US,
 };
 use crate::args::Axis;
 use crate::plot::Figure;
@@ -63,18 +64,18 @@ pub(super) const PAGE: &[Section] = &[
     Section {
         name: "handlers",
         commands: &[
-            "run --in-flight 64 --contenders all --handler ordered",
-            "run --in-flight 64 --contenders all --handler concurrent",
+            "run --in-flight 64 --contenders all,tonic-eight,tonic-stream --handler ordered",
+            "run --in-flight 64 --contenders all,tonic-eight,tonic-stream --handler concurrent",
             "run --in-flight 64 --handler concurrent --style middleware",
-            "run --in-flight 64 --contenders all --handler group-commit",
-            "run --in-flight 64 --contenders all --handler compute",
+            "run --in-flight 64 --contenders all,tonic-eight,tonic-stream --handler group-commit",
+            "run --in-flight 64 --contenders all,tonic-eight,tonic-stream --handler compute",
             "run --in-flight 64 --handler forward",
             "run --in-flight 64 --style each",
-            "run --in-flight 1000 --contenders all --handler ordered",
-            "run --in-flight 1000 --contenders all --handler concurrent",
+            "run --in-flight 1000 --contenders all,tonic-eight,tonic-stream --handler ordered",
+            "run --in-flight 1000 --contenders all,tonic-eight,tonic-stream --handler concurrent",
             "run --in-flight 1000 --handler concurrent --style middleware",
-            "run --in-flight 1000 --contenders all --handler group-commit",
-            "run --in-flight 1000 --contenders all --handler compute",
+            "run --in-flight 1000 --contenders all,tonic-eight,tonic-stream --handler group-commit",
+            "run --in-flight 1000 --contenders all,tonic-eight,tonic-stream --handler compute",
             "run --in-flight 1000 --handler forward",
             "run --in-flight 1000 --style each",
         ],
@@ -84,12 +85,12 @@ pub(super) const PAGE: &[Section] = &[
     Section {
         name: "calls",
         commands: &[
-            "run --contenders all --in-flight 1",
-            "run --contenders all --in-flight 64",
-            "run --contenders all --in-flight 1000",
-            "run --contenders all --in-flight 64 --payload 1k",
-            "run --contenders all --in-flight 64 --payload 16k",
-            "run --contenders all --in-flight 4 --payload 1m",
+            "run --contenders all,tonic-eight,tonic-stream --in-flight 1",
+            "run --contenders all,tonic-eight,tonic-stream --in-flight 64",
+            "run --contenders all,tonic-eight,tonic-stream --in-flight 1000",
+            "run --contenders all,tonic-eight,tonic-stream --in-flight 64 --payload 1k",
+            "run --contenders all,tonic-eight,tonic-stream --in-flight 64 --payload 16k",
+            "run --contenders all,tonic-eight,tonic-stream --in-flight 4 --payload 1m",
         ],
         table: Table::Summary(&[RATE]),
         drawings: &[Drawing::Comparison],
@@ -103,9 +104,9 @@ pub(super) const PAGE: &[Section] = &[
     Section {
         name: "deployed",
         commands: &[
-            "run --contenders gorums,tonic --processes",
-            "run --contenders gorums,tonic --processes --tls",
-            "run --contenders gorums,tonic --processes --tls --payload 16k",
+            "run --contenders gorums,tonic,tonic-stream --processes",
+            "run --contenders gorums,tonic,tonic-stream --processes --tls",
+            "run --contenders gorums,tonic,tonic-stream --processes --tls --payload 16k",
         ],
         table: Table::Summary(&[RATE]),
         drawings: &[],
@@ -124,8 +125,17 @@ pub(super) const PAGE: &[Section] = &[
     },
     Section {
         name: "clients",
-        commands: &["run --contenders all --clients 1000 --in-flight 1000"],
+        commands: &["run --contenders all,tonic-stream --clients 1000 --in-flight 1000"],
         table: Table::Summary(&[RATE, TAIL_MS]),
+        drawings: &[],
+    },
+    Section {
+        name: "deployed-clients",
+        commands: &[
+            "run --contenders gorums,tonic,tonic-stream --processes --tls --handler concurrent --clients 1000 --in-flight 1000",
+            "run --contenders gorums,tonic,tonic-stream --processes --tls --handler concurrent --nodes 1 --clients 10000 --in-flight 10000 --rate 2000",
+        ],
+        table: Table::Summary(&[RATE, TAIL_MS, NODE_MIB]),
         drawings: &[],
     },
     Section {
@@ -280,6 +290,8 @@ impl Section {
             // Each round has to include one scrape, and the difference is small.
             "metrics" => "--warm-up 300ms --duration 1s --rounds 7",
             "clients" => SLOW_CALLS,
+            // Connecting takes long, and each of the 10,000 clients is to call once before the figures count.
+            "deployed-clients" => "--warm-up 5s --duration 5s --rounds 1",
             _ if command.contains("--in-flight 1000") && command.contains("compute") => SLOW_CALLS,
             _ if command.starts_with("sweep") => "--warm-up 300ms --duration 1s --rounds 3",
             _ if command.contains("--in-flight 1000") => "--warm-up 200ms --duration 500ms --rounds 5",

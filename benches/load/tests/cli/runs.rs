@@ -170,3 +170,15 @@ fn the_list_names_everything() {
         "multicast-queued   a one-way message to all nodes, until it was queued (gorums, raw-tcp)"
     ));
 }
+
+#[test]
+fn the_stronger_ways_to_use_tonic() {
+    for conditions in
+        [&[][..], &["--handler", "ordered"], &["--handler", "concurrent", "--tls", "--processes"]]
+    {
+        let rows = rows(&[&["run", "--contenders", "tonic-eight,tonic-stream"], conditions].concat());
+        let contenders: Vec<_> = rows.iter().map(|row| &row["setup"]["contender"]).collect();
+        assert_eq!(contenders, ["tonic-eight", "tonic-stream"]);
+        rows.iter().for_each(assert_measured);
+    }
+}
