@@ -1,7 +1,7 @@
 //! Completes the code of the pages, so that it can be tested, and generates the services of their `.proto` files.
 //!
 //! The comment `<!-- test` before a block contains the code that the test needs and readers do not. `..` stands for the
-//! block.
+//! block. A first line `^^` stands for all earlier blocks of the page that have such a comment; the block may then be a unit test.
 
 #[path = "build/first_day.rs"]
 mod first_day;
@@ -34,14 +34,23 @@ fn main() -> Result<(), Box<dyn Error>> {
 fn complete(page: &str) -> Option<String> {
     let mut sections = page.split("<!-- test\n");
     let mut text = sections.next()?.to_owned();
+    let mut earlier_blocks = String::new();
     for section in sections {
         let (hidden, rest) = section.split_once("-->\n")?;
         let (start, rest) = rest.split_once('\n').filter(|(start, _)| start.starts_with("```rust"))?;
         let (block, rest) = rest.split_once("```\n")?;
         let (before, after) = hidden.split_once("..\n").unwrap_or((hidden, ""));
         let hide = |code: &str| code.lines().flat_map(|line| ["# ", line, "\n"]).collect::<String>();
-        let (before, after) = (hide(before), hide(after));
-        text.extend([start, "\n", &before, block, &after, "```\n", rest]);
+        let (before, code) = match before.strip_prefix("^^\n") {
+            // A doctest leaves out unit tests, so make them functions that its `main` can call.
+            Some(before) => (
+                hide(&earlier_blocks) + &hide(before),
+                block.replace("#[cfg(test)]", "").replace("#[test]", "pub"),
+            ),
+            None => (hide(before), block.to_owned()),
+        };
+        text.extend([start, "\n", &before, &code, &hide(after), "```\n", rest]);
+        earlier_blocks.push_str(block);
     }
     Some(text)
 }

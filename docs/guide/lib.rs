@@ -33,6 +33,7 @@ mod pages {
         quorums: "quorums.md"
         each: "each.md"
         recipes: "recipes.md"
+        leader: "leader.md"
         log: "log.md"
         call_options: "call-options.md"
         interceptors: "interceptors.md"
