@@ -54,6 +54,7 @@ mod pages {
         mocks: "mocks.md"
         testing: "testing.md"
         simulated_faults: "simulated-faults.md"
+        ports: "ports.md"
         load: "load.md"
         tuning: "tuning.md"
         limits: "limits.md"
